@@ -2,7 +2,7 @@
 
 use crate::pages::env_link;
 use holdfast_api::{
-    Outcome, Problem,
+    Difference, Outcome, Problem,
     pagination::{Cell, Listed},
 };
 use holdfast_types::{ByteSize, EnvHealth, EventId, Timestamp};
@@ -225,6 +225,15 @@ fn cell(heading: &str, cell: &Cell, now: Timestamp) -> Markup {
             }
         },
     }
+}
+
+/// Differences between two manifests. With an id, the table is updated while the page is open.
+pub(crate) fn differences(id: &str, caption: &str, rows: &[Difference]) -> Markup {
+    table(id, caption, "no changes", rows, &[
+        ("Field", &|row: &Difference| html! { span .diff-path { (row.path) } }),
+        ("Before", &|row| html! { @if let Some(value) = &row.before { del .bad { (value) } } @else { (or_dash(None::<u8>)) } }),
+        ("After", &|row| html! { @if let Some(value) = &row.after { ins .ok { (value) } } @else { (or_dash(None::<u8>)) } }),
+    ])
 }
 
 /// A link to an event in the list of events.

@@ -8,7 +8,7 @@ use holdfast_types::{
     plan::{Change, Transition},
 };
 
-async fn report(api: &TestServer, node: NodeId, instance: InstanceId, sequence: u64, change: Change) {
+pub async fn report(api: &TestServer, node: NodeId, instance: InstanceId, sequence: u64, change: Change) {
     let transition = Transition { instance, sequence, at: Timestamp::from_ms(1), change };
     let command = Command::Instance(InstanceCommand::Report { node, transitions: vec![transition] });
     api.core.submit(command, Actor::Node(node), None).await;

@@ -18,7 +18,7 @@ fn scopes(texts: &[&str]) -> Vec<RoleScope> {
     texts.iter().map(|text| text.parse().expect("a scope")).collect()
 }
 
-async fn secret_on(api: &TestServer, role: TokenRole, on: &[&str]) -> String {
+pub async fn secret_on(api: &TestServer, role: TokenRole, on: &[&str]) -> String {
     let request = TokenRequest { on: scopes(on), ..token_request(role) };
     api.write(routes::TOKEN_CREATE, &[], &request).await.expect("created").result.secret.expect("a secret")
 }

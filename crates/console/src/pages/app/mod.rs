@@ -2,7 +2,11 @@
 
 pub(crate) mod summary;
 
+mod picture;
+
 pub(crate) mod deploys;
+
+mod timeline;
 
 pub(crate) mod logs;
 
@@ -142,6 +146,9 @@ impl AppPage {
                         @if let Some(serving) = &status.serving {
                             " · " a href=(self.url(format_args!("/deploys/{}", serving.deploy))) { "release " (serving.release) }
                             " · " (serving.by) ", " (time(serving.at, page.now))
+                        } @else if let Some(release) = &status.release {
+                            // The first deploy is under way, or the leader is too old to tell who deployed.
+                            " · release " (release.number)
                         } @else { " · no release serves" }
                         @if let Some(at) = status.expires { " · preview, deleted with its volumes " (time(at, page.now)) }
                     }

@@ -1,237 +1,212 @@
-//! An environment: its status, instances, routes, deploys and releases.
+//! The first tab of an app: what is wrong, the deploy under way, the picture, and the instances.
 
-use super::{env_link, routes::routes_table, volumes::volumes_table};
+use super::{AppPage, deploys, picture, terminal, timeline};
 use crate::{
-    actions::Action,
-    components::{self, event_link, list, maybe_time, or_dash, table, time},
-    forms::{Field, Forms, Kind, REASON},
-    layout::Refresh,
-    page_context::{ApiResult, PageContext},
+    components::{self, Tone, event_link, list, table, time},
+    page_context::{ApiResult, query},
+    pages::{next_page, routes::routes_table, volumes::volumes_table},
 };
-use axum::{extract::Path, response::Response};
-use holdfast_api::{DeployRow, DeployState, EnvStatus, InstanceRow, Page, ReleaseRow, routes};
-use holdfast_types::Timestamp;
+use axum::response::Response;
+use holdfast_api::{
+    DeployRow, DeployState, DeployTimeline, ExplanationLine, InstanceRow, Page, TaskRow, routes,
+};
+use holdfast_types::{DurationMs, EnvHealth, InstanceId};
 use maud::{Markup, html};
 
-struct Environment {
-    now: Timestamp,
-    status: EnvStatus,
-    instances: Page<InstanceRow>,
-    releases: Page<ReleaseRow>,
-    deploys: Page<DeployRow>,
-}
+/// How long a deploy stays on the page after its end, so that a user who watches it sees the result.
+const DEPLOY_SHOWN: DurationMs = DurationMs::from_secs(120);
 
 /// `GET /apps/{app}/{env}`
-pub(crate) async fn show(page: PageContext, Path((app, env)): Path<(String, String)>) -> Response {
-    let content = collect(&page, &[&app, &env]).await.map(|data| {
-        let status = &data.status;
-        let releases = data.releases.rows.iter().filter(|release| !release.current);
-        let releases =
-            releases.map(|row| (row.number, format!("release {}: {}", row.number, row.references())));
-        let image = status.release.as_ref().map_or("", |release| release.image.reference.as_str());
-        let forms = Forms::default()
-            .hidden("app", &status.app)
-            .hidden("env", &status.env)
-            .choices("process", status.processes.iter().map(|process| (&process.process, &process.process)))
-            .choices("release", releases)
-            .value("image", image);
-        // Only a preview is deleted without the role for guarded actions.
-        let may_delete = status.expires.is_some() || page.may(&routes::VOLUME_DELETE);
-        let actions = ACTIONS.iter().filter(|action| may_delete || action.key != "delete-env");
-        html! { (render(&data)) (forms.show(&page, actions)) }
-    });
-    page.render(&format!("{app}/{env}"), Refresh::OnEventsAndTimer, content)
+pub(crate) async fn show(app: AppPage) -> Response {
+    let (page, names) = (&app.page, app.names());
+    let cursor = page.url.param("cursor");
+    let rows = query(&[("cursor", &cursor)]);
+    let instances = page.get(&routes::INSTANCES, &names, &rows).await;
+    let tasks = page.get(&routes::TASKS, &names, "").await;
+    let recent =
+        app.status.deploy.as_ref().filter(|it| it.ended.is_none_or(|at| page.now < at.plus(DEPLOY_SHOWN)));
+    let timeline = match recent {
+        Some(deploy) => Some(timeline::read(&app, deploy.id).await),
+        None => None,
+    };
+    let known = instances.as_ref().map(|it| it.rows.as_slice()).unwrap_or_default();
+    let is_whole = cursor.is_empty() && instances.as_ref().is_ok_and(|it| it.next.is_none());
+    let content = html! {
+        div #state data-renewed { (verdict(&app, known)) }
+        div #rollout data-renewed {
+            @if let Some((deploy, timeline)) = recent.zip(timeline.as_ref()) { (rollout(&app, deploy, timeline)) }
+        }
+        (components::card("picture", "Structure", &structure(&app, &tasks, if is_whole { known } else { &[] })))
+        div #instances data-renewed {
+            @match &instances {
+                Ok(instances) => { (instances_table(&app, instances)) }
+                Err(problem) => { (page.problem(problem)) }
+            }
+        }
+        (details(&app))
+    };
+    app.render("Summary", Ok(content))
 }
 
-async fn collect(page: &PageContext, env: &[&str]) -> ApiResult<Environment> {
-    Ok(Environment {
-        now: page.now,
-        status: page.get(&routes::ENV, env, "").await?,
-        instances: page.get(&routes::INSTANCES, env, "limit=200").await?,
-        releases: page.get(&routes::RELEASES, env, "limit=20").await?,
-        deploys: page.get(&routes::DEPLOYS, env, "limit=20").await?,
-    })
+/// The reasons of the verdict and the notes of agents; nothing if there are none.
+fn verdict(app: &AppPage, instances: &[InstanceRow]) -> Markup {
+    let (verdict, notes) = (&app.status.verdict, &app.status.notes);
+    let is_healthy = verdict.health == EnvHealth::Healthy;
+    if is_healthy && verdict.lines.is_empty() && notes.is_empty() {
+        return Markup::default();
+    }
+    let tone = if is_healthy { Tone::Idle } else { Tone::of(verdict.health) };
+    html! {
+        div class={ "notice " (tone.class()) } {
+            h2 { @if is_healthy { "Notes" } @else { (verdict.summary) } }
+            ul .reasons {
+                @for line in &verdict.lines {
+                    li {
+                        strong { (line.subject) } ": " (line.actual) " "
+                        span .quiet { "(desired: " (line.desired.trim_end_matches(" wanted")) ")" }
+                        @if !line.why.is_empty() { ". " (line.why) }
+                        div {
+                            @if let Some((url, title)) = next_step(app, line, instances) { a href=(url) { (title) } " · " }
+                            @if let Some(next) = &line.next { "Next: " code { (next) } " · " }
+                            @if let Some(event) = line.since_event { span .note { "since event " (event_link(event)) } }
+                        }
+                    }
+                }
+                @for note in notes { @if !verdict.lines.iter().any(|line| !line.why.is_empty() && note.ends_with(&line.why)) { li { (note) } } }
+            }
+        }
+    }
 }
 
-fn render(data: &Environment) -> Markup {
-    let (status, explanation, now) = (&data.status, &data.status.verdict, data.now);
-    let (app, env) = (status.app.as_str(), status.env.as_str());
+/// The page that tells more about a reason, with the title of its link.
+fn next_step(
+    app: &AppPage,
+    line: &ExplanationLine,
+    instances: &[InstanceRow],
+) -> Option<(String, &'static str)> {
+    let status = &app.status;
+    match line.subject.split_once(' ').unwrap_or((line.subject.as_str(), "")) {
+        ("deploy", "") => status.deploy.as_ref().map(|deploy| {
+            let title =
+                if deploy.state == DeployState::Failed { "Show why it failed" } else { "Show the deploy" };
+            (deploys::url(app, deploy.id), title)
+        }),
+        ("secrets", "") => Some((app.url("/settings"), "Show the secrets")),
+        (process, "") => {
+            let failing = instances
+                .iter()
+                .filter(|it| it.process.as_str() == process && (it.reason.is_some() || it.restarts > 0));
+            let worst = failing.max_by_key(|it| (it.reason.is_some(), it.since))?;
+            Some((instance_url(app, worst.id), "Show its output"))
+        }
+        ("task", _) => Some((app.url("/tasks"), "Show its runs")),
+        ("route", _) => Some((app.url("/settings#routes"), "Show the routes")),
+        ("volume", name) => {
+            let volume = status.volumes.iter().rfind(|volume| volume.name == name)?;
+            Some((app.url(format!("/volumes/{}", volume.id)), "Show the volume"))
+        }
+        ("node" | "edge", name) if app.page.may(&routes::NODES) => {
+            Some((format!("/nodes/{name}"), "Show the host"))
+        }
+        _ => None,
+    }
+}
+
+fn rollout(app: &AppPage, deploy: &DeployRow, timeline: &ApiResult<DeployTimeline>) -> Markup {
+    html! {
+        div .card data-state=(deploy.state) {
+            h2 { a href=(deploys::url(app, deploy.id)) { (deploys::title(deploy)) } }
+            (deploys::facts(app, deploy))
+            @match timeline {
+                Ok(timeline) => { (timeline::render(app, timeline)) }
+                Err(problem) => { (components::problem(problem)) }
+            }
+        }
+    }
+}
+
+fn structure(app: &AppPage, tasks: &ApiResult<Page<TaskRow>>, instances: &[InstanceRow]) -> Markup {
+    let status = &app.status;
+    html! {
+        @if let Err(problem) = tasks { (components::problem(problem)) }
+        (picture::render(app, tasks.as_ref().map(|it| it.rows.as_slice()).unwrap_or_default(), instances))
+        p .note {
+            (status.verdict.summary) "."
+            @if let Some(release) = &status.release {
+                " Release " (release.number) ": "
+                @for image in release.distinct_images() { code title=(image.digest) { (image.reference) } " " }
+            } @else if status.deploy.is_none() {
+                " Deploy a manifest with " code { "holdfast apply" } "."
+            }
+        }
+    }
+}
+
+fn instances_table(app: &AppPage, instances: &Page<InstanceRow>) -> Markup {
     // Ended instances keep their pages.
-    let running = |row: &&InstanceRow| !matches!(row.state.as_str(), "stopped" | "collected");
+    let mut rows: Vec<&InstanceRow> = instances.rows.iter().filter(|row| row.state != "stopped").collect();
+    rows.sort_by_key(|row| (row.reason.is_none(), row.process.clone()));
     html! {
-        h1 { (app) "/" (env) }
-        section #state data-renewed aria-labelledby="state-heading" {
-            h2 #state-heading { "Status" }
-            p { strong { (explanation.summary) } }
-            @if let Some(at) = status.expires { p { "This preview expires, with its volumes, at " (time(at, now)) } }
-            @if !explanation.lines.is_empty() {
-                (table("", "Reasons", "none", &explanation.lines, &[
-                    ("Subject", &|line| html! { (line.subject) }),
-                    ("Desired", &|line| html! { (line.desired) }),
-                    ("Actual", &|line| html! { (line.actual) }),
-                    ("Reason", &|line| html! { (line.why) }),
-                    ("Next step", &|line| or_dash(line.next.as_ref())),
-                    ("Since event", &|line| line.since_event.map_or_else(|| or_dash(None::<u8>), event_link)),
-                ]))
-            }
-            @if let Some(release) = &status.release { (release_list(release)) }
-        }
-        (list("processes", "Processes", &status.processes, now))
-        (table("instances", "Instances", "none", data.instances.rows.iter().filter(running), &[
-            ("Instance", &|instance: &InstanceRow| html! {
-                a .id href={ "/apps/" (app) "/" (env) "/instances/" (instance.id) } { (instance.id) }
+        (table("", "Instances", "none is running", rows, &[
+            ("Instance", &|row: &InstanceRow| html! {
+                a href=(instance_url(app, row.id)) title=(row.id) { (row.process) " " span .id { (short(row.id)) } }
             }),
-            ("Process", &|instance| html! { (instance.process) }),
-            ("Release", &|instance| html! { (instance.release) }),
-            ("Node", &|instance| html! { (instance.node) }),
-            ("State", &|instance| html! { (instance.state) }),
-            ("Restarts", &|instance| html! { (instance.restarts) }),
-            ("CPU", &|instance| html! { @if let Some(usage) = instance.usage { (holdfast_api::percent(usage.cpu_millicores, 1000)) } }),
-            ("Memory", &|instance| html! { @if let Some(usage) = instance.usage { (holdfast_api::rounded_size(holdfast_types::ByteSize::from_bytes(usage.memory_bytes))) } }),
-            ("Since", &|instance| time(instance.since, now)),
-            ("Reason", &|instance| html! { (reason(instance)) }),
-        ]))
-        @if data.instances.next.is_some() { p { "There are more: " code { "holdfast ps" } } }
-        (routes_table(&status.routes))
-        @if !status.volumes.is_empty() { (volumes_table(&status.volumes, now)) }
-        (table("deploys", "Deploys, newest first", "none", &data.deploys.rows, &[
-            ("Deploy", &|deploy| html! {
-                a .id href={ "/apps/" (app) "/" (env) "/deploys/" (deploy.id) } { (deploy.id) }
+            ("State", &|row| html! { (state(row)) " " span .note { (time(row.since, app.page.now)) } }),
+            ("Host", &|row| html! {
+                @if app.page.may(&routes::NODES) { a href={ "/nodes/" (row.node) } { (row.node) } } @else { (row.node) }
             }),
-            ("Type", &|deploy| html! { (deploy.kind) }),
-            ("Release", &|deploy| html! { (deploy.release) }),
-            ("State", &|deploy| html! { (deploy.state) }),
-            ("Started", &|deploy| time(deploy.started, now)),
-            ("Ended", &|deploy| maybe_time(deploy.ended, now, "in progress")),
-            ("Reason", &|deploy| html! { (deploy.reason.as_deref().unwrap_or_default()) }),
+            ("Release", &|row| html! { (row.release) }),
+            ("Memory", &|row| html! {
+                @if let Some(usage) = row.usage {
+                    @let (used, cap) = (usage.memory_bytes, usage.memory_limit_bytes);
+                    (components::meter(picture::memory(used, cap), used, cap))
+                }
+            }),
+            ("CPU", &|row| html! { @if let Some(usage) = row.usage { (holdfast_api::percent(usage.cpu_millicores, 1000)) } }),
+            ("Restarts", &|row| html! { (row.restarts) }),
+            ("Reason", &|row| html! { (reason(row)) }),
+            ("Actions", &|row| html! {
+                @if matches!(row.state.as_str(), "ready" | "booting" | "running") { (terminal::button(app, Some(row.id))) }
+            }),
         ]))
-        (table("releases", "Releases, newest first", "none", &data.releases.rows, &[
-            ("Release", &|release| html! { (release.number) @if release.current { " (current)" } }),
-            ("State", &|release| html! { (release.state_text()) }),
-            ("By", &|release| html! { (release.author) }),
-            ("Created", &|release| time(release.created, now)),
-            ("Image", &|release| html! { @for image in release.distinct_images() { div { (image.reference) } } }),
-            ("Digest", &|release| html! { @for image in release.distinct_images() { div .id { (image.digest) } } }),
-        ]))
+        (next_page(&app.page, instances.next.as_deref()))
     }
 }
 
-/// A release with its images.
-fn release_list(release: &ReleaseRow) -> Markup {
+/// An instance that crashes is `booting` like a new one, and must not look like it.
+fn state(row: &InstanceRow) -> Markup {
+    if row.state == "booting" && row.reason.is_some() && row.restarts > 0 {
+        components::badge(Tone::Bad, "crashing")
+    } else {
+        components::state(&row.state)
+    }
+}
+
+/// What the picture leaves out.
+fn details(app: &AppPage) -> Markup {
+    let (status, now) = (&app.status, app.page.now);
     html! {
-        dl {
-            @if release.images.is_empty() {
-                dt { "Release" } dd { (release.number) ", " (release.image.reference) }
-                dt { "Digest" } dd { span .id { (release.image.digest) } }
-            } @else {
-                dt { "Release" } dd { (release.number) }
-            }
-            @for (name, image) in &release.images {
-                dt { "Image of " (name) } dd { (image.reference) " " span .id { (image.digest) } }
-            }
+        details #tables {
+            summary { "Processes, routes and volumes in detail" }
+            (list("processes", "Processes", &status.processes, now))
+            (routes_table(&status.routes))
+            (volumes_table(&status.volumes, now))
         }
     }
+}
+
+fn instance_url(app: &AppPage, id: InstanceId) -> String {
+    app.url(format!("/instances/{id}"))
+}
+
+/// The end of an id, as the reasons of a verdict have it.
+pub(super) fn short(id: InstanceId) -> String {
+    let text = id.to_string();
+    format!("…{}", &text[text.len() - 6..])
 }
 
 /// Why an instance does not run.
 pub(super) fn reason(instance: &InstanceRow) -> String {
     let reason = instance.reason.as_ref().map(ToString::to_string);
     reason.into_iter().chain(instance.detail.clone()).collect::<Vec<_>>().join(": ")
-}
-
-/// `GET /apps/{app}/{env}/deploys/{deploy}`
-pub(crate) async fn deploy(
-    page: PageContext,
-    Path((app, env, id)): Path<(String, String, String)>,
-) -> Response {
-    let content = page.get(&routes::DEPLOY_ONE, &[&app, &env, &id], "").await.map(|deploy| {
-        let forms = Forms::default().hidden("app", &app).hidden("env", &env);
-        let rollback = ACTIONS.iter().filter(|action| action.key == "rollback");
-        html! {
-            (render_deploy(&deploy, &app, &env, page.now))
-            @if deploy.way_back.is_some() { (forms.show(&page, rollback)) }
-        }
-    });
-    page.render(&format!("Deploy of {app}/{env}"), Refresh::OnEventsAndTimer, content)
-}
-
-fn render_deploy(deploy: &DeployRow, app: &str, env: &str, now: Timestamp) -> Markup {
-    html! {
-        h1 { "Deploy of " (env_link(app, env)) }
-        section #deploy data-renewed data-state=(deploy.state) aria-labelledby="deploy-heading" {
-            h2 #deploy-heading { @match deploy.state {
-                DeployState::Succeeded => "Succeeded",
-                DeployState::Failed => "Failed",
-                other => { "In progress: " (other) }
-            } }
-            @if let Some(reason) = &deploy.reason { p { (reason) } }
-            h3 #steps-heading { "Steps" }
-            ol aria-labelledby="steps-heading" { @for step in &deploy.steps { li { (step) } } }
-            dl {
-                dt { "Deploy" } dd { span .id { (deploy.id) } }
-                dt { "Type" } dd { (deploy.kind) }
-                dt { "Release" } dd { (deploy.release) }
-                dt { "Started" } dd { (time(deploy.started, now)) }
-                dt { "Ended" } dd { (maybe_time(deploy.ended, now, "not yet")) }
-                @if !deploy.state.is_final() { dt { "Deadline" } dd { (time(deploy.deadline, now)) } }
-                dt { "Failed instances" } dd { (deploy.failures) " of at most " (deploy.attempts) }
-            }
-            @if let Some(command) = &deploy.way_back { (components::command(command)) }
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::pages::overview::tests::status;
-    use serde_json::json;
-
-    #[test]
-    fn environment_page_is_complete_and_escaped() {
-        let instance = json!([{ "id": holdfast_types::InstanceId::from_u128(1), "app": "shop", "env": "prod", "process": "web",
-            "release": 3, "node": "one", "state": "booting", "reason": "image_unavailable",
-            "detail": "<script>x</script>", "restarts": 2, "address": "fd00::1", "since": 1000 }]);
-        let empty = json!({ "rows": [] });
-        let data = Environment {
-            now: Timestamp::from_ms(61_000),
-            status: status(),
-            instances: serde_json::from_value(json!({ "rows": instance })).expect("instances"),
-            releases: serde_json::from_value(empty.clone()).expect("none"),
-            deploys: serde_json::from_value(empty).expect("none"),
-        };
-        let text = render(&data).into_string();
-        for part in [
-            "&lt;i&gt;one&lt;/i&gt; way",
-            "href=\"/events?after=4\"",
-            "image_unavailable: &lt;script&gt;x&lt;/script&gt;",
-            "60 s ago",
-            "Deploys, newest first</strong>: none",
-            "3, r/shop:1",
-        ] {
-            assert!(text.contains(part), "{part}: {text}");
-        }
-        assert!(!text.contains("<script>") && !text.contains("<u>"), "{text}");
-    }
-
-    #[test]
-    fn failed_deploy_shows_reason_and_rollback_command() {
-        let deploy: DeployRow = serde_json::from_value(json!({
-            "id": holdfast_types::DeployId::from_u128(1), "kind": "deploy", "release": 2, "state": "failed", "started": 1000,
-            "deadline": 9000, "ended": 5000, "failures": 3, "attempts": 3, "reason": "<i>its instances</i> failed",
-            "way_back": "holdfast rollback 1", "steps": ["decided at", "given up <b>"]
-        }))
-        .expect("a deploy");
-        let text = render_deploy(&deploy, "shop", "prod", Timestamp::from_ms(6000)).into_string();
-        for part in [
-            "Failed",
-            "&lt;i&gt;its",
-            "holdfast rollback 1",
-            "given up &lt;b&gt;",
-            "href=\"/apps/shop/prod\"",
-        ] {
-            assert!(text.contains(part), "{part}: {text}");
-        }
-        assert!(!text.contains("Deadline"), "{text}");
-    }
 }

@@ -1,0 +1,142 @@
+//! A deploy as bars on a time axis: one per instance and task.
+
+use super::{AppPage, summary::short};
+use crate::{components::span, page_context::ApiResult};
+use holdfast_api::{DeployTimeline, TimelineBar, TimelinePhase, routes};
+use holdfast_types::{DeployId, Timestamp};
+use maud::{Markup, html};
+
+/// The phases in the order of the legend, each with the class of its colour.
+const PHASES: [(&str, &str); 8] = [
+    ("waiting", "phase-waiting"),
+    ("pulling", "phase-pulling"),
+    ("starting", "busy"),
+    ("running", "phase-running"),
+    ("ready", "phase-ready"),
+    ("stable", "ok"),
+    ("failed", "bad"),
+    ("draining", "warn"),
+];
+/// Distances between the labels of the axis, in seconds. Their multiples are round numbers in [`span`].
+const STEPS_S: [u64; 13] = [1, 2, 5, 10, 20, 60, 120, 300, 600, 1200, 3600, 7200, 21_600];
+/// Steps on the axis; more labels do not fit on a phone.
+const STEPS_MAX: u64 = 5;
+/// The least width of a phase in percent, so that a crash at the very end is seen.
+const WIDTH_MIN: f64 = 0.8;
+
+/// The scale of all bars.
+#[derive(Clone, Copy)]
+struct Axis {
+    from: Timestamp,
+    step_ms: u64,
+    steps: u64,
+}
+
+impl Axis {
+    fn new(from: Timestamp, to: Timestamp) -> Self {
+        const DAY_MS: u64 = 86_400_000;
+        let total = to.since(from).as_ms().max(1);
+        let step_ms =
+            STEPS_S.into_iter().map(|seconds| seconds * 1000).find(|step| step * STEPS_MAX >= total);
+        let step_ms = step_ms.unwrap_or_else(|| total.div_ceil(STEPS_MAX * DAY_MS) * DAY_MS);
+        Self { from, step_ms, steps: total.div_ceil(step_ms) }
+    }
+
+    /// The left edge and the width of a phase, in percent.
+    fn place(self, phase: &TimelinePhase) -> (f64, f64) {
+        let percent =
+            |at: Timestamp| at.since(self.from).as_ms() as f64 * 100.0 / (self.step_ms * self.steps) as f64;
+        let left = percent(phase.from).min(100.0 - WIDTH_MIN);
+        (left, (percent(phase.to) - left).max(WIDTH_MIN))
+    }
+
+    fn labels(self) -> Markup {
+        html! {
+            div .time-axis aria-hidden="true" {
+                svg height="16" {
+                    text x="0" y="12" { "0" }
+                    @for step in 1..=self.steps {
+                        @let anchor = if step == self.steps { "end" } else { "middle" };
+                        text x=(format!("{}%", step * 100 / self.steps)) y="12" text-anchor=(anchor) { (span(step * self.step_ms)) }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Reads the timeline of a deploy. The status may be from the leader, which can be ahead of this server.
+pub(super) async fn read(app: &AppPage, deploy: DeployId) -> ApiResult<DeployTimeline> {
+    let ([name, env], id) = (app.names(), deploy.to_string());
+    let query = format!("at_least={}", app.status.event);
+    app.page.get(&routes::DEPLOY_TIMELINE, &[name, env, id.as_str()], &query).await
+}
+
+/// The bars with their axis and legend.
+pub(super) fn render(app: &AppPage, timeline: &DeployTimeline) -> Markup {
+    if timeline.bars.is_empty() {
+        return html! { p .none { "No instance has been started or stopped by this deploy." } };
+    }
+    let axis = Axis::new(timeline.from, timeline.to);
+    let occurs =
+        |name: &str| timeline.bars.iter().flat_map(|bar| &bar.phases).any(|phase| phase.name == name);
+    html! {
+        ol .deploy-bars { @for bar in &timeline.bars { (row(app, axis, bar)) } }
+        (axis.labels())
+        p .phases.note aria-hidden="true" {
+            @for (name, class) in PHASES { @if occurs(name) { span { i class=(class) {} " " (name) } } }
+        }
+        @if timeline.is_partial { p .note { "This deploy is too large to show whole. Its later steps are in the events." } }
+    }
+}
+
+fn row(app: &AppPage, axis: Axis, bar: &TimelineBar) -> Markup {
+    let text = |phase: &TimelinePhase| format!("{} {}", phase.name, span(phase.to.since(phase.from).as_ms()));
+    let class = |phase: &TimelinePhase| PHASES.iter().find(|it| it.0 == phase.name).map_or("idle", |it| it.1);
+    let at = bar.phases.last().map_or(axis.from, |phase| phase.from);
+    html! {
+        li data-instance=(bar.instance) {
+            span {
+                @if app.page.may(&routes::ENV_LOGS) {
+                    a href=(app.url(format!("/logs?process={}&at={}", bar.process, at.as_ms()))) { (bar.process) }
+                } @else { (bar.process) }
+                " " span .id title=(bar.instance) { (short(bar.instance)) } " "
+                span .note {
+                    @if bar.is_old { "old, release " (bar.release) ", " } @else if bar.is_task { "task, " }
+                    "on " (bar.node)
+                }
+                span .unseen { ": " (bar.phases.iter().map(text).collect::<Vec<_>>().join(", ")) }
+            }
+            svg height="14" aria-hidden="true" {
+                @for phase in &bar.phases {
+                    @let (left, width) = axis.place(phase);
+                    rect class=(class(phase)) x=(format!("{left:.1}%")) width=(format!("{width:.1}%")) height="14" {
+                        title { (text(phase)) }
+                    }
+                }
+            }
+            @if let Some(reason) = &bar.reason { p .note { (reason) } }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn axis_has_round_steps_and_shows_last_instant() {
+        let at = Timestamp::from_ms;
+        for (ms, step_ms, steps) in
+            [(0, 1000, 1), (12_300, 5000, 3), (300_000, 60_000, 5), (600_000_000, 172_800_000, 4)]
+        {
+            let axis = Axis::new(at(7), at(7 + ms));
+            assert_eq!((axis.step_ms, axis.steps), (step_ms, steps), "{ms}");
+        }
+        let phase = |from, to| TimelinePhase { name: "failed".to_owned(), from: at(from), to: at(to) };
+        let axis = Axis::new(at(0), at(4000));
+        assert_eq!(axis.place(&phase(1000, 3000)), (25.0, 50.0));
+        let (left, width) = axis.place(&phase(4000, 4000));
+        assert!(width >= WIDTH_MIN && left + width < 100.01, "{left} {width}");
+    }
+}
