@@ -3,7 +3,10 @@
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{StreamExt, future::BoxFuture, stream::BoxStream};
-use holdfast_api::{ClientError, Code, LeaseAnswer, NodeMessage, NodeRegistry, NodeSecrets};
+use holdfast_api::{
+    ClientError, Code, LeaseAnswer, NodeMessage, NodeRegistry, NodeSecrets,
+    graphs::{HostUsage, Measurements},
+};
 use holdfast_oci::{Chunks, ClusterImages, FetchError};
 use holdfast_types::{
     Digest, EnvId, InstanceId, Name, NamespacePath, VolumeId,
@@ -24,7 +27,7 @@ pub trait ControlLink: Send + Sync + 'static {
     ) -> Result<BoxStream<'static, Result<NodeMessage, ClientError>>, ClientError>;
 
     /// Reports that the node is alive, and its state.
-    async fn renew(&self, lease: &Lease) -> Result<LeaseAnswer, ClientError>;
+    async fn renew(&self, lease: &Lease, host: Option<HostUsage>) -> Result<LeaseAnswer, ClientError>;
 
     /// Sends reports of instances. Returns the highest confirmed sequence number of each instance.
     async fn report(&self, transitions: &[Transition]) -> Result<BTreeMap<InstanceId, u64>, ClientError>;
@@ -65,8 +68,8 @@ impl ControlLink for holdfast_api::NodeClient {
         Ok(self.agent_stream(held).await?.boxed())
     }
 
-    async fn renew(&self, lease: &Lease) -> Result<LeaseAnswer, ClientError> {
-        Self::renew(self, lease).await
+    async fn renew(&self, lease: &Lease, host: Option<HostUsage>) -> Result<LeaseAnswer, ClientError> {
+        self.renew_with(lease, &Measurements { host, traffic: None }).await
     }
 
     async fn report(&self, transitions: &[Transition]) -> Result<BTreeMap<InstanceId, u64>, ClientError> {

@@ -1,6 +1,7 @@
 //! Metrics on a loopback port, in the Prometheus text format. Read-only, bounded, optional.
 
 use crate::{dns, host::disk_pressure::Space, image::Pulls, instance::supervisor::Counts, logs::Delivery};
+use holdfast_api::graphs::HostUsage;
 use holdfast_rt::{Backoff, Clock, SystemClock, metrics::Page};
 use holdfast_types::{ByteSize, InstanceId, InstanceUsage, Name, Timestamp, volume::Condition};
 use std::{
@@ -34,6 +35,7 @@ pub(crate) struct Gauges {
     pub(crate) volume_room: ByteSize,
     /// Running instances, with their org, app, environment and process.
     pub(crate) usage: Vec<(InstanceId, [Name; 4], InstanceUsage)>,
+    pub(crate) host: Option<HostUsage>,
 }
 
 /// The metrics of the agent.
@@ -85,10 +87,25 @@ pub(crate) fn render(counts: &Counts, gauges: Gauges, deliveries: &[Arc<Delivery
     }
     let help = "Seconds since the last control plane response, or since startup if there was none.";
     page.gauge("control_age_seconds", help, format_args!("{:.3}", gauges.control_silent.as_secs_f64()));
+    host(&mut page, gauges.host);
     usage(&mut page, &gauges);
     volumes(&mut page, &gauges);
     logs(&mut page, deliveries);
     page.into_text()
+}
+
+/// What all programs of the host use, once it is measured.
+fn host(page: &mut Page, usage: Option<HostUsage>) {
+    let mut add = |name: &str, help: &str, value: fn(&HostUsage) -> f64| {
+        page.head(name, "gauge", help);
+        if let Some(usage) = &usage {
+            page.line(name, &[], value(usage));
+        }
+    };
+    add("host_memory_used_bytes", "Memory of the host that is not available.", |of| of.memory_bytes as f64);
+    add("host_memory_size_bytes", "All memory of the host.", |of| of.memory_size_bytes as f64);
+    add("host_cpu_used_cores", "Busy cores of the host.", |of| of.cpu_millicores as f64 / 1000.0);
+    add("host_cpu_cores", "All cores of the host.", |of| of.cores as f64);
 }
 
 /// The metrics of each running instance. Prometheus itself sets the label `instance`.

@@ -29,6 +29,7 @@ mod environments;
 mod events;
 pub mod exact_json;
 pub mod exec;
+pub mod graphs;
 mod images;
 mod instances;
 pub mod local_socket;

@@ -4,7 +4,7 @@
 use crate::{
     ClientError, ClientHeard, ClientWord, ConfigNews, ConfigNewsPage, EnrolRequest, Enrolled, LeaseAnswer,
     NodeMessage, NodeSecrets, NodeSecretsQuery, NodeStreamQuery, ReportAnswer, ReportRequest, WatchQuery,
-    client::Wire, node_server_selector::Servers, operation::PathParams, routes,
+    client::Wire, graphs::Measurements, node_server_selector::Servers, operation::PathParams, routes,
 };
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
@@ -21,6 +21,15 @@ use tokio::sync::watch;
 #[derive(Clone, Debug)]
 pub struct NodeClient {
     pub(crate) servers: Arc<Servers>,
+}
+
+/// The body of a renewal.
+#[derive(serde::Serialize)]
+struct Renewal<'a> {
+    #[serde(flatten)]
+    lease: &'a Lease,
+    #[serde(flatten)]
+    measurements: &'a Measurements,
 }
 
 impl NodeClient {
@@ -207,9 +216,21 @@ impl NodeClient {
     /// # Errors
     /// As any call.
     pub async fn renew(&self, lease: &Lease) -> Result<LeaseAnswer, ClientError> {
+        self.renew_with(lease, &Measurements::default()).await
+    }
+
+    /// The same, with measurements for graphs.
+    ///
+    /// # Errors
+    /// As any call.
+    pub async fn renew_with(
+        &self,
+        lease: &Lease,
+        measurements: &Measurements,
+    ) -> Result<LeaseAnswer, ClientError> {
         let wire = self.wire();
         let renewal = self.routine(&wire, Method::POST, routes::LEASE.path());
-        let renewal = renewal.timeout(self.servers.lease_timeout()).json(lease);
+        let renewal = renewal.timeout(self.servers.lease_timeout()).json(&Renewal { lease, measurements });
         let (answer, ()) = tokio::join!(wire.json(renewal), self.servers.try_failback());
         self.servers.record_renewal(&wire, &answer);
         if answer.is_err() {

@@ -1,7 +1,10 @@
 //! The edge's connection to the control plane. Traffic does not depend on it.
 
 use futures_util::{FutureExt, StreamExt, TryFutureExt, future::BoxFuture, stream::BoxStream};
-use holdfast_api::{ClientError, LeaseAnswer};
+use holdfast_api::{
+    ClientError, LeaseAnswer,
+    graphs::{Measurements, Traffic},
+};
 use holdfast_types::{
     Digest,
     plan::{CertifiedKey, EdgePlan, Lease},
@@ -17,7 +20,11 @@ pub trait ControlLink: Send + Sync + 'static {
     fn plans(&self, held: Held) -> BoxFuture<'_, Result<Plans, ClientError>>;
 
     /// Reports the state of the edge. The answer has the newest generation and the reserved ports.
-    fn renew(&self, lease: Lease) -> BoxFuture<'_, Result<LeaseAnswer, ClientError>>;
+    fn renew(
+        &self,
+        lease: Lease,
+        traffic: Option<Traffic>,
+    ) -> BoxFuture<'_, Result<LeaseAnswer, ClientError>>;
 
     /// Fetches certificates of the plan with their keys. Unknown ones are left out.
     fn certificates(
@@ -36,8 +43,12 @@ impl ControlLink for holdfast_api::NodeClient {
         self.edge_stream(held).map_ok(StreamExt::boxed).boxed()
     }
 
-    fn renew(&self, lease: Lease) -> BoxFuture<'_, Result<LeaseAnswer, ClientError>> {
-        async move { Self::renew(self, &lease).await }.boxed()
+    fn renew(
+        &self,
+        lease: Lease,
+        traffic: Option<Traffic>,
+    ) -> BoxFuture<'_, Result<LeaseAnswer, ClientError>> {
+        async move { self.renew_with(&lease, &Measurements { host: None, traffic }).await }.boxed()
     }
 
     fn certificates(

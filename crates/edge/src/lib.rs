@@ -46,6 +46,7 @@ mod relay;
 mod routing_table;
 mod signal;
 mod sticky;
+mod traffic;
 mod trusted_proxies;
 mod udp;
 

@@ -11,6 +11,7 @@ use crate::{
     listener,
     plan_store::{Accepted, PlanStore, Refused},
     ports::Reserved,
+    traffic::Reported,
     udp,
 };
 use futures_util::StreamExt;
@@ -274,6 +275,7 @@ pub async fn renew_lease(shared: Arc<Shared>, link: Arc<dyn ControlLink>, reopen
     let mut others = [BTreeSet::new(), BTreeSet::new()];
     let mut backoff = Backoff::link();
     let mut regular = Instant::now();
+    let mut reported = Reported::default();
     loop {
         let due = tokio::select! {
             biased;
@@ -291,7 +293,8 @@ pub async fn renew_lease(shared: Arc<Shared>, link: Arc<dyn ControlLink>, reopen
         if !due && confirmed.as_ref() == Some(&lease) {
             continue;
         }
-        let failure = match timeout(limits::LEASE_SUSPECT.into(), link.renew(lease.clone())).await {
+        let traffic = due.then(|| reported.advance(&shared.active.table(), shared.active.now_ms()));
+        let failure = match timeout(limits::LEASE_SUSPECT.into(), link.renew(lease.clone(), traffic)).await {
             Ok(Ok(answer)) => {
                 // Renewals for changes must not keep putting off the look at other programs' ports.
                 let next = Instant::now() + answer.pause();

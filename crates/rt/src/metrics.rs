@@ -19,8 +19,8 @@ use tokio::{
 const METRICS_REQUESTS: usize = 8;
 /// The content type of [`Page`].
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
-/// Upper bounds of the histogram buckets, in seconds.
-const BUCKETS: [f64; 14] =
+/// Upper bounds of the histogram buckets, in seconds. Edges and servers of all versions must agree on them for graphs.
+pub const BUCKETS: [f64; 14] =
     [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 /// Maximum time for a request and its response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -39,6 +39,11 @@ impl Histogram {
         let bucket = BUCKETS.iter().position(|bound| time.as_secs_f64() <= *bound).unwrap_or(BUCKETS.len());
         self.buckets[bucket].fetch_add(1, Relaxed);
         self.micros.fetch_add(u64::try_from(time.as_micros()).unwrap_or(u64::MAX), Relaxed);
+    }
+
+    /// The durations in each bucket, not cumulative.
+    pub fn counts(&self) -> impl Iterator<Item = u64> {
+        self.buckets.iter().map(|count| count.load(Relaxed))
     }
 }
 

@@ -81,7 +81,7 @@ impl Inner {
         let current = async {
             let (mut plans, mut newest) = (self.plan.subscribe(), None);
             loop {
-                match self.link.renew(&self.lease(None)).await {
+                match self.link.renew(&self.lease(None), None).await {
                     Ok(answer) if newest.is_none() => {
                         newest = Some(answer.generation);
                         if self.generation() < answer.generation {
@@ -177,7 +177,8 @@ impl Inner {
             };
             let new_images = (!sent.as_ref().is_some_and(is_known)).then_some(images);
             let lease = self.lease(new_images.clone());
-            let pause = match self.link.renew(&lease).await {
+            let host = *self.host_usage.lock();
+            let pause = match self.link.renew(&lease, host).await {
                 Ok(answer) => {
                     // After a cut the stream waits for timeouts, while instances may run that were replaced.
                     if !backoff.is_new() && answer.generation > self.generation() {

@@ -2,7 +2,7 @@
 
 use super::{AGENT_RECONCILE, Inner};
 use crate::{
-    host::disk_pressure,
+    host::{disk_pressure, usage::Meter},
     image::Evict,
     network::firewall::{AddressMonitor, RulesetMonitor},
     process::helper::Helper,
@@ -119,9 +119,12 @@ impl Inner {
         }
     }
 
-    /// Measures what running instances use, and counts new out-of-memory kills.
+    /// Measures what the host and its running instances use, and counts new out-of-memory kills.
     pub(super) async fn measure_usage(self: Arc<Self>) {
+        let mut meter = Meter::default();
         loop {
+            let host = meter.measure();
+            *self.host_usage.lock() = host;
             sleep(USAGE_INTERVAL.into()).await;
             let own = Arc::clone(&self);
             let measure = move || {

@@ -129,6 +129,7 @@ struct Inner {
     deliveries: Vec<Arc<Delivery>>,
     /// When the control plane answered last; at first the start of the agent.
     last_answer: Mutex<Instant>,
+    host_usage: Mutex<Option<holdfast_api::graphs::HostUsage>>,
 }
 
 /// A host agent that is ready to run.
@@ -161,8 +162,7 @@ impl Agent {
         make_dirs(disk.as_ref(), &paths)?;
         let plans = PlanStore::open(Arc::clone(&disk), &config.data_dir, config.node, &config.cluster)?;
         let plan = plans.current().cloned();
-        let secrets =
-            Arc::new(Secrets::open(&disk, &paths, config.node, plan.as_deref(), Arc::clone(&link))?);
+        let secrets = Arc::new(Secrets::open(&disk, &paths, config.node, plan.as_deref(), link.clone())?);
         let journal = Journal::open(Arc::clone(&disk), &config.data_dir, SystemClock.now())?;
         plan.iter().for_each(|plan| journal.report_to(plan, SystemClock.now()));
         let metrics = bind_metrics(config.metrics).await?;
@@ -210,6 +210,7 @@ impl Agent {
             reopen_stream: Notify::new(),
             silent_hosts: SilentHosts::default(),
             last_answer: Mutex::new(Instant::now()),
+            host_usage: Mutex::default(),
         };
         Ok(Self { inner: Arc::new(inner), metrics, _lock: lock })
     }
@@ -443,6 +444,7 @@ impl Inner {
         };
         let gauges = metrics::Gauges {
             usage: self.usage().into_iter().filter_map(named).collect(),
+            host: *self.host_usage.lock(),
             running: self.running().len(),
             supervised: self.supervised.lock().len(),
             generation: self.generation().get(),

@@ -11,13 +11,14 @@ pub fn capacity() -> Capacity {
     let known = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     Capacity {
-        memory: available(total_memory(&known)),
+        memory: available(meminfo_bytes(&known, "MemTotal:")),
         cpu: MilliCpu::new(u32::try_from(cores).unwrap_or(u32::MAX / 1000).saturating_mul(1000)),
     }
 }
 
-fn total_memory(meminfo: &str) -> u64 {
-    let line = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"));
+/// A field of `/proc/meminfo`; 0 if it is missing.
+pub(super) fn meminfo_bytes(meminfo: &str, field: &str) -> u64 {
+    let line = meminfo.lines().find_map(|line| line.strip_prefix(field));
     let kib = line.and_then(|rest| rest.trim().trim_end_matches(" kB").parse::<u64>().ok());
     kib.unwrap_or(0).saturating_mul(1024)
 }
@@ -33,7 +34,7 @@ mod tests {
 
     #[test]
     fn reserves_memory_for_system() {
-        let total = total_memory("MemFree: 1 kB\nMemTotal:       16777216 kB\n");
+        let total = meminfo_bytes("MemFree: 1 kB\nMemTotal:       16777216 kB\n", "MemTotal:");
         assert_eq!(total, 16 << 30);
         assert_eq!(available(total), ByteSize::from_mib(15 * 1024 - 256));
         assert_eq!(available(0), ByteSize::from_bytes(0));

@@ -191,7 +191,11 @@ impl ControlLink for Arc<Control> {
         Ok(futures_util::stream::select(plans.boxed(), log_requests.boxed()).boxed())
     }
 
-    async fn renew(&self, lease: &Lease) -> Result<LeaseAnswer, ClientError> {
+    async fn renew(
+        &self,
+        lease: &Lease,
+        _: Option<holdfast_api::graphs::HostUsage>,
+    ) -> Result<LeaseAnswer, ClientError> {
         self.check()?;
         self.leases.lock().push(lease.clone());
         Ok(LeaseAnswer {

@@ -2,7 +2,7 @@
 //! themselves, and clients that check which backend they reached.
 
 use futures_util::{FutureExt, StreamExt, future::BoxFuture};
-use holdfast_api::{ClientError, LeaseAnswer};
+use holdfast_api::{ClientError, LeaseAnswer, graphs::Traffic};
 use holdfast_edge::{Config, ControlLink, Edge, Handle, Plans};
 use holdfast_rt::RealDisk;
 use holdfast_types::{
@@ -46,6 +46,7 @@ pub async fn until(what: &str, mut condition: impl FnMut() -> bool) {
 pub struct Control {
     plan: watch::Sender<Option<EdgePlan>>,
     pub leases: Mutex<Vec<Lease>>,
+    pub traffic: Mutex<Vec<Traffic>>,
     /// The response to leases.
     pub reserved: Mutex<Option<BTreeSet<u16>>>,
     pub server_names: Mutex<Option<BTreeSet<holdfast_types::HostName>>>,
@@ -63,6 +64,7 @@ impl Control {
         Arc::new(Self {
             plan: watch::Sender::new(None),
             leases: Mutex::default(),
+            traffic: Mutex::default(),
             reserved: Mutex::default(),
             server_names: Mutex::default(),
             instance_sources: Mutex::default(),
@@ -136,12 +138,17 @@ impl ControlLink for ToControl {
         .boxed()
     }
 
-    fn renew(&self, lease: Lease) -> BoxFuture<'_, Result<LeaseAnswer, ClientError>> {
+    fn renew(
+        &self,
+        lease: Lease,
+        traffic: Option<Traffic>,
+    ) -> BoxFuture<'_, Result<LeaseAnswer, ClientError>> {
         async move {
             if !self.0.up.load(SeqCst) {
                 return Err(unreachable("the control plane is away"));
             }
             self.0.leases.lock().expect("not poisoned").push(lease);
+            self.0.traffic.lock().expect("not poisoned").extend(traffic);
             let newest = self.0.plan.borrow().as_ref().map_or(Generation::ZERO, |plan| plan.generation);
             Ok(LeaseAnswer {
                 generation: newest,

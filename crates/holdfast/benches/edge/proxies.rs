@@ -286,7 +286,11 @@ impl holdfast_edge::ControlLink for Fixed {
         async { Ok(stream::iter([Ok(self.0.clone())]).chain(stream::pending()).boxed()) }.boxed()
     }
 
-    fn renew(&self, _: Lease) -> BoxFuture<'_, Result<LeaseAnswer, ClientError>> {
+    fn renew(
+        &self,
+        _: Lease,
+        _: Option<holdfast_api::graphs::Traffic>,
+    ) -> BoxFuture<'_, Result<LeaseAnswer, ClientError>> {
         std::future::pending().boxed()
     }
 

@@ -41,6 +41,13 @@ async fn routes_each_request_on_connection_by_host_and_path() {
     let labels = format!("route=\"{}\",host=\"a.shop.test/api\"", holdfast_types::RouteId::from_u128(2));
     assert_eq!(site.edge.metric(&format!("holdfast_edge_http_requests_total{{{labels},class=\"2xx\"}}")), 4);
     assert_eq!(site.edge.metric(&format!("holdfast_edge_http_response_seconds_count{{{labels}}}")), 4);
+    until("leases have reported each request once", || {
+        let (all, id) =
+            (site.control.traffic.lock().expect("not poisoned"), holdfast_types::RouteId::from_u128(2));
+        let counted = all.iter().filter_map(|traffic| traffic.routes.get(&id));
+        counted.map(|it| it.requests + it.latency.iter().sum::<u64>()).sum::<u64>() == 4 + 4
+    })
+    .await;
 }
 
 #[tokio::test]

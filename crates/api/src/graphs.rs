@@ -1,0 +1,168 @@
+//! Graphs of usage and traffic, and the measurements that nodes send for them.
+
+use holdfast_types::{InstanceId, RouteId, Timestamp};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use utoipa::ToSchema;
+
+/// How far back a graph goes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum GraphRange {
+    /// The last hour.
+    #[default]
+    Hour,
+    /// The last 24 hours.
+    Day,
+    /// The last 7 days.
+    Week,
+}
+
+impl GraphRange {
+    /// All of them, the shortest first.
+    pub const ALL: [Self; 3] = [Self::Hour, Self::Day, Self::Week];
+
+    /// The time that one point covers: a multiple of that of the shorter ranges.
+    pub const fn step_ms(self) -> u64 {
+        match self {
+            Self::Hour => 10_000,
+            Self::Day => 300_000,
+            Self::Week => 3_600_000,
+        }
+    }
+
+    /// The points of a line.
+    pub const fn points(self) -> u64 {
+        match self {
+            Self::Hour => 360,
+            Self::Day => 288,
+            Self::Week => 168,
+        }
+    }
+}
+
+/// The query of graphs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct GraphQuery {
+    /// How far back they go.
+    pub range: GraphRange,
+    /// Only this instance of the environment.
+    pub instance: Option<InstanceId>,
+    /// Only this route of the environment, by its name in [`GraphSet::routes`].
+    pub route: Option<String>,
+}
+
+/// Graphs with one time axis.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct GraphSet {
+    /// When the first point begins.
+    pub start: Timestamp,
+    /// The time that one point covers. Sizes are the peak in it, all else is the average.
+    pub step_ms: u64,
+    /// The graphs; those of one route follow each other.
+    pub graphs: Vec<Graph>,
+    /// The newest deploys in the range, oldest first.
+    pub deploys: Vec<DeployMark>,
+    /// The names of all routes. Only the first few have graphs, unless `?route` names one.
+    pub routes: Vec<String>,
+    /// Why new samples are not stored.
+    pub warning: Option<String>,
+}
+
+/// One graph.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct Graph {
+    /// What it shows, such as `Memory` or `Latency`.
+    pub title: String,
+    /// The name of its route.
+    pub route: Option<String>,
+    /// The unit of its values.
+    pub unit: GraphUnit,
+    /// Its lines. Those without any sample are left out.
+    pub lines: Vec<GraphLine>,
+}
+
+/// The unit of a graph.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum GraphUnit {
+    /// Bytes.
+    Bytes,
+    /// Processor cores.
+    Cores,
+    /// Events per second.
+    PerSecond,
+    /// Seconds.
+    Seconds,
+}
+
+/// One line of a graph.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct GraphLine {
+    /// A process, a percentile, or what else it shows.
+    pub name: String,
+    /// One value per step; null where nothing was measured.
+    pub values: Vec<Option<f64>>,
+    /// The cap or size at the same times; empty if there is none.
+    pub limits: Vec<Option<f64>>,
+}
+
+/// The start of a deploy.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DeployMark {
+    /// When.
+    pub at: Timestamp,
+    /// The number of its release; 0 if that is no longer kept.
+    pub release: u64,
+    /// Whether it failed.
+    pub is_failed: bool,
+}
+
+/// What a node sends with its lease, in the same object. Older nodes send none, and older servers ignore them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Measurements {
+    /// Agents only.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub host: Option<HostUsage>,
+    /// Edges only.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub traffic: Option<Traffic>,
+}
+
+/// What all programs of a host use.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HostUsage {
+    /// All memory but `MemAvailable`, as `free` counts.
+    pub memory_bytes: u64,
+    /// All memory.
+    pub memory_size_bytes: u64,
+    /// Thousandths of a core, between the last two measurements.
+    pub cpu_millicores: u64,
+    /// Its cores.
+    pub cores: u64,
+}
+
+/// What an edge has served since its previous lease. Differences, so that a restart or a lost lease changes no rate.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Traffic {
+    /// The time that it covers.
+    pub interval_ms: u64,
+    /// The routes that were used.
+    pub routes: BTreeMap<RouteId, RouteTraffic>,
+}
+
+/// The traffic of one route.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RouteTraffic {
+    /// Requests of an HTTP route, connections of others.
+    pub requests: u64,
+    /// Those with a status of 5xx, also from the edge itself; connections that no backend accepted.
+    pub errors: u64,
+    /// Responses in each bucket of `holdfast_edge_http_response_seconds`, not cumulative.
+    pub latency: Vec<u64>,
+}
