@@ -226,7 +226,7 @@ fn single_dashboard_has_valid_expressions() {
             assert_eq!(panel["datasource"]["uid"], "${datasource}", "any data source can be chosen: {panel}");
         }
     }
-    assert_eq!(rows, ["Overview", "Cluster", "Edges", "Agents", "Volumes"]);
+    assert_eq!(rows, ["Overview", "Cluster", "Edges", "Agents", "Volumes", "Apps and hosts"]);
     // Wrap the expressions in recording rules, so that promtool parses them.
     let mut rules = "groups:\n  - name: dashboard\n    rules:\n".to_owned();
     for (nth, (_, expr)) in expressions().iter().enumerate() {
