@@ -16,6 +16,7 @@ mod core;
 pub mod encryption;
 #[cfg(test)]
 mod fixtures;
+pub mod graphs;
 mod heartbeats;
 mod http;
 mod images;

@@ -9,6 +9,7 @@ use crate::{
     console_host,
     core::{Answer, Core, StartError, reconciler},
     encryption::{Keyring, Source},
+    graphs::Graphs,
     http::{self, Listener, serve::Transport, sessions::providers},
     images::{PushedImages, Store},
     peer::{ApiCertificates, CaError, Identity, host_of},
@@ -268,7 +269,9 @@ impl Server {
         let names = self.config.names();
         let webhooks = Webhooks::new(self.config.webhooks, self.config.egress.clone());
         let images = Store::open(self.cluster.data_dir().join("registry"));
+        let graphs = Graphs::new(self.cluster.data_dir().join("graphs"));
         let options = http::Options {
+            graphs: graphs.clone(),
             image_store: Some(images.clone()),
             cluster: Some(self.cluster.clone()),
             audit: audit.clone(),
@@ -295,7 +298,9 @@ impl Server {
         }
         let pushed = PushedImages { store: images.clone(), cluster: Some(cluster.clone()) };
         parts.spawn(pushed.run(core.clone(), stop.clone()));
-        let services = Services { core: core.clone(), router: router.clone(), audit, backups, images };
+        parts.spawn(graphs.clone().run(core.clone(), cluster.clone(), stop.clone()));
+        let services =
+            Services { core: core.clone(), router: router.clone(), audit, backups, images, graphs };
         cluster.spawn_listeners(&mut parts, certificates.clone(), &router, &stop, &self.stop_peers);
         cluster.start_services(services);
         spawn_member(&mut parts, &cluster, &core, names, &stop);
@@ -309,11 +314,7 @@ impl Server {
             Some(ended) = parts.join_next() => Some(("a reconciler or the HTTP server", ended)),
         };
         stop.cancel();
-        while let Some(part) = parts.join_next().await {
-            if let Err(error) = part {
-                tracing::error!(%error, "a part of the server failed");
-            }
-        }
+        join_all(parts).await;
         // After HTTP, so that all accepted requests are answered and recorded. Forwarded requests that are refused from
         // here on are recorded by the members that forward them.
         cluster.stop_services().await;
@@ -327,6 +328,14 @@ impl Server {
         let Some((part, ended)) = ended else { return Ok(()) };
         let why = ended.err().map_or("no shutdown was requested".to_owned(), |error| error.to_string());
         Err(ServerError::Ended { part, why })
+    }
+}
+
+async fn join_all(mut parts: JoinSet<()>) {
+    while let Some(part) = parts.join_next().await {
+        if let Err(error) = part {
+            tracing::error!(%error, "a part of the server failed");
+        }
     }
 }
 

@@ -111,6 +111,9 @@ operations! {
         write("/v1/orgs/{org}/apps/{app}/envs/{env}/runs/{run}/confirm", Deploy);
     /// Explain the state of an environment
     EXPLAIN: One<Explanation> = one("/v1/orgs/{org}/apps/{app}/envs/{env}/explain").by_leader_first();
+    /// Get the graphs of an environment, or of one of its instances or routes
+    ENV_GRAPHS: One<crate::graphs::GraphSet> =
+        one("/v1/orgs/{org}/apps/{app}/envs/{env}/graphs").query(&["range", "instance", "route"]).by_leader_first();
     /// List secret names and the version that each instance has
     SECRETS: One<SecretsStatus> = one("/v1/orgs/{org}/apps/{app}/envs/{env}/secrets");
     /// Set and unset secrets atomically; app and environment are created if they are new
@@ -132,6 +135,9 @@ operations! {
     VOLUME_CREATE: Write<crate::VolumeRequest> = write("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes", Deploy);
     /// Get a volume with its snapshots and backups
     VOLUME: One<crate::VolumeRow> = one("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes/{volume}").by_leader();
+    /// Get the graph of a volume's usage
+    VOLUME_GRAPHS: One<crate::graphs::GraphSet> =
+        one("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes/{volume}/graphs").query(&["range"]).by_leader_first();
     /// Grow a volume
     VOLUME_GROW: Write<crate::VolumeGrowRequest> =
         write("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes/{volume}/grow", Deploy);
@@ -238,6 +244,9 @@ operations! {
     /// A part of an image in the node's plan
     NODE_BLOB: Text =
         text("/v1/node/images/{org}/{app}/{digest}", Node, "application/octet-stream").query(&["from"]);
+    /// Get the graphs of a node's memory and CPU
+    NODE_GRAPHS: One<crate::graphs::GraphSet> =
+        get("/v1/nodes/{node}/graphs", May(ReadServer)).query(&["range"]).by_leader_first();
     /// Drain a node
     NODE_DRAIN: Order = order("/v1/nodes/{node}/drain", Operate);
     /// Change the labels or the drain limit of a node

@@ -111,6 +111,7 @@ pub(crate) struct Services {
     /// None if this server makes no backups, whatever is configured.
     pub(crate) backups: Option<Backups>,
     pub(crate) images: crate::images::Store,
+    pub(crate) graphs: crate::graphs::Graphs,
 }
 
 impl fmt::Debug for Cluster {

@@ -8,6 +8,7 @@ use super::{LEADER_TRANSFER_TIMEOUT, PEER_MESSAGE};
 use crate::{
     audit::JournalRequest,
     core::{Core, RebuildResult},
+    graphs,
     images::{PeerRequest, PeerResponse, PushedImages},
     peer::PEER_JOIN_TIMEOUT,
     peer::{AdmissionError, Membership, RequestHandler},
@@ -97,6 +98,9 @@ impl Cluster {
                     PushedImages { store: self.services()?.images.clone(), cluster: Some(self.clone()) };
                 images.answer(request).await.map(RpcResponse::Images)
             }
+            RpcRequest::Graphs(request) => {
+                self.services()?.graphs.answer(request).await.map(RpcResponse::Graphs)
+            }
             RpcRequest::VerifyViews => {
                 let core = &self.services()?.core;
                 core.verify_views(VIEW_VERIFY_TIMEOUT).await.map(RpcResponse::Views)
@@ -136,6 +140,21 @@ impl Cluster {
         let member = self.log().status().members.remove(&to).ok_or("is no longer a member")?;
         match self.call(to, &member, &RpcRequest::Images(request), timeout).await {
             Ok(RpcResponse::Images(answer)) => Ok(answer),
+            Ok(other) => Err(other.unexpected().to_string()),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    /// Asks another member for frames of graphs.
+    pub(crate) async fn ask_for_graphs(
+        &self,
+        to: NodeId,
+        request: graphs::PeerRequest,
+        timeout: Duration,
+    ) -> Result<graphs::PeerResponse, String> {
+        let member = self.log().status().members.remove(&to).ok_or("is no longer a member")?;
+        match self.call(to, &member, &RpcRequest::Graphs(request), timeout).await {
+            Ok(RpcResponse::Graphs(answer)) => Ok(answer),
             Ok(other) => Err(other.unexpected().to_string()),
             Err(error) => Err(error.to_string()),
         }
@@ -257,7 +276,8 @@ mod tests {
         };
         let router = Router::new().route("/", get(slow));
         let images = crate::ImageStore::open(dir.path().join("registry"));
-        cluster.start_services(Services { core, router, audit: Audit::default(), backups: None, images });
+        let (audit, graphs) = (Audit::default(), graphs::Graphs::default());
+        cluster.start_services(Services { core, router, audit, backups: None, images, graphs });
         let send = || {
             let (method, uri, by) = ("GET".to_owned(), "/".to_owned(), NodeId::from_u128(7));
             let request = HttpRequest { method, uri, headers: Vec::new(), body: Bytes::new(), by };

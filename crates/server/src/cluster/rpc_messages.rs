@@ -4,7 +4,7 @@
 //! message is refused.
 
 use super::report::MemberReport;
-use crate::{audit::JournalRequest, core::RebuildResult, images};
+use crate::{audit::JournalRequest, core::RebuildResult, graphs, images};
 use bytes::Bytes;
 use holdfast_log::cluster::{Answer, Member, Question, TransportError};
 use holdfast_types::{Epoch, NodeId};
@@ -75,6 +75,8 @@ pub(super) enum RpcRequest {
     Images(images::PeerRequest),
     /// List the URLs of your API.
     ApiAddresses,
+    /// About the frames of graphs.
+    Graphs(graphs::PeerRequest),
 }
 
 /// A response of another member.
@@ -104,6 +106,8 @@ pub(super) enum RpcResponse {
     Images(images::PeerResponse),
     /// The URLs of its API, with fingerprints.
     ApiAddresses(Vec<String>),
+    /// Frames of graphs.
+    Graphs(graphs::PeerResponse),
 }
 
 impl RpcResponse {
@@ -121,6 +125,7 @@ impl RpcResponse {
             Self::Views(_) => "views",
             Self::Images(_) => "images",
             Self::ApiAddresses(_) => "API addresses",
+            Self::Graphs(_) => "graphs",
         }
     }
 

@@ -71,6 +71,7 @@ use crate::{
     cluster::{Cluster, log_sizes::LogSizes},
     config::change_feed::ChangeFeed,
     core::Core,
+    graphs::Graphs,
     images::{PushedImages, Store},
     webhooks::{self, Webhooks},
 };
@@ -104,6 +105,8 @@ pub struct Options {
     pub registries: Registries,
     /// Where pushed images are kept. Without it none can be pushed.
     pub image_store: Option<Store>,
+    /// Where graphs are kept.
+    pub graphs: Graphs,
     /// The most streams and long polls of users and programs at a time.
     pub streams: usize,
     /// None for a log without members.
@@ -142,6 +145,7 @@ impl Default for Options {
             egress: Policy::default(),
             registries: Policy::default().into(),
             image_store: None,
+            graphs: Graphs::default(),
             streams: STREAMS,
             cluster: None,
             node_streams: NODE_STREAMS,
@@ -166,6 +170,7 @@ pub struct Shared {
     pub(crate) images: Images,
     pub(crate) registries: Registries,
     pushed_images: Option<PushedImages>,
+    pub(crate) graphs: Graphs,
     pub(crate) resolved_images: ResolvedImages,
     pub(crate) log_relay: LogRelay,
     pub(crate) confirmations: confirmation::Confirmations,
@@ -239,6 +244,7 @@ pub(crate) fn shared(core: Core, options: Options) -> Http {
         pushed_images: options
             .image_store
             .map(|store| PushedImages { store, cluster: options.cluster.clone() }),
+        graphs: options.graphs,
         cluster: options.cluster,
         images: options.images.unwrap_or_else(|| image_resolver::from_registries(options.registries.clone())),
         registries: options.registries,

@@ -15,6 +15,7 @@ mod environments;
 mod events;
 mod exec;
 mod grants;
+mod graphs;
 mod images;
 mod instances;
 mod logs;
@@ -76,6 +77,7 @@ handlers! {
     RUN_STOP: write(tasks::stop),
     RUN_CONFIRM: write(tasks::confirm),
     EXPLAIN: read(environments::explain),
+    ENV_GRAPHS: read(graphs::of_env),
     SECRETS: read(secrets::list),
     SECRETS_SET: write(secrets::set),
     SECRETS_VERSIONS: read(secrets::versions),
@@ -84,6 +86,7 @@ handlers! {
     VOLUMES: read(volumes::list),
     VOLUME_CREATE: write(volumes::create),
     VOLUME: read(volumes::show),
+    VOLUME_GRAPHS: read(graphs::of_volume),
     VOLUME_GROW: write(volumes::grow),
     VOLUME_ATTACH: write(volumes::attach),
     VOLUME_DETACH: write(volumes::detach),
@@ -128,6 +131,7 @@ handlers! {
     IMAGE_PUSH: custom(pushed_images::push),
     IMAGE_TAGS: custom(pushed_images::tags),
     NODE_BLOB: custom(pushed_images::of_node),
+    NODE_GRAPHS: read(graphs::of_node),
     NODE_DRAIN: write(nodes::drain),
     NODE_SETTINGS: write(nodes::configure),
     NODE_ACTIVATE: write(nodes::activate),

@@ -6,7 +6,7 @@ use crate::{
     resources::nodes::plans,
 };
 use axum::extract::State;
-use holdfast_api::{Code, LeaseAnswer, ReportAnswer, ReportRequest};
+use holdfast_api::{Code, LeaseAnswer, ReportAnswer, ReportRequest, graphs::Measurements};
 use holdfast_domain::{Command, InstanceCommand, hosts};
 use holdfast_types::{
     HostPattern, InstanceId, NodeId, limits,
@@ -35,6 +35,9 @@ pub(crate) async fn lease(
     }
     let identity = http.core.cluster_id();
     http.core.heartbeats().record_lease(node, &lease, now, LogRef { state: &state, identity: &identity });
+    // Measurements that cannot be read must not cost a node its lease.
+    let measurements: Measurements = serde_json::from_slice(&request.body).unwrap_or_default();
+    http.graphs.record(&http.core, &state, node, &lease, &measurements);
     let generation = plans::newest(&state, node, lease.role).unwrap_or_default();
     let servers = http.api_addresses(if lease.format >= Some(PROBING_FORMAT) { usize::MAX } else { 1 });
     let is_edge = lease.role == NodeRole::Edge;

@@ -1,0 +1,112 @@
+//! Turns the leases of one step into a frame.
+//!
+//! Invariant: a node writes only the series of what the log has placed on it, and an edge those of routes that exist.
+
+use super::frame::{Frame, Key, Row, Series};
+use holdfast_api::graphs::{GraphRange, Measurements, Traffic};
+use holdfast_domain::State;
+use holdfast_rt::metrics::BUCKETS;
+use holdfast_types::{
+    NodeId, Timestamp,
+    plan::{Lease, NodeRole},
+};
+use std::collections::BTreeMap;
+
+/// Samples that have waited this long for a hanging disk are dropped: they would be shown at a wrong time.
+const WAIT_MAX_MS: u64 = 3 * GraphRange::Hour.step_ms();
+
+/// The samples since the last frame.
+#[derive(Debug, Default)]
+pub(super) struct Recorder {
+    since: Option<Timestamp>,
+    nodes: BTreeMap<NodeId, Samples>,
+}
+
+/// What one node has reported.
+#[derive(Debug, Default)]
+pub(super) struct Samples {
+    rows: Frame,
+    /// The time in which the rows of routes were counted.
+    traffic_ms: u64,
+}
+
+impl Samples {
+    /// Those of one lease.
+    pub(super) fn of(state: &State, node: NodeId, lease: &Lease, measurements: &Measurements) -> Self {
+        match (lease.role, &measurements.traffic) {
+            _ if state.is_disabled(node) => Self::default(),
+            (NodeRole::Agent, _) => Self { rows: usage(state, node, lease, measurements), traffic_ms: 0 },
+            (NodeRole::Edge, Some(traffic)) if traffic.interval_ms > 0 => {
+                Self { rows: routes(state, traffic), traffic_ms: traffic.interval_ms }
+            }
+            (NodeRole::Edge, _) => Self::default(),
+        }
+    }
+}
+
+impl Recorder {
+    pub(super) fn record(&mut self, node: NodeId, samples: Samples, now: Timestamp) {
+        if now.since(*self.since.get_or_insert(now)).as_ms() > WAIT_MAX_MS {
+            *self = Self { since: Some(now), nodes: BTreeMap::new() };
+        }
+        let known = self.nodes.entry(node).or_default();
+        known.traffic_ms = known.traffic_ms.saturating_add(samples.traffic_ms);
+        for (key, row) in samples.rows {
+            known.rows.entry(key).or_default().merge(&row);
+        }
+    }
+
+    /// Adds up the peaks and averages of all nodes.
+    pub(super) fn into_frame(self, state: &State) -> Frame {
+        let mut frame = Frame::new();
+        // Edges name only the routes that were used. While no edge reports, all have a gap.
+        if self.nodes.values().any(|node| node.traffic_ms > 0) {
+            for (id, route) in &state.routes {
+                let key = Key { owner: route.env.as_u128(), series: Series::Route(*id) };
+                frame.insert(key, Row::new([0; 2], Vec::new()));
+            }
+        }
+        for Samples { rows, traffic_ms } in self.nodes.into_values() {
+            for (key, row) in rows {
+                let weight = if matches!(key.series, Series::Route(_)) { traffic_ms } else { row.samples };
+                frame.entry(key).or_default().add(&row, weight);
+            }
+        }
+        frame
+    }
+}
+
+/// Processes are added up lease by lease, so that an instance and its successor count together only while both run.
+fn usage(state: &State, node: NodeId, lease: &Lease, measurements: &Measurements) -> Frame {
+    let mut rows = Frame::new();
+    let mut add = |owner: u128, series: Series, row: &Row| {
+        rows.entry(Key { owner, series }).or_default().add(row, 1);
+    };
+    if let Some(host) = measurements.host {
+        let cpu = vec![host.cpu_millicores, host.cores.saturating_mul(1000)];
+        add(node.as_u128(), Series::Host, &Row::new([host.memory_bytes, host.memory_size_bytes], cpu));
+    }
+    for (id, instance) in state.instances_on(node) {
+        let Some(usage) = lease.usage.get(&id) else { continue };
+        let row = Row::new([usage.memory_bytes, usage.memory_limit_bytes], vec![usage.cpu_millicores]);
+        add(instance.env.as_u128(), Series::Instance(id), &row);
+        add(instance.env.as_u128(), Series::Process(instance.process.clone()), &row);
+    }
+    for (id, volume) in state.volumes.on_node(node) {
+        let Some(usage) = lease.volumes.as_ref().and_then(|all| all.usage.get(&id)) else { continue };
+        let row = Row::new([usage.used.bytes(), volume.size.bytes()], Vec::new());
+        add(volume.env.as_u128(), Series::Volume(id), &row);
+    }
+    rows
+}
+
+/// Counts are scaled so that dividing them by milliseconds gives thousandths per second.
+fn routes(state: &State, traffic: &Traffic) -> Frame {
+    let rows = traffic.routes.iter().filter_map(|(id, counted)| {
+        let key = Key { owner: state.routes.get(id)?.env.as_u128(), series: Series::Route(*id) };
+        let latency = counted.latency.iter().copied().take(BUCKETS.len() + 1);
+        let counts = [counted.requests, counted.errors].into_iter().chain(latency);
+        Some((key, Row::new([0; 2], counts.map(|count| count.saturating_mul(1_000_000)).collect())))
+    });
+    rows.collect()
+}
