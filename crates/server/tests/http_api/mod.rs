@@ -11,6 +11,7 @@ mod config;
 mod config_rollouts;
 mod console;
 mod console_deploys;
+mod console_graphs;
 mod events;
 mod exec;
 mod fake_oidc_provider;
