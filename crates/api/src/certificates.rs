@@ -86,6 +86,20 @@ pub struct CertificateDetails {
     pub not_after: Timestamp,
 }
 
+/// Which certificates of an org.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CertificatesQuery {
+    /// Only names whose certificate is missing, expiring or expired, or whose last order has failed.
+    #[serde(default)]
+    pub failing: bool,
+    /// The `next` of the page before.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<String>,
+    /// At most this many rows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limit: Option<usize>,
+}
+
 /// How an edge asks for certificates.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeCertificatesQuery {

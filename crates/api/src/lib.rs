@@ -38,6 +38,7 @@ mod node_client;
 mod node_server_selector;
 mod nodes;
 pub mod operation;
+mod org_status;
 mod orgs;
 mod overlay;
 pub mod pagination;
@@ -70,8 +71,8 @@ pub use backups::{
     ArchiveRow, BackupAsked, BackupFailure, BackupRow, BackupStatus, RecoveryStatus, StoredVolume,
 };
 pub use certificates::{
-    CertificateDetails, CertificateRequest, CertificateRow, CertificateState, NodeCertificates,
-    NodeCertificatesQuery,
+    CertificateDetails, CertificateRequest, CertificateRow, CertificateState, CertificatesQuery,
+    NodeCertificates, NodeCertificatesQuery,
 };
 pub use channels::{ChannelKind, ChannelMessage, ChannelRequest, ChannelRow};
 pub use client::{Client, ClientError, session::Session};
@@ -115,6 +116,7 @@ pub use nodes::{
     NodeRow, NodeSettings, NodeStreamQuery, ReportAnswer, ReportRequest,
 };
 pub use operation::declarations as routes;
+pub use org_status::{EnvFault, EnvSummary, EnvUsage, FaultKind, StatusDigest};
 pub use orgs::{GrantRequest, OrgRequest, OrgRow, RoleRow};
 pub use overlay::{Link, OverlayReport};
 pub use problem::{Code, Outcome, Problem};

@@ -62,6 +62,11 @@ operations! {
     ORG_CREATE: Write<crate::OrgRequest> = write("/v1/orgs", Govern).reauthenticated();
     /// Plan or apply a manifest
     APPLY: Write<ApplyRequest> = write("/v1/orgs/{org}/apply", Deploy).query(&["plan"]).or::<PlanAnswer>().filtered();
+    /// List the environments of an org with their verdicts and usage
+    STATUS: List<crate::EnvSummary> = list("/v1/orgs/{org}/status", Read).by_leader_first().filtered();
+    /// Get a digest that changes with the verdicts of an org's environments
+    STATUS_DIGEST: One<crate::StatusDigest> =
+        get("/v1/orgs/{org}/status/digest", May(Read)).by_leader_first().filtered();
     /// List the apps of an org
     APPS: List<AppRow> = list("/v1/orgs/{org}/apps", Read).filtered();
     /// Get an app
@@ -192,7 +197,8 @@ operations! {
     /// Look up those hosts and connect to those edges from the server
     DNS_CHECK: One<crate::DnsStatus> = get("/v1/orgs/{org}/dns/check", May(ReadServer)).by_leader();
     /// The names of an org with their certificates
-    CERTIFICATES: List<CertificateRow> = list("/v1/orgs/{org}/certificates", Read).filtered();
+    CERTIFICATES: List<CertificateRow> =
+        list("/v1/orgs/{org}/certificates", Read).query(&["cursor", "limit", "failing", "at_least"]).filtered();
     /// Upload a certificate with its key
     CERTIFICATE_UPLOAD: Write<CertificateRequest> = write("/v1/orgs/{org}/certificates", Deploy).filtered();
     /// Order a certificate now, within the rate limits of the CA

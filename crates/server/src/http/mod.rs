@@ -35,6 +35,7 @@ pub(crate) mod router;
 pub(crate) mod scopes;
 pub(crate) mod serve;
 pub(crate) mod sessions;
+pub(crate) mod status_cache;
 pub(crate) mod streams;
 pub(crate) mod submission;
 pub(crate) mod websocket;
@@ -183,6 +184,7 @@ pub struct Shared {
     pub(crate) in_flight: inflight_requests::InFlightRequests,
     pub(crate) webhooks: Webhooks,
     pub(crate) acme: Acme,
+    pub(crate) status_cache: status_cache::StatusCache,
     pub(crate) streams: streams::Slots,
     pub(crate) node_streams: streams::NodeSlots,
     pub(crate) overlay_polls: streams::NodeSlots,
@@ -260,6 +262,7 @@ pub(crate) fn shared(core: Core, options: Options) -> Http {
         in_flight: inflight_requests::InFlightRequests::default(),
         webhooks: options.webhooks,
         acme: options.acme,
+        status_cache: Default::default(),
         streams: streams::Slots::new(options.streams),
         node_streams: streams::NodeSlots::new("streams of plans", options.node_streams),
         overlay_polls: streams::NodeSlots::new("polls for overlay plans", OVERLAY_POLLS),

@@ -162,7 +162,7 @@ fn parameter(name: &str, location: ParameterIn, required: Required) -> utoipa::o
     let kind = match name {
         "after" | "at_least" | "last" | "limit" | "since" | "tail" | "ask" | "epoch" | "event" | "from"
         | "release" | "size" | "to" | "version" => Type::Integer,
-        "plan" | "poll" | "follow" | "wait" | "inherit" | "open" | "mine" => Type::Boolean,
+        "plan" | "poll" | "follow" | "wait" | "inherit" | "open" | "mine" | "failing" => Type::Boolean,
         _ => Type::String,
     };
     let schema = ObjectBuilder::new().schema_type(SchemaType::Type(kind)).build();

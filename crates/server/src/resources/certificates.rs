@@ -6,8 +6,8 @@ use crate::{
     core::Core,
     encryption::KeyError,
     http::{
-        ActionPreview, Caller, GuardedAction, Http, PathParams, Query, RawRequest, Read, Result, Versioned,
-        Write, layers::forwarding, missing, refused,
+        ActionPreview, Caller, GuardedAction, Http, Order, PathParams, Query, RawRequest, Read, Result,
+        Versioned, Write, layers::forwarding, missing, page, refused,
     },
 };
 use axum::{
@@ -15,8 +15,8 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use holdfast_api::{
-    ActRequest, CertificateDetails, CertificateRequest, CertificateRow, CertificateState, Code,
-    NodeCertificates, NodeCertificatesQuery, Page, Problem,
+    ActRequest, CertificateDetails, CertificateRequest, CertificateRow, CertificateState, CertificatesQuery,
+    Code, NodeCertificates, NodeCertificatesQuery, Page, PageQuery, Problem,
 };
 use holdfast_domain::{
     Command,
@@ -32,12 +32,9 @@ use holdfast_types::{
 use std::collections::{BTreeMap, BTreeSet};
 
 /// `GET …/certificates`
-pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<CertificateRow>> {
+pub(crate) async fn list(read: Read<CertificatesQuery>, org: OrgId) -> Result<Page<CertificateRow>> {
     let (state, acme, now) = (&read.state, &read.http.acme, read.http.core.now());
     let stored = &state.certificates;
-    let served = state.in_use().filter(|(of, ..)| *of == org || *of == NO_ORG);
-    let served: BTreeSet<&Digest> =
-        served.map(|(.., certificate)| &certificate.facts().fingerprint).collect();
     let names = state.http_hosts().chain(stored.all().map(|((of, name), _)| (*of, name)));
     let sees_all = read.caller.reaches(state, state.org_scope(org));
     let routes = state.routes.values().filter(|route| !sees_all && read.shows(org, route.env));
@@ -48,7 +45,14 @@ pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<CertificateRow>>
     if acme.is_on() && state.operates_cluster(read.caller.actor()) {
         names.extend(stored.console.iter().map(|name| (name, NO_ORG)));
     }
-    Ok(read.page(names.into_iter().map(|(name, org)| {
+    names.retain(|name, org| !read.query.failing || is_failing(state, *org, name, now));
+    // Mostly none is failing, and the search for those in use is saved.
+    let mut served = BTreeSet::<&Digest>::new();
+    if !names.is_empty() {
+        let in_use = state.in_use().filter(|(of, ..)| *of == org || *of == NO_ORG);
+        served.extend(in_use.map(|(.., certificate)| &certificate.facts().fingerprint));
+    }
+    let rows = names.into_iter().map(|(name, org)| {
         let chosen = stored.chosen(org, name);
         let wanted = (acme.is_on() && state.needs_acme(org, name)).then(|| acme.wanted(state, org, name));
         let renewal = wanted.as_ref().map(|wanted| &wanted.renewal);
@@ -77,7 +81,15 @@ pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<CertificateRow>>
                 .map(|it| it.renewal.due(it.certificate.as_ref()).max(now)),
         };
         (name.to_string(), row)
-    })))
+    });
+    let query = PageQuery { cursor: read.query.cursor.clone(), limit: read.query.limit, at_least: None };
+    Ok(page(rows, &query, Order::Ascending))
+}
+
+fn is_failing(state: &holdfast_domain::State, org: OrgId, name: &HostPattern, now: Timestamp) -> bool {
+    let renewal = state.certificates.renewals.get(&(org, name.clone()));
+    renewal.is_some_and(|renewal| renewal.failure().is_some())
+        || state_of(state.certificates.chosen(org, name), now) != CertificateState::Valid
 }
 
 /// The state of a host of a route.

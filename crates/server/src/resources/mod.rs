@@ -54,6 +54,8 @@ handlers! {
     ORGS: read(orgs::list),
     ORG_CREATE: write(orgs::create),
     APPLY: custom(apply::apply),
+    STATUS: read(environments::org_status::list),
+    STATUS_DIGEST: read(environments::org_status::digest),
     APPS: read(apps::list),
     APP: read(apps::show),
     APP_DELETE: guarded(apps::delete::app),

@@ -2,6 +2,8 @@
 
 mod status;
 
+pub(crate) mod org_status;
+
 use super::{
     apply::{self, diff},
     apps::AppRef,

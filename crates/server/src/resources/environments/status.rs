@@ -49,14 +49,19 @@ pub(crate) fn of(read: &Read, env: &EnvironmentRef) -> Result<EnvStatus> {
     })
 }
 
-fn verdict(read: &Read, snapshot: &Snapshot, env: &EnvironmentRef) -> Result<EnvVerdict> {
+/// The verdicts that this server can give.
+pub(super) fn verdicts<'a>(read: &Read, snapshot: &'a Snapshot) -> Verdicts<'a> {
     let (core, Snapshot { state, observed, now, .. }) = (&read.http.core, snapshot);
     let links = core.leads().then(|| core.heartbeats().dead_links(state));
-    let verdict = Verdicts::new(state, observed, links.as_ref(), *now).of(env.id);
+    Verdicts::new(state, observed, links.as_ref(), *now)
+}
+
+fn verdict(read: &Read, snapshot: &Snapshot, env: &EnvironmentRef) -> Result<EnvVerdict> {
+    let verdict = verdicts(read, snapshot).of(env.id);
     verdict.ok_or_else(|| missing(format_args!("environment {}/{}", env.app, env.record.name)))
 }
 
-fn to_api(EnvVerdict { health, summary, reasons }: EnvVerdict) -> Explanation {
+pub(super) fn to_api(EnvVerdict { health, summary, reasons }: EnvVerdict) -> Explanation {
     let line = |line: plan::Difference| ExplanationLine {
         health: Some(line.health),
         awaited: line.severity == plan::Severity::Problem,

@@ -61,7 +61,7 @@ pub(crate) async fn set_domain(write: Write<AppDomain>, (): ()) -> Result<Comman
 }
 
 /// The address of an HTTP route in a browser.
-fn url(ports: EdgePorts, route: &RouteMatch) -> Option<String> {
+pub(crate) fn url(ports: EdgePorts, route: &RouteMatch) -> Option<String> {
     let RouteMatch::Http { host, path } = route else { return None };
     Some(format!("{}{}", ports.url(&host.exact()?), if path.is_root() { "" } else { path.as_str() }))
 }

@@ -1,0 +1,86 @@
+//! The status of all environments of an org, in one row each.
+
+use crate::{Deployed, ExplanationLine};
+use holdfast_types::{EnvHealth, Name};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// The status of an environment in short. What comes from heartbeats may be two seconds old.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct EnvSummary {
+    /// The app's name.
+    pub app: Name,
+    /// The environment's name.
+    pub env: Name,
+    /// Its verdict.
+    pub health: EnvHealth,
+    /// Ready instances of all processes.
+    pub ready: u32,
+    /// Desired instances of all processes.
+    pub desired: u32,
+    /// The release that serves.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub serving: Option<Deployed>,
+    /// What its instances use together; absent if none is measured.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub usage: Option<EnvUsage>,
+    /// Its first URL or, without one, the host name or port of its first route.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub address: Option<String>,
+    /// The worst reasons why it is degraded, down or unknown, then tasks that were started by hand and failed lately.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub faults: Vec<EnvFault>,
+}
+
+/// What the instances of an environment use.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct EnvUsage {
+    /// Memory in use.
+    pub memory_bytes: u64,
+    /// The sum of their memory limits.
+    pub memory_limit_bytes: u64,
+    /// CPU in use; 1000 is one core.
+    pub cpu_millicores: u64,
+}
+
+/// Something that is wrong with an environment.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct EnvFault {
+    /// What it is about.
+    pub kind: FaultKind,
+    /// The id of the deploy or of the task's run, or the name of the process, route, volume or node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub target: Option<String>,
+    /// The reason, as in the environment's status; a long one is cut.
+    pub line: ExplanationLine,
+}
+
+/// What a fault is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum FaultKind {
+    /// The last deploy.
+    Deploy,
+    /// The instances of a process.
+    Process,
+    /// A route.
+    Route,
+    /// A run of a task.
+    Task,
+    /// A volume.
+    Volume,
+    /// A node, or its edge.
+    Node,
+    /// Links between nodes, or missing reports of all nodes.
+    Network,
+    /// Anything else.
+    #[serde(other)]
+    Other,
+}
+
+/// Tells a client whether to read the status again.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct StatusDigest {
+    /// Changes within two seconds of a change of the verdicts, or of the health of nodes, that the caller may read.
+    pub digest: String,
+}

@@ -1,0 +1,76 @@
+//! The status of each org's environments, shared by all readers (docs/decisions/0120-overview-and-live-pages.md).
+//!
+//! It has all environments of an org: a handler must filter them for its caller.
+
+use super::Read;
+use holdfast_api::EnvSummary;
+use holdfast_types::{DurationMs, EnvId, EventId, OrgId, Timestamp, limits};
+use std::{collections::BTreeMap, sync::Arc};
+
+/// How long a status is used. Heartbeats come no more often.
+const STATUS_TTL: DurationMs = limits::LEASE_RENEW;
+
+/// The status of one org.
+pub(crate) struct OrgStatus {
+    pub(crate) envs: Vec<EnvEntry>,
+    /// A hash of what heartbeats show of the health of all nodes.
+    pub(crate) nodes_hash: u64,
+}
+
+/// One of its environments.
+pub(crate) struct EnvEntry {
+    pub(crate) id: EnvId,
+    pub(crate) summary: EnvSummary,
+    /// A hash of its verdict.
+    pub(crate) hash: u64,
+}
+
+/// How new a status must be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Freshness {
+    /// It has the events of the read, and the heartbeats that planners act on.
+    Current,
+    /// It is within [`STATUS_TTL`], so that polling stays cheap while the log is busy.
+    Recent,
+}
+
+struct Cached {
+    /// In monotonic time.
+    made: Timestamp,
+    head: EventId,
+    heartbeats: u64,
+    leads: bool,
+    status: Arc<OrgStatus>,
+}
+
+/// At most one status per org. The lock is held while one is made, so that concurrent readers make it once.
+#[derive(Default)]
+pub(crate) struct StatusCache(tokio::sync::Mutex<BTreeMap<OrgId, Cached>>);
+
+impl StatusCache {
+    /// The status of an org; from `make` if none is new enough.
+    pub(crate) async fn get(
+        &self,
+        read: &Read,
+        org: OrgId,
+        freshness: Freshness,
+        make: fn(&Read, OrgId) -> OrgStatus,
+    ) -> Arc<OrgStatus> {
+        let (core, head) = (&read.http.core, read.state.head);
+        // A view knows who deployed. If it is stuck, the rest is shown all the same.
+        let _late = core.wait_for(head).await;
+        let mut all = self.0.lock().await;
+        let (now, leads) = (core.steady(), core.leads());
+        let heartbeats = *core.heartbeats().changed().borrow();
+        all.retain(|_, cached| now.since(cached.made) < STATUS_TTL && cached.leads == leads);
+        let is_current = |cached: &Cached| cached.head >= head && cached.heartbeats == heartbeats;
+        if let Some(cached) = all.get(&org)
+            && (freshness == Freshness::Recent || is_current(cached))
+        {
+            return Arc::clone(&cached.status);
+        }
+        let status = Arc::new(make(read, org));
+        all.insert(org, Cached { made: now, head, heartbeats, leads, status: Arc::clone(&status) });
+        status
+    }
+}

@@ -1,0 +1,199 @@
+//! The status of all environments of an org, and a digest of it that is cheap enough for open pages to poll.
+
+use super::status;
+use crate::{
+    http::{
+        Permission, Read, Result,
+        status_cache::{EnvEntry, Freshness, OrgStatus},
+    },
+    resources::{
+        deploys::{self, Snapshot},
+        routes,
+    },
+};
+use holdfast_api::{EnvFault, EnvSummary, EnvUsage, ExplanationLine, FaultKind, Page, StatusDigest};
+use holdfast_domain::{
+    NodeHealth, State,
+    plan::Contact,
+    routes::ports::EdgePorts,
+    runs::{Cause, Run},
+    state::InstanceState,
+};
+use holdfast_types::{DurationMs, EnvHealth, EnvId, InstanceId, OrgId, RoleScope, limits, run::Outcome};
+use std::{
+    collections::BTreeMap,
+    hash::{DefaultHasher, Hash, Hasher},
+};
+
+/// Reasons of a verdict in one row, and failed runs besides.
+const FAULTS_MAX: usize = 8;
+/// How long a failed run that a user started is listed, unless the task runs again.
+const MANUAL_RUN_TTL: DurationMs = DurationMs::from_secs(24 * 3600);
+
+/// `GET …/status`
+pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<EnvSummary>> {
+    let status = read.http.status_cache.get(&read, org, Freshness::Current, of_org).await;
+    Ok(page(&read, visible(&read, org, &status)))
+}
+
+/// `GET …/status/digest`
+pub(crate) async fn digest(read: Read, org: OrgId) -> Result<StatusDigest> {
+    let status = read.http.status_cache.get(&read, org, Freshness::Recent, of_org).await;
+    let mut hasher = DefaultHasher::new();
+    for entry in visible(&read, org, &status) {
+        entry.hash.hash(&mut hasher);
+    }
+    if read.caller.may(&read.state, Permission::ReadServer, &RoleScope::Cluster) {
+        status.nodes_hash.hash(&mut hasher);
+    }
+    Ok(StatusDigest { digest: format!("{:016x}", hasher.finish()) })
+}
+
+fn visible<'a>(read: &Read, org: OrgId, status: &'a OrgStatus) -> Vec<&'a EnvEntry> {
+    let sees_all = read.caller.reaches(&read.state, read.state.org_scope(org));
+    status.envs.iter().filter(|entry| sees_all || read.shows(org, entry.id)).collect()
+}
+
+fn page(read: &Read, entries: Vec<&EnvEntry>) -> Page<EnvSummary> {
+    let rows = entries.into_iter().map(|entry| &entry.summary);
+    let Page { rows, next } =
+        read.page(rows.map(|row| ([row.app.as_str(), row.env.as_str()].join(" "), row)));
+    Page { rows: rows.into_iter().cloned().collect(), next }
+}
+
+/// All environments of an org, whatever the caller may see.
+fn of_org(read: &Read, org: OrgId) -> OrgStatus {
+    let snapshot = &Snapshot::of(read);
+    let Snapshot { state, observed, .. } = snapshot;
+    let (verdicts, ports) = (status::verdicts(read, snapshot), EdgePorts::known(state, observed));
+    let entry = |id: EnvId| {
+        let env = state.envs.get(&id)?;
+        let app = state.apps.get(&env.app).filter(|app| app.org == org)?;
+        let verdict = status::to_api(verdicts.of(id)?);
+        let mut hasher = DefaultHasher::new();
+        for line in &verdict.lines {
+            (id, line.health.map(|health| health as u8), &line.subject, &line.actual, &line.why)
+                .hash(&mut hasher);
+        }
+        let lines = verdict.lines.into_iter().filter(|line| line.health >= Some(EnvHealth::Degraded));
+        let mut faults: Vec<EnvFault> = lines.take(FAULTS_MAX).map(|line| fault(state, id, line)).collect();
+        faults.extend(failed_manual_runs(snapshot, id, &faults));
+        let summary = EnvSummary {
+            app: app.name.clone(),
+            env: env.name.clone(),
+            health: verdict.health,
+            ready: state.replicas_of(id).filter(|(_, it)| it.state == InstanceState::Ready).count() as u32,
+            desired: state.wanted(env).values().sum(),
+            serving: deploys::serving(snapshot, id),
+            usage: usage(read, id),
+            address: address(state, ports, id),
+            faults,
+        };
+        Some(EnvEntry { id, summary, hash: hasher.finish() })
+    };
+    // By name: a deleted environment has none, even if its instances are still running.
+    OrgStatus {
+        envs: state.env_names.values().copied().filter_map(entry).collect(),
+        nodes_hash: nodes_hash(snapshot),
+    }
+}
+
+/// Finds what a line is about. Its subject is a noun and a name, or one word: see [`holdfast_domain::plan::Difference`].
+fn fault(state: &State, env: EnvId, mut line: ExplanationLine) -> EnvFault {
+    let (kind, target) = match line.subject.split_once(' ') {
+        None if line.desired.ends_with(" wanted") => (FaultKind::Process, Some(line.subject.clone())),
+        None if line.subject == "deploy" => {
+            (FaultKind::Deploy, state.envs.get(&env).and_then(|env| env.latest).map(|id| id.to_string()))
+        }
+        None if matches!(line.subject.as_str(), "nodes" | "links") => (FaultKind::Network, None),
+        Some(("link", _)) => (FaultKind::Network, None),
+        Some(("node" | "edge", name)) => (FaultKind::Node, Some(name.to_owned())),
+        Some(("route", name)) => (FaultKind::Route, Some(name.to_owned())),
+        Some(("volume", name)) => {
+            let mut names = state.volumes.of_env(env).map(|(_, volume)| volume.short_name());
+            (FaultKind::Volume, names.find(|own| own == name))
+        }
+        Some(("task", name)) => {
+            let has_failed = |run: &Run| run.outcome().is_some_and(|outcome| outcome != Outcome::Succeeded);
+            let run = state.runs.of(env).rfind(|(_, run)| run.of.name.as_str() == name && has_failed(run));
+            (FaultKind::Task, run.map(|(id, _)| id.to_string()))
+        }
+        _ => (FaultKind::Other, None),
+    };
+    if let Some((end, _)) = line.why.char_indices().nth(limits::DETAIL_CHARS) {
+        line.why.replace_range(end.., "…");
+    }
+    EnvFault { kind, target, line }
+}
+
+/// The tasks whose last run was started by a user, and failed by itself. They do not count for the verdict.
+fn failed_manual_runs(
+    Snapshot { state, now, .. }: &Snapshot,
+    env: EnvId,
+    known: &[EnvFault],
+) -> Vec<EnvFault> {
+    let of_tasks = state.runs.of(env).filter(|(_, run)| run.of.command.is_empty());
+    let mut last = BTreeMap::new();
+    for (id, run) in of_tasks {
+        last.insert(&run.of.name, (id, run));
+    }
+    let failure = |(id, run): (InstanceId, &Run)| {
+        let (end, (at, event)) = (run.end.as_ref()?, run.ended?);
+        let subject = format!("task {}", run.of.name);
+        let is_listed = run.of.cause == Cause::Request
+            && end.outcome == Outcome::Failed
+            && run.withdrawn.is_none()
+            && now.since(at) < MANUAL_RUN_TTL
+            && known.iter().all(|fault| fault.line.subject != subject);
+        let line = ExplanationLine {
+            health: Some(EnvHealth::Healthy),
+            desired: "succeeded".to_owned(),
+            actual: "failed".to_owned(),
+            why: format!("{subject} failed: {}", end.detail),
+            since_event: Some(event),
+            subject,
+            ..ExplanationLine::default()
+        };
+        is_listed.then(|| EnvFault { kind: FaultKind::Task, target: Some(id.to_string()), line })
+    };
+    last.into_values().filter_map(failure).take(FAULTS_MAX).collect()
+}
+
+fn usage(read: &Read, env: EnvId) -> Option<EnvUsage> {
+    let (state, core) = (&read.state, &read.http.core);
+    let measured = state.instances_of(env).filter_map(|(id, instance)| {
+        state.nodes.get(&instance.node).filter(|node| node.health != NodeHealth::Offline)?;
+        core.heartbeats().usage(instance.node, id)
+    });
+    let mut sum = None::<EnvUsage>;
+    for usage in measured {
+        let sum = sum.get_or_insert_default();
+        sum.memory_bytes = sum.memory_bytes.saturating_add(usage.memory_bytes);
+        sum.memory_limit_bytes = sum.memory_limit_bytes.saturating_add(usage.memory_limit_bytes);
+        sum.cpu_millicores = sum.cpu_millicores.saturating_add(usage.cpu_millicores);
+    }
+    // A former leader has outdated figures.
+    sum.filter(|_| core.leads())
+}
+
+/// URLs come first, and of those the ones that are not redirects.
+fn address(state: &State, ports: EdgePorts, env: EnvId) -> Option<String> {
+    let ranked = state.routes_of(env).map(|(_, route)| {
+        let url = routes::url(ports, &route.matches);
+        (url.is_none(), route.process.is_none(), url.unwrap_or_else(|| route.matches.to_string()))
+    });
+    ranked.min().map(|(.., address)| address)
+}
+
+fn nodes_hash(Snapshot { state, observed, now, .. }: &Snapshot) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    for (id, node) in &state.nodes {
+        let seen = observed.nodes.get(id);
+        seen.and_then(|seen| seen.agent.as_ref()?.pressure).is_some().hash(&mut hasher);
+        seen.is_some_and(|seen| seen.apart.is_some()).hash(&mut hasher);
+        for role in &node.roles {
+            (observed.contact(state, *id, *role, *now) == Contact::Live).hash(&mut hasher);
+        }
+    }
+    hasher.finish()
+}
