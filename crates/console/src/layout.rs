@@ -58,9 +58,12 @@ pub(crate) enum Refresh {
     Never,
     /// On each event that the user can see.
     OnEvents,
-    /// On events and every few seconds, for data that changes without events.
+    /// For data that changes without events: also when a verdict changes, and by a timer that slows down at rest.
     OnEventsAndTimer,
 }
+
+/// Seconds between two loads of a page on which nothing happens.
+const REFRESH_AT_REST_S: u32 = 60;
 
 /// Only scripts and styles of this server are loaded, inline ones do not run, and no page can be framed.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
@@ -167,11 +170,9 @@ impl PageContext {
 
     fn body(&self, refresh: Refresh, content: &Markup) -> Markup {
         let freshness = self.freshness();
-        let live = (refresh != Refresh::Never).then(|| match freshness.event {
-            Some(event) => format!("/live?after={event}"),
-            None => "/live".to_owned(),
-        });
-        let every = (refresh == Refresh::OnEventsAndTimer).then_some(5);
+        let every = (refresh == Refresh::OnEventsAndTimer).then_some(REFRESH_AT_REST_S);
+        let (after, status) = (freshness.event.unwrap_or_default(), every.map_or("", |_| "&status=true"));
+        let live = (refresh != Refresh::Never).then(|| format!("/live?after={after}{status}"));
         let url = self.answer.is_some().then_some(&self.url);
         html! {
             body data-live=[live] data-every=[every] data-now=(self.now.as_ms()) data-url=[url] {

@@ -8,6 +8,7 @@
   const SILENCE = 25000; // The server sends a heartbeat every ten seconds.
   const AGAIN = 2000;
   const APART = 1000; // Between two loads of the page.
+  const ACTIVE = 5000; // Between two loads by the timer, after an event or input.
   const LOGIN = 600000; // The longest time that a login takes at a provider.
 
   // The token is a prefix of every path (session_path.rs). It moves to localStorage, which no other port can read.
@@ -122,6 +123,8 @@
 
   let since = null; // Since when the server is unreachable.
   let heard = Date.now();
+  let loaded = Date.now();
+  let active = Date.now(); // The last event or input.
   let stream = null;
   let ended = false;
 
@@ -146,7 +149,7 @@
   };
 
   const found = () => {
-    heard = Date.now();
+    heard = loaded = Date.now();
     if (since) said.textContent = "The server is reachable again.";
     since = null;
     ended = false;
@@ -231,10 +234,12 @@
   };
 
   const open = () => {
+    if (document.hidden) return;
+    active = Date.now();
     stream = new EventSource(inSession(body.dataset.live));
     stream.onopen = () => (heard = Date.now());
     stream.onmessage = () => {
-      heard = Date.now();
+      heard = active = Date.now();
       soon();
     };
     stream.addEventListener("pulse", () => (heard = Date.now()));
@@ -250,7 +255,7 @@
   // Without a stream, polls the page and opens a new stream.
   let looks = false;
   const look = async () => {
-    if (ended || looks) return;
+    if (ended || looks || document.hidden) return;
     if (stream && Date.now() - heard > SILENCE) drop();
     if (stream) return;
     looks = true;
@@ -264,30 +269,44 @@
   };
   setInterval(look, AGAIN);
 
-  // The user may have logged in again in another tab.
+  // A hidden tab gives up its stream: browsers have only six connections per server. Meanwhile the user may log in
+  // again in another tab.
   const retry = () => {
+    drop();
     if (document.hidden) return;
     ended = false;
-    drop();
     look();
   };
   document.addEventListener("visibilitychange", retry);
   addEventListener("storage", retry);
 
   // Without a stream, check server and session first: otherwise the input could be lost.
+  let checked = false;
   addEventListener("submit", async (event) => {
-    const form = event.target;
-    if (stream || form.method !== "post") return;
+    const { target: form, submitter } = event;
+    if (stream || checked || form.method !== "post") return;
     event.preventDefault();
     const answers = (error) => {
       failed(error);
       return error.message.startsWith("answers");
     };
-    if (await read().then(() => !ended, answers)) return form.submit();
+    if (await read().then(() => !ended, answers)) {
+      checked = true;
+      form.requestSubmit(submitter);
+      checked = false;
+      return;
+    }
     said.textContent = "The form was not sent. Your input is still here.";
     lost.scrollIntoView();
   });
-  if (body.dataset.every) setInterval(() => stream && soon(), Number(body.dataset.every) * 1000);
+
+  // Figures change without events. While nothing happens, the pause between two loads doubles up to `data-every`.
+  const tick = () => {
+    const pause = Math.min(Math.max(loaded - active, ACTIVE), Number(body.dataset.every) * 1000);
+    if (stream && !waits && Date.now() - loaded >= pause - APART) soon();
+  };
+  if (body.dataset.every) setInterval(tick, 500);
+  for (const input of ["pointermove", "keydown", "scroll"]) addEventListener(input, () => (active = Date.now()));
   addEventListener("pagehide", drop);
   open();
 })();

@@ -78,18 +78,18 @@ pub(crate) fn events_table(id: &str, caption: &str, events: &[EventRow], now: Ti
 }
 
 /// `GET /live`: a line for each event that the user can see, and a heartbeat. The script of an open page then loads the
-/// page again.
+/// page again. With `?status=true` there is also a line when a verdict changes without an event.
 pub(crate) async fn live(page: PageContext) -> Response {
     let after = page.url.param("after").parse::<EventId>().unwrap_or_default();
     let request = Request::get(format!("{}?after={after}", routes::EVENTS.path()));
     match page.send(request.header("accept", "text/event-stream").body(Body::empty())).await {
-        Ok(events) if events.status().is_success() => layout::secured(heartbeats(events)),
+        Ok(events) if events.status().is_success() => layout::secured(heartbeats(events, page)),
         Ok(refused) => layout::secured(refused.status().into_response()),
         Err(problem) => layout::problem_page(&problem),
     }
 }
 
-fn heartbeats(events: Response) -> Response {
+fn heartbeats(events: Response, page: PageContext) -> Response {
     let mut parser = SseParser::default();
     let stream = events.into_body().into_data_stream().filter_map(move |piece| {
         let line = piece.ok().and_then(|piece| parser.push(&piece).ok()).map(|messages| {
@@ -98,9 +98,9 @@ fn heartbeats(events: Response) -> Response {
                 None => "event: pulse\ndata: alive\n\n".to_owned(),
             })
         });
-        std::future::ready(line.map(Ok::<_, Infallible>))
+        std::future::ready(line)
     });
-    stream_events(stream)
+    stream_events(super::status_changes::add_to(stream, page).map(Ok::<_, Infallible>))
 }
 
 #[cfg(test)]

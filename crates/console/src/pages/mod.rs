@@ -4,6 +4,7 @@
 pub(crate) mod activity;
 pub(crate) mod app;
 pub(crate) mod apps;
+mod attention;
 pub(crate) mod audit;
 pub(crate) mod certificates;
 pub(crate) mod channels;
@@ -18,6 +19,7 @@ pub(crate) mod overview;
 pub(crate) mod requests;
 pub(crate) mod routes;
 pub(crate) mod search;
+mod status_changes;
 pub(crate) mod system;
 pub(crate) mod tokens;
 pub(crate) mod users;

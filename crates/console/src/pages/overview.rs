@@ -1,224 +1,214 @@
-//! The first page: environments with their verdicts, the server, nodes and the last events.
+//! The first page: what needs attention, then all apps in one table.
+//!
+//! With 300 apps it has less than 200 KB, so a row has one link to this server, and the stylesheet labels its cells on
+//! a phone.
 
-use super::env_link;
+use super::{attention, env_link};
 use crate::{
-    components::{self, or_dash, table},
+    components::{self, Tone},
     layout::Refresh,
-    page_context::{ApiResult, PageContext},
+    page_context::{ApiResult, PageContext, query},
 };
 use axum::response::Response;
-use holdfast_api::{ClusterStatus, Code, EnvStatus, EventPage, NodeRow, Page, Ready, routes};
-use holdfast_types::{EventId, Timestamp};
+use holdfast_api::{
+    CertificateRow, ChangeRow, ClusterStatus, Code, EnvSummary, NodeRow, Ready, RecoveryStatus,
+    operation::List, percent, routes,
+};
+use holdfast_types::{ByteSize, EnvHealth, Timestamp};
 use maud::{Markup, html};
-use std::collections::BTreeMap;
+use serde::de::DeserializeOwned;
+use std::{cmp::Ordering, collections::BTreeMap};
 
-/// Environments that are shown.
-const ENVIRONMENTS: usize = 24;
-/// Events that are shown.
-const EVENTS: u64 = 12;
-
-struct Overview {
-    now: Timestamp,
-    environments: Vec<EnvStatus>,
-    /// How many environments are not shown.
-    others: usize,
-    ready: ApiResult<Ready>,
-    cluster: ApiResult<ClusterStatus>,
-    nodes: ApiResult<Page<NodeRow>>,
-    events: ApiResult<EventPage>,
+/// What the page reads. A read that fails hides no other.
+pub(super) struct Overview {
+    pub(super) apps: ApiResult<Vec<EnvSummary>>,
+    /// Only those that are failing.
+    pub(super) certificates: ApiResult<Vec<CertificateRow>>,
+    /// Only those that wait for the user's approval.
+    pub(super) changes: ApiResult<Vec<ChangeRow>>,
+    pub(super) hosts: ApiResult<Vec<NodeRow>>,
+    pub(super) ready: ApiResult<Ready>,
+    pub(super) cluster: ApiResult<ClusterStatus>,
+    pub(super) recovery: ApiResult<RecoveryStatus>,
 }
+
+/// A column: its name in the URL, its heading, whether the first click puts the largest first, and its ascending order.
+type Column = (&'static str, &'static str, bool, fn(&EnvSummary, &EnvSummary) -> Ordering);
+
+static COLUMNS: [Column; 7] = [
+    ("app", "App", false, |a, b| (&a.app, &a.env).cmp(&(&b.app, &b.env))),
+    ("health", "Health", true, |a, b| a.health.cmp(&b.health)),
+    ("instances", "Instances", true, |a, b| (a.desired, a.ready).cmp(&(b.desired, b.ready))),
+    ("release", "Release", true, |a, b| {
+        a.serving.as_ref().map(|it| it.at).cmp(&b.serving.as_ref().map(|it| it.at))
+    }),
+    ("memory", "Memory", true, |a, b| {
+        a.usage.map(|it| it.memory_bytes).cmp(&b.usage.map(|it| it.memory_bytes))
+    }),
+    ("cpu", "CPU", true, |a, b| {
+        a.usage.map(|it| it.cpu_millicores).cmp(&b.usage.map(|it| it.cpu_millicores))
+    }),
+    ("address", "Address", false, |a, b| {
+        (a.address.is_none(), &a.address).cmp(&(b.address.is_none(), &b.address))
+    }),
+];
 
 /// `GET /`
 pub(crate) async fn show(page: PageContext) -> Response {
-    let content = collect(&page).await.map(|overview| render(&overview));
-    page.render("Overview", Refresh::OnEventsAndTimer, content)
+    let (apps, certificates, changes, hosts, ready, cluster, recovery) = tokio::join!(
+        apps(&page),
+        rows(&page, &routes::CERTIFICATES, "failing=true"),
+        rows(&page, &routes::CHANGES, "mine=true"),
+        rows(&page, &routes::NODES, ""),
+        page.get(&routes::HEALTH_READY, &[], ""),
+        page.get(&routes::CLUSTER, &[], ""),
+        page.get(&routes::BACKUPS, &[], ""),
+    );
+    let overview = Overview { apps, certificates, changes, hosts, ready, cluster, recovery };
+    page.render("Overview", Refresh::OnEventsAndTimer, Ok(render(&page, &overview)))
 }
 
-async fn collect(page: &PageContext) -> ApiResult<Overview> {
-    let apps = page.get(&routes::APPS, &[], "").await?;
-    let envs = apps.rows.iter().flat_map(|app| app.envs.iter().map(|env| (app.name.as_str(), env.as_str())));
-    let all: Vec<_> = envs.collect();
-    let mut environments = Vec::new();
-    for (app, env) in all.iter().take(ENVIRONMENTS) {
-        match page.get(&routes::ENV, &[app, env], "").await {
-            Ok(status) => environments.push(status),
-            // It was deleted since the list was read.
-            Err(problem) if problem.code == Code::NotFound => {}
-            Err(problem) => return Err(problem),
+async fn apps(page: &PageContext) -> ApiResult<Vec<EnvSummary>> {
+    match rows(page, &routes::STATUS, "").await {
+        // A leader of the last release lacks the operation. This server lists the apps, with unknown health.
+        Err(problem) if problem.code == Code::NotFound => {
+            rows(page, &routes::STATUS, "consistency=stale").await
+        }
+        result => result,
+    }
+}
+
+/// All pages of a list.
+async fn rows<T: DeserializeOwned>(page: &PageContext, list: &List<T>, filter: &str) -> ApiResult<Vec<T>> {
+    let (mut all, mut cursor) = (Vec::new(), String::new());
+    // A user may have roles on the cluster only.
+    if list.path().contains("{org}") && page.orgs().is_empty() {
+        return Ok(all);
+    }
+    loop {
+        let params = format!("{filter}&{}", query(&[("cursor", &cursor)]));
+        let found = page.get(list, &[], &params).await?;
+        all.extend(found.rows);
+        match found.next {
+            Some(next) if next != cursor => cursor = next,
+            _ => return Ok(all),
         }
     }
-    let after = page.freshness().event.map_or(0, EventId::get).saturating_sub(EVENTS);
-    Ok(Overview {
-        now: page.now,
-        others: all.len().saturating_sub(ENVIRONMENTS),
-        environments,
-        ready: page.get(&routes::HEALTH_READY, &[], "").await,
-        cluster: page.get(&routes::CLUSTER, &[], "").await,
-        nodes: page.get(&routes::NODES, &[], "").await,
-        events: page.get(&routes::EVENTS, &[], &format!("after={after}")).await,
-    })
 }
 
-fn render(overview: &Overview) -> Markup {
-    let unavailable = |what: &str, why: &str| html! { p { (what) " not available: " (why) } };
+fn render(page: &PageContext, overview: &Overview) -> Markup {
+    let mut counts = BTreeMap::<EnvHealth, usize>::new();
+    for app in overview.apps.iter().flatten() {
+        *counts.entry(app.health).or_default() += 1;
+    }
     html! {
-        h1 { "Overview" }
-        (environments(&overview.environments))
-        @if overview.others > 0 { p { (overview.others) " more: " a href="/apps" { "all apps" } } }
-        div .columns {
-            section #server data-renewed aria-labelledby="server-heading" {
-                h2 #server-heading { "Server" }
-                @match &overview.ready {
-                    Ok(ready) => (server(ready)),
-                    Err(problem) => p { "Does not accept writes: " (problem.detail) },
-                }
-                @match &overview.cluster {
-                    Ok(status) => (cluster(status)),
-                    Err(problem) if problem.code == Code::Forbidden => {},
-                    Err(problem) => (unavailable("Cluster", &problem.detail)),
+        div .head {
+            div {
+                h1 { "Overview" }
+                p #counts data-renewed {
+                    @for (health, count) in counts.iter().rev() {
+                        (components::badge(Tone::of(*health), format!("{count} {health}"))) " "
+                    }
                 }
             }
-            section #machines data-renewed aria-labelledby="machines-heading" {
-                h2 #machines-heading { "Nodes" }
-                @match &overview.nodes {
-                    Ok(page) => (nodes(&page.rows)),
-                    Err(problem) if problem.code == Code::Forbidden => p { "Shown to those with a role on the cluster." },
-                    Err(problem) => (unavailable("Nodes", &problem.detail)),
-                }
-            }
+            @if page.may(&routes::APPLY) { a .button.primary #new-app href="/new" { "New app" } }
         }
-        @match &overview.events {
-            Ok(page) => {
-                (super::events::events_table("last", "Latest events", &page.events, overview.now))
-                p { a href="/events" { "All events" } }
+        div #first-steps data-renewed {
+            @if overview.apps.as_ref().is_ok_and(Vec::is_empty) { (first_steps(page, overview)) }
+        }
+        div #attention data-renewed { (attention::section(overview, &page.url, page.now)) }
+        div #apps data-renewed {
+            @match &overview.apps {
+                Ok(apps) if apps.is_empty() => {},
+                Ok(apps) => (table(page, apps)),
+                Err(problem) => (page.problem(problem)),
             }
-            Err(problem) => (unavailable("Events", &problem.detail)),
         }
     }
 }
 
-fn environments(environments: &[EnvStatus]) -> Markup {
-    let sum = |env: &EnvStatus, count: fn(&holdfast_api::ProcessStatus) -> u32| {
-        env.processes.iter().map(count).sum::<u32>()
-    };
-    table(
-        "environments",
-        "Environments",
-        "none yet. Create one with: holdfast apply",
-        environments,
-        &[
-            ("Environment", &|env| env_link(env.app.as_str(), env.env.as_str())),
-            ("Health", &|env| html! { (env.verdict.health) }),
-            ("Release", &|env| or_dash(env.release.as_ref().map(|release| release.number))),
-            ("Desired", &|env| html! { (sum(env, |process| process.desired)) }),
-            ("Ready", &|env| html! { (sum(env, |process| process.ready)) }),
-            ("Routed", &|env| {
-                html! {
-                    @if env.routes.is_empty() { "no route" } @else { (sum(env, |process| process.routed)) }
-                }
-            }),
-            ("Last deploy", &|env| match &env.deploy {
-                Some(deploy) => html! {
-                    a href={ "/apps/" (env.app) "/" (env.env) "/deploys/" (deploy.id) } { (deploy.state) }
-                },
-                None => or_dash(None::<u8>),
-            }),
-            ("Reasons", &|env| html! { @for why in &env.why { div { (why) } } }),
-        ],
-    )
-}
-
-fn server(ready: &Ready) -> Markup {
+fn first_steps(page: &PageContext, overview: &Overview) -> Markup {
+    let (lacks_host, may_apply) =
+        (overview.hosts.as_ref().is_ok_and(Vec::is_empty), page.may(&routes::APPLY));
     html! {
-        dl {
-            dt { "Accepts writes" } dd { @if ready.ready { "yes" } @else { "no" } }
-            dt { "Role" } dd { (ready.role) }
-            dt { "Epoch" } dd { (ready.epoch) }
-            dt { "Last event" } dd { (ready.head) ", applied up to " (ready.applied) }
-            @if let Some(reason) = &ready.reason { dt { "Problem" } dd { (reason) } }
-        }
-    }
-}
-
-fn cluster(status: &ClusterStatus) -> Markup {
-    let unhealthy = status.members.iter().filter(|member| member.trouble.is_some()).count();
-    let backup = status.backup.as_ref().and_then(|backup| backup.last.as_ref());
-    html! {
-        p {
-            a href="/cluster" { "Cluster" } ": " (status.members.len()) " members, " (unhealthy) " unhealthy, "
-            @match (status.database.is_some(), status.quorum) {
-                (false, true) => "quorum",
-                (false, false) => "no quorum",
-                (true, true) => "log on PostgreSQL",
-                (true, false) => "the database cannot be used",
-            }
-            @match backup {
-                Some(last) => { ", last backup " (components::span(last.age_ms)) " old" }
-                None => ", no backup yet"
+        section .card aria-label="First steps" {
+            h2 { "No apps yet" }
+            @if lacks_host || may_apply {
+                ol {
+                    @if lacks_host {
+                        li {
+                            strong { "Add a host. " } "Apps run on hosts. " code { "holdfast nodes join-token" }
+                            " prints the command to run on the new machine."
+                        }
+                    }
+                    li {
+                        strong { "Deploy an app. " }
+                        @if may_apply { a href="/new" { "Create one here" } " from an image or a Compose file, or run " }
+                        @else { "A developer can run " }
+                        code { "holdfast apply" } " in a folder with a Dockerfile or a Compose file."
+                    }
+                }
+            } @else {
+                p .none { "There are none that you can see. An admin can give you a role on an app." }
             }
         }
     }
 }
 
-fn nodes(nodes: &[NodeRow]) -> Markup {
-    let mut states = BTreeMap::new();
-    nodes.iter().for_each(|node| *states.entry(&node.state).or_insert(0) += 1);
+/// `?sort=memory` sorts by a column, and `?sort=-memory` the other way. By default the worst apps are first.
+fn table(page: &PageContext, apps: &[EnvSummary]) -> Markup {
+    let sort = page.url.param("sort");
+    let (wanted, is_reversed) = (sort.trim_start_matches('-'), sort.starts_with('-'));
+    let (sorted_by, _, largest_first, compare) =
+        *COLUMNS.iter().find(|it| it.0 == wanted).unwrap_or(&COLUMNS[1]);
+    let is_descending = largest_first != is_reversed;
+    let mut apps: Vec<&EnvSummary> = apps.iter().collect();
+    apps.sort_by(|a, b| if is_descending { compare(b, a) } else { compare(a, b) });
+    let direction = if is_descending { "descending" } else { "ascending" };
     html! {
-        @if nodes.is_empty() {
-            p { "None yet. Create a join token with: " code { "holdfast nodes join-token" } }
-        } @else {
-            dl { @for (state, count) in states { dt { (state) } dd { (count) } } }
-            p { a href="/nodes" { "All nodes" } }
+        div .card.list {
+            div .scroll role="region" aria-label="Apps" tabindex="0" {
+                table .apps {
+                    caption { "Apps" }
+                    thead { tr {
+                        @for (name, heading, ..) in COLUMNS {
+                            @let sign = if name == sorted_by && !is_reversed { "-" } else { "" };
+                            th scope="col" aria-sort=[(name == sorted_by).then_some(direction)] {
+                                a id={ "sort-" (name) } href={ "/?sort=" (sign) (name) "#apps" } { (heading) }
+                            }
+                        }
+                    } }
+                    tbody { @for app in apps { (row(app, page.now)) } }
+                }
+            }
         }
     }
 }
 
-#[cfg(test)]
-pub(super) mod tests {
-    use super::*;
-    use holdfast_api::Problem;
-    use serde_json::json;
-
-    /// A status as the API sends it.
-    pub(in super::super) fn status() -> EnvStatus {
-        serde_json::from_value(json!({
-            "id": holdfast_types::EnvId::from_u128(1), "org": "main", "app": "shop", "env": "prod",
-            "release": { "id": holdfast_types::ReleaseId::from_u128(1), "number": 3,
-                "image": { "reference": "r/shop:1", "digest": format!("sha256:{}", "a".repeat(64)) },
-                "created": 1000, "state": "promoted", "current": true },
-            "deploy": null,
-            "processes": [{ "process": "web", "desired": 3, "placed": 3, "ready": 2, "current": 2, "starting": 1,
-                "draining": 0, "failing": 0, "routed": 2, "why": "<b>one starts</b>" }],
-            "routes": [], "converged": false, "why": ["web: wanted 3, is 2: <b>one starts</b>"], "event": 7,
-            "verdict": { "health": "degraded", "summary": "<i>one</i> way", "lines": [
-                { "subject": "web", "desired": "3", "actual": "2", "why": "<u>", "since_event": 5 }] }
-        }))
-        .unwrap_or_else(|error| panic!("{error}"))
-    }
-
-    #[test]
-    fn differences_show_reason_escaped() {
-        let forbidden = || Box::new(Problem::new(Code::Forbidden, "<i>no</i>"));
-        let overview = Overview {
-            now: Timestamp::from_ms(5000),
-            environments: vec![status()],
-            others: 2,
-            ready: Err(Problem::new(Code::NoQuorum, "no majority <i>").into()),
-            cluster: Err(forbidden()),
-            nodes: Err(forbidden()),
-            events: Err(forbidden()),
-        };
-        let text = render(&overview).into_string();
-        for part in [
-            "shop/prod",
-            "web: wanted 3, is 2: &lt;b&gt;one starts&lt;/b&gt;",
-            "degraded",
-            "2 more",
-            "Does not accept writes: no majority &lt;i&gt;",
-            "no route",
-        ] {
-            assert!(text.contains(part), "{part}: {text}");
+fn row(app: &EnvSummary, now: Timestamp) -> Markup {
+    let size = |bytes| components::size(ByteSize::from_bytes(bytes));
+    html! {
+        tr {
+            th scope="row" { (env_link(app.app.as_str(), app.env.as_str())) }
+            td { (components::health(app.health)) }
+            td { (app.ready) "/" (app.desired) }
+            td {
+                @if let Some(serving) = &app.serving {
+                    (serving.release) " " small { (serving.by) ", " (components::time(serving.at, now)) }
+                }
+            }
+            td {
+                @if let Some(usage) = app.usage {
+                    @let (used, limit) = (usage.memory_bytes, usage.memory_limit_bytes);
+                    (components::meter(format!("{} of {}", size(used), size(limit)), used, limit))
+                }
+            }
+            td { @if let Some(usage) = app.usage { (percent(usage.cpu_millicores, 1000)) } }
+            td {
+                @if let Some(address) = &app.address {
+                    @if let Some((_, name)) = address.split_once("://") { a href=(address) { (name) } } @else { (address) }
+                }
+            }
         }
-        assert!(!text.contains("<b>") && !text.contains("<i>"), "{text}");
     }
 }
