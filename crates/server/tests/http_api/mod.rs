@@ -12,6 +12,7 @@ mod config_rollouts;
 mod console;
 mod console_deploys;
 mod console_graphs;
+mod console_overview;
 mod events;
 mod exec;
 mod fake_oidc_provider;
