@@ -107,7 +107,7 @@ pub use environments::{EnvRow, EnvStatus, Explanation, ExplanationLine, Placemen
 pub use events::{EventPage, EventRow, EventsQuery, Subject};
 pub use images::{ImageNeed, ImageRow, NodeImage, NodeImages, whole_mib};
 pub use instances::{InstanceRow, percent};
-pub use logs::{LogLine, LogList, LogRow, LogSelect, LogStream, LogsAsk, LogsQuery, RemoteLogsAsk};
+pub use logs::{LogLine, LogList, LogRow, LogSelect, LogStream, LogsAsk, LogsQuery, RemoteLogsAsk, log_lines};
 pub use microvms::{MicrovmsRequest, MicrovmsRow};
 pub use node_client::NodeClient;
 pub use nodes::{

@@ -6,12 +6,18 @@
 use crate::{Client, ClientError, SseParser, operation::PathParams, routes};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt};
+use futures_util::{
+    Stream, StreamExt,
+    stream::{self, BoxStream},
+};
 use holdfast_types::{EnvId, InstanceId, Name, NodeId, Timestamp};
 use reqwest::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use utoipa::ToSchema;
+
+/// The longest [`LogLine`] as JSON: agents split lines at 1 MiB, and escaping makes a byte up to eight.
+const LINE_JSON_BYTES: usize = 9 << 20;
 
 /// Where a line comes from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
@@ -63,6 +69,9 @@ pub struct LogsQuery {
     /// Only lines printed at this time or later, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<Timestamp>,
+    /// Only lines printed before this time. Agents of earlier versions ignore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub until: Option<Timestamp>,
     /// Only lines of this stream.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stream: Option<LogStream>,
@@ -91,6 +100,9 @@ pub struct LogSelect {
     /// As [`LogsQuery::since`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<Timestamp>,
+    /// As [`LogsQuery::until`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub until: Option<Timestamp>,
     /// As [`LogsQuery::stream`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stream: Option<LogStream>,
@@ -153,6 +165,33 @@ impl LogLine {
         let exact = self.bytes.as_ref().and_then(|bytes| STANDARD.decode(bytes).ok());
         exact.map_or(Cow::Borrowed(self.text.as_bytes()), Cow::Owned)
     }
+}
+
+/// The lines of a log in JSON. Plain text, as from an agent of an earlier version, gives lines with the time 0.
+pub fn log_lines<E: Send + 'static>(
+    bytes: BoxStream<'static, Result<Bytes, E>>,
+) -> BoxStream<'static, Result<LogLine, E>> {
+    let read = |line: &[u8]| {
+        serde_json::from_slice(line).unwrap_or_else(|_| LogLine::of(0, LogStream::Stdout, line, true))
+    };
+    let ended = stream::once(async { Ok(Bytes::from_static(b"\n")) });
+    let mut buffer = Vec::new();
+    let lines = bytes.chain(ended).flat_map(move |piece| {
+        let piece = match piece {
+            Ok(piece) => piece,
+            Err(error) => return stream::iter(vec![Err(error)]),
+        };
+        let end = piece.iter().rposition(|byte| *byte == b'\n').map(|index| buffer.len() + index + 1);
+        buffer.extend_from_slice(&piece);
+        let Some(end) = end.or((buffer.len() > LINE_JSON_BYTES).then_some(buffer.len())) else {
+            return stream::iter(Vec::new());
+        };
+        let rest = buffer.split_off(end);
+        let whole = std::mem::replace(&mut buffer, rest);
+        let lines = whole.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
+        stream::iter(lines.map(|line| Ok(read(line))).collect::<Vec<_>>())
+    });
+    lines.boxed()
 }
 
 /// The log of an instance that a node has.

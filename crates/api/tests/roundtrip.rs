@@ -254,7 +254,7 @@ proptest! {
         same(PlanQuery { plan: seed.some });
         let (env, since) = (EnvId::from_u128(seed.bits), seed.maybe(Timestamp::from_ms(seed.n)));
         same(LogsQuery {
-            tail: seed.maybe(seed.small()), follow: seed.some, lines: seed.some, previous: seed.some, since,
+            tail: seed.maybe(seed.small()), follow: seed.some, lines: seed.some, previous: seed.some, since, until: since,
             stream: seed.maybe(LogStream::Stderr), env: seed.maybe(env), node: seed.maybe(NodeId::from_u128(seed.bits)),
         });
         let instance = InstanceId::from_u128(seed.bits);
@@ -342,6 +342,7 @@ proptest! {
             select: seed.maybe(LogSelect {
                 env: EnvId::from_u128(seed.bits), list: seed.some, lines: seed.some, previous: seed.some,
                 since: seed.maybe(Timestamp::from_ms(seed.n)), stream: seed.maybe(LogStream::Stdout),
+                until: seed.maybe(Timestamp::from_ms(seed.n)),
             }),
         });
         same(LeaseAnswer {

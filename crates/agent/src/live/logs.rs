@@ -39,6 +39,7 @@ async fn logs_are_followed_and_outlive_runs_and_instances() {
         lines: false,
         previous: true,
         since: None,
+        until: None,
         stream: None,
     };
     let previous = host.log(2, id, Some(select)).await;

@@ -325,6 +325,7 @@ fn matches(request: &LogsAsk, line: &Line) -> bool {
     request.select.is_none_or(|select| {
         select.stream.is_none_or(|stream| stream == line.stream)
             && select.since.is_none_or(|since| line.at / 1_000_000 >= since.as_ms())
+            && select.until.is_none_or(|until| line.at / 1_000_000 < until.as_ms())
     })
 }
 

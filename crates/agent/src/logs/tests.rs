@@ -67,7 +67,7 @@ fn tail_request(tail_lines: u32) -> LogsAsk {
 
 fn select() -> LogSelect {
     let env = fixtures::spec(1).env_id;
-    LogSelect { env, list: false, lines: false, previous: false, since: None, stream: None }
+    LogSelect { env, list: false, lines: false, previous: false, since: None, until: None, stream: None }
 }
 
 async fn read(store: &Arc<Store>, request: LogsAsk) -> String {
@@ -124,6 +124,7 @@ async fn records_are_filtered_by_run_time_and_stream() {
     assert_eq!(read_selected(&store, stderr).await, "fatal\n");
     let since = Some(Timestamp::from_ms(1_795_212_002_000));
     assert_eq!(read_selected(&store, LogSelect { since, ..select() }).await, "fatal\nsecond run\n");
+    assert_eq!(read_selected(&store, LogSelect { until: since, ..select() }).await, "first run\n");
     let foreign = LogSelect { env: EnvId::from_u128(99), ..select() };
     assert_eq!(read_selected(&store, foreign).await, "", "another environment's");
     let lines = read_selected(&store, LogSelect { since, lines: true, ..select() }).await;

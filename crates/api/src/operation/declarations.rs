@@ -204,7 +204,7 @@ operations! {
     /// Read the log of an instance
     LOGS: Text =
         log("/v1/orgs/{org}/instances/{id}/logs", ReadLogs)
-            .query(&["tail", "follow", "lines", "previous", "since", "stream", "env", "node"]).filtered();
+            .query(&["tail", "follow", "lines", "previous", "since", "until", "stream", "env", "node"]).filtered();
     /// Run a command in an instance, or connect to one of its ports
     EXEC: Operation = session("/v1/orgs/{org}/apps/{app}/envs/{env}/exec", May(Exec));
     /// List nodes

@@ -9,13 +9,14 @@ use crate::{
     failure::Failure,
     output::{self, Form, ago},
 };
-use bytes::Bytes;
 use clap::Args;
 use futures_util::{
     StreamExt as _,
     stream::{self, BoxStream, SelectAll},
 };
-use holdfast_api::{ClientError, Code, LogLine, LogList, LogRow, LogStream, LogsQuery, Problem, routes};
+use holdfast_api::{
+    ClientError, Code, LogLine, LogList, LogRow, LogStream, LogsQuery, Problem, log_lines, routes,
+};
 use holdfast_types::{InstanceId, Name, Timestamp};
 use serde::Serialize;
 use std::time::Duration;
@@ -119,7 +120,7 @@ pub async fn run(context: &Context, args: LogsArgs) -> Result<(), Failure> {
     let mut logs = Vec::new();
     for source in &sources {
         let bytes = context.client.logs(&context.org, source.instance, source.query).await;
-        logs.push(lines(bytes.map_err(Failure::of_read)?.boxed()));
+        logs.push(log_lines(bytes.map_err(Failure::of_read)?.boxed()));
     }
     let mut all = by_time(logs);
     let mark = if sources.len() == 1 { Mark::None } else { Mark::Instance };
@@ -143,7 +144,7 @@ async fn follow(context: &Context, args: &LogsArgs, begun: Vec<Source>) -> Resul
             source.query.lines = true;
             let bytes = context.client.logs(&context.org, source.instance, source.query).await;
             let (of, bytes) = (known.len(), bytes.map_err(Failure::of_read)?);
-            all.push(lines(bytes.boxed()).map(move |line| (of, line)).boxed());
+            all.push(log_lines(bytes.boxed()).map(move |line| (of, line)).boxed());
             known.push(source);
         }
         tokio::select! {
@@ -359,28 +360,6 @@ async fn present(context: &Context, env: &EnvironmentName, args: &LogsArgs) -> R
 }
 
 type Lines = BoxStream<'static, Result<LogLine, ClientError>>;
-
-/// The lines of a log in JSON, or in text from an agent of an earlier version.
-fn lines(bytes: BoxStream<'static, Result<Bytes, ClientError>>) -> Lines {
-    let read = |line: &[u8]| {
-        serde_json::from_slice(line).unwrap_or_else(|_| LogLine::of(0, LogStream::Stdout, line, true))
-    };
-    let ended = stream::once(async { Ok(Bytes::from_static(b"\n")) });
-    let mut buffer = Vec::new();
-    let lines = bytes.chain(ended).flat_map(move |piece| {
-        let piece = match piece {
-            Ok(piece) => piece,
-            Err(error) => return stream::iter(vec![Err(error)]),
-        };
-        buffer.extend_from_slice(&piece);
-        let whole = buffer.iter().rposition(|byte| *byte == b'\n').map_or(0, |index| index + 1);
-        let rest = buffer.split_off(whole);
-        let whole = std::mem::replace(&mut buffer, rest);
-        let lines = whole.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
-        stream::iter(lines.map(|line| Ok(read(line))).collect::<Vec<_>>())
-    });
-    lines.boxed()
-}
 
 /// The lines of several logs, ordered by time.
 fn by_time(logs: Vec<Lines>) -> BoxStream<'static, (usize, Result<LogLine, ClientError>)> {

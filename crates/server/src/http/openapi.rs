@@ -161,7 +161,7 @@ fn operation_id(row: &Declared) -> String {
 fn parameter(name: &str, location: ParameterIn, required: Required) -> utoipa::openapi::path::Parameter {
     let kind = match name {
         "after" | "at_least" | "last" | "limit" | "since" | "tail" | "ask" | "epoch" | "event" | "from"
-        | "release" | "size" | "to" | "version" => Type::Integer,
+        | "release" | "size" | "to" | "until" | "version" => Type::Integer,
         "plan" | "poll" | "follow" | "wait" | "inherit" | "open" | "mine" => Type::Boolean,
         _ => Type::String,
     };

@@ -62,8 +62,8 @@ pub(crate) async fn logs(
     let (env, node) = found.filter(|(env, _)| is_in_scope(*env)).ok_or_else(not_found)?;
     let node_name = state.nodes.get(&node).map_or_else(|| node.to_string(), |node| node.name.to_string());
     let form = if query.follow && streams::wants_events(&parts.headers) { Form::Events } else { Form::Text };
-    let LogsQuery { lines, previous, since, stream, .. } = query;
-    let select = LogSelect { env, list: false, lines, previous, since, stream };
+    let LogsQuery { lines, previous, since, until, stream, .. } = query;
+    let select = LogSelect { env, list: false, lines, previous, since, until, stream };
     let (tail_lines, follow) = (query.tail.unwrap_or(TAIL), query.follow);
     let request = LogsAsk { ask: 0, instance, tail_lines, follow, select: Some(select) };
     let forwarded = parts.extensions.get::<Forwarded>().copied();
@@ -169,7 +169,8 @@ pub(crate) async fn list(
 
 /// The logs of an environment on a node; none if the agent does not answer.
 async fn rows_of(http: &Http, stopping: &Stopping, node: NodeId, env: EnvId) -> Option<Vec<LogRow>> {
-    let select = LogSelect { env, list: true, lines: false, previous: false, since: None, stream: None };
+    let select =
+        LogSelect { env, list: true, lines: false, previous: false, since: None, until: None, stream: None };
     let instance = InstanceId::from_u128(0);
     let request = LogsAsk { ask: 0, instance, tail_lines: 0, follow: false, select: Some(select) };
     let mut read = send_to_agent(http, stopping, node, request, None).await.ok()?;
