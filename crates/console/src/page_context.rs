@@ -239,6 +239,11 @@ impl PageContext {
         }
     }
 
+    /// Whether the script of an open page sent the request by itself.
+    pub(crate) fn is_unattended(&self) -> bool {
+        self.headers.contains_key(UNATTENDED)
+    }
+
     pub(crate) fn org(&self) -> &str {
         self.user.org.as_ref().map_or("main", Name::as_str)
     }

@@ -1,101 +1,394 @@
-//! An instance and its log.
+//! The logs of an environment, and an instance with its log.
+//!
+//! A page with a log also answers its script: with `follow=true` it is a stream of the same lines, and then of new ones.
 
-use super::{env_link, environments};
+mod reader;
+
+use super::{AppPage, terminal};
 use crate::{
-    components::{self, time},
-    layout::{self, Refresh},
+    assets,
+    components::{self, Tone, badge, time},
+    layout,
     page_context::{ApiResult, PageContext, body_of, query},
+    pages::graphs::{self, Subject},
 };
 use axum::{
     body::Body,
     extract::Path,
-    http::{HeaderMap, Request, header},
+    http::{Request, header},
     response::{IntoResponse, Response},
 };
-use holdfast_api::{Code, InstanceRow, Problem, routes};
-use holdfast_server::browser::wants_events;
-use holdfast_types::Timestamp;
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use holdfast_api::{Code, InstanceRow, LogRow, LogStream, Problem, routes};
+use holdfast_server::browser::stream_events;
+use holdfast_types::{ByteSize, InstanceId, Name, Timestamp};
 use maud::{Markup, html};
+use reader::{Batch, Found, Line, READ_TIMEOUT, SEARCHED_LINES, View, text_or_empty};
+use serde_json::json;
+use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration};
 
-/// Lines that the page shows.
-const TAIL: u32 = 200;
+/// Lines that a page shows.
+const PAGE_LINES: usize = 500;
+/// Lines in the download of a merged log.
+const DOWNLOAD_LINES: usize = 10_000;
+/// How long that download waits for lines.
+const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(20);
+/// Lines shown of the run before a restart.
+const PREVIOUS_LINES: usize = 50;
+/// Problems that are listed above a log; the rest is counted.
+const PROBLEMS_SHOWN: usize = 3;
+/// The colours `--c0` and up.
+const COLOURS: usize = 6;
+
+/// `GET /apps/{app}/{env}/logs`
+pub(crate) async fn merged(app: AppPage) -> Response {
+    if wants_stream(&app) {
+        return follow(app, None).await;
+    }
+    if app.page.url.param("download") == "true" {
+        let file = download(&app).await;
+        return file.unwrap_or_else(|problem| app.render("Logs", Err(problem)));
+    }
+    let content = viewer(&app, None).await;
+    app.render("Logs", content)
+}
 
 /// `GET /apps/{app}/{env}/instances/{id}`
-pub(crate) async fn instance(
-    page: PageContext,
-    Path((app, env, id)): Path<(String, String, String)>,
-) -> Response {
-    let content = match find(&page, &app, &env, &id).await {
-        Ok(instance) => {
-            let log = page.read(routes::LOGS.path(), &[&id], &format!("tail={TAIL}")).await;
-            let log = log.map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-            Ok(render(&instance, &log, page.now))
-        }
-        Err(problem) => Err(problem),
+pub(crate) async fn instance(app: AppPage, Path((_, _, id)): Path<(String, String, String)>) -> Response {
+    let content = match id.parse::<InstanceId>() {
+        Ok(id) if wants_stream(&app) => return follow(app, Some(id)).await,
+        Ok(id) => instance_content(&app, id).await,
+        Err(_) => Err(no_instance(&id)),
     };
-    page.render(&format!("Instance {id}"), Refresh::OnEventsAndTimer, content)
+    app.render("Instance", content)
 }
 
-async fn find(page: &PageContext, app: &str, env: &str, id: &str) -> ApiResult<InstanceRow> {
-    let missing =
-        || Box::new(Problem::new(Code::NotFound, format!("instance {id} does not exist in {app}/{env}")));
-    let wanted: holdfast_types::InstanceId = id.parse().map_err(|_| missing())?;
-    let mut cursor = String::new();
-    // Rows are sorted by id.
-    loop {
-        let rows = page.get(&routes::INSTANCES, &[app, env], &query(&[("cursor", &cursor)])).await?;
-        if let Some(row) = rows.rows.into_iter().find(|row| row.id == wanted) {
-            return Ok(row);
-        }
-        cursor = rows.next.filter(|next| next.as_str() < id).ok_or_else(missing)?;
+/// The last output of an instance or a run, also of a removed one, or why there is none.
+pub(crate) async fn last_output(app: &AppPage, id: InstanceId, lines: u32) -> Markup {
+    let view = View { instance: Some(id), lines: lines as usize, ..View::default() };
+    match Found::all(app, Some(id)).await {
+        Ok(found) => output(&found.read(app, &view, READ_TIMEOUT).await),
+        Err(problem) => html! { p .notice.warn { "The output cannot be read: " (problem.detail) "." } },
     }
 }
 
-fn render(instance: &InstanceRow, log: &ApiResult<String>, now: Timestamp) -> Markup {
-    let (app, env) = (instance.app.as_str(), instance.env.as_str());
-    let (text, reason) = (format!("/instances/{}/log", instance.id), environments::reason(instance));
+fn output(batch: &Batch) -> Markup {
     html! {
-        h1 { "Instance of " (env_link(app, env)) }
-        section #instance data-renewed aria-label="Status" {
-            dl {
-                dt { "Instance" } dd { span .id { (instance.id) } }
-                dt { "Process" } dd { (instance.process) ", release " (instance.release) }
-                dt { "Node" } dd { (instance.node) }
-                dt { "State" } dd { (instance.state) ", since " (time(instance.since, now)) }
-                @if !reason.is_empty() { dt { "Reason" } dd { (reason) } }
-                @for note in &instance.notes { dt { "Note" } dd { (note) } }
-                dt { "Restarts" } dd { (instance.restarts) }
-                dt { "Address" } dd { span .id { (instance.address) } }
-            }
+        (notes(batch))
+        @if !batch.lines.is_empty() {
+            pre tabindex="0" { @for line in &batch.lines { (line.text) "\n" } }
+        } @else if batch.problems.is_empty() {
+            p .none { "No output: it printed nothing, did not start, or its log has expired." }
         }
-        h2 #log-heading { "Log" }
-        @match log {
-            Ok(lines) => {
-                form action=(text) {
-                    "Last " (TAIL) " lines, loaded " (time(now, now)) ". "
-                    input type="hidden" name="tail" value="10000";
-                    button { "Download more" } " "
-                    noscript { a href={ (text) "?tail=20&follow=true" } { "Follow, as text" } }
-                }
-                p #follow {}
-                pre #log tabindex="0" role="region" aria-labelledby="log-heading"
-                    data-follow={ (text) "?tail=0&follow=true" } { (lines) }
-            }
-            Err(problem) => (components::problem(problem)),
-        }
-        (components::command(&format!("holdfast logs {} --app {app} --env {env}", instance.id)))
     }
 }
 
-/// `GET /instances/{id}/log`: the last lines as a file, or a stream.
-pub(crate) async fn show(page: PageContext, Path(id): Path<String>, headers: HeaderMap) -> Response {
-    let tail = page.url.param("tail").parse::<u32>().unwrap_or_default();
-    let follow = page.url.param("follow") == "true";
-    let path = page.path(routes::LOGS.path(), &[&id]);
-    let mut request = Request::get(format!("{path}?tail={tail}&follow={follow}"));
-    if wants_events(&headers) {
-        request = request.header("accept", "text/event-stream");
+/// The end of an id, which differs between instances that were created together.
+pub(super) fn short_id(id: InstanceId) -> String {
+    let mut text = id.to_string();
+    text.split_off(text.len() - 6)
+}
+
+/// The name of a host, as a link if the user can see hosts.
+pub(super) fn host_link(page: &PageContext, host: &Name) -> Markup {
+    html! { @if page.may(&routes::NODES) { a href={ "/nodes/" (host) } { (host) } } @else { (host) } }
+}
+
+fn no_instance(id: &str) -> Box<Problem> {
+    let detail = format!("this environment has no instance {id}, and no log of it");
+    Problem::new(Code::NotFound, detail).into()
+}
+
+async fn instance_content(app: &AppPage, id: InstanceId) -> ApiResult<Markup> {
+    let subject = Subject::Instance { env: app.names(), id };
+    // Only the parts that are renewed.
+    if app.page.is_unattended() {
+        let found = Found::without_removed(app, Some(id)).await?;
+        let graphs = graphs::section(&app.page, subject).await;
+        return Ok(html! { (facts(app, id, found.existing.first())) (graphs) });
     }
+    let found = Found::all(app, Some(id)).await?;
+    if found.existing.is_empty() && found.removed.is_empty() {
+        return Err(match found.problem {
+            Some(why) => Problem::new(Code::Unavailable, why).into(),
+            None => no_instance(&id.to_string()),
+        });
+    }
+    let view = view_of(&app.page, Some(id));
+    let previous = async {
+        found.existing.first().filter(|row| row.restarts > 0)?;
+        let view = View { previous: true, lines: PREVIOUS_LINES, ..View::default() };
+        Some(found.read(app, &view, READ_TIMEOUT).await)
+    };
+    let (batch, previous, graphs) =
+        tokio::join!(found.read(app, &view, READ_TIMEOUT), previous, graphs::section(&app.page, subject));
+    Ok(html! {
+        (facts(app, id, found.existing.first()))
+        @if let Some(row) = found.removed.first() { (removed_facts(row, app.page.now)) }
+        @if let Some(previous) = &previous {
+            section .card #previous { h2 { "Last output before the restart" } (output(previous)) }
+        }
+        h2 { "Log" }
+        (log_card(app, &view, &found, &batch))
+        (graphs)
+    })
+}
+
+fn facts(app: &AppPage, id: InstanceId, row: Option<&InstanceRow>) -> Markup {
+    let page = &app.page;
+    let size = |bytes: u64| components::size(ByteSize::from_bytes(bytes));
+    html! {
+        section .card #instance data-renewed {
+            @if let Some(row) = row {
+                div .head {
+                    h2 { (row.process) " " span .quiet { (short_id(id)) } " " (components::state(&row.state)) }
+                    @if matches!(row.state.as_str(), "booting" | "ready" | "draining" | "running") {
+                        (terminal::button(app, Some(id)))
+                    }
+                }
+                @if let Some(reason) = &row.reason {
+                    p .notice.warn {
+                        strong { (reason.to_string().replace('_', " ")) }
+                        @if let Some(detail) = &row.detail { ": " (detail) }
+                    }
+                }
+                @for note in &row.notes { p .notice.warn { (note) } }
+                dl {
+                    dt { "State changed" } dd { (time(row.since, page.now)) }
+                    dt { "Release" } dd { (row.release) }
+                    dt { "Host" } dd { (host_link(page, &row.node)) @if row.is_microvm { ", in a microVM" } }
+                    dt { "Restarts" } dd { @if row.restarts > 0 { (badge(Tone::Warn, row.restarts)) } @else { "0" } }
+                    @if let Some(usage) = row.usage {
+                        @let (used, limit) = (usage.memory_bytes, usage.memory_limit_bytes);
+                        dt { "Memory" } dd { (components::meter(format!("{} of {}", size(used), size(limit)), used, limit)) }
+                        dt { "CPU" } dd { (holdfast_api::percent(usage.cpu_millicores, 1000)) " of a core" }
+                    }
+                    dt { "Address" } dd { span .id { (row.address) } }
+                    dt { "Id" } dd { span .id { (id) } }
+                }
+            } @else {
+                h2 { "Instance " span .quiet { (short_id(id)) } " " (badge(Tone::Idle, "removed")) }
+                p { span .id { (id) } " has ended. Its host keeps its log for some days." }
+            }
+        }
+    }
+}
+
+fn removed_facts(row: &LogRow, now: Timestamp) -> Markup {
+    html! {
+        dl .card {
+            dt { "Process" } dd { (row.process) @if let Some(release) = row.release { ", release " (release) } }
+            dt { "Started" } dd { (time(row.began, now)) }
+            dt { "Ended" } dd {
+                (components::maybe_time(row.ended, now, "unknown")) @if let Some(how) = &row.how { ": " (how) }
+            }
+            dt { "Restarts" } dd { (row.runs.saturating_sub(1)) }
+        }
+    }
+}
+
+fn view_of(page: &PageContext, instance: Option<InstanceId>) -> View {
+    View {
+        instance,
+        process: page.url.param("process"),
+        text: page.url.param("q").to_lowercase(),
+        at: moment(page),
+        previous: false,
+        lines: PAGE_LINES,
+    }
+}
+
+fn moment(page: &PageContext) -> Option<Timestamp> {
+    page.url.param("at").parse().ok().map(Timestamp::from_ms)
+}
+
+/// The log of the environment or of one instance. Its page answers [`wants_stream`] with [`follow`].
+pub(super) async fn viewer(app: &AppPage, instance: Option<InstanceId>) -> ApiResult<Markup> {
+    // An open page keeps its log, which has its own stream.
+    if app.page.is_unattended() {
+        return Ok(Markup::default());
+    }
+    let (view, found) = (view_of(&app.page, instance), Found::all(app, instance).await?);
+    let batch = found.read(app, &view, READ_TIMEOUT).await;
+    Ok(log_card(app, &view, &found, &batch))
+}
+
+fn log_card(app: &AppPage, view: &View, found: &Found, batch: &Batch) -> Markup {
+    let command = match view.instance {
+        Some(id) => format!("holdfast logs {id}"),
+        None => "holdfast logs -f".to_owned(),
+    };
+    html! {
+        @if let Err(notice) = app.page.include(&assets::LOGS) { (notice) }
+        div .card #log {
+            (controls(app, view, found, batch))
+            div #log-notes { (notes(batch)) }
+            div #log-view role="region" aria-label="Lines of the log" tabindex="0" {
+                div #log-lines data-max=(PAGE_LINES) { (rows(app, &batch.lines)) }
+                p .none { "No lines to show." }
+            }
+            p .note {
+                "Up to " (PAGE_LINES) " lines; a filter searches " (SEARCHED_LINES) " of each instance. Times are in UTC, "
+                "and lead to the lines around them. A red bar marks standard error."
+            }
+            (components::command(&format!("{command} --app {} --env {}", app.status.app, app.status.env)))
+        }
+    }
+}
+
+fn controls(app: &AppPage, view: &View, found: &Found, batch: &Batch) -> Markup {
+    let url = &app.page.url;
+    let mut processes: BTreeSet<&str> = app.status.processes.iter().map(|row| row.process.as_str()).collect();
+    processes.extend(found.existing.iter().map(|row| row.process.as_str()));
+    processes.extend(found.removed.iter().map(|row| row.process.as_str()));
+    processes.extend(Some(view.process.as_str()).filter(|name| !name.is_empty()));
+    let first = batch.lines.first().map(Line::at).or(view.at).unwrap_or(app.page.now);
+    let node = text_or_empty(found.removed.first().and_then(|row| row.node));
+    let raw = |id: InstanceId| {
+        format!("/instances/{id}/log?{}", query(&[("env", &app.status.id), ("node", &node)]))
+    };
+    html! {
+        form .choose #log-form action={ (url.path) "#moment" } aria-label="Log" {
+            p {
+                label for="log-filter" { "Filter" }
+                input #log-filter name="q" type="search" value=(url.param("q")) autocomplete="off" spellcheck="false";
+            }
+            @if view.instance.is_none() {
+                p {
+                    label for="log-process" { "Process or task" }
+                    select #log-process name="process" {
+                        option value="" { "All" }
+                        @for name in processes { option value=(name) selected[name == view.process] { (name) } }
+                    }
+                }
+            }
+            button #log-apply { "Apply" }
+            button #log-earlier name="at" value=(first.as_ms()) { "Earlier" }
+            @if let Some(at) = view.at {
+                button #log-later name="at" value=(batch.lines.last().map_or(at, Line::at).as_ms().saturating_add(1)) { "Later" }
+                button .primary #log-live name="at" value="" { "Back to live" }
+                // After the buttons: the first value of a name counts.
+                input #log-at type="hidden" name="at" value=(at.as_ms());
+            }
+            @if let Some(id) = view.instance {
+                a .button #log-download href={ (raw(id)) "&tail=" (u32::MAX) } download { "Download" }
+                noscript { a .button href={ (raw(id)) "&tail=20&follow=true" } { "Follow, as text" } }
+            } @else {
+                button #log-download name="download" value="true" title={ "Up to " (DOWNLOAD_LINES) " lines" } { "Download" }
+            }
+            span .badge.idle #log-state role="status" {
+                @if let Some(at) = view.at { "Around " (clock(at)) } @else { "Not live" }
+            }
+        }
+    }
+}
+
+/// Month, day and time in UTC.
+fn clock(at: Timestamp) -> String {
+    at.to_string().get(5..19).unwrap_or_default().replace('T', " ")
+}
+
+/// What is missing from a log.
+fn notes(batch: &Batch) -> Markup {
+    html! {
+        @if !batch.problems.is_empty() {
+            div .notice.warn {
+                strong { "This log is incomplete" }
+                @for problem in batch.problems.iter().take(PROBLEMS_SHOWN) { div { (problem) } }
+                @if batch.problems.len() > PROBLEMS_SHOWN { div { "and " (batch.problems.len() - PROBLEMS_SHOWN) " more" } }
+            }
+        }
+        @if batch.left_out > 0 {
+            p .note { "Instances and runs left out: " (batch.left_out) ". Choose a process or another time to see them." }
+        }
+    }
+}
+
+fn rows(app: &AppPage, lines: &[Line]) -> Markup {
+    let url = &app.page.url;
+    // The link of a line drops the filter, to show its context.
+    let process = query(&[("process", &url.param("process"))]);
+    let link = format!("{}?{process}{}at=", url.path, if process.is_empty() { "" } else { "&" });
+    let marked = moment(&app.page).and_then(|at| lines.iter().position(|line| line.at() >= at));
+    let marked_at = marked.map(|index| lines[index].at());
+    html! {
+        @for (index, line) in lines.iter().enumerate() {
+            @let (at, is_stderr) = (line.at(), line.stream == LogStream::Stderr);
+            div .stderr[is_stderr] .marked[marked_at == Some(at)] id=[(marked == Some(index)).then_some("moment")]
+                title=[is_stderr.then_some("stderr")] data-at=(at.as_ms()) {
+                @if at > Timestamp::ZERO { a href={ (link) (at.as_ms()) "#moment" } title=(at) { (clock(at)) } " " }
+                b class={ "c" (colour(app, &line.process)) } { (line.process) " " (short_id(line.instance)) }
+                " " span { (line.text) }
+            }
+        }
+    }
+}
+
+/// Processes get a colour each, as far as there are any; tasks share the rest.
+fn colour(app: &AppPage, name: &Name) -> usize {
+    let processes = &app.status.processes;
+    let (taken, hash) = (processes.len(), name.as_str().bytes().map(usize::from).sum::<usize>());
+    let index = processes.iter().position(|row| row.process == *name);
+    index.unwrap_or(taken + hash % COLOURS.saturating_sub(taken).max(1)) % COLOURS
+}
+
+/// Whether the request is for the stream. Only an unattended one is: following must not keep the session alive.
+pub(super) fn wants_stream(app: &AppPage) -> bool {
+    app.page.is_unattended() && app.page.url.param("follow") == "true"
+}
+
+/// The stream of a page's log. The first message has all lines of the view, the others have new ones.
+pub(super) async fn follow(app: AppPage, instance: Option<InstanceId>) -> Response {
+    let head = *app.page.console.http.core().applied().borrow();
+    let request = Request::get(format!("{}?after={head}", routes::EVENTS.path()));
+    let events = match app.page.send(request.header("accept", "text/event-stream").body(Body::empty())).await
+    {
+        Ok(events) if events.status().is_success() => events.into_body(),
+        Ok(refused) => return layout::secured(refused.status().into_response()),
+        Err(problem) => return layout::problem_page(&problem),
+    };
+    let (view, app) = (view_of(&app.page, instance), Arc::new(app));
+    let (sender, mut batches) = tokio::sync::mpsc::channel(1);
+    tokio::spawn(reader::follow(Arc::clone(&app), view, events, sender));
+    let messages = stream::poll_fn(move |context| batches.poll_recv(context)).map(move |batch: Batch| {
+        let (lines, notes) = (rows(&app, &batch.lines).into_string(), notes(&batch).into_string());
+        let message = json!({ "lines": lines, "notes": notes, "live": batch.is_live });
+        Ok::<_, Infallible>(Bytes::from(format!("data: {message}\n\n")))
+    });
+    layout::secured(stream_events(messages))
+}
+
+async fn download(app: &AppPage) -> ApiResult<Response> {
+    let view = View { lines: DOWNLOAD_LINES, ..view_of(&app.page, None) };
+    let found = Found::all(app, None).await?;
+    let batch = found.read(app, &view, DOWNLOAD_TIMEOUT).await;
+    let mut text = String::new();
+    for problem in &batch.problems {
+        text.push_str(&format!("# incomplete: {problem}\n"));
+    }
+    if batch.left_out > 0 {
+        text.push_str(&format!("# instances and runs left out: {}\n", batch.left_out));
+    }
+    for line in &batch.lines {
+        let Line { process, instance, stream, .. } = line;
+        text.push_str(&format!("{} {process} {instance} {} | {}\n", line.at(), stream.as_str(), line.text));
+    }
+    let file = format!("attachment; filename={}-{}.log", app.status.app, app.status.env);
+    Ok(layout::secured(([(header::CONTENT_DISPOSITION, file)], text).into_response()))
+}
+
+/// `GET /instances/{id}/log`: the last lines as they were printed, as a file or a stream.
+pub(crate) async fn show(page: PageContext, Path(id): Path<String>) -> Response {
+    let (url, follow) = (&page.url, page.url.param("follow") == "true");
+    let tail = url.param("tail").parse::<u32>().unwrap_or_default();
+    let params = query(&[
+        ("tail", &tail),
+        ("follow", &follow),
+        ("env", &url.param("env")),
+        ("node", &url.param("node")),
+    ]);
+    let request = Request::get(format!("{}?{params}", page.path(routes::LOGS.path(), &[&id])));
     let problem = match page.send(request.body(Body::empty())).await {
         Ok(log) if log.status().is_success() => {
             // A page of text would show the CSRF token in the address bar.

@@ -1,0 +1,578 @@
+//! Reads the logs of an environment through the API, and merges them by time. The reasons are in
+//! docs/decisions/0123-logs-in-the-console.md.
+//!
+//! ```text
+//!   Found ─select─▶ sources ─read once, or follow─▶ Reader (a cursor per log) ─take─▶ Batch
+//! ```
+//! Invariants: a reader yields no line twice; a log that cannot be read is named in the batch.
+
+use crate::{
+    page_context::{ApiResult, body_of, query},
+    pages::app::AppPage,
+};
+use axum::{body::Body, http::Request};
+use futures_util::{
+    StreamExt,
+    future::join_all,
+    stream::{BoxStream, FuturesUnordered},
+};
+use holdfast_api::{InstanceRow, LogLine, LogRow, LogStream, log_lines, routes};
+use holdfast_types::{DurationMs, InstanceId, Name, NodeId, Timestamp};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+use tokio::{
+    sync::{Semaphore, mpsc},
+    time::{Instant, MissedTickBehavior, timeout, timeout_at},
+};
+
+/// The last lines of each log that a filter searches.
+pub(super) const SEARCHED_LINES: usize = 10_000;
+/// Longer lines are cut.
+const LINE_BYTES: usize = 4096;
+/// Logs that one view reads.
+const LOGS_MAX: usize = 500;
+/// Of those, the logs of removed instances that did not run at the time of the view.
+const REMOVED_LOGS_MAX: usize = 50;
+/// Logs that one view follows. The others are polled.
+const FOLLOWS_MAX: usize = 100;
+/// The same per host: well below an environment's share of the host's log readers.
+const FOLLOWS_PER_HOST: usize = 8;
+/// Logs of one host that are read at a time, besides those.
+const READS_PER_HOST: usize = 4;
+/// How long a page waits for the list of stored logs.
+const LIST_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a page waits for lines.
+pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(3);
+/// The interval at which logs are polled, and broken ones opened again.
+const ROUND: Duration = Duration::from_secs(2);
+/// Rounds after which logs are listed again without an event, which shows hosts that stopped answering.
+const ROUNDS_PER_LIST: u32 = 15;
+/// The interval at which followed lines are sent.
+const FLUSH_INTERVAL: Duration = Duration::from_millis(200);
+/// How far a poll reaches back before the last one. It covers a host whose clock is behind.
+const POLL_OVERLAP: DurationMs = DurationMs::from_secs(60);
+/// How an agent's plain text begins when it has no reader left for the environment.
+const REFUSAL: &str = "too many log readers";
+
+/// Which lines to show.
+#[derive(Default)]
+pub(super) struct View {
+    pub(super) instance: Option<InstanceId>,
+    /// Empty for all.
+    pub(super) process: String,
+    /// What lines must contain, in lower case.
+    pub(super) text: String,
+    /// The lines around this time, instead of the last ones.
+    pub(super) at: Option<Timestamp>,
+    /// Only lines from before the instance's present run.
+    pub(super) previous: bool,
+    pub(super) lines: usize,
+}
+
+impl View {
+    /// The lines that are read of each log.
+    fn depth(&self) -> usize {
+        if self.text.is_empty() { self.lines } else { self.lines.max(SEARCHED_LINES) }
+    }
+
+    /// Orders lines by time, and keeps those that fit.
+    fn trim(&self, lines: &mut Vec<Line>) {
+        lines.sort_by_key(|line| line.at_ns);
+        if let Some(at) = self.at {
+            let before = lines.partition_point(|line| line.at() < at);
+            lines.truncate(before + self.lines / 2);
+        }
+        lines.drain(..lines.len().saturating_sub(self.lines));
+    }
+}
+
+/// A line that is safe to show.
+pub(super) struct Line {
+    at_ns: u64,
+    pub(super) instance: InstanceId,
+    pub(super) process: Name,
+    pub(super) stream: LogStream,
+    pub(super) text: String,
+}
+
+impl Line {
+    /// Zero if its agent sent no time.
+    pub(super) const fn at(&self) -> Timestamp {
+        timestamp(self.at_ns)
+    }
+}
+
+const fn timestamp(at_ns: u64) -> Timestamp {
+    Timestamp::from_ms(at_ns / 1_000_000)
+}
+
+/// The lines since the last batch, and what is missing now.
+pub(super) struct Batch {
+    pub(super) lines: Vec<Line>,
+    pub(super) problems: BTreeSet<String>,
+    /// Logs beyond the limits.
+    pub(super) left_out: usize,
+    /// Whether any instance can still print.
+    pub(super) is_live: bool,
+}
+
+/// The instances of an environment, or one of them.
+#[derive(Default)]
+pub(super) struct Found {
+    pub(super) existing: Vec<InstanceRow>,
+    /// Those of which only the log is left.
+    pub(super) removed: Vec<LogRow>,
+    /// Why `removed` may be incomplete.
+    pub(super) problem: Option<String>,
+}
+
+/// A log to read.
+#[derive(Clone)]
+struct Source {
+    id: InstanceId,
+    process: Name,
+    /// The name of its host, or the id if the instance was removed.
+    host: String,
+    node: Option<NodeId>,
+    is_live: bool,
+}
+
+/// The logs that a view reads.
+struct Selection {
+    sources: Vec<Source>,
+    left_out: usize,
+    problem: Option<String>,
+}
+
+impl Found {
+    /// Finds all, or one.
+    pub(super) async fn all(app: &AppPage, only: Option<InstanceId>) -> ApiResult<Self> {
+        let mut found = Self::without_removed(app, only).await?;
+        if only.is_none() || found.existing.is_empty() {
+            found.add_removed(app, only).await;
+        }
+        Ok(found)
+    }
+
+    /// The same without a request to any agent.
+    pub(super) async fn without_removed(app: &AppPage, only: Option<InstanceId>) -> ApiResult<Self> {
+        let (mut found, mut next) = (Self::default(), Some(String::new()));
+        while let Some(cursor) = next {
+            let params = query(&[("cursor", &cursor)]);
+            let page = app.page.get(&routes::INSTANCES, &app.names(), &params).await?;
+            found.existing.extend(page.rows.into_iter().filter(|row| only.is_none_or(|id| id == row.id)));
+            next = page.next;
+        }
+        Ok(found)
+    }
+
+    async fn add_removed(&mut self, app: &AppPage, only: Option<InstanceId>) {
+        let names = app.names();
+        let why = match timeout(LIST_TIMEOUT, app.page.get(&routes::ENV_LOGS, &names, "")).await {
+            Ok(Ok(list)) => {
+                let existing: BTreeSet<InstanceId> = self.existing.iter().map(|row| row.id).collect();
+                self.removed = list.rows;
+                self.removed.retain(|row| !existing.contains(&row.instance));
+                self.removed.retain(|row| only.is_none_or(|id| id == row.instance));
+                if list.silent.is_empty() || (only.is_some() && !self.removed.is_empty()) {
+                    return;
+                }
+                let hosts: Vec<&str> = list.silent.iter().map(Name::as_str).collect();
+                format!("no answer from host {}", hosts.join(", "))
+            }
+            Ok(Err(problem)) => problem.detail,
+            Err(_) => "a host did not answer in time".to_owned(),
+        };
+        self.problem = Some(format!("{why}, so logs of removed instances may be missing"));
+    }
+
+    /// Selects existing instances, then the removed ones that are nearest in time.
+    fn select(&self, view: &View, now: Timestamp) -> Selection {
+        let is_wanted = |process: &Name| view.process.is_empty() || view.process == process.as_str();
+        let at = view.at.unwrap_or(now);
+        let distance = |row: &LogRow| row.began.since(at).max(at.since(row.ended.unwrap_or(at))).as_ms();
+        let mut removed: Vec<&LogRow> = self.removed.iter().filter(|row| is_wanted(&row.process)).collect();
+        removed.sort_by_key(|row| distance(row));
+        let further = removed.iter().filter(|row| distance(row) > 0).count();
+        let existing = self.existing.iter().filter(|row| is_wanted(&row.process)).map(|row| Source {
+            id: row.id,
+            process: row.process.clone(),
+            host: row.node.to_string(),
+            node: None,
+            is_live: !matches!(row.state.as_str(), "stopped" | "failed" | "succeeded"),
+        });
+        let removed = removed.into_iter().map(|row| Source {
+            id: row.instance,
+            process: row.process.clone(),
+            host: text_or_empty(row.node),
+            node: row.node,
+            is_live: false,
+        });
+        let mut sources: Vec<Source> = existing.chain(removed).collect();
+        let all = sources.len();
+        sources.truncate((all - further.saturating_sub(REMOVED_LOGS_MAX)).min(LOGS_MAX));
+        Selection { left_out: all - sources.len(), sources, problem: self.problem.clone() }
+    }
+
+    /// Reads the lines of a view once.
+    pub(super) async fn read(&self, app: &AppPage, view: &View, limit: Duration) -> Batch {
+        let reader = Reader { app, view, state: Mutex::default() };
+        let selection = self.select(view, app.page.now);
+        reader.read_all(&selection.sources, limit).await;
+        reader.take(&selection)
+    }
+}
+
+/// The value of a query parameter that may be absent.
+pub(super) fn text_or_empty(value: Option<impl ToString>) -> String {
+    value.map(|value| value.to_string()).unwrap_or_default()
+}
+
+/// How far a log was read.
+#[derive(Clone, Copy, Default)]
+struct Cursor {
+    at_ns: u64,
+    /// Lines that were read with that time: all lines of one write have the same.
+    count: usize,
+    /// When the last complete read began.
+    polled: Timestamp,
+    /// Whether it was read after its instance had ended.
+    is_complete: bool,
+}
+
+impl Cursor {
+    fn advance(&mut self, at_ns: u64) {
+        if at_ns > self.at_ns {
+            (self.at_ns, self.count) = (at_ns, 0);
+        }
+        self.count += usize::from(at_ns == self.at_ns);
+    }
+
+    /// Whether the next line of a log that was opened again at this cursor is known already.
+    fn skips(&mut self, at_ns: u64) -> bool {
+        let is_counted = at_ns == self.at_ns && self.count > 0;
+        self.count -= usize::from(is_counted);
+        is_counted || at_ns < self.at_ns
+    }
+}
+
+/// A part of a log.
+#[derive(Clone, Copy)]
+enum Part {
+    Last,
+    /// The last lines and new ones.
+    Follow,
+    Before(Timestamp),
+    After(Timestamp),
+}
+
+type Lines = BoxStream<'static, Result<LogLine, axum::Error>>;
+
+struct Reader<'a> {
+    app: &'a AppPage,
+    view: &'a View,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    lines: Vec<Line>,
+    cursors: BTreeMap<InstanceId, Cursor>,
+    problems: BTreeMap<InstanceId, String>,
+}
+
+/// Sends the lines of a view, and then new ones, until the receiver or the user's stream of `events` ends.
+pub(super) async fn follow(app: Arc<AppPage>, view: View, events: Body, batches: mpsc::Sender<Batch>) {
+    let reader = Reader { app: &app, view: &view, state: Mutex::default() };
+    let is_changed = AtomicBool::new(false);
+    let session = async {
+        let mut events = events.into_data_stream();
+        while let Some(Ok(event)) = events.next().await {
+            is_changed.fetch_or(event.starts_with(b"event: instance."), Ordering::Relaxed);
+        }
+    };
+    tokio::select! {
+        () = session => {}
+        () = batches.closed() => {}
+        _ = reader.run(&is_changed, &batches) => {}
+    }
+}
+
+impl Reader<'_> {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn now(&self) -> Timestamp {
+        self.app.page.console.http.core().now()
+    }
+
+    fn cursor(&self, id: InstanceId) -> Cursor {
+        self.state().cursors.get(&id).copied().unwrap_or_default()
+    }
+
+    fn take(&self, selection: &Selection) -> Batch {
+        let mut state = self.state();
+        let mut lines = std::mem::take(&mut state.lines);
+        self.view.trim(&mut lines);
+        let problems = selection.sources.iter().filter_map(|source| state.problems.get(&source.id));
+        let problems = problems.chain(&selection.problem).cloned().collect();
+        let is_live = selection.sources.iter().any(|source| source.is_live);
+        Batch { lines, problems, left_out: selection.left_out, is_live }
+    }
+
+    /// Sends a batch in every round, which is also the heartbeat. Ends if the instances cannot be listed.
+    async fn run(&self, is_changed: &AtomicBool, batches: &mpsc::Sender<Batch>) -> Option<()> {
+        let mut found = Found::all(self.app, self.view.instance).await.ok()?;
+        let mut selection = found.select(self.view, self.now());
+        self.read_all(&selection.sources, READ_TIMEOUT).await;
+        let (mut follows, mut followed) = (FuturesUnordered::new(), BTreeMap::<InstanceId, String>::new());
+        let (mut flush, mut round) = (tokio::time::interval(FLUSH_INTERVAL), 0_u32);
+        flush.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            batches.send(self.take(&selection)).await.ok()?;
+            if self.view.at.is_some() {
+                return None;
+            }
+            let mut polled = Vec::new();
+            for source in &selection.sources {
+                if followed.contains_key(&source.id) || self.cursor(source.id).is_complete {
+                    continue;
+                }
+                let on_host = followed.values().filter(|host| **host == source.host).count();
+                if source.is_live && on_host < FOLLOWS_PER_HOST && followed.len() < FOLLOWS_MAX {
+                    followed.insert(source.id, source.host.clone());
+                    follows.push(self.follow_one(source.clone()));
+                } else {
+                    polled.push(source.clone());
+                }
+            }
+            round += 1;
+            let mut poll = std::pin::pin!(self.poll(polled, round, is_changed));
+            let listed = loop {
+                tokio::select! {
+                    listed = &mut poll => break listed,
+                    Some(id) = follows.next() => drop(followed.remove(&id)),
+                    _ = flush.tick() => {
+                        let batch = self.take(&selection);
+                        if !batch.lines.is_empty() {
+                            batches.send(batch).await.ok()?;
+                        }
+                    }
+                }
+            };
+            if let Some(listed) = listed {
+                found = listed.ok()?;
+                selection = found.select(self.view, self.now());
+            }
+        }
+    }
+
+    /// One round: reads logs that are not followed, waits, and lists the instances if that is due.
+    async fn poll(&self, due: Vec<Source>, round: u32, is_changed: &AtomicBool) -> Option<ApiResult<Found>> {
+        self.read_all(&due, READ_TIMEOUT).await;
+        tokio::time::sleep(ROUND).await;
+        if !is_changed.swap(false, Ordering::Relaxed) && !round.is_multiple_of(ROUNDS_PER_LIST) {
+            return None;
+        }
+        Some(Found::all(self.app, self.view.instance).await)
+    }
+
+    async fn follow_one(&self, source: Source) -> InstanceId {
+        if let Err(why) = self.read(&source, Part::Follow).await {
+            self.state().problems.insert(source.id, why);
+        }
+        source.id
+    }
+
+    /// Each host has its own queue, so one that hangs delays no other.
+    async fn read_all(&self, sources: &[Source], limit: Duration) {
+        let (deadline, mut hosts, mut reads) = (Instant::now() + limit, BTreeMap::new(), Vec::new());
+        for source in sources {
+            let turns = hosts.entry(source.host.clone());
+            let turns = turns.or_insert_with(|| Arc::new(Semaphore::new(READS_PER_HOST)));
+            reads.push(self.read_once(source, Arc::clone(turns), deadline));
+        }
+        join_all(reads).await;
+    }
+
+    async fn read_once(&self, source: &Source, turns: Arc<Semaphore>, deadline: Instant) {
+        let began = self.now();
+        let read = async {
+            let _turn = turns.acquire().await;
+            let Some(at) = self.view.at else { return self.read(source, Part::Last).await };
+            let before = self.read(source, Part::Before(at)).await;
+            self.read(source, Part::After(at)).await.and(before)
+        };
+        let late = format!("host {} did not answer in time, so its lines may be missing", source.host);
+        match timeout_at(deadline, read).await.unwrap_or(Err(late)) {
+            Ok(()) => {
+                let mut state = self.state();
+                let cursor = state.cursors.entry(source.id).or_default();
+                (cursor.polled, cursor.is_complete) = (began, !source.is_live);
+            }
+            Err(why) => drop(self.state().problems.insert(source.id, why)),
+        }
+    }
+
+    async fn read(&self, source: &Source, part: Part) -> Result<(), String> {
+        let (mut known, depth, host) = (self.cursor(source.id), self.view.depth(), &source.host);
+        let mut lines = self.open(source, part, known).await.map_err(|problem| problem.detail)?;
+        self.state().problems.remove(&source.id);
+        let (mut matched, mut weight, mut window, mut last_ns) = (0, 0, Instant::now(), 0);
+        while let Some(line) = lines.next().await {
+            let line = line.map_err(|error| format!("a log from host {host} is incomplete: {error}"))?;
+            if line.at == 0 && line.text.starts_with(REFUSAL) {
+                return Err(printable(&line.text));
+            }
+            match part {
+                Part::Before(at) if timestamp(line.at) >= at => {
+                    return Err(format!("the agent on host {host} must be upgraded to show earlier lines"));
+                }
+                Part::After(_) if matched >= self.view.lines / 2 || weight >= depth => break,
+                Part::Follow if window.elapsed() > ROUND => (weight, window) = (0, Instant::now()),
+                // A flood: the next round opens the log at its end. Lines of one time are counted, so they stay together.
+                Part::Follow if weight > 2 * depth && line.at != last_ns => break,
+                _ => {}
+            }
+            if !known.skips(line.at) {
+                (weight, last_ns) = (weight + 1 + line.text.len() / LINE_BYTES, line.at);
+                matched += usize::from(self.add(source, &line));
+            }
+        }
+        Ok(())
+    }
+
+    async fn open(&self, source: &Source, part: Part, known: Cursor) -> ApiResult<Lines> {
+        let (page, depth, last) = (&self.app.page, self.view.depth(), timestamp(known.at_ns));
+        let (tail, since, until) = match part {
+            // An agent skips files that are older than `since`, so polling an idle log costs little.
+            Part::Last => (depth, last.max(known.polled.minus(POLL_OVERLAP)), None),
+            Part::Follow => (depth, last, None),
+            Part::Before(at) => (depth, Timestamp::ZERO, Some(at.as_ms())),
+            Part::After(at) => (u32::MAX as usize, at, None),
+        };
+        let params = query(&[
+            ("lines", &true),
+            ("tail", &tail),
+            ("follow", &matches!(part, Part::Follow)),
+            ("previous", &self.view.previous),
+            ("since", &since.as_ms()),
+            ("until", &text_or_empty(until)),
+            ("env", &self.app.status.id),
+            ("node", &text_or_empty(source.node)),
+        ]);
+        let path = page.path(routes::LOGS.path(), &[source.id.to_string().as_str()]);
+        let response = page.send(Request::get(format!("{path}?{params}")).body(Body::empty())).await?;
+        if !response.status().is_success() {
+            return Err(body_of(response).await.expect_err("a response without success is a problem"));
+        }
+        Ok(log_lines(response.into_body().into_data_stream().boxed()))
+    }
+
+    /// Keeps a line if it matches the filter, and returns whether it does.
+    fn add(&self, source: &Source, line: &LogLine) -> bool {
+        let text = format!("{}{}", line.stream.mark(), printable(&line.text));
+        let is_match = self.view.text.is_empty() || text.to_lowercase().contains(&self.view.text);
+        let mut state = self.state();
+        state.cursors.entry(source.id).or_default().advance(line.at);
+        if is_match {
+            let (instance, process) = (source.id, source.process.clone());
+            state.lines.push(Line { at_ns: line.at, instance, process, stream: line.stream, text });
+        }
+        if state.lines.len() > 2 * self.view.lines {
+            self.view.trim(&mut state.lines);
+        }
+        is_match
+    }
+}
+
+/// A line of bounded length, without escape sequences (ECMA-48), control characters and changes of writing direction.
+fn printable(line: &str) -> String {
+    let end = line.floor_char_boundary(LINE_BYTES);
+    let (mut text, mut chars) = (String::new(), line[..end].chars().peekable());
+    while let Some(next) = chars.next() {
+        match next {
+            '\x1b' => match chars.next() {
+                Some('[') => {
+                    while chars.next_if(|it| (' '..='?').contains(it)).is_some() {}
+                    chars.next();
+                }
+                // A title or a link. It ends with a bell or another sequence.
+                Some(']') => while chars.next_if(|it| !matches!(it, '\x07' | '\x1b')).is_some() {},
+                Some('(' | ')') => {
+                    chars.next();
+                }
+                _ => {}
+            },
+            '\t' => text.push('\t'),
+            '\r' if chars.peek().is_some() => text.push(' '),
+            '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {}
+            other if other.is_control() => {}
+            other => text.push(other),
+        }
+    }
+    if end < line.len() {
+        text.push_str(&format!(" [{} more bytes]", line.len() - end));
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_types::EnvId;
+
+    #[test]
+    fn removes_control_sequences_and_cuts_long_lines() {
+        for (line, text) in [
+            ("\x1b[1;31merror\x1b[0m\tü\r", "error\tü"),
+            ("\x1b]8;;https://a.test\x1b\\link\x1b]8;;\x07\x1b(B.", "link."),
+            ("10%\r20%\0\u{202e}\x1b[", "10% 20%"),
+        ] {
+            assert_eq!(printable(line), text);
+        }
+        let cut = printable(&format!("a{}", "ü".repeat(LINE_BYTES)));
+        assert!(cut.ends_with("ü [4098 more bytes]"), "{cut}");
+    }
+
+    #[test]
+    fn reopened_log_skips_exactly_the_known_lines() {
+        let mut cursor = Cursor::default();
+        for at_ns in [5, 7, 7] {
+            cursor.advance(at_ns);
+        }
+        assert_eq!([5, 7, 7, 7, 8].map(|at_ns| cursor.skips(at_ns)), [true, true, true, false, false]);
+    }
+
+    #[test]
+    fn selects_removed_instances_nearest_in_time() {
+        let row = |second: u64| LogRow {
+            instance: InstanceId::from_u128(second.into()),
+            env: EnvId::from_u128(1),
+            process: "report".parse().expect("a name"),
+            release: None,
+            node: None,
+            began: Timestamp::from_ms(second * 1000),
+            runs: 1,
+            running: false,
+            gone: true,
+            ended: Some(Timestamp::from_ms(second * 1000 + 500)),
+            how: None,
+        };
+        let found = Found { removed: (0..200).map(row).collect(), ..Found::default() };
+        let nearest = |at: Option<u64>| {
+            let view = View { at: at.map(Timestamp::from_ms), ..View::default() };
+            let selection = found.select(&view, Timestamp::from_ms(900_000));
+            (selection.sources[0].id.as_u128(), selection.left_out)
+        };
+        assert_eq!(nearest(None), (199, 200 - REMOVED_LOGS_MAX));
+        assert_eq!(nearest(Some(7100)), (7, 199 - REMOVED_LOGS_MAX));
+    }
+}

@@ -1,0 +1,186 @@
+//! The tasks of an environment, their runs, and one run with its output.
+
+use super::{
+    AppPage,
+    logs::{self, host_link, short_id},
+};
+use crate::{
+    actions::Action,
+    components::{self, Column, Tone, badge, or_dash, table, time},
+    forms::{Field, Kind},
+    page_context::ApiResult,
+    pages::next_page,
+};
+use axum::{extract::Path, response::Response};
+use holdfast_api::{Page, RunRow, RunState, TaskRow, routes};
+use holdfast_types::{InstanceId, Timestamp};
+use maud::{Markup, html};
+
+/// The forms of tasks and runs.
+pub(crate) static ACTIONS: &[Action] = &[
+    Action::new("run-task", "Run now", &routes::RUN_START)
+        .command("tasks start {name} --app {app} --env {env}")
+        .note("Runs the task once, with the release that serves.")
+        .fields(&[Field::new("name", "Task", Kind::Text)]),
+    Action::new("stop-run", "Stop", &routes::RUN_STOP)
+        .command("tasks stop {run} --app {app} --env {env}")
+        .note("The run fails, and is not retried."),
+    Action::new("confirm-run", "Confirm the result", &routes::RUN_CONFIRM)
+        .command("tasks confirm {run} {outcome} --app {app} --env {env}")
+        .note("The next deploy runs a failed deploy task again, but not one that succeeded.")
+        .fields(&[Field::new(
+            "outcome",
+            "Result",
+            Kind::Choice(&[("failed", "Failed"), ("succeeded", "Succeeded")]),
+        )]),
+];
+
+const EXAMPLE: &str =
+    "[tasks.report]\ncommand = [\"bin/report\"]\nmemory = \"128Mi\"\nschedule = \"30 2 * * *\"";
+
+/// `GET /apps/{app}/{env}/tasks`
+pub(crate) async fn list(app: AppPage) -> Response {
+    let content = list_content(&app).await;
+    app.render("Tasks", content)
+}
+
+async fn list_content(app: &AppPage) -> ApiResult<Markup> {
+    let tasks = app.page.get(&routes::TASKS, &app.names(), "").await?;
+    let runs = app.page.list(&routes::RUNS, &app.names()).await?;
+    Ok(html! {
+        div #tasks data-renewed {
+            @if tasks.rows.is_empty() {
+                section .card {
+                    h2 { "No tasks" }
+                    p {
+                        "A task is a program that ends, such as a migration or a nightly report. Declare one in "
+                        code { "holdfast.toml" } " and run " code { "holdfast apply" } ":"
+                    }
+                    pre { (EXAMPLE) }
+                    p .note {
+                        "With " code { "when = \"deploy\"" } " instead of a schedule, it runs once for each release. "
+                        "With neither, it runs only on request."
+                    }
+                }
+            } @else {
+                (tasks_table(app, &tasks.rows))
+            }
+        }
+        div #runs data-renewed { @if !tasks.rows.is_empty() || !runs.rows.is_empty() { (runs_table(app, &runs)) } }
+    })
+}
+
+fn tasks_table(app: &AppPage, tasks: &[TaskRow]) -> Markup {
+    let now = app.page.now;
+    let columns: [Column<'_, TaskRow>; 5] = [
+        ("Task", &|task| html! { (task.name) }),
+        ("Runs", &|task| match task.trigger.as_str() {
+            "deploy" => html! { "at each deploy" },
+            "request" => html! { "on request" },
+            schedule => html! { code { (schedule) } },
+        }),
+        ("Next", &|task| task.next.map_or_else(|| or_dash(None::<u8>), |at| time(at, now))),
+        ("Last result", &|task| {
+            html! {
+                @if let Some(run) = &task.last {
+                    (components::state(run.state)) " " a href=(run_url(app, run)) { (time(run.created, now)) }
+                } @else {
+                    span .quiet { "never run" }
+                }
+                @if let Some(alert) = &task.alert { " " (badge(Tone::Warn, format_args!("alert {alert}"))) }
+            }
+        }),
+        ("Action", &|task| {
+            let button = app.forms().hidden("name", &task.name).button(&app.page, &ACTIONS[0], "Run now");
+            html! { div id={ "task-" (task.name) } { (button) } }
+        }),
+    ];
+    let shown = columns.len() - usize::from(!app.page.may(&routes::RUN_START));
+    table("", "Tasks", "none", tasks, &columns[..shown])
+}
+
+fn runs_table(app: &AppPage, runs: &Page<RunRow>) -> Markup {
+    let now = app.page.now;
+    let columns: [Column<'_, RunRow>; 6] = [
+        ("Run", &|run| html! { a href=(run_url(app, run)) { (run.name) " " (short_id(run.id)) } }),
+        ("State", &|run| components::state(run.state)),
+        ("Created", &|run| time(run.created, now)),
+        ("Duration", &|run| duration(run, now)),
+        ("Cause", &cause),
+        ("Details", &|run| {
+            html! {
+                @if !run.command.is_empty() { code { (run.command.join(" ")) } " " }
+                @if let Some(detail) = &run.detail { (detail) }
+            }
+        }),
+    ];
+    html! {
+        (table("", "Runs", "none yet", &runs.rows, &columns))
+        (next_page(&app.page, runs.next.as_deref()))
+    }
+}
+
+fn run_url(app: &AppPage, run: &RunRow) -> String {
+    app.url(format_args!("/runs/{}", run.id))
+}
+
+fn duration(run: &RunRow, now: Timestamp) -> Markup {
+    or_dash(run.started.map(|at| components::span(run.ended.unwrap_or(now).since(at).as_ms())))
+}
+
+fn cause(run: &RunRow) -> Markup {
+    html! { (run.cause) @if run.attempt > 1 { ", attempt " (run.attempt) } }
+}
+
+/// `GET /apps/{app}/{env}/runs/{run}`
+pub(crate) async fn run(app: AppPage, Path((_, _, id)): Path<(String, String, String)>) -> Response {
+    let content = match id.parse::<InstanceId>() {
+        Ok(id) if logs::wants_stream(&app) => return logs::follow(app, Some(id)).await,
+        _ => run_content(&app, &id).await,
+    };
+    app.render("Tasks", content)
+}
+
+async fn run_content(app: &AppPage, id: &str) -> ApiResult<Markup> {
+    let [name, env] = app.names();
+    let run = app.page.get(&routes::RUN, &[name, env, id], "").await?;
+    let output = logs::viewer(app, Some(run.id)).await;
+    Ok(html! {
+        (facts(app, &run))
+        h2 { "Output" }
+        @match &output { Ok(output) => (output), Err(problem) => (app.page.problem(problem)) }
+    })
+}
+
+fn facts(app: &AppPage, run: &RunRow) -> Markup {
+    let (page, forms) = (&app.page, app.forms().hidden("run", run.id));
+    let is_unknown = run.state == RunState::Unknown;
+    html! {
+        section .card #run data-renewed data-state=(run.state) {
+            div .head {
+                h2 { (run.name) " " span .quiet { (short_id(run.id)) } " " (components::state(run.state)) }
+                @if !run.state.has_ended() || is_unknown { div #stop-run { (forms.button(page, &ACTIONS[1], "Stop")) } }
+            }
+            @if let Some(detail) = run.detail.as_ref().filter(|detail| !detail.is_empty()) {
+                p class={ "notice " (Tone::of_state(&run.state.to_string()).class()) } { (detail) }
+            }
+            dl {
+                @if let Some(code) = run.exit_code { dt { "Exit code" } dd { (code) } }
+                dt { "Duration" } dd { (duration(run, page.now)) }
+                dt { "Created" } dd { (time(run.created, page.now)) }
+                dt { "Cause" } dd {
+                    (cause(run)) @if let Some(at) = run.instant { ", due " (components::exact_time(at, page.now)) }
+                }
+                @if !run.command.is_empty() { dt { "Command" } dd { code { (run.command.join(" ")) } } }
+                dt { "Release" } dd { (run.release) }
+                @if let Some(host) = &run.node { dt { "Host" } dd { (host_link(page, host)) } }
+                dt { "Id" } dd { span .id { (run.id) } }
+            }
+            @if is_unknown {
+                h3 { "The result is unknown" }
+                p { "This run may have done its work. It is not repeated. Check what it did, then confirm the result." }
+                (forms.open(page, &ACTIONS[2]))
+            }
+        }
+    }
+}
