@@ -13,6 +13,7 @@ mod console;
 mod console_deploys;
 mod console_graphs;
 mod console_overview;
+mod console_logs;
 mod events;
 mod exec;
 mod fake_oidc_provider;
