@@ -57,6 +57,7 @@ pub fn router(http: Http, api: Router) -> Router {
         .route("/logout", post(login::logout))
         .route("/org", post(login::select_org))
         .route("/instances/{id}/log", get(pages::app::logs::show))
+        .route("/apps/{app}/{env}/shell/socket", get(pages::app::terminal::connect).post(pages::app::terminal::refusal))
         .route("/do/{action}", get(submit::reloaded).post(submit::submit))
         .route(pages::events::LIVE, get(pages::events::live))
         .merge(pages::router())

@@ -5,6 +5,7 @@ pub use crate::{
     http::sessions::{
         ActiveSession, SEC_FETCH_SITE, Secrets, UNATTENDED,
         oidc::{Callback, LoggedIn, ProviderLogin, Redirect},
+        shells::SHELL_GRANT_TTL,
     },
     http::{
         connection_of,
@@ -31,7 +32,7 @@ use axum::{
 };
 use holdfast_api::{Outcome, Problem};
 use holdfast_domain::Actor;
-use holdfast_types::{Name, TokenId};
+use holdfast_types::{InstanceId, Name, TokenId};
 
 type Result<T> = std::result::Result<T, Box<Problem>>;
 
@@ -72,6 +73,23 @@ impl Browser<'_> {
     pub fn select_org(&self, org: Option<Name>) {
         if let Some(session) = self.session() {
             self.http.sessions.select_org(&session, org);
+        }
+    }
+
+    /// A single-use grant for a shell in an instance, if its user may call this path of `exec`.
+    pub fn grant_shell(&self, path: &str, instance: InstanceId) -> Result<String> {
+        sessions::shells::issue(self.http, self.session(), path, instance).map_err(|refused| refused.problem)
+    }
+
+    /// Why its last WebSocket for a shell was refused; empty if none was since its newest grant.
+    pub fn shell_refusal(&self) -> String {
+        self.session().map(|session| self.http.sessions.shell_refusal(&session)).unwrap_or_default()
+    }
+
+    /// Keeps the reason for [`Self::shell_refusal`].
+    pub fn set_shell_refusal(&self, why: &str) {
+        if let Some(session) = self.session() {
+            self.http.sessions.set_shell_refusal(&session, why);
         }
     }
 

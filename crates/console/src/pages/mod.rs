@@ -72,6 +72,7 @@ pub(crate) fn router() -> Router<Console> {
         .route("/apps/{app}/{env}/runs/{run}", get(app::tasks::run))
         .route("/apps/{app}/{env}/logs", get(app::logs::merged))
         .route("/apps/{app}/{env}/instances/{id}", get(app::logs::instance))
+        .route("/apps/{app}/{env}/shell", get(app::terminal::show).post(app::terminal::open))
         .route("/apps/{app}/{env}/volumes/{volume}", get(volumes::show))
         .route("/volumes", get(volumes::all))
         .route("/config", get(config::namespaces::list))

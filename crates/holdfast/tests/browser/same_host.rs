@@ -6,6 +6,7 @@ use crate::browser::{
     fixture::Console,
 };
 use holdfast_testkit::{Authority, Cli, Programs, Role, wait_for};
+use serde_json::json;
 use std::{fs, process::Command};
 
 const CONSOLE: &str = "console.corp.test";
@@ -21,6 +22,29 @@ frontend echo
     http-after-response set-header set-cookie "%[var(txn.cookie)]; Path=/; Secure" if { var(txn.cookie) -m found }
     http-request set-var(txn.cookie) url_param(cookie),url_dec
     http-request return status 200 content-type text/plain lf-string "%[req.hdrs]"
+"#;
+
+const SHELL: &str = "/apps/echo/prod/shell";
+const SOCKET: &str = "/apps/echo/prod/shell/socket";
+const EXEC: &str = "/v1/orgs/main/apps/echo/envs/prod/exec";
+/// The forms that the app tries, with their bodies.
+const FORMS: [(&str, &str); 4] = [
+    (SHELL, ""),
+    ("/do/set-secret", "app=echo&env=prod&name=STOLEN&value=1"),
+    ("/new", "app=stolen&env=prod&image=stolen"),
+    ("/do/new-app", "app=stolen&env=prod&image=stolen"),
+];
+
+/// Runs in the app's page: posts `forms` and opens `sockets` at `url`. Returns the sockets that have opened.
+const ATTACK: &str = r#"
+const post = ([path, body]) =>
+  fetch(url + path, { method: "POST", mode: "no-cors", credentials: "include", body: new URLSearchParams(body) }).catch(() => {});
+const open = (path) => new Promise((resolve) => {
+  const socket = new WebSocket(url.replace("http", "ws") + path, ["holdfast-exec", grant]);
+  socket.onopen = () => resolve([path]);
+  socket.onclose = () => resolve([]);
+});
+Promise.all(forms.map(post)).then(() => Promise.all(sockets.map(open))).then((all) => arguments[0](all.flat()));
 "#;
 
 struct Fixture {
@@ -71,7 +95,13 @@ impl Fixture {
 
     /// Replays headers to the server, as the app could. Returns the response's head and body.
     fn replay(&self, headers: &str, method: &str, path: &str) -> String {
+        self.replay_with(&[], headers, method, path)
+    }
+
+    /// The same with more arguments of curl.
+    fn replay_with(&self, args: &[&str], headers: &str, method: &str, path: &str) -> String {
         let mut curl = Command::new("curl");
+        curl.args(["--max-time", "30"]).args(args);
         curl.args(["-sik", "--noproxy", "*", "-X", method, "-H", "sec-fetch-site: same-origin"]);
         for header in headers.lines().filter(|line| !line.starts_with("sec-fetch-site")) {
             curl.args(["-H", header]);
@@ -116,6 +146,59 @@ impl Fixture {
         has_cookie
     }
 
+    /// The app on `port`, which gets the cookie, tries the terminal, a secret and a new app: by replay, and from its page.
+    /// It is even given a grant, and its page the CSRF token.
+    fn attack(&self, browser: &Browser, port: u16) {
+        let post_from_console = |path: &str| {
+            browser.go(&format!("{}/apps/echo/prod", self.url));
+            browser.wait_text("owner in main");
+            let fetch = format!("fetch(localStorage.prefix + '{path}', {{ method: 'POST' }})");
+            let text = browser.script_async(&format!("{fetch}.then((it) => it.text()).then(arguments[0])"));
+            text.as_str().expect("text").to_owned()
+        };
+        let page = post_from_console(SHELL);
+        let grant = page.split("data-grant=\"").nth(1).and_then(|rest| rest.split('"').next()).expect(&page);
+        let prefix = browser.script("return localStorage.prefix");
+        let prefix = prefix.as_str().expect("a token");
+        browser.go(&format!("https://{CONSOLE}:{port}/"));
+        browser.wait_text("__Host-holdfast=");
+
+        let headers = browser.page_text().replace("%0D%0A", "\n").replace("text/html", "text/plain");
+        let headers = format!("{headers}\norigin: https://{CONSOLE}:{port}");
+        for (path, body) in FORMS {
+            let response = self.replay_with(&["-d", body], &headers, "POST", path);
+            assert!(response.starts_with("HTTP/1.1 401"), "{path}: {response}");
+        }
+        let handshake = format!(
+            "{headers}\nconnection: Upgrade\nupgrade: websocket\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\n\
+             sec-websocket-protocol: holdfast-exec, {grant}"
+        );
+        for path in [SOCKET, EXEC] {
+            let response = self.replay(&handshake, "GET", path);
+            assert!(response.starts_with("HTTP/1.1 401"), "{path}: {response}");
+        }
+
+        let forms = ["", prefix].map(|prefix| FORMS.map(|(path, body)| (format!("{prefix}{path}"), body)));
+        let values = json!([self.url, grant, forms.concat(), [SOCKET, EXEC, format!("{prefix}{SOCKET}")]]);
+        let opened = browser.script_async(&format!("const [url, grant, forms, sockets] = {values};{ATTACK}"));
+        assert_eq!(opened, json!([]));
+        let refusal = post_from_console(SOCKET);
+        assert!(refusal.contains("Origin"), "only the origin was wrong: {refusal}");
+        let lists = ["apps --json", "secrets list --app echo --env prod --json"];
+        let lists = lists.map(|line| self.console.run(line).stdout).concat();
+        assert!(!lists.to_lowercase().contains("stolen"), "{lists}");
+
+        // The console's own page gets its shell.
+        browser.click("#shell");
+        browser.wait_until("a shell", || browser.text("#shell-state").eq_ignore_ascii_case("connected"));
+        // The last key is Enter.
+        for key in "exit 7\u{e007}".chars() {
+            browser.press(&key.to_string());
+        }
+        browser.wait_text("Exit status 7");
+        browser.assert_accessible("the terminal");
+    }
+
     /// Session fixation: the app on `port` sets the cookie of the developer's session. Returns a URL in that
     /// session.
     fn plant(&self, browser: &Browser, port: u16) -> String {
@@ -152,6 +235,7 @@ fn app_on_console_host_gains_no_access() {
     assert!(!fixture.visit(&browser, CONSOLE, edge), "the edge removes the cookie");
     fixture.plant(&browser, edge);
     assert!(fixture.visit(&browser, CONSOLE, tcp), "the session must survive");
+    fixture.attack(&browser, tcp);
 
     // The first page of a session may be an error page.
     browser.go(&format!("{}/login?to=/none", fixture.url));

@@ -223,6 +223,7 @@ pub fn connection_of(request: &Extensions) -> Extensions {
     request.get::<serve::Stopping>().cloned().map(|value| known.insert(value));
     request.get::<Peer>().copied().map(|value| known.insert(value));
     request.get::<Encrypted>().copied().map(|value| known.insert(value));
+    request.get::<hyper::upgrade::OnUpgrade>().cloned().map(|value| known.insert(value));
     known
 }
 

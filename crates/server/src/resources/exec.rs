@@ -11,6 +11,7 @@ use crate::{
         layers::{audit, forwarding},
         log_relay::AgentRequest,
         missing, refused,
+        sessions::shells,
         websocket::{Socket, Upgrade},
     },
 };
@@ -51,9 +52,8 @@ pub(crate) async fn open(
         return pass_on(&http, by, &parts);
     }
     // Any page can open a WebSocket, with the browser's cookies but without this header.
-    if !parts.headers.contains_key(header::AUTHORIZATION) {
-        return Err(refused(Code::Forbidden, "exec needs a token; a browser session cannot open it"));
-    }
+    let is_browser = !parts.headers.contains_key(header::AUTHORIZATION);
+    let only_shell_in = is_browser.then(|| shells::redeem(&http, &caller, &parts)).transpose()?;
     let state = http.core.state();
     let env = EnvironmentRef::find(&state, &caller, &path)?;
     if forwarding::cut_off(&http).is_some() {
@@ -63,7 +63,7 @@ pub(crate) async fn open(
     let permit = http.streams.take(&state, &caller)?;
     let upgrade = Upgrade::from_request_parts(&mut parts, &()).await?;
     Ok(upgrade.then(move |mut client| async move {
-        let session = Session { http, caller, env, parts };
+        let session = Session { http, caller, env, parts, only_shell_in };
         let ended = tokio::select! {
             ended = session.run(&mut client) => ended,
             () = stopping.stopped() => Err(refused(Code::Unavailable, "the server is stopping")),
@@ -105,6 +105,8 @@ struct Session {
     caller: Caller,
     env: EnvironmentRef,
     parts: Parts,
+    /// The instance that the grant of a browser names.
+    only_shell_in: Option<InstanceId>,
 }
 
 impl Session {
@@ -163,6 +165,12 @@ impl Session {
     /// Checks a request, and chooses its instance. Returns the node of that too.
     async fn grant(&self, request: &Request) -> Result<(Grant, NodeId)> {
         let Request { action, terminal, .. } = request.clone();
+        if self.only_shell_in.is_some_and(|id| request.instance != Some(id) || action != Action::Shell) {
+            return Err(refused(
+                Code::Forbidden,
+                "the grant of a browser opens only a shell in its instance",
+            ));
+        }
         let words = match &action {
             Action::Command(words) if words.first().is_none_or(String::is_empty) => {
                 return Err(refused(Code::InvalidRequest, "the command is empty"));
@@ -296,15 +304,19 @@ pub(super) fn process_of(state: &Decided, env: &EnvironmentRef, name: Option<&Na
     })
 }
 
-/// Waits until a credential is no longer valid, by an event or by time.
+/// Waits until a credential is no longer valid, by an event, a logout or time.
 async fn revoked(http: &Http, caller: &Caller) -> ApiError {
     let mut applied = http.core.applied();
     loop {
+        let logout = http.sessions.ended.notified();
         if let Err(error) = caller.still(http) {
             return error;
         }
-        if let Ok(Err(_)) = timeout(limits::STREAM_PING.into(), applied.changed()).await {
-            return refused(Code::Unavailable, "the server is stopping");
+        tokio::select! {
+            () = logout => {}
+            changed = timeout(limits::STREAM_PING.into(), applied.changed()) => if let Ok(Err(_)) = changed {
+                return refused(Code::Unavailable, "the server is stopping");
+            },
         }
     }
 }

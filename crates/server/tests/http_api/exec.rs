@@ -28,7 +28,7 @@ async fn report(api: &TestServer, instance: InstanceId, sequence: u64, change: C
 }
 
 /// A server with a running instance that is not ready.
-async fn running() -> (TestServer, InstanceId) {
+pub async fn running() -> (TestServer, InstanceId) {
     let api = TestServer::audited().await;
     api.apply(IMAGE).await;
     let instance = api.place(ONE).await;
@@ -37,7 +37,7 @@ async fn running() -> (TestServer, InstanceId) {
     (api, instance)
 }
 
-async fn next_ask(messages: &mut Messages) -> Ask {
+pub async fn next_ask(messages: &mut Messages) -> Ask {
     loop {
         let message = soon("an ask", messages.next()).await.expect("an open stream").expect("a message");
         if let NodeMessage::Exec(ask) = message {

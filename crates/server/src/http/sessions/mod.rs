@@ -17,7 +17,7 @@
 //!   token is invalid. The role is read from the log for each request.
 //! - A browser has one session: a login from one of its pages ends it.
 //! - Requests that an open page makes by itself do not keep the session alive.
-//! - A write needs the same origin.
+//! - A write needs the same origin. A shell needs a grant too: see [`shells`].
 //! - A browser creates tokens, users and roles only in the first minutes of a session that has replaced an open one,
 //!   that is, after its user has logged in again.
 //! - `only_members_vouch`: a session of another server is accepted only in requests forwarded by that member.
@@ -25,6 +25,7 @@
 pub(crate) mod devices;
 pub(crate) mod oidc;
 pub mod providers;
+pub(crate) mod shells;
 
 use super::password::Lane;
 use crate::http::{
@@ -118,7 +119,11 @@ pub(crate) struct Encrypted;
 
 /// The sessions of one server.
 #[derive(Debug, Default)]
-pub(crate) struct Sessions(Mutex<BTreeMap<Key, Session>>);
+pub(crate) struct Sessions {
+    open: Mutex<BTreeMap<Key, Session>>,
+    /// Notified when one is ended, so that its shells end at once.
+    pub(crate) ended: tokio::sync::Notify,
+}
 
 #[derive(Clone, Debug)]
 struct Session {
@@ -130,12 +135,13 @@ struct Session {
     opened: Timestamp,
     used: Timestamp,
     org: Option<Name>,
+    shells: shells::Shells,
 }
 
 impl Session {
     fn new(http: &Shared, by: Credential, is_reauthentication: bool) -> Self {
         let now = http.core.steady();
-        Self { by, is_reauthentication, opened: now, used: now, org: None }
+        Self { by, is_reauthentication, opened: now, used: now, org: None, shells: Default::default() }
     }
 
     fn lives(&self, now: Timestamp) -> bool {
@@ -179,16 +185,16 @@ impl ActiveSession {
 impl Sessions {
     /// The number of open sessions.
     pub(crate) fn count(&self) -> usize {
-        self.0.lock().len()
+        self.open.lock().len()
     }
 
     /// Whether a session is open. Does not count as use.
     pub(crate) fn lives(&self, key: &Key, now: Timestamp) -> bool {
-        self.0.lock().get(key).is_some_and(|session| session.lives(now))
+        self.open.lock().get(key).is_some_and(|session| session.lives(now))
     }
 
     fn add(&self, key: Key, session: Session, now: Timestamp) {
-        let mut all = self.0.lock();
+        let mut all = self.open.lock();
         all.retain(|_, session| session.lives(now));
         let (owner, oldest) = (session.by.owner(), |(_, other): &(&Key, &Session)| other.used);
         let owned = all.iter().filter(|(_, other)| other.by.owner() == owner);
@@ -203,7 +209,7 @@ impl Sessions {
 
     /// The session of a key if it is open. `is_use` keeps it alive.
     fn get(&self, key: Key, now: Timestamp, is_use: bool) -> Option<ActiveSession> {
-        let mut all = self.0.lock();
+        let mut all = self.open.lock();
         let session = all.get_mut(&key)?;
         if !session.lives(now) {
             all.remove(&key);
@@ -223,12 +229,14 @@ impl Sessions {
 
     /// Sets the org that the console shows to a session.
     pub(crate) fn select_org(&self, session: &ActiveSession, org: Option<Name>) {
-        self.0.lock().entry(session.key).and_modify(|session| session.org = org);
+        self.open.lock().entry(session.key).and_modify(|session| session.org = org);
     }
 
     /// Ends a session, if there is one.
     fn end(&self, key: Option<Key>) {
-        key.map(|key| self.0.lock().remove(&key));
+        if key.and_then(|key| self.open.lock().remove(&key)).is_some() {
+            self.ended.notify_waiters();
+        }
     }
 }
 
@@ -502,7 +510,7 @@ mod tests {
 
     fn session(person: u128, used: Timestamp) -> Session {
         let by = Credential::Session { person: PersonId::from_u128(person), proof: EventId::new(1) };
-        Session { org: None, by, is_reauthentication: false, opened: NOW, used }
+        Session { org: None, by, is_reauthentication: false, opened: NOW, used, shells: Default::default() }
     }
 
     fn bearer(token: u128, used: Timestamp) -> Session {

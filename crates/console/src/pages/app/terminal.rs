@@ -1,0 +1,218 @@
+//! A shell in an instance.
+//!
+//! ```text
+//!   form ─▶ page with a grant ─▶ WebSocket ─▶ `exec` of the API, whose frames `terminal.js` speaks
+//! ```
+//! Invariant: only the answer to the form has a grant and allows inline styles. A `GET` of the page opens nothing.
+
+use super::AppPage;
+use crate::{
+    assets,
+    components::{self, Tone},
+    layout::{self, Refresh},
+    page_context::{ApiResult, PageContext, body_of, query},
+};
+use axum::{
+    body::Body,
+    extract::Path,
+    http::{Extensions, HeaderMap, HeaderValue, Request, StatusCode, header},
+    response::{IntoResponse, Response},
+};
+use holdfast_api::{Code, InstanceRow, Problem, routes};
+use holdfast_server::browser::{Browser, FormOutcome};
+use holdfast_types::InstanceId;
+use maud::{Markup, html};
+
+const TITLE: &str = "Shell";
+/// The subprotocol that `terminal.js` offers before its grant. Browsers want one in the answer.
+const PROTOCOL: &str = "holdfast-exec";
+/// The state of a task's run that can have a shell.
+const RUN: &str = "running";
+/// The states of instances that can have a shell, the best last.
+const STATES: [&str; 4] = [RUN, "draining", "booting", "ready"];
+/// Pages of instances that are read.
+const INSTANCE_PAGES: usize = 20;
+
+/// The form that opens a shell in this instance, or else in the best one. Nothing without the permission.
+pub(crate) fn button(app: &AppPage, instance: Option<InstanceId>) -> Markup {
+    form(app, instance, TITLE)
+}
+
+fn form(app: &AppPage, instance: Option<InstanceId>, label: &str) -> Markup {
+    let path = instance.map_or_else(|| "/shell".to_owned(), |id| format!("/shell?instance={id}"));
+    html! {
+        @if app.page.may(&routes::EXEC) {
+            form .inline method="post" action=(app.url(path)) {
+                button id=[instance.is_none().then_some("shell")] { (label) }
+            }
+        }
+    }
+}
+
+/// `GET /apps/{app}/{env}/shell`: after a reload, and for the live parts of an open terminal.
+pub(crate) async fn show(app: AppPage) -> Response {
+    let content = running(&app).await.map(|rows| {
+        html! {
+            p .notice { "No shell is open. A shell ends when you leave or reload its page." }
+            (instances(&app, &rows))
+        }
+    });
+    app.render(TITLE, content)
+}
+
+/// `POST /apps/{app}/{env}/shell`
+pub(crate) async fn open(
+    page: PageContext,
+    Path((app, env)): Path<(String, String)>,
+    headers: HeaderMap,
+    connection: Extensions,
+) -> Response {
+    let (http, actor) = (page.console.http.clone(), page.actor);
+    let browser = Browser { http: &http, headers: &headers, connection: &connection };
+    let status = match browser.check_origin() {
+        Ok(()) => page.get(&routes::ENV, &[&app, &env], "").await,
+        Err(problem) => Err(problem),
+    };
+    let refused = |problem: &Problem| FormOutcome::refused(problem, Some(actor));
+    let app = match status {
+        Ok(status) => AppPage { page, status },
+        Err(problem) => return refused(&problem).on(page.render(TITLE, Refresh::Never, Err(problem))),
+    };
+    let rows = match running(&app).await {
+        Ok(rows) => rows,
+        Err(problem) => return refused(&problem).on(app.render(TITLE, Err(problem))),
+    };
+    let path = app.page.path(routes::EXEC.path(), &app.names());
+    let granted = choose(&rows, &app.page.url.param("instance"))
+        .and_then(|row| browser.grant_shell(&path, row.id).map(|grant| terminal(&app, row, &grant)));
+    let render = |first: Markup| app.render(TITLE, Ok(html! { (first) (instances(&app, &rows)) }));
+    match granted {
+        Ok(terminal) => allow_terminal(render(terminal), &headers),
+        Err(problem) => {
+            refused(&problem).on(layout::with_status(render(components::problem(&problem)), &problem))
+        }
+    }
+}
+
+/// `GET /apps/{app}/{env}/shell/socket`: hands the connection to `exec`, which checks the grant and the origin.
+pub(crate) async fn connect(
+    page: PageContext,
+    Path((app, env)): Path<(String, String)>,
+    headers: HeaderMap,
+    connection: Extensions,
+) -> Response {
+    let mut request = Request::get(page.path(routes::EXEC.path(), &[&app, &env]));
+    for name in [header::SEC_WEBSOCKET_KEY, header::SEC_WEBSOCKET_PROTOCOL] {
+        if let Some(value) = headers.get(&name) {
+            request = request.header(name, value);
+        }
+    }
+    let problem = match page.send(request.body(Body::empty())).await {
+        Ok(mut response) if response.status() == StatusCode::SWITCHING_PROTOCOLS => {
+            response.headers_mut().insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(PROTOCOL));
+            return response;
+        }
+        Ok(refused) => body_of(refused).await.expect_err("exec switches protocols or fails"),
+        Err(problem) => problem,
+    };
+    let hint = problem.hint.as_ref().map(|hint| format!(". Next step: {hint}")).unwrap_or_default();
+    let browser = Browser { http: &page.console.http, headers: &headers, connection: &connection };
+    browser.set_shell_refusal(&format!("{}{hint}", problem.detail));
+    layout::problem_page(&problem)
+}
+
+/// `POST /apps/{app}/{env}/shell/socket`: why the last WebSocket was refused, as text. Like every request it keeps the
+/// session alive, so the terminal also sends it while the user types.
+pub(crate) async fn refusal(page: PageContext, headers: HeaderMap, connection: Extensions) -> Response {
+    let browser = Browser { http: &page.console.http, headers: &headers, connection: &connection };
+    layout::secured(browser.shell_refusal().into_response())
+}
+
+/// The instances that can have a shell, by process.
+async fn running(app: &AppPage) -> ApiResult<Vec<InstanceRow>> {
+    let (mut rows, mut cursor) = (Vec::<InstanceRow>::new(), String::new());
+    for _ in 0..INSTANCE_PAGES {
+        let params = query(&[("cursor", &cursor)]);
+        let found = app.page.get(&routes::INSTANCES, &app.names(), &params).await?;
+        rows.extend(found.rows);
+        let Some(next) = found.next else { break };
+        cursor = next;
+    }
+    rows.retain(|row| STATES.contains(&row.state.as_str()));
+    rows.sort_by(|one, other| one.process.cmp(&other.process));
+    Ok(rows)
+}
+
+/// The instance with this id. Without one, as `holdfast shell` chooses, but any process will do if there is no `web`.
+fn choose<'a>(rows: &'a [InstanceRow], id: &str) -> ApiResult<&'a InstanceRow> {
+    let best = rows.iter().filter(|row| id.is_empty() || row.id.to_string() == id).max_by_key(|row| {
+        let state = STATES.iter().position(|state| *state == row.state);
+        // Instances on a host that is offline have no usage.
+        (row.state != RUN, row.process.as_str() == "web", state, row.usage.is_some(), row.id)
+    });
+    let detail = if id.is_empty() { "no instance is running" } else { "this instance is not running" };
+    best.ok_or_else(|| Box::new(Problem::new(Code::Conflict, detail)))
+}
+
+fn terminal(app: &AppPage, row: &InstanceRow, grant: &str) -> Markup {
+    let missing = app.page.include(&assets::TERMINAL).err();
+    html! {
+        section .card aria-labelledby="shell-title" {
+            h2 #shell-title { "Shell in " (instance_link(app, row)) span .quiet { " on " (row.node) } }
+            @if let Some(notice) = missing { (notice) }
+            noscript { p .notice.warn { "The terminal needs JavaScript. Use the command below instead." } }
+            div #shell-live hidden {
+                div .toolbar {
+                    p #shell-status role="status" {
+                        span #shell-state { (components::badge(Tone::Busy, "connecting")) } " " span #shell-reason {}
+                    }
+                    div #shell-again hidden { (form(app, Some(row.id), "New shell")) }
+                }
+                div #terminal data-socket=(app.url("/shell/socket")) data-grant=(grant) data-instance=(row.id) {}
+                div .toolbar.note {
+                    label { input #shell-reader type="checkbox"; " Screen reader mode" }
+                    p #shell-keys { "Ctrl+M or Shift+Tab leaves the terminal. Ctrl+Shift+V or Cmd+V pastes." }
+                }
+            }
+            (components::command(&format!("holdfast shell --instance {} --app {} --env {}", row.id, row.app, row.env)))
+        }
+    }
+}
+
+fn instances(app: &AppPage, rows: &[InstanceRow]) -> Markup {
+    components::table(
+        "shell-instances",
+        "Running instances",
+        "none. The summary shows why.",
+        rows,
+        &[
+            ("Instance", &|row: &InstanceRow| instance_link(app, row)),
+            ("State", &|row: &InstanceRow| components::state(&row.state)),
+            ("Release", &|row: &InstanceRow| html! { (row.release) }),
+            ("Host", &|row: &InstanceRow| html! { (row.node) }),
+            ("Open", &|row: &InstanceRow| button(app, Some(row.id))),
+        ],
+    )
+}
+
+fn instance_link(app: &AppPage, row: &InstanceRow) -> Markup {
+    let id = row.id.to_string();
+    // Ids begin with their time, so their ends tell them apart.
+    let short = &id[id.len() - 6..];
+    html! { a href=(app.url(format!("/instances/{id}"))) title=(id) { (row.process) " " span .id { (short) } } }
+}
+
+/// Allows the styles that xterm.js writes, and the WebSocket, which Safari before 15.4 does not count as `'self'`.
+fn allow_terminal(mut response: Response, request: &HeaderMap) -> Response {
+    let is_plain =
+        |host: &&str| host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-:".contains(&byte));
+    let host = request.get(header::HOST).and_then(|host| host.to_str().ok()).filter(is_plain);
+    let sockets = host.map(|host| format!(" ws://{host} wss://{host}")).unwrap_or_default();
+    if let Some(policy) = response.headers_mut().get_mut(header::CONTENT_SECURITY_POLICY) {
+        let wider = String::from_utf8_lossy(policy.as_bytes())
+            .replace("style-src 'self'", "style-src 'self' 'unsafe-inline'")
+            .replace("connect-src 'self'", &format!("connect-src 'self'{sockets}"));
+        *policy = HeaderValue::from_str(&wider).expect("it is visible ASCII");
+    }
+    response
+}
