@@ -14,6 +14,7 @@ mod console_deploys;
 mod console_graphs;
 mod console_overview;
 mod console_logs;
+mod console_terminal;
 mod events;
 mod exec;
 mod fake_oidc_provider;
