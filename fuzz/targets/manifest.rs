@@ -4,19 +4,8 @@
 
 use libfuzzer_sys::fuzz_target;
 
-/// The reader itself, which is part of the program and of no library.
-#[path = "../../crates/holdfast/src/manifest"]
-#[allow(dead_code, reason = "files are not read here")]
-mod manifest {
-    mod build;
-    mod error;
-    mod expand;
-    pub mod parse;
-    mod spans;
-}
-
 fuzz_target!(|text: &str| {
-    match manifest::parse::parse("holdfast.toml", text, "prod", &|path| Ok(path.to_owned())) {
+    match holdfast_manifest::parse("holdfast.toml", text, "prod", &|path| Ok(path.to_owned())) {
         Ok((manifest, _)) => {
             let json = serde_json::to_string(&manifest).expect("a manifest can be sent");
             let arrived = serde_json::from_str(&json).expect("and is understood");

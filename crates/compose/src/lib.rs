@@ -1,7 +1,7 @@
 //! Translates Compose files, a Dockerfile or a Procfile into the text of a `holdfast.toml`.
 //!
 //! The text goes through the parser of manifests like any other, so `apply -f compose.yaml` and `init` cannot differ.
-//! Nothing here does I/O: files and variables come from a [`Folder`].
+//! Nothing here does I/O: files and variables come from a [`Folder`], and pasted text has none.
 //!
 //! In order: `yaml`, `variables` and `project` give the services; `service` translates each, with `keys`, `mounts` and
 //! `passwords`; `volumes` and `ports` look at all of them; `write` makes the text.
@@ -14,6 +14,7 @@ mod dockerfile;
 mod keys;
 mod mounts;
 mod passwords;
+mod pasted;
 mod ports;
 mod project;
 mod service;
@@ -22,6 +23,8 @@ mod volumes;
 mod words;
 mod write;
 mod yaml;
+
+pub use pasted::{Pasted, translate_pasted};
 
 use holdfast_types::{Name, SecretKey};
 use std::{
@@ -150,8 +153,18 @@ pub struct Message {
     pub file: String,
     /// The lines that it is about, counted from 1.
     pub lines: Vec<usize>,
+    /// The column in the first of them, counted from 1.
+    pub column: usize,
     /// What is the case, and the way on.
     pub text: String,
+}
+
+impl Message {
+    /// The variable, if the error is that it has no value.
+    pub fn missing_variable(&self) -> Option<&str> {
+        let (name, _) = self.text.strip_prefix("the variable ")?.split_once(" is not set")?;
+        name.chars().all(variables::is_name_char).then_some(name)
+    }
 }
 
 impl fmt::Display for Message {
@@ -171,7 +184,10 @@ pub fn translate(input: &Input<'_>) -> Result<Translation, Vec<Message>> {
     if input.files.is_empty() {
         return dockerfile::translate(input);
     }
-    let mut translator = Translator::new(input);
+    translate_files(Translator::new(input))
+}
+
+fn translate_files(mut translator: Translator<'_>) -> Result<Translation, Vec<Message>> {
     let root = translator.load();
     let project = root.map(|root| translator.select(root));
     // Values that are missing would cause further errors.
@@ -201,6 +217,7 @@ pub fn app_name(input: &Input<'_>) -> Name {
 /// The state of one translation.
 struct Translator<'a> {
     input: &'a Input<'a>,
+    is_pasted: bool,
     variables: variables::Variables,
     secrets: passwords::Secrets,
     /// The process and the port behind each of Coolify's names for a route.
@@ -217,6 +234,7 @@ impl<'a> Translator<'a> {
     fn new(input: &'a Input<'a>) -> Self {
         Self {
             input,
+            is_pasted: false,
             variables: variables::Variables::default(),
             secrets: passwords::Secrets::default(),
             addresses: BTreeMap::new(),
@@ -230,11 +248,19 @@ impl<'a> Translator<'a> {
 
     fn spend(&mut self, bytes: usize) -> Result<(), String> {
         self.spent_bytes += bytes;
-        if self.spent_bytes > ADDED_BYTES_MAX {
+        if self.is_pasted && self.spent_bytes > pasted::EXPANDED_BYTES_MAX {
+            Err(format!("too large once its aliases and variables are expanded; {}", pasted::USE_APPLY))
+        } else if self.spent_bytes > ADDED_BYTES_MAX {
             Err("the project is too large with its files and variables".into())
         } else {
             Ok(())
         }
+    }
+
+    /// Spends the bytes of a copy, or else refuses it.
+    fn afford(&mut self, at: &At, bytes: usize) -> Option<()> {
+        let spent = self.spend(bytes);
+        self.accept(at, spent)
     }
 
     fn note(&mut self, at: &At, text: impl AsRef<str>) {
@@ -254,6 +280,9 @@ impl<'a> Translator<'a> {
 /// Equal texts about one file are one message.
 fn add(messages: &mut Vec<Message>, new: Message) {
     if let Some(same) = messages.iter_mut().find(|it| it.text == new.text && it.file == new.file) {
+        if new.lines.first() < same.lines.first() {
+            same.column = new.column;
+        }
         same.lines.extend(new.lines);
         same.lines.sort_unstable();
         same.lines.dedup();

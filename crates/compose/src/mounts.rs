@@ -5,6 +5,7 @@ use crate::{
     keys::POWER,
     name_of,
     passwords::{MARK, has_word, is_password_name, reference, secret_name},
+    pasted,
     project::{Project, inside, outside, text_of},
     service::Service,
     words,
@@ -128,6 +129,9 @@ impl Translator<'_> {
         let (mut extras, mut items) = (Extras::default(), Vec::<Item>::new());
         let own = (service.name.clone(), node, false);
         for (name, owner, is_read_only) in self.lenders(project, node).into_iter().chain([own]) {
+            if self.afford(&node.at, owner.get("volumes").map_or(0, |all| all.weight().0)).is_none() {
+                break;
+            }
             for mut item in owner.items_of("volumes").iter().filter_map(|item| self.item(&name, item)) {
                 item.is_read_only |= is_read_only;
                 items.retain(|earlier| earlier.target != item.target);
@@ -276,6 +280,8 @@ impl Translator<'_> {
             self.refuse(at, format!("Docker's socket {POWER}"));
         } else if source == "/" || SYSTEM_PATHS.iter().any(|path| below(source, path).is_some()) {
             self.refuse(at, format!("{source} {POWER}"));
+        } else if self.is_pasted {
+            self.refuse(at, pasted::no_mount(source));
         } else if !source.starts_with(['/', '~']) {
             self.refuse(at, outside(source));
         } else {
@@ -300,8 +306,12 @@ impl Translator<'_> {
         if let Some(text) =
             others.find_map(|it| it.text_of("content").filter(|_| it.text_of("source") == Some(&item.source)))
         {
+            self.afford(at, text.len())?;
             extras.file(at, target, ("content", Toml::Content(text.to_owned())), text.starts_with("#!"));
             return None;
+        }
+        if self.is_pasted {
+            return self.accept(at, Err(pasted::no_mount(&item.source)));
         }
         let names = match self.read(&path) {
             Ok(Entry::Directory(names)) => names,
@@ -495,6 +505,7 @@ impl Translator<'_> {
             );
             reference(&format!("secrets.{name}"))
         };
+        self.afford(&item.at, text.len())?;
         let is_open = is_secret && !text.contains(MARK);
         let text = if is_open { self.secrets.hide(&name, text) } else { text };
         extras.file(&item.at, &target, ("content", Toml::Content(text)), is_executable(item));

@@ -3,6 +3,7 @@
 use crate::{
     Entry, Translator, name_of,
     passwords::MARK,
+    pasted,
     variables::Quoting,
     yaml::{self, At, Node, Value},
 };
@@ -86,6 +87,9 @@ impl Translator<'_> {
     /// The path that a value names, relative to the folder.
     pub(crate) fn path(&mut self, node: &Node) -> Option<String> {
         let text = self.plain(node)?;
+        if self.is_pasted {
+            return self.accept(&node.at, Err(pasted::no_file(&text)));
+        }
         self.accept(&node.at, inside(&node.at.directory, &text).ok_or_else(|| outside(&text)))
     }
 
@@ -119,6 +123,7 @@ impl Translator<'_> {
             self.refuse(at, format!("too many services (maximum {SERVICES_MAX})"));
             return None;
         }
+        self.afford(at, root.weight().0)?;
         self.interpolate_file(&mut root, text);
         services_mut(&mut root).for_each(normalize);
         Some(root)
@@ -170,8 +175,7 @@ impl Translator<'_> {
             let base = other.as_ref().unwrap_or(root).get("services").and_then(|all| all.get(&name)).cloned();
             let mut base =
                 self.accept(&extends.at, base.ok_or(format!("there is no service {name} to extend")))?;
-            let spent = self.spend(base.weight().0);
-            self.accept(&extends.at, spent)?;
+            self.afford(&extends.at, base.weight().0)?;
             base.at = service.at.clone();
             merge(&mut base, std::mem::take(service), "");
             *service = base;
@@ -205,6 +209,7 @@ impl Translator<'_> {
                 self.note(&service.at, "left out: it has no replicas");
             } else {
                 self.refuse_invalid(service);
+                self.refuse_folder_keys(service);
                 services.push((name.clone(), service.clone()));
             }
         }

@@ -117,6 +117,8 @@ impl Translator<'_> {
 
     /// The value of a variable, if it is set.
     pub(crate) fn variable(&mut self, name: &str) -> Result<Option<String>, String> {
+        let copied = self.variables.of_files.get(name).and_then(Node::text).map_or(0, str::len);
+        self.spend(copied)?;
         // A stranger's file must not get the token of this very command.
         let of_shell = self.input.folder.variable(name).filter(|_| !name.starts_with("HOLDFAST_"));
         if let Some(value) = of_shell.filter(|value| !value.contains(MARK)) {
@@ -241,7 +243,7 @@ fn assignment(text: &str, quoting: Quoting) -> Option<(Option<Assignment<'_>>, &
     Some((Some((name, Some(value))), chars.as_str()))
 }
 
-const fn is_name_char(char: char) -> bool {
+pub(crate) const fn is_name_char(char: char) -> bool {
     char.is_ascii_alphanumeric() || char == '_'
 }
 

@@ -1,7 +1,7 @@
 //! YAML as Compose reads it: a tree with lines, anchors, merge keys, `!reset` and `!override`.
 
 use crate::{Message, passwords::MARK};
-use granit_parser::{Event, Parser, ScalarStyle, Tag};
+use granit_parser::{Event, Marker, Parser, ScalarStyle, Tag};
 use std::{collections::BTreeMap, rc::Rc};
 
 /// Lists and mappings inside each other.
@@ -11,18 +11,19 @@ pub(crate) const ENTRIES_MAX: usize = 1024;
 /// The bytes that anchors and aliases may copy.
 const COPIED_BYTES_MAX: usize = 8 << 20;
 
-/// A line of a file.
+/// A position in a file.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct At {
     pub file: Rc<str>,
     /// Where the file's relative paths begin, relative to the folder.
     pub directory: Rc<str>,
     pub line: usize,
+    pub column: usize,
 }
 
 impl At {
     pub fn new(file: &str, directory: &str) -> Self {
-        Self { file: file.into(), directory: directory.into(), line: 1 }
+        Self { file: file.into(), directory: directory.into(), line: 1, column: 1 }
     }
 
     pub fn on(&self, line: usize) -> Self {
@@ -30,7 +31,8 @@ impl At {
     }
 
     pub fn message(&self, text: &str) -> Message {
-        Message { file: self.file.to_string(), lines: vec![self.line], text: text.replace(MARK, "") }
+        let (file, text) = (self.file.to_string(), text.replace(MARK, ""));
+        Message { file, lines: vec![self.line], column: self.column, text }
     }
 }
 
@@ -140,10 +142,11 @@ pub(crate) fn set(entries: &mut Vec<(String, Node)>, key: String, value: Node) {
 /// Parses the file that begins at `start`.
 pub(crate) fn parse(text: &str, start: &At) -> Result<Node, (At, String)> {
     let mut builder = Builder::default();
+    let position = |marker: &Marker| At { column: marker.col() + 1, ..start.on(marker.line()) };
     for event in Parser::new_from_str(text.trim_start_matches('\u{feff}')) {
-        let (event, span) = event
-            .map_err(|error| (start.on(error.marker().line()), format!("invalid YAML: {}", error.info())))?;
-        let at = start.on(span.start.line());
+        let (event, span) =
+            event.map_err(|error| (position(error.marker()), format!("invalid YAML: {}", error.info())))?;
+        let at = position(&span.start);
         builder.take(event, &at).map_err(|problem| (at, problem))?;
     }
     let root = builder.root.filter(|root| matches!(root.value, Value::Map(_)));

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, fmt::Write, fs};
 
 /// The workspace crates that each crate may use. `agent` and `edge` never depend on `domain` or `log`: they
 /// only follow plans, and cannot use policy code by mistake.
-const MAY_USE: [(&str, &[&str]); 27] = [
+const MAY_USE: [(&str, &[&str]); 28] = [
     // A stand-in for a library; no crate here calls it.
     ("base2histogram", &[]),
     ("types", &[]),
@@ -23,6 +23,7 @@ const MAY_USE: [(&str, &[&str]); 27] = [
     // The server pins images, the agent fetches what was pinned.
     ("oci", &["types", "egress"]),
     ("acme", &["types", "egress"]),
+    ("manifest", &["types", "api", "compose", "oci"]),
     ("formats", &["types", "api"]),
     ("client", &["types", "api", "formats", "rt"]),
     ("log", &["types", "rt"]),
@@ -39,14 +40,14 @@ const MAY_USE: [(&str, &[&str]); 27] = [
         ],
     ),
     // Pages use API responses and the server's browser sessions.
-    ("console", &["types", "domain", "api", "server"]),
+    ("console", &["types", "domain", "api", "rt", "compose", "manifest", "server"]),
     ("agent", &["types", "api", "rt", "egress", "oci", "client", "pool", "restic", "guest"]),
     ("edge", &["types", "api", "rt"]),
     (
         "holdfast",
         &[
             "types", "domain", "api", "formats", "rt", "egress", "oci", "log", "backup", "server", "console",
-            "agent", "edge", "client", "acme", "archive", "compose",
+            "agent", "edge", "client", "acme", "archive", "compose", "manifest",
         ],
     ),
     ("sim", &["types", "domain", "api", "rt", "oci", "log", "backup", "server", "agent", "edge"]),

@@ -12,9 +12,10 @@ use crate::{
     output,
 };
 use clap::Args;
-use holdfast_api::{Code, EnvStatus, SecretText, routes};
+use holdfast_api::{Code, SecretText, routes};
 use holdfast_compose::{Deployed, Input, Message, Translation};
-use holdfast_types::{Name, SecretKey, manifest::RouteMode, secret_file};
+use holdfast_manifest::{at_origins, deployed};
+use holdfast_types::{SecretKey, secret_file};
 use std::{
     collections::BTreeMap,
     io::{ErrorKind, Write as _},
@@ -96,25 +97,6 @@ pub async fn translated(
     Ok(Some((loaded, secrets.collect())))
 }
 
-fn deployed(status: EnvStatus) -> Deployed {
-    let mut deployed = Deployed::default();
-    // A translation names each port by its number.
-    for route in status.routes.into_iter().filter(|route| route.mode != RouteMode::Tls) {
-        let port = route.port.and_then(|port| port.as_str().parse::<u16>().ok());
-        let routes =
-            if route.mode == RouteMode::Udp { &mut deployed.udp_routes } else { &mut deployed.routes };
-        routes.extend(route.process.zip(port).map(|(process, port)| (process, port, route.listen)));
-    }
-    // Those of further replicas, as in `data.1`, go with the first.
-    for volume in status.volumes {
-        let (Ok(name), Some(first)) = (volume.name.parse::<Name>(), volume.attachment) else { continue };
-        let all =
-            first.mounts.into_iter().map(|it| (it.process, it.path)).chain([(first.process, first.path)]);
-        deployed.mounts.extend(all.map(|(process, path)| (name.clone(), process, path)));
-    }
-    deployed
-}
-
 /// Writes `holdfast.toml`. Contacts no server.
 pub fn init(args: &InitArgs, global: &Global) -> Result<(), Failure> {
     let project = open(&args.file, &args.compose)?;
@@ -184,7 +166,7 @@ fn translate(
     let refused = |all: Vec<Message>| Failure::of_manifest(all.iter().map(ToString::to_string).collect());
     let translation = holdfast_compose::translate(input).map_err(refused)?;
     let loaded = manifest::load(manifest::HERE, &translation.text, &project.home, target);
-    let loaded = loaded.map_err(|errors| refused(compose::at_origins(&translation, &errors)))?;
+    let loaded = loaded.map_err(|errors| refused(at_origins(&translation, &errors)))?;
     Ok((translation, loaded))
 }
 

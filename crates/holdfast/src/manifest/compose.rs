@@ -2,12 +2,12 @@
 //!
 //! The folder may be a stranger's repository, so only files that the user names are read from outside it.
 
-use super::{HERE, ManifestErrors};
+use super::HERE;
 use crate::files::{
     self,
     directory::{self, Directory},
 };
-use holdfast_compose::{Entry, FILE_BYTES, FILE_NAMES, File, Folder, Input, Message, Translation};
+use holdfast_compose::{Entry, FILE_BYTES, FILE_NAMES, File, Folder, Input};
 use holdfast_types::Name;
 use std::{
     io::{self, ErrorKind},
@@ -50,16 +50,6 @@ pub fn named_file(path: &Path) -> Result<File, String> {
     let name = path.display().to_string();
     let text = files::read_text(path, FILE_BYTES as u64).map_err(|error| format!("{name}: {error}"))?;
     Ok(File { name, text })
-}
-
-/// The errors of a translated manifest, at the lines that they come from.
-pub fn at_origins(translation: &Translation, errors: &ManifestErrors) -> Vec<Message> {
-    // The line of the manifest is not shown: the user has never seen it.
-    let all = errors.0.iter().map(|error| {
-        let next = error.next.as_ref().map_or(String::new(), |next| format!("; {next}"));
-        translation.message_at(error.at.as_ref().map_or(1, |at| at.line), &format!("{}{next}", error.what))
-    });
-    all.collect()
 }
 
 impl Project {

@@ -1,7 +1,8 @@
 //! Translations through the parser of manifests, from real folders.
 
-use super::compose::{Project, at_origins};
+use super::compose::Project;
 use holdfast_compose::{File, Message, Translation};
+use holdfast_manifest::at_origins;
 use holdfast_types::{manifest::Manifest, secret_reference};
 use serde_json::Value;
 use std::{

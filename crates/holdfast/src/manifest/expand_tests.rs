@@ -11,7 +11,8 @@ fn shop() -> &'static str {
 }
 
 fn parse(text: &str, env: &str) -> Result<Manifest, ManifestErrors> {
-    parse::parse("m", text, env, &|path| Ok(format!("the text of {path}"))).map(|(manifest, _)| manifest)
+    holdfast_manifest::parse("m", text, env, &|path| Ok(format!("the text of {path}")))
+        .map(|(manifest, _)| manifest)
 }
 
 fn good(text: &str, env: &str) -> Manifest {
@@ -289,7 +290,7 @@ fn sources_stay_in_the_directory_of_the_manifest() {
 fn equal_builds_are_one_and_bad_ones_have_their_place() {
     let parse = |rest: &str| {
         let text = format!("app = 'shop'\nimage.build = '.'\nprocesses.web = {{}}\n{rest}");
-        parse::parse("m", &text, "prod", &|_| Ok(String::new()))
+        holdfast_manifest::parse("m", &text, "prod", &|_| Ok(String::new()))
     };
     let others =
         "processes.same.image.build = { context = '.' }\nprocesses.api.image.build = { args.V = 1.10 }";
@@ -325,7 +326,7 @@ fn preview_takes_from_production_only_what_it_asks_for() {
     ");
     let preview = |overlays: &str| {
         let text = format!("{production}\n{overlays}");
-        let manifest = parse::parse("m", &text, Target::Preview("pr-1"), &|_| Ok(String::new()));
+        let manifest = holdfast_manifest::parse("m", &text, Target::Preview("pr-1"), &|_| Ok(String::new()));
         manifest.unwrap_or_else(|errors| panic!("{errors}")).0
     };
     let schedule = |manifest: &Manifest| {

@@ -1,21 +1,11 @@
-//! Parses `holdfast.toml` strictly, with errors that point at the character.
-//!
-//! The file is parsed into a tree with the position of each key and value ([`spans`]). What only the file has is
-//! replaced in that tree ([`expand`]), which is then read as a [`Manifest`]. Nothing is sent if there is an error.
+//! Reads `holdfast.toml` and the files that it names; [`holdfast_manifest`] parses it. Nothing is sent if there is an error.
 
-mod build;
 pub mod compose;
-mod error;
-mod expand;
-mod parse;
 mod schema;
-mod spans;
 
-pub use build::{Build, BuildSecret, Builds, LOCAL};
 #[cfg(test)]
-pub use error::ManifestError;
-pub use error::ManifestErrors;
-pub use parse::{Target, absolute_reference};
+pub use holdfast_manifest::ManifestError;
+pub use holdfast_manifest::{Build, BuildSecret, Builds, LOCAL, ManifestErrors, Target, absolute_reference};
 pub use schema::file_schema;
 
 use crate::files::{
@@ -82,7 +72,7 @@ pub fn read(path: Option<&Path>, env: Target<'_>) -> Result<Loaded, ManifestErro
 /// # Errors
 /// As [`read`].
 pub fn load(name: &str, text: &str, home: &Path, env: Target<'_>) -> Result<Loaded, ManifestErrors> {
-    let (manifest, builds) = parse::parse(name, text, env, &|source| read_source(home, source))?;
+    let (manifest, builds) = holdfast_manifest::parse(name, text, env, &|source| read_source(home, source))?;
     Ok(Loaded { manifest, builds, home: home.to_owned(), name: name.to_owned(), text: text.to_owned() })
 }
 

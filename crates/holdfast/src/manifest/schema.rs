@@ -1,8 +1,8 @@
-//! The JSON Schema of the file, for editors: that of the type, with what [`super::expand`] adds.
+//! The JSON Schema of the file, for editors: that of the type, with what [`holdfast_manifest`] adds.
 //!
 //! Tests keep `docs/holdfast.schema.json` and the keys in `docs/manifest.md` equal to it.
 
-use super::expand::{NOT_INHERITED, NOT_PER_ENVIRONMENT, TMPFS_SIZE};
+use holdfast_manifest::{NOT_INHERITED, NOT_PER_ENVIRONMENT, TMPFS_SIZE};
 use holdfast_types::manifest::schema::json_schema;
 use serde_json::{Map, Value, json};
 

@@ -101,7 +101,8 @@ impl fmt::Display for ManifestErrors {
 impl std::error::Error for ManifestErrors {}
 
 impl ManifestErrors {
-    pub(super) fn of_file(file: &str, what: String, next: &str) -> Self {
+    /// An error of the whole file.
+    pub fn of_file(file: &str, what: String, next: &str) -> Self {
         let next = Some(next.to_owned());
         Self(vec![ManifestError { file: file.to_owned(), at: None, path: None, what, next }])
     }
@@ -143,6 +144,10 @@ impl<'a> Report<'a> {
 
     /// What is written here has a problem.
     pub(super) fn at(&mut self, span: &Range<usize>, problem: String) {
+        // Finding the path takes a pass over the whole tree.
+        if self.is_full() {
+            return;
+        }
         let path = self.spans.path_at(span).unwrap_or_default().to_owned();
         self.rule(Some(span.clone()), &ValidationError { path, problem });
     }

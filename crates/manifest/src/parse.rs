@@ -1,4 +1,4 @@
-//! From text to a checked manifest. It reads no files itself, so that the fuzz target can include it.
+//! From text to a checked manifest.
 //!
 //! Serde stops at its first error. To find all, what it refused is removed from the tree and the rest is read again;
 //! errors that may only follow from such a removal are not reported.

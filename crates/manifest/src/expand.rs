@@ -18,12 +18,12 @@ pub(super) type Value<'a> = Spanned<DeValue<'a>>;
 pub type ReadFile<'a> = &'a dyn Fn(&str) -> Result<String, String>;
 
 /// The keys of a process that `like` does not take.
-pub(super) const NOT_INHERITED: [&str; 8] =
+pub const NOT_INHERITED: [&str; 8] =
     ["command", "args", "ports", "replicas", "health", "unique", "hostname", "aliases"];
 /// The keys that an environment cannot change.
-pub(super) const NOT_PER_ENVIRONMENT: [&str; 3] = ["schema", "app", "environments"];
+pub const NOT_PER_ENVIRONMENT: [&str; 3] = ["schema", "app", "environments"];
 /// The size of a `tmpfs` that names none.
-pub(super) const TMPFS_SIZE: &str = "64Mi";
+pub const TMPFS_SIZE: &str = "64Mi";
 /// Environments in a file.
 const ENVIRONMENTS_MAX: usize = 32;
 /// Processes and tasks for which `like` copies anything: more than a valid manifest has.

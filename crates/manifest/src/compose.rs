@@ -1,0 +1,36 @@
+//! What stands between a translation of Compose files and its apply.
+
+use super::error::ManifestErrors;
+use holdfast_api::EnvStatus;
+use holdfast_compose::{Deployed, Message, Translation};
+use holdfast_types::{Name, manifest::RouteMode};
+
+/// The errors of a translated manifest, at the lines that they come from.
+pub fn at_origins(translation: &Translation, errors: &ManifestErrors) -> Vec<Message> {
+    // The line of the manifest is not shown: the user has never seen it.
+    let all = errors.0.iter().map(|error| {
+        let next = error.next.as_ref().map_or(String::new(), |next| format!("; {next}"));
+        translation.message_at(error.at.as_ref().map_or(1, |at| at.line), &format!("{}{next}", error.what))
+    });
+    all.collect()
+}
+
+/// What a translation must know of an environment.
+pub fn deployed(status: EnvStatus) -> Deployed {
+    let mut deployed = Deployed::default();
+    // A translation names each port by its number.
+    for route in status.routes.into_iter().filter(|route| route.mode != RouteMode::Tls) {
+        let port = route.port.and_then(|port| port.as_str().parse::<u16>().ok());
+        let routes =
+            if route.mode == RouteMode::Udp { &mut deployed.udp_routes } else { &mut deployed.routes };
+        routes.extend(route.process.zip(port).map(|(process, port)| (process, port, route.listen)));
+    }
+    // Those of further replicas, as in `data.1`, go with the first.
+    for volume in status.volumes {
+        let (Ok(name), Some(first)) = (volume.name.parse::<Name>(), volume.attachment) else { continue };
+        let all =
+            first.mounts.into_iter().map(|it| (it.process, it.path)).chain([(first.process, first.path)]);
+        deployed.mounts.extend(all.map(|(process, path)| (name.clone(), process, path)));
+    }
+    deployed
+}

@@ -1,0 +1,22 @@
+//! Parses `holdfast.toml` strictly, with errors that point at the character.
+//!
+//! The text is parsed into a tree with the position of each key and value (`spans`). What only the file has is
+//! replaced in that tree (`expand`), which is then read as a manifest. Nothing here reads a file: the caller of
+//! [`parse()`] does, and [`parse_pasted`] has none.
+//!
+//! Most tests read real folders, and are in `crates/holdfast/src/manifest`.
+
+mod build;
+mod compose;
+mod error;
+mod expand;
+mod parse;
+mod pasted;
+mod spans;
+
+pub use build::{Build, BuildSecret, Builds, LOCAL};
+pub use compose::{at_origins, deployed};
+pub use error::{Location, ManifestError, ManifestErrors};
+pub use expand::{NOT_INHERITED, NOT_PER_ENVIRONMENT, ReadFile, TMPFS_SIZE};
+pub use parse::{Target, absolute_reference, parse};
+pub use pasted::{parse_pasted, to_text};

@@ -1,0 +1,141 @@
+//! Manifests in a form of the console. A server parses them, so they get none of its files and little of its time.
+
+use super::{
+    build::LOCAL,
+    error::{ManifestErrors, Report},
+    expand::Value,
+    parse::{Target, parse},
+    spans::Spans,
+};
+use holdfast_types::{
+    limits::MANIFEST_BYTES,
+    manifest::{Manifest, ValidationError},
+};
+use toml::de::{DeTable, DeValue};
+
+/// The name of the text in errors.
+const NAME: &str = "manifest";
+/// The values of a text, times the copies that `like` and `[environments]` can make of them.
+const EXPANDED_VALUES_MAX: usize = 128 << 10;
+/// So many bytes of a string count as one more value.
+const VALUE_BYTES: usize = 64;
+/// The longest path of a key. Positions are kept by their paths.
+const PATH_BYTES_MAX: usize = 512;
+const USE_APPLY: &str = "run `holdfast apply` in the project's folder";
+
+/// Parses a manifest that has no folder. Of the OCI layouts on the server it may name only those in `layouts`.
+///
+/// # Errors
+/// As [`parse`]. Also refused: `source`, images that are built or on a disk, and a text that expands too much.
+pub fn parse_pasted(text: &str, env: Target<'_>, layouts: &[&str]) -> Result<Manifest, ManifestErrors> {
+    if text.len() > MANIFEST_BYTES {
+        let what = format!("too large: {} bytes (maximum {MANIFEST_BYTES})", text.len());
+        return Err(ManifestErrors::of_file(NAME, what, "put large files into the image"));
+    }
+    let table = DeTable::parse(text).map_err(|error| ManifestErrors::syntax(NAME, text, &error))?;
+    let root = Value::new(table.span(), DeValue::Table(table.into_inner()));
+    let overlays = root.get_ref().get("environments").and_then(|all| all.get_ref().as_table());
+    let copies = 1 + overlays.map_or(0, DeTable::len);
+    let is_small = |(values, likes): (usize, usize)| values * (1 + likes) * copies <= EXPANDED_VALUES_MAX;
+    if !count(&root, 0).is_some_and(is_small) {
+        let what = "too large once `like` and `[environments]` are expanded, or a key is too long";
+        return Err(ManifestErrors::of_file(NAME, what.to_owned(), USE_APPLY));
+    }
+    let no_file = |_: &str| Err(format!("pasted text reads no files; write `content`, or {USE_APPLY}"));
+    let (manifest, _) = parse(NAME, text, env, &no_file)?;
+    let (spans, mut report) = (Spans::of(&root), Report::new(NAME, text, Spans::of(&root)));
+    for (name, image) in manifest.images() {
+        let is_on_disk = image.starts_with(LOCAL) || (image.starts_with("oci:") && !layouts.contains(&image));
+        if is_on_disk || image.starts_with("build:") {
+            let problem = format!("the console builds no image and reads none from a disk; {USE_APPLY}");
+            let error = ValidationError { path: manifest.image_path(name), problem };
+            report.rule(spans.around(&error.path), &error);
+        }
+    }
+    report.finish().map(|()| manifest)
+}
+
+/// The values in a tree, and its keys named `like`. None if a path is too long.
+fn count(value: &Value<'_>, path_bytes: usize) -> Option<(usize, usize)> {
+    if path_bytes > PATH_BYTES_MAX {
+        return None;
+    }
+    let children: Vec<(&str, &Value<'_>)> = match value.get_ref() {
+        DeValue::Table(table) => table.iter().map(|(key, child)| (&**key.get_ref(), child)).collect(),
+        DeValue::Array(array) => array.iter().map(|child| ("[]", child)).collect(),
+        _ => return Some((1 + value.span().len() / VALUE_BYTES, 0)),
+    };
+    children.into_iter().try_fold((1, 0), |(values, likes), (key, child)| {
+        let below = count(child, path_bytes + 1 + key.len())?;
+        Some((values + below.0, likes + below.1 + usize::from(key == "like")))
+    })
+}
+
+/// A text that is parsed as this manifest.
+pub fn to_text(manifest: &Manifest) -> String {
+    // What TOML cannot hold is in no valid manifest.
+    let whole = toml::Table::try_from(manifest).unwrap_or_default();
+    let mut short = whole.clone();
+    remove_empty(&mut short);
+    let is_same = short.clone().try_into::<Manifest>().is_ok_and(|read| read == *manifest);
+    let table = if is_same { short } else { whole };
+    table.to_string()
+}
+
+fn remove_empty(table: &mut toml::Table) {
+    table.retain(|_, value| match value {
+        toml::Value::Table(inner) => {
+            remove_empty(inner);
+            !inner.is_empty()
+        }
+        toml::Value::Array(all) => !all.is_empty(),
+        _ => true,
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pasted(keys: &str) -> Result<Manifest, ManifestErrors> {
+        let text = format!("app = 'shop'\nimage = 'shop:1'\n[processes.web]\n{keys}");
+        parse_pasted(&text, Target::Env("prod"), &["oci:/srv/running"])
+    }
+
+    #[test]
+    fn pasted_manifest_gets_no_files_and_no_builds() {
+        for keys in [
+            "files = [{ path = '/a', source = 'Cargo.toml' }]",
+            "image.build = '.'",
+            "image = 'local:shop'",
+            "image = 'oci:/srv/other'",
+            "image = 'oci:images/shop'",
+        ] {
+            let error = pasted(keys).expect_err(keys).0.remove(0);
+            assert!(error.what.contains("holdfast apply"), "{error}");
+            assert_eq!(error.at.map(|at| at.line), Some(4), "{keys}");
+        }
+        assert!(pasted("image = 'oci:/srv/running'").is_ok());
+    }
+
+    #[test]
+    fn expansion_is_bounded_before_it_happens() {
+        let heirs: String = (0..100).map(|index| format!("[processes.p{index}]\nlike = 'web'\n")).collect();
+        for keys in
+            [format!("args = [{}]\n{heirs}", "'a',".repeat(2000)), format!("env.{} = 1", "A".repeat(600))]
+        {
+            let errors = pasted(&keys).expect_err("too large").to_string();
+            assert!(errors.contains("too large once"), "{errors}");
+        }
+    }
+
+    #[test]
+    fn text_of_a_manifest_is_parsed_as_the_same() {
+        let keys = "ports = [80]\ncpu = 0.25\nfiles = [{ path = '/a', content = \"x\\r\\ny\" }]\n\
+                    [tasks.report]\nschedule = '0 2 * * *'\n[[routes]]\nprocess = 'web'\n";
+        let manifest = pasted(keys).expect("valid");
+        let text = to_text(&manifest);
+        assert!(!text.contains("= []") && !text.contains('\r'), "{text}");
+        assert_eq!(parse_pasted(&text, Target::Env("prod"), &[]), Ok(manifest), "{text}");
+    }
+}
