@@ -51,6 +51,15 @@ impl ApplyRequest {
     }
 }
 
+/// The manifest that an environment runs or is deploying.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ReleaseManifest {
+    /// The number of its release.
+    pub release: u64,
+    /// The manifest as it was applied, with generated host names. Secrets are references.
+    pub manifest: Manifest,
+}
+
 /// Whether an apply is only planned.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlanQuery {

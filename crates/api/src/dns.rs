@@ -1,6 +1,6 @@
 //! The host names of routes and the addresses of edges: what DNS should say, and whether it does.
 
-use holdfast_types::{DurationMs, HostName, HostPattern, Name, network::IpPrefix};
+use holdfast_types::{DurationMs, EnvId, HostName, HostPattern, Name, network::IpPrefix};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,6 +19,14 @@ pub struct DnsStatus {
     pub edges: Vec<DnsEdge>,
     /// The hosts of all routes but local ones. The wildcard of the domain stands for generated names.
     pub names: Vec<DnsName>,
+}
+
+/// What a check covers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DnsQuery {
+    /// Only the names of this environment, and no connections to edges.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub env: Option<EnvId>,
 }
 
 /// An edge, as clients see it.

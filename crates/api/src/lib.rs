@@ -60,7 +60,9 @@ mod write_outcome;
 
 pub use crate::pagination::{Page, PageQuery};
 pub use app_routes::{AppDomain, BackendRow, RouteGrant, RouteGrantWithdrawal, RouteRow};
-pub use apply::{ApplyRequest, Difference, EventSummary, PlanAnswer, PlanQuery, Receipt, ResultBody};
+pub use apply::{
+    ApplyRequest, Difference, EventSummary, PlanAnswer, PlanQuery, Receipt, ReleaseManifest, ResultBody,
+};
 pub use apps::AppRow;
 pub use audit::{
     AuditConfirmation, AuditJournal, AuditMore, AuditNews, AuditPage, AuditQuery, AuditRequest, AuditRow,
@@ -102,7 +104,7 @@ pub use deploys::{
     DeployRequest, DeployRow, DeployState, FailedInstance, ReleaseRow, RestartRequest, RollbackPlan,
     RollbackQuery, RollbackRequest, ScaleRequest,
 };
-pub use dns::{DnsEdge, DnsName, DnsStatus, TestConnection};
+pub use dns::{DnsEdge, DnsName, DnsQuery, DnsStatus, TestConnection};
 pub use environments::{EnvRow, EnvStatus, Explanation, ExplanationLine, PlacementRow, ProcessStatus};
 pub use events::{EventPage, EventRow, EventsQuery, Subject};
 pub use images::{ImageNeed, ImageRow, NodeImage, NodeImages, whole_mib};

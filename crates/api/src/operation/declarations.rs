@@ -72,6 +72,8 @@ operations! {
     ENVS: List<EnvRow> = list("/v1/orgs/{org}/apps/{app}/envs", Read).filtered();
     /// Get the status of an environment
     ENV: One<EnvStatus> = one("/v1/orgs/{org}/apps/{app}/envs/{env}").by_leader_first();
+    /// Get the manifest that an environment runs or is deploying
+    ENV_MANIFEST: One<crate::ReleaseManifest> = one("/v1/orgs/{org}/apps/{app}/envs/{env}/manifest");
     /// Delete an environment and its contents (a developer: only a preview)
     ENV_DELETE: Act = guarded("/v1/orgs/{org}/apps/{app}/envs/{env}/delete").to(May(Deploy));
     /// Scale a process
@@ -190,7 +192,7 @@ operations! {
     /// Get the hosts of an org's routes and the addresses of the edges
     DNS: One<crate::DnsStatus> = get("/v1/orgs/{org}/dns", May(Read)).by_leader().filtered();
     /// Look up those hosts and connect to those edges from the server
-    DNS_CHECK: One<crate::DnsStatus> = get("/v1/orgs/{org}/dns/check", May(ReadServer)).by_leader();
+    DNS_CHECK: One<crate::DnsStatus> = get("/v1/orgs/{org}/dns/check", May(ReadServer)).query(&["env"]).by_leader();
     /// The names of an org with their certificates
     CERTIFICATES: List<CertificateRow> = list("/v1/orgs/{org}/certificates", Read).filtered();
     /// Upload a certificate with its key

@@ -40,8 +40,10 @@ pub fn openapi() -> serde_json::Value {
     let mut document = serde_json::to_value(declared()).expect("an OpenAPI document is JSON");
     let schemas = &mut document["components"]["schemas"];
     schemas["Manifest"] = holdfast_types::manifest::schema::json_schema();
-    schemas["ApplyRequest"]["properties"]["manifest"] =
-        serde_json::json!({ "$ref": "#/components/schemas/Manifest" });
+    for name in ["ApplyRequest", "ReleaseManifest"] {
+        schemas[name]["properties"]["manifest"] =
+            serde_json::json!({ "$ref": "#/components/schemas/Manifest" });
+    }
     document
 }
 

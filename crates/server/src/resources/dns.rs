@@ -2,23 +2,24 @@
 
 use crate::http::{Read, Result};
 use futures_util::future::join_all;
-use holdfast_api::{DnsEdge, DnsName, DnsStatus};
+use holdfast_api::{DnsEdge, DnsName, DnsQuery, DnsStatus};
 use holdfast_domain::{NodeHealth, State, routes::generated, state::NodeState};
 use holdfast_types::{EnvId, HostPattern, OrgId, limits, plan::NodeRole};
 use std::collections::BTreeMap;
 
 /// `GET …/dns`
 pub(crate) async fn show(read: Read, org: OrgId) -> Result<DnsStatus> {
-    Ok(DnsStatus { edges: edges(&read), names: names(&read, org) })
+    Ok(DnsStatus { edges: edges(&read), names: names(&read, org, None) })
 }
 
 /// `GET …/dns/check`. Tenants choose the names, so the server connects only to addresses that edges have reported.
-pub(crate) async fn check(read: Read, org: OrgId) -> Result<DnsStatus> {
-    let (mut edges, mut names) = (edges(&read), names(&read, org));
+pub(crate) async fn check(read: Read<DnsQuery>, org: OrgId) -> Result<DnsStatus> {
+    let (mut edges, mut names) = (edges(&read), names(&read, org, read.query.env));
     edges.truncate(limits::DNS_CHECKS);
     names.truncate(limits::DNS_CHECKS);
     let resolver = read.http.acme.resolver();
-    let connections = join_all(edges.iter().map(DnsEdge::connect));
+    let tested = if read.query.env.is_some() { &[] } else { &edges[..] };
+    let connections = join_all(tested.iter().map(DnsEdge::connect));
     let lookups = join_all(names.iter().map(|name| look_up(name, resolver)));
     let (connections, lookups) = tokio::join!(connections, lookups);
     edges.iter_mut().zip(connections).for_each(|(edge, connections)| edge.connections = connections);
@@ -30,7 +31,7 @@ async fn look_up(name: &DnsName, resolver: Option<std::net::SocketAddr>) -> Opti
     holdfast_acme::resolve(&name.sample()?, resolver).await
 }
 
-fn edges(read: &Read) -> Vec<DnsEdge> {
+fn edges<Q>(read: &Read<Q>) -> Vec<DnsEdge> {
     let (observed, now) = read.http.core.observed();
     let nodes = read.state.nodes.iter();
     let nodes =
@@ -54,11 +55,12 @@ fn edges(read: &Read) -> Vec<DnsEdge> {
     edges
 }
 
-fn names(read: &Read, org: OrgId) -> Vec<DnsName> {
+fn names<Q>(read: &Read<Q>, org: OrgId, env: Option<EnvId>) -> Vec<DnsName> {
     let state = &read.state;
     let wildcard = generated::wildcard(&state.domain());
     let mut names: BTreeMap<HostPattern, bool> = wildcard.iter().map(|name| (name.clone(), true)).collect();
-    for route in state.routes.values().filter(|route| read.shows(org, route.env)) {
+    let routes = state.routes.values().filter(|route| env.is_none_or(|env| env == route.env));
+    for route in routes.filter(|route| read.shows(org, route.env)) {
         let (Some(host), ipv4) = (route.matches.host(), wants_ipv4(state, route.env)) else { continue };
         if !(ipv4 && wildcard.as_ref().is_some_and(|wildcard| wildcard.covers(host.as_str()))) {
             *names.entry(host).or_default() |= ipv4;

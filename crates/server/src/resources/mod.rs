@@ -59,6 +59,7 @@ handlers! {
     APP_DELETE: guarded(apps::delete::app),
     ENVS: read(environments::list),
     ENV: read(environments::show),
+    ENV_MANIFEST: read(apply::manifest),
     ENV_DELETE: guarded(apps::delete::environment),
     SCALE: write(environments::scale),
     RESTART: write(environments::restart),

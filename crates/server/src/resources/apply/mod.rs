@@ -3,14 +3,14 @@
 pub(crate) mod diff;
 mod leaves;
 
-use super::{microvms, previews, routes::ports, secrets, volumes};
+use super::{environments::EnvironmentRef, microvms, previews, routes::ports, secrets, volumes};
 use crate::http::{Caller, Http, Path, Query, RawRequest, Result, Versioned, refused, submission, write};
-use crate::http::{image_access, image_resolver};
+use crate::http::{Read, image_access, image_resolver, missing};
 use axum::{
     extract::State,
     response::{IntoResponse, Response},
 };
-use holdfast_api::{ApplyRequest, Code, PlanAnswer, PlanQuery, Problem};
+use holdfast_api::{ApplyRequest, Code, PlanAnswer, PlanQuery, Problem, ReleaseManifest};
 use holdfast_domain::{
     Command, Context, DeployCommand, Draft, Ports, State as Decided, routes::ports::PortRefusal,
     state::Environment,
@@ -50,6 +50,13 @@ pub(crate) async fn apply(
         prepared.map(|prepared| prepared.map(|apply| previews::with_expiry(apply, expires)))
     });
     Ok(receipt.await?.into_response())
+}
+
+/// `GET …/manifest`. It needs only read access, as the event that declared the release has it too.
+pub(crate) async fn manifest(read: Read, env: EnvironmentRef) -> Result<ReleaseManifest> {
+    let release = diff::target(&read.state, &env.record)
+        .ok_or_else(|| missing(format_args!("a release of {}/{}", env.app, env.record.name)))?;
+    Ok(ReleaseManifest { release: u64::from(release.number), manifest: release.declared().clone() })
 }
 
 /// The command that applies a manifest with these images.
