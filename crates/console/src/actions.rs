@@ -127,12 +127,12 @@ impl Action {
 
     /// Whether its form has a configuration value or a schema, which can be large.
     pub(crate) fn takes_value(&self) -> bool {
-        self.fields.iter().any(|field| field.kind == Kind::Lines)
+        self.fields.iter().any(|field| matches!(field.kind, Kind::Lines | Kind::Secret))
     }
 
     /// Whether the form has input that is never shown again.
     pub(crate) fn has_secret(&self, form: &FormData) -> bool {
-        form.is_secret() || self.fields.iter().any(|field| matches!(field.kind, Kind::Password(_)))
+        form.is_secret() || self.fields.iter().any(|field| matches!(field.kind, Kind::Password(_) | Kind::Secret))
     }
 
     /// The equivalent command for this input.

@@ -28,6 +28,8 @@ pub(crate) enum Kind {
     Optional,
     /// Any number of lines.
     Lines,
+    /// Any number of lines that are never shown again.
+    Secret,
     /// Words separated by spaces.
     Words,
     /// The scope of a role, which can be empty.
@@ -63,7 +65,7 @@ impl Field {
             Kind::Words => text.split_whitespace().collect(),
             Kind::Scope => json!([text]),
             Kind::Number => number(text),
-            Kind::Lines | Kind::Password(_) => json!(form.exact(self.name)),
+            Kind::Lines | Kind::Secret | Kind::Password(_) => json!(form.exact(self.name)),
             Kind::Text | Kind::Optional | Kind::Choice(_) | Kind::DateTime => json!(text),
         };
         Some((self.name.to_owned(), value))
@@ -305,6 +307,7 @@ impl Forms {
                     Kind::Lines => {
                         textarea id=(id) name=(name) rows="4" required[is_withheld] autocomplete="off" spellcheck="false" { "\n" (value) }
                     }
+                    Kind::Secret => { textarea id=(id) name=(name) rows="2" required autocomplete="off" spellcheck="false" {} }
                     Kind::DateTime => { input id=(id) name=(name) type="datetime-local" value=(value); }
                     Kind::Number => { input id=(id) name=(name) type="number" min="0" value=(value) required; }
                     Kind::Password(which) => {

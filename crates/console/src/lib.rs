@@ -44,11 +44,13 @@ struct Console {
     api: Router,
     /// The pages, to render one again with a form that was refused.
     pages: Router,
+    /// The threads that parse pasted text, by org and user.
+    parsers: holdfast_rt::SharedPool<String>,
 }
 
 /// All pages, over the API that they call.
 pub fn router(http: Http, api: Router) -> Router {
-    let console = Console { http: http.clone(), api, pages: Router::new() };
+    let console = Console { http: http.clone(), api, pages: Router::new(), parsers: pages::new_app::parsers() };
     let pages = pages::router().with_state(console.clone());
     let console = Router::new()
         .route("/login", get(login::show).post(login::submit))

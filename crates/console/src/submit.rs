@@ -6,6 +6,7 @@ use super::{
     layout::{self, Refresh},
     login,
     page_context::{ApiResult, PageContext, body_of, encoded, parse},
+    pages::new_app,
     session_path,
     submit_results::{self, CONFIRM, EXPLAINED, TYPED},
 };
@@ -22,7 +23,7 @@ use serde_json::Value;
 /// The body of a form of the web page.
 pub const FORM_BODY: usize = 64 << 10;
 /// The same of a form into which a value is typed. Browsers send one byte as up to three, and a line break as six.
-const VALUE_FORM_BODY_BYTES: usize = FORM_BODY + 6 * holdfast_types::limits::CONFIG_VALUE_BYTES;
+pub(crate) const VALUE_FORM_BODY_BYTES: usize = FORM_BODY + 6 * holdfast_types::limits::CONFIG_VALUE_BYTES;
 /// How long the result of an action waits for the page that it is shown on.
 const RENDER_AGAIN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
 
@@ -46,6 +47,7 @@ pub(crate) async fn submit(page: PageContext, Path(key): Path<String>, request: 
     }
     let is_explanation = action.is_guarded() && form.get(EXPLAINED).is_empty();
     let mut checked = keep_kind(&page, action, &mut form).await;
+    checked = checked.and(new_app::check_base(&page, &form).await);
     checked = checked.and_then(|()| check(action, &form, is_explanation));
     if let Err(problem) = checked {
         let outcome = FormOutcome::refused(&problem, Some(page.actor));

@@ -58,7 +58,7 @@ pub(crate) fn router() -> Router<Console> {
     Router::new()
         .route("/", get(overview::show))
         .route("/apps", get(apps::show))
-        .route("/new", get(new_app::show))
+        .route("/new", get(new_app::show).post(new_app::plan))
         .route("/search", get(search::show))
         .route("/activity", get(activity::show))
         .route("/apps/{app}/{env}", get(app::summary::show))

@@ -1,0 +1,425 @@
+//! The settings of an environment: variables, secrets, routes, volumes and the manifest.
+//!
+//! Each card reads by itself, so one that fails says so and leaves the others.
+
+use super::AppPage;
+use crate::{
+    actions::Action,
+    components::{self, Column, Tone, badge, card, maybe_time, or_dash, table, time},
+    forms::{Field, FormData, Kind, REASON},
+    page_context::{ApiResult, query},
+};
+use axum::response::Response;
+use holdfast_api::{
+    CertificateRow, CertificateState, DnsName, DnsStatus, Problem, ReleaseManifest, RouteRow, SecretRow,
+    SecretsStatus, VolumeRow, rounded_size, routes,
+};
+use holdfast_types::{
+    HostPattern, SecretKey, Timestamp,
+    manifest::{Manifest, RouteMode},
+};
+use maud::{Markup, html};
+use serde_json::json;
+use std::{collections::BTreeMap, net::IpAddr, time::Duration};
+
+pub(crate) static ACTIONS: &[Action] = &[
+    Action::new("set-secret", "Save secret", &routes::SECRETS_SET)
+        .command("secrets set {name} --app {app} --env {env}")
+        .note("The value is never shown again. Instances that get this secret are replaced, as in a deploy.")
+        .fields(&[Field::new("name", "Name", Kind::Text), Field::new("value", "Value", Kind::Secret)])
+        .check(secret_fault)
+        .body(|form| json!({ "secrets": { form.get("name"): secret_value(form) } })),
+    Action::new("unset-secret", "Remove a secret", &routes::SECRETS_SET)
+        .command("secrets unset {name} --app {app} --env {env}")
+        .note("Instances that have it are replaced. A secret that the release needs cannot be removed.")
+        .fields(&[Field::new("name", "Secret", Kind::Choice(&[]))])
+        .body(|form| json!({ "unset": [form.get("name")] })),
+    Action::new("delete-env", "Delete an environment", &routes::ENV_DELETE)
+        .command("envs delete {env} --app {app} --reason {reason}")
+        .note("Deletes its instances, routes and secrets too, and the volumes of a preview.")
+        .fields(&[REASON])
+        .confirm("{app}/{env}"),
+];
+
+/// How long the page waits for DNS. A later refresh has the answer.
+const DNS_TIMEOUT: Duration = Duration::from_secs(1);
+/// Pages of the org's certificates that are read.
+const CERTIFICATE_PAGES_MAX: usize = 20;
+
+/// It does not quote the name, which may be a value in the wrong field.
+fn secret_fault(form: &FormData) -> Option<String> {
+    match form.get("name").parse::<SecretKey>() {
+        Err(error) => Some(format!("invalid name: {}", error.why)),
+        Ok(_) => form.get("value").is_empty().then(|| "the value is empty".to_owned()),
+    }
+}
+
+/// Browsers send line breaks as CRLF. As on the command line, a single line loses its line end.
+fn secret_value(form: &FormData) -> String {
+    let text = form.exact("value").replace("\r\n", "\n");
+    text.strip_suffix('\n').filter(|line| !line.contains('\n')).unwrap_or(&text).to_owned()
+}
+
+/// What is known of the names of routes.
+struct Dns {
+    status: DnsStatus,
+    /// Why they were not looked up.
+    unchecked: Option<String>,
+}
+
+/// `GET /apps/{app}/{env}/settings`
+pub(crate) async fn show(app: AppPage) -> Response {
+    let (page, names) = (&app.page, app.names());
+    let manifest = match app.status.release {
+        Some(_) => page.get(&routes::ENV_MANIFEST, &names, "").await.map(Some),
+        None => Ok(None),
+    };
+    let secrets = page.get(&routes::SECRETS, &names, "").await;
+    let dns = read_dns(&app).await;
+    let certificates = read_certificates(&app).await;
+    // Only a preview is deleted without the role for guarded actions.
+    let may_delete = app.status.expires.is_some() || page.may(&routes::VOLUME_DELETE);
+    let delete = app.forms().folded(page, ACTIONS[2..].iter().filter(|_| may_delete));
+    let content = html! {
+        div .settings {
+            (card("variables", "Variables", &of_manifest(&app, &manifest, "edit-variables", variables)))
+            (secrets_card(&app, &secrets))
+            (card("routes", "Routes", &route_list(&app, &dns, &certificates)))
+            (card("volumes", "Volumes", &volume_list(&app)))
+            (card("manifest", "Manifest", &of_manifest(&app, &manifest, "edit-manifest", manifest_text)))
+            @if !delete.0.is_empty() { section .card.acts #danger { h2 { "Danger zone" } (delete) } }
+        }
+    };
+    app.render("Settings", Ok(content))
+}
+
+fn needs_dns(route: &RouteRow) -> bool {
+    route.host.as_ref().is_some_and(|host| !host.is_local())
+}
+
+async fn read_dns(app: &AppPage) -> ApiResult<Dns> {
+    let page = &app.page;
+    if !app.status.routes.iter().any(needs_dns) {
+        return Ok(Dns { status: DnsStatus::default(), unchecked: None });
+    }
+    let why = if page.may(&routes::DNS_CHECK) {
+        let only_own = format!("env={}", app.status.id);
+        match tokio::time::timeout(DNS_TIMEOUT, page.get(&routes::DNS_CHECK, &[], &only_own)).await {
+            Ok(Ok(status)) => return Ok(Dns { status, unchecked: None }),
+            Ok(Err(problem)) => problem.detail,
+            Err(_) => format!("no answer within {} s", DNS_TIMEOUT.as_secs()),
+        }
+    } else {
+        "your role cannot use the server's resolver".to_owned()
+    };
+    Ok(Dns { status: page.get(&routes::DNS, &[], "").await?, unchecked: Some(why) })
+}
+
+async fn read_certificates(app: &AppPage) -> ApiResult<Vec<CertificateRow>> {
+    let (mut rows, mut cursor) = (Vec::new(), String::new());
+    if app.status.routes.iter().any(|route| route.mode == RouteMode::Http) {
+        for _ in 0..CERTIFICATE_PAGES_MAX {
+            let after = query(&[("cursor", &cursor)]);
+            let list = app.page.get(&routes::CERTIFICATES, &[], &after).await?;
+            rows.extend(list.rows);
+            let Some(next) = list.next else { break };
+            cursor = next;
+        }
+    }
+    Ok(rows)
+}
+
+fn unreadable(what: &str, problem: &Problem) -> Markup {
+    html! { p .notice.warn { strong { "Cannot read " (what) ": " } (problem.detail) } }
+}
+
+/// A part of the manifest with the link to its editor, or why there is none.
+fn of_manifest(
+    app: &AppPage,
+    manifest: &ApiResult<Option<ReleaseManifest>>,
+    link_id: &str,
+    part: fn(&Manifest) -> Markup,
+) -> Markup {
+    let link = |label: &str| {
+        let url = format!("/new?app={}&env={}", app.status.app, app.status.env);
+        html! { @if app.page.may(&routes::DEPLOY) { p { a .button id=(link_id) href=(url) { (label) } } } }
+    };
+    match manifest {
+        Ok(Some(current)) => html! {
+            p .note { "As declared in release " (current.release) "." }
+            (part(&current.manifest))
+            (link("Edit the manifest"))
+        },
+        Ok(None) => html! { p .none { "Nothing is deployed yet." } (link("Deploy a manifest")) },
+        Err(problem) => unreadable("the manifest", problem),
+    }
+}
+
+fn manifest_text(manifest: &Manifest) -> Markup {
+    html! { pre tabindex="0" { (holdfast_manifest::to_text(manifest)) } }
+}
+
+/// The name and the value of a variable, and the processes and tasks that have both.
+type Variable<'a> = ((&'a str, &'a str), Vec<&'a str>);
+
+fn variables(manifest: &Manifest) -> Markup {
+    let mut users = BTreeMap::<(&str, &str), Vec<&str>>::new();
+    for (process, workload) in manifest.workloads() {
+        for (name, value) in &workload.env {
+            users.entry((name.as_str(), value.as_str())).or_default().push(process.as_str());
+        }
+    }
+    if users.is_empty() {
+        return html! { p .none { "No variables. Add them to " code { "env" } " of a process in the manifest." } };
+    }
+    let (rows, all): (Vec<Variable<'_>>, usize) = (users.into_iter().collect(), manifest.workloads().count());
+    let name = |((name, _), _): &Variable<'_>| html! { span .variable { (name) } };
+    let value = |((_, value), _): &Variable<'_>| html! { span .variable { (value) } };
+    let processes = |(_, users): &Variable<'_>| {
+        html! { @if users.len() == all { span .quiet { "all" } } @else { (users.join(", ")) } }
+    };
+    let columns: [Column<'_, Variable<'_>>; 3] =
+        [("Name", &name), ("Value", &value), ("Processes", &processes)];
+    let is_shared = rows.iter().all(|(_, users)| users.len() == all);
+    table("", "List of variables", "none", &rows, &columns[..if is_shared { 2 } else { 3 }])
+}
+
+fn secrets_card(app: &AppPage, secrets: &ApiResult<SecretsStatus>) -> Markup {
+    let names = secrets.iter().flat_map(|status| &status.secrets).map(|row| (&row.name, &row.name));
+    let forms = app.forms().choices("name", names);
+    html! {
+        section .card.acts #secrets aria-label="Secrets" {
+            h2 { "Secrets" }
+            div #secret-list data-renewed {
+                @match secrets {
+                    Ok(status) => { (secret_list(app, status)) }
+                    Err(problem) => { (unreadable("the secrets", problem)) }
+                }
+            }
+            (forms.open(&app.page, &ACTIONS[0]))
+            (forms.folded(&app.page, &ACTIONS[1..2]))
+        }
+    }
+}
+
+fn secret_list(app: &AppPage, status: &SecretsStatus) -> Markup {
+    let delivery = |row: &SecretRow| {
+        let all = status.instances.len();
+        let old = status.instances.iter().filter(|instance| instance.version < Some(row.version)).count();
+        match (old, status.deploy) {
+            (0, _) if all == 0 => badge(Tone::Idle, "no instances"),
+            (0, _) => badge(Tone::Ok, "current"),
+            (_, deploy) => html! {
+                (badge(if deploy.is_some() { Tone::Busy } else { Tone::Warn }, "not delivered"))
+                span .note { (old) " of " (all) " instances have an older version" }
+            },
+        }
+    };
+    html! {
+        @for name in &status.missing {
+            p .notice.bad { (badge(Tone::Bad, "missing")) " The deploy waits for " code { (name) } "." }
+        }
+        @if let Some(deploy) = status.deploy {
+            p { "Version " (status.version) " is " a href=(app.url(format_args!("/deploys/{deploy}"))) { "rolling out" } "." }
+        }
+        @if status.secrets.is_empty() {
+            p .none { "No secrets. The manifest refers to one as " code { "${secrets.NAME}" } "." }
+        } @else {
+            (table("", "List of secrets", "none", &status.secrets, &[
+                ("Name", &|row: &SecretRow| html! { span .variable { (row.name) } }),
+                ("State", &delivery),
+                ("Version", &|row| html! { (row.version) }),
+                ("Set by", &|row| html! { (row.by) ", " (time(row.at, app.page.now)) }),
+                ("Required", &|row| html! { @if row.required { "yes" } @else { "no" } }),
+            ]))
+        }
+    }
+}
+
+fn route_list(app: &AppPage, dns: &ApiResult<Dns>, certificates: &ApiResult<Vec<CertificateRow>>) -> Markup {
+    if app.status.routes.is_empty() {
+        return html! { p .none { "No routes: the app is private. Add " code { "[[routes]]" } " to the manifest." } };
+    }
+    let unknown = || badge(Tone::Warn, "unknown");
+    let dns_of = |route: &RouteRow| match (&route.host, dns) {
+        (None, _) => or_dash(None::<u8>),
+        (Some(host), _) if host.is_local() => badge(Tone::Idle, "local"),
+        (Some(host), Ok(dns)) => dns_cell(dns, host),
+        (Some(_), Err(_)) => unknown(),
+    };
+    let certificate_of = |route: &RouteRow| match (route.mode, &route.host, certificates) {
+        (RouteMode::Http, Some(host), Ok(rows)) => certificate_cell(rows, host, app.page.now),
+        (RouteMode::Http, ..) => unknown(),
+        (RouteMode::Tls, ..) => html! { span .quiet { "the app's own" } },
+        _ => or_dash(None::<u8>),
+    };
+    html! {
+        @if let Err(problem) = dns { (unreadable("the DNS records", problem)) }
+        @if let Err(problem) = certificates { (unreadable("the certificates", problem)) }
+        @if let Ok(Dns { unchecked: Some(why), .. }) = dns {
+            p .note { "DNS was not checked: " (why) ". " code { "holdfast doctor" } " checks it from your machine." }
+        }
+        (table("", "List of routes", "none", &app.status.routes, &[
+            ("Route", &|route: &RouteRow| match &route.url {
+                Some(url) => html! { a href=(url) target="_blank" { (url) } },
+                None => html! { (route.label()) },
+            }),
+            ("Target", &|route| html! { (route.target()) }),
+            ("State", &|route| html! {
+                (components::state(&route.state))
+                @for why in route.why.iter().chain(&route.warning) { span .note { (why) } }
+            }),
+            ("DNS", &dns_of),
+            ("Certificate", &certificate_of),
+        ]))
+    }
+}
+
+fn dns_cell(dns: &Dns, host: &HostPattern) -> Markup {
+    let names = &dns.status.names;
+    let exact = names.iter().find(|name| name.name == *host);
+    let Some(name) = exact.or_else(|| names.iter().find(|name| name.name.covers(host.as_str()))) else {
+        return badge(Tone::Idle, "not checked");
+    };
+    let (tone, word) =
+        if dns.unchecked.is_some() { (Tone::Idle, "not checked") } else { judge(&dns.status, name) };
+    let (found, wanted) = (name.resolved.as_deref().unwrap_or_default(), dns.status.wanted(name));
+    html! {
+        (badge(tone, word))
+        @if tone != Tone::Ok {
+            @for address in found { span .note { "Resolves to " (address) } }
+            @for address in &wanted {
+                span .note { "Needs " code { (name.name) @if address.is_ipv4() { " A " } @else { " AAAA " } (address) } }
+            }
+        }
+    }
+}
+
+/// Compares the answer of DNS with the addresses of the edges.
+fn judge(status: &DnsStatus, name: &DnsName) -> (Tone, &'static str) {
+    let wanted = status.wanted(name);
+    let is_edge = |address: &IpAddr| status.edges.iter().any(|edge| edge.addresses.contains(address));
+    let is_proxy = |address: &IpAddr| {
+        let mut networks = status.edges.iter().flat_map(|edge| &edge.trusted_proxies);
+        !is_edge(address) && networks.any(|network| network.contains(*address))
+    };
+    match name.resolved.as_deref() {
+        None => (Tone::Warn, "no answer"),
+        Some([]) => (Tone::Bad, "no record"),
+        Some(found) if found.iter().all(is_proxy) => (Tone::Ok, "points to a proxy"),
+        Some(_) if wanted.is_empty() => (Tone::Warn, "no edge address"),
+        Some(found) if found.iter().any(|address| !wanted.contains(address)) => {
+            (Tone::Bad, "points elsewhere")
+        }
+        Some(found) if wanted.iter().any(|address| !found.contains(address)) => (Tone::Warn, "incomplete"),
+        Some(_) => (Tone::Ok, "points here"),
+    }
+}
+
+fn certificate_cell(rows: &[CertificateRow], host: &HostPattern, now: Timestamp) -> Markup {
+    let Some(row) = rows.iter().find(|row| row.name == *host) else {
+        return if host.is_local() { badge(Tone::Idle, "not needed") } else { badge(Tone::Warn, "unknown") };
+    };
+    let tone = match row.state {
+        CertificateState::Valid => Tone::Ok,
+        CertificateState::Unused => Tone::Idle,
+        CertificateState::Missing if row.error.is_none() => Tone::Busy,
+        CertificateState::Expiring => Tone::Warn,
+        CertificateState::Missing | CertificateState::Expired => Tone::Bad,
+    };
+    html! {
+        (badge(tone, row.state.as_str()))
+        @if let Some(found) = &row.certificate { span .note { (found.issuer) ", expiry " (time(found.not_after, now)) } }
+        @if let Some(error) = &row.error { span .note { (error) " " a href="/certificates" { "Certificates" } } }
+    }
+}
+
+fn volume_list(app: &AppPage) -> Markup {
+    if app.status.volumes.is_empty() {
+        return html! {
+            p .none { "No volumes: files are lost when an instance ends. Add " code { "[[volumes]]" } " to the manifest." }
+        };
+    }
+    let now = app.page.now;
+    let link = |volume: &VolumeRow| {
+        // The name of a replaced volume leads to its successor.
+        let key = if volume.replaced_by.or(volume.replaces).is_some() {
+            volume.id.to_string()
+        } else {
+            volume.name.clone()
+        };
+        html! { a href=(app.url(format_args!("/volumes/{key}"))) { (volume.name) } }
+    };
+    let state = |volume: &VolumeRow| {
+        let word = volume.state.as_str().replace(' ', "_");
+        let tone = Tone::of_state(&word).max(if volume.problems.is_empty() { Tone::Ok } else { Tone::Warn });
+        html! { (badge(tone, volume.state)) @for problem in &volume.problems { span .note { (problem.what) } } }
+    };
+    let usage = |volume: &VolumeRow| match volume.used.zip(volume.free) {
+        Some((used, free)) => {
+            let text = format!("{} of {}", rounded_size(used), rounded_size(volume.size));
+            components::meter(text, used.bytes(), used.bytes() + free.bytes())
+        }
+        None => html! { "unknown of " (rounded_size(volume.size)) },
+    };
+    let growth = |volume: &VolumeRow| {
+        html! {
+            (or_dash(volume.growth_per_day.map(|size| format!("{} a day", rounded_size(size)))))
+            @if let Some(at) = volume.full_at { span .note { "full " (time(at, now)) } }
+        }
+    };
+    let backup = |volume: &VolumeRow| maybe_time(volume.backups.last().map(|backup| backup.at), now, "none");
+    let proof =
+        |volume: &VolumeRow| match volume.last_proven().and_then(|it| holdfast_api::proven_copy(it, now)) {
+            Some(text) => html! { (text) },
+            None => badge(Tone::Warn, "none"),
+        };
+    let columns: [Column<'_, VolumeRow>; 6] = [
+        ("Volume", &link),
+        ("State", &state),
+        ("Used", &usage),
+        ("Growth", &growth),
+        ("Last backup", &backup),
+        ("Proven copy", &proof),
+    ];
+    html! {
+        p .note { "The page of a volume has its graph and its backups, and grows it." }
+        (table("", "List of volumes", "none", &app.status.volumes, &columns))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::actions::tests::{action, form};
+
+    #[test]
+    fn secret_keeps_its_lines_and_stays_out_of_the_command() {
+        for (typed, sent) in [("-----A\r\n b\r\n", "-----A\n b\n"), (" one \r\n", " one ")] {
+            let form = form(&[("app", "shop"), ("env", "prod"), ("name", "KEY"), ("value", typed)]);
+            assert_eq!(action("set-secret").request_body(&form), json!({ "secrets": { "KEY": sent } }));
+            assert_eq!(
+                action("set-secret").command_line(&form),
+                "holdfast secrets set KEY --app shop --env prod"
+            );
+        }
+    }
+
+    #[test]
+    fn dns_is_well_only_if_it_has_exactly_the_edges() {
+        let edge =
+            json!({ "node": "one", "online": true, "listen": null, "addresses": ["192.0.2.1", "192.0.2.2"] });
+        for (resolved, word) in [
+            (json!(null), "no answer"),
+            (json!([]), "no record"),
+            (json!(["192.0.2.1", "198.51.100.1"]), "points elsewhere"),
+            (json!(["192.0.2.1"]), "incomplete"),
+            (json!(["192.0.2.2", "192.0.2.1"]), "points here"),
+        ] {
+            let names = json!([{ "name": "shop.test", "ipv4": true, "resolved": resolved }]);
+            let status: DnsStatus =
+                serde_json::from_value(json!({ "edges": [edge], "names": names })).expect("valid");
+            assert_eq!(judge(&status, &status.names[0]).1, word);
+        }
+    }
+}

@@ -1,0 +1,452 @@
+//! A new app from an image or from pasted text, and the editor of a manifest.
+//!
+//! ```text
+//!   GET /new ─▶ POST /new: parse, plan ─▶ POST /do/new-app: the request that was planned, with its digests
+//! ```
+//! The server keeps nothing between the steps. The form of the plan has the request, and the input for a refusal.
+
+mod draft;
+
+use crate::{
+    actions::Action,
+    components::{self, Tone, badge},
+    forms::{self, Field, FormData, Kind},
+    layout::{self, Refresh},
+    page_context::{ApiResult, PageContext, body_of, parse},
+    pages::env_link,
+    submit::VALUE_FORM_BODY_BYTES,
+};
+use axum::{body::Body, extract::Request, response::Response};
+use draft::{DOT_ENV, Draft, EDIT};
+use holdfast_api::{ApplyRequest, Code, Difference, EnvStatus, Outcome, PlanAnswer, Problem, routes};
+use holdfast_compose::Message;
+use holdfast_rt::SharedPool;
+use holdfast_server::browser::{Browser, FormOutcome, read_form};
+use holdfast_types::Name;
+use maud::{Markup, html};
+use serde_json::{Value, json};
+use std::time::Duration;
+
+pub(crate) static ACTIONS: &[Action] = &[Action::new("new-app", "Deploy", &routes::APPLY)
+    .command("apply --app {app} --env {env}")
+    .note("Applies this plan. Images are pinned to the digests that it shows.")
+    .fields(&[Field::new(PLANNED, "Request", Kind::Lines)])
+    .body(planned_request)];
+
+const TITLE: &str = "New app";
+/// The field with the request that was planned, as JSON.
+const PLANNED: &str = "planned";
+/// The field with the last deploy of the environment when it was planned.
+const BASE: &str = "base_deploy";
+/// The prefix of the fields for missing variables.
+const VARIABLE: &str = "var.";
+/// Texts that are parsed at once: two of an org, one of a user.
+const PARSERS: usize = 3;
+/// For the wait for a parser, and its work.
+const PARSE_TIMEOUT: Duration = Duration::from_secs(20);
+/// TOML can nest thousands of tables, which are dropped recursively.
+const PARSER_STACK_BYTES: usize = 32 << 20;
+
+/// The pool that bounds the processor time for pasted text.
+pub(crate) fn parsers() -> SharedPool<String> {
+    SharedPool::new("texts that are being parsed", PARSERS)
+}
+
+/// Why there is no plan.
+enum Refusal {
+    Input(Vec<Message>),
+    Api(Box<Problem>),
+}
+
+impl From<Box<Problem>> for Refusal {
+    fn from(problem: Box<Problem>) -> Self {
+        Self::Api(problem)
+    }
+}
+
+struct Plan {
+    draft: Draft,
+    answer: PlanAnswer,
+    /// The environment, if it exists.
+    status: Option<EnvStatus>,
+}
+
+/// `GET /new`; with `?app=…&env=…` it has the manifest of that environment.
+pub(crate) async fn show(page: PageContext) -> Response {
+    let content = initial_input(&page).await.map(|input| {
+        html! { h1 { (heading(&input)) } (input_forms(&input, &[])) }
+    });
+    page.render(TITLE, Refresh::Never, content)
+}
+
+async fn initial_input(page: &PageContext) -> ApiResult<FormData> {
+    must_deploy(page)?;
+    if let Some(entered) = page.entered(&ACTIONS[0]) {
+        return Ok(input_of(entered));
+    }
+    let (app, env) = (page.url.param("app"), page.url.param("env"));
+    let mut fields = Vec::new();
+    if status_of(page, &app, &env).await?.is_some_and(|status| status.release.is_some()) {
+        let current = page.get(&routes::ENV_MANIFEST, &[&app, &env], "").await?;
+        fields.push(("text".to_owned(), holdfast_manifest::to_text(&current.manifest)));
+        fields.push((EDIT.to_owned(), "yes".to_owned()));
+    }
+    fields.extend([("app".to_owned(), app), ("env".to_owned(), env)]);
+    Ok(FormData(fields))
+}
+
+/// The plan decides for the environment. This keeps other users from the parsers.
+fn must_deploy(page: &PageContext) -> ApiResult<()> {
+    if page.may(&routes::APPLY) {
+        return Ok(());
+    }
+    let problem = Problem::new(Code::Forbidden, format!("the role {} may not deploy", page.user.role));
+    Err(problem.with_hint("ask an owner or admin for the role developer").into())
+}
+
+/// `POST /new`: the plan, or the form again. Nothing is written.
+pub(crate) async fn plan(page: PageContext, request: Request) -> Response {
+    let input = match receive(&page, request).await {
+        Ok(input) => input,
+        Err(problem) => {
+            let outcome = FormOutcome::refused(&problem, Some(page.actor));
+            return outcome.on(page.render(TITLE, Refresh::Never, Err(problem)));
+        }
+    };
+    let (problem, notice, errors) = match make_plan(&page, &input).await {
+        Ok(plan) => return page.render("Plan", Refresh::Never, Ok(plan_page(&page, &input, &plan))),
+        Err(Refusal::Api(problem)) => {
+            let notice = components::problem(&problem);
+            (*problem, notice, Vec::new())
+        }
+        Err(Refusal::Input(errors)) => (Problem::new(Code::InvalidManifest, ""), error_list(&errors), errors),
+    };
+    let content = html! { h1 { (heading(&input)) } (notice) (input_forms(&input, &errors)) };
+    layout::with_status(page.render(TITLE, Refresh::Never, Ok(content)), &problem)
+}
+
+async fn receive(page: &PageContext, request: Request) -> ApiResult<FormData> {
+    let (parts, body) = request.into_parts();
+    let fields = read_form(VALUE_FORM_BODY_BYTES, &parts.headers, body).await?;
+    Browser { http: &page.console.http, headers: &parts.headers, connection: &parts.extensions }
+        .check_origin()?;
+    must_deploy(page)?;
+    Ok(input_of(&FormData(fields)))
+}
+
+/// What the user entered. The values of missing variables join the others.
+fn input_of(form: &FormData) -> FormData {
+    let mut variables = form.get("variables").replace("\r\n", "\n");
+    for (name, value) in form.0.iter().filter_map(|(name, value)| Some((name.strip_prefix(VARIABLE)?, value)))
+    {
+        let value = value.replace('\\', "\\\\").replace('"', "\\\"").replace('$', "\\$");
+        variables.push_str(&format!("\n{name}=\"{value}\""));
+    }
+    let mut fields = vec![
+        ("variables".to_owned(), variables.trim().to_owned()),
+        ("publish".to_owned(), form.all("publish").join(" ").trim().to_owned()),
+    ];
+    let names = ["text", EDIT, "app", "env", "image", "port", "host", "memory"]
+        .into_iter()
+        .filter(|name| form.has(name));
+    fields.extend(names.map(|name| (name.to_owned(), form.exact(name).replace("\r\n", "\n"))));
+    FormData(fields)
+}
+
+/// None if the environment is new. If the user may not read it, the API refuses the plan too.
+async fn status_of(page: &PageContext, app: &str, env: &str) -> ApiResult<Option<EnvStatus>> {
+    if app.parse::<Name>().is_err() || env.parse::<Name>().is_err() {
+        return Ok(None);
+    }
+    match page.get(&routes::ENV, &[app, env], "").await {
+        Err(problem) if matches!(problem.code, Code::NotFound | Code::Forbidden) => Ok(None),
+        status => status.map(Some),
+    }
+}
+
+async fn make_plan(page: &PageContext, input: &FormData) -> Result<Plan, Refusal> {
+    let mut status = status_of(page, input.get("app"), input.get("env")).await?;
+    let mut draft = parse_input(page, input.clone(), status.clone()).await?;
+    // The text has named the app.
+    if input.get("app").is_empty() {
+        status = status_of(page, draft.request.manifest.app.as_str(), input.get("env")).await?;
+        if status.is_some() {
+            draft = parse_input(page, input.clone(), status.clone()).await?;
+        }
+    }
+    let url = format!("{}?plan=true", page.path(routes::APPLY.path(), &[]));
+    let request = Request::post(url).body(Body::from(json!(draft.request).to_string()));
+    let response = page.send(request).await?;
+    let answer: PlanAnswer = parse(&body_of(response).await?)?;
+    draft.request.digest = Some(answer.image.digest.clone());
+    draft.request.digests =
+        answer.images.iter().map(|(name, image)| (name.clone(), image.digest.clone())).collect();
+    Ok(Plan { draft, answer, status })
+}
+
+/// Parses on a thread of its own, which keeps its slot until it ends.
+async fn parse_input(
+    page: &PageContext,
+    input: FormData,
+    status: Option<EnvStatus>,
+) -> Result<Draft, Refusal> {
+    let holders = [format!("org {}", page.org()), page.actor.to_string()];
+    let parsed = async {
+        let permit = page.console.parsers.take(&holders).await;
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        let thread = std::thread::Builder::new().stack_size(PARSER_STACK_BYTES).spawn(move || {
+            drop(sender.send(draft::read(&input, status.as_ref())));
+            drop(permit);
+        });
+        thread.ok()?;
+        receiver.await.ok()
+    };
+    let Ok(Some(draft)) = tokio::time::timeout(PARSE_TIMEOUT, parsed).await else {
+        let detail = format!("the text was not parsed within {} s", PARSE_TIMEOUT.as_secs());
+        let problem = Problem::new(Code::Unavailable, detail).with_hint("try again, or use holdfast apply");
+        return Err(Refusal::Api(problem.into()));
+    };
+    draft.map_err(Refusal::Input)
+}
+
+/// The request of the plan, with the ports that the user agreed to take.
+fn planned_request(form: &FormData) -> Value {
+    let Ok(mut request) = serde_json::from_str::<ApplyRequest>(form.get(PLANNED)) else { return Value::Null };
+    request.take_ports.extend(form.all("take_port").into_iter().filter_map(|port| port.parse::<u16>().ok()));
+    json!(request)
+}
+
+fn last_deploy(status: Option<&EnvStatus>) -> String {
+    status.and_then(|status| status.deploy.as_ref()).map_or(String::new(), |deploy| deploy.id.to_string())
+}
+
+/// Refuses the form of a plan that another deploy has overtaken; any other form passes. `If-Match` would also refuse it
+/// after each crash of an instance.
+pub(crate) async fn check_base(page: &PageContext, form: &FormData) -> ApiResult<()> {
+    if !form.has(BASE) {
+        return Ok(());
+    }
+    let not_sent = |problem: Box<Problem>| Box::new(problem.with_outcome(Outcome::NotExecuted));
+    let status = status_of(page, form.get("app"), form.get("env")).await.map_err(not_sent)?;
+    if last_deploy(status.as_ref()) == form.get(BASE) {
+        return Ok(());
+    }
+    // A form that is sent again has started that deploy itself, and gets its receipt.
+    if page.get(&routes::REQUEST, &[form.get(forms::REQUEST)], "").await.map_err(not_sent)?.is_final {
+        return Ok(());
+    }
+    let problem = Problem::new(Code::PreconditionFailed, "another deploy started after this plan was made");
+    Err(problem.with_hint("show the plan again").into())
+}
+
+fn heading(input: &FormData) -> String {
+    if input.has(EDIT) { format!("Edit {}/{}", input.get("app"), input.get("env")) } else { TITLE.to_owned() }
+}
+
+/// A message with its position.
+fn message(message: &Message, text: &str) -> Markup {
+    html! {
+        @if let Some((line, others)) = message.lines.split_first() {
+            span .quiet {
+                @if message.file == DOT_ENV { "Variables, line " } @else { "Line " }
+                (line) ", column " (message.column)
+                @for other in others { ", line " (other) }
+                ": "
+            }
+        }
+        @for (index, part) in text.split('`').enumerate() { @if index % 2 == 1 { code { (part) } } @else { (part) } }
+    }
+}
+
+fn error_list(errors: &[Message]) -> Markup {
+    let others: Vec<&Message> = errors.iter().filter(|error| error.missing_variable().is_none()).collect();
+    html! {
+        @if !others.is_empty() {
+            div .notice.bad #input-errors role="alert" {
+                strong { "This cannot be deployed yet." }
+                ul { @for error in &others { li { (message(error, &error.text)) } } }
+            }
+        }
+        @if others.len() < errors.len() {
+            p .notice.warn role="alert" { "The file needs values for " a href="#missing" { "some variables" } "." }
+        }
+    }
+}
+
+/// The form that has the input; both if there is none yet.
+fn input_forms(input: &FormData, errors: &[Message]) -> Markup {
+    html! {
+        div .columns.new-app #new-app-summary {
+            @if !input.has("image") { (text_form(input, errors)) }
+            @if !input.has("text") { (image_form(input)) }
+        }
+    }
+}
+
+/// A field of one line: its name, label and placeholder.
+fn line(form: &str, input: &FormData, [name, label, placeholder]: [&str; 3]) -> Markup {
+    let value = Some(input.get(name)).filter(|value| !value.is_empty());
+    let is_required = name == "env" || name == "image" || (name == "app" && form == "image");
+    html! {
+        p {
+            label for={ (form) "-" (name) } { (label) }
+            input id={ (form) "-" (name) } name=(name) value=[value.or((name == "env").then_some("prod"))]
+                placeholder=(placeholder) required[is_required] autocomplete="off" spellcheck="false";
+        }
+    }
+}
+
+fn variables_field(form: &str, input: &FormData, label: &str) -> Markup {
+    html! {
+        p {
+            label for={ (form) "-variables" } { (label) }
+            // Browsers ignore a line break after the tag.
+            textarea id={ (form) "-variables" } name="variables" rows="3" autocomplete="off" spellcheck="false" {
+                "\n" (input.exact("variables"))
+            }
+            span .note { "One NAME=value per line, as in .env. Passwords become secrets." }
+        }
+    }
+}
+
+fn text_form(input: &FormData, errors: &[Message]) -> Markup {
+    let is_edit = input.has(EDIT);
+    let mut missing: Vec<(&str, &Message)> =
+        errors.iter().filter_map(|error| Some((error.missing_variable()?, error))).collect();
+    missing.sort_by_key(|(name, _)| *name);
+    missing.dedup_by_key(|(name, _)| *name);
+    html! {
+        form .card #paste-form method="post" action="/new" {
+            @if is_edit {
+                @for name in [EDIT, "app", "env"] { input type="hidden" name=(name) value=(input.get(name)); }
+            } @else {
+                h2 { "From a Compose file or a manifest" }
+            }
+            @if !missing.is_empty() {
+                h2 #missing { "Missing variables" }
+                div .fields { @for (name, error) in &missing { p {
+                    label for={ "var-" (name) } { (name) }
+                    input id={ "var-" (name) } name={ (VARIABLE) (name) } autocomplete="off" spellcheck="false";
+                    span .note { (message(error, error.text.split(';').next().unwrap_or_default())) }
+                } } }
+            }
+            p {
+                label for="paste-text" { @if is_edit { "Manifest" } @else { "compose.yaml or holdfast.toml" } }
+                textarea #paste-text name="text" rows=(if is_edit { "28" } else { "14" }) required autocomplete="off" spellcheck="false" {
+                    "\n" (input.exact("text"))
+                }
+                span .note {
+                    @if is_edit { "Copy the change to your holdfast.toml too: its next apply replaces this one." }
+                    @else { "For builds and mounted files, run " code { "holdfast apply" } " in the project's folder." }
+                }
+            }
+            @if !is_edit {
+                div .fields {
+                    (line("paste", input, ["app", "App", "as in the text"]))
+                    (line("paste", input, ["env", "Environment", ""]))
+                    (line("paste", input, ["publish", "Public ports", "none"]))
+                }
+            } @else if !input.get("publish").is_empty() {
+                (line("paste", input, ["publish", "Public ports", "none"]))
+            }
+            @if !is_edit || !input.get("variables").is_empty() { (variables_field("paste", input, "Variables of a Compose file")) }
+            button .primary #paste-plan { "Show plan" }
+        }
+    }
+}
+
+fn image_form(input: &FormData) -> Markup {
+    html! {
+        form .card #image-form method="post" action="/new" {
+            h2 { "From an image" }
+            div .fields { (line("image", input, ["image", "Image", "nginx:1.27"])) }
+            div .fields {
+                (line("image", input, ["app", "App", "shop"]))
+                (line("image", input, ["env", "Environment", ""]))
+                (line("image", input, ["memory", "Memory", "512Mi"]))
+            }
+            div .fields {
+                (line("image", input, ["port", "HTTP port", "80"]))
+                (line("image", input, ["host", "Host name", "generated"]))
+            }
+            p .note { "With a port or a host name the app is public. Without both it stays private." }
+            (variables_field("image", input, "Variables"))
+            button .primary #image-plan { "Show plan" }
+        }
+    }
+}
+
+fn plan_page(page: &PageContext, input: &FormData, plan: &Plan) -> Markup {
+    let Plan { draft, answer, status } = plan;
+    let (app, env) = (draft.request.manifest.app.as_str(), draft.request.env.as_str());
+    let (removed, changed): (Vec<Difference>, Vec<Difference>) =
+        answer.changes.iter().cloned().partition(|change| change.after.is_none());
+    let exists = status.as_ref().is_some_and(|status| status.release.is_some());
+    // Ports are listed with their buttons.
+    let notes: Vec<&Message> = draft.notes.iter().filter(|note| !note.text.contains("--publish")).collect();
+    html! {
+        h1 { "Plan for " (app) span .quiet { "/" (env) } }
+        div #plan {
+            section .card {
+                @if answer.changes.is_empty() {
+                    p { strong { "No changes. " } (env_link(app, env)) " has this manifest already." }
+                } @else if exists {
+                    p .notice.warn #exists {
+                        strong { (env_link(app, env)) " exists already. " } "This replaces its manifest"
+                        @if !removed.is_empty() { ", and removes what is listed under Removed" } "."
+                    }
+                } @else {
+                    p { strong { "Nothing has been done yet. " } "This deploys " (app) "/" (env) " for the first time." }
+                }
+                @if !answer.warnings.is_empty() {
+                    ul #warnings { @for warning in &answer.warnings { li { (badge(Tone::Warn, "warning")) " " (warning) } } }
+                }
+                @for port in &draft.ports {
+                    p {
+                        @if port.is_public { (badge(Tone::Busy, "public")) } @else { (badge(Tone::Idle, "private")) }
+                        " " (port.description) " "
+                        @if !port.is_public { button form="paste-form" name="publish" value=(port.number) { "Make public" } }
+                    }
+                }
+                @if !answer.changes.is_empty() { (deploy_form(page, input, plan)) }
+            }
+            @if !removed.is_empty() { (components::differences("removed", "Removed", &removed)) }
+            @if !changed.is_empty() { (components::differences("changes", "Changes", &changed)) }
+            @if !notes.is_empty() {
+                section .card #notes {
+                    h2 { "Notes on the Compose file" }
+                    ul { @for note in &notes { li { (message(note, &note.text)) } } }
+                }
+            }
+        }
+        details { summary #change-input { "Change the input" } (input_forms(input, &[])) }
+    }
+}
+
+fn deploy_form(page: &PageContext, input: &FormData, plan: &Plan) -> Markup {
+    let (action, request) = (&ACTIONS[0], &plan.draft.request);
+    let (app, env) = (&request.manifest.app, &request.env);
+    let own = [
+        ("app", app.to_string()),
+        (PLANNED, json!(request).to_string()),
+        (BASE, last_deploy(plan.status.as_ref())),
+        (forms::PAGE, "/new".to_owned()),
+        (forms::NEXT_PAGE, format!("/apps/{app}/{env}")),
+    ];
+    let entered = input.0.iter().filter(|(name, _)| name != "app").cloned();
+    let hidden =
+        FormData(own.into_iter().map(|(name, value)| (name.to_owned(), value)).chain(entered).collect());
+    html! {
+        form method="post" action={ "/do/" (action.key) } {
+            (forms::hidden_fields(page, &hidden.0))
+            @for port in &plan.answer.ports_in_use {
+                p { label {
+                    input type="checkbox" name="take_port" value=(port) required;
+                    " Take port " (port) " when the program that listens on it ends"
+                } }
+            }
+            p { button .primary #new-app-deploy { (action.title) } " " span .note { (action.note) } }
+            (components::command(&action.command_line(&hidden)))
+        }
+    }
+}

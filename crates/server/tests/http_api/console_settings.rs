@@ -1,0 +1,166 @@
+//! The settings of an app in the console, and new apps from pasted text.
+
+use crate::http_api::{console::Visitor, test_server::*};
+use holdfast_api::{TokenRequest, TokenRole, routes};
+use reqwest::{StatusCode, header::HeaderMap};
+
+const SETTINGS: &str = "/apps/shop/prod/settings";
+const COMPOSE: &str = "name: blog\r\nservices:\r\n  web:\r\n    image: registry.test/blog:1\r\n    \
+                       ports: ['8080:80']\r\n    environment:\r\n      DB_PASSWORD: ${DB_PASSWORD}\r\n      \
+                       SEARCH: ${PATH}\r\n";
+const CANARY: &str = "Canary$\"1234";
+
+/// `POST /new` from a page of this site.
+async fn post_new(visitor: &Visitor<'_>, site: &str, fields: &[(&str, &str)]) -> (StatusCode, String) {
+    let pair = |(name, value): &(&str, &str)| format!("{name}={}", &routes::fill("/{x}", &[*value])[1..]);
+    let body = fields.iter().map(pair).collect::<Vec<_>>().join("&");
+    let mut headers = HeaderMap::new();
+    headers.insert("sec-fetch-site", site.parse().expect("a value"));
+    let request = visitor.api("POST", &visitor.path("/new")).headers(headers);
+    let response = request.body(body).fetch().await;
+    (response.status(), response.text().await.expect("a page").replace(&visitor.path(""), ""))
+}
+
+async fn plan(visitor: &Visitor<'_>, fields: &[(&str, &str)]) -> String {
+    let (status, page) = post_new(visitor, "same-origin", fields).await;
+    assert_eq!(status, StatusCode::OK, "{page}");
+    page
+}
+
+fn between<'a>(text: &'a str, start: &str, end: &str) -> &'a str {
+    let rest = text.split_once(start).unwrap_or_else(|| panic!("no {start} in {text}")).1;
+    rest.split(end).next().unwrap_or(rest)
+}
+
+fn unescaped(text: &str) -> String {
+    text.replace("&quot;", "\"").replace("&lt;", "<").replace("&gt;", ">").replace("&amp;", "&")
+}
+
+/// Presses Deploy on the page of a plan.
+async fn deploy(visitor: &Visitor<'_>, plan: &str) -> (StatusCode, String) {
+    let inputs = between(plan, "action=\"/do/new-app\"", "</form>").split("<input ").skip(1);
+    let owned: Vec<(&str, String)> = inputs
+        .map(|tag| (between(tag, "name=\"", "\""), unescaped(between(tag, "value=\"", "\""))))
+        .collect();
+    let fields: Vec<(&str, &str)> = owned.iter().map(|(name, value)| (*name, value.as_str())).collect();
+    visitor.post("new-app", &fields).await
+}
+
+#[tokio::test]
+async fn pasted_compose_file_asks_for_variables_and_deploys() {
+    let api = TestServer::with_master_key().await;
+    let (visitor, head) = (Visitor::new(&api, OWNER).await, api.head());
+    let pasted = [("text", COMPOSE), ("env", "prod"), ("publish", "8080")];
+    let (status, page) = post_new(&visitor, "same-origin", &pasted).await;
+    assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY, "{page}");
+    // The server has a `PATH`, and does not use it.
+    for part in ["name=\"var.PATH\"", "name=\"var.DB_PASSWORD\"", "Line 8, column 7", "registry.test/blog:1"]
+    {
+        assert!(page.contains(part), "{part}: {page}");
+    }
+    let page =
+        plan(&visitor, &[&pasted[..], &[("var.PATH", "on"), ("var.DB_PASSWORD", CANARY)]].concat()).await;
+    let changes = between(&page, "id=\"changes\"", "<details");
+    assert!(changes.contains("secrets.DB_PASSWORD") && !changes.contains("Canary"), "{changes}");
+    assert!(unescaped(&page).contains(r#""DB_PASSWORD":"Canary$\"1234""#), "{page}");
+    assert_eq!(api.head(), head, "a plan writes nothing");
+
+    let (status, summary) = deploy(&visitor, &page).await;
+    assert_eq!(status, StatusCode::OK, "{summary}");
+    assert!(summary.contains("data-url=\"/apps/blog/prod\"") && !summary.contains("Canary"), "{summary}");
+    let head = api.head();
+    assert_eq!((deploy(&visitor, &page).await.0, api.head()), (StatusCode::OK, head), "it runs once");
+    let settings = visitor.page("/apps/blog/prod/settings").await;
+    for part in ["${secrets.DB_PASSWORD}", "SEARCH", ".localhost", "[processes.web]"] {
+        assert!(settings.contains(part), "{part}: {settings}");
+    }
+    assert!(!format!("{settings}{:?}", api.audit_rows().await).contains("Canary"));
+}
+
+#[tokio::test]
+async fn pasted_text_reads_no_file_of_the_server() {
+    let api = TestServer::start().await;
+    let visitor = Visitor::new(&api, OWNER).await;
+    let file = api.images.path().join("canary.env");
+    std::fs::write(&file, "LEAK=Canary").expect("written");
+    let path = file.display();
+    let compose = |keys: String| format!("name: blog\nservices:\n  web:\n    image: blog:1\n    {keys}\n");
+    let manifest = |keys: String| format!("app = 'blog'\nimage = 'blog:1'\n\n[processes.web]\n{keys}\n");
+    for text in [
+        compose(format!("env_file: {path}")),
+        compose(format!("volumes: ['{path}:/a:ro']")),
+        manifest(format!("files = [{{ path = '/a', source = '{path}' }}]")),
+        manifest(format!("image = 'oci:{path}'")),
+    ] {
+        let (status, page) =
+            post_new(&visitor, "same-origin", &[("text", text.as_str()), ("env", "prod")]).await;
+        assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY, "{page}");
+        let errors = between(&page, "id=\"input-errors\"", "</ul>");
+        assert!(errors.contains("Line 5, column ") && errors.contains("holdfast apply"), "{errors}");
+        assert!(page.contains(&text) && !page.contains("Canary"), "{page}");
+    }
+}
+
+#[tokio::test]
+async fn edited_manifest_is_refused_after_another_deploy() {
+    let api = TestServer::with_shop().await;
+    let visitor = Visitor::new(&api, OWNER).await;
+    let editor = visitor.page("/new?app=shop&env=prod").await;
+    let text = unescaped(between(between(&editor, "id=\"paste-text\"", "</textarea>"), ">", "<"));
+    let env = [("app", "shop"), ("env", "prod"), ("edit", "yes")];
+    let page = plan(&visitor, &[&env[..], &[("text", text.as_str())]].concat()).await;
+    assert!(page.contains("No changes"), "{page}");
+
+    let edited = format!("{text}\n[processes.web.env]\nMODE = 'edited'\n");
+    let page = plan(&visitor, &[&env[..], &[("text", edited.as_str())]].concat()).await;
+    assert!(page.contains("exists already") && page.contains("processes.web.env.MODE"), "{page}");
+    api.apply("registry.test/shop:2").await;
+    let head = api.head();
+    let (status, page) = deploy(&visitor, &page).await;
+    assert_eq!((status, api.head()), (StatusCode::PRECONDITION_FAILED, head), "{page}");
+    assert!(page.contains("MODE = 'edited'"), "the text is kept: {page}");
+}
+
+#[tokio::test]
+async fn secret_is_set_and_removed_and_never_shown() {
+    let api = TestServer::with_master_key().await;
+    api.apply(IMAGE).await;
+    let visitor = Visitor::new(&api, OWNER).await;
+    let fields = |name, value| {
+        [("app", "shop"), ("env", "prod"), ("from_page", SETTINGS), ("name", name), ("value", value)]
+    };
+    for (name, value, is_set) in
+        [("lower", CANARY, false), ("KEY", "Canary\0", false), ("KEY", "Canary\r\nkey\r\n", true)]
+    {
+        let (status, page) = visitor.send(SETTINGS, "set-secret", &fields(name, value)).await;
+        assert_eq!(status.is_success(), is_set, "{page}");
+        assert!(page.contains("id=\"set-secret-value\"") && !page.contains("Canary"), "{page}");
+    }
+    assert!(between(&visitor.page(SETTINGS).await, "id=\"secret-list\"", "<form").contains(">KEY<"));
+    assert!(!format!("{:?}", api.audit_rows().await).contains("Canary"));
+    let page = visitor.submit(SETTINGS, "unset-secret", &fields("KEY", "")).await;
+    assert!(page.contains("No secrets."), "{page}");
+}
+
+#[tokio::test]
+async fn settings_and_plans_need_a_role_on_the_environment() {
+    let api = TestServer::with_shop().await;
+    let on = vec!["env:main/shop/staging".parse().expect("a scope")];
+    let request = TokenRequest { on, ..token_request(TokenRole::Developer) };
+    let token = api.write(routes::TOKEN_CREATE, &[], &request).await.expect("created").result.secret;
+    let other = Visitor::new(&api, &token.expect("a secret")).await;
+    let image = |env| [("image", "registry.test/own:1"), ("app", "shop"), ("env", env), ("port", "80")];
+    assert_eq!(other.get(SETTINGS).await.status(), StatusCode::FORBIDDEN);
+    assert!(!other.page("/new?app=shop&env=prod").await.contains(IMAGE));
+    let (status, page) = post_new(&other, "same-origin", &image("prod")).await;
+    assert!(status == StatusCode::FORBIDDEN && !page.contains(IMAGE), "{page}");
+    assert_eq!(post_new(&other, "cross-site", &image("staging")).await.0, StatusCode::FORBIDDEN);
+    let page = plan(&other, &image("staging")).await;
+    assert_eq!(deploy(&other, &page).await.0, StatusCode::OK);
+
+    let viewer = Visitor::new(&api, VIEWER).await;
+    assert_eq!(post_new(&viewer, "same-origin", &[("text", "[")]).await.0, StatusCode::FORBIDDEN);
+    let page = viewer.page(SETTINGS).await;
+    assert!(page.contains(IMAGE) && page.contains("DNS was not checked"), "{page}");
+    assert!(!page.contains("/do/set-secret") && !page.contains("/do/delete-env"), "{page}");
+}
