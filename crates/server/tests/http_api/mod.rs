@@ -15,6 +15,7 @@ mod console_graphs;
 mod console_overview;
 mod console_logs;
 mod console_terminal;
+mod console_settings;
 mod events;
 mod exec;
 mod fake_oidc_provider;
