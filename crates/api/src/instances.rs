@@ -50,6 +50,26 @@ pub struct InstanceRow {
     pub usage: Option<InstanceUsage>,
 }
 
+/// The instances of a node that hold memory, as far as the caller may read their environments.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct NodeInstances {
+    /// The node's name.
+    pub node: Name,
+    /// Its instances, oldest first.
+    pub instances: Vec<PlacedInstance>,
+}
+
+/// An instance on a node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct PlacedInstance {
+    /// The org of its app.
+    pub org: Name,
+    /// The memory that it holds on the node, with the overhead of a microVM.
+    pub memory: ByteSize,
+    /// The instance.
+    pub instance: InstanceRow,
+}
+
 impl Listed for InstanceRow {
     const EMPTY: &'static str = "no instances";
     const COLUMNS: &'static [Column<Self>] = &[

@@ -106,7 +106,7 @@ pub use dns::{DnsEdge, DnsName, DnsStatus, TestConnection};
 pub use environments::{EnvRow, EnvStatus, Explanation, ExplanationLine, PlacementRow, ProcessStatus};
 pub use events::{EventPage, EventRow, EventsQuery, Subject};
 pub use images::{ImageNeed, ImageRow, NodeImage, NodeImages, whole_mib};
-pub use instances::{InstanceRow, percent};
+pub use instances::{InstanceRow, NodeInstances, PlacedInstance, percent};
 pub use logs::{LogLine, LogList, LogRow, LogSelect, LogStream, LogsAsk, LogsQuery, RemoteLogsAsk};
 pub use microvms::{MicrovmsRequest, MicrovmsRow};
 pub use node_client::NodeClient;

@@ -209,6 +209,8 @@ operations! {
     EXEC: Operation = session("/v1/orgs/{org}/apps/{app}/envs/{env}/exec", May(Exec));
     /// List nodes
     NODES: List<NodeRow> = list("/v1/nodes", ReadServer).by_leader_first();
+    /// List instances by node, of the environments that the caller may read
+    INSTANCES_BY_NODE: List<crate::NodeInstances> = list("/v1/instances", ReadServer).by_leader_first();
     /// List images and their disk usage on nodes
     IMAGES: List<NodeImages> = list("/v1/images", ReadServer).by_leader_first();
     /// List the images that were pushed for an app

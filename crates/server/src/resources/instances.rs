@@ -1,8 +1,8 @@
-//! Instances of an environment.
+//! Instances of an environment, and of each node.
 
 use super::environments::EnvironmentRef;
 use crate::http::{Read, Result};
-use holdfast_api::{InstanceRow, Page};
+use holdfast_api::{InstanceRow, NodeInstances, Page, PlacedInstance, operation::Permission};
 use holdfast_domain::{
     NodeHealth, State,
     plan::Observed,
@@ -21,6 +21,26 @@ pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<Page<Instanc
     let all = read.state.instances_of(env.id);
     Ok(read
         .page(all.filter_map(|(id, instance)| Some((id.to_string(), row(&read, &observed, id, instance)?)))))
+}
+
+/// `GET /v1/instances`. A role on the cluster does not open apps: of others it learns only the counts in `GET /v1/nodes`.
+pub(crate) async fn by_node(read: Read, (): ()) -> Result<Page<NodeInstances>> {
+    let (state, observed) = (&read.state, read.http.core.heartbeats().snapshot());
+    let placed = |(id, instance): (InstanceId, &Arc<Instance>)| {
+        let scope = state.env_scope(instance.env)?;
+        if !instance.holds_memory() || !read.caller.may(state, Permission::Read, &scope) {
+            return None;
+        }
+        let (org, memory) = (scope.org()?.clone(), instance.memory);
+        Some(PlacedInstance { org, memory, instance: row(&read, &observed, id, instance)? })
+    };
+    let nodes =
+        read.page(state.nodes.iter().map(|(id, node)| (node.name.to_string(), (*id, node.name.clone()))));
+    let rows = nodes.rows.into_iter().map(|(id, node)| NodeInstances {
+        node,
+        instances: state.instances_on(id).filter_map(placed).collect(),
+    });
+    Ok(Page { rows: rows.collect(), next: nodes.next })
 }
 
 pub(crate) const fn state_name(state: InstanceState) -> &'static str {

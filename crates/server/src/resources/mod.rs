@@ -114,6 +114,7 @@ handlers! {
     LOGS: custom(logs::logs),
     EXEC: custom(exec::open),
     NODES: read(nodes::list),
+    INSTANCES_BY_NODE: read(instances::by_node),
     IMAGES: read(images::list),
     PUSHED_IMAGES: read(pushed_images::list),
     PUSHED_IMAGE_REMOVE: write(pushed_images::remove),

@@ -254,8 +254,17 @@ async fn role_on_environment_deploys_only_there() {
 async fn role_on_org_gives_nothing_of_the_cluster() {
     let api = TestServer::start().await;
     let secret = secret_on(&api, TokenRole::Owner, &["org:main"]).await;
-    let of_cluster =
-        ["nodes", "cluster", "images", "join-tokens", "master-key", "views", "quotas", "microvms"];
+    let of_cluster = [
+        "nodes",
+        "instances",
+        "cluster",
+        "images",
+        "join-tokens",
+        "master-key",
+        "views",
+        "quotas",
+        "microvms",
+    ];
     let is_of_cluster = |path: &str| path.split('/').nth(2).is_some_and(|first| of_cluster.contains(&first));
     for operation in routes::ALL.iter().filter(|each| is_of_cluster(each.path)) {
         let request = api.bare(operation.method, &operation.path.replace(['{', '}'], ""));
