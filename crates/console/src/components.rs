@@ -105,14 +105,17 @@ impl Tone {
         }
     }
 
-    /// Of the lifecycle state of an instance, a run, a deploy, a release, a route, a volume or a node.
+    /// Of the lifecycle state of anything, as the API names it.
     pub(crate) fn of_state(state: &str) -> Self {
-        match state {
-            "ready" | "succeeded" | "active" | "promoted" | "valid" | "in_use" | "published" | "executed" => Self::Ok,
-            "failed" | "offline" | "revoked" | "expired" | "lost" => Self::Bad,
-            "unknown" | "missed" | "degraded" => Self::Warn,
-            "pending" | "allocated" | "booting" | "starting" | "running" | "started" | "rolling" | "cutover"
-            | "draining" | "provisioning" => Self::Busy,
+        match state.replace('_', " ").as_str() {
+            "ready" | "succeeded" | "active" | "promoted" | "valid" | "attached" | "in use" | "approved"
+            | "published" | "executed" | "arrived" => Self::Ok,
+            "failed" | "offline" | "revoked" | "expired" | "lost" | "node lost" | "damaged" | "rejected"
+            | "refused" | "given up" => Self::Bad,
+            "unknown" | "missed" | "suspected" | "expiring" | "missing" => Self::Warn,
+            "pending" | "allocated" | "preparing" | "booting" | "starting" | "running" | "started" | "rolling"
+            | "cutover" | "draining" | "creating" | "restoring" | "deleting" | "enrolled" | "requested"
+            | "validated" | "updating" | "waiting" | "in review" => Self::Busy,
             _ => Self::Idle,
         }
     }
@@ -152,6 +155,11 @@ pub(crate) fn tabs<'a>(label: &str, tabs: impl IntoIterator<Item = (impl AsRef<s
             @for (url, title, is_open) in tabs { a href=(url.as_ref()) aria-current=[is_open.then_some("page")] { (title) } }
         }
     }
+}
+
+/// The title of a page, and its main actions, which are updated while it is open.
+pub(crate) fn head(title: impl maud::Render, toolbar: &Markup) -> Markup {
+    html! { div .head { h1 { (title) } div .toolbar #toolbar data-renewed { (toolbar) } } }
 }
 
 /// A box with a heading, which is updated while the page is open.

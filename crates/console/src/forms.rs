@@ -182,14 +182,22 @@ impl Forms {
 
     /// A section with the forms of those actions that the user has access to, each folded.
     pub(crate) fn show(&self, page: &PageContext, actions: impl IntoIterator<Item = &'static Action>) -> Markup {
+        let actions: Vec<&'static Action> = actions.into_iter().collect();
+        let is_read_only =
+            !actions.is_empty() && !actions.iter().any(|action| may(&page.user.roles, &action.operation));
         let forms = self.folded(page, actions);
         html! {
-            section .card.acts #acts data-renewed aria-labelledby="acts-heading" {
-                h2 #acts-heading { "Actions" }
-                @if forms.0.is_empty() { p .note { "None: your role has read access only." } } @else { (forms) }
-                @if !self.unavailable.is_empty() {
-                    h3 { "Not available now" }
-                    dl { @for (title, why) in &self.unavailable { dt { (title) } dd { (why) } } }
+            div #acts data-renewed {
+                @if is_read_only || !forms.0.is_empty() || !self.unavailable.is_empty() {
+                    section .card.acts aria-labelledby="acts-heading" {
+                        h2 #acts-heading { "Actions" }
+                        @if is_read_only { p .note { "None: your role has read access only." } }
+                        (forms)
+                        @if !self.unavailable.is_empty() {
+                            h3 { "Not available now" }
+                            dl { @for (title, why) in &self.unavailable { dt { (title) } dd { (why) } } }
+                        }
+                    }
                 }
             }
         }

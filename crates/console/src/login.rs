@@ -93,13 +93,13 @@ fn form(console: &Console, headers: &HeaderMap, to: &str, why: &str, problem: Op
         @if !why.is_empty() { p { (why) } }
         @if let Some(problem) = problem { (components::problem(problem)) }
         @if !providers.is_empty() {
-            ul #providers {
+            div .card #providers {
                 @for (name, title) in &providers {
-                    li { a href={ "/login/" (name) "?" (query(&[("to", &to)])) } { "Log in with " (title) } }
+                    p { a .button href={ "/login/" (name) "?" (query(&[("to", &to)])) } { "Log in with " (title) } }
                 }
             }
         }
-        form method="post" action="/login" {
+        form .card method="post" action="/login" {
             input type="hidden" name="to" value=(to);
             p {
                 label for="name" { "Name" }
@@ -109,10 +109,10 @@ fn form(console: &Console, headers: &HeaderMap, to: &str, why: &str, problem: Op
                 label for="password" { "Password" }
                 input #password type="password" name="password" required autocomplete="current-password";
             }
-            button { "Log in" }
+            button .primary { "Log in" }
         }
-        h2 { "With a token" }
-        form method="post" action="/login" {
+        form .card method="post" action="/login" {
+            h2 { "With a token" }
             input type="hidden" name="to" value=(to);
             p {
                 label for="token" { "Token" }

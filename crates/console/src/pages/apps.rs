@@ -3,7 +3,7 @@
 use super::next_page;
 use crate::{
     actions::Action,
-    components::list,
+    components::{head, list},
     forms::{Field, Forms, Kind, REASON},
     layout::Refresh,
     page_context::PageContext,
@@ -23,7 +23,7 @@ pub(crate) async fn show(page: PageContext) -> Response {
     let content = page.list(&routes::APPS, &[]).await.map(|apps| {
         let forms = Forms::default().choices("app", apps.rows.iter().map(|app| (&app.name, &app.name)));
         html! {
-            h1 { "Apps" }
+            (head("Apps", &html! { @if page.may(&routes::APPLY) { a .button href="/new" { "New app" } } }))
             (list("apps", "Apps", &apps.rows, page.now))
             (next_page(&page, apps.next.as_deref()))
             (forms.show(&page, ACTIONS))

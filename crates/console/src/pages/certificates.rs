@@ -3,7 +3,7 @@
 use super::next_page;
 use crate::{
     actions::Action,
-    components::list,
+    components::{head, list},
     forms::{Field, Forms, Kind, REASON},
     layout::Refresh,
     page_context::PageContext,
@@ -32,12 +32,12 @@ pub(crate) async fn show(page: PageContext) -> Response {
         let names = certificates.rows.iter().map(|row| (&row.name, row.name.to_string()));
         let forms = Forms::default().choices("host", names);
         html! {
-            h1 { "Certificates" }
+            (head("Certificates", &forms.folded(&page, &ACTIONS[..1])))
             (list("certificates", "Certificates", &certificates.rows, page.now))
             (next_page(&page, certificates.next.as_deref()))
             // A form would show the private key again when it is refused.
-            p { "Upload your own with " code { "holdfast certs upload --cert FILE --key FILE" } "." }
-            (forms.show(&page, ACTIONS))
+            p .note { "Upload your own with " code { "holdfast certs upload --cert FILE --key FILE" } "." }
+            (forms.show(&page, &ACTIONS[1..]))
         }
     });
     page.render("Certificates", Refresh::OnEvents, content)

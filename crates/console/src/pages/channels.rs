@@ -3,7 +3,7 @@
 use super::next_page;
 use crate::{
     actions::Action,
-    components::list,
+    components::{head, list},
     forms::{Field, Forms, Kind, REASON},
     layout::Refresh,
     page_context::PageContext,
@@ -50,11 +50,11 @@ pub(crate) async fn show(page: PageContext) -> Response {
         let names = channels.rows.iter().map(|channel| (&channel.name, channel.name.to_string()));
         let forms = Forms::default().choices("channel", names);
         html! {
-            h1 { "Notification channels" }
-            (list("channels", "Notification channels", &channels.rows, page.now))
+            (head("Notifications", &forms.folded(&page, &ACTIONS[..2])))
+            (list("channels", "Channels", &channels.rows, page.now))
             (next_page(&page, channels.next.as_deref()))
-            (forms.show(&page, ACTIONS))
+            (forms.show(&page, &ACTIONS[2..]))
         }
     });
-    page.render("Notification channels", Refresh::OnEvents, content)
+    page.render("Notifications", Refresh::OnEvents, content)
 }

@@ -1,8 +1,8 @@
-//! The cluster: its leader and members, and backups.
+//! The servers of the cluster: leader, lag and backups.
 
 use crate::{
     actions::Action,
-    components::{or_dash, size, span, table, time},
+    components::{Tone, badge, card, head, or_dash, size, span, table, time},
     forms::{Field, Forms, Kind, REASON},
     layout::Refresh,
     page_context::PageContext,
@@ -12,53 +12,87 @@ use holdfast_api::{BackupRow, BackupStatus, ClusterStatus, Failover, MemberRow, 
 use holdfast_types::Timestamp;
 use maud::{Markup, html};
 
-const MEMBER: Field = Field::new("node", "Member", Kind::Choice(&[]));
+const MEMBER: Field = Field::new("node", "Server", Kind::Choice(&[]));
 
 pub(crate) static ACTIONS: &[Action] = &[
-    Action::new("promote", "Promote a member", &routes::CLUSTER_PROMOTE)
+    Action::new("backup", "Create a backup", &routes::CLUSTER_BACKUP)
+        .command("cluster backup")
+        .note("The leader sends it to its backup storage. This page shows when it is complete."),
+    Action::new("member-token", "Add a server", &routes::CLUSTER_JOIN_TOKENS)
+        .command("cluster join-token --expires-in {expires_in}")
+        .note("Creates a token with which one server can join the cluster. It is shown only once.")
+        .fields(&[Field::new("expires_in", "Expires after", Kind::Text).initial("1h")]),
+    Action::new("promote", "Promote a server", &routes::CLUSTER_PROMOTE)
         .command("cluster promote {node} --reason {reason}")
         .note("Makes it the leader, if the previous leader is lost.")
         .fields(&[MEMBER, REASON]),
     Action::new("handover", "Transfer leadership", &routes::CLUSTER_HANDOVER)
         .command("cluster handover {node} --reason {reason}")
-        .note("Moves it from the running leader to another member.")
+        .note("Moves it from the running leader to another server.")
         .fields(&[MEMBER, REASON]),
-    Action::new("fence", "Fence a member", &routes::CLUSTER_FENCE)
+    Action::new("fence", "Fence a server", &routes::CLUSTER_FENCE)
         .command("cluster fence {node} --reason {reason}")
         .note("It accepts no writes until it learns of a newer epoch.")
         .fields(&[MEMBER, REASON]),
-    Action::new("remove", "Remove a member", &routes::CLUSTER_REMOVE)
+    Action::new("remove", "Remove a server", &routes::CLUSTER_REMOVE)
         .command("cluster remove {node} --reason {reason}")
-        .note("It cannot come back: the machine has to join as a new member.")
+        .note("It cannot come back: the machine has to join as a new server.")
         .fields(&[MEMBER, REASON])
         .confirm("{node}"),
     Action::new("restore-tail", "Restore the end of the log", &routes::CLUSTER_RESTORE_TAIL)
         .command("cluster restore-tail {node} --reason {reason}")
-        .note("Gives a PostgreSQL database that went back the entries of this member's copy.")
+        .note("Gives a PostgreSQL database that went back the entries of this server's copy.")
         .fields(&[MEMBER, REASON]),
-    Action::new("adopt", "Adopt nodes of another cluster", &routes::CLUSTER_ADOPT)
+    Action::new("adopt", "Adopt hosts of another cluster", &routes::CLUSTER_ADOPT)
         .command("cluster adopt --reason {reason}")
-        .note("Takes over nodes that have plans of another log, after a restore or a recovery.")
+        .note("Takes over hosts that have plans of another log, after a restore or a recovery.")
         .fields(&[REASON]),
-    Action::new("member-token", "Create a join token", &routes::CLUSTER_JOIN_TOKENS)
-        .command("cluster join-token --expires-in {expires_in}")
-        .note("One server can join the cluster with it. The token is shown only once.")
-        .fields(&[Field::new("expires_in", "Expires after", Kind::Text).initial("1h")]),
     Action::new("snapshot", "Create a snapshot", &routes::CLUSTER_SNAPSHOT)
         .command("cluster snapshot")
         .note("Saves the state on the disk of this server."),
-    Action::new("backup", "Create a backup", &routes::CLUSTER_BACKUP)
-        .command("cluster backup")
-        .note("The leader sends it to its backup storage. This page shows when it is complete."),
 ];
 
 /// `GET /cluster`
 pub(crate) async fn show(page: PageContext) -> Response {
     let content = page.get(&routes::CLUSTER, &[], "").await.map(|status| {
         let members = status.members.iter().map(|member| (&member.name, &member.name));
-        html! { (render(&status, page.now)) (Forms::default().choices("node", members).show(&page, ACTIONS)) }
+        let forms = Forms::default().choices("node", members);
+        html! {
+            (head("Servers", &forms.folded(&page, &ACTIONS[..2])))
+            (render(&status, page.now))
+            (forms.show(&page, &ACTIONS[2..]))
+        }
     });
-    page.render("Cluster", Refresh::OnEventsAndTimer, content)
+    page.render("Servers", Refresh::OnEventsAndTimer, content)
+}
+
+/// The servers in one line, for the map of hosts.
+pub(super) fn servers(status: &ClusterStatus) -> Markup {
+    html! {
+        div .card.servers #servers {
+            h2 { a href="/cluster" { "Servers" } }
+            @if status.leader.is_none() { p { (badge(Tone::Bad, "no leader")) " Writes are refused." } }
+            @for row in &status.members {
+                p {
+                    strong { (row.name) } " " (role(row))
+                    @if let (Some(lag), false) = (row.lag_events, row.leads) {
+                        span .quiet { @if lag == 0 { " up to date" } @else { " " (lag) " events behind" } }
+                    }
+                    @for problem in problems(row) { " · " (problem) }
+                }
+            }
+        }
+    }
+}
+
+fn role(row: &MemberRow) -> Markup {
+    let (tone, word) = match (row.leads, row.votes) {
+        (true, _) => (Tone::Ok, "leader"),
+        (false, true) => (Tone::Idle, "follower"),
+        (false, false) => (Tone::Idle, "learner"),
+    };
+    let is_unhealthy = row.trouble.is_some() || row.fenced || row.short_of_space;
+    html! { (badge(tone, word)) @if is_unhealthy { " " (badge(Tone::Bad, "unhealthy")) } }
 }
 
 fn render(status: &ClusterStatus, now: Timestamp) -> Markup {
@@ -66,37 +100,43 @@ fn render(status: &ClusterStatus, now: Timestamp) -> Markup {
         let member = status.members.iter().find(|member| member.node == *node);
         member.map_or_else(|| node.to_string(), |member| member.name.to_string())
     };
-    html! {
-        h1 { "Cluster" }
-        section #authority data-renewed aria-labelledby="authority-heading" {
-            h2 #authority-heading { "Status" }
-            dl {
-                @if let Some(database) = &status.database {
-                    dt { "Database" }
-                    dd { code { (database.url) } ": " (database.error.as_deref().unwrap_or(database.durability.describe())) }
-                }
-                dt { "Leader" }
-                dd { @match &status.leader { Some(leader) => (name(leader)), None => "none: writes are refused" } }
-                @if status.database.is_none() { dt { "Quorum" } dd { @if status.quorum { "yes" } @else { "no" } } }
-                dt { "Epoch" } dd { (status.epoch) ", term " (status.term) }
-                dt { "Last event" } dd { (status.head) }
-                dt { "Failover" }
-                dd { @match status.failover {
-                    Failover::Automatic => "automatic: members elect a new leader",
-                    Failover::Operator => "manual: an operator promotes a new leader",
-                } }
-                dt { "This server" } dd { (name(&status.own)) }
-                @if let Some(refused) = &status.refused {
-                    dt { "Last connection refused" }
-                    dd { (refused.from) ": " (refused.why) ", " (time(refused.at, now)) }
-                }
+    let facts = html! {
+        dl {
+            @if let Some(database) = &status.database {
+                dt { "Database" }
+                dd { code { (database.url) } ": " (database.error.as_deref().unwrap_or(database.durability.describe())) }
+            }
+            dt { "Leader" }
+            dd { @match &status.leader { Some(leader) => (name(leader)), None => "none: writes are refused" } }
+            @if status.database.is_none() {
+                dt { "Quorum" } dd { @if status.quorum { (badge(Tone::Ok, "yes")) } @else { (badge(Tone::Bad, "no")) } }
+            }
+            dt { "Epoch" } dd { (status.epoch) ", term " (status.term) }
+            dt { "Last event" } dd { (status.head) }
+            dt { "Failover" }
+            dd { @match status.failover {
+                Failover::Automatic => "automatic: servers elect a new leader",
+                Failover::Operator => "manual: an operator promotes a new leader",
+            } }
+            dt { "This server" } dd { (name(&status.own)) }
+            @if let Some(refused) = &status.refused {
+                dt { "Last connection refused" }
+                dd { (refused.from) ": " (refused.why) ", " (time(refused.at, now)) }
             }
         }
+    };
+    let backups = match &status.backup {
+        None => {
+            html! { p .none { "None, and none are scheduled. Turn them on with " code { "holdfast backups enable URL" } "." } }
+        }
+        Some(status) => backups(status, now),
+    };
+    html! {
         (members(&status.members))
         div #apart data-renewed {
             @if !status.apart.is_empty() {
-                (table("", "Nodes with a plan of another log", "", &status.apart, &[
-                    ("Node", &|node| html! { (node.name) }),
+                (table("", "Hosts with a plan of another log", "", &status.apart, &[
+                    ("Host", &|node| html! { (node.name) }),
                     ("Reason", &|node| html! { (node.why) }),
                     ("Adopting stops", &|node| html! { (node.stops.len()) }),
                     ("Starts", &|node| html! { (node.starts.len()) }),
@@ -104,36 +144,19 @@ fn render(status: &ClusterStatus, now: Timestamp) -> Markup {
                 ]))
             }
         }
-        section #backups data-renewed aria-labelledby="backups-heading" {
-            h2 #backups-heading { "Backups" }
-            @match &status.backup {
-                None => p { "None, and none are scheduled." },
-                Some(status) => (backups(status, now)),
-            }
-        }
+        div .columns { (card("authority", "Status", &facts)) (card("backups", "Backups", &backups)) }
     }
 }
 
 fn members(rows: &[MemberRow]) -> Markup {
     table(
         "members",
-        "Members",
+        "Servers",
         "none",
         rows,
         &[
-            ("Member", &|row: &MemberRow| html! { (row.name) br; span .id { (row.node) } }),
-            ("Role", &|row| {
-                html! {
-                    @match (row.leads, row.votes) {
-                        (true, _) => "leader",
-                        (false, true) => "follower",
-                        (false, false) => "learner",
-                    }
-                }
-            }),
-            ("Epoch", &|row| or_dash(row.epoch)),
-            ("Last entry", &|row| or_dash(row.index)),
-            ("Applied event", &|row| or_dash(row.applied_event)),
+            ("Server", &|row: &MemberRow| html! { span title=(row.node) { (row.name) } }),
+            ("Role", &|row| html! { (role(row)) @for problem in problems(row) { div { (problem) } } }),
             ("Events behind", &|row| or_dash(row.lag_events)),
             ("Last contact", &|row| match row.heard_ms {
                 Some(ms) => html! { (span(ms)) " ago" },
@@ -144,10 +167,9 @@ fn members(rows: &[MemberRow]) -> Markup {
                 (Some(event), Some(age)) => html! { "event " (event) ", " (span(age)) " old" },
                 _ => html! { "none" },
             }),
-            ("Problems", &|row| {
-                let problems = problems(row);
-                html! { @if problems.is_empty() { "none" } @else { (problems.join("; ")) } }
-            }),
+            ("Epoch", &|row| or_dash(row.epoch)),
+            ("Last entry", &|row| or_dash(row.index)),
+            ("Applied event", &|row| or_dash(row.applied_event)),
         ],
     )
 }
@@ -163,7 +185,7 @@ fn backups(status: &BackupStatus, now: Timestamp) -> Markup {
     let backup = |row: &Option<BackupRow>| {
         html! {
             @match row {
-                Some(row) => { (row.id) ", event " (row.event) ", " (time(row.at, now)) }
+                Some(row) => { (time(row.at, now)) ", event " (row.event) " " span .id { (row.id) } }
                 None => "none yet",
             }
         }
@@ -183,7 +205,7 @@ fn backups(status: &BackupStatus, now: Timestamp) -> Markup {
             } }
             @if let Some(busy) = &status.busy { dt { "In progress" } dd { (busy) } }
             @for failure in &status.failures {
-                dt { "Failed: " (failure.step) }
+                dt { (badge(Tone::Bad, "failed")) " " (failure.step) }
                 dd { (failure.why) ", " (time(failure.at, now)) @if failure.goes_on { ", still failing" } }
             }
         }
@@ -206,10 +228,12 @@ mod tests {
                   "heard_ms": 130_000, "trouble": "cannot be reached: <b>" }]
         }))
         .expect("a status");
+        let line = servers(&status).into_string();
+        assert!(line.contains(">no leader<") && line.matches(">unhealthy<").count() == 2, "{line}");
         let text = render(&status, Timestamp::from_ms(1)).into_string();
         for part in [
             "none: writes are refused",
-            "<dt>Quorum</dt><dd>no</dd>",
+            "<dt>Quorum</dt><dd><span class=\"badge bad\">no<",
             "cannot be reached: &lt;b&gt;",
             "2 min ago",
             "fenced: accepts no writes",

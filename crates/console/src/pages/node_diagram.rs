@@ -1,78 +1,157 @@
-//! A drawing of hosts, their instances and the links between them.
+//! Drawings of hosts: the memory of one with a block per instance, and the links between them.
 //!
-//! Hosts are boxes in a column, and links are arcs beside it, so that no line crosses a box. A state is shown by dashes
-//! and words, never by colour. The tables of the page say the same for screen readers.
+//! Screen readers skip both. The tables of instances and links have the same.
 
-use holdfast_api::{Link, NodeRow};
+use crate::components::{Tone, size};
+use holdfast_api::{Link, NodeRow, PlacedInstance};
+use holdfast_types::ByteSize;
 use maud::{Markup, html};
+use std::{cmp::Reverse, collections::BTreeMap};
 
-/// Hosts that are drawn; the tables have all.
-const HOSTS: usize = 12;
-/// With more hosts than this only links with a problem have a label.
+/// The width of a host's memory over its height, roughly.
+const ASPECT: f64 = 3.0;
+/// The least width of allocated memory, in percent: small instances on a large host stay visible.
+const ALLOCATED_PERCENT_MIN: f64 = 8.0;
+/// With more hosts than this, links are only listed.
+const RING_HOSTS: usize = 12;
+/// With more hosts than this, only links that are down have a label.
 const LABELLED_HOSTS: usize = 5;
-/// Processes that are named in a box.
-const PROCESSES: usize = 4;
-/// Characters that fit in a line of a box.
-const LINE_CHARS: usize = 42;
-const BOX_WIDTH: usize = 380;
-const BOX_HEIGHT: usize = 136;
-/// From the top of a box to the top of the next.
-const STEP: usize = BOX_HEIGHT + 14;
-const LINE_HEIGHT: usize = 20;
-/// How much further out an arc reaches for each host that it passes.
-const ARC_STEP: usize = 170;
+/// Characters of a host's name in the ring.
+const NAME_CHARS: usize = 16;
 
-/// The drawing, which is updated while the page is open.
-pub(super) fn drawing(all: &[NodeRow]) -> Markup {
-    let nodes = &all[..all.len().min(HOSTS)];
-    let pairs = (0..nodes.len()).flat_map(|from| (from + 1..nodes.len()).map(move |to| (from, to)));
-    let links: Vec<_> =
-        pairs.filter_map(|(from, to)| Some((from, to, worse(&nodes[from], &nodes[to])?))).collect();
-    let is_crowded = nodes.len() > LABELLED_HOSTS;
-    let reach = |from: usize, to: usize| (to - from) * if is_crowded { ARC_STEP / 3 } else { ARC_STEP } - 30;
-    let width = BOX_WIDTH + links.iter().map(|(from, to, _)| reach(*from, *to) + ARC_STEP).max().unwrap_or(2);
-    let down = links.iter().filter(|(.., link)| !link.is_up()).count();
-    let summary = format!("Hosts: {}. Links: {}, of which {down} down.", nodes.len(), links.len());
+/// A link and the host that reports it.
+pub(super) type Reported<'a> = (&'a NodeRow, &'a Link);
+
+/// A rectangle in percent of the drawing.
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct Area {
+    x: f64,
+    y: f64,
+    width: f64,
+    height: f64,
+}
+
+/// The colour and word of an instance's state. What an offline host has reported is outdated.
+pub(super) fn instance_state<'a>(node: &NodeRow, placed: &'a PlacedInstance) -> (Tone, &'a str) {
+    match placed.instance.state.as_str() {
+        _ if node.is_offline() => (Tone::Warn, "unknown"),
+        state if placed.instance.reason.is_some() && state != "draining" => (Tone::Bad, "failing"),
+        state => (Tone::of_state(state), state),
+    }
+}
+
+/// The name and URL of an instance. Pages show only the org of the session, so those of others have no URL.
+pub(super) fn instance_name(placed: &PlacedInstance, org: &str) -> (String, Option<String>) {
+    let row = &placed.instance;
+    let env = format!("{}/{}", row.app, row.env);
+    if placed.org.as_str() == org {
+        (format!("{env}/{}", row.process), Some(format!("/apps/{env}/instances/{}", row.id)))
+    } else {
+        (format!("{env}/{} in {}", row.process, placed.org), None)
+    }
+}
+
+/// The memory of a host. At most `limit` instances have their own block, the worst and largest; all others share one.
+pub(super) fn memory(node: &NodeRow, instances: &[PlacedInstance], org: &str, limit: usize) -> Markup {
+    let mut shown: Vec<&PlacedInstance> = instances.iter().collect();
+    shown.sort_by_key(|placed| Reverse((instance_state(node, placed).0, placed.memory.bytes())));
+    shown.truncate(limit);
+    let mut sizes: Vec<u64> = shown.iter().map(|placed| placed.memory.bytes()).collect();
+    let (used, capacity) = (node.used.memory.bytes(), node.capacity.memory.bytes());
+    let others = (node.instances.values().sum::<u32>() as usize).saturating_sub(shown.len());
+    let rest = used.saturating_sub(sizes.iter().sum());
+    sizes.extend((others > 0).then_some(rest));
+    let width = (100.0 * used as f64 / capacity.max(1) as f64).clamp(ALLOCATED_PERCENT_MIN, 100.0);
+    let areas = treemap(&sizes, Area { x: 0.0, y: 0.0, width, height: 100.0 });
     html! {
-        div #hosts data-renewed {
-            @if !nodes.is_empty() {
-                div .scroll role="region" aria-label="Drawing of hosts and links" tabindex="0" {
-                    svg .hosts role="img" aria-label=(summary) width=(width) height=(nodes.len() * STEP) {
-                        @for (from, to, link) in &links { (arc(*from, *to, reach(*from, *to), link)) }
-                        @for (from, to, link) in links.iter().filter(|(.., link)| !is_crowded || !link.is_up()) {
-                            text .label x=(BOX_WIDTH + reach(*from, *to) + 6) y=((middle(*from) + middle(*to)) / 2) { (label(link)) }
-                        }
-                        @for (index, node) in nodes.iter().enumerate() { (host(index, node)) }
-                    }
+        svg .memory aria-hidden="true" {
+            @for (placed, area) in shown.iter().zip(&areas) {
+                @let (tone, state) = instance_state(node, placed);
+                @let (name, url) = instance_name(placed, org);
+                @let title = format!("{name}: {state}, {}", size(placed.memory));
+                a href=[url] tabindex="-1" {
+                    (block(*area, tone, &title, [placed.instance.app.as_str(), placed.instance.process.as_str()]))
                 }
             }
-            @if all.len() > HOSTS { p .note { "The drawing has the first " (HOSTS) " of " (all.len()) " hosts." } }
+            @if let Some(area) = areas.get(shown.len()) {
+                @let title = format!("Other instances: {others}, {}", size(ByteSize::from_bytes(rest)));
+                a href={ "/nodes/" (node.name) } tabindex="-1" { (block(*area, Tone::Idle, &title, ["other", ""])) }
+            }
         }
     }
 }
 
-/// The link between two hosts, as the one that sees it worse reports it. What an offline host has reported is outdated.
-fn worse<'a>(one: &'a NodeRow, other: &'a NodeRow) -> Option<&'a Link> {
-    let seen = [(one, other), (other, one)].into_iter().filter(|(from, _)| !from.is_offline());
-    let links = seen.filter_map(|(from, to)| from.links.iter().find(|link| link.peer == to.name));
-    links.max_by_key(|link| (!link.is_up(), link.loss_percent, link.round_trip_us))
-}
-
-const fn middle(index: usize) -> usize {
-    index * STEP + BOX_HEIGHT / 2
-}
-
-fn arc(from: usize, to: usize, reach: usize, link: &Link) -> Markup {
-    let (top, bottom) = (middle(from), middle(to));
-    let path = format!("M{BOX_WIDTH} {top}A{reach} {} 0 0 1 {BOX_WIDTH} {bottom}", (bottom - top) / 2);
-    html! { path .down[!link.is_up()] d=(path) {} }
-}
-
-fn label(link: &Link) -> String {
-    match round_trip(link).filter(|_| link.is_up()) {
-        Some(time) => format!("{time}, {} % loss", link.loss_percent),
-        None => "down".to_owned(),
+/// What the colours of blocks mean.
+pub(super) fn legend() -> Markup {
+    let states = [
+        (Tone::Ok, "ready"),
+        (Tone::Busy, "starting, draining or a task"),
+        (Tone::Bad, "failing"),
+        (Tone::Warn, "unknown"),
+        (Tone::Idle, "other instances"),
+    ];
+    html! {
+        p .note.legend {
+            "A block is an instance, sized by its memory limit:"
+            @for (tone, word) in states { " " span class=(tone.class()) { (word) } }
+        }
     }
+}
+
+/// An inner `svg` cuts off a label that is too long.
+fn block(area: Area, tone: Tone, title: &str, label: [&str; 2]) -> Markup {
+    let percent = |value: f64| format!("{value:.2}%");
+    html! {
+        svg class=(tone.class()) x=(percent(area.x)) y=(percent(area.y)) width=(percent(area.width)) height=(percent(area.height)) {
+            title { (title) }
+            rect width="100%" height="100%" rx="4" {}
+            @if area.width >= 12.0 && area.height >= 20.0 {
+                text x="6" y="16" { (label[0]) }
+                @if area.height >= 32.0 { text x="6" y="30" { (label[1]) } }
+            }
+        }
+    }
+}
+
+/// Divides an area in proportion to the sizes: in two parts of similar weight along its longer side, and so on.
+fn treemap(sizes: &[u64], area: Area) -> Vec<Area> {
+    if sizes.len() < 2 {
+        return vec![area; sizes.len()];
+    }
+    let total = sizes.iter().sum::<u64>().max(1);
+    let (mut count, mut weight) = (1, sizes[0]);
+    while count + 1 < sizes.len() && weight + sizes[count] / 2 < total / 2 {
+        weight += sizes[count];
+        count += 1;
+    }
+    let share = weight as f64 / total as f64;
+    let (first, second) = if area.width * ASPECT > area.height {
+        let width = area.width * share;
+        (Area { width, ..area }, Area { x: area.x + width, width: area.width - width, ..area })
+    } else {
+        let height = area.height * share;
+        (Area { height, ..area }, Area { y: area.y + height, height: area.height - height, ..area })
+    };
+    [treemap(&sizes[..count], first), treemap(&sizes[count..], second)].concat()
+}
+
+/// Each link once, as the host that sees it worse reports it; the worst first. Reports of offline hosts are outdated.
+pub(super) fn links(nodes: &[NodeRow]) -> Vec<Reported<'_>> {
+    let badness = |link: &Link| (!link.is_up(), link.loss_percent, link.round_trip_us);
+    let mut pairs: BTreeMap<[&str; 2], Reported<'_>> = BTreeMap::new();
+    for node in nodes.iter().filter(|node| !node.is_offline()) {
+        for link in &node.links {
+            let mut pair = [node.name.as_str(), link.peer.as_str()];
+            pair.sort_unstable();
+            let known = pairs.entry(pair).or_insert((node, link));
+            if badness(link) > badness(known.1) {
+                *known = (node, link);
+            }
+        }
+    }
+    let mut links: Vec<Reported<'_>> = pairs.into_values().collect();
+    links.sort_by_key(|(_, link)| Reverse(badness(link)));
+    links
 }
 
 /// The round-trip time of a link, in milliseconds.
@@ -80,32 +159,52 @@ pub(super) fn round_trip(link: &Link) -> Option<String> {
     link.round_trip_us.map(|us| format!("{}.{} ms", us / 1000, us % 1000 / 100))
 }
 
-fn host(index: usize, node: &NodeRow) -> Markup {
-    let state = if node.is_ready() { "ready" } else { &node.state };
-    let zone = node.labels.iter().find(|(name, _)| name.as_str() == holdfast_types::ZONE_LABEL);
-    let zone = zone.map(|(_, zone)| format!(", zone {zone}")).unwrap_or_default();
-    let mut lines =
-        vec![format!("{}: {state}", shortened(node.name.as_str(), 26)), super::nodes::roles(node) + &zone];
-    let named = if node.instances.len() > PROCESSES { PROCESSES - 1 } else { PROCESSES };
-    lines.extend(node.instances.iter().take(named).map(|(process, count)| format!("{count} × {process}")));
-    match node.instances.values().skip(named).sum::<u32>() {
-        0 if node.instances.is_empty() => lines.push("no instances".to_owned()),
-        0 => {}
-        more => lines.push(format!("and {more} more instances")),
+/// The hosts on a ring, with a line for each link. Nothing if there are too many to read.
+pub(super) fn ring(nodes: &[NodeRow], links: &[Reported<'_>]) -> Markup {
+    if nodes.len() > RING_HOSTS {
+        return html! {};
     }
+    let point = |name: &str| {
+        let index = nodes.iter().position(|node| node.name.as_str() == name)?;
+        let angle = std::f64::consts::TAU * (index as f64 + 0.5) / nodes.len() as f64;
+        Some(((200.0 - 135.0 * angle.sin()).round(), (115.0 - 85.0 * angle.cos()).round()))
+    };
+    let ends = |(node, link): &Reported<'_>| Some((point(node.name.as_str())?, point(link.peer.as_str())?));
+    // The worst are drawn last, on top.
+    let lines: Vec<_> = links.iter().rev().filter_map(|link| Some((ends(link)?, link.1))).collect();
     html! {
-        rect .down[node.is_offline()] x="1" y=(index * STEP + 1) width=(BOX_WIDTH - 1) height=(BOX_HEIGHT) rx="4" {}
-        @for (at, line) in lines.iter().enumerate() {
-            text .name[at == 0] x="12" y=(index * STEP + 4 + (at + 1) * LINE_HEIGHT) { (shortened(line, LINE_CHARS)) }
+        div .card {
+            svg .ring viewBox="0 0 400 230" aria-hidden="true" {
+                @for (((x1, y1), (x2, y2)), link) in &lines {
+                    line .bad[!link.is_up()] x1=(x1) y1=(y1) x2=(x2) y2=(y2) {}
+                }
+                @for (((x1, y1), (x2, y2)), link) in &lines {
+                    @let time = round_trip(link).filter(|_| link.is_up());
+                    // Diagonals cross in their middles.
+                    @let along = if nodes.len() == 4 { 0.3 } else { 0.5 };
+                    @if time.is_none() || nodes.len() <= LABELLED_HOSTS {
+                        text .bad[time.is_none()] x=(x1 + (x2 - x1) * along) y=(y1 + (y2 - y1) * along + 4.0) {
+                            (time.as_deref().unwrap_or("down"))
+                        }
+                    }
+                }
+                @for node in nodes {
+                    @let (x, y) = point(node.name.as_str()).unwrap_or_default();
+                    @let offset = if y > 115.0 { 22.0 } else { -13.0 };
+                    circle class=(super::nodes::state(node).0.class()) cx=(x) cy=(y) r="7" {}
+                    text .name x=(x) y=(y + offset) { (shortened(node.name.as_str())) }
+                }
+            }
         }
     }
 }
 
-fn shortened(text: &str, chars: usize) -> String {
-    if text.chars().count() > chars {
-        text.chars().take(chars - 1).chain(['…']).collect()
+/// A name without its beginning, which hosts often share.
+fn shortened(name: &str) -> String {
+    if name.len() > NAME_CHARS {
+        format!("…{}", &name[name.len() - NAME_CHARS + 1..])
     } else {
-        text.to_owned()
+        name.to_owned()
     }
 }
 
@@ -115,11 +214,10 @@ mod tests {
     use serde_json::{Value, json};
 
     fn node(name: &str, state: &str, links: &Value) -> NodeRow {
-        let none = holdfast_types::plan::Capacity::default();
         let row = json!({
-            "id": holdfast_types::NodeId::from_u128(1), "name": name, "state": state, "roles": ["agent"], "capacity": none,
-            "used": none, "generation": 1, "acknowledged": 1, "instances": { "shop/prod/web": 2 },
-            "labels": { "zone": "north" }, "links": links,
+            "id": holdfast_types::NodeId::from_u128(1), "name": name, "state": state, "roles": ["agent"],
+            "capacity": { "memory": "1Gi", "cpu": 1.0 }, "used": { "memory": "512Mi", "cpu": 0.5 }, "generation": 1,
+            "acknowledged": 1, "instances": { "shop/prod/web": 3 }, "links": links,
         });
         serde_json::from_value(row).expect("a node")
     }
@@ -136,31 +234,41 @@ mod tests {
             node("b", "active", &json!([up("a", 12_340, 5)])),
             node("c", "offline", &json!([up("a", 300, 0), up("b", 300, 0)])),
         ];
-        let text = drawing(&nodes).into_string();
-        let parts = [
-            "a: ready",
-            "c: offline",
-            "agent, zone north",
-            "2 × shop/prod/web",
-            "12.3 ms, 5 % loss",
-            ">down<",
-        ];
-        for part in parts.into_iter().chain(["aria-label=\"Hosts: 3. Links: 2, of which 1 down.\""]) {
-            assert!(text.contains(part), "{part}: {text}");
-        }
-        assert_eq!(
-            (text.matches("<path").count(), text.matches("<path class=\"down\"").count()),
-            (2, 1),
-            "{text}"
-        );
-        assert!(!text.contains("0.4 ms") && !text.contains("0.3 ms"), "{text}");
+        let links = links(&nodes);
+        let ends: Vec<_> =
+            links.iter().map(|(node, link)| (node.name.as_str(), link.peer.as_str())).collect();
+        assert_eq!(ends, [("a", "c"), ("b", "a")]);
+        let text = ring(&nodes, &links).into_string();
+        assert!(text.contains(">12.3 ms<") && text.contains(">down<"), "{text}");
+        assert_eq!((text.matches("<line").count(), text.matches("<line class=\"bad\"").count()), (2, 1));
     }
 
     #[test]
-    fn a_large_cluster_is_drawn_in_part() {
-        let nodes: Vec<NodeRow> =
-            (0..100).map(|index| node(&format!("h{index}"), "active", &json!([]))).collect();
-        let text = drawing(&nodes).into_string();
-        assert!(text.matches("<rect").count() == HOSTS && text.contains("of 100 hosts"), "{text}");
+    fn blocks_have_areas_in_proportion() {
+        let sizes = [2048, 512, 512, 64, 64, 64, 0];
+        let areas = treemap(&sizes, Area { x: 0.0, y: 0.0, width: 32.64, height: 100.0 });
+        assert_eq!(areas.len(), sizes.len());
+        for (size, area) in sizes.iter().zip(areas) {
+            assert!((area.width * area.height - *size as f64).abs() < 0.01, "{size}: {area:?}");
+            assert!(area.x + area.width < 32.65 && area.y + area.height < 100.01, "{area:?}");
+        }
+    }
+
+    #[test]
+    fn failing_instance_keeps_its_block_in_a_crowd() {
+        let placed = |memory: &str, state: &str, reason: Option<&str>| -> PlacedInstance {
+            let instance = json!({ "id": holdfast_types::InstanceId::from_u128(1), "app": "shop", "env": "prod",
+                "process": "web", "release": 1, "node": "a", "state": state, "reason": reason, "restarts": 0,
+                "address": "fd00::1", "since": 1000 });
+            serde_json::from_value(json!({ "org": "main", "memory": memory, "instance": instance }))
+                .expect("a row")
+        };
+        let all = [placed("256Mi", "ready", None), placed("128Mi", "booting", Some("exited"))];
+        let text = memory(&node("a", "active", &json!([])), &all, "main", 1).into_string();
+        for part in ["shop/prod/web: failing, 128 MiB", "width=\"12.50%\"", "Other instances: 2, 384 MiB"] {
+            assert!(text.contains(part), "{part}: {text}");
+        }
+        let text = memory(&node("a", "offline", &json!([])), &all, "other", 9).into_string();
+        assert!(text.contains("web in main: unknown") && !text.contains("/apps/"), "{text}");
     }
 }

@@ -1,140 +1,328 @@
-//! Nodes: their state, what is free on them and which plan they have.
+//! Hosts: the map of all, and the page of one.
 
-use super::{next_page, node_diagram};
+use super::{
+    cluster,
+    graphs::{self, Subject},
+    next_page,
+    node_diagram::{self, Reported},
+};
 use crate::{
     actions::{Action, repeated},
-    components::{maybe_time, or_dash, size, table},
+    components::{self, Tone, badge, card, maybe_time, meter, or_dash, size, table},
     forms::{Field, Forms, Kind, REASON},
     layout::Refresh,
-    page_context::PageContext,
+    page_context::{ApiResult, PageContext, query},
 };
-use axum::response::Response;
-use holdfast_api::{NodeRow, routes};
-use holdfast_types::plan::NodeRole;
+use axum::{extract::Path, response::Response};
+use holdfast_api::{Code, NodeInstances, NodeRow, Page, PlacedInstance, Problem, routes};
+use holdfast_types::{ByteSize, Timestamp, plan::NodeRole};
 use maud::{Markup, html};
 
-/// Rows of the table of links.
-const LINKS: usize = 150;
-
-const NODE: Field = Field::new("node", "Node", Kind::Choice(&[]));
+/// Blocks of instances on a page, shared by its hosts.
+const BLOCKS: usize = 2000;
+/// Links that the map lists.
+const LINKS: usize = 10;
 
 pub(crate) static ACTIONS: &[Action] = &[
-    Action::new("drain", "Drain a node", &routes::NODE_DRAIN)
-        .command("nodes drain {node}")
-        .note("It takes no new instances, and its instances move to other nodes.")
-        .fields(&[NODE]),
-    Action::new("activate", "Activate a node", &routes::NODE_ACTIVATE)
-        .command("nodes activate {node}")
-        .note("It takes new instances again.")
-        .fields(&[NODE]),
-    Action::new("disable", "Disable a node", &routes::NODE_DISABLE)
-        .command("nodes disable {node} --reason {reason}")
-        .note("Stops its instances immediately, even if no other node can replace them.")
-        .fields(&[NODE, REASON])
-        .confirm("{node}"),
-    Action::new("revoke-node", "Revoke a node", &routes::NODE_REVOKE)
-        .command("nodes revoke {node} --reason {reason}")
-        .note("For a host that is compromised: cuts it off for good, and lists what it knew.")
-        .fields(&[NODE, REASON])
-        .confirm("{node}"),
-    Action::new("confirm-lost", "Confirm that a node is lost", &routes::NODE_CONFIRM_LOST)
-        .command("nodes confirm-lost {node} --reason {reason}")
-        .note(
-            "Only for an offline node that is switched off. All its instances are replaced, unique ones too.",
-        )
-        .fields(&[NODE, REASON])
-        .confirm("{node}"),
-    Action::new("remove-node", "Remove a node", &routes::NODE_REMOVE)
-        .command("nodes remove {node} --reason {reason}")
-        .note("Only a disabled node without instances can be removed. It has to join again as a new node.")
-        .fields(&[NODE, REASON])
-        .confirm("{node}"),
-    Action::new("join-token", "Create a join token", &routes::JOIN_TOKENS)
+    Action::new("join-token", "Add a host", &routes::JOIN_TOKENS)
         .command("nodes join-token --expires-in {expires_in}")
-        .note("One machine can join as a node with it. The token is shown only once.")
+        .note(
+            "Creates a token, which is shown only once. Install Holdfast on the new machine and run there: \
+             sudo holdfast join https://SERVER:7070 --token TOKEN",
+        )
         .arguments(|form| repeated("--role", form.get("roles")))
         .fields(&[
             Field::new("roles", "Roles that it may have", Kind::Words).initial("agent edge"),
             Field::new("expires_in", "Expires after", Kind::Text).initial("1h"),
         ]),
+    Action::new("drain", "Drain", &routes::NODE_DRAIN)
+        .command("nodes drain {node}")
+        .note("It takes no new instances, and its instances move to other hosts."),
+    Action::new("activate", "Activate", &routes::NODE_ACTIVATE)
+        .command("nodes activate {node}")
+        .note("It takes new instances again."),
+    Action::new("disable", "Disable the host", &routes::NODE_DISABLE)
+        .command("nodes disable {node} --reason {reason}")
+        .note("Stops its instances immediately, even if no other host can replace them.")
+        .fields(&[REASON])
+        .confirm("{node}"),
+    Action::new("revoke-node", "Revoke the host", &routes::NODE_REVOKE)
+        .command("nodes revoke {node} --reason {reason}")
+        .note("For a host that is compromised: cuts it off for good, and lists what it knew.")
+        .fields(&[REASON])
+        .confirm("{node}"),
+    Action::new("confirm-lost", "Confirm that the host is lost", &routes::NODE_CONFIRM_LOST)
+        .command("nodes confirm-lost {node} --reason {reason}")
+        .note(
+            "Only for an offline host that is switched off. All its instances are replaced, unique ones too.",
+        )
+        .fields(&[REASON])
+        .confirm("{node}"),
+    Action::new("remove-node", "Remove the host", &routes::NODE_REMOVE)
+        .command("nodes remove {node} --reason {reason}")
+        .note("Only a disabled host without instances can be removed. It has to join again as a new host.")
+        .fields(&[REASON])
+        .confirm("{node}"),
 ];
 
 /// `GET /nodes`
 pub(crate) async fn show(page: PageContext) -> Response {
-    let content = page.list(&routes::NODES, &[]).await.map(|nodes| {
-        let names = nodes.rows.iter().map(|node| (&node.name, format!("{} ({})", node.name, node.state)));
-        let forms = Forms::default().choices("node", names);
-        html! {
-            h1 { "Nodes" }
-            @if let Some(why) = nodes.rows.iter().find_map(|node| node.unknown.as_ref()) { p { "Note: " (why) } }
-            (node_diagram::drawing(&nodes.rows))
-            (table("nodes", "Nodes", "none", &nodes.rows, &[
-                ("Node", &|node| html! { (node.name) br; span .id { (node.id) } }),
-                ("State", &|node| html! {
-                    (node.state) @if node.is_ready() { ", ready" }
-                    @if let Some(drain) = &node.drain { br; (drain) }
-                    @if let Some(why) = &node.throttled { br; (why) }
-                }),
-                ("Roles", &|node| html! { (roles(node)) }),
-                ("Labels", &|node| or_dash(Some(holdfast_types::labels_text(&node.labels)).filter(|text| !text.is_empty()))),
-                ("Instances", &|node| html! {
-                    @if node.instances.is_empty() { "none" }
-                    @for (process, count) in &node.instances { (count) " × " (process) br; }
-                }),
-                ("Memory allocated", &|node| html! { (size(node.used.memory)) " of " (size(node.capacity.memory)) }),
-                ("CPU allocated", &|node| html! { (node.used.cpu) " of " (node.capacity.cpu) }),
-                ("MicroVMs", &|node| or_dash(node.microvms_text())),
-                ("Last heartbeat", &|node| match node.unknown {
-                    Some(_) => html! { "unknown" },
-                    None => maybe_time(node.last_seen, page.now, "none since this server started"),
-                }),
-                ("Plan, applied", &|node| html! {
-                    "agent " (node.generation) ", " (or_dash(node.acknowledged)) br;
-                    "edge " (or_dash(node.edge_acknowledged))
-                }),
-                ("Problems", &|node| html! {
-                    @if let Some(short) = &node.pressure { "takes no new instances: " (short) ". " }
-                    @if let Some(fault) = node.fault() { (fault) }
-                    @if let Some(why) = &node.overlay_error { " no overlay: " (why) }
-                    @if let Some(unknown) = &node.unknown_volumes { " " (unknown) }
-                    @else if node.unknown.is_some() { "unknown" }
-                    @else if node.pressure.is_none() && node.fault().is_none() && node.overlay_error.is_none() { "none" }
-                }),
-            ]))
-            (links(&nodes.rows))
-            (next_page(&page, nodes.next.as_deref()))
-            (forms.show(&page, ACTIONS))
-        }
-    });
-    page.render("Nodes", Refresh::OnEventsAndTimer, content)
+    let content = map(&page).await;
+    page.render("Hosts", Refresh::OnEventsAndTimer, content)
 }
 
-/// The links of the overlay, those that are down first.
-fn links(nodes: &[NodeRow]) -> Markup {
-    let mut links: Vec<_> =
-        nodes.iter().flat_map(|node| node.links.iter().map(move |link| (&node.name, link))).collect();
-    links.sort_by_key(|(_, link)| link.is_up());
-    let caption =
-        if links.len() > LINKS { format!("Links: {LINKS} of {}", links.len()) } else { "Links".to_owned() };
+async fn map(page: &PageContext) -> ApiResult<Markup> {
+    let nodes = page.list(&routes::NODES, &[]).await?;
+    let placed = page.list(&routes::INSTANCES_BY_NODE, &[]).await;
+    let cluster = page.get(&routes::CLUSTER, &[], "").await;
+    let mut sorted: Vec<&NodeRow> = nodes.rows.iter().collect();
+    sorted.sort_by_cached_key(|node| problems(node).is_empty());
+    let links = node_diagram::links(&nodes.rows);
+    Ok(html! {
+        (components::head("Hosts", &Forms::default().folded(page, &ACTIONS[..1])))
+        div #map data-renewed {
+            @match &cluster {
+                Ok(status) => (cluster::servers(status)),
+                Err(problem) => p .notice.warn { "Cannot read the servers: " (problem.detail) },
+            }
+            (gaps(&nodes.rows, &placed))
+            @if sorted.is_empty() {
+                p .card.none {
+                    strong { "No hosts yet." } " Apps need one to run. Choose " strong { "Add a host" } ", or run "
+                    code { "holdfast nodes join-token" } "."
+                }
+            } @else {
+                div .hosts {
+                    @for node in &sorted { (host(node, instances_of(node, &placed), page.org(), BLOCKS / sorted.len())) }
+                }
+                (node_diagram::legend())
+            }
+            (next_page(page, nodes.next.as_deref()))
+            @if !links.is_empty() {
+                div .columns { (node_diagram::ring(&nodes.rows, &links)) (links_table(&links, LINKS)) }
+            }
+        }
+    })
+}
+
+/// What the page does not know.
+fn gaps(nodes: &[NodeRow], placed: &ApiResult<Page<NodeInstances>>) -> Markup {
+    html! {
+        @if let Some(why) = nodes.iter().find_map(|node| node.unknown.as_ref()) { p .notice.warn { "Note: " (why) } }
+        @if let Err(problem) = placed { p .notice.warn { "Cannot read the states of instances: " (problem.detail) } }
+    }
+}
+
+fn instances_of<'a>(node: &NodeRow, placed: &'a ApiResult<Page<NodeInstances>>) -> &'a [PlacedInstance] {
+    let row = placed.as_ref().ok().and_then(|placed| placed.rows.iter().find(|row| row.node == node.name));
+    row.map(|row| row.instances.as_slice()).unwrap_or_default()
+}
+
+/// The box of a host.
+fn host(node: &NodeRow, instances: &[PlacedInstance], org: &str, blocks: usize) -> Markup {
+    let (tone, word) = state(node);
+    html! {
+        div .card id={ "host-" (node.name) } {
+            div .head { h2 { a href={ "/nodes/" (node.name) } { (node.name) } } (badge(tone, word)) }
+            p .note { (summary(node)) }
+            (load(node, instances, org, blocks))
+        }
+    }
+}
+
+/// The colour and word of a host's state.
+pub(super) fn state(node: &NodeRow) -> (Tone, &str) {
+    match node.state.as_str() {
+        "active" if node.unknown.is_some() => (Tone::Warn, "unknown"),
+        "active" if !node.is_ready() => (Tone::Warn, "not ready"),
+        "active" if node.pressure.is_some() => (Tone::Warn, "under pressure"),
+        "active" => (Tone::Ok, "ready"),
+        other => (Tone::of_state(other), other),
+    }
+}
+
+/// Its roles, zone and number of instances.
+fn summary(node: &NodeRow) -> String {
+    let role = |role: &NodeRole| match role {
+        NodeRole::Agent => "agent",
+        NodeRole::Edge => "edge",
+    };
+    let roles = node.roles.iter().map(role).collect::<Vec<_>>().join(", ");
+    let zone = node.labels.iter().find(|(name, _)| name.as_str() == holdfast_types::ZONE_LABEL);
+    let zone = zone.map(|(_, zone)| format!(" · zone {zone}")).unwrap_or_default();
+    let count: u32 = node.instances.values().sum();
+    format!("{roles}{zone} · {count} instance{}", if count == 1 { "" } else { "s" })
+}
+
+/// What is allocated on a host, and its problems.
+fn load(node: &NodeRow, instances: &[PlacedInstance], org: &str, blocks: usize) -> Markup {
+    let (used, all, problems) = (node.used, node.capacity, problems(node));
+    let memory = format!("{} of {} allocated", size(used.memory), size(all.memory));
+    let cpu = format!("{} of {} cores", used.cpu, all.cpu);
+    html! {
+        (node_diagram::memory(node, instances, org, blocks))
+        div .meters {
+            div { (meter(memory, used.memory.bytes(), all.memory.bytes())) }
+            div { (meter(cpu, u64::from(used.cpu.get()), u64::from(all.cpu.get()))) }
+        }
+        @if let Some(drain) = node.drain.as_ref().filter(|drain| drain.stuck.is_empty()) { p { (drain) } }
+        @if !problems.is_empty() { ul .faults { @for problem in &problems { li { (problem) } } } }
+    }
+}
+
+fn problems(node: &NodeRow) -> Vec<String> {
+    let down = node.links.iter().filter(|link| !link.is_up() && !node.is_offline());
+    let down: Vec<&str> = down.map(|link| link.peer.as_str()).collect();
+    let all = [
+        node.fault(),
+        node.held.clone(),
+        node.pressure.map(|reason| format!("takes no new instances: {reason}")),
+        node.drain.as_ref().filter(|drain| !drain.stuck.is_empty()).map(ToString::to_string),
+        (!down.is_empty()).then(|| format!("link down to {}", down.join(", "))),
+        node.overlay_error.as_ref().map(|why| format!("no overlay: {why}")),
+        node.throttled.clone(),
+        node.unknown_volumes.clone(),
+    ];
+    all.into_iter().flatten().collect()
+}
+
+fn links_table(links: &[Reported<'_>], limit: usize) -> Markup {
+    let caption = if links.len() > limit { format!("The {limit} worst links") } else { "Links".to_owned() };
     table(
-        "links",
+        "",
         &caption,
         "none; they connect hosts when there are several",
-        links.iter().take(LINKS),
+        links.iter().take(limit),
         &[
-            ("Link", &|(from, link)| html! { (from) " to " (link.peer) }),
+            ("Link", &|(node, link): &Reported<'_>| html! { (node.name) " to " (link.peer) }),
+            ("State", &|(_, link)| {
+                html! {
+                    @if link.is_up() { (badge(Tone::Ok, "up")) } @else { (badge(Tone::Bad, "down")) }
+                    @if let Some(error) = &link.error { " " (error) }
+                }
+            }),
             ("Round trip", &|(_, link)| or_dash(node_diagram::round_trip(link))),
             ("Loss", &|(_, link)| html! { (link.loss_percent) " %" }),
             ("MTU", &|(_, link)| or_dash(link.mtu)),
-            ("Problem", &|(_, link)| html! { (link.error.as_deref().unwrap_or("none")) }),
         ],
     )
 }
 
-pub(super) fn roles(node: &NodeRow) -> String {
-    let name = |role: &NodeRole| match role {
-        NodeRole::Agent => "agent",
-        NodeRole::Edge => "edge",
+/// `GET /nodes/{node}`
+pub(crate) async fn one(page: PageContext, Path(name): Path<String>) -> Response {
+    let content = details(&page, &name).await;
+    page.render(&name, Refresh::OnEventsAndTimer, content)
+}
+
+/// The query for the row of one node. Lists are sorted by name, and no name is between this cursor and that one.
+fn only(name: &str) -> String {
+    let mut cursor = name.to_owned();
+    let before = cursor.pop().and_then(|last| char::from_u32(u32::from(last).checked_sub(1)?));
+    cursor.extend(before.into_iter().chain(['~']));
+    query(&[("limit", &1), ("cursor", &cursor)])
+}
+
+async fn details(page: &PageContext, name: &str) -> ApiResult<Markup> {
+    let filter = only(name);
+    let nodes = page.get(&routes::NODES, &[], &filter).await?.rows;
+    let Some(node) = nodes.iter().find(|node| node.name.as_str() == name) else {
+        return Err(Problem::new(Code::NotFound, format!("host {name} does not exist")).into());
     };
-    node.roles.iter().map(name).collect::<Vec<_>>().join(", ")
+    let placed = page.get(&routes::INSTANCES_BY_NODE, &[], &filter).await;
+    let graphs = graphs::section(page, Subject::Host(name)).await;
+    let (instances, (tone, word)) = (instances_of(node, &placed), state(node));
+    let forms = Forms::default().hidden("node", name);
+    // Missing heartbeats hide whether it is active or draining: then it has both buttons.
+    let buttons = ACTIONS[1..3].iter().filter(|action| match action.key {
+        "drain" => !matches!(node.state.as_str(), "draining" | "enrolled" | "disabled" | "revoked"),
+        _ => !matches!(node.state.as_str(), "active" | "revoked"),
+    });
+    Ok(html! {
+        div #host data-renewed {
+            div .head {
+                div { h1 { (name) } p .facts { (badge(tone, word)) " · " (summary(node)) } }
+                div .toolbar { @for action in buttons { (forms.button(page, action, action.title)) } }
+            }
+            (gaps(&nodes, &placed))
+            div .card { (load(node, instances, page.org(), BLOCKS)) (node_diagram::legend()) }
+            (instances_tables(node, instances, page.org()))
+        }
+        (graphs)
+        div .columns {
+            (card("facts", "Details", &facts(node, page.now)))
+            (card("links", "Network", &links_table(&node_diagram::links(&nodes), usize::MAX)))
+        }
+        (forms.show(page, &ACTIONS[3..]))
+    })
+}
+
+/// The instances of a host, and the numbers of those that the user cannot read.
+fn instances_tables(node: &NodeRow, instances: &[PlacedInstance], org: &str) -> Markup {
+    let mut others = node.instances.clone();
+    for row in instances.iter().map(|placed| &placed.instance) {
+        let count = others.entry(format!("{}/{}/{}", row.app, row.env, row.process)).or_default();
+        *count = count.saturating_sub(1);
+    }
+    let others: Vec<(String, u32)> = others.into_iter().filter(|(_, count)| *count > 0).collect();
+    let mut rows: Vec<&PlacedInstance> = instances.iter().collect();
+    rows.sort_by_cached_key(|placed| node_diagram::instance_name(placed, org).0);
+    html! {
+        @if !rows.is_empty() || others.is_empty() {
+            (table("", "Instances", "none", rows.iter().copied(), &[
+                ("Instance", &|placed: &PlacedInstance| match node_diagram::instance_name(placed, org) {
+                    (name, Some(url)) => html! { a href=(url) { (name) } },
+                    (name, None) => html! { (name) },
+                }),
+                ("State", &|placed| {
+                    let (tone, word) = node_diagram::instance_state(node, placed);
+                    html! { (badge(tone, word)) @if let Some(reason) = &placed.instance.reason { " " (reason) } }
+                }),
+                ("Memory", &|placed| match placed.instance.usage {
+                    Some(usage) => {
+                        let text = format!("{} of {}", size(ByteSize::from_bytes(usage.memory_bytes)), size(placed.memory));
+                        meter(text, usage.memory_bytes, placed.memory.bytes())
+                    }
+                    None => html! { (size(placed.memory)) " allocated" },
+                }),
+                ("CPU", &|placed| or_dash(placed.instance.usage.map(|usage| holdfast_api::percent(usage.cpu_millicores, 1000)))),
+                ("Release", &|placed| html! { (placed.instance.release) }),
+                ("Restarts", &|placed| html! { (placed.instance.restarts) }),
+            ]))
+        }
+        @if !others.is_empty() {
+            (table("", "Other instances", "none", &others, &[
+                ("Process", &|(process, _): &(String, u32)| html! { (process) }),
+                ("Instances", &|(_, count)| html! { (count) }),
+            ]))
+        }
+    }
+}
+
+fn facts(node: &NodeRow, now: Timestamp) -> Markup {
+    let never = if node.unknown.is_some() { "unknown" } else { "none since this server started" };
+    html! {
+        dl {
+            dt { "Last heartbeat" } dd { (maybe_time(node.last_seen, now, never)) }
+            dt { "Labels" } dd { (or_dash(Some(holdfast_types::labels_text(&node.labels)).filter(|text| !text.is_empty()))) }
+            dt { "MicroVMs" } dd { (or_dash(node.microvms_text())) }
+            dt { "Overlay address" } dd { (or_dash(node.endpoint)) }
+            dt { "Newest plan" } dd { (node.generation) }
+            dt { "Applied plan" } dd { "agent " (or_dash(node.acknowledged)) ", edge " (or_dash(node.edge_acknowledged)) }
+            dt { "ID" } dd { span .id { (node.id) } }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cursor_sorts_just_before_the_name() {
+        let names = ["h", "h-1", "h0", "h1", "h10", "h19z", "h2", "ha"];
+        for name in names {
+            let cursor = crate::page_context::PageUrl::new(&format!("/?{}", only(name))).param("cursor");
+            assert_eq!(names.into_iter().find(|other| *other > cursor.as_str()), Some(name));
+        }
+    }
 }

@@ -2,7 +2,7 @@
 
 use super::{env_link, next_page};
 use crate::{
-    components::{or_dash, table},
+    components::{or_dash, state, table},
     layout::Refresh,
     page_context::PageContext,
 };
@@ -24,7 +24,7 @@ pub(crate) fn routes_table(rows: &[RouteRow]) -> Markup {
     table(
         "routes",
         "Routes",
-        "none",
+        "none yet. Add one to the manifest of an app.",
         rows,
         &[
             ("Route", &|route: &RouteRow| match route.mode {
@@ -32,18 +32,21 @@ pub(crate) fn routes_table(rows: &[RouteRow]) -> Markup {
                 RouteMode::Tcp => html! { "port " (or_dash(route.listen)) " (TCP)" },
                 RouteMode::Udp => html! { "port " (or_dash(route.listen)) " (UDP)" },
                 RouteMode::Http => {
-                    html! { (or_dash(route.host.as_ref())) (or_dash(route.path.as_ref())) " (HTTP)" }
+                    let path = route.path.as_ref().map(ToString::to_string).filter(|path| path != "/");
+                    let name = html! { (or_dash(route.host.as_ref())) (path.unwrap_or_default()) };
+                    html! { @if let Some(url) = &route.url { a href=(url) target="_blank" { (name) } } @else { (name) } }
                 }
             }),
             ("Environment", &|route| env_link(route.app.as_str(), route.env.as_str())),
             ("Target", &|route| html! { (route.target()) }),
-            ("State", &|route| html! { (route.state) @if let Some(why) = &route.why { ": " (why) } }),
+            ("State", &|route| html! { (state(&route.state)) @if let Some(why) = &route.why { " " (why) } }),
             ("Backends", &|route| {
                 html! {
-                    @if route.backends.is_empty() { "none" }
-                    @for (index, backend) in route.backends.iter().enumerate() {
-                        @if index > 0 { br; }
-                        span .id { (backend.address) }
+                    @if route.backends.is_empty() { "none" } @else {
+                        details {
+                            summary { (route.backends.len()) " ready" }
+                            @for backend in &route.backends { div .id { (backend.address) } }
+                        }
                     }
                 }
             }),

@@ -3,7 +3,7 @@
 use super::next_page;
 use crate::{
     actions::Action,
-    components::list,
+    components::{head, list},
     forms::{Field, FormData, Forms, Kind},
     layout::Refresh,
     page_context::PageContext,
@@ -50,10 +50,10 @@ pub(crate) async fn show(page: PageContext) -> Response {
             valid.map(|token| (token.id, format!("{} ({}), {}", token.name, token.role, token.id))),
         );
         html! {
-            h1 { "Tokens" }
+            (head("Tokens", &forms.folded(&page, &ACTIONS[..1])))
             (list("tokens", "Tokens", &tokens.rows, page.now))
             (next_page(&page, tokens.next.as_deref()))
-            (forms.show(&page, ACTIONS))
+            (forms.show(&page, &ACTIONS[1..]))
         }
     });
     page.render("Tokens", Refresh::OnEvents, content)

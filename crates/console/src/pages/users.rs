@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     actions::{Action, repeated},
-    components::{list, span},
+    components::{card, head, list, span},
     forms::{Field, Forms, Kind},
     layout::Refresh,
     page_context::{ApiResult, PageContext, query},
@@ -118,19 +118,21 @@ async fn render(page: &PageContext) -> ApiResult<Markup> {
         "own-token" => page.user.member.is_some() && has_session,
         _ => true,
     });
+    let (main, rare): (Vec<&Action>, Vec<&Action>) =
+        actions.partition(|action| matches!(action.key, "own-token" | "add-member"));
     Ok(html! {
-        h1 { "Users" }
-        (account(page))
-        @if page.user.member.is_some() { (list("own", "Your tokens", &own, page.now)) }
+        (head("Users", &forms.folded(page, main)))
         @match &users {
             Some(users) => { (list("members", "Users", &users.rows, page.now)) (next_page(page, users.next.as_deref())) }
-            None => p { "Your role cannot list other users." },
+            None => p .quiet { "Your role cannot list other users." },
         }
         @if let Some(services) = &services {
             @let services = services.iter().filter(|token| token.scopes.is_some());
             (list("services", "Service accounts", services, page.now))
         }
-        (forms.show(page, actions))
+        (card("account", "Your account", &account(page)))
+        @if page.user.member.is_some() { (list("own", "Your tokens", &own, page.now)) }
+        (forms.show(page, rare))
     })
 }
 
@@ -141,22 +143,19 @@ async fn tokens(page: &PageContext, operation: &List<TokenRow>) -> ApiResult<Vec
 fn account(page: &PageContext) -> Markup {
     let user = &page.user;
     html! {
-        section aria-labelledby="you-heading" {
-            h2 #you-heading { "Your account" }
-            dl {
-                dt { "Logged in" }
-                dd { @match (&user.member, user.token) {
-                    (Some(name), None) => { "as " (name) ", with a password or a login provider" }
-                    (Some(name), Some(_)) => { "as " (name) ", with a token" }
-                    (None, _) => "with a token that belongs to no user",
-                } }
-                dt { "Roles" } dd { @for row in &user.roles { div { (row.role) " on " (row.on) } } }
-                dt { "ID in events" } dd { span .id { (user.principal) } }
-                dt { "Session" }
-                dd {
-                    "ends after " (span(holdfast_server::SESSION_IDLE.as_ms())) " without use, and after "
-                    (span(holdfast_server::SESSION_TTL.as_ms())) " at the latest"
-                }
+        dl {
+            dt { "Logged in" }
+            dd { @match (&user.member, user.token) {
+                (Some(name), None) => { "as " (name) ", with a password or a login provider" }
+                (Some(name), Some(_)) => { "as " (name) ", with a token" }
+                (None, _) => "with a token that belongs to no user",
+            } }
+            dt { "Roles" } dd { @for row in &user.roles { div { (row.role) " on " (row.on) } } }
+            dt { "ID in events" } dd { span .id { (user.principal) } }
+            dt { "Session" }
+            dd {
+                "ends after " (span(holdfast_server::SESSION_IDLE.as_ms())) " without use, and after "
+                (span(holdfast_server::SESSION_TTL.as_ms())) " at the latest"
             }
         }
     }

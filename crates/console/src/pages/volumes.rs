@@ -1,12 +1,17 @@
 //! Volumes, with their snapshots and backups.
 
-use super::{env_link, next_page};
+use super::{
+    app::AppPage,
+    env_link,
+    graphs::{self, Subject},
+    next_page,
+};
 use crate::{
     actions::Action,
-    components::{list, table},
-    forms::{Field, Forms, Kind, REASON},
+    components::{Tone, badge, card, list, meter, or_dash, state, table},
+    forms::{Field, Kind, REASON},
     layout::Refresh,
-    page_context::PageContext,
+    page_context::{ApiResult, PageContext},
 };
 use axum::{extract::Path, response::Response};
 use holdfast_api::{VolumeRow, routes};
@@ -17,7 +22,7 @@ use serde_json::json;
 pub(crate) static ACTIONS: &[Action] = &[
     Action::new("snapshot-volume", "Take a snapshot", &routes::VOLUME_TASK)
         .command("volumes snapshot {volume} --app {app} --env {env}")
-        .note("It is stored on the volume's node and is not a backup.")
+        .note("It is stored on the volume's host and is not a backup.")
         .body(|_| json!({ "task": "snapshot" })),
     Action::new("backup-volume", "Back up now", &routes::VOLUME_TASK)
         .command("volumes backup {volume} --app {app} --env {env}")
@@ -38,7 +43,7 @@ pub(crate) static ACTIONS: &[Action] = &[
         .note("What was written since the backup is lost to the app. The old copy is kept and fenced.")
         .fields(&[
             Field::new("backup", "Backup", Kind::Choice(&[("", "the last proven one")])),
-            Field::new("to", "Node, if another", Kind::Optional),
+            Field::new("to", "Host, if another", Kind::Optional),
             REASON,
         ]),
     Action::new("delete-volume", "Delete a volume", &routes::VOLUME_DELETE)
@@ -67,7 +72,7 @@ pub(super) fn volumes_table(volumes: &[VolumeRow], now: Timestamp) -> Markup {
     table(
         "volumes",
         "Volumes",
-        "none",
+        "none yet. Declare one in the manifest of an app.",
         volumes,
         &[
             ("Volume", &|volume: &VolumeRow| {
@@ -76,48 +81,67 @@ pub(super) fn volumes_table(volumes: &[VolumeRow], now: Timestamp) -> Markup {
                 }
             }),
             ("Environment", &|volume| env_link(volume.app.as_str(), volume.env.as_str())),
-            ("Node", &|volume| html! { (volume.node) }),
-            ("State", &|volume| html! { (volume.state) }),
+            ("Host", &|volume| html! { (volume.node) }),
+            ("State", &|volume| {
+                html! { (state(volume.state)) @if let Some(problem) = volume.problems.first() { div { (problem.what) } } }
+            }),
             ("Size", &|volume| html! { (volume.size) }),
-            ("Used", &|volume| crate::components::or_dash(volume.usage())),
-            ("Last proven copy", &|volume| html! { (proven(volume).as_deref().unwrap_or("none")) }),
-            (
-                "Problem",
-                &|volume| html! { @if let Some(problem) = volume.problems.first() { (problem.what) } },
-            ),
+            ("Used", &usage),
+            ("Last proven copy", &|volume| match proven(volume) {
+                Some(copy) => html! { (copy) },
+                None => badge(Tone::Warn, "none"),
+            }),
         ],
     )
 }
 
-/// `GET /apps/{app}/{env}/volumes/{volume}`
-pub(crate) async fn show(
-    page: PageContext,
-    Path((app, env, id)): Path<(String, String, String)>,
-) -> Response {
-    let content = page.get(&routes::VOLUME, &[&app, &env, &id], "").await.map(|volume| {
-        let history = volume.history();
-        let backups = history.iter().rev().map(|backup| (&backup.id, backup.at));
-        let forms = Forms::default()
-            .hidden("app", &app)
-            .hidden("env", &env)
-            .hidden("volume", volume.id)
-            .hidden("name", &volume.name)
-            .choices("backup", backups);
-        html! { (render(&volume, page.now)) (forms.show(&page, ACTIONS)) }
-    });
-    page.render(&format!("Volume of {app}/{env}"), Refresh::OnEventsAndTimer, content)
+fn usage(volume: &VolumeRow) -> Markup {
+    match (volume.usage(), volume.used, volume.free) {
+        (Some(text), Some(used), Some(free)) => {
+            meter(text, used.bytes(), used.bytes().saturating_add(free.bytes()))
+        }
+        _ => or_dash(None::<u8>),
+    }
 }
 
-fn render(volume: &VolumeRow, now: Timestamp) -> Markup {
-    html! {
-        h1 { "Volume " (volume.name) " of " (env_link(volume.app.as_str(), volume.env.as_str())) }
-        section #state data-renewed aria-labelledby="state-heading" {
-            h2 #state-heading { "Status" }
-            p { strong { (volume.proven) } }
-            @for problem in &volume.problems { p { (problem.what) ". Next: " code { (problem.hint) } } }
-            dl { @for (label, text) in volume.facts(now) { dt { (label) } dd { (text) } } }
+/// `GET /apps/{app}/{env}/volumes/{volume}`
+pub(crate) async fn show(app: AppPage, Path((_, _, id)): Path<(String, String, String)>) -> Response {
+    let content = details(&app, &id).await;
+    app.render("Settings", content)
+}
+
+async fn details(app: &AppPage, id: &str) -> ApiResult<Markup> {
+    let (page, env) = (&app.page, app.names());
+    let volume = page.get(&routes::VOLUME, &[env[0], env[1], id], "").await?;
+    let graphs = graphs::section(page, Subject::Volume { env, name: &volume.name }).await;
+    let history = volume.history();
+    let backups = history.iter().rev().map(|backup| (&backup.id, backup.at));
+    let forms =
+        app.forms().hidden("volume", volume.id).hidden("name", &volume.name).choices("backup", backups);
+    let status = html! {
+        @for problem in &volume.problems { p .notice.warn { (problem.what) ". Next: " code { (problem.hint) } } }
+        p { (state(volume.state)) " " (volume.proven) }
+        dl {
+            @for (label, text) in volume.facts(page.now) {
+                @match label {
+                    "State" => {}
+                    "Id" => { dt { "ID" } dd { span .id { (text) } } }
+                    "Node" => { dt { "Host" } dd { (text) } }
+                    "Used" => { dt { (label) } dd { (usage(&volume)) } }
+                    _ => { dt { (label) } dd { (text) } }
+                }
+            }
         }
-        (list("snapshots", "Snapshots, newest first", volume.snapshots.iter().rev(), now))
-        (list("backups", "Backups, newest first", volume.history().iter().rev(), now))
-    }
+    };
+    Ok(html! {
+        div .head {
+            h2 { "Volume " (volume.name) }
+            div .toolbar #volume-actions data-renewed { (forms.folded(page, &ACTIONS[..2])) }
+        }
+        (card("state", "Status", &status))
+        (graphs)
+        (list("backups", "Backups, newest first", history.iter().rev(), page.now))
+        (list("snapshots", "Snapshots, newest first", volume.snapshots.iter().rev(), page.now))
+        (forms.show(page, &ACTIONS[2..]))
+    })
 }

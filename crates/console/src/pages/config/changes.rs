@@ -9,10 +9,11 @@ use super::{
 };
 use crate::{
     actions::Action,
-    components::{self, event_link, table, time},
+    components::{self, Tone, badge, event_link, table, time},
     forms::{Field, Forms, Kind, REASON, number},
     layout::Refresh,
     page_context::{ApiResult, PageContext, PageUrl, query},
+    pages::next_page,
 };
 use axum::{extract::Path, response::Response};
 use holdfast_api::{ChangeStage, ChangeStepRow, ChangeView, PutBody, ThreeWayRow, display::Side, routes};
@@ -20,7 +21,11 @@ use holdfast_types::{Stages, Timestamp};
 use maud::{Markup, html};
 use serde_json::json;
 
+/// Earlier revisions whose open pages are told of a newer one. Older pages keep their buttons, and are refused.
+const EARLIER_REVISIONS: u32 = 8;
 const RESETS: &str = "The change becomes a draft again and needs new approvals.";
+/// The steps of a review, in the order of the toolbar.
+const TOOLBAR: [&str; 4] = ["reject-change", "submit-change", "approve-change", "publish-change"];
 
 pub(crate) static ACTIONS: &[Action] = &[
     Action::new("submit-change", "Submit for review", &routes::CHANGE_SUBMIT)
@@ -114,16 +119,12 @@ async fn changes(page: &PageContext) -> ApiResult<Markup> {
     let changes = page.get(&routes::CHANGES, &[], &filter).await?;
     let (caption, option) = if all { ("All changes, newest first", " --all") } else { ("Open changes", "") };
     Ok(html! {
-        h1 { "Changes" }
+        (components::head("Changes", &html! {
+            @if all { a .button href="/changes" { "Open changes" } } @else { a .button href="/changes?all=yes" { "All changes" } }
+        }))
         (waiting)
         (changes_table("changes", caption, &changes.rows, page.now))
-        nav aria-label="Pages of changes" {
-            ul {
-                @if let Some(next) = &changes.next { li { a href=(page.url.with("cursor", next)) { "Next page" } } }
-                @if all { li { a href="/changes" { "Open changes" } } }
-                @else { li { a href="/changes?all=yes" { "All changes" } } }
-            }
-        }
+        (next_page(page, changes.next.as_deref()))
         (components::command(&format!("holdfast config changes{option}")))
     })
 }
@@ -135,7 +136,14 @@ pub(crate) async fn show(page: PageContext, Path(id): Path<String>) -> Response 
     let title = view.as_ref().map_or("Change", |view| view.change.title.as_str()).to_owned();
     let content = view.map(|view| {
         let can_edit = !view.open_steps.is_empty() && page.may(&routes::CHANGE_EDIT);
-        html! { (render(&view, &page.url, can_edit, page.now)) (forms(&page, &view)) }
+        let forms = forms(&page, &view);
+        let (main, rare): (Vec<&Action>, Vec<&Action>) =
+            available(&view).into_iter().partition(|action| TOOLBAR.contains(&action.key));
+        html! {
+            div .head { h1 { (view.change.title) } (toolbar(&page, &view, &forms, &main)) }
+            (render(&view, &page.url, can_edit, page.now))
+            (forms.show(&page, rare))
+        }
     });
     page.render(&title, Refresh::OnEvents, content)
 }
@@ -143,9 +151,8 @@ pub(crate) async fn show(page: PageContext, Path(id): Path<String>) -> Response 
 fn render(view: &ChangeView, url: &PageUrl, can_edit: bool, now: Timestamp) -> Markup {
     let change = &view.change;
     html! {
-        h1 { (change.title) }
-        dl #state data-renewed {
-            dt { "State" } dd { strong { (stage(change, now)) } }
+        dl .card #state data-renewed {
+            dt { "State" } dd { (stage(change, now)) }
             @if let Some(why) = &change.suspended { dt { "Suspended" } dd { (why) } }
             @if let Some(until) = &change.waiting { dt { "Waiting" } dd { (until) } }
             dt { "Namespace" } dd { (namespace_link(&change.namespace)) }
@@ -194,7 +201,8 @@ fn approvals(view: &ChangeView) -> Markup {
 fn edits_table(view: &ChangeView, url: &PageUrl, can_edit: bool) -> Markup {
     let namespace = &view.change.namespace;
     // A published change has itself made the newest version.
-    let own = u32::from(view.change.stage == ChangeStage::Published);
+    let is_published = view.change.stage == ChangeStage::Published;
+    let own = u32::from(is_published);
     let edit_command = format!("holdfast config edit {}", view.change.id);
     table(
         "edits",
@@ -205,19 +213,19 @@ fn edits_table(view: &ChangeView, url: &PageUrl, can_edit: bool) -> Markup {
             ("Key", &|row: &ThreeWayRow| key_link(namespace, row.key.as_str())),
             ("Base", &|row| {
                 html! {
-                    (value(row.base.as_ref().map(Side::from)))
+                    div .diff-old[is_published] { (value(row.base.as_ref().map(Side::from))) }
                     @if row.base_version > 0 { p .note { "version " (row.base_version) } }
                 }
             }),
             ("Current", &|row| {
                 html! {
-                    @match (&row.now, &row.proposed) {
+                    div .diff-old[!is_published] { @match (&row.now, &row.proposed) {
                         // Approvers see all of a value that is removed.
                         (Some(now), PutBody::Delete | PutBody::Inherit) => (value_up_to(usize::MAX, Side::from(now))),
                         (now, _) => (value(now.as_ref().map(Side::from))),
-                    }
+                    } }
                     @if row.now_version != row.base_version + own {
-                        p { strong { "Changed since: " } "now version " (row.now_version) }
+                        p { (badge(Tone::Warn, "changed since")) " now version " (row.now_version) }
                     } @else if let Some(from) = row.now.as_ref().map(|now| &now.from).filter(|from| *from != namespace) {
                         p .note { "inherited from " (from) }
                     }
@@ -225,7 +233,7 @@ fn edits_table(view: &ChangeView, url: &PageUrl, can_edit: bool) -> Markup {
             }),
             ("Proposed", &|row| {
                 html! {
-                    (proposed(view.change.stage, row))
+                    div .diff-new { (proposed(view.change.stage, row)) }
                     @if can_edit {
                         @match &row.proposed {
                             PutBody::Set(body) if editable(Side::from(body)).is_none() => {
@@ -267,22 +275,60 @@ fn proposed(stage: ChangeStage, row: &ThreeWayRow) -> Markup {
     }
 }
 
-/// The forms of the steps that are open, and why the user cannot take the others.
-fn forms(page: &PageContext, view: &ChangeView) -> Markup {
-    let change = &view.change;
-    if view.open_steps.is_empty() {
-        return html! {
-            section .acts #acts data-renewed aria-labelledby="acts-heading" {
-                h2 #acts-heading { "Actions" }
-                p { "None: the change is " (change.stage.as_str()) "." }
+/// The steps of a review, with one click each.
+///
+/// `published_as_approved`: the id has the revision, so an open page never gets the buttons of another one. It gets the
+/// notice that a newer page has hidden under its id.
+fn toolbar(page: &PageContext, view: &ChangeView, forms: &Forms, available: &[&Action]) -> Markup {
+    let revision = view.change.revision;
+    let is_open = |action: &Action| view.open_steps.iter().any(|open| open.step == step_of(action));
+    html! {
+        div .toolbar.review id={ "review-" (revision) } data-renewed {
+            @for action in TOOLBAR.into_iter().filter_map(crate::actions::find) {
+                @let is_available = available.iter().any(|other| other.key == action.key);
+                @if !action.fields.is_empty() {
+                    (forms.folded(page, is_available.then_some(action)))
+                } @else if is_available {
+                    (forms.button(page, action, action.title))
+                } @else if is_open(action) {
+                    // It keeps its position, so that Publish never appears where Approve was.
+                    button disabled { (action.title) }
+                }
             }
-        };
+        }
+        @for earlier in revision.saturating_sub(EARLIER_REVISIONS)..revision {
+            div id={ "review-" (earlier) } data-renewed hidden {
+                (badge(Tone::Warn, "new revision")) a .button href=(page.url) { "Review revision " (revision) }
+            }
+        }
     }
-    let step_of = |action: &Action| match action.key {
-        "publish-in-stages" => "publish".to_owned(),
-        key => key.trim_end_matches("-change").to_owned(),
-    };
+}
+
+/// The name that the API has for the step of an action.
+fn step_of(action: &Action) -> &'static str {
+    match action.key {
+        "publish-in-stages" => "publish",
+        key => key.trim_end_matches("-change"),
+    }
+}
+
+/// The actions that the user can take now.
+fn available(view: &ChangeView) -> Vec<&'static Action> {
     let can = |step: &str| view.open_steps.iter().any(|open| open.step == step && open.why_not.is_none());
+    let is_outdated = view.edits.iter().any(|row| row.base_version != row.now_version);
+    let actions = ACTIONS.iter().filter(|action| match action.key {
+        _ if view.open_steps.is_empty() => false,
+        "comment-change" | "edit-change" | "leave-out" | "rename-change" => true,
+        "rebase-change" => is_outdated,
+        "break-glass" => !can("publish"),
+        _ => can(step_of(action)),
+    });
+    actions.collect()
+}
+
+/// The forms of a change, and why the user cannot take some of its steps.
+fn forms(page: &PageContext, view: &ChangeView) -> Forms {
+    let change = &view.change;
     let mut forms = Forms::default()
         .hidden("change", change.id)
         .hidden("namespace", &change.namespace)
@@ -302,14 +348,7 @@ fn forms(page: &PageContext, view: &ChangeView) -> Markup {
             forms = forms.unavailable(action.title, why);
         }
     }
-    let is_outdated = view.edits.iter().any(|row| row.base_version != row.now_version);
-    let actions = ACTIONS.iter().filter(|action| match action.key {
-        "comment-change" | "edit-change" | "leave-out" | "rename-change" => true,
-        "rebase-change" => is_outdated,
-        "break-glass" => !can("publish"),
-        _ => can(&step_of(action)),
-    });
-    forms.show(page, actions)
+    forms
 }
 
 #[cfg(test)]
@@ -365,10 +404,10 @@ mod tests {
             "&lt;old&gt;",
             "&lt;now&gt;",
             "&lt;new&gt;",
-            "Changed since: </strong>now version 2",
+            "changed since</span> now version 2",
             "inherited from shop",
             "no value",
-            "in review, 0 of 1 approvals",
+            "in review</span> 0 of 1 approvals",
             "&lt;script&gt;",
             "/changes/one?edit=motd#edit-change-value",
             "a line\nthe last one",

@@ -6,7 +6,7 @@ pub(crate) mod rollouts;
 pub(crate) mod rules;
 pub(crate) mod values;
 
-use crate::components::{self, table};
+use crate::components::{self, Tone, table};
 use holdfast_api::{ByWhom, ChangeRow, routes::fill};
 use holdfast_types::{NamespacePath, Timestamp};
 use maud::{Markup, html};
@@ -32,19 +32,24 @@ fn author(who: &ByWhom) -> Markup {
 /// The state of a change and what it needs.
 fn stage(row: &ChangeRow, now: Timestamp) -> Markup {
     html! {
-        (row.stage.as_str())
-        @if row.awaits_approvals() { ", " (row.approvals) " of " (row.needed) " approvals" }
+        (components::state(row.stage.as_str()))
+        @if row.awaits_approvals() { " " (row.approvals) " of " (row.needed) " approvals" }
         @if let Some(release) = row.release { " as release " (release) }
-        @if let Some(at) = row.scheduled { ", due " (components::time(at, now)) }
-        @if row.suspended.is_some() { ", suspended" }
+        @if let Some(at) = row.scheduled { " due " (components::exact_time(at, now)) }
+        @if row.suspended.is_some() { " " (components::badge(Tone::Warn, "suspended")) }
     }
+}
+
+/// Changes that are listed only if there are any.
+fn changes_if_any(id: &str, caption: &str, rows: &[ChangeRow], now: Timestamp) -> Markup {
+    html! { div id=(id) data-renewed { @if !rows.is_empty() { (changes_table("", caption, rows, now)) } } }
 }
 
 fn changes_table(id: &str, caption: &str, rows: &[ChangeRow], now: Timestamp) -> Markup {
     table(
         id,
         caption,
-        "none",
+        "none. Draft one on the page of a namespace.",
         rows,
         &[
             ("Change", &|row: &ChangeRow| html! { a href={ "/changes/" (row.id) } { (row.title) } }),

@@ -1,9 +1,9 @@
 //! Namespaces: the list, and one with its values, releases and open changes.
 
-use super::{author, changes_table, key_link, namespace_link, namespace_url, values};
+use super::{author, changes_if_any, key_link, namespace_link, namespace_url, values};
 use crate::{
     actions::Action,
-    components::{self, table},
+    components::{self, Tone, card, head, table},
     forms::{Field, Forms, Kind, REASON, number},
     layout::Refresh,
     page_context::{ApiResult, PageContext, PageUrl, query},
@@ -79,12 +79,11 @@ async fn namespaces(page: &PageContext) -> ApiResult<Markup> {
     let namespaces = page.list(&routes::NAMESPACES, &[]).await?;
     let waiting = waiting_for_approval(page).await?;
     Ok(html! {
-        h1 { "Configuration" }
+        (head("Configuration", &Forms::default().folded(page, LIST_ACTIONS)))
         (waiting)
         (search_form("/config", "Search keys, descriptions and values of all namespaces", ""))
         (namespaces_table(&namespaces.rows))
         (next_page(page, namespaces.next.as_deref()))
-        (Forms::default().show(page, LIST_ACTIONS))
     })
 }
 
@@ -94,14 +93,14 @@ pub(super) async fn waiting_for_approval(page: &PageContext) -> ApiResult<Markup
         return Ok(html! {});
     }
     let changes = page.get(&routes::CHANGES, &[], "mine=true&open=true").await?;
-    Ok(changes_table("mine", "Waiting for your approval", &changes.rows, page.now))
+    Ok(changes_if_any("mine", "Waiting for your approval", &changes.rows, page.now))
 }
 
 fn namespaces_table(rows: &[NamespaceRow]) -> Markup {
     table(
         "namespaces",
         "Namespaces",
-        "none yet",
+        "none yet. Create a namespace to give your apps values that change without a deploy.",
         rows,
         &[
             ("Namespace", &|row: &NamespaceRow| namespace_link(&row.path)),
@@ -185,8 +184,9 @@ pub(crate) async fn show(page: PageContext, Path(path): Path<String>) -> Respons
         let releases = releases.map(|row| (row.release, format!("release {}: {}", row.release, row.note)));
         let forms = Forms::default().hidden("namespace", &data.namespace.path).choices("release", releases);
         html! {
+            (head(data.namespace.path.as_str(), &forms.folded(&page, values::actions(&data.namespace))))
             (render(&data, &page.url, page.now))
-            (forms.show(&page, values::actions(&data.namespace).chain(ACTIONS)))
+            (forms.show(&page, ACTIONS))
         }
     });
     page.render(&path, Refresh::OnEvents, content)
@@ -207,10 +207,8 @@ async fn collect(page: &PageContext, path: &str) -> ApiResult<PageData> {
 fn render(data: &PageData, url: &PageUrl, now: Timestamp) -> Markup {
     let namespace = &data.namespace;
     let path = namespace_url(&namespace.path);
-    html! {
-        h1 { (namespace.path) }
-        @if !namespace.description.is_empty() { p { (namespace.description) } }
-        dl #about data-renewed {
+    let about = html! {
+        dl {
             dt { "Inherits from" }
             dd { @match &namespace.inherits { Some(path) => (namespace_link(path)), None => "nothing" } }
             dt { "Values are written" } dd { (namespace.effective.written()) }
@@ -226,9 +224,13 @@ fn render(data: &PageData, url: &PageUrl, now: Timestamp) -> Markup {
             dd { @match &namespace.schema_of { Some(path) => { "of " (namespace_link(path)) }, None => "none" } }
             dt { "Rules" } dd { a href={ (path) "/rules" } { "all rules and their origin" } }
         }
-        (changes_table("open", "Open changes", &data.changes.rows, now))
+    };
+    html! {
+        @if !namespace.description.is_empty() { p .quiet { (namespace.description) } }
+        (changes_if_any("open", "Open changes", &data.changes.rows, now))
         (search_form(&path, "Search keys, descriptions and values", &url.param("search")))
         (values(data, url))
+        (card("about", "Settings", &about))
         (releases(data, url, now))
     }
 }
@@ -278,7 +280,7 @@ fn releases(data: &PageData, url: &PageUrl, now: Timestamp) -> Markup {
             ("Author", &|row| author(&row.by)),
             ("Keys", &|row| html! { (row.keys) }),
             ("Note", &|row| html! {
-                @if let Some(why) = &row.break_glass { strong { "Not approved: " } (why) ". " }
+                @if let Some(why) = &row.break_glass { (components::badge(Tone::Warn, "not approved")) " " (why) ". " }
                 (row.note)
                 @if let Some(change) = &row.change { " " a href={ "/changes/" (change) } { "change" } }
                 @if row.release < newest {

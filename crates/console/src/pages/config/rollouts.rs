@@ -3,7 +3,7 @@
 use super::{author, key_link, namespace_link};
 use crate::{
     actions::Action,
-    components::{self, or_dash, table, time},
+    components::{self, Tone, badge, head, or_dash, table, time},
     forms::{Field, FormData, Forms, Kind, number},
     layout::Refresh,
     page_context::{ApiResult, PageContext},
@@ -109,10 +109,13 @@ pub(crate) async fn show(page: PageContext, Path(path): Path<String>) -> Respons
             "pause-release" => paused == Some(false),
             _ => paused.is_some(),
         });
+        let (main, rare): (Vec<&Action>, Vec<&Action>) = actions
+            .partition(|action| matches!(action.key, "promote-release" | "resume-release" | "pause-release"));
         html! {
+            (head(html! { "Rollout of " (namespace_link(&data.path)) }, &forms.folded(&page, main)))
             (render(&data))
             (next_page(&page, data.clients.next.as_deref()))
-            (forms.show(&page, actions))
+            (forms.show(&page, rare))
         }
     });
     page.render("Rollout", Refresh::OnEventsAndTimer, content)
@@ -130,8 +133,7 @@ async fn collect(page: &PageContext, path: &str) -> ApiResult<PageData> {
 fn render(data: &PageData) -> Markup {
     let (stages, totals) = (&data.answer.stages, ClientRow::totals(&data.clients.rows));
     html! {
-        h1 { "Rollout of " (namespace_link(&data.path)) }
-        section #rollout data-renewed aria-label="Rollout" {
+        section .card #rollout data-renewed aria-label="Rollout" {
             @match &data.answer.rollout {
                 Some(row) => (rollout(row, &data.path, data.now)),
                 None => p { "No rollout in progress: all clients get the newest release." },
@@ -147,11 +149,11 @@ fn render(data: &PageData) -> Markup {
             ("Release", &|row| html! { "release " (row.release) }),
             ("Expected", &|row| html! { "release " (row.wanted) }),
             ("Health", &|row| html! {
-                @match &row.trouble { Some(why) => { strong { "unhealthy: " } (why) }, None => "healthy" }
+                @match &row.trouble { Some(why) => { (badge(Tone::Bad, "unhealthy")) " " (why) }, None => (badge(Tone::Ok, "healthy")) }
             }),
             ("Last report", &|row| html! { (components::span(row.age_ms)) " ago" }),
         ]))
-        div #totals data-renewed { @if !totals.is_empty() { p { "Total: " (totals.join("; ")) } } }
+        div #totals data-renewed { @if !totals.is_empty() { p .note { "Total: " (totals.join("; ")) } } }
         (components::command(&format!("holdfast config rollout show {}", data.path)))
     }
 }
@@ -165,7 +167,7 @@ fn rollout(row: &RolloutRow, path: &NamespacePath, now: Timestamp) -> Markup {
             dt { "Stage" } dd { (row.stage) " of " (row.stages.len()) ", since " (time(row.since, now)) }
             dt { "Next stage" }
             dd { @match (&row.paused, row.next) {
-                (Some(why), _) => { strong { "paused: " } (why) }
+                (Some(why), _) => { (badge(Tone::Warn, "paused")) " " (why) }
                 (None, Some(at)) => { "if clients are healthy, " (time(at, now)) }
                 (None, None) => "manually",
             } }
@@ -184,9 +186,9 @@ fn rollout(row: &RolloutRow, path: &NamespacePath, now: Timestamp) -> Markup {
             ("Share of all clients", &|(_, stage)| html! { (stage.percent) "%" }),
             ("Duration", &|(_, stage)| stage.bake.map_or_else(|| html! { "until continued" }, |bake| html! { (bake) })),
             ("State", &|(index, _)| html! { @match index.cmp(&usize::from(row.stage)) {
-                Ordering::Less => "done",
-                Ordering::Equal => strong { "current" },
-                Ordering::Greater => "pending",
+                Ordering::Less => (badge(Tone::Ok, "done")),
+                Ordering::Equal => (badge(Tone::Busy, "current")),
+                Ordering::Greater => (badge(Tone::Idle, "pending")),
             } }),
         ]))
     }
@@ -248,7 +250,7 @@ mod tests {
             "2 of 3",
             "&lt;ann&gt;",
             "&lt;sad&gt;",
-            "<strong>current</strong>",
+            "busy\">current<",
             "/config/shop/values/db%2Fpool",
             "&lt;slow&gt;",
             "3 s ago",

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     actions::{Action, IF_MATCH, repeated},
-    components::{self, table},
+    components::{self, card, head, table},
     forms::{Field, FormData, Forms, Kind},
     layout::Refresh,
     page_context::{ApiResult, PageContext},
@@ -142,7 +142,12 @@ struct PageData {
 pub(crate) async fn show(page: PageContext, Path(path): Path<String>) -> Response {
     let content = collect(&page, &path).await.map(|data| {
         let stages = rollouts::ACTIONS.iter().filter(|action| action.key == "set-stages");
-        html! { (render(&data)) (forms(&data).show(&page, ACTIONS.iter().chain(stages))) }
+        let (forms, path) = (forms(&data), &data.namespace.path);
+        html! {
+            (head(html! { "Rules of " a href=(namespace_url(path)) { (path) } }, &forms.folded(&page, &ACTIONS[..1])))
+            (render(&data))
+            (forms.show(&page, ACTIONS[1..].iter().chain(stages)))
+        }
     });
     page.render("Rules", Refresh::OnEvents, content)
 }
@@ -166,21 +171,19 @@ async fn collect(page: &PageContext, path: &str) -> ApiResult<PageData> {
 fn render(data: &PageData) -> Markup {
     let (namespace, stages) = (&data.namespace, &data.rollout.stages);
     html! {
-        h1 { "Rules of " a href=(namespace_url(&namespace.path)) { (namespace.path) } }
-        dl #about data-renewed {
+        dl .card #about data-renewed {
             dt { "Inherits from" }
             dd { @match &namespace.inherits { Some(path) => (rules_link(path)), None => "nothing" } }
             dt { "Rollout" }
             dd { @if stages.is_empty() { "to all clients at once" } @else { "in stages: " code { (stages) } } }
         }
         (rules_table(data))
-        section #schema data-renewed aria-labelledby="schema-heading" {
-            h2 #schema-heading { "Schema" }
+        (card("schema", "Schema", &html! {
             @match &data.schema.of {
                 Some(of) => { p { "Defined in " (rules_link(of)) ":" } pre tabindex="0" { (pretty(&data.schema)) } }
                 None => p { "None: all values are allowed." },
             }
-        }
+        }))
         (components::command(&format!("holdfast config namespaces show {}", namespace.path)))
     }
 }
@@ -344,6 +347,7 @@ mod tests {
             rollout: serde_json::from_value(json!({ "stages": "10%:10m" })).expect("an answer"),
         };
         let text = render(&data).into_string();
+        let text = text.replace(" data-label=\"Value\"", "").replace(" data-label=\"Set in\"", "");
         let of_shop = "<a href=\"/config/shop/rules\">shop</a>";
         for part in [
             "10%:10m",

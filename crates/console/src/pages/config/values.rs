@@ -3,7 +3,7 @@
 use super::{author, key_link, namespace_link, namespace_url};
 use crate::{
     actions::{Action, repeated},
-    components::{self, event_link, or_dash, table, time},
+    components::{self, Tone, badge, card, event_link, head, or_dash, table, time},
     forms::{Field, FormData, Forms, Kind},
     layout::Refresh,
     page_context::{ApiResult, PageContext, query},
@@ -210,17 +210,32 @@ pub(super) fn value(side: Option<Side<'_>>) -> Markup {
 /// A value, cut after so many bytes.
 pub(super) fn value_up_to(limit: usize, side: Side<'_>) -> Markup {
     if !side.is_short() {
-        return lines(limit, &side.lines().join("\n"));
+        return lines(limit, &side.lines().join("\n"), |text| html! { (text) });
     }
     html! { @if side.bytes().is_empty() { "(empty)" } @else { code { (side.short()) } } }
 }
 
-fn lines(limit: usize, text: &str) -> Markup {
+fn lines(limit: usize, text: &str, render: fn(&str) -> Markup) -> Markup {
     let end = text.floor_char_boundary(limit);
     html! {
-        pre tabindex="0" { (text[..end]) }
+        pre tabindex="0" { (render(&text[..end])) }
         @if end < text.len() { p .note { (text.len() - end) " more bytes: use the command line" } }
     }
+}
+
+/// The lines of a difference, coloured by their signs.
+fn diff(limit: usize, all: &[String]) -> Markup {
+    // Line ends of Windows would not be visible.
+    let plain = |line: &String| line.strip_prefix("      ").unwrap_or(line).replace('\r', "\\r");
+    lines(limit, &all.iter().map(plain).collect::<Vec<_>>().join("\n"), |text| {
+        html! {
+            @for line in text.split_inclusive('\n') {
+                @if line.starts_with('+') { ins .diff-new { (line) } }
+                @else if line.starts_with('-') { del .diff-old { (line) } }
+                @else { (line) }
+            }
+        }
+    })
 }
 
 /// The lines that differ between two values, and the notes of a new one.
@@ -239,12 +254,10 @@ pub(super) fn difference(
         (None, Some(after)) => display::notes(None, after),
         (_, None) => Vec::new(),
     };
-    // Line ends of Windows would not be visible.
-    let line = |line: &String| line.strip_prefix("      ").unwrap_or(line).replace('\r', "\\r");
     html! {
         @if !all.is_empty() {
             @if before.is_some() { p .note { "Difference:" } }
-            (lines(limit, &all.iter().map(line).collect::<Vec<_>>().join("\n")))
+            (diff(limit, &all))
         }
     }
 }
@@ -275,10 +288,11 @@ pub(crate) async fn show(page: PageContext, Path((path, key)): Path<(String, Str
             forms = fill_in(forms, Side::from(row));
         }
         let older = data.versions.get(VERSIONS).map(|_| data.versions[VERSIONS - 1].0.version.to_string());
+        let title = html! { (data.key) span .quiet { " in " } (namespace_link(&data.namespace.path)) };
         html! {
+            (head(title, &forms.folded(&page, actions(&data.namespace))))
             (render(&data))
             (next_page(&page, older.as_deref()))
-            (forms.show(&page, actions(&data.namespace)))
         }
     });
     page.render(&key, Refresh::OnEvents, content)
@@ -327,9 +341,7 @@ fn render(data: &PageData) -> Markup {
         .map(|((row, value), before)| (row, value, before))
         .collect();
     html! {
-        h1 { (key) " in " (namespace_link(path)) }
-        section #value data-renewed aria-labelledby="value-heading" {
-            h2 #value-heading { "Value" }
+        (card("value", "Value", &html! {
             @match &data.value {
                 Some(row) => {
                     div { (value(Some(Side::from(row)))) }
@@ -347,11 +359,11 @@ fn render(data: &PageData) -> Markup {
                 }
                 None => p { "No value." },
             }
-        }
+        }))
         (table("layers", "Inheritance, this namespace first", "none", &data.layers, &[
             ("Namespace", &|layer: &LayerRow| namespace_link(&layer.namespace)),
             ("Result", &|layer| match layer.says {
-                LayerSays::Holds => html! { strong { (layer.says.as_str()) } },
+                LayerSays::Holds => badge(Tone::Ok, layer.says.as_str()),
                 _ => html! { (layer.says.as_str()) },
             }),
             ("Value", &|layer| match &layer.value {
@@ -367,7 +379,7 @@ fn render(data: &PageData) -> Markup {
             ("Value or difference", &|(_, after, before)| {
                 let after = after.as_ref().map(Side::from);
                 let preview = display::preview(key, before.map(Side::from), after);
-                if preview.len() == 1 { value(after) } else { lines(DISPLAY_BYTES_MAX, &preview.join("\n")) }
+                if preview.len() == 1 { value(after) } else { diff(DISPLAY_BYTES_MAX, &preview) }
             }),
             ("Published", &|(row, ..)| html! { "release " (row.release) ", event " (event_link(row.event)) }),
         ]))
@@ -410,10 +422,10 @@ async fn compared(page: &PageContext, path: &str) -> ApiResult<Markup> {
         }
         (table("", "Differences", "none", &rows.rows, &[
             ("Key", &|row: &ComparedRow| key_link(&path, row.key.as_str())),
-            (&before, &|row| value(row.before.as_ref().map(Side::from))),
+            (&before, &|row| html! { div .diff-old { (value(row.before.as_ref().map(Side::from))) } }),
             (&after, &|row| {
                 let [before, after] = [&row.before, &row.after].map(|row| row.as_ref().map(Side::from));
-                html! { (value(after)) (difference(DISPLAY_BYTES_MAX, &row.key, before, after)) }
+                html! { div .diff-new { (value(after)) } (difference(DISPLAY_BYTES_MAX, &row.key, before, after)) }
             }),
         ]))
         (next_page(page, rows.next.as_deref()))
@@ -491,9 +503,12 @@ mod tests {
             now: Timestamp::from_ms(2000),
         };
         let text = render(&data).into_string();
-        for part in
-            ["in effect", "&lt;ann&gt;", "- c\n      + &lt;b&gt;", "holdfast config explain shop/prod motd"]
-        {
+        for part in [
+            "in effect",
+            "&lt;ann&gt;",
+            "- c\n</del><ins class=\"diff-new\">+ &lt;b&gt;",
+            "holdfast config explain shop/prod motd",
+        ] {
             assert!(text.contains(part), "{part}: {text}");
         }
         assert!(!text.contains("<b>") && !text.contains("Too long for a form"), "{text}");
