@@ -31,13 +31,6 @@ fn read(console: &Console, client: &str) -> String {
     console.run(&format!("config get shop db/pool --client {client}")).stdout
 }
 
-/// Waits for the receipt of a step, then returns to the change's page.
-fn back_to_change(ann: &Browser, done: &str) {
-    ann.wait_text(done);
-    ann.click("main a[href^=\"/changes/\"]");
-    ann.wait_text("Proposed values");
-}
-
 #[test]
 fn change_is_rejected_with_reason_then_abandoned() {
     let (console, ann) = open_pending_change();
@@ -45,17 +38,18 @@ fn change_is_rejected_with_reason_then_abandoned() {
     ann.type_in("#reject-change-reason", "ask the keepers of the database first");
     ann.assert_accessible("the rejection form");
     ann.send("reject-change");
-    back_to_change(&ann, "Reject: executed");
+    ann.wait_text("Reject: executed");
     ann.wait_text("ask the keepers of the database first");
-    assert!(ann.text("#state").contains("rejected"), "{}", ann.page_text());
+    assert!(ann.text("#state").to_lowercase().contains("rejected"), "{}", ann.page_text());
     assert!(!ann.has("form[action$=\"/do/publish-change\"]"), "it waits for its author");
     let rejected = events(&console, "change.rejected");
     assert_eq!(rejected.len(), 1);
     assert_eq!(rejected[0]["reason"], "ask the keepers of the database first");
 
     ann.submit("withdraw-change", &[("reason", "ten are enough")]);
-    back_to_change(&ann, "Withdraw: executed");
-    ann.wait_text("None: the change is withdrawn.");
+    ann.wait_text("Withdraw: executed");
+    assert!(ann.text("#state").to_lowercase().contains("withdrawn"), "{}", ann.page_text());
+    assert!(!ann.has("form[action*=\"/do/\"]"), "nothing is left to do");
     ann.wait_text("ten are enough");
     ann.assert_accessible("a withdrawn change");
     let withdrawn = events(&console, "change.withdrawn");
@@ -68,8 +62,8 @@ fn change_is_rejected_with_reason_then_abandoned() {
 #[test]
 fn change_is_scheduled_postponed_and_released_in_stages() {
     let (console, ann) = open_pending_change();
-    ann.submit("approve-change", &[]);
-    back_to_change(&ann, "Approve: executed");
+    ann.send("approve-change");
+    ann.wait_text("Approve: executed");
     schedule(&console, &ann);
 
     ann.submit("publish-in-stages", &[("stages", "web-1;150%")]);
@@ -79,7 +73,7 @@ fn change_is_scheduled_postponed_and_released_in_stages() {
     assert_eq!(ann.script(typed), "web-1;150%", "what was typed is still there");
     ann.type_in("#publish-in-stages-stages", "web-1;50%:10m");
     ann.send("publish-in-stages");
-    back_to_change(&ann, "Publish in stages: executed");
+    ann.wait_text("Publish in stages: executed");
     ann.click("#state a[href$=\"/rollout\"]");
     ann.wait_text("1 of 2");
     assert_eq!(events(&console, "rollout.begun").len(), 1);
@@ -105,12 +99,11 @@ fn schedule(console: &Console, ann: &Browser) {
     let typed = "return document.getElementById('schedule-change-at').value";
     assert_eq!(ann.script(typed), "2020-01-01T09:00", "what was chosen is still there");
     choose(&text);
-    back_to_change(ann, "Schedule: executed");
-    ann.wait_text(&format!("approved, due {}:00 UTC", text.replace('T', " ")));
+    ann.wait_text("Schedule: executed");
+    ann.wait_text(&format!("due {}:00 UTC", text.replace('T', " ")));
     ann.unfold("schedule-change");
     choose("");
-    back_to_change(ann, "Schedule: executed");
-    assert!(!ann.text("#state").contains("due"), "{}", ann.page_text());
+    ann.wait_until("the schedule to go", || !ann.text("#state").contains("due"));
     let times: Vec<Value> =
         events(console, "change.scheduled").iter().map(|data| data["at"].clone()).collect();
     assert_eq!(times, [Value::from(at.as_ms()), Value::Null]);
@@ -134,7 +127,6 @@ fn namespace_rolls_back_directly_or_by_reviewed_draft() {
     ann.assert_accessible("the rollback form");
     ann.send("roll-config-back");
     ann.wait_text("Roll back to an earlier release: executed");
-    ann.click("main a[href=\"/config/shop\"]");
     ann.wait_text("twenty are too many");
     assert!(ann.text("#values").contains("10"), "{}", ann.page_text());
     let written = events(&console, "config.written");
@@ -148,8 +140,10 @@ fn namespace_rolls_back_directly_or_by_reviewed_draft() {
     ann.unfold("roll-config-back");
     ann.choose("#roll-config-back-release", "2");
     ann.send("roll-config-back");
-    back_to_change(&ann, "Roll back to an earlier release: executed");
-    assert!(ann.text("#state").contains("draft"), "{}", ann.page_text());
+    ann.wait_text("Roll back to an earlier release: executed");
+    ann.click("#done a[href^=\"/changes/\"]");
+    ann.wait_text("Proposed values");
+    assert!(ann.text("#state").to_lowercase().contains("draft"), "{}", ann.page_text());
     assert_eq!((events(&console, "change.drafted").len(), events(&console, "config.written").len()), (1, 3));
     assert_eq!(read(&console, "web-1"), "10", "a draft has no effect before review");
 }

@@ -30,8 +30,8 @@ fn two_users_release_change_and_third_reads_history() {
     let url = console.platform.url();
     ann.go(&format!("{url}/config/shop%2Fprod/rules"));
     ann.wait_text("Approvals of a change");
-    ann.unfold("set-rules");
     ann.unfold("set-schema");
+    ann.unfold("set-rules");
     ann.assert_accessible("the rules of a namespace");
     drafts(&ann, &url);
     approves(&bob, &url);
@@ -51,7 +51,7 @@ fn drafts(ann: &Browser, url: &str) {
     ann.wait_text("shop/prod");
     ann.assert_accessible("namespaces");
     ann.type_in("#search", "SUNDAYS");
-    ann.click("form[role=\"search\"] button");
+    ann.click("main form[role=\"search\"] button");
     ann.wait_text("Search results");
     assert!(ann.has("#found a[href=\"/config/shop%2Fprod/values/motd\"]"), "{}", ann.page_text());
     ann.assert_accessible("search results");
@@ -74,7 +74,7 @@ fn drafts(ann: &Browser, url: &str) {
     ann.assert_accessible("a form for a change");
     ann.send("draft-change");
     ann.wait_text("Draft a change: executed");
-    ann.click("main a[href^=\"/changes/\"]");
+    ann.click("#done a[href^=\"/changes/\"]");
     ann.unfold("edit-change");
     ann.type_in("#edit-change-key", "db/pool");
     ann.choose("#edit-change-kind", "json");
@@ -88,11 +88,9 @@ fn drafts(ann: &Browser, url: &str) {
     ann.choose("#edit-change-kind", "number");
     ann.type_in("#edit-change-value", "40");
     ann.send("edit-change");
-    ann.wait_text("executed");
-    ann.click("main a[href^=\"/changes/\"]");
-    ann.submit("submit-change", &[]);
+    ann.wait_text("Add or edit a key: executed");
+    ann.send("submit-change");
     ann.wait_text("Submit for review: executed");
-    ann.click("main a[href^=\"/changes/\"]");
     ann.wait_text("authors cannot approve their own changes");
     assert!(!ann.has("form[action$=\"/do/approve-change\"]"), "authors cannot approve");
     ann.assert_accessible("a change of one's own");
@@ -113,16 +111,16 @@ fn approves(bob: &Browser, url: &str) {
     }
     bob.set_color_scheme("light");
     bob.submit("comment-change", &[("text", "Good.")]);
-    bob.click("main a[href^=\"/changes/\"]");
+    bob.wait_text("Comment: executed");
     bob.wait_text("Good.");
-    bob.submit("approve-change", &[]);
+    bob.send("approve-change");
     bob.wait_text("Approve: executed");
 }
 
 /// Ann's page stayed open, and now offers to publish.
 fn publishes(ann: &Browser) {
     ann.wait_text("Good.");
-    ann.submit("publish-change", &[]);
+    ann.send("publish-change");
     ann.wait_text("Publish: executed");
 }
 
@@ -173,7 +171,6 @@ fn staged_release_rolls_out_and_is_reverted_from_page() {
     ann.screenshot("stages-light.png");
     ann.submit("promote-release", &[]);
     ann.wait_text("Continue to the next stage: executed");
-    ann.go(&format!("{url}/config/shop/rollout"));
     ann.wait_text("2 of 3");
     ann.submit("abort-release", &[("why", "orders fail")]);
     ann.wait_text("Abort the rollout: executed");

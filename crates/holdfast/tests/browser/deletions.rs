@@ -36,7 +36,7 @@ impl Console {
 
     /// Opens the preview for deleting an environment. Returns the request ID.
     fn explain(&self, browser: &Browser, env: &str) -> String {
-        browser.go(&format!("{}/apps/demo/{env}", self.platform.url()));
+        browser.go(&format!("{}/apps/demo/{env}/settings", self.platform.url()));
         browser.submit("delete-env", &[("reason", "it is over")]);
         browser.wait_text("Nothing has been done yet.");
         let id = browser.script("return document.querySelector('main [name=request_id]').value");

@@ -77,17 +77,19 @@ fn keyboard_only(browser: &Browser, url: &str) {
 fn without_script(browser: &Browser, url: &str, token: &str) {
     browser.without_script(true);
     browser.log_in(url, token);
-    for (path, text) in [
-        ("/", "Latest events"),
-        ("/events", "cluster.created"),
-        ("/tokens", "Create a token"),
-        ("/views", "Fingerprint"),
+    for (entry, tab, text) in [
+        ("/", None, "No apps yet"),
+        ("/activity", Some("/events"), "cluster.created"),
+        ("/nodes", Some("/views"), "Fingerprint"),
+        ("/members", Some("/tokens"), "Create a token"),
     ] {
-        browser.click(&format!("nav a[href$=\"{path}\"]"));
+        browser.click(&format!("#menu a[href$=\"{entry}\"]"));
+        if let Some(tab) = tab {
+            browser.click(&format!(".tabs a[href$=\"{tab}\"]"));
+        }
         browser.wait_text(text);
         browser.wait_text("Reload");
     }
-    browser.click("nav a[href$=\"/tokens\"]");
     browser.unfold_with("token", token);
     browser.type_in("#token-name", "from-a-form");
     browser.send("token");
@@ -155,8 +157,7 @@ fn form_input_survives_server_outage_and_session_expiry() {
     browser.window(&before);
     browser.send("create-namespace");
     browser.wait_text("Create a namespace: executed");
-    browser.go(&format!("{url}/config"));
-    browser.wait_text("typed-before");
+    assert!(browser.text("#namespaces").contains("typed-before"), "{}", browser.page_text());
 }
 
 /// Records the `holdfast-unattended` header of each background request of the page.

@@ -55,7 +55,7 @@ fn promotion_explain_cancel_confirm_and_stale_rejection() {
     browser.wait_text("holdfast cluster fence two --reason 'to be sure'");
     let fence = browser.window(&promotion);
     browser.send("promote");
-    browser.wait_text("Promote a member: executed");
+    browser.wait_text("Promote a server: executed");
     browser.wait_text("epoch");
     browser.wait_text("This is not recorded as a request.");
     assert_eq!(epoch(&cluster), before + 1);
@@ -74,7 +74,6 @@ fn promotion_explain_cancel_confirm_and_stale_rejection() {
         browser.set_color_scheme(scheme);
         browser.go(&format!("{URL}/cluster"));
         browser.assert_accessible(&format!("the cluster ({scheme})"));
-        browser.screenshot(&format!("cluster-{scheme}.png"));
     }
 }
 

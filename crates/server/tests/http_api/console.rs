@@ -159,6 +159,7 @@ pub fn hidden(page: &str, act: &str, name: &str) -> String {
 }
 
 const PROD: &str = "/apps/shop/prod";
+const SETTINGS: &str = "/apps/shop/prod/settings";
 const SHOP: [(&str, &str); 2] = [("app", "shop"), ("env", "prod")];
 
 #[tokio::test]
@@ -191,8 +192,11 @@ async fn every_page_is_small_timestamped_and_sets_csp() {
     let instance = api.place(ONE).await;
     let visitor = Visitor::new(&api, OWNER).await;
     let deploy = api.core.state().deploys.keys().next().expect("a deploy").to_string();
-    let more = [PROD.to_owned(), format!("{PROD}/deploys/{deploy}"), format!("{PROD}/instances/{instance}")];
-    for path in PAGES.map(str::to_owned).iter().chain(&more) {
+    let more =
+        ["", "/deploys", "/settings", &format!("/deploys/{deploy}"), &format!("/instances/{instance}")]
+            .map(|below| format!("{PROD}{below}"));
+    let mut shows_image = false;
+    for path in PAGES.into_iter().chain(more.iter().map(String::as_str)).chain(["/nodes/one"]) {
         let answer = visitor.get(path).await;
         assert_eq!(answer.headers()["x-content-type-options"], "nosniff");
         assert_eq!(answer.headers()["referrer-policy"], "no-referrer");
@@ -217,14 +221,14 @@ async fn every_page_is_small_timestamped_and_sets_csp() {
         }
         let loads: Vec<&str> =
             text.split("\"/assets/").skip(1).filter_map(|rest| rest.split('"').next()).collect();
-        assert_eq!(loads.len(), 3, "{path}");
+        assert!(loads.len() == 3 || loads.len() > 3 && !PAGES.contains(&path), "{path}: {loads:?}");
+        shows_image |= text.contains("registry.test/&lt;b&gt;shop:1");
         for name in loads {
             let asset = api.bare("GET", &format!("/assets/{name}")).fetch().await;
             assert!(asset.headers()["cache-control"].to_str().expect("text").contains("immutable"), "{name}");
         }
     }
-    let text = visitor.page(PROD).await;
-    assert!(text.contains("registry.test/&lt;b&gt;shop:1"), "{text}");
+    assert!(shows_image, "the name of the image is shown, escaped");
     assert_eq!(visitor.get("/apps/shop/none").await.status(), StatusCode::NOT_FOUND);
     assert_eq!(visitor.get("/assets/none.css").await.status(), StatusCode::NOT_FOUND);
 }
@@ -339,8 +343,9 @@ async fn viewer_is_read_only() {
     let api = TestServer::with_shop().await;
     let viewer = Visitor::new(&api, VIEWER).await;
     let text = viewer.page(PROD).await;
-    assert!(text.contains("read access only") && !text.contains("/do/scale"), "{text}");
-    for path in ["/nodes", "/tokens"] {
+    assert!(!text.contains("/do/"), "{text}");
+    assert!(viewer.page("/views").await.contains("read access only"));
+    for path in ["/nodes", "/nodes/one", "/tokens"] {
         assert_eq!(viewer.get(path).await.status(), StatusCode::FORBIDDEN, "{path}");
     }
     let (head, id) = (api.head(), api.id().to_string());
@@ -442,19 +447,27 @@ async fn form_visibility_matches_api_permissions() {
     (preview.env, preview.expires) = (name("pr-1"), Some(DurationMs::from_secs(3600)));
     preview.manifest.routes.clear();
     api.write(routes::APPLY, MAIN_ORG, &preview).await.expect("a preview");
+    api.order(routes::NODE_DRAIN, &[&"two"]).await.expect("it can be activated again");
     let unseen = format!("/requests?id={}", api.id());
     let mut shown = Vec::new();
     for role in TokenRole::ALL {
         let secret = api.create_token(role).await.secret;
         let visitor = Visitor::new(&api, &secret).await.again(&secret).await;
-        let (mut offered, first) = (BTreeSet::new(), visitor.page("/").await);
-        for path in PAGES.into_iter().chain([PROD, "/apps/shop/pr-1", unseen.as_str()]) {
+        let (mut offered, mut menus, mut opened) = (BTreeSet::new(), String::new(), BTreeSet::new());
+        let others =
+            [PROD, SETTINGS, "/apps/shop/pr-1/settings", "/nodes/one", "/nodes/two", unseen.as_str()];
+        for path in PAGES.into_iter().chain(others) {
             let answer = visitor.get(path).await;
             let (status, text) = (answer.status(), visitor.text(answer).await);
-            let leads = !PAGES.contains(&path) || first.contains(&format!("href=\"{path}\""));
-            let opens = status != StatusCode::FORBIDDEN;
-            assert_eq!(leads, opens, "{role}: the menu leads to {path}, which is {status}");
+            if status != StatusCode::FORBIDDEN {
+                opened.insert(path);
+                menus.extend(text.split("<nav ").skip(1).filter_map(|rest| rest.split("</nav>").next()));
+            }
             offered.extend(acts(&text));
+        }
+        for path in PAGES {
+            let leads = menus.contains(&format!("href=\"{path}\""));
+            assert_eq!(leads, opened.contains(path), "{role}: whether the menu or a tab leads to {path}");
         }
         shown.push((role, visitor, offered));
     }
@@ -482,14 +495,9 @@ async fn audit_page_lists_and_filters_attempts() {
     assert_eq!(status, 401);
     let visitor = Visitor::new(&api, OWNER).await;
     let all = visitor.page("/audit").await;
-    for part in [
-        "denied",
-        &executed.to_string(),
-        "POST /v1/tokens",
-        "nobody",
-        "<td>ok</td>",
-        "holdfast audit --limit 30",
-    ] {
+    for part in
+        ["denied", &executed.to_string(), "POST /v1/tokens", "nobody", ">ok<", "holdfast audit --limit 30"]
+    {
         assert!(all.contains(part), "{part}: {all}");
     }
     let denied = visitor.page("/audit?type=denied&outcome=&actor=nobody&since=1h").await;
@@ -506,7 +514,7 @@ async fn audit_page_lists_and_filters_attempts() {
     assert_eq!(answer.status(), StatusCode::BAD_REQUEST);
     let viewer = Visitor::new(&api, VIEWER).await;
     assert_eq!(viewer.get("/audit").await.status(), StatusCode::FORBIDDEN);
-    assert!(!viewer.page("/").await.contains("href=\"/audit\""));
+    assert!(!viewer.page("/events").await.contains("href=\"/audit\""));
 }
 
 #[tokio::test]
@@ -685,7 +693,7 @@ async fn web_only_responses_are_audited_like_api_responses() {
     let stranger = Visitor { api: &api, cookie: "holdfast=hf_none".to_owned(), csrf: owner.csrf.clone() };
     assert_eq!(stranger.post("scale", &fields).await.0, StatusCode::UNAUTHORIZED);
     let mistyped = [("explained", "yes"), ("confirm", "act_1"), ("typed", "shop/beta")];
-    let (status, page) = owner.send(PROD, "delete-env", &[&SHOP[..], &mistyped].concat()).await;
+    let (status, page) = owner.send(SETTINGS, "delete-env", &[&SHOP[..], &mistyped].concat()).await;
     assert!(status.is_client_error() && page.contains("nothing was sent"), "{page}");
     assert!(!page.contains("has the outcome"), "{page}");
     assert!(owner.log_out().await.status().is_success(), "the page after it");

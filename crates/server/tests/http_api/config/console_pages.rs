@@ -11,7 +11,7 @@ use crate::http_api::{
     test_server::*,
 };
 use holdfast_api::{
-    ChangesQuery, ClientWord, EditBody, OpenStepRow, PutBody, ValuesQuery, WriteRequest,
+    ChangeEdit, ChangesQuery, ClientWord, EditBody, OpenStepRow, PutBody, ValuesQuery, WriteRequest,
     operation::PathParams, routes,
 };
 use holdfast_domain::config::Settings;
@@ -164,7 +164,38 @@ async fn change_is_drafted_reviewed_and_published_via_forms() {
     let tagged = bob.page(&format!("{at}?tag=size")).await;
     assert!(tagged.contains("/values/pool") && tagged.contains("Show all"), "{tagged}");
     let over = bob.page(&change).await;
-    assert!(over.contains("None: the change is published.") && !over.contains("Changed since"), "{over}");
+    assert!(
+        over.contains(">published<") && !over.contains("/do/") && !over.contains("changed since"),
+        "{over}"
+    );
+}
+
+#[tokio::test]
+async fn open_page_never_gets_the_buttons_of_another_revision() {
+    let fixture = ReviewFixture::new().await;
+    let change = fixture.submitted("ann", vec![set("a", "1")]).await;
+    let (bob, at) = (Visitor::new(&fixture.api, "hf_bob").await, format!("/changes/{change}"));
+    // What the script of a page that was opened at revision 1 puts into its toolbar.
+    let toolbar = async || {
+        let page = bob.page(&at).await;
+        let (_, rest) = page.split_once("id=\"review-1\" data-renewed").expect("a toolbar");
+        rest.split("id=\"review-")
+            .next()
+            .and_then(|part| part.split("id=\"state\"").next())
+            .expect("text")
+            .to_owned()
+    };
+    let first = toolbar().await;
+    assert!(first.contains("/do/approve-change") && first.contains("<button disabled>Publish"), "{first}");
+    fixture.approve("bob", change).await.expect("approved");
+    assert!(toolbar().await.contains("/do/publish-change"));
+    let edit = ChangeEdit { edits: vec![set("a", "2")], ..ChangeEdit::default() };
+    let of: PathParams<'_> = &[&main_org(), &change];
+    fixture.client("ann").write(routes::CHANGE_EDIT, of, fixture.api.id(), &edit).await.expect("edited");
+    fixture.submit("ann", change).await.expect("submitted again");
+    let second = toolbar().await;
+    assert!(second.contains("Review revision 2") && !second.contains("/do/"), "{second}");
+    assert_eq!(hidden(&bob.page(&at).await, "approve-change", "revision"), "2");
 }
 
 #[tokio::test]
@@ -182,7 +213,7 @@ async fn shows_approvals_voided_by_another_release() {
     for expected in [
         "release 1 moved a: approvals are void",
         "<dt>Approved by</dt><dd>none</dd>",
-        "Changed since: </strong>now version 1",
+        "changed since</span> now version 1",
         "values it is based on have changed",
         "/do/rebase-change",
     ] {
@@ -256,7 +287,7 @@ async fn rejected_form_is_redisplayed_with_input() {
     for expected in [
         "motd is version 2, not version 1",
         "Write a value: not executed",
-        "<h2 id=\"value-heading\">Value</h2><div><code>second</code>",
+        "<h2>Value</h2><div><code>second</code>",
         "\nthird\r\n&lt;b&gt;</textarea>",
         "<option value=\"text\" selected>",
     ] {

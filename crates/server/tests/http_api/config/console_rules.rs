@@ -6,12 +6,14 @@ use holdfast_api::{operation::PathParams, routes};
 use holdfast_domain::config::Settings;
 use reqwest::StatusCode;
 
+const APPROVALS: &str = "Approvals of a change</th><td data-label=\"Value\">";
+
 #[tokio::test]
 async fn rules_form_saves_without_overwriting_concurrent_update() {
     let fixture = ReviewFixture::new().await;
     let (ann, at) = (Visitor::new(&fixture.api, "hf_ann").await, "/config/shop%2Fprod/rules");
     let page = ann.page(at).await;
-    assert!(page.contains("Approvals of a change</th><td>1</td><td>this namespace"), "{page}");
+    assert!(page.contains(&format!("{APPROVALS}1</td><td data-label=\"Set in\">this namespace")), "{page}");
     let target = [("namespace", "shop/prod"), ("from_page", at), ("direct", "no"), ("people", "bob")];
     let (status, text) = ann.send(at, "set-rules", &[&target[..], &[("approvals", "many")]].concat()).await;
     assert_eq!(status, StatusCode::BAD_REQUEST, "{text}");
@@ -30,7 +32,7 @@ async fn rules_form_saves_without_overwriting_concurrent_update() {
     assert_eq!(status, StatusCode::PRECONDITION_FAILED, "{text}");
     assert!(text.contains("shop/prod has changed"), "{text}");
     let looks = Visitor::new(&fixture.api, "hf_vic").await.page(at).await;
-    assert!(looks.contains("Approvals of a change</th><td>2</td>") && !looks.contains("/do/"), "{looks}");
+    assert!(looks.contains(&format!("{APPROVALS}2</td>")) && !looks.contains("/do/"), "{looks}");
 }
 
 /// The form fields as rendered on the page, with `approvals` and `four_eyes` overridden.
