@@ -16,6 +16,7 @@ mod console_overview;
 mod console_logs;
 mod console_terminal;
 mod console_settings;
+mod console_hosts;
 mod events;
 mod exec;
 mod fake_oidc_provider;
