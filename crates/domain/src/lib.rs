@@ -28,6 +28,7 @@
 //! [`Feature`], and begin its decisions with [`State::require`].
 
 mod access;
+mod activity_view;
 mod alert_kinds;
 mod apps;
 mod backups;

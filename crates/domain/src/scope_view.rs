@@ -6,6 +6,7 @@ use crate::{
     config::ConfigEvent,
     event::{Event, Subject},
     runs::{Cause, NewRun, RunEvent},
+    volumes::VolumeEvent,
 };
 use holdfast_types::{EnvId, InstanceId, RoleScope};
 use imbl::{OrdMap, OrdSet};
@@ -15,8 +16,8 @@ use std::sync::Arc;
 /// Scheduled runs of one environment whose scope is known: a week of one each minute. Only these come without end.
 pub const SCHEDULED_SCOPES_KEPT: usize = 10_080;
 
-/// The scope of each org, app, environment, release, deploy, instance, route and namespace that ever existed, except for
-/// old scheduled runs.
+/// The scope of each org, app, environment, release, deploy, instance, route, volume and namespace that ever existed,
+/// except for old scheduled runs.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct SubjectScopes {
     all: OrdMap<Subject, Arc<RoleScope>>,
@@ -45,7 +46,11 @@ impl SubjectScopes {
             Event::Config(ConfigEvent::NamespaceCreated { org: id, path, .. }) => {
                 RoleScope::Namespace(org(*id)?, path.clone()).into()
             }
+            Event::Volume(VolumeEvent::RestoreStarted { restore, .. }) => {
+                Arc::clone(self.all.get(&Subject::Environment(restore.env))?)
+            }
             Event::DeployStarted { env, .. }
+            | Event::Volume(VolumeEvent::Created { env, .. })
             | Event::InstanceAllocated { env, .. }
             | Event::Run(
                 RunEvent::Created { new: NewRun { env, .. }, .. }

@@ -7,6 +7,7 @@
 //!
 //! The maps are persistent trees of shared rows, so cloning a view is cheap.
 
+pub use crate::activity_view::{ActivityIndex, Topic};
 pub use crate::config::view::{
     Became, ChangeRow, Configs, NamespaceRow, Outgoing, ProposedRow, Publication, StepRow, Unreviewed,
     VersionRow,

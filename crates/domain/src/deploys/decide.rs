@@ -213,9 +213,10 @@ fn scale(state: &State, id: EnvId, process: &Name, replicas: u32) -> Result<Deci
     if replicas > 1 && State::declares_unique(state.release_of(env.target()), process) {
         return Err(conflict(format!("process {process}"), "unique", "have more than one instance"));
     }
+    let mut before = 0;
     if let Some(manifest) = manifest {
         let mut counts = state.replicas(Some(env), manifest);
-        counts.insert(process.clone(), replicas);
+        before = counts.insert(process.clone(), replicas).unwrap_or_default();
         spare_host::check(state, id, Demand { manifest, counts })?;
     }
     let is_same_scale = env.scale.get(process).is_none_or(|has| *has == replicas);
@@ -224,7 +225,7 @@ fn scale(state: &State, id: EnvId, process: &Name, replicas: u32) -> Result<Deci
         done(Vec::new(), format!("{process} is already at {replicas}"))
     } else {
         let set = Event::ScaleSet { env: id, process: process.clone(), replicas };
-        done(vec![set], format!("scaled {process} to {replicas}"))
+        done(vec![set], format!("scaled {process} {before} → {replicas}"))
     };
     Ok(decision.with_env(env.app, id))
 }

@@ -4,7 +4,7 @@ use super::{DeployFailure, DeployKind};
 use crate::{
     event::{Envelope, Event},
     state::DeployState,
-    view::{Fault, Mark, SubjectScopes, View, missing},
+    view::{ActivityIndex, Fault, Mark, SubjectScopes, View, missing},
 };
 use holdfast_types::{DeployId, EnvId, ReleaseId, Timestamp};
 use imbl::OrdMap;
@@ -50,6 +50,8 @@ pub struct DeployHistory {
     pub deploys: OrdMap<DeployId, Arc<DeployRow>>,
     /// Where apps and their parts are or were.
     pub scopes: SubjectScopes,
+    /// What users and Holdfast did, everywhere.
+    pub activity: ActivityIndex,
 }
 
 impl View for DeployHistory {
@@ -57,6 +59,7 @@ impl View for DeployHistory {
 
     fn apply(&mut self, envelope: &Envelope) -> Result<(), Fault> {
         self.scopes.apply(&envelope.event);
+        self.activity.apply(envelope, &self.scopes);
         let (id, state) = match &envelope.event {
             Event::DeployStarted { .. } => {
                 self.start(envelope);
