@@ -4,6 +4,7 @@ use crate::{Client, ClientError, Outcome, routes};
 use futures_util::{Stream, StreamExt};
 use holdfast_types::{Epoch, EventId, NodeId, RequestId, Timestamp};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
 /// The type of an audit row.
@@ -179,6 +180,12 @@ pub struct AuditQuery {
     /// Only from this time on, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<Timestamp>,
+    /// Only rows of this request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub request: Option<RequestId>,
+    /// With `request`: one of its events, so that it is found however old it is. Alone: only the row of this event.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub event: Option<EventId>,
 }
 
 /// The status of one member's journal.
@@ -215,6 +222,9 @@ pub struct AuditPage {
     pub earlier: bool,
     /// The journals of all members, including unreadable ones.
     pub journals: Vec<AuditJournal>,
+    /// The names of the rows' actors, as far as the caller may know them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub names: BTreeMap<String, String>,
 }
 
 /// One message of the audit's stream: a row, or the journals when their readability has changed.

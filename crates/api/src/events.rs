@@ -50,6 +50,9 @@ pub struct EventRow {
     pub env: Option<Name>,
     /// Who caused it.
     pub actor: String,
+    /// The name of that user, token or node, if the caller may know it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub actor_name: Option<String>,
     /// The request that caused it, if a request did.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_id: Option<RequestId>,

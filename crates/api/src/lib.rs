@@ -9,6 +9,7 @@
 //! - [`NodeClient`]: for agents and edges, with a node's credential.
 //! - [`pagination`]: pages of lists, and their columns on the command line and in the web console.
 
+mod activity;
 mod app_routes;
 mod apply;
 mod apps;
@@ -46,6 +47,7 @@ mod pushed_images;
 mod quotas;
 mod registries;
 mod requests;
+mod search;
 mod secrets;
 mod server_address;
 pub mod shell;
@@ -59,6 +61,7 @@ mod webhooks;
 mod write_outcome;
 
 pub use crate::pagination::{Page, PageQuery};
+pub use activity::{ActivityQuery, ActivityRow};
 pub use app_routes::{AppDomain, BackendRow, RouteGrant, RouteGrantWithdrawal, RouteRow};
 pub use apply::{ApplyRequest, Difference, EventSummary, PlanAnswer, PlanQuery, Receipt, ResultBody};
 pub use apps::AppRow;
@@ -122,6 +125,7 @@ pub use pushed_images::{IMAGE_COPY_TIMEOUT, PushedImageRow, PushedImages, UPLOAD
 pub use quotas::{QuotaRequest, QuotaRow};
 pub use registries::{NodeRegistry, NodeRegistryQuery, RegistryLoginRequest, RegistryRow};
 pub use requests::{RequestState, RequestVerdict};
+pub use search::{OrgSearchQuery, ResourceRef, SearchGroup, SearchResults};
 pub use secrets::{
     KeyRotated, NodeSecrets, NodeSecretsQuery, RevealRequest, SecretRow, SecretText, SecretsChange,
     SecretsInstance, SecretsRequest, SecretsRollbackRequest, SecretsStatus, SecretsVersionRow,

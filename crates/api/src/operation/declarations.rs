@@ -316,10 +316,15 @@ operations! {
     /// List or stream events
     EVENTS: Stream<EventPage> =
         stream::<_, EventRow>("/v1/events", May(Read)).query(&["after", "limit", "wait"]).filtered();
+    /// List what users and Holdfast did, in words, newest first
+    ACTIVITY: List<crate::ActivityRow> =
+        list("/v1/orgs/{org}/activity", Read).query(&["cursor", "limit", "app", "env", "at_least"]).filtered();
+    /// Search resources by name, address or id
+    SEARCH: One<crate::SearchResults> = one("/v1/orgs/{org}/search").query(&["q", "type", "limit", "at_least"]).filtered();
     /// List or stream the audit log
     AUDIT: Stream<AuditPage> =
         stream::<_, AuditNews>("/v1/audit", May(ReadAccess))
-            .query(&["cursor", "last", "limit", "actor", "type", "outcome", "since"]).filtered();
+            .query(&["cursor", "last", "limit", "actor", "type", "outcome", "since", "request", "event"]).filtered();
     /// Verify the audit journals of all members
     AUDIT_VERIFY: List<AuditVerified> = list("/v1/audit/verify", ReadAccess).query(&[]).by_local();
     /// Watch a namespace, starting with all its values

@@ -75,10 +75,12 @@ use crate::{
     webhooks::{self, Webhooks},
 };
 use axum::{Router, http::Extensions};
-use holdfast_api::Fingerprint;
+use holdfast_api::{ActivityRow, Fingerprint};
+use holdfast_domain::{Actor, Subject};
 use holdfast_egress::Policy;
 use holdfast_oci::Registries;
-use std::sync::Arc;
+use holdfast_types::EventId;
+use std::{collections::BTreeMap, sync::Arc};
 
 /// Streams and long polls of people and programs that one server holds open.
 pub const STREAMS: usize = 1024;
@@ -178,6 +180,7 @@ pub struct Shared {
     pub(crate) rate_limiter: layers::rate_limit::RateLimiter,
     pub(crate) audit: Audit,
     pub(crate) mirrors: Mirrors,
+    pub(crate) activity: ActivityCache,
     pub(crate) metrics: HttpMetrics,
     pub(crate) log_sizes: LogSizes,
     pub(crate) in_flight: inflight_requests::InFlightRequests,
@@ -195,6 +198,9 @@ pub struct Shared {
     pub(crate) watches: streams::Slots,
     pub(crate) change_feed: ChangeFeed,
 }
+
+/// Events that were put into words, with their actors and subjects.
+type ActivityCache = parking_lot::Mutex<BTreeMap<EventId, (Actor, Subject, ActivityRow)>>;
 
 /// A handle on [`Shared`].
 pub type Http = Arc<Shared>;
@@ -232,6 +238,7 @@ pub(crate) fn shared(core: Core, options: Options) -> Http {
         confirmations: confirmation::Confirmations::new(core.clone(), options.audit.clone()),
         audit: options.audit,
         mirrors: Mirrors::default(),
+        activity: ActivityCache::default(),
         change_feed: ChangeFeed::new(core.clone()),
         core,
         pin: options.pin,

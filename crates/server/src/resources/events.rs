@@ -2,6 +2,7 @@
 //!
 //! `gapless_order`: both have every event that the caller may see, in order, once. The id of an event is the cursor.
 
+use super::secrets::name_of;
 use crate::http::{
     ApiError, Caller, Http, Permission, Producer, Query, Result, Stopping, StreamPermit, Versioned, read,
     receipt::subject, refused, request_visibility::principal_org, streams,
@@ -13,7 +14,10 @@ use axum::{
 };
 use bytes::Bytes;
 use holdfast_api::{Code, EventPage, EventRow, EventsQuery, Subject as Row, routes};
-use holdfast_domain::{Actor, Envelope, Event, State as Decided, Subject, Verdict, view::SubjectScopes};
+use holdfast_domain::{
+    Actor, Envelope, Event, State as Decided, Subject, Verdict,
+    view::{SubjectScopes, Topic},
+};
 use holdfast_types::{EventId, RoleScope, ValueKind, limits};
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 use tokio::{sync::watch, time::Instant};
@@ -87,7 +91,7 @@ impl Reader {
     }
 }
 
-fn unreadable(error: &(dyn std::error::Error + 'static)) -> ApiError {
+pub(super) fn unreadable(error: &(dyn std::error::Error + 'static)) -> ApiError {
     tracing::error!(error, "events cannot be read");
     refused(Code::Internal, "the log cannot be read; see the server's log output")
 }
@@ -182,43 +186,61 @@ impl Visibility {
     /// and the cluster need more.
     pub(crate) fn has(&self, envelope: &Envelope) -> bool {
         let Self { state, caller, .. } = self;
-        let may = |permission, scope: Option<&RoleScope>| {
-            scope.is_some_and(|scope| {
-                caller.may(state, permission, scope) && caller.may(state, caller.permission, scope)
-            })
-        };
-        let within = |subject| may(caller.permission, self.scope_of(subject));
-        let of_cluster = || may(Permission::ReadServer, Some(&RoleScope::Cluster));
-        let of_holder = |holder| caller.oversaw(state, Permission::ReadAccess, holder, envelope.id);
-        match (&envelope.event, envelope.event.subject()) {
-            (Event::RequestDecided { principal, verdict, .. }, _) => {
+        let has = |subject| self.has_subject(subject, envelope.id);
+        match &envelope.event {
+            Event::RequestDecided { principal, verdict, .. } => {
                 match (changed(verdict), principal_org(state, *principal)) {
-                    (Some(subject), _) => within(subject),
+                    (Some(subject), _) => has(subject),
                     (None, Some(org)) => {
                         *principal == caller.actor()
-                            || of_holder(*principal)
-                            || may(caller.permission, Some(&org))
+                            || caller.oversaw(state, Permission::ReadAccess, *principal, envelope.id)
+                            || self.may(caller.permission, Some(&org))
                     }
-                    (None, None) => of_cluster(),
+                    (None, None) => has(Subject::Cluster),
                 }
             }
-            (Event::Image(event), _) => {
-                may(caller.permission, event.repository(state).map(|it| it.scope()).as_ref())
+            Event::Image(event) => {
+                self.may(caller.permission, event.repository(state).map(|it| it.scope()).as_ref())
             }
-            (Event::Config(event), _) => within(Subject::Namespace(event.namespace())),
-            (_, Subject::Cluster | Subject::Node(_) | Subject::Member(_)) => of_cluster(),
-            (_, Subject::Token(id)) if principal_org(state, Actor::Token(id)).is_none() => of_cluster(),
-            (_, Subject::Token(id)) => of_holder(Actor::Token(id)),
-            (_, Subject::Person(id)) => of_holder(Actor::Person(id)),
+            Event::Config(event) => has(Subject::Namespace(event.namespace())),
+            event => has(event.subject()),
+        }
+    }
+
+    /// The same for an event of the activity index.
+    pub(crate) fn has_topic(&self, topic: &Topic, event: EventId) -> bool {
+        match topic {
+            Topic::Scope(scope) => self.may(self.caller.permission, Some(scope)),
+            Topic::Subject(subject) => self.has_subject(*subject, event),
+        }
+    }
+
+    fn has_subject(&self, subject: Subject, event: EventId) -> bool {
+        let Self { state, caller, .. } = self;
+        let of_cluster = || self.may(Permission::ReadServer, Some(&RoleScope::Cluster));
+        let of_holder = |holder| caller.oversaw(state, Permission::ReadAccess, holder, event);
+        match subject {
+            Subject::Cluster | Subject::Node(_) | Subject::Member(_) => of_cluster(),
+            Subject::Token(id) if principal_org(state, Actor::Token(id)).is_none() => of_cluster(),
+            Subject::Token(id) => of_holder(Actor::Token(id)),
+            Subject::Person(id) => of_holder(Actor::Person(id)),
             // The URL may contain a secret.
-            (_, Subject::Webhook(id)) => may(
+            Subject::Webhook(id) => self.may(
                 Permission::ReadAccess,
                 state.webhooks.owners.get(&id).and_then(|org| self.scopes.of(Subject::Org(*org))),
             ),
             // An old scheduled run.
-            (_, subject @ Subject::Instance(_)) if self.scope_of(subject).is_none() => of_cluster(),
-            (_, subject) => within(subject),
+            Subject::Instance(_) if self.scope_of(subject).is_none() => of_cluster(),
+            _ => self.may(caller.permission, self.scope_of(subject)),
         }
+    }
+
+    /// Whether the caller has this permission on a scope, and that of its operation.
+    fn may(&self, permission: Permission, scope: Option<&RoleScope>) -> bool {
+        let Self { state, caller, .. } = self;
+        scope.is_some_and(|scope| {
+            caller.may(state, permission, scope) && caller.may(state, caller.permission, scope)
+        })
     }
 
     /// Whether the caller may see the text of a visible event's verdict, which may name users and tokens.
@@ -232,6 +254,27 @@ impl Visibility {
     }
 }
 
+/// The name of who acted in a scope that the caller reads. Readers of an app or a namespace know who changed it, as from
+/// its releases. Elsewhere they know only the actors of their own orgs.
+pub(super) fn actor_name(
+    state: &Decided,
+    caller: &Caller,
+    actor: Actor,
+    scope: Option<&RoleScope>,
+) -> Option<String> {
+    let is_known = scope.is_some_and(|scope| !matches!(scope, RoleScope::Org(_)))
+        || match principal_org(state, actor) {
+            Some(org) => caller.reaches_into(state, &org) || caller.may(state, Permission::ReadAccess, &org),
+            None => caller.may(state, Permission::ReadServer, &RoleScope::Cluster),
+        };
+    match actor {
+        _ if !is_known => None,
+        Actor::System => None,
+        Actor::Node(id) => state.nodes.get(&id).map(|node| node.name.to_string()),
+        Actor::Token(_) | Actor::Person(_) => Some(name_of(state, actor)),
+    }
+}
+
 /// The environment or app that a request changed.
 fn changed(verdict: &Verdict) -> Option<Subject> {
     let Verdict::Executed(done) = verdict else { return None };
@@ -241,12 +284,11 @@ fn changed(verdict: &Verdict) -> Option<Subject> {
 fn row(visible: &Visibility, envelope: &Envelope) -> EventRow {
     let (kind, id) = subject(envelope.event.subject(), &visible.state.cluster);
     let mut data = data(&envelope.event);
-    if !visible.has_verdict(envelope)
-        && let Some(fields) = data.as_object_mut()
-    {
+    let (has_verdict, scope) = (visible.has_verdict(envelope), visible.scope_of(envelope.event.subject()));
+    if !has_verdict && let Some(fields) = data.as_object_mut() {
         fields.remove("verdict");
     }
-    let (app, env) = match visible.scope_of(envelope.event.subject()) {
+    let (app, env) = match scope {
         Some(RoleScope::App(_, app)) => (Some(app.clone()), None),
         Some(RoleScope::Env(_, app, env) | RoleScope::Preview(_, app, env)) => {
             (Some(app.clone()), Some(env.clone()))
@@ -262,6 +304,8 @@ fn row(visible: &Visibility, envelope: &Envelope) -> EventRow {
         version: envelope.event.version(),
         subject: Row { kind: kind.to_owned(), id, sequence: envelope.sequence },
         actor: envelope.actor.to_string(),
+        actor_name: actor_name(&visible.state, &visible.caller, envelope.actor, scope)
+            .filter(|_| has_verdict),
         request_id: envelope.request,
         epoch: envelope.epoch,
         cause: envelope.cause,
@@ -292,7 +336,7 @@ fn unsealed(fields: &mut serde_json::Value) {
 
 /// The fields of an event, with hashes as hex digits. The hash of a secret is removed, since guesses could be compared
 /// with it.
-fn data(event: &holdfast_domain::Event) -> serde_json::Value {
+pub(super) fn data(event: &holdfast_domain::Event) -> serde_json::Value {
     use serde_json::Value;
     // Events about configuration are a nested enum, and their hashes are not of secrets.
     let config = if let holdfast_domain::Event::Config(event) = event { Some(event) } else { None };

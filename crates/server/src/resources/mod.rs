@@ -1,10 +1,12 @@
 //! One module per resource of the API, with its handlers, and the table that says which handler answers which operation.
 
+mod activity;
 mod apply;
 mod apps;
 mod asks;
 mod audit;
 mod backups;
+mod catalog;
 pub(crate) mod certificates;
 mod channels;
 mod cluster;
@@ -30,6 +32,7 @@ mod registries;
 mod releases;
 mod requests;
 mod routes;
+mod search;
 mod secrets;
 mod sessions;
 mod system;
@@ -164,6 +167,8 @@ handlers! {
     VOLUME_COPY_OUT: custom(volumes::copy::out),
     VOLUME_COPY_IN: custom(volumes::copy::into),
     EVENTS: custom(events::events),
+    ACTIVITY: read(activity::list),
+    SEARCH: read(search::find),
     AUDIT: custom(audit::show),
     AUDIT_VERIFY: custom(audit::verify),
     CONFIG_WATCH: custom(config::watch::watch),

@@ -218,6 +218,7 @@ fn row(envelope: &Envelope) -> EventRow {
         version: event.version(),
         subject: Subject { kind, id: subject_id, sequence: *sequence },
         actor,
+        actor_name: None,
         request_id: *request,
         epoch: *epoch,
         cause: *cause,

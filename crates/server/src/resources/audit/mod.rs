@@ -11,7 +11,7 @@
 //!
 //! A cursor has the position in each source, so no line is missed or repeated, even if a server was unreachable.
 
-use super::events::Visibility;
+use super::events::{Visibility, actor_name};
 use crate::http::{
     ApiError, Caller, Http, Permission, Producer, Query, Result, Stopping, StreamPermit, Versioned, refused,
     scopes, streams,
@@ -93,6 +93,8 @@ struct Reader {
     http: Http,
     caller: Caller,
     filter: Filter,
+    /// Only the log around this event is searched.
+    event: Option<EventId>,
     cursor: Cursor,
     /// Begins so many rows before the end.
     last: Option<usize>,
@@ -120,11 +122,12 @@ pub(crate) async fn show(
         kind: query.kind,
         outcome: query.outcome,
         since: query.since,
-        request: None,
+        request: query.request,
     };
     let last = query.last.filter(|_| cursor.is_none()).map(|last| last.clamp(1, limits::PAGE_ROWS));
     let (cursor, journals) = (cursor.unwrap_or_default(), Vec::new());
-    let mut reader = Reader { http: http.clone(), caller, filter, cursor, last, journals };
+    let mut reader =
+        Reader { http: http.clone(), caller, filter, event: query.event, cursor, last, journals };
     if streams::wants_events(&headers) {
         let permit = http.streams.take(&http.core.state(), &caller)?;
         let stream = AuditStream { reader, ready: VecDeque::new(), answer: None, stopping, _permit: permit };
@@ -132,11 +135,14 @@ pub(crate) async fn show(
     }
     let as_of = http.core.state().head;
     let Merged { rows, more, earlier, .. } = reader.read_page(limit).await?;
-    let rows = rows.into_iter().map(|(_, row)| row).collect();
+    let rows: Vec<AuditRow> = rows.into_iter().map(|(_, row)| row).collect();
+    let state = http.core.state();
+    let name = |row: &AuditRow| Some((row.actor.clone(), actor_name(&state, &caller, actor(row)?, None)?));
+    let names = rows.iter().filter_map(name).collect();
     // The credential may have become invalid meanwhile.
     caller.still(&http)?;
     let cursor = reader.cursor.to_string();
-    let page = AuditPage { rows, cursor, more, earlier, journals: reader.journals };
+    let page = AuditPage { rows, cursor, more, earlier, journals: reader.journals, names };
     Ok(Versioned::new(as_of, page).into_response())
 }
 
@@ -149,6 +155,8 @@ impl Reader {
         let mut sources = vec![(None, log?)];
         self.journals.clear();
         for (state, page) in journals {
+            // The row of an event is in the log.
+            let page = page.filter(|_| self.event.is_none() || self.filter.request.is_some());
             sources.extend(page.map(|page| (Some(state.node), page)));
             self.journals.push(state);
         }
@@ -162,15 +170,24 @@ impl Reader {
     async fn log(&self, wanted: usize, last: Option<usize>) -> Result<JournalPage> {
         let (core, filter, cursor) =
             (self.http.core.clone(), self.filter.clone(), EventId::new(self.cursor.event));
-        let visible = Visibility::of(&self.http, self.caller).await?;
+        let (visible, event) = (Visibility::of(&self.http, self.caller).await?, self.event);
         let read = tokio::task::spawn_blocking(move || {
             let matches = |envelope: &Envelope, row: &_| {
                 visible.has(envelope) && visible.has_verdict(envelope) && filter.fits(row)
             };
             let head = visible.state.head;
-            match last {
-                Some(last) => last_of_log(&core, head, last, filter.since, matches),
-                None => of_log(&core, head, cursor, wanted, matches),
+            match (event, last) {
+                (Some(event), _) => {
+                    // The events of a request are adjacent.
+                    let (event, around) = (event.get(), limits::COMMAND_EVENTS as u64 + 1);
+                    let start = EventId::new(event.saturating_sub(around)).min(head).max(cursor);
+                    let end = EventId::new(event.saturating_add(around)).min(head);
+                    of_log(&core, end, start, wanted, |envelope, row| {
+                        (filter.request.is_some() || row.seq == event) && matches(envelope, row)
+                    })
+                }
+                (None, Some(last)) => last_of_log(&core, head, last, filter.since, matches),
+                (None, None) => of_log(&core, head, cursor, wanted, matches),
             }
         });
         let unreadable = |why: String| {
@@ -376,13 +393,17 @@ async fn query_journal(
 /// of the actor.
 fn is_visible(state: &Decided, caller: &Caller, row: &AuditRow) -> bool {
     let scope = scopes::of_path(&row.request.path);
-    // The id of a service principal is followed by its scopes.
-    let id = row.actor.split(' ').next().unwrap_or_default();
-    let actor = || id.parse().map(Actor::Token).or_else(|_| id.parse().map(Actor::Person)).ok();
     caller.may(state, Permission::ReadAccess, &scope)
         || scope == RoleScope::Cluster
-            && actor()
+            && actor(row)
                 .is_some_and(|actor| caller.oversaw(state, Permission::ReadAccess, actor, row.last_event))
+}
+
+/// The user or token of a row.
+fn actor(row: &AuditRow) -> Option<Actor> {
+    // The id of a service principal is followed by its scopes.
+    let id = row.actor.split(' ').next()?;
+    id.parse().map(Actor::Token).or_else(|_| id.parse().map(Actor::Person)).ok()
 }
 
 /// An open stream.

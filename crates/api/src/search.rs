@@ -1,0 +1,62 @@
+//! Search for resources by name, address or id.
+
+use holdfast_types::{Name, NamespacePath};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// A resource of any type, and where it is.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ResourceRef {
+    /// The type of an event's subject, or `run`, `channel`, `key` or `event`.
+    #[serde(rename = "type")]
+    pub kind: String,
+    /// Its id; the name of a key, the number of an event.
+    pub id: String,
+    /// What users call it.
+    pub name: String,
+    /// Its app.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub app: Option<Name>,
+    /// Its environment.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub env: Option<Name>,
+    /// Its namespace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<NamespacePath>,
+    /// Whether it no longer exists.
+    #[serde(default)]
+    pub deleted: bool,
+}
+
+/// What to search for in an org.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OrgSearchQuery {
+    /// Parts of a name or an address, a URL, at least six characters of an id, or the number of an event.
+    #[serde(default)]
+    pub q: String,
+    /// Only resources of this type.
+    #[serde(default, rename = "type", skip_serializing_if = "Option::is_none")]
+    pub kind: Option<String>,
+    /// At most this many of each type.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limit: Option<usize>,
+}
+
+/// The result of a search.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct SearchResults {
+    /// One group for each type with a match, that with the best match first.
+    pub groups: Vec<SearchGroup>,
+}
+
+/// The matches of one type.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct SearchGroup {
+    /// The type.
+    #[serde(rename = "type")]
+    pub kind: String,
+    /// The number of all matches.
+    pub total: u64,
+    /// The best of them, best first.
+    pub rows: Vec<ResourceRef>,
+}
