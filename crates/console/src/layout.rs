@@ -213,6 +213,15 @@ impl PageContext {
         pages.iter().filter(|(.., read)| holdfast_server::browser::may(&self.user.roles, read))
     }
 
+    /// Path, title and menu entry of each page that the user can see.
+    pub(crate) fn menu_pages(&self) -> Vec<(&'static str, &'static str, &'static str)> {
+        let mut all = Vec::new();
+        for (entry, pages) in &MENU {
+            all.extend(self.visible(pages).map(|(path, title, _)| (*path, *title, *entry)));
+        }
+        all
+    }
+
     /// The other pages of this page's entry in the menu.
     fn menu_tabs(&self) -> Markup {
         let current = self.menu_path();

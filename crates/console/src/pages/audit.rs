@@ -1,7 +1,8 @@
 //! The audit log: who attempted which change, and its outcome.
 
+use super::events::actor;
 use crate::{
-    components::{self, maybe_time, or_dash, table, time},
+    components::{self, Tone, badge, maybe_time, or_dash, table, time},
     layout::Refresh,
     page_context::{ApiResult, PageContext, PageUrl, query},
 };
@@ -9,15 +10,24 @@ use axum::response::Response;
 use holdfast_api::{
     AuditJournal, AuditPage, AuditRow, AuditType, Code, Outcome, Problem, routes, shell::quoted,
 };
-use holdfast_types::{DurationMs, Timestamp, limits};
+use holdfast_types::{DurationMs, EventId, RequestId, Timestamp, limits};
 use maud::{Markup, html};
 
 /// Rows on a page: each can have a whole request body.
 const ROWS: usize = 30;
 /// The value of `from` for the first page. Without `from` the page shows the newest rows, else those after a cursor.
 const BEGINNING: &str = "beginning";
-/// Query parameters that filter rows, which are also options of `holdfast audit`.
-const FILTERS: [&str; 4] = ["type", "outcome", "actor", "since"];
+/// Query parameters that filter rows. The first four are also options of `holdfast audit`.
+const FILTERS: [&str; 6] = ["type", "outcome", "actor", "since", "request", "event"];
+
+/// The page with the records of a request or an event.
+pub(super) fn url(request: Option<RequestId>, event: Option<EventId>) -> String {
+    let [request, event] = [request.map(|id| id.to_string()), event.map(|id| id.to_string())];
+    format!(
+        "/audit?{}",
+        query(&[("request", &request.unwrap_or_default()), ("event", &event.unwrap_or_default())])
+    )
+}
 
 /// `GET /audit`
 pub(crate) async fn show(page: PageContext) -> Response {
@@ -25,7 +35,8 @@ pub(crate) async fn show(page: PageContext) -> Response {
         Ok(query) => page.get(&routes::AUDIT, &[], &query).await,
         Err(problem) => Err(problem),
     };
-    let refresh = if page.url.param("from").is_empty() { Refresh::OnEventsAndTimer } else { Refresh::Never };
+    let is_live = ["from", "request", "event"].iter().all(|name| page.url.param(name).is_empty());
+    let refresh = if is_live { Refresh::OnEventsAndTimer } else { Refresh::Never };
     page.render("Audit log", refresh, content.map(|rows| render(&rows, &page.url, page.now)))
 }
 
@@ -55,8 +66,12 @@ fn api_query(url: &PageUrl, now: Timestamp) -> ApiResult<String> {
 }
 
 fn command(url: &PageUrl) -> String {
+    if let Some((_, id)) = filters(url).find(|(name, _)| *name == "request") {
+        return format!("holdfast requests show {}", quoted(&id));
+    }
     let rows = if url.param("from").is_empty() { format!("--limit {ROWS}") } else { "--all".to_owned() };
-    let filters = filters(url).map(|(name, value)| format!(" --{name} {}", quoted(&value)));
+    let filters = filters(url).filter(|(name, _)| *name != "event");
+    let filters = filters.map(|(name, value)| format!(" --{name} {}", quoted(&value)));
     format!("holdfast audit {rows}{}", filters.collect::<String>())
 }
 
@@ -72,10 +87,10 @@ fn render(page: &AuditPage, url: &PageUrl, now: Timestamp) -> Markup {
         (filter_form(url))
         (unreadable(&page.journals, now))
         (table("attempts", &format!("Requests, {order}"), "no match", rows, &[
-            ("Time", &|row: &AuditRow| time(row.at, now)),
-            ("Type", &|row| html! { (row.kind.as_str()) }),
+            ("Time", &|row: &AuditRow| components::exact_time(row.at, now)),
+            ("Type", &|row| badge(tone(row.kind), row.kind.as_str())),
             ("Outcome", &|row| html! { (components::outcome(row.outcome)) }),
-            ("Actor", &|row| html! { span .id { (row.actor) } }),
+            ("Actor", &|row| actor(&row.actor, page.names.get(&row.actor).map(String::as_str))),
             ("Action", &|row| html! {
                 (row.act.clone().unwrap_or_else(|| format!("{} {}", row.request.method, row.request.path)))
                 details { summary { "Details" } (details(row)) }
@@ -89,21 +104,29 @@ fn render(page: &AuditPage, url: &PageUrl, now: Timestamp) -> Markup {
                 a href=(url.with("from", BEGINNING)) { "Search all" }
             }
         }
-        nav aria-label="Pages of the audit log" {
-            ul {
-                li { a href=(url.with("from", BEGINNING)) { "Oldest" } }
-                @if page.more { li { a href=(url.with("from", &page.cursor)) { "Next page" } } }
-                li { a href=(url.with("from", "")) { "Newest" } }
-            }
+        nav .toolbar aria-label="Pages of the audit log" {
+            a .button href=(url.with("from", BEGINNING)) { "Oldest" }
+            @if page.more { a .button href=(url.with("from", &page.cursor)) { "Next page" } }
+            a .button href=(url.with("from", "")) { "Newest" }
         }
         (components::command(&command(url)))
         (table("journals", "Journals", "none", &page.journals, &[
-            ("Member", &|journal| html! { (journal.name) }),
+            ("Server", &|journal| html! { (journal.name) }),
             ("State", &|journal| html! { (journal.unread.as_deref().unwrap_or("ok")) }),
             ("Read", &|journal| maybe_time(journal.as_of, now, "never")),
             ("Last line", &|journal| or_dash(journal.last_line)),
         ]))
         p .note { "To check that no journal was changed: " code { "holdfast audit verify" } }
+    }
+}
+
+const fn tone(kind: AuditType) -> Tone {
+    match kind {
+        AuditType::Executed => Tone::Ok,
+        AuditType::Confirmed => Tone::Busy,
+        AuditType::Abandoned | AuditType::More => Tone::Idle,
+        AuditType::Refused => Tone::Warn,
+        AuditType::Denied | AuditType::Failed | AuditType::Lost => Tone::Bad,
     }
 }
 
@@ -113,7 +136,7 @@ fn filter_form(url: &PageUrl) -> Markup {
     let outcomes = outcomes.iter().map(|outcome| (outcome.to_string(), components::outcome(*outcome)));
     let choices = [("type", "Type", types.collect::<Vec<_>>()), ("outcome", "Outcome", outcomes.collect())];
     html! {
-        form .choose method="get" action="/audit" role="search" aria-label="Audit log" {
+        form .choose.card method="get" action="/audit" role="search" aria-label="Audit log" {
             @for (name, label, options) in choices {
                 p {
                     label for=(name) { (label) }
@@ -125,7 +148,7 @@ fn filter_form(url: &PageUrl) -> Markup {
                     }
                 }
             }
-            @for (name, label) in [("actor", "Actor"), ("since", "Maximum age, such as 2h")] {
+            @for (name, label) in [("actor", "Actor ID"), ("request", "Request ID"), ("since", "Maximum age, such as 2h")] {
                 p {
                     label for=(name) { (label) }
                     input id=(name) name=(name) value=(url.param(name)) spellcheck="false" autocomplete="off";
@@ -142,7 +165,7 @@ fn unreadable(journals: &[AuditJournal], now: Timestamp) -> Markup {
     html! {
         div #unread data-renewed {
             @for (journal, why) in unread {
-                section .problem {
+                section .notice.warn.problem {
                     p { strong { "The journal of " (journal.name) " could not be read: " } (why) }
                     p {
                         @match (journal.as_of, journal.last_line) {
@@ -171,6 +194,11 @@ fn details(row: &AuditRow) -> Markup {
     let request = &row.request;
     html! {
         dl {
+            dt { "Actor" }
+            dd {
+                @let id = row.actor.split(' ').next().unwrap_or_default();
+                a .id href={ "/audit?" (query(&[("actor", &id)])) } { (row.actor) }
+            }
             dt { "Source" } dd { (or_dash(row.source.as_ref())) }
             @if let Some(id) = request.id {
                 dt { "Request" } dd { a .id href={ "/requests?id=" (id) } { (id) } }

@@ -23,11 +23,12 @@ const EVENTS: u64 = 50;
 /// The path of [`live`].
 pub(crate) const LIVE: &str = "/live";
 
-/// `GET /events`, after an event or the newest.
+/// `GET /events`: the newest, or those after the event `from`. Links to an event have `after`, which puts it first.
 pub(crate) async fn show(page: PageContext) -> Response {
-    let after = page.url.param("after").parse::<u64>().ok();
-    let content = collect(&page, after).await.map(|(after, events)| render(&events, after, page.now));
-    let refresh = if after.is_none() { Refresh::OnEvents } else { Refresh::Never };
+    let [linked, from] = ["after", "from"].map(|name| page.url.param(name).parse::<u64>().ok());
+    let content = collect(&page, linked.or(from)).await;
+    let content = content.map(|(after, events)| render(&events, after, linked, page.now));
+    let refresh = if linked.or(from).is_none() { Refresh::OnEvents } else { Refresh::Never };
     page.render("Events", refresh, content)
 }
 
@@ -40,41 +41,65 @@ async fn collect(page: &PageContext, after: Option<u64>) -> ApiResult<(u64, Even
     Ok((after, events))
 }
 
-fn render(events: &EventPage, after: u64, now: Timestamp) -> Markup {
+/// `linked` is the event before the one that a link leads to.
+fn render(events: &EventPage, after: u64, linked: Option<u64>, now: Timestamp) -> Markup {
     let last = events.events.last().map_or(after, |event| event.id.get());
+    let mut rows: Vec<&EventRow> = events.events.iter().collect();
+    if linked.is_none() {
+        rows.reverse();
+    }
+    let columns: [Column<'_, EventRow>; 7] = [
+        ("Event", &|event| html! { (event.id) }),
+        ("Time", &|event| components::exact_time(event.at, now)),
+        ("Type", &|event| {
+            let is_linked = linked.is_some_and(|before| before.saturating_add(1) == event.id.get());
+            html! {
+                code { (event.kind) }
+                details open[is_linked] { summary { "Details" } (details(event)) }
+            }
+        }),
+        ("Subject", &|event| {
+            html! {
+                (event.subject.kind)
+                @if let Some(app) = &event.app { " in " (app) }
+                @if let Some(env) = &event.env { "/" (env) }
+            }
+        }),
+        ("Actor", &|event| actor(&event.actor, event.actor_name.as_deref())),
+        ("Request", &|event| event.request_id.map_or_else(|| or_dash(None::<u8>), super::requests::link)),
+        ("Cause", &|event| event.cause.map_or_else(|| or_dash(None::<u8>), event_link)),
+    ];
+    let caption = if linked.is_some() { "Events, oldest first" } else { "Events, newest first" };
     html! {
         h1 { "Events" }
-        (events_table("events", "Events, newest first", &events.events, now))
-        nav aria-label="Pages of events" {
-            ul {
-                @if after > 0 { li { a href={ "/events?after=" (after.saturating_sub(EVENTS)) } { "Older" } } }
-                @if EventId::new(last) < events.head { li { a href={ "/events?after=" (last) } { "Newer" } } }
-                li { a href="/events" { "Newest" } }
-            }
+        (table("events", caption, "none that you can see", rows, &columns))
+        nav .toolbar aria-label="Pages of events" {
+            @if after > 0 { a .button href={ "/events?from=" (after.saturating_sub(EVENTS)) } { "Older" } }
+            @if EventId::new(last) < events.head { a .button href={ "/events?from=" (last) } { "Newer" } }
+            a .button href="/events" { "Newest" }
         }
     }
 }
 
-/// Events, which are given from the oldest on.
-pub(crate) fn events_table(id: &str, caption: &str, events: &[EventRow], now: Timestamp) -> Markup {
-    let columns: [Column<'_, EventRow>; 7] = [
-        ("Event", &|event| html! { (event.id) }),
-        ("Time", &|event| components::time(event.at, now)),
-        ("Type", &|event| {
-            html! {
-                (event.kind)
-                details { summary { "Details" } (components::json_value("Data", &event.data)) }
-            }
-        }),
-        ("Subject", &|event| html! { (event.subject.kind) " " span .id { (event.subject.id) } }),
-        ("Actor", &|event| html! { span .id { (event.actor) } }),
-        ("Request", &|event| match &event.request_id {
-            Some(id) => html! { a .id href={ "/requests?id=" (id) } { (id) } },
-            None => or_dash(None::<u8>),
-        }),
-        ("Cause", &|event| event.cause.map_or_else(|| or_dash(None::<u8>), event_link)),
-    ];
-    table(id, caption, "none that you can see", events.iter().rev(), &columns)
+fn details(event: &EventRow) -> Markup {
+    html! {
+        dl {
+            dt { "Subject" } dd { span .id { (event.subject.id) } }
+            dt { "Actor" } dd { span .id { (event.actor) } }
+        }
+        (components::json_value("Data", &event.data))
+    }
+}
+
+/// An actor by its name, or by its id if the name is not known.
+pub(super) fn actor(id: &str, name: Option<&str>) -> Markup {
+    html! {
+        @match name {
+            Some(name) => span title=(id) { (name) },
+            None if id == "system" => span .quiet { "Holdfast" },
+            None => span .id { (id) },
+        }
+    }
 }
 
 /// `GET /live`: a line for each event that the user can see, and a heartbeat. The script of an open page then loads the
@@ -115,7 +140,7 @@ mod tests {
             "subject": { "type": "deploy", "id": "dep_1", "sequence": 1 }, "actor": "tok_<i>", "epoch": 1,
             "cause": 50, "data": { "<b>": { "reason": "<script>" } } }] }))
         .expect("a page");
-        let text = render(&page, 50, Timestamp::from_ms(2000)).into_string();
+        let text = render(&page, 50, None, Timestamp::from_ms(2000)).into_string();
         for part in ["tok_&lt;i&gt;", "&lt;b&gt;", "reason &lt;script&gt;", "after=49", "Older", "Newer"] {
             assert!(text.contains(part), "{part}: {text}");
         }

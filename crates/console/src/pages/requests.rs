@@ -1,15 +1,16 @@
 //! The outcome of a request.
 
+use super::audit;
 use crate::{
     actions::Action,
-    components::{command, event_link, time},
+    components::{Tone, badge, command, event_link, exact_time},
     forms::Forms,
     layout::Refresh,
     page_context::PageContext,
 };
 use axum::response::Response;
 use holdfast_api::{RequestState, RequestVerdict, routes};
-use holdfast_types::Timestamp;
+use holdfast_types::{RequestId, Timestamp};
 use maud::{Markup, html};
 
 pub(crate) static ACTIONS: &[Action] = &[Action::new("void", "Void this request", &routes::REQUEST_VOID)
@@ -25,6 +26,9 @@ pub(crate) async fn show(page: PageContext) -> Response {
         page.get(&routes::REQUEST, &[&id], "").await.map(|state| {
             html! {
                 (render(&state, page.now))
+                @if page.may(&routes::AUDIT) {
+                    p { a href=(audit::url(Some(state.request_id), state.event)) { "Audit records of this request" } }
+                }
                 @if state.state == RequestVerdict::NotSeen {
                     (Forms::default().hidden("id", &id).show(&page, ACTIONS))
                 }
@@ -35,9 +39,15 @@ pub(crate) async fn show(page: PageContext) -> Response {
     page.render("Requests", Refresh::OnEvents, content)
 }
 
+/// A link to a request, with the end of its id.
+pub(super) fn link(id: RequestId) -> Markup {
+    let text = id.to_string();
+    html! { a .id href={ "/requests?id=" (text) } title=(text) { "…" (&text[text.len() - 8..]) } }
+}
+
 fn search(id: &str) -> Markup {
     html! {
-        form method="get" action="/requests" role="search" aria-label="Requests" {
+        form .card method="get" action="/requests" role="search" aria-label="Requests" {
             p {
                 label for="request" { "Request ID" }
                 input #request name="id" value=(id) required spellcheck="false" autocomplete="off"
@@ -46,29 +56,31 @@ fn search(id: &str) -> Markup {
             }
             p #about-request .note {
                 "Look up whether a request was executed, for example if its response was lost. Backups, snapshots and \
-                 changes of the leader are not recorded as requests: see " a href="/cluster" { "Cluster" } "."
+                 changes of the leader are not recorded as requests: see " a href="/cluster" { "Servers" } "."
             }
         }
     }
 }
 
 fn render(state: &RequestState, now: Timestamp) -> Markup {
-    let verdict = match state.state {
-        RequestVerdict::Executed => "executed",
-        RequestVerdict::Refused => "refused: it had no effect",
-        RequestVerdict::Voided => "voided: it will never run",
-        RequestVerdict::Expired => "expired: it will not run now, and whether it ran is no longer known",
-        RequestVerdict::NotSeen => "not seen so far: it can still arrive",
+    let (tone, word, meaning) = match state.state {
+        RequestVerdict::Executed => (Tone::Ok, "executed", "It was executed once."),
+        RequestVerdict::Refused => (Tone::Bad, "refused", "It had no effect."),
+        RequestVerdict::Voided => (Tone::Idle, "voided", "It will never run."),
+        RequestVerdict::Expired => {
+            (Tone::Warn, "expired", "It will not run now, and whether it ran is no longer known.")
+        }
+        RequestVerdict::NotSeen => (Tone::Busy, "not seen so far", "It can still arrive."),
     };
     html! {
-        section #verdict data-renewed aria-labelledby="verdict-heading" {
+        section .card #verdict data-renewed aria-labelledby="verdict-heading" {
             h2 #verdict-heading { "Outcome" }
             dl {
                 dt { "Request" } dd { span .id { (state.request_id) } }
-                dt { "State" } dd { (verdict) }
+                dt { "State" } dd { (badge(tone, word)) " " (meaning) }
                 dt { "Final" } dd { @if state.is_final { "yes" } @else { "no" } }
                 @if let Some(event) = state.event { dt { "Event" } dd { (event_link(event)) } }
-                @if let Some(at) = state.at { dt { "Time" } dd { (time(at, now)) } }
+                @if let Some(at) = state.at { dt { "Time" } dd { (exact_time(at, now)) } }
                 @if let Some(code) = state.code { dt { "Code" } dd { code { (code) } } }
                 @if let Some(reason) = &state.reason { dt { "Reason" } dd { (reason) } }
             }

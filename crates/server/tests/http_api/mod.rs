@@ -10,6 +10,7 @@ mod certificates;
 mod config;
 mod config_rollouts;
 mod console;
+mod console_activity;
 mod events;
 mod exec;
 mod fake_oidc_provider;

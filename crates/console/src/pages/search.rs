@@ -1,0 +1,168 @@
+//! The results of the search field: resources, and pages of the console.
+
+use crate::{
+    layout::Refresh,
+    page_context::{PageContext, encoded, query},
+};
+use axum::response::Response;
+use holdfast_api::{ResourceRef, SearchGroup, SearchResults, routes};
+use holdfast_types::{RequestId, limits};
+use maud::{Markup, html};
+
+/// One link in the results.
+struct Hit {
+    url: String,
+    name: String,
+    /// Where it is.
+    location: String,
+    id: Option<String>,
+}
+
+/// The results of one type.
+struct Group {
+    kind: String,
+    total: u64,
+    hits: Vec<Hit>,
+}
+
+/// `GET /search`
+pub(crate) async fn show(page: PageContext) -> Response {
+    let (text, kind) = (page.url.param("q").trim().to_owned(), page.url.param("type"));
+    let limit = if kind.is_empty() { String::new() } else { limits::PAGE_ROWS.to_string() };
+    let query = query(&[("q", &text), ("type", &kind), ("limit", &limit)]);
+    let results = page.get(&routes::SEARCH, &[], &query).await;
+    page.render("Search", Refresh::Never, results.map(|results| render(&page, &text, results)))
+}
+
+fn render(page: &PageContext, text: &str, results: SearchResults) -> Markup {
+    let is_one_type = !page.url.param("type").is_empty();
+    let mut groups: Vec<Group> = results.groups.into_iter().map(|found| group(page, found)).collect();
+    if !is_one_type {
+        let hits = pages(page, text);
+        let is_best = hits.iter().any(|hit| hit.name.eq_ignore_ascii_case(text));
+        let index = if is_best { 0 } else { groups.len() };
+        groups.insert(index, Group { kind: "page".to_owned(), total: hits.len() as u64, hits });
+    }
+    groups.retain(|group| !group.hits.is_empty());
+    html! {
+        h1 { "Search" @if !text.is_empty() { span .quiet { " for " (text) } } }
+        @if is_one_type { p { a href=(page.url.with("type", "")) { "Results of all types" } } }
+        div #results {
+            @if groups.is_empty() {
+                p .card.none {
+                    @if !text.is_empty() { "No results. " }
+                    "Search for an app, a host name or URL, a host, a key, a volume, a user, a token, a page, or at \
+                     least six characters of an id."
+                }
+            }
+            @for (nth, group) in groups.iter().enumerate() {
+                section .card.hits id={ "results-" (group.kind) } {
+                    h2 { (heading(&group.kind)) " " span .quiet { (group.total) } }
+                    ul {
+                        @for (index, hit) in group.hits.iter().enumerate() {
+                            li { a href=(hit.url) autofocus[nth == 0 && index == 0] {
+                                strong { (hit.name) } " " span .quiet { (hit.location) }
+                                @if let Some(id) = &hit.id { " " span .id { (id) } }
+                            } }
+                        }
+                    }
+                    @let more = group.total.saturating_sub(group.hits.len() as u64);
+                    @if more > 0 && is_one_type {
+                        p .note { (more) " more. Type more of the name to find them." }
+                    } @else if more > 0 {
+                        p { a href=(page.url.with("type", &group.kind)) { (more) " more" } }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn group(page: &PageContext, SearchGroup { kind, total, rows }: SearchGroup) -> Group {
+    let has_id = ["instance", "run", "deploy", "release", "token", "change"].contains(&kind.as_str());
+    let hit = |row: ResourceRef| {
+        let location = match (&row.app, &row.env, &row.namespace) {
+            _ if ["environment", "namespace"].contains(&row.kind.as_str()) => String::new(),
+            (Some(app), Some(env), _) => format!("{app}/{env}"),
+            (_, _, Some(path)) => path.to_string(),
+            _ => String::new(),
+        };
+        Some(Hit { url: url(page, &row)?, name: row.name, location, id: has_id.then_some(row.id) })
+    };
+    Group { hits: rows.into_iter().filter_map(hit).collect(), kind, total }
+}
+
+fn heading(kind: &str) -> &str {
+    match kind {
+        "environment" => "Apps",
+        "route" => "Routes",
+        "node" => "Hosts",
+        "member" => "Servers",
+        "namespace" => "Namespaces",
+        "key" => "Configuration keys",
+        "volume" => "Volumes",
+        "person" => "Users",
+        "token" => "Tokens",
+        "change" => "Changes",
+        "instance" => "Instances",
+        "run" => "Runs",
+        "deploy" => "Deploys",
+        "release" => "Releases",
+        "event" => "Events",
+        "page" => "Pages",
+        other => other,
+    }
+}
+
+/// The pages whose title has the text, and those that look up a request by its id.
+fn pages(page: &PageContext, text: &str) -> Vec<Hit> {
+    let hit = |url: &str, name: &str, location: &str| Hit {
+        url: url.to_owned(),
+        name: name.to_owned(),
+        location: location.to_owned(),
+        id: None,
+    };
+    if let Ok(id) = text.parse::<RequestId>() {
+        let outcome = hit(&format!("/requests?id={id}"), "Outcome of this request", "");
+        let audit = hit(&super::audit::url(Some(id), None), "Audit records of this request", "");
+        return [outcome].into_iter().chain(page.may(&routes::AUDIT).then_some(audit)).collect();
+    }
+    let text = text.to_lowercase();
+    let fits = |title: &str| !text.is_empty() && title.to_lowercase().contains(&text);
+    let mut all = page.menu_pages();
+    all.extend(page.may(&routes::APPLY).then_some(("/new", "New app", "Overview")));
+    all.retain(|(_, title, entry)| fits(title) || fits(entry));
+    all.sort_by_key(|(_, title, _)| !fits(title));
+    all.into_iter()
+        .map(|(path, title, entry)| hit(path, title, if title == entry { "" } else { entry }))
+        .collect()
+}
+
+/// The page of a resource, if it has one.
+pub(super) fn url(page: &PageContext, resource: &ResourceRef) -> Option<String> {
+    let ResourceRef { kind, id, name, app, env, namespace, deleted } = resource;
+    let of_env = |below: &str| Some(format!("/apps/{}/{}{below}", app.as_ref()?, env.as_ref()?));
+    let of_namespace =
+        |below: &str| Some(format!("/config/{}{below}", encoded(namespace.as_ref()?.as_str())));
+    // A list begins after its cursor, so it begins with this row or shortly before it.
+    let list =
+        |path: &str, key: &str| Some(format!("{path}?cursor={}", key.get(..key.len().checked_sub(1)?)?));
+    match kind.as_str() {
+        _ if *deleted => None,
+        "environment" | "route" => of_env(""),
+        "secrets" => of_env("/settings"),
+        "release" => of_env("/deploys"),
+        "deploy" | "instance" | "run" | "volume" => of_env(&format!("/{kind}s/{id}")),
+        "namespace" => of_namespace(""),
+        "key" => of_namespace(&format!("/values/{}", encoded(name))),
+        "change" => Some(format!("/changes/{id}")),
+        "node" => Some(format!("/nodes/{name}")),
+        "member" => Some("/cluster".to_owned()),
+        "token" if page.may(&routes::TOKENS) => list("/tokens", id),
+        "token" => Some("/members".to_owned()),
+        "person" => list("/members", name),
+        "channel" => Some("/channels".to_owned()),
+        "event" => Some(format!("/events?after={}", id.parse::<u64>().ok()?.saturating_sub(1))),
+        _ => None,
+    }
+}

@@ -1,0 +1,142 @@
+//! Activity in words and search, in the console: what they show, and to whom.
+
+use crate::http_api::{
+    config::{create_namespace, set, set_typed, write},
+    console::Visitor,
+    test_server::*,
+};
+use holdfast_api::{ActivityQuery, Client, SecretsRequest, TokenRequest, TokenRole, routes};
+use holdfast_domain::NodeHealth;
+use holdfast_types::ValueKind;
+use serde_json::json;
+
+/// The secret of a token with a role on `shop/staging` only.
+async fn of_staging(api: &TestServer) -> String {
+    let on = vec!["env:main/shop/staging".parse().expect("a scope")];
+    let request = TokenRequest { on, ..token_request(TokenRole::Developer) };
+    api.write(routes::TOKEN_CREATE, &[], &request).await.expect("created").result.secret.expect("a secret")
+}
+
+/// Deploys [`shop`] to another environment, with this HTTP route or none.
+async fn deploy(api: &TestServer, env: &str, host: Option<&str>) {
+    let mut request = shop(IMAGE);
+    let route = |host| json!({ "mode": "http", "host": host, "process": "web", "port": "http" });
+    request.env = name(env);
+    request.manifest.routes = serde_json::from_value(json!(Vec::from_iter(host.map(route)))).expect("routes");
+    api.write(routes::APPLY, MAIN_ORG, &request).await.expect("applied");
+}
+
+/// All entries, read in pages of two.
+async fn sentences(client: &Client) -> Vec<String> {
+    let (mut query, mut all) = (ActivityQuery { limit: Some(2), ..ActivityQuery::default() }, Vec::new());
+    loop {
+        let page = client.read_with(routes::ACTIVITY, MAIN_ORG, &query).await.expect("a page");
+        for row in page.rows {
+            all.push(format!("{} {}", row.actor.as_deref().unwrap_or("Holdfast"), row.text));
+        }
+        let Some(next) = page.next else { return all };
+        query.cursor = Some(next.parse().expect("an event"));
+    }
+}
+
+#[tokio::test]
+async fn activity_has_one_sentence_per_request_within_scope() {
+    let api = TestServer::with_master_key().await;
+    let applied = api.apply(IMAGE).await;
+    api.place(ONE).await;
+    scale(&api.owner(), api.id(), 3).await.expect("scaled");
+    let secrets: SecretsRequest =
+        serde_json::from_value(json!({ "secrets": { "DSN": "hunter2" } })).expect("a request");
+    api.write(routes::SECRETS_SET, SHOP_PROD, &secrets).await.expect("set");
+    create_namespace(&api, "shared").await;
+    for edit in [set("db/pool", 20), set("db/pool", 40), set_typed("key", ValueKind::Secret, "hunter2")] {
+        write(&api, "shared", vec![edit]).await.expect("written");
+    }
+    api.set_health(TWO, NodeHealth::Offline).await;
+    deploy(&api, "staging", None).await;
+    let staging = of_staging(&api).await;
+    let expected = [
+        "owner deployed release 1",
+        "Holdfast lost contact with host two",
+        "owner published key (secret)",
+        "owner published db/pool 20 → 40",
+        "owner published db/pool = 20",
+        "owner created namespace shared",
+        "owner set the secret DSN",
+        "owner scaled web 2 → 3",
+        "owner deployed release 1",
+    ];
+    let all = sentences(&api.owner()).await;
+    assert!(all[0].ends_with(" token developer"), "{all:?}");
+    assert_eq!(all[1..], expected);
+    assert_eq!(sentences(&api.client(&staging)).await, ["owner deployed release 1"]);
+
+    let owner = Visitor::new(&api, OWNER).await;
+    let page = owner.page("/apps/shop/prod/activity").await;
+    let deploy =
+        format!("href=\"/apps/shop/prod/deploys/{}\">deployed", applied.result.deploy.expect("a deploy"));
+    assert!(page.contains(&deploy) && !page.contains("db/pool"), "{page}");
+    let audit = format!("/audit?request={}", applied.request_id);
+    let event = page.split(&format!("{audit}&amp;event=")).nth(1).and_then(|rest| rest.split('"').next());
+    let record = owner.page(&format!("{audit}&event={}", event.expect("a link to the record"))).await;
+    assert!(record.contains("deploying release 1") && record.contains(">owner</span>"), "{record}");
+    assert!(!record.contains("scaled web"), "{record}");
+    assert!(!owner.page("/activity").await.contains("hunter2"));
+    for (secret, count) in [(staging.as_str(), 1), (FOREIGN, 0)] {
+        let page = Visitor::new(&api, secret).await.page("/activity").await;
+        assert_eq!(page.matches("deployed release").count(), count, "{page}");
+        assert!(
+            ["shop/prod", "db/pool", "host two", "Audit record<"].iter().all(|it| !page.contains(it)),
+            "{page}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn search_finds_names_urls_and_ids_within_scope() {
+    let api = TestServer::with_shop().await;
+    let instance = api.place(ONE).await.to_string();
+    deploy(&api, "staging", None).await;
+    deploy(&api, "tenants", Some("*.tenants.test")).await;
+    create_namespace(&api, "shared").await;
+    let keys = (0..12).map(|nth| set(&format!("db/pool{nth}"), 1)).collect();
+    write(&api, "shared", keys).await.expect("written");
+    api.add_user("ann", TokenRole::Viewer).await;
+    let staging = of_staging(&api).await;
+    let owner = Visitor::new(&api, OWNER).await;
+    let others = [Visitor::new(&api, &staging).await, Visitor::new(&api, FOREIGN).await];
+    for (text, url) in [
+        ("PROD", "/apps/shop/prod".to_owned()),
+        ("https%3A%2F%2Fshop.test%2Fcart", "/apps/shop/prod".to_owned()),
+        ("acme.tenants.test", "/apps/shop/tenants".to_owned()),
+        ("two", "/nodes/two".to_owned()),
+        ("pool11", "/config/shared/values/db%2Fpool11".to_owned()),
+        ("ann", "/members?cursor=an".to_owned()),
+        (&instance[instance.len() - 6..], format!("/apps/shop/prod/instances/{instance}")),
+        ("1", "/events?after=0".to_owned()),
+    ] {
+        let path = format!("/search?q={text}");
+        let page = owner.page(&path).await;
+        let first = if text == "1" { "" } else { " autofocus" };
+        assert!(page.contains(&format!("href=\"{url}\"{first}")), "{text}: {page}");
+        for other in &others {
+            let page = other.page(&path).await;
+            assert!(!page.contains(&format!("href=\"{url}\"")), "{text}: {page}");
+        }
+    }
+    assert!(others[0].page("/search?q=shop").await.contains("href=\"/apps/shop/staging\" autofocus"));
+    assert!(owner.page("/search?q=audit+log").await.contains("href=\"/audit\" autofocus"));
+    assert!(owner.page("/search?q=pool").await.contains(">4 more<"));
+    assert_eq!(owner.page("/search?q=pool&type=key").await.matches("/values/db%2Fpool").count(), 12);
+}
+
+#[tokio::test]
+async fn quarantined_view_is_reported_instead_of_no_results() {
+    let api = TestServer::without_history().await;
+    let owner = Visitor::new(&api, OWNER).await;
+    for path in ["/activity", "/search?q=shop"] {
+        let answer = owner.get(path).await;
+        assert_eq!(answer.status(), 503, "{path}");
+        assert!(answer.text().await.expect("a page").contains("quarantined"), "{path}");
+    }
+}
