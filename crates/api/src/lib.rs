@@ -9,6 +9,7 @@
 //! - [`NodeClient`]: for agents and edges, with a node's credential.
 //! - [`pagination`]: pages of lists, and their columns on the command line and in the web console.
 
+mod activity;
 mod app_routes;
 mod apply;
 mod apps;
@@ -48,6 +49,7 @@ mod pushed_images;
 mod quotas;
 mod registries;
 mod requests;
+mod search;
 mod secrets;
 mod server_address;
 pub mod shell;
@@ -61,6 +63,7 @@ mod webhooks;
 mod write_outcome;
 
 pub use crate::pagination::{Page, PageQuery};
+pub use activity::{ActivityQuery, ActivityRow};
 pub use app_routes::{AppDomain, BackendRow, RouteGrant, RouteGrantWithdrawal, RouteRow};
 pub use apply::{
     ApplyRequest, Difference, EventSummary, PlanAnswer, PlanQuery, Receipt, ReleaseManifest, ResultBody,
@@ -111,7 +114,9 @@ pub use environments::{EnvRow, EnvStatus, Explanation, ExplanationLine, Placemen
 pub use events::{EventPage, EventRow, EventsQuery, Subject};
 pub use images::{ImageNeed, ImageRow, NodeImage, NodeImages, whole_mib};
 pub use instances::{InstanceRow, NodeInstances, PlacedInstance, percent};
-pub use logs::{LogLine, LogList, LogRow, LogSelect, LogStream, LogsAsk, LogsQuery, RemoteLogsAsk, log_lines};
+pub use logs::{
+    LogLine, LogList, LogRow, LogSelect, LogStream, LogsAsk, LogsQuery, RemoteLogsAsk, log_lines,
+};
 pub use microvms::{MicrovmsRequest, MicrovmsRow};
 pub use node_client::NodeClient;
 pub use nodes::{
@@ -127,6 +132,7 @@ pub use pushed_images::{IMAGE_COPY_TIMEOUT, PushedImageRow, PushedImages, UPLOAD
 pub use quotas::{QuotaRequest, QuotaRow};
 pub use registries::{NodeRegistry, NodeRegistryQuery, RegistryLoginRequest, RegistryRow};
 pub use requests::{RequestState, RequestVerdict};
+pub use search::{OrgSearchQuery, ResourceRef, SearchGroup, SearchResults};
 pub use secrets::{
     KeyRotated, NodeSecrets, NodeSecretsQuery, RevealRequest, SecretRow, SecretText, SecretsChange,
     SecretsInstance, SecretsRequest, SecretsRollbackRequest, SecretsStatus, SecretsVersionRow,

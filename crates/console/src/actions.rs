@@ -132,7 +132,8 @@ impl Action {
 
     /// Whether the form has input that is never shown again.
     pub(crate) fn has_secret(&self, form: &FormData) -> bool {
-        form.is_secret() || self.fields.iter().any(|field| matches!(field.kind, Kind::Password(_) | Kind::Secret))
+        form.is_secret()
+            || self.fields.iter().any(|field| matches!(field.kind, Kind::Password(_) | Kind::Secret))
     }
 
     /// The equivalent command for this input.
@@ -261,11 +262,7 @@ pub(crate) mod tests {
                 !action.note.is_empty()
                     && action.command.matches('{').count() == action.command.matches('}').count()
             );
-            assert!(
-                crate::layout::menu_title(action.menu_path()).is_some(),
-                "{}",
-                action.key
-            );
+            assert!(crate::layout::menu_title(action.menu_path()).is_some(), "{}", action.key);
         }
     }
 }

@@ -86,10 +86,12 @@ fn read_library(name: &str) -> Option<Bytes> {
 /// # Errors
 /// A notice for the page, if a library is missing.
 pub(crate) fn tags(assets: &[Asset]) -> Result<Markup, Markup> {
-    let missing = |asset: &Asset| html! {
-        p .notice.warn {
-            "This needs the library " code { (asset.name) } ", which is not on this server in the pinned version. The "
-            "package contains it. After a plain " code { "cargo build" } ", run " code { "make setup" } "."
+    let missing = |asset: &Asset| {
+        html! {
+            p .notice.warn {
+                "This needs the library " code { (asset.name) } ", which is not on this server in the pinned version. The "
+                "package contains it. After a plain " code { "cargo build" } ", run " code { "make setup" } "."
+            }
         }
     };
     let tag = |asset: &Asset| {
@@ -108,7 +110,8 @@ pub(crate) fn tags(assets: &[Asset]) -> Result<Markup, Markup> {
 pub(crate) async fn show(Path(name): Path<String>) -> Response {
     let (url, all) = (format!("/assets/{name}"), [&COMMON[..], &LOGS, &PLOTS, &TERMINAL]);
     let named = all.into_iter().flatten().filter(|asset| name.ends_with(asset.name));
-    let Some((asset, loaded)) = named.filter_map(|it| Some((it, it.load()?))).find(|(_, it)| it.url == url) else {
+    let Some((asset, loaded)) = named.filter_map(|it| Some((it, it.load()?))).find(|(_, it)| it.url == url)
+    else {
         return layout::secured((StatusCode::NOT_FOUND, "file not found").into_response());
     };
     let headers = [

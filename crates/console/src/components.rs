@@ -113,9 +113,9 @@ impl Tone {
             "failed" | "offline" | "revoked" | "expired" | "lost" | "node lost" | "damaged" | "rejected"
             | "refused" | "given up" => Self::Bad,
             "unknown" | "missed" | "suspected" | "expiring" | "missing" => Self::Warn,
-            "pending" | "allocated" | "preparing" | "booting" | "starting" | "running" | "started" | "rolling"
-            | "cutover" | "draining" | "creating" | "restoring" | "deleting" | "enrolled" | "requested"
-            | "validated" | "updating" | "waiting" | "in review" => Self::Busy,
+            "pending" | "allocated" | "preparing" | "booting" | "starting" | "running" | "started"
+            | "rolling" | "cutover" | "draining" | "creating" | "restoring" | "deleting" | "enrolled"
+            | "requested" | "validated" | "updating" | "waiting" | "in review" => Self::Busy,
             _ => Self::Idle,
         }
     }
@@ -149,7 +149,10 @@ pub(crate) fn meter(text: impl std::fmt::Display, part: u64, whole: u64) -> Mark
 }
 
 /// Links to the parts of something: URL, title, and whether it is the open one.
-pub(crate) fn tabs<'a>(label: &str, tabs: impl IntoIterator<Item = (impl AsRef<str>, &'a str, bool)>) -> Markup {
+pub(crate) fn tabs<'a>(
+    label: &str,
+    tabs: impl IntoIterator<Item = (impl AsRef<str>, &'a str, bool)>,
+) -> Markup {
     html! {
         nav .tabs aria-label=(label) {
             @for (url, title, is_open) in tabs { a href=(url.as_ref()) aria-current=[is_open.then_some("page")] { (title) } }
@@ -212,8 +215,10 @@ pub(crate) fn list<'a, T: Listed>(
     rows: impl IntoIterator<Item = &'a T>,
     now: Timestamp,
 ) -> Markup {
-    let cells: Vec<_> =
-        T::COLUMNS.iter().map(|(heading, value)| move |row: &T| cell(heading, &value(row, now), now)).collect();
+    let cells: Vec<_> = T::COLUMNS
+        .iter()
+        .map(|(heading, value)| move |row: &T| cell(heading, &value(row, now), now))
+        .collect();
     let columns: Vec<Column<'_, T>> =
         T::COLUMNS.iter().zip(&cells).map(|((heading, _), cell)| (*heading, cell as _)).collect();
     table(id, caption, T::EMPTY, rows, &columns)
@@ -237,11 +242,23 @@ fn cell(heading: &str, cell: &Cell, now: Timestamp) -> Markup {
 
 /// Differences between two manifests. With an id, the table is updated while the page is open.
 pub(crate) fn differences(id: &str, caption: &str, rows: &[Difference]) -> Markup {
-    table(id, caption, "no changes", rows, &[
-        ("Field", &|row: &Difference| html! { span .diff-path { (row.path) } }),
-        ("Before", &|row| html! { @if let Some(value) = &row.before { del .bad { (value) } } @else { (or_dash(None::<u8>)) } }),
-        ("After", &|row| html! { @if let Some(value) = &row.after { ins .ok { (value) } } @else { (or_dash(None::<u8>)) } }),
-    ])
+    table(
+        id,
+        caption,
+        "no changes",
+        rows,
+        &[
+            ("Field", &|row: &Difference| html! { span .diff-path { (row.path) } }),
+            (
+                "Before",
+                &|row| html! { @if let Some(value) = &row.before { del .bad { (value) } } @else { (or_dash(None::<u8>)) } },
+            ),
+            (
+                "After",
+                &|row| html! { @if let Some(value) = &row.after { ins .ok { (value) } } @else { (or_dash(None::<u8>)) } },
+            ),
+        ],
+    )
 }
 
 /// A link to an event in the list of events.

@@ -183,7 +183,11 @@ impl Forms {
     }
 
     /// A section with the forms of those actions that the user has access to, each folded.
-    pub(crate) fn show(&self, page: &PageContext, actions: impl IntoIterator<Item = &'static Action>) -> Markup {
+    pub(crate) fn show(
+        &self,
+        page: &PageContext,
+        actions: impl IntoIterator<Item = &'static Action>,
+    ) -> Markup {
         let actions: Vec<&'static Action> = actions.into_iter().collect();
         let is_read_only =
             !actions.is_empty() && !actions.iter().any(|action| may(&page.user.roles, &action.operation));
@@ -206,7 +210,11 @@ impl Forms {
     }
 
     /// The folded forms alone. In a `.toolbar`, each is a button that opens a panel.
-    pub(crate) fn folded(&self, page: &PageContext, actions: impl IntoIterator<Item = &'static Action>) -> Markup {
+    pub(crate) fn folded(
+        &self,
+        page: &PageContext,
+        actions: impl IntoIterator<Item = &'static Action>,
+    ) -> Markup {
         html! {
             @for action in actions.into_iter().filter(|action| self.is_available(page, action)) {
                 details .act open[page.entered(action).is_some() || page.url.param(OPEN) == action.key] {

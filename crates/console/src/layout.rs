@@ -19,32 +19,47 @@ type MenuPage = (&'static str, &'static str, Declared);
 /// The entries of the menu, each with its pages, which are tabs. An entry leads to the first that the user can see.
 static MENU: [(&str, &[MenuPage]); 6] = [
     ("Overview", &[("/", "Overview", routes::APPS.declared())]),
-    ("Resources", &[
-        ("/routes", "Routes", routes::ROUTES.declared()),
-        ("/certificates", "Certificates", routes::CERTIFICATES.declared()),
-        ("/volumes", "Volumes", routes::VOLUMES.declared()),
-        ("/apps", "Apps", routes::APPS.declared()),
-    ]),
-    ("Configuration", &[
-        ("/config", "Namespaces", routes::NAMESPACES.declared()),
-        ("/changes", "Changes", routes::CHANGES.declared()),
-    ]),
-    ("Hosts", &[
-        ("/nodes", "Hosts", routes::NODES.declared()),
-        ("/cluster", "Servers", routes::CLUSTER.declared()),
-        ("/views", "Views", routes::VIEWS.declared()),
-    ]),
-    ("Activity", &[
-        ("/activity", "Activity", routes::EVENTS.declared()),
-        ("/events", "Events", routes::EVENTS.declared()),
-        ("/audit", "Audit log", routes::AUDIT.declared()),
-        ("/requests", "Requests", routes::REQUEST.declared()),
-    ]),
-    ("Settings", &[
-        ("/members", "Users", routes::OWN_TOKENS.declared()),
-        ("/tokens", "Tokens", routes::TOKENS.declared()),
-        ("/channels", "Notifications", routes::CHANNELS.declared()),
-    ]),
+    (
+        "Resources",
+        &[
+            ("/routes", "Routes", routes::ROUTES.declared()),
+            ("/certificates", "Certificates", routes::CERTIFICATES.declared()),
+            ("/volumes", "Volumes", routes::VOLUMES.declared()),
+            ("/apps", "Apps", routes::APPS.declared()),
+        ],
+    ),
+    (
+        "Configuration",
+        &[
+            ("/config", "Namespaces", routes::NAMESPACES.declared()),
+            ("/changes", "Changes", routes::CHANGES.declared()),
+        ],
+    ),
+    (
+        "Hosts",
+        &[
+            ("/nodes", "Hosts", routes::NODES.declared()),
+            ("/cluster", "Servers", routes::CLUSTER.declared()),
+            ("/views", "Views", routes::VIEWS.declared()),
+        ],
+    ),
+    (
+        "Activity",
+        &[
+            ("/activity", "Activity", routes::EVENTS.declared()),
+            ("/events", "Events", routes::EVENTS.declared()),
+            ("/audit", "Audit log", routes::AUDIT.declared()),
+            ("/requests", "Requests", routes::REQUEST.declared()),
+        ],
+    ),
+    (
+        "Settings",
+        &[
+            ("/members", "Users", routes::OWN_TOKENS.declared()),
+            ("/tokens", "Tokens", routes::TOKENS.declared()),
+            ("/channels", "Notifications", routes::CHANNELS.declared()),
+        ],
+    ),
 ];
 
 /// The title of a page in the menu.
@@ -214,10 +229,20 @@ impl PageContext {
         pages.iter().filter(|(.., read)| holdfast_server::browser::may(&self.user.roles, read))
     }
 
+    /// Path, title and menu entry of each page that the user can see.
+    pub(crate) fn menu_pages(&self) -> Vec<(&'static str, &'static str, &'static str)> {
+        let mut all = Vec::new();
+        for (entry, pages) in &MENU {
+            all.extend(self.visible(pages).map(|(path, title, _)| (*path, *title, *entry)));
+        }
+        all
+    }
+
     /// The other pages of this page's entry in the menu.
     fn menu_tabs(&self) -> Markup {
         let current = self.menu_path();
-        let entry = MENU.iter().find(|(_, pages)| pages.len() > 1 && pages.iter().any(|(path, ..)| *path == current));
+        let entry =
+            MENU.iter().find(|(_, pages)| pages.len() > 1 && pages.iter().any(|(path, ..)| *path == current));
         html! {
             @if let Some((title, pages)) = entry {
                 (components::tabs(title, self.visible(pages).map(|(path, title, _)| (*path, *title, *path == current))))

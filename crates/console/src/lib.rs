@@ -50,7 +50,8 @@ struct Console {
 
 /// All pages, over the API that they call.
 pub fn router(http: Http, api: Router) -> Router {
-    let console = Console { http: http.clone(), api, pages: Router::new(), parsers: pages::new_app::parsers() };
+    let console =
+        Console { http: http.clone(), api, pages: Router::new(), parsers: pages::new_app::parsers() };
     let pages = pages::router().with_state(console.clone());
     let console = Router::new()
         .route("/login", get(login::show).post(login::submit))
@@ -59,7 +60,10 @@ pub fn router(http: Http, api: Router) -> Router {
         .route("/logout", post(login::logout))
         .route("/org", post(login::select_org))
         .route("/instances/{id}/log", get(pages::app::logs::show))
-        .route("/apps/{app}/{env}/shell/socket", get(pages::app::terminal::connect).post(pages::app::terminal::refusal))
+        .route(
+            "/apps/{app}/{env}/shell/socket",
+            get(pages::app::terminal::connect).post(pages::app::terminal::refusal),
+        )
         .route("/do/{action}", get(submit::reloaded).post(submit::submit))
         .route(pages::events::LIVE, get(pages::events::live))
         .merge(pages::router())

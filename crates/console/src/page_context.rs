@@ -209,7 +209,8 @@ impl PageContext {
     /// # Errors
     /// A notice to show instead of what needs them, if a library is missing.
     pub(crate) fn include(&self, assets: &[Asset]) -> Result<(), Markup> {
-        let (tags, mut included) = (assets::tags(assets)?, self.included.lock().unwrap_or_else(PoisonError::into_inner));
+        let (tags, mut included) =
+            (assets::tags(assets)?, self.included.lock().unwrap_or_else(PoisonError::into_inner));
         if !included.0.contains(&tags.0) {
             included.0.push_str(&tags.0);
         }

@@ -7,7 +7,7 @@ use super::{
 use crate::{
     event::{Actor, Envelope, Event, Subject},
     state::DeployState,
-    view::{Fault, Mark, SubjectScopes, View, missing},
+    view::{ActivityIndex, Fault, Mark, SubjectScopes, View, missing},
 };
 use holdfast_types::{DeployId, EnvId, InstanceId, ReleaseId, Timestamp};
 use imbl::OrdMap;
@@ -59,6 +59,8 @@ pub struct DeployHistory {
     pub scopes: SubjectScopes,
     /// The instances that are not collected yet, for the deploy that drains them.
     pub(super) placed: OrdMap<InstanceId, Arc<Placed>>,
+    /// What users and Holdfast did, everywhere.
+    pub activity: ActivityIndex,
 }
 
 impl View for DeployHistory {
@@ -69,6 +71,7 @@ impl View for DeployHistory {
         if let Subject::Instance(instance) = envelope.event.subject() {
             self.follow_instance(envelope, instance);
         }
+        self.activity.apply(envelope, &self.scopes);
         let (id, state) = match &envelope.event {
             Event::DeployStarted { .. } => {
                 self.start(envelope);

@@ -115,7 +115,8 @@ impl AppPage {
         let (page, [app, env]) = (&self.page, self.names());
         let title = format!("{tab} · {app}/{env}");
         let tabs = TABS.iter().filter(|(.., read)| holdfast_server::browser::may(&page.user.roles, read));
-        let tabs = components::tabs("App", tabs.map(|(path, title, _)| (self.url(path), *title, *title == tab)));
+        let tabs =
+            components::tabs("App", tabs.map(|(path, title, _)| (self.url(path), *title, *title == tab)));
         let whole = html! {
             (self.header()) (tabs)
             @match &content { Ok(content) => (content), Err(problem) => (page.problem(problem)) }
