@@ -9,7 +9,7 @@ CARGO ?= cargo
 SEEDS ?= 2000
 ROOT := $(if $(filter 0,$(shell id -u)),,sudo -E)
 
-.PHONY: help setup build laptop demo check test test-kvm test-long verify fix package package-test bench upgrade-test sim fuzz contract
+.PHONY: help setup build laptop demo check test test-kvm test-long verify fix package package-test bench pictures upgrade-test sim fuzz contract
 
 help: ## what there is
 	@grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9-]+):.*## (.*)/  make \1\t\2/' | expand -t 21
@@ -64,6 +64,10 @@ fix: ## format, and apply what the lints can repair
 bench: setup ## measure the program of `make package`, or HOLDFAST_PROGRAM=path; writes target/bench/*.json and prints a table
 	@scripts/setup.sh long
 	scripts/bench.sh
+
+pictures: setup ## make the pictures of docs/images; PICTURES_DIR=path: also every page, wide and narrow, light and dark, with 0, 3 and 300 apps (ONLY=text)
+	@scripts/setup.sh pictures
+	UPDATE_IMAGES=1 scripts/test.sh long --run-ignored all -E 'package(holdfast) & test(/^browser::(config|deletions|oidc_login|pictures|promotion)::/)' $(ONLY)
 
 upgrade-test: setup build ## upgrade running clusters from the program of commit BASE=revision, while clients write
 	$(ROOT) scripts/upgrade-test.sh $(BASE)

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Installs the packages that the tests drive, if any is missing, and checks the Rust toolchain. Says what it does; asks
 # nothing. With `demo [stack] [microvm]`: only those of that demo; `package`: those that the Debian packages are made
-# with; `check`: for a user without root; `long`: also those of the long runs and benchmarks.
+# with; `check`: for a user without root; `long`: also those of the long runs and benchmarks; `pictures`: also
+# the console's font.
 set -euo pipefail
 
 purpose=${1:-tests}
@@ -22,6 +23,7 @@ if [ "$purpose" = long ]; then
     packages+=(adminer php-fpm php-mysql node-express node-redis podman-compose iptables containernetworking-plugins
         golang-github-containernetworking-plugin-dnsname)
 fi
+[ "$purpose" != pictures ] || packages+=(fonts-inter)
 # MicroVMs: what scripts/microvm.sh builds the guest with, and what runs it.
 guest=(lz4 cpio binutils erofs-utils e2fsck-static tini)
 if [ "$(uname -m)" != x86_64 ]; then

@@ -3,9 +3,10 @@
 //! A client crate would add another HTTP stack, for a dozen calls with one JSON body each.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use holdfast_testkit::{Process, alive, image::run, wait_for};
+use holdfast_testkit::{Process, alive, image::run, net::Host, wait_for};
 use serde_json::{Value, json};
 use std::{
+    cell::Cell,
     io::{self, Read, Write},
     net::TcpStream,
     path::Path,
@@ -18,6 +19,18 @@ use std::{
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 /// How long one call of the driver may take.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// The key Enter, in a text to type.
+pub const ENTER: char = '\u{E007}';
+/// The width of a laptop, in pixels.
+pub const WIDE: u32 = 1280;
+/// The width of a phone, in pixels.
+pub const NARROW: u32 = 375;
+/// The height of both, in pixels.
+const HEIGHT: u32 = 800;
+/// Where a picture in the documents is cut, in pixels.
+const DOCUMENT_HEIGHT_MAX: u64 = 1800;
+/// The root of the repository.
+pub const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 /// The key under which WebDriver names an element.
 const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
 
@@ -49,6 +62,15 @@ impl Launcher {
         let connect = |port| TcpStream::connect(("127.0.0.1", port));
         Self { configure: Box::new(|_| {}), connect: Arc::new(connect) }
     }
+
+    /// In the network namespace of a host.
+    pub fn on(host: &Host) -> Self {
+        let (host, other) = (host.clone(), host.clone());
+        Self {
+            configure: Box::new(move |command| host.run_here(command)),
+            connect: Arc::new(move |port| other.inside(|| TcpStream::connect(("127.0.0.1", port)))),
+        }
+    }
 }
 
 /// A browser with an empty profile. It exits when dropped.
@@ -56,6 +78,7 @@ pub struct Browser {
     port: u16,
     connect: Arc<dyn Fn(u16) -> io::Result<TcpStream>>,
     session: String,
+    clicks: Cell<u32>,
     /// Stopped after the session ends, and before the profile is removed.
     driver: Option<Process>,
     _profile: tempfile::TempDir,
@@ -88,6 +111,7 @@ impl Browser {
             port,
             connect: launcher.connect.clone(),
             session: String::new(),
+            clicks: Cell::new(0),
             driver: None,
             _profile: profile,
         };
@@ -101,6 +125,7 @@ impl Browser {
         let wanted = json!({ "capabilities": { "alwaysMatch": {
             "browserName": name,
             "goog:chromeOptions": { "binary": binary, "args": args },
+            "goog:loggingPrefs": { "browser": "SEVERE" },
         } } });
         let response = browser.request("POST", "/session", Some(&wanted)).expect("a browser");
         browser.session = response["sessionId"].as_str().expect("a session").to_owned();
@@ -159,6 +184,11 @@ impl Browser {
         self.command("GET", "/url", &Value::Null).as_str().expect("text").to_owned()
     }
 
+    /// The URL of the console with the prefix of the session. Its pages load without a detour to the login.
+    pub fn session_url(&self) -> String {
+        self.script("return location.origin + localStorage.prefix").as_str().expect("text").to_owned()
+    }
+
     /// The cookies for the current page's host.
     pub fn cookies(&self) -> Value {
         self.command("GET", "/cookie", &Value::Null)
@@ -202,6 +232,12 @@ impl Browser {
 
     pub fn click(&self, css: &str) {
         self.with(css, "POST", "click", &json!({}));
+        self.clicks.set(self.clicks.get() + 1);
+    }
+
+    /// The number of clicks so far.
+    pub fn clicks(&self) -> u32 {
+        self.clicks.get()
     }
 
     pub fn type_in(&self, css: &str, text: &str) {
@@ -243,6 +279,26 @@ impl Browser {
         self.wait_until(text, || self.page_text().contains(text));
     }
 
+    /// Waits until a script returns true.
+    pub fn wait_script(&self, what: &str, script: &str) {
+        let body = json!({ "script": script, "args": [] });
+        // A script fails while another page loads.
+        let holds =
+            || self.try_command("POST", "/execute/sync", Some(&body)).is_ok_and(|result| result == true);
+        self.wait_until(what, holds);
+    }
+
+    /// Waits until a visible element has this text, in any case.
+    pub fn wait_in(&self, css: &str, text: &str) {
+        let script = format!(
+            "return [...document.querySelectorAll({})]
+               .some((it) => it.checkVisibility() && it.innerText.toLowerCase().includes({}))",
+            json!(css),
+            json!(text.to_lowercase())
+        );
+        self.wait_script(&format!("{text:?} in {css}"), &script);
+    }
+
     /// Waits until the banner about the connection shows this text.
     pub fn wait_banner(&self, text: &str) {
         self.wait_until(text, || self.text("#lost").contains(text));
@@ -251,15 +307,36 @@ impl Browser {
     /// Asserts that axe-core finds no violations of WCAG 2.2 AA or its best practices.
     #[track_caller]
     pub fn assert_accessible(&self, what: &str) {
-        let axe = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/tools/axe.min.js");
-        self.script(&std::fs::read_to_string(axe).expect("target/tools/axe.min.js: make setup fetches it"));
+        let violations = self.violations();
+        assert!(violations.is_empty(), "axe-core on {what}: {:#}", json!(violations));
+    }
+
+    /// The rules of axe-core that the page violates, each with its elements.
+    pub fn violations(&self) -> Vec<Value> {
+        if self.script("return !window.axe") == true {
+            let axe = std::fs::read_to_string(format!("{ROOT}/target/tools/axe.min.js"));
+            self.script(&axe.expect("target/tools/axe.min.js: make setup fetches it"));
+        }
         let violations = self.script_async(
             "const done = arguments[arguments.length - 1];
-             axe.run(document).then(
+             axe.run(document, { resultTypes: ['violations'] }).then(
                (all) => done(all.violations.map((one) => [one.id, one.nodes.map((node) => node.html + ' ' + node.failureSummary)])),
                (error) => done([String(error)]));",
         );
-        assert_eq!(violations, json!([]), "axe-core on {what}: {violations:#}");
+        violations.as_array().expect("a list").clone()
+    }
+
+    /// The errors of scripts and violations of the content security policy since the last call.
+    pub fn errors(&self) -> Vec<String> {
+        let log = self.command("POST", "/se/log", &json!({ "type": "browser" }));
+        // Refused forms and closed streams are errors of the network.
+        let errors = log.as_array().expect("a list").iter().filter(|entry| entry["source"] != "network");
+        errors.map(|entry| entry["message"].to_string()).collect()
+    }
+
+    pub fn scrolls_sideways(&self) -> bool {
+        self.script("const page = document.documentElement; return page.scrollWidth > page.clientWidth")
+            == true
     }
 
     /// Runs a script in the page, and returns its result.
@@ -279,8 +356,13 @@ impl Browser {
         self.command("POST", "/actions", &keys);
     }
 
-    fn devtools(&self, name: &str, params: &Value) {
-        self.command("POST", "/goog/cdp/execute", &json!({ "cmd": name, "params": params }));
+    /// Types a line into the focused element, and presses Enter.
+    pub fn enter(&self, line: &str) {
+        line.chars().chain([ENTER]).for_each(|key| self.press(&key.to_string()));
+    }
+
+    fn devtools(&self, name: &str, params: &Value) -> Value {
+        self.command("POST", "/goog/cdp/execute", &json!({ "cmd": name, "params": params }))
     }
 
     /// Clicks a download link or button. Returns the file name.
@@ -307,22 +389,37 @@ impl Browser {
         self.devtools("Emulation.setEmulatedMedia", &features);
     }
 
-    /// Saves up to 1,800 pixels of the page to `docs/images`, if `UPDATE_IMAGES` is set.
+    /// Emulates a screen of this width, and waits until scripts have adapted the page.
+    pub fn set_width(&self, width: u32) {
+        let screen = json!({ "width": width, "height": HEIGHT, "deviceScaleFactor": 1, "mobile": false });
+        self.devtools("Emulation.setDeviceMetricsOverride", &screen);
+        self.script_async(
+            "const after = (frames) => (frames ? requestAnimationFrame(() => after(frames - 1)) : arguments[0]()); after(3)",
+        );
+    }
+
+    /// Saves the whole page as a PNG, down to `height_max` pixels.
+    pub fn save_picture(&self, path: &Path, height_max: u64) {
+        let size = self.script("scrollTo(0, 0); return [innerWidth, document.documentElement.scrollHeight]");
+        let height = size[1].as_u64().expect("a number").min(height_max);
+        let clip = json!({ "x": 0, "y": 0, "width": size[0], "height": height, "scale": 1 });
+        let shot =
+            self.devtools("Page.captureScreenshot", &json!({ "clip": clip, "captureBeyondViewport": true }));
+        let bytes = STANDARD.decode(shot["data"].as_str().expect("text")).expect("base64");
+        std::fs::write(path, bytes).expect("written");
+    }
+
+    /// Saves the page to `docs/images`.
+    pub fn save_for_documents(&self, name: &str) {
+        self.save_picture(&Path::new(ROOT).join("docs/images").join(name), DOCUMENT_HEIGHT_MAX);
+    }
+
+    /// Saves the wide page to `docs/images`, if `UPDATE_IMAGES` is set.
     pub fn screenshot(&self, name: &str) {
-        if std::env::var_os("UPDATE_IMAGES").is_none() {
-            return;
+        if std::env::var_os("UPDATE_IMAGES").is_some() {
+            self.set_width(WIDE);
+            self.save_for_documents(name);
         }
-        let window = self.command("GET", "/window/rect", &Value::Null);
-        let total = self.script("return document.documentElement.scrollHeight").as_u64().expect("a number");
-        let shown = self.script("return window.innerHeight").as_u64().expect("a number");
-        let height = window["height"].as_u64().expect("a number");
-        let tall = (height + total.saturating_sub(shown)).min(1800);
-        self.command("POST", "/window/rect", &json!({ "width": window["width"], "height": tall }));
-        let shot = self.command("GET", "/screenshot", &Value::Null);
-        self.command("POST", "/window/rect", &json!({ "width": window["width"], "height": height }));
-        let bytes = STANDARD.decode(shot.as_str().expect("text")).expect("base64");
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/images");
-        std::fs::write(folder.join(name), bytes).expect("written");
     }
 
     /// Opens a new tab and switches to it. Returns the handle of the previous one.

@@ -1,8 +1,13 @@
 //! The platform that the tests of the console run against.
 
-use crate::browser::driver::{Browser, Launcher};
+use crate::browser::driver::{Browser, Launcher, TIMEOUT};
 use holdfast_testkit::{Cli, Platform, program};
-use std::{fs, path::Path};
+use std::{
+    fs,
+    io::{Read as _, Write as _},
+    net::{Ipv4Addr, TcpStream},
+    path::Path,
+};
 
 pub const PASSWORD: &str = "correct horse battery";
 
@@ -58,6 +63,16 @@ impl Console {
         browser.wait_text("Log out");
         browser
     }
+}
+
+/// The whole response of an edge to a plain `GET`.
+pub fn http_get(edge: (Ipv4Addr, u16), host: &str, path: &str) -> Option<String> {
+    let (mut stream, mut response) = (TcpStream::connect(edge).ok()?, String::new());
+    stream.set_read_timeout(Some(TIMEOUT)).ok()?;
+    let request = format!("GET {path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).ok()?;
+    stream.read_to_string(&mut response).ok()?;
+    Some(response)
 }
 
 /// The token in a saved context.

@@ -2,17 +2,18 @@
 //! confirmation.
 //!
 //! Needs root, `chromium`, `chromium-driver`, `target/tools/axe.min.js` and `target/tools/provider`; `make
-//! setup` installs the tools. `UPDATE_IMAGES=1` saves screenshots to `docs/images`.
+//! setup` installs the tools. `make pictures` saves screenshots to `docs/images`.
 
 pub mod driver;
 mod fixture;
 
 mod change_workflow;
+mod clicks;
 mod config;
 mod deletions;
-mod deploys;
 mod navigation;
 mod oidc_login;
+mod pictures;
 mod promotion;
 mod readme;
 mod same_host;

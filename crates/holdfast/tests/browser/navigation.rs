@@ -7,7 +7,8 @@ use crate::browser::{
 use holdfast_testkit::{Role, wait_for};
 use std::time::{Duration, Instant};
 
-const PAGES: [&str; 15] = [
+/// The pages of the menu.
+pub const PAGES: [&str; 17] = [
     "/",
     "/apps",
     "/config",
@@ -17,12 +18,14 @@ const PAGES: [&str; 15] = [
     "/volumes",
     "/nodes",
     "/cluster",
+    "/activity",
     "/events",
     "/audit",
     "/requests",
     "/views",
     "/members",
     "/tokens",
+    "/channels",
 ];
 
 #[test]

@@ -3,17 +3,13 @@
 
 use crate::browser::driver::{Browser, Launcher};
 use holdfast_testkit::cluster::{Cluster, NAMES};
-use std::{net::TcpStream, sync::Arc, time::Duration};
+use std::time::Duration;
 
 const URL: &str = "http://127.0.0.1:7070";
 
 /// A browser on the machine of the second member, logged in as the owner.
 fn log_in(cluster: &Cluster) -> Browser {
-    let (host, other) = (cluster.host(1).clone(), cluster.host(1).clone());
-    let browser = Browser::start(&Launcher {
-        configure: Box::new(move |command| host.run_here(command)),
-        connect: Arc::new(move |port| other.inside(|| TcpStream::connect(("127.0.0.1", port)))),
-    });
+    let browser = Browser::start(&Launcher::on(cluster.host(1)));
     browser.log_in(URL, cluster.token());
     browser
 }
@@ -74,6 +70,7 @@ fn promotion_explain_cancel_confirm_and_stale_rejection() {
         browser.set_color_scheme(scheme);
         browser.go(&format!("{URL}/cluster"));
         browser.assert_accessible(&format!("the cluster ({scheme})"));
+        browser.screenshot(&format!("cluster-{scheme}.png"));
     }
 }
 

@@ -1,13 +1,11 @@
 //! The first commands of the README, as they are written there.
 
 use crate::{
-    browser::driver::{Browser, Launcher, TIMEOUT},
+    browser::driver::{Browser, Launcher, ROOT, TIMEOUT},
     support::{PROGRAM, copy_dir, isolated, run, temp_dir},
 };
 use holdfast_testkit::{Builder, Process, Registry, clear_host};
 use std::{env, fs, path::Path};
-
-const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
 /// A directory whose instances end with it.
 struct Machine(tempfile::TempDir);
