@@ -22,7 +22,7 @@ pub(crate) async fn views(page: PageContext) -> Response {
         let forms = Forms::default().choices("name", views.rows.iter().map(|view| (&view.name, &view.name)));
         html! {
             h1 { "Views" }
-            p .quiet { "Views are derived from the log. Equal content has the same fingerprint on every server." }
+            p .quiet { "Views are derived from the log. Equal content has the same fingerprint on all servers of one version." }
             (list("views", "Views of this server", &views.rows, page.now))
             p .note { "To compare them with rebuilt ones on every server: " code { "holdfast views verify" } }
             (forms.show(&page, ACTIONS))

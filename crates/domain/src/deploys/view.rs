@@ -14,6 +14,9 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
+/// The newest deploys of an environment, which keep their timelines.
+const TIMELINES_KEPT: usize = 50;
+
 /// One step of a deploy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeployStep {
@@ -110,6 +113,13 @@ impl DeployHistory {
         let made =
             DeployRow { env, release, kind, by, state, deadline, attempts, failure: None, steps, timeline };
         self.deploys.insert(deploy, Arc::new(made));
-        self.envs.entry(env).or_default().push(deploy);
+        let all = self.envs.entry(env).or_default();
+        all.push(deploy);
+        if let Some(old) = all.iter().rev().nth(TIMELINES_KEPT)
+            && let Some(old) = self.deploys.get_mut(old)
+            && !old.timeline.bars.is_empty()
+        {
+            Arc::make_mut(old).timeline = Timeline { bars: Vec::new(), is_partial: true };
+        }
     }
 }

@@ -125,6 +125,23 @@ fn a_gap_quarantines_every_view_instead_of_being_skipped() {
 }
 
 #[test]
+fn only_the_newest_deploys_keep_their_timelines() {
+    let (log, mut history) = (log(), view::DeployHistory::default());
+    log.iter().for_each(|envelope| history.apply(envelope).expect("it fits"));
+    let first = *history.deploys.keys().next().expect("a deploy");
+    let mut again =
+        log.iter().find(|it| matches!(it.event, Event::DeployStarted { .. })).expect("its start").clone();
+    for later in 1..=50 {
+        assert!(!history.deploys[&first].timeline.bars.is_empty(), "{later}");
+        if let Event::DeployStarted { deploy, .. } = &mut again.event {
+            *deploy = DeployId::from_u128(u128::MAX - later);
+        }
+        history.apply(&again).expect("it fits");
+    }
+    assert_eq!(history.deploys[&first].timeline, view::Timeline { bars: Vec::new(), is_partial: true });
+}
+
+#[test]
 fn fingerprints_differ_by_rows_and_checkpoint() {
     let log = log();
     for name in view::NAMES {

@@ -74,6 +74,9 @@ pub(super) async fn read(app: &AppPage, deploy: DeployId) -> ApiResult<DeployTim
 
 /// The bars with their axis and legend.
 pub(super) fn render(app: &AppPage, timeline: &DeployTimeline) -> Markup {
+    if timeline.bars.is_empty() && timeline.is_partial {
+        return html! { p .none { "Only the last 50 deploys keep their timelines. The steps of this one are in the events." } };
+    }
     if timeline.bars.is_empty() {
         return html! { p .none { "No instance has been started or stopped by this deploy." } };
     }
