@@ -57,11 +57,12 @@
 
   addEventListener("click", (event) => {
     const a = event.target.closest('a[href^="/"]');
-    if (!a || PREFIX.test(a.pathname)) return;
+    // Attributes, because a link in SVG has other properties.
+    const path = a?.getAttribute("href");
+    if (!a || PREFIX.test(path)) return;
     if (a.closest("#providers")) startLogin();
     // A new tab finds the token by itself.
-    if (a.target || event.ctrlKey || event.metaKey || event.shiftKey) return;
-    const path = a.getAttribute("href");
+    if (a.getAttribute("target") || event.ctrlKey || event.metaKey || event.shiftKey) return;
     a.setAttribute("href", inSession(path));
     setTimeout(() => a.setAttribute("href", path));
   });
@@ -164,8 +165,10 @@
   };
 
   // Forms have new request ids each time, and ages are updated here.
-  const content = (part) => part.innerHTML.replace(/(?<=name="request_id" value=")[^"]*|[^<>]*(?=<\/time>)/g, "");
-  const isEdited = (part) => [...part.querySelectorAll("input, textarea")].some((it) => it.value !== it.defaultValue);
+  const content = (part) => part.innerHTML.replace(/(?<=name="request_id" value=")[^"]*|(?<=>)[^<>]*(?=<\/time>)/g, "");
+  const isEdited = (part) =>
+    [...part.querySelectorAll("input, textarea")].some((it) => it.value !== it.defaultValue) ||
+    part.querySelector("option[selected]:not(:checked)");
 
   // Replaces the parts that have changed, except open and edited ones, and keeps the focus.
   const renew = (next) => {
@@ -284,6 +287,8 @@
   let checked = false;
   addEventListener("submit", async (event) => {
     const { target: form, submitter } = event;
+    // The Back button can restore this page with a used request id, with which its form would do nothing.
+    if (form.method === "post") window.onpageshow = ({ persisted }) => persisted && location.reload();
     if (stream || checked || form.method !== "post") return;
     event.preventDefault();
     const answers = (error) => {
