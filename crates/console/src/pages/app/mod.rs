@@ -121,7 +121,9 @@ impl AppPage {
             (self.header()) (tabs)
             @match &content { Ok(content) => (content), Err(problem) => (page.problem(problem)) }
         };
-        let response = page.render(&title, Refresh::OnEventsAndTimer, Ok(whole));
+        // An update has no part that would replace the problem.
+        let refresh = if content.is_ok() { Refresh::OnEventsAndTimer } else { Refresh::Never };
+        let response = page.render(&title, refresh, Ok(whole));
         match content {
             Ok(_) => response,
             Err(problem) => layout::with_status(response, &problem),
