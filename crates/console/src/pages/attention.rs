@@ -268,8 +268,12 @@ fn of_app<'a>(app: &EnvSummary) -> Vec<Item<'a>> {
 }
 
 fn of_fault<'a>(app: &EnvSummary, EnvFault { kind, target, line }: &EnvFault) -> Item<'a> {
-    let health = line.health.unwrap_or_default().max(EnvHealth::Degraded);
+    let health = line.health.filter(|it| *it != EnvHealth::Healthy).unwrap_or(EnvHealth::Degraded);
     let (word, action, below) = match (kind, target.as_deref().map(encoded)) {
+        (FaultKind::Deploy, _) if line.actual == "waiting" => {
+            ("needs secrets".to_owned(), "Set secrets", "/settings#secrets".to_owned())
+        }
+        _ if health == EnvHealth::Deploying => ("still deploying".to_owned(), "View app", String::new()),
         (FaultKind::Deploy, Some(id)) => {
             ("deploy failed".to_owned(), "View deploy", format!("/deploys/{id}"))
         }

@@ -274,6 +274,18 @@ async fn overview_shows_eight_faults_of_the_last_of_300_apps() {
 }
 
 #[tokio::test]
+async fn deploy_without_progress_needs_attention() {
+    let fixture = Fixture::with_apps(1).await;
+    let api = &fixture.api;
+    api.write(routes::APPLY, MAIN_ORG, &request("last", "registry.test/last:2")).await.expect("applied");
+    let visitor = Visitor::new(api, &fixture.viewer_of("org:main").await).await;
+    assert!(visitor.page("/").await.contains(ALL_WELL));
+    api.clock.advance(DurationMs::from_secs(600));
+    fixture.renew(|_| {}).await;
+    fixture.assert_shown(&visitor, &[">still deploying<"]).await;
+}
+
+#[tokio::test]
 async fn user_of_one_environment_sees_no_other_on_the_overview() {
     let fixture = Fixture::with_apps(3).await;
     let (api, secret) = (&fixture.api, fixture.viewer_of("env:main/app-1/prod").await);

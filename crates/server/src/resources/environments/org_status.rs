@@ -25,8 +25,10 @@ use std::{
     hash::{DefaultHasher, Hash, Hasher},
 };
 
-/// Reasons of a verdict in one row, and failed runs besides.
-const FAULTS_MAX: usize = 8;
+/// Faults of one kind in a row, so that many hosts or links hide no failed task.
+const FAULTS_MAX: usize = 5;
+/// How long an environment may be deploying without progress before it is listed. Not every wait has a deadline.
+const STALLED_AFTER: DurationMs = DurationMs::from_secs(600);
 /// How long a failed run that a user started is listed, unless the task runs again.
 const MANUAL_RUN_TTL: DurationMs = DurationMs::from_secs(24 * 3600);
 
@@ -75,8 +77,7 @@ fn of_org(read: &Read, org: OrgId) -> OrgStatus {
             (id, line.health.map(|health| health as u8), &line.subject, &line.actual, &line.why)
                 .hash(&mut hasher);
         }
-        let lines = verdict.lines.into_iter().filter(|line| line.health >= Some(EnvHealth::Degraded));
-        let mut faults: Vec<EnvFault> = lines.take(FAULTS_MAX).map(|line| fault(state, id, line)).collect();
+        let mut faults = faults(snapshot, id, verdict.lines);
         faults.extend(failed_manual_runs(snapshot, id, &faults));
         let summary = EnvSummary {
             app: app.name.clone(),
@@ -96,6 +97,29 @@ fn of_org(read: &Read, org: OrgId) -> OrgStatus {
         envs: state.env_names.values().copied().filter_map(entry).collect(),
         nodes_hash: nodes_hash(snapshot),
     }
+}
+
+/// The reasons of a verdict that need attention.
+fn faults(Snapshot { state, now, .. }: &Snapshot, env: EnvId, lines: Vec<ExplanationLine>) -> Vec<EnvFault> {
+    let is_stalled = || {
+        let deploy = state.envs.get(&env).and_then(|env| state.deploys.get(&env.latest?));
+        let changes = state.replicas_of(env).map(|(_, it)| it.since).chain(deploy.map(|it| it.started));
+        changes.max().is_some_and(|at| now.since(at) >= STALLED_AFTER)
+    };
+    let mut faults = Vec::<EnvFault>::new();
+    for line in lines {
+        let lacks_secrets = line.subject == "deploy" && line.actual == "waiting";
+        let is_listed = match line.health {
+            Some(EnvHealth::Deploying) => lacks_secrets || (faults.is_empty() && is_stalled()),
+            health => health > Some(EnvHealth::Deploying),
+        };
+        if let Some(fault) = is_listed.then(|| fault(state, env, line))
+            && faults.iter().filter(|known| known.kind == fault.kind).count() < FAULTS_MAX
+        {
+            faults.push(fault);
+        }
+    }
+    faults
 }
 
 /// Finds what a line is about. Its subject is a noun and a name, or one word: see [`holdfast_domain::plan::Difference`].
