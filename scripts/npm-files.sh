@@ -15,7 +15,10 @@ while read -r name package file sum; do
         exit 1
     }
     echo "setup: fetching $name from $package" >&2
-    archive=$(npm pack --silent --pack-destination "$unpacked" "$package" </dev/null)
+    archive=$(npm pack --silent --pack-destination "$unpacked" "$package" </dev/null) || {
+        echo "setup: npm could not fetch $package" >&2
+        exit 1
+    }
     tar -xzOf "$unpacked/$archive" "package/$file" >"$unpacked/file"
     has_sum "$unpacked/file" "$sum" || {
         echo "setup: $file of $package does not have the pinned checksum, and is not used" >&2

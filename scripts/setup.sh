@@ -106,7 +106,10 @@ if [ "$(printf '%s\n%s\n' "$wanted" "$found" | sort -V | head -n1)" != "$wanted"
 fi
 
 # The console's plots and terminal. A program in target/debug or target/release looks for them there.
-scripts/npm-files.sh target/share/holdfast/console <crates/console/libraries.txt
+scripts/npm-files.sh target/share/holdfast/console <crates/console/libraries.txt || {
+    [ "$purpose" = demo ] || exit 1
+    echo "setup: the demo's console will have no plots and no terminal" >&2
+}
 
 [[ $purpose = @(tests|check) ]] || exit 0
 
