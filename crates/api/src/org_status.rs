@@ -27,7 +27,7 @@ pub struct EnvSummary {
     /// Its first URL or, without one, the host name or port of its first route.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
-    /// The worst reasons why it is degraded, down or unknown, then tasks that were started by hand and failed lately.
+    /// The worst reasons why it is degraded, down, unknown or stalled, then tasks that were started by hand and failed lately.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub faults: Vec<EnvFault>,
 }
