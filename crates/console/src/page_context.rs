@@ -38,6 +38,8 @@ pub(crate) type ApiResult<T> = Result<T, Box<Problem>>;
 
 /// Rows that a list shows at once.
 const ROWS: usize = 100;
+/// Pages of a list that is read whole.
+const PAGES_MAX: usize = 200;
 
 /// Everything that a page needs to know of its request.
 pub(crate) struct PageContext {
@@ -165,6 +167,24 @@ impl PageContext {
     ) -> ApiResult<Page<T>> {
         let query = query(&[("limit", &ROWS), ("cursor", &self.url.param("cursor"))]);
         self.get(operation, path_params, &query).await
+    }
+
+    /// All rows of a list. `filter` is a query.
+    pub(crate) async fn all<T: DeserializeOwned>(
+        &self,
+        operation: &List<T>,
+        path_params: &[&str],
+        filter: &str,
+    ) -> ApiResult<Vec<T>> {
+        let (mut rows, mut cursor) = (Vec::new(), String::new());
+        for _ in 0..PAGES_MAX {
+            let params = format!("{filter}&{}", query(&[("cursor", &cursor)]));
+            let page = self.get(operation, path_params, params.trim_matches('&')).await?;
+            rows.extend(page.rows);
+            let Some(next) = page.next else { return Ok(rows) };
+            cursor = next;
+        }
+        Err(Problem::new(Code::Unavailable, format!("list too long: more than {} rows", rows.len())).into())
     }
 
     /// Reads the body of a `GET`.

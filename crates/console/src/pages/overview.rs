@@ -7,7 +7,7 @@ use super::{attention, env_link};
 use crate::{
     components::{self, Tone},
     layout::Refresh,
-    page_context::{ApiResult, PageContext, query},
+    page_context::{ApiResult, PageContext},
 };
 use axum::response::Response;
 use holdfast_api::{
@@ -78,22 +78,12 @@ async fn apps(page: &PageContext) -> ApiResult<Vec<EnvSummary>> {
     }
 }
 
-/// All pages of a list.
 async fn rows<T: DeserializeOwned>(page: &PageContext, list: &List<T>, filter: &str) -> ApiResult<Vec<T>> {
-    let (mut all, mut cursor) = (Vec::new(), String::new());
     // A user may have roles on the cluster only.
     if list.path().contains("{org}") && page.orgs().is_empty() {
-        return Ok(all);
+        return Ok(Vec::new());
     }
-    loop {
-        let params = format!("{filter}&{}", query(&[("cursor", &cursor)]));
-        let found = page.get(list, &[], &params).await?;
-        all.extend(found.rows);
-        match found.next {
-            Some(next) if next != cursor => cursor = next,
-            _ => return Ok(all),
-        }
-    }
+    page.all(list, &[], filter).await
 }
 
 fn render(page: &PageContext, overview: &Overview) -> Markup {

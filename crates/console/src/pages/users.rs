@@ -9,11 +9,10 @@ use crate::{
     components::{card, head, list, span},
     forms::{Field, Forms, Kind},
     layout::Refresh,
-    page_context::{ApiResult, PageContext, query},
+    page_context::{ApiResult, PageContext},
 };
 use axum::response::Response;
-use holdfast_api::{Page, PersonRow, TokenRow, operation::List, routes};
-use holdfast_types::limits;
+use holdfast_api::{Page, PersonRow, routes};
 use maud::{Markup, html};
 
 const USER: Field = Field::new("name", "User", Kind::Choice(&[]));
@@ -98,9 +97,10 @@ pub(crate) async fn show(page: PageContext) -> Response {
 
 async fn render(page: &PageContext) -> ApiResult<Markup> {
     let users = if page.may(&routes::MEMBERS) { Some(page.list(&routes::MEMBERS, &[]).await?) } else { None };
-    let services = if page.may(&routes::TOKENS) { Some(tokens(page, &routes::TOKENS).await?) } else { None };
+    let services =
+        if page.may(&routes::TOKENS) { Some(page.all(&routes::TOKENS, &[], "").await?) } else { None };
     let own = match page.user.member {
-        Some(_) => tokens(page, &routes::OWN_TOKENS).await?,
+        Some(_) => page.all(&routes::OWN_TOKENS, &[], "").await?,
         None => Vec::new(),
     };
     let rows = users.iter().flat_map(|users: &Page<PersonRow>| &users.rows);
@@ -134,10 +134,6 @@ async fn render(page: &PageContext) -> ApiResult<Markup> {
         @if page.user.member.is_some() { (list("own", "Your tokens", &own, page.now)) }
         (forms.show(page, rare))
     })
-}
-
-async fn tokens(page: &PageContext, operation: &List<TokenRow>) -> ApiResult<Vec<TokenRow>> {
-    Ok(page.get(operation, &[], &query(&[("limit", &limits::PAGE_ROWS)])).await?.rows)
 }
 
 fn account(page: &PageContext) -> Markup {

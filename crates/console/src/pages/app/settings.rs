@@ -7,7 +7,7 @@ use crate::{
     actions::Action,
     components::{self, Column, Tone, badge, card, maybe_time, or_dash, table, time},
     forms::{Field, FormData, Kind, REASON},
-    page_context::{ApiResult, query},
+    page_context::ApiResult,
 };
 use axum::response::Response;
 use holdfast_api::{
@@ -43,8 +43,6 @@ pub(crate) static ACTIONS: &[Action] = &[
 
 /// How long the page waits for DNS. A later refresh has the answer.
 const DNS_TIMEOUT: Duration = Duration::from_secs(1);
-/// Pages of the org's certificates that are read.
-const CERTIFICATE_PAGES_MAX: usize = 20;
 
 /// It does not quote the name, which may be a value in the wrong field.
 fn secret_fault(form: &FormData) -> Option<String> {
@@ -116,17 +114,10 @@ async fn read_dns(app: &AppPage) -> ApiResult<Dns> {
 }
 
 async fn read_certificates(app: &AppPage) -> ApiResult<Vec<CertificateRow>> {
-    let (mut rows, mut cursor) = (Vec::new(), String::new());
-    if app.status.routes.iter().any(|route| route.mode == RouteMode::Http) {
-        for _ in 0..CERTIFICATE_PAGES_MAX {
-            let after = query(&[("cursor", &cursor)]);
-            let list = app.page.get(&routes::CERTIFICATES, &[], &after).await?;
-            rows.extend(list.rows);
-            let Some(next) = list.next else { break };
-            cursor = next;
-        }
+    if !app.status.routes.iter().any(|route| route.mode == RouteMode::Http) {
+        return Ok(Vec::new());
     }
-    Ok(rows)
+    app.page.all(&routes::CERTIFICATES, &[], "").await
 }
 
 fn unreadable(what: &str, problem: &Problem) -> Markup {

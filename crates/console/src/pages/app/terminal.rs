@@ -10,7 +10,7 @@ use crate::{
     assets,
     components::{self, Tone},
     layout::{self, Refresh},
-    page_context::{ApiResult, PageContext, body_of, query},
+    page_context::{ApiResult, PageContext, body_of},
 };
 use axum::{
     body::Body,
@@ -30,8 +30,6 @@ const PROTOCOL: &str = "holdfast-exec";
 const RUN: &str = "running";
 /// The states of instances that can have a shell, the best last.
 const STATES: [&str; 4] = [RUN, "draining", "booting", "ready"];
-/// Pages of instances that are read.
-const INSTANCE_PAGES: usize = 20;
 
 /// The form that opens a shell in this instance, or else in the best one. Nothing without the permission.
 pub(crate) fn button(app: &AppPage, instance: Option<InstanceId>) -> Markup {
@@ -130,14 +128,7 @@ pub(crate) async fn refusal(page: PageContext, headers: HeaderMap, connection: E
 
 /// The instances that can have a shell, by process.
 async fn running(app: &AppPage) -> ApiResult<Vec<InstanceRow>> {
-    let (mut rows, mut cursor) = (Vec::<InstanceRow>::new(), String::new());
-    for _ in 0..INSTANCE_PAGES {
-        let params = query(&[("cursor", &cursor)]);
-        let found = app.page.get(&routes::INSTANCES, &app.names(), &params).await?;
-        rows.extend(found.rows);
-        let Some(next) = found.next else { break };
-        cursor = next;
-    }
+    let mut rows = app.page.all(&routes::INSTANCES, &app.names(), "").await?;
     rows.retain(|row| STATES.contains(&row.state.as_str()));
     rows.sort_by(|one, other| one.process.cmp(&other.process));
     Ok(rows)

@@ -162,14 +162,9 @@ impl Found {
 
     /// The same without a request to any agent.
     pub(super) async fn without_removed(app: &AppPage, only: Option<InstanceId>) -> ApiResult<Self> {
-        let (mut found, mut next) = (Self::default(), Some(String::new()));
-        while let Some(cursor) = next {
-            let params = query(&[("cursor", &cursor)]);
-            let page = app.page.get(&routes::INSTANCES, &app.names(), &params).await?;
-            found.existing.extend(page.rows.into_iter().filter(|row| only.is_none_or(|id| id == row.id)));
-            next = page.next;
-        }
-        Ok(found)
+        let mut existing = app.page.all(&routes::INSTANCES, &app.names(), "").await?;
+        existing.retain(|row| only.is_none_or(|id| id == row.id));
+        Ok(Self { existing, ..Self::default() })
     }
 
     async fn add_removed(&mut self, app: &AppPage, only: Option<InstanceId>) {
