@@ -2,12 +2,16 @@
 
 use crate::pages::env_link;
 use holdfast_api::{
-    Difference, Outcome, Problem,
+    Difference, InstanceRow, Outcome, Problem,
     pagination::{Cell, Listed},
+    rounded_size,
 };
 use holdfast_types::{ByteSize, EnvHealth, EventId, Timestamp};
 use maud::{Markup, html};
 use serde_json::Value;
+
+/// Characters of a short id. The search needs at least as many.
+const SHORT_ID_CHARS: usize = 6;
 
 /// The age of a time, which the script updates. Pointing at it shows the time.
 pub(crate) fn time(at: Timestamp, now: Timestamp) -> Markup {
@@ -52,16 +56,20 @@ pub(crate) fn span(ms: u64) -> String {
     }
 }
 
-/// A size with at least three digits, rounded down.
+/// A size as the command line shows it, but `512 MiB` for `512.0 MiB`.
 pub(crate) fn size(size: ByteSize) -> String {
-    let bytes = size.bytes();
-    let (shift, unit) = match bytes {
-        0..10_240 => return format!("{bytes} B"),
-        10_240..10_485_760 => (10, "KiB"),
-        10_485_760..10_737_418_240 => (20, "MiB"),
-        _ => (30, "GiB"),
-    };
-    format!("{} {unit}", bytes >> shift)
+    rounded_size(size).replace(".0 ", " ")
+}
+
+/// The end of an id. Ids begin with their time, so their ends tell them apart.
+pub(crate) fn id_suffix(id: impl std::fmt::Display) -> String {
+    let mut text = id.to_string();
+    text.split_off(text.len().saturating_sub(SHORT_ID_CHARS))
+}
+
+/// The end of an id. Pointing at it shows all of it.
+pub(crate) fn short_id(id: impl std::fmt::Display) -> Markup {
+    html! { span .id title=(id.to_string()) { (id_suffix(&id)) } }
 }
 
 /// The value, or a dash that screen readers call "none".
@@ -137,6 +145,22 @@ pub(crate) fn state(state: impl std::fmt::Display) -> Markup {
     badge(Tone::of_state(&word), word.replace('_', " "))
 }
 
+/// The colour and word of an instance's state. One that crashes is `booting` like a new one, and must not look like it.
+pub(crate) fn instance_state(row: &InstanceRow) -> (Tone, &str) {
+    match row.state.as_str() {
+        "allocated" | "preparing" | "booting" | "running" if row.reason.is_some() => {
+            (Tone::Bad, if row.restarts > 0 { "crashing" } else { "failing" })
+        }
+        state => (Tone::of_state(state), state),
+    }
+}
+
+/// The state of an instance as a badge.
+pub(crate) fn instance_badge(row: &InstanceRow) -> Markup {
+    let (tone, word) = instance_state(row);
+    badge(tone, word)
+}
+
 /// A text above a bar that turns yellow at 80 % and red at 95 %. The text has the figure: screen readers skip the bar.
 pub(crate) fn meter(text: impl std::fmt::Display, part: u64, whole: u64) -> Markup {
     let percent = (part.saturating_mul(100) / whole.max(1)).min(100);
@@ -146,6 +170,16 @@ pub(crate) fn meter(text: impl std::fmt::Display, part: u64, whole: u64) -> Mark
         _ => None,
     };
     html! { (text.to_string()) progress class=[tone] max="100" value=(percent) aria-hidden="true" {} }
+}
+
+/// Bytes in use with their limit: `24 MiB of 64 MiB`.
+pub(crate) fn size_of_limit(used: u64, limit: u64) -> String {
+    format!("{} of {}", size(ByteSize::from_bytes(used)), size(ByteSize::from_bytes(limit)))
+}
+
+/// The same above a bar.
+pub(crate) fn size_meter(used: u64, limit: u64) -> Markup {
+    meter(size_of_limit(used, limit), used, limit)
 }
 
 /// Links to the parts of something: URL, title, and whether it is the open one.
@@ -292,6 +326,11 @@ pub(crate) fn problem(problem: &Problem) -> Markup {
     }
 }
 
+/// The notice for a part of a page whose read has failed.
+pub(crate) fn unreadable(what: &str, problem: &Problem) -> Markup {
+    html! { p .notice.warn { strong { "Cannot read " (what) ": " } (problem.detail) } }
+}
+
 /// Any JSON: an object as names and values, a list of objects as a table.
 pub(crate) fn json_value(caption: &str, value: &Value) -> Markup {
     match value {
@@ -364,6 +403,7 @@ mod tests {
             assert_eq!(span(ms), text);
         }
         assert_eq!(size(ByteSize::from_mib(512)), "512 MiB");
+        assert_eq!(size(ByteSize::from_mib(1536)), "1.5 GiB");
         assert_eq!(size(ByteSize::from_bytes(17)), "17 B");
     }
 

@@ -27,7 +27,8 @@ pub(crate) mod volumes;
 
 use super::{Console, actions::Action, page_context::PageContext};
 use axum::{Router, routing::get};
-use holdfast_api::routes::fill;
+use holdfast_api::routes::{NODES, fill};
+use holdfast_types::Name;
 use maud::{Markup, html};
 
 /// All actions, with the path of their page in the menu.
@@ -102,6 +103,11 @@ pub(crate) fn router() -> Router<Console> {
 /// A link to the next page of a list, if there is one.
 fn next_page(page: &PageContext, next: Option<&str>) -> Markup {
     html! { @if let Some(next) = next { p { a href=(page.url.with("cursor", next)) { "Next page" } } } }
+}
+
+/// The name of a host, as a link if the user can see hosts.
+fn host_link(page: &PageContext, host: &Name) -> Markup {
+    html! { @if page.may(&NODES) { a href={ "/nodes/" (host) } { (host) } } @else { (host) } }
 }
 
 /// A link to the page of an environment.

@@ -2,7 +2,7 @@
 //!
 //! Screen readers skip both. The tables of instances and links have the same.
 
-use crate::components::{Tone, size};
+use crate::components::{self, Tone, size};
 use holdfast_api::{Link, NodeRow, PlacedInstance};
 use holdfast_types::ByteSize;
 use maud::{Markup, html};
@@ -33,11 +33,7 @@ struct Area {
 
 /// The colour and word of an instance's state. What an offline host has reported is outdated.
 pub(super) fn instance_state<'a>(node: &NodeRow, placed: &'a PlacedInstance) -> (Tone, &'a str) {
-    match placed.instance.state.as_str() {
-        _ if node.is_offline() => (Tone::Warn, "unknown"),
-        state if placed.instance.reason.is_some() && state != "draining" => (Tone::Bad, "failing"),
-        state => (Tone::of_state(state), state),
-    }
+    if node.is_offline() { (Tone::Warn, "unknown") } else { components::instance_state(&placed.instance) }
 }
 
 /// The name and URL of an instance. Pages show only the org of the session, so those of others have no URL.

@@ -8,14 +8,14 @@ use super::{
 };
 use crate::{
     actions::{Action, repeated},
-    components::{self, Tone, badge, card, maybe_time, meter, or_dash, size, table},
+    components::{self, Tone, badge, card, maybe_time, meter, or_dash, size, table, unreadable},
     forms::{Field, Forms, Kind, REASON},
     layout::Refresh,
     page_context::{ApiResult, PageContext, query},
 };
 use axum::{extract::Path, response::Response};
 use holdfast_api::{Code, NodeInstances, NodeRow, Page, PlacedInstance, Problem, routes};
-use holdfast_types::{ByteSize, Timestamp, plan::NodeRole};
+use holdfast_types::{Timestamp, plan::NodeRole};
 use maud::{Markup, html};
 
 /// Blocks of instances on a page, shared by its hosts.
@@ -83,7 +83,7 @@ async fn map(page: &PageContext) -> ApiResult<Markup> {
         div #map data-renewed {
             @match &cluster {
                 Ok(status) => (cluster::servers(status)),
-                Err(problem) => p .notice.warn { "Cannot read the servers: " (problem.detail) },
+                Err(problem) => (unreadable("the servers", problem)),
             }
             (gaps(&nodes.rows, &placed))
             @if sorted.is_empty() {
@@ -109,7 +109,7 @@ async fn map(page: &PageContext) -> ApiResult<Markup> {
 fn gaps(nodes: &[NodeRow], placed: &ApiResult<Page<NodeInstances>>) -> Markup {
     html! {
         @if let Some(why) = nodes.iter().find_map(|node| node.unknown.as_ref()) { p .notice.warn { "Note: " (why) } }
-        @if let Err(problem) = placed { p .notice.warn { "Cannot read the states of instances: " (problem.detail) } }
+        @if let Err(problem) = placed { (unreadable("the states of instances", problem)) }
     }
 }
 
@@ -278,10 +278,7 @@ fn instances_tables(node: &NodeRow, instances: &[PlacedInstance], org: &str) -> 
                     html! { (badge(tone, word)) @if let Some(reason) = &placed.instance.reason { " " (reason) } }
                 }),
                 ("Memory", &|placed| match placed.instance.usage {
-                    Some(usage) => {
-                        let text = format!("{} of {}", size(ByteSize::from_bytes(usage.memory_bytes)), size(placed.memory));
-                        meter(text, usage.memory_bytes, placed.memory.bytes())
-                    }
+                    Some(usage) => components::size_meter(usage.memory_bytes, placed.memory.bytes()),
                     None => html! { (size(placed.memory)) " allocated" },
                 }),
                 ("CPU", &|placed| or_dash(placed.instance.usage.map(|usage| holdfast_api::percent(usage.cpu_millicores, 1000)))),

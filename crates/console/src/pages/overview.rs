@@ -14,7 +14,7 @@ use holdfast_api::{
     CertificateRow, ChangeRow, ClusterStatus, Code, EnvSummary, NodeRow, Ready, RecoveryStatus,
     operation::List, percent, routes,
 };
-use holdfast_types::{ByteSize, EnvHealth, Timestamp};
+use holdfast_types::{EnvHealth, Timestamp};
 use maud::{Markup, html};
 use serde::de::DeserializeOwned;
 use std::{cmp::Ordering, collections::BTreeMap};
@@ -176,7 +176,6 @@ fn table(page: &PageContext, apps: &[EnvSummary]) -> Markup {
 }
 
 fn row(app: &EnvSummary, now: Timestamp) -> Markup {
-    let size = |bytes| components::size(ByteSize::from_bytes(bytes));
     html! {
         tr {
             th scope="row" { (env_link(app.app.as_str(), app.env.as_str())) }
@@ -187,12 +186,7 @@ fn row(app: &EnvSummary, now: Timestamp) -> Markup {
                     (serving.release) " " small { (serving.by) ", " (components::time(serving.at, now)) }
                 }
             }
-            td {
-                @if let Some(usage) = app.usage {
-                    @let (used, limit) = (usage.memory_bytes, usage.memory_limit_bytes);
-                    (components::meter(format!("{} of {}", size(used), size(limit)), used, limit))
-                }
-            }
+            td { @if let Some(usage) = app.usage { (components::size_meter(usage.memory_bytes, usage.memory_limit_bytes)) } }
             td { @if let Some(usage) = app.usage { (percent(usage.cpu_millicores, 1000)) } }
             td {
                 @if let Some(address) = &app.address {

@@ -3,7 +3,7 @@
 use super::audit;
 use crate::{
     actions::Action,
-    components::{Tone, badge, command, event_link, exact_time},
+    components::{Tone, badge, command, event_link, exact_time, id_suffix},
     forms::Forms,
     layout::Refresh,
     page_context::PageContext,
@@ -41,8 +41,7 @@ pub(crate) async fn show(page: PageContext) -> Response {
 
 /// A link to a request, with the end of its id.
 pub(super) fn link(id: RequestId) -> Markup {
-    let text = id.to_string();
-    html! { a .id href={ "/requests?id=" (text) } title=(text) { "…" (&text[text.len() - 8..]) } }
+    html! { a .id href={ "/requests?id=" (id) } title=(id) { (id_suffix(id)) } }
 }
 
 fn search(id: &str) -> Markup {

@@ -4,18 +4,19 @@ use super::{
     app::AppPage,
     env_link,
     graphs::{self, Subject},
-    next_page,
+    host_link, next_page,
 };
 use crate::{
     actions::Action,
-    components::{Tone, badge, card, list, meter, or_dash, state, table},
+    components::{
+        Column, Tone, badge, card, list, maybe_time, meter, or_dash, size, size_of_limit, state, table, time,
+    },
     forms::{Field, Kind, REASON},
     layout::Refresh,
     page_context::{ApiResult, PageContext},
 };
 use axum::{extract::Path, response::Response};
-use holdfast_api::{VolumeRow, routes};
-use holdfast_types::Timestamp;
+use holdfast_api::{VolumeRow, proven_copy, routes};
 use maud::{Markup, html};
 use serde_json::json;
 
@@ -58,7 +59,7 @@ pub(crate) async fn all(page: PageContext) -> Response {
     let content = page.list(&routes::VOLUMES, &[]).await.map(|volumes| {
         html! {
             h1 { "Volumes" }
-            (volumes_table(&volumes.rows, page.now))
+            div #volumes data-renewed { (volumes_table(&page, "Volumes", &volumes.rows, true)) }
             (next_page(&page, volumes.next.as_deref()))
         }
     });
@@ -66,41 +67,53 @@ pub(crate) async fn all(page: PageContext) -> Response {
 }
 
 /// Volumes, with links to their pages.
-pub(super) fn volumes_table(volumes: &[VolumeRow], now: Timestamp) -> Markup {
-    let proven =
-        |volume: &VolumeRow| volume.last_proven().and_then(|backup| holdfast_api::proven_copy(backup, now));
-    table(
-        "volumes",
-        "Volumes",
-        "none yet. Declare one in the manifest of an app.",
-        volumes,
-        &[
-            ("Volume", &|volume: &VolumeRow| {
-                html! {
-                    a href={ "/apps/" (volume.app) "/" (volume.env) "/volumes/" (volume.id) } { (volume.name) }
-                }
-            }),
-            ("Environment", &|volume| env_link(volume.app.as_str(), volume.env.as_str())),
-            ("Host", &|volume| html! { (volume.node) }),
-            ("State", &|volume| {
-                html! { (state(volume.state)) @if let Some(problem) = volume.problems.first() { div { (problem.what) } } }
-            }),
-            ("Size", &|volume| html! { (volume.size) }),
-            ("Used", &usage),
-            ("Last proven copy", &|volume| match proven(volume) {
-                Some(copy) => html! { (copy) },
-                None => badge(Tone::Warn, "none"),
-            }),
-        ],
-    )
+pub(super) fn volumes_table(
+    page: &PageContext,
+    caption: &str,
+    volumes: &[VolumeRow],
+    shows_env: bool,
+) -> Markup {
+    let now = page.now;
+    let columns: [Column<'_, VolumeRow>; 8] = [
+        ("Volume", &|volume| {
+            html! { a href={ "/apps/" (volume.app) "/" (volume.env) "/volumes/" (volume.id) } { (volume.name) } }
+        }),
+        ("Environment", &|volume| env_link(volume.app.as_str(), volume.env.as_str())),
+        ("Host", &|volume| host_link(page, &volume.node)),
+        ("State", &|volume| {
+            html! { (badge(tone(volume), volume.state)) @for problem in &volume.problems { div .note { (problem.what) } } }
+        }),
+        ("Used", &usage),
+        ("Growth", &|volume| {
+            html! {
+                (or_dash(volume.growth_per_day.map(|growth| format!("{} a day", size(growth)))))
+                @if let Some(at) = volume.full_at { div .note { "full " (time(at, now)) } }
+            }
+        }),
+        ("Last backup", &|volume| maybe_time(volume.backups.last().map(|backup| backup.at), now, "none")),
+        ("Proven copy", &|volume| match volume.last_proven().and_then(|backup| proven_copy(backup, now)) {
+            Some(copy) => html! { (copy) },
+            None => badge(Tone::Warn, "none"),
+        }),
+    ];
+    let mut columns = columns.to_vec();
+    columns.retain(|(heading, _)| shows_env || *heading != "Environment");
+    table("", caption, "none yet. Declare one in the manifest of an app.", volumes, &columns)
 }
 
+/// The colour of a volume's state, which is at least a warning if it has a problem.
+pub(super) fn tone(volume: &VolumeRow) -> Tone {
+    Tone::of_state(volume.state.as_str()).max(if volume.problems.is_empty() { Tone::Ok } else { Tone::Warn })
+}
+
+/// The bar leaves out what the file system itself takes.
 fn usage(volume: &VolumeRow) -> Markup {
-    match (volume.usage(), volume.used, volume.free) {
-        (Some(text), Some(used), Some(free)) => {
+    match volume.used.zip(volume.free) {
+        Some((used, free)) => {
+            let text = size_of_limit(used.bytes(), volume.size.bytes());
             meter(text, used.bytes(), used.bytes().saturating_add(free.bytes()))
         }
-        _ => or_dash(None::<u8>),
+        None => html! { "unknown of " (size(volume.size)) },
     }
 }
 
@@ -126,7 +139,7 @@ async fn details(app: &AppPage, id: &str) -> ApiResult<Markup> {
                 @match label {
                     "State" => {}
                     "Id" => { dt { "ID" } dd { span .id { (text) } } }
-                    "Node" => { dt { "Host" } dd { (text) } }
+                    "Node" => { dt { "Host" } dd { (host_link(page, &volume.node)) } }
                     "Used" => { dt { (label) } dd { (usage(&volume)) } }
                     _ => { dt { (label) } dd { (text) } }
                 }

@@ -12,7 +12,7 @@ async fn host_is_drained_from_its_page() {
     let owner = Visitor::new(&api, OWNER).await;
     let link = format!("href=\"/apps/shop/prod/instances/{instance}\"");
     let map = owner.page("/nodes").await;
-    for part in ["href=\"/nodes/two\"", &link, "shop/prod/web: allocated, 64 MiB", "64 MiB of 4096 MiB"] {
+    for part in ["href=\"/nodes/two\"", &link, "shop/prod/web: allocated, 64 MiB", "64 MiB of 4 GiB"] {
         assert!(map.contains(part), "{part}: {map}");
     }
     let page = owner.page("/nodes/one").await;

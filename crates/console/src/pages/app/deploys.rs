@@ -1,6 +1,6 @@
 //! The deploys and releases of an app, one deploy, and the question before a rollback.
 
-use super::{AppPage, logs, summary::short, timeline};
+use super::{AppPage, logs, timeline};
 use crate::{
     actions::Action,
     components::{self, Tone, badge, differences, span, table, time},
@@ -175,7 +175,7 @@ fn reason(app: &AppPage, deploy: &DeployRow, output: Option<(InstanceId, Markup)
             h2 { (heading) }
             p { (reason) }
             @if let Some((id, output)) = output {
-                h3 { "Last output of " span .id title=(id) { (short(id)) } }
+                h3 { "Last output of " (components::short_id(id)) }
                 div #deploy-output { (output) }
             }
             @if let Some(next) = deploy.way_back.as_ref().filter(|_| is_latest(app, deploy)) { p { "Now: " (next) } }

@@ -7,10 +7,13 @@ mod reader;
 use super::{AppPage, terminal};
 use crate::{
     assets,
-    components::{self, Tone, badge, time},
+    components::{self, Tone, badge, short_id, time},
     layout,
     page_context::{ApiResult, PageContext, body_of, query},
-    pages::graphs::{self, Subject},
+    pages::{
+        graphs::{self, Subject},
+        host_link,
+    },
 };
 use axum::{
     body::Body,
@@ -22,7 +25,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use holdfast_api::{Code, InstanceRow, LogRow, LogStream, Problem, routes};
 use holdfast_server::browser::stream_events;
-use holdfast_types::{ByteSize, InstanceId, Name, Timestamp};
+use holdfast_types::{InstanceId, Name, Timestamp};
 use maud::{Markup, html};
 use reader::{Batch, Found, Line, READ_TIMEOUT, SEARCHED_LINES, View, text_or_empty};
 use serde_json::json;
@@ -69,7 +72,7 @@ pub(crate) async fn last_output(app: &AppPage, id: InstanceId, lines: u32) -> Ma
     let view = View { instance: Some(id), lines: lines as usize, ..View::default() };
     match Found::all(app, Some(id)).await {
         Ok(found) => output(&found.read(app, &view, READ_TIMEOUT).await),
-        Err(problem) => html! { p .notice.warn { "The output cannot be read: " (problem.detail) "." } },
+        Err(problem) => components::unreadable("the output", &problem),
     }
 }
 
@@ -82,17 +85,6 @@ fn output(batch: &Batch) -> Markup {
             p .none { "No output: it printed nothing, did not start, or its log has expired." }
         }
     }
-}
-
-/// The end of an id, which differs between instances that were created together.
-pub(super) fn short_id(id: InstanceId) -> String {
-    let mut text = id.to_string();
-    text.split_off(text.len() - 6)
-}
-
-/// The name of a host, as a link if the user can see hosts.
-pub(super) fn host_link(page: &PageContext, host: &Name) -> Markup {
-    html! { @if page.may(&routes::NODES) { a href={ "/nodes/" (host) } { (host) } } @else { (host) } }
 }
 
 fn no_instance(id: &str) -> Box<Problem> {
@@ -137,15 +129,12 @@ async fn instance_content(app: &AppPage, id: InstanceId) -> ApiResult<Markup> {
 
 fn facts(app: &AppPage, id: InstanceId, row: Option<&InstanceRow>) -> Markup {
     let page = &app.page;
-    let size = |bytes: u64| components::size(ByteSize::from_bytes(bytes));
     html! {
         section .card #instance data-renewed {
             @if let Some(row) = row {
                 div .head {
-                    h2 { (row.process) " " span .quiet { (short_id(id)) } " " (components::state(&row.state)) }
-                    @if matches!(row.state.as_str(), "booting" | "ready" | "draining" | "running") {
-                        (terminal::button(app, Some(id)))
-                    }
+                    h2 { (row.process) " " (short_id(id)) " " (components::instance_badge(row)) }
+                    (terminal::button(app, Some(row)))
                 }
                 @if let Some(reason) = &row.reason {
                     p .notice.warn {
@@ -160,15 +149,14 @@ fn facts(app: &AppPage, id: InstanceId, row: Option<&InstanceRow>) -> Markup {
                     dt { "Host" } dd { (host_link(page, &row.node)) @if row.is_microvm { ", in a microVM" } }
                     dt { "Restarts" } dd { @if row.restarts > 0 { (badge(Tone::Warn, row.restarts)) } @else { "0" } }
                     @if let Some(usage) = row.usage {
-                        @let (used, limit) = (usage.memory_bytes, usage.memory_limit_bytes);
-                        dt { "Memory" } dd { (components::meter(format!("{} of {}", size(used), size(limit)), used, limit)) }
+                        dt { "Memory" } dd { (components::size_meter(usage.memory_bytes, usage.memory_limit_bytes)) }
                         dt { "CPU" } dd { (holdfast_api::percent(usage.cpu_millicores, 1000)) " of a core" }
                     }
                     dt { "Address" } dd { span .id { (row.address) } }
-                    dt { "Id" } dd { span .id { (id) } }
+                    dt { "ID" } dd { span .id { (id) } }
                 }
             } @else {
-                h2 { "Instance " span .quiet { (short_id(id)) } " " (badge(Tone::Idle, "removed")) }
+                h2 { "Instance " (short_id(id)) " " (badge(Tone::Idle, "removed")) }
                 p { span .id { (id) } " has ended. Its host keeps its log for some days." }
             }
         }
@@ -318,7 +306,7 @@ fn rows(app: &AppPage, lines: &[Line]) -> Markup {
             div .stderr[is_stderr] .marked[marked_at == Some(at)] id=[(marked == Some(index)).then_some("moment")]
                 title=[is_stderr.then_some("stderr")] data-at=(at.as_ms()) {
                 @if at > Timestamp::ZERO { a href={ (link) (at.as_ms()) "#moment" } title=(at) { (clock(at)) } " " }
-                b class={ "c" (colour(app, &line.process)) } { (line.process) " " (short_id(line.instance)) }
+                b class={ "c" (colour(app, &line.process)) } { (line.process) " " (components::id_suffix(line.instance)) }
                 " " span { (line.text) }
             }
         }

@@ -1,20 +1,13 @@
 //! The pages of one environment of an app, below one header.
 
-pub(crate) mod summary;
-
-mod picture;
-
 pub(crate) mod deploys;
-
-mod timeline;
-
 pub(crate) mod logs;
-
-pub(crate) mod tasks;
-
-pub(crate) mod terminal;
-
+mod picture;
 pub(crate) mod settings;
+pub(crate) mod summary;
+pub(crate) mod tasks;
+pub(crate) mod terminal;
+mod timeline;
 
 use crate::{
     Console,
@@ -29,7 +22,7 @@ use axum::{
     http::request::Parts,
     response::{IntoResponse, Response},
 };
-use holdfast_api::{EnvStatus, ProcessStatus, operation::Declared, routes};
+use holdfast_api::{EnvStatus, InstanceRow, ProcessStatus, operation::Declared, routes};
 use maud::{Markup, html};
 use std::collections::BTreeSet;
 
@@ -103,6 +96,11 @@ impl AppPage {
     /// The URL of one of its pages, such as `/logs`.
     pub(crate) fn url(&self, below: impl std::fmt::Display) -> String {
         format!("/apps/{}/{}{below}", self.status.app, self.status.env)
+    }
+
+    /// A link to one of its instances.
+    fn instance_link(&self, row: &InstanceRow) -> Markup {
+        html! { a href=(self.url(format!("/instances/{}", row.id))) { (row.process) " " (components::short_id(row.id)) } }
     }
 
     /// Forms that are about this environment.

@@ -8,11 +8,12 @@
 //! names what it leads to.
 
 use super::AppPage;
-use crate::components::{self, Tone, badge};
-use holdfast_api::{
-    InstanceRow, ProcessStatus, RouteRow, TaskRow, VolumeRow, VolumeState, rounded_size, routes,
+use crate::{
+    components::{self, Tone, badge},
+    pages::volumes,
 };
-use holdfast_types::{ByteSize, Name};
+use holdfast_api::{InstanceRow, ProcessStatus, RouteRow, TaskRow, VolumeRow, routes};
+use holdfast_types::Name;
 use maud::{Markup, html};
 
 /// The height of a box with its gap, in the units of the lines; see `.app-map` in the stylesheet.
@@ -159,7 +160,7 @@ fn process(app: &AppPage, process: &ProcessStatus, instances: &[InstanceRow]) ->
     let (used, cap) =
         usage.fold((0, 0), |(used, cap), it| (used + it.memory_bytes, cap + it.memory_limit_bytes));
     if cap > 0 {
-        figures.push(memory(used, cap));
+        figures.push(components::size_of_limit(used, cap));
     }
     let facts = html! {
         span .replicas aria-hidden="true" { @for class in blocks.take(BLOCKS_MAX) { i class=(class) {} } }
@@ -172,11 +173,6 @@ fn process(app: &AppPage, process: &ProcessStatus, instances: &[InstanceRow]) ->
         "#instances".to_owned()
     };
     link(&url, tone, (name.as_str(), &format!("{ready}/{desired} ready")), &facts, &needs(app, name))
-}
-
-/// Memory in use with its cap.
-pub(super) fn memory(used: u64, cap: u64) -> String {
-    format!("{} of {}", rounded_size(ByteSize::from_bytes(used)), components::size(ByteSize::from_bytes(cap)))
 }
 
 fn task(app: &AppPage, task: &TaskRow) -> Markup {
@@ -201,17 +197,11 @@ fn needs(app: &AppPage, name: &Name) -> String {
 }
 
 fn volume(app: &AppPage, volume: &VolumeRow) -> Markup {
-    let tone = match volume.state {
-        VolumeState::Failed | VolumeState::Damaged | VolumeState::NodeLost => Tone::Bad,
-        _ if !volume.problems.is_empty() => Tone::Warn,
-        VolumeState::InUse => Tone::Ok,
-        VolumeState::Creating | VolumeState::Restoring => Tone::Busy,
-        _ => Tone::Idle,
-    };
+    let tone = volumes::tone(volume);
     let state = if tone == Tone::Warn { "has a problem" } else { volume.state.as_str() };
     let facts = html! {
         span .quiet {
-            @if let Some(used) = volume.used { (rounded_size(used)) " of " }
+            @if let Some(used) = volume.used { (components::size(used)) " of " }
             (components::size(volume.size)) " on " (volume.node)
         }
     };

@@ -5,14 +5,15 @@
 use super::AppPage;
 use crate::{
     actions::Action,
-    components::{self, Column, Tone, badge, card, maybe_time, or_dash, table, time},
+    components::{self, Column, Tone, badge, card, or_dash, table, time, unreadable},
     forms::{Field, FormData, Kind, REASON},
     page_context::ApiResult,
+    pages::volumes::volumes_table,
 };
 use axum::response::Response;
 use holdfast_api::{
-    CertificateRow, CertificateState, DnsName, DnsStatus, Problem, ReleaseManifest, RouteRow, SecretRow,
-    SecretsStatus, VolumeRow, rounded_size, routes,
+    CertificateRow, CertificateState, DnsName, DnsStatus, ReleaseManifest, RouteRow, SecretRow,
+    SecretsStatus, routes,
 };
 use holdfast_types::{
     HostPattern, SecretKey, Timestamp,
@@ -118,10 +119,6 @@ async fn read_certificates(app: &AppPage) -> ApiResult<Vec<CertificateRow>> {
         return Ok(Vec::new());
     }
     app.page.all(&routes::CERTIFICATES, &[], "").await
-}
-
-fn unreadable(what: &str, problem: &Problem) -> Markup {
-    html! { p .notice.warn { strong { "Cannot read " (what) ": " } (problem.detail) } }
 }
 
 /// A part of the manifest with the link to its editor, or why there is none.
@@ -331,51 +328,9 @@ fn volume_list(app: &AppPage) -> Markup {
             p .none { "No volumes: files are lost when an instance ends. Add " code { "[[volumes]]" } " to the manifest." }
         };
     }
-    let now = app.page.now;
-    let link = |volume: &VolumeRow| {
-        // The name of a replaced volume leads to its successor.
-        let key = if volume.replaced_by.or(volume.replaces).is_some() {
-            volume.id.to_string()
-        } else {
-            volume.name.clone()
-        };
-        html! { a href=(app.url(format_args!("/volumes/{key}"))) { (volume.name) } }
-    };
-    let state = |volume: &VolumeRow| {
-        let word = volume.state.as_str().replace(' ', "_");
-        let tone = Tone::of_state(&word).max(if volume.problems.is_empty() { Tone::Ok } else { Tone::Warn });
-        html! { (badge(tone, volume.state)) @for problem in &volume.problems { span .note { (problem.what) } } }
-    };
-    let usage = |volume: &VolumeRow| match volume.used.zip(volume.free) {
-        Some((used, free)) => {
-            let text = format!("{} of {}", rounded_size(used), rounded_size(volume.size));
-            components::meter(text, used.bytes(), used.bytes() + free.bytes())
-        }
-        None => html! { "unknown of " (rounded_size(volume.size)) },
-    };
-    let growth = |volume: &VolumeRow| {
-        html! {
-            (or_dash(volume.growth_per_day.map(|size| format!("{} a day", rounded_size(size)))))
-            @if let Some(at) = volume.full_at { span .note { "full " (time(at, now)) } }
-        }
-    };
-    let backup = |volume: &VolumeRow| maybe_time(volume.backups.last().map(|backup| backup.at), now, "none");
-    let proof =
-        |volume: &VolumeRow| match volume.last_proven().and_then(|it| holdfast_api::proven_copy(it, now)) {
-            Some(text) => html! { (text) },
-            None => badge(Tone::Warn, "none"),
-        };
-    let columns: [Column<'_, VolumeRow>; 6] = [
-        ("Volume", &link),
-        ("State", &state),
-        ("Used", &usage),
-        ("Growth", &growth),
-        ("Last backup", &backup),
-        ("Proven copy", &proof),
-    ];
     html! {
         p .note { "The page of a volume has its graph and its backups, and grows it." }
-        (table("", "List of volumes", "none", &app.status.volumes, &columns))
+        (volumes_table(&app.page, "List of volumes", &app.status.volumes, false))
     }
 }
 

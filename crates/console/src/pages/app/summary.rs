@@ -4,13 +4,13 @@ use super::{AppPage, deploys, picture, terminal, timeline};
 use crate::{
     components::{self, Tone, event_link, list, table, time},
     page_context::{ApiResult, query},
-    pages::{next_page, routes::routes_table, volumes::volumes_table},
+    pages::{host_link, next_page, routes::routes_table, volumes::volumes_table},
 };
 use axum::response::Response;
 use holdfast_api::{
     DeployRow, DeployState, DeployTimeline, ExplanationLine, InstanceRow, Page, TaskRow, routes,
 };
-use holdfast_types::{DurationMs, EnvHealth, InstanceId};
+use holdfast_types::{DurationMs, EnvHealth};
 use maud::{Markup, html};
 
 /// How long a deploy stays on the page after its end, so that a user who watches it sees the result.
@@ -97,7 +97,7 @@ fn next_step(
                 .iter()
                 .filter(|it| it.process.as_str() == process && (it.reason.is_some() || it.restarts > 0));
             let worst = failing.max_by_key(|it| (it.reason.is_some(), it.since))?;
-            Some((instance_url(app, worst.id), "Show its output"))
+            Some((app.url(format!("/instances/{}", worst.id)), "Show its output"))
         }
         ("task", _) => Some((app.url("/tasks"), "Show its runs")),
         ("route", _) => Some((app.url("/settings#routes"), "Show the routes")),
@@ -148,37 +148,19 @@ fn instances_table(app: &AppPage, instances: &Page<InstanceRow>) -> Markup {
     rows.sort_by_key(|row| (row.reason.is_none(), row.process.clone()));
     html! {
         (table("", "Instances", "none is running", rows, &[
-            ("Instance", &|row: &InstanceRow| html! {
-                a href=(instance_url(app, row.id)) title=(row.id) { (row.process) " " span .id { (short(row.id)) } }
-            }),
-            ("State", &|row| html! { (state(row)) " " span .note { (time(row.since, app.page.now)) } }),
-            ("Host", &|row| html! {
-                @if app.page.may(&routes::NODES) { a href={ "/nodes/" (row.node) } { (row.node) } } @else { (row.node) }
-            }),
+            ("Instance", &|row: &InstanceRow| app.instance_link(row)),
+            ("State", &|row| html! { (components::instance_badge(row)) " " span .note { (time(row.since, app.page.now)) } }),
+            ("Host", &|row| host_link(&app.page, &row.node)),
             ("Release", &|row| html! { (row.release) }),
             ("Memory", &|row| html! {
-                @if let Some(usage) = row.usage {
-                    @let (used, cap) = (usage.memory_bytes, usage.memory_limit_bytes);
-                    (components::meter(picture::memory(used, cap), used, cap))
-                }
+                @if let Some(usage) = row.usage { (components::size_meter(usage.memory_bytes, usage.memory_limit_bytes)) }
             }),
             ("CPU", &|row| html! { @if let Some(usage) = row.usage { (holdfast_api::percent(usage.cpu_millicores, 1000)) } }),
             ("Restarts", &|row| html! { (row.restarts) }),
             ("Reason", &|row| html! { (reason(row)) }),
-            ("Actions", &|row| html! {
-                @if matches!(row.state.as_str(), "ready" | "booting" | "running") { (terminal::button(app, Some(row.id))) }
-            }),
+            ("Actions", &|row| terminal::button(app, Some(row))),
         ]))
         (next_page(&app.page, instances.next.as_deref()))
-    }
-}
-
-/// An instance that crashes is `booting` like a new one, and must not look like it.
-fn state(row: &InstanceRow) -> Markup {
-    if row.state == "booting" && row.reason.is_some() && row.restarts > 0 {
-        components::badge(Tone::Bad, "crashing")
-    } else {
-        components::state(&row.state)
     }
 }
 
@@ -190,23 +172,13 @@ fn details(app: &AppPage) -> Markup {
             summary { "Processes, routes and volumes in detail" }
             (list("processes", "Processes", &status.processes, now))
             (routes_table(&status.routes))
-            (volumes_table(&status.volumes, now))
+            div #volumes data-renewed { (volumes_table(&app.page, "Volumes", &status.volumes, false)) }
         }
     }
 }
 
-fn instance_url(app: &AppPage, id: InstanceId) -> String {
-    app.url(format!("/instances/{id}"))
-}
-
-/// The end of an id, as the reasons of a verdict have it.
-pub(super) fn short(id: InstanceId) -> String {
-    let text = id.to_string();
-    format!("…{}", &text[text.len() - 6..])
-}
-
 /// Why an instance does not run.
-pub(super) fn reason(instance: &InstanceRow) -> String {
+fn reason(instance: &InstanceRow) -> String {
     let reason = instance.reason.as_ref().map(ToString::to_string);
     reason.into_iter().chain(instance.detail.clone()).collect::<Vec<_>>().join(": ")
 }

@@ -1,15 +1,12 @@
 //! The tasks of an environment, their runs, and one run with its output.
 
-use super::{
-    AppPage,
-    logs::{self, host_link, short_id},
-};
+use super::{AppPage, logs};
 use crate::{
     actions::Action,
-    components::{self, Column, Tone, badge, or_dash, table, time},
+    components::{self, Column, Tone, badge, or_dash, short_id, table, time},
     forms::{Field, Kind},
     page_context::ApiResult,
-    pages::next_page,
+    pages::{host_link, next_page},
 };
 use axum::{extract::Path, response::Response};
 use holdfast_api::{Page, RunRow, RunState, TaskRow, routes};
@@ -90,7 +87,7 @@ fn tasks_table(app: &AppPage, tasks: &[TaskRow]) -> Markup {
                 @if let Some(alert) = &task.alert { " " (badge(Tone::Warn, format_args!("alert {alert}"))) }
             }
         }),
-        ("Action", &|task| {
+        ("Actions", &|task| {
             let button = app.forms().hidden("name", &task.name).button(&app.page, &ACTIONS[0], "Run now");
             html! { div id={ "task-" (task.name) } { (button) } }
         }),
@@ -158,7 +155,7 @@ fn facts(app: &AppPage, run: &RunRow) -> Markup {
     html! {
         section .card #run data-renewed data-state=(run.state) {
             div .head {
-                h2 { (run.name) " " span .quiet { (short_id(run.id)) } " " (components::state(run.state)) }
+                h2 { (run.name) " " (short_id(run.id)) " " (components::state(run.state)) }
                 @if !run.state.has_ended() || is_unknown { div #stop-run { (forms.button(page, &ACTIONS[1], "Stop")) } }
             }
             @if let Some(detail) = run.detail.as_ref().filter(|detail| !detail.is_empty()) {
@@ -174,7 +171,7 @@ fn facts(app: &AppPage, run: &RunRow) -> Markup {
                 @if !run.command.is_empty() { dt { "Command" } dd { code { (run.command.join(" ")) } } }
                 dt { "Release" } dd { (run.release) }
                 @if let Some(host) = &run.node { dt { "Host" } dd { (host_link(page, host)) } }
-                dt { "Id" } dd { span .id { (run.id) } }
+                dt { "ID" } dd { span .id { (run.id) } }
             }
             @if is_unknown {
                 h3 { "The result is unknown" }

@@ -11,6 +11,7 @@ use crate::{
     components::{self, Tone},
     layout::{self, Refresh},
     page_context::{ApiResult, PageContext, body_of},
+    pages::host_link,
 };
 use axum::{
     body::Body,
@@ -31,9 +32,14 @@ const RUN: &str = "running";
 /// The states of instances that can have a shell, the best last.
 const STATES: [&str; 4] = [RUN, "draining", "booting", "ready"];
 
-/// The form that opens a shell in this instance, or else in the best one. Nothing without the permission.
-pub(crate) fn button(app: &AppPage, instance: Option<InstanceId>) -> Markup {
-    form(app, instance, TITLE)
+/// The form that opens a shell in this instance, or else in the best one. Nothing without the permission, or if the
+/// instance does not run.
+pub(crate) fn button(app: &AppPage, instance: Option<&InstanceRow>) -> Markup {
+    html! { @if instance.is_none_or(is_running) { (form(app, instance.map(|row| row.id), TITLE)) } }
+}
+
+fn is_running(row: &InstanceRow) -> bool {
+    STATES.contains(&row.state.as_str())
 }
 
 fn form(app: &AppPage, instance: Option<InstanceId>, label: &str) -> Markup {
@@ -129,7 +135,7 @@ pub(crate) async fn refusal(page: PageContext, headers: HeaderMap, connection: E
 /// The instances that can have a shell, by process.
 async fn running(app: &AppPage) -> ApiResult<Vec<InstanceRow>> {
     let mut rows = app.page.all(&routes::INSTANCES, &app.names(), "").await?;
-    rows.retain(|row| STATES.contains(&row.state.as_str()));
+    rows.retain(is_running);
     rows.sort_by(|one, other| one.process.cmp(&other.process));
     Ok(rows)
 }
@@ -149,7 +155,7 @@ fn terminal(app: &AppPage, row: &InstanceRow, grant: &str) -> Markup {
     let missing = app.page.include(&assets::TERMINAL).err();
     html! {
         section .card aria-labelledby="shell-title" {
-            h2 #shell-title { "Shell in " (instance_link(app, row)) span .quiet { " on " (row.node) } }
+            h2 #shell-title { "Shell in " (app.instance_link(row)) span .quiet { " on " (row.node) } }
             @if let Some(notice) = missing { (notice) }
             noscript { p .notice.warn { "The terminal needs JavaScript. Use the command below instead." } }
             div #shell-live hidden {
@@ -177,20 +183,13 @@ fn instances(app: &AppPage, rows: &[InstanceRow]) -> Markup {
         "none. The summary shows why.",
         rows,
         &[
-            ("Instance", &|row: &InstanceRow| instance_link(app, row)),
-            ("State", &|row: &InstanceRow| components::state(&row.state)),
+            ("Instance", &|row: &InstanceRow| app.instance_link(row)),
+            ("State", &|row: &InstanceRow| components::instance_badge(row)),
             ("Release", &|row: &InstanceRow| html! { (row.release) }),
-            ("Host", &|row: &InstanceRow| html! { (row.node) }),
-            ("Open", &|row: &InstanceRow| button(app, Some(row.id))),
+            ("Host", &|row: &InstanceRow| host_link(&app.page, &row.node)),
+            ("Actions", &|row: &InstanceRow| button(app, Some(row))),
         ],
     )
-}
-
-fn instance_link(app: &AppPage, row: &InstanceRow) -> Markup {
-    let id = row.id.to_string();
-    // Ids begin with their time, so their ends tell them apart.
-    let short = &id[id.len() - 6..];
-    html! { a href=(app.url(format!("/instances/{id}"))) title=(id) { (row.process) " " span .id { (short) } } }
 }
 
 /// Allows the styles that xterm.js writes, and the WebSocket, which Safari before 15.4 does not count as `'self'`.

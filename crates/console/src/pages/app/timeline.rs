@@ -1,7 +1,10 @@
 //! A deploy as bars on a time axis: one per instance and task.
 
-use super::{AppPage, summary::short};
-use crate::{components::span, page_context::ApiResult};
+use super::AppPage;
+use crate::{
+    components::{short_id, span},
+    page_context::ApiResult,
+};
 use holdfast_api::{DeployTimeline, TimelineBar, TimelinePhase, routes};
 use holdfast_types::{DeployId, Timestamp};
 use maud::{Markup, html};
@@ -100,7 +103,7 @@ fn row(app: &AppPage, axis: Axis, bar: &TimelineBar) -> Markup {
                 @if app.page.may(&routes::ENV_LOGS) {
                     a href=(app.url(format!("/logs?process={}&at={}", bar.process, at.as_ms()))) { (bar.process) }
                 } @else { (bar.process) }
-                " " span .id title=(bar.instance) { (short(bar.instance)) } " "
+                " " (short_id(bar.instance)) " "
                 span .note {
                     @if bar.is_old { "old, release " (bar.release) ", " } @else if bar.is_task { "task, " }
                     "on " (bar.node)
