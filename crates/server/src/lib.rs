@@ -25,6 +25,7 @@ mod resources;
 mod roles;
 mod router;
 mod server;
+mod text;
 pub mod webhooks;
 
 pub use crate::core::{
@@ -45,6 +46,7 @@ pub use http::{
 pub use images::Store as ImageStore;
 pub use router::router;
 pub use server::{Config, Initialised, Server, ServerError, address_of, init};
+pub use text::truncated;
 
 // Limits that tests and benchmarks go by.
 pub use audit::FLOOD_LINES;

@@ -54,10 +54,7 @@ struct Item<'a> {
 
 impl Item<'_> {
     fn new(tone: Tone, word: &str, subject: &str, reason: &str, (action, url): Step<'_>) -> Self {
-        let mut reason = reason.to_owned();
-        if let Some((end, _)) = reason.char_indices().nth(REASON_CHARS) {
-            reason.replace_range(end.., "…");
-        }
+        let reason = holdfast_server::truncated(reason, REASON_CHARS);
         let (word, subject, url) = (word.to_owned(), subject.to_owned(), url.to_owned());
         Self { tone, word, subject, subject_url: None, reason, action, url, hint: None, affected: Vec::new() }
     }

@@ -8,6 +8,7 @@ use crate::{
     },
     core::Core,
     resources::{catalog::Catalog, events},
+    truncated,
 };
 use holdfast_api::{ActivityRow, ResourceRef, display::Side};
 use holdfast_domain::{
@@ -117,8 +118,8 @@ pub(super) fn row(
         kind: kind.to_owned(),
         actor: None,
         request_id: envelope.request,
-        text: truncated(&text),
-        detail: detail.filter(|detail| !detail.is_empty()).as_deref().map(truncated),
+        text: truncated(&text, TEXT_CHARS_MAX),
+        detail: detail.filter(|detail| !detail.is_empty()).map(|it| truncated(&it, TEXT_CHARS_MAX)),
         problem: problem.map(str::to_owned),
         subject: ResourceRef::default(),
     })
@@ -258,12 +259,6 @@ fn value(core: &Core, key: &ConfigKey, version: &VersionRow) -> Result<String, H
 fn listed(first: &[String], total: usize) -> String {
     let named = first[..first.len().min(NAMED_MAX)].join(", ");
     if total > NAMED_MAX { format!("{named} and {} more", total - NAMED_MAX) } else { named }
-}
-
-fn truncated(text: &str) -> String {
-    text.char_indices()
-        .nth(TEXT_CHARS_MAX)
-        .map_or_else(|| text.to_owned(), |(end, _)| format!("{}…", &text[..end]))
 }
 
 #[cfg(test)]

@@ -120,9 +120,7 @@ fn fault(state: &State, env: EnvId, mut line: ExplanationLine) -> EnvFault {
         }
         _ => (FaultKind::Other, None),
     };
-    if let Some((end, _)) = line.why.char_indices().nth(limits::DETAIL_CHARS) {
-        line.why.replace_range(end.., "…");
-    }
+    line.why = crate::truncated(&line.why, limits::DETAIL_CHARS);
     EnvFault { kind, target, line }
 }
 
