@@ -62,7 +62,7 @@ impl<'a> Visitor<'a> {
         format!("/s/{}{path}", self.csrf)
     }
 
-    fn request(&self, method: &str, path: &str) -> reqwest::RequestBuilder {
+    pub fn request(&self, method: &str, path: &str) -> reqwest::RequestBuilder {
         self.api.bare(method, &self.path(path)).header("cookie", &self.cookie)
     }
 
@@ -73,13 +73,13 @@ impl<'a> Visitor<'a> {
     }
 
     /// The page text with the session prefix stripped from links.
-    async fn text(&self, answer: Response) -> String {
+    pub async fn text(&self, answer: Response) -> String {
         answer.text().await.expect("a page").replace(&self.path(""), "")
     }
 
-    /// The status of a background refresh, which is sent without user interaction.
-    async fn reads_by_itself(&self, path: &str) -> StatusCode {
-        self.request("GET", path).header("holdfast-unattended", "true").fetch().await.status()
+    /// A request that the script of an open page sends without user interaction.
+    pub async fn get_unattended(&self, path: &str) -> Response {
+        self.request("GET", path).header("holdfast-unattended", "true").fetch().await
     }
 
     async fn log_out(&self) -> Response {
@@ -126,7 +126,7 @@ impl<'a> Visitor<'a> {
     }
 }
 
-fn encoded(fields: &[(&str, &str)]) -> String {
+pub fn encoded(fields: &[(&str, &str)]) -> String {
     let part = |text: &str| routes::fill("/{x}", &[text])[1..].to_owned();
     let pairs: Vec<String> =
         fields.iter().map(|(name, value)| format!("{}={}", part(name), part(value))).collect();
@@ -600,7 +600,7 @@ async fn open_page_does_not_prevent_idle_timeout() {
         for _ in 0..half_hours * (holdfast_server::SESSION_IDLE.as_ms() / step.as_ms()) - 1 {
             api.clock.advance(step);
             for visitor in [&ann, &bearer] {
-                assert_eq!(visitor.reads_by_itself("/").await, StatusCode::OK);
+                assert_eq!(visitor.get_unattended("/").await.status(), StatusCode::OK);
                 assert_eq!(visitor.get("/live").await.status(), StatusCode::OK);
             }
         }

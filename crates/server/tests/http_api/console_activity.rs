@@ -3,28 +3,13 @@
 use crate::http_api::{
     config::{create_namespace, set, set_typed, write},
     console::Visitor,
+    scopes::secret_on,
     test_server::*,
 };
-use holdfast_api::{ActivityQuery, Client, SecretsRequest, TokenRequest, TokenRole, routes};
+use holdfast_api::{ActivityQuery, Client, SecretsRequest, TokenRole, routes};
 use holdfast_domain::NodeHealth;
 use holdfast_types::ValueKind;
 use serde_json::json;
-
-/// The secret of a token with a role on `shop/staging` only.
-async fn of_staging(api: &TestServer) -> String {
-    let on = vec!["env:main/shop/staging".parse().expect("a scope")];
-    let request = TokenRequest { on, ..token_request(TokenRole::Developer) };
-    api.write(routes::TOKEN_CREATE, &[], &request).await.expect("created").result.secret.expect("a secret")
-}
-
-/// Deploys [`shop`] to another environment, with this HTTP route or none.
-async fn deploy(api: &TestServer, env: &str, host: Option<&str>) {
-    let mut request = shop(IMAGE);
-    let route = |host| json!({ "mode": "http", "host": host, "process": "web", "port": "http" });
-    request.env = name(env);
-    request.manifest.routes = serde_json::from_value(json!(Vec::from_iter(host.map(route)))).expect("routes");
-    api.write(routes::APPLY, MAIN_ORG, &request).await.expect("applied");
-}
 
 /// All entries, read in pages of two.
 async fn sentences(client: &Client) -> Vec<String> {
@@ -53,8 +38,8 @@ async fn activity_has_one_sentence_per_request_within_scope() {
         write(&api, "shared", vec![edit]).await.expect("written");
     }
     api.set_health(TWO, NodeHealth::Offline).await;
-    deploy(&api, "staging", None).await;
-    let staging = of_staging(&api).await;
+    api.apply_to("staging", IMAGE, None).await;
+    let staging = secret_on(&api, TokenRole::Developer, &["env:main/shop/staging"]).await;
     let expected = [
         "owner deployed release 1",
         "Holdfast lost contact with host two",
@@ -96,13 +81,13 @@ async fn activity_has_one_sentence_per_request_within_scope() {
 async fn search_finds_names_urls_and_ids_within_scope() {
     let api = TestServer::with_shop().await;
     let instance = api.place(ONE).await.to_string();
-    deploy(&api, "staging", None).await;
-    deploy(&api, "tenants", Some("*.tenants.test")).await;
+    api.apply_to("staging", IMAGE, None).await;
+    api.apply_to("tenants", IMAGE, Some("*.tenants.test")).await;
     create_namespace(&api, "shared").await;
     let keys = (0..12).map(|nth| set(&format!("db/pool{nth}"), 1)).collect();
     write(&api, "shared", keys).await.expect("written");
     api.add_user("ann", TokenRole::Viewer).await;
-    let staging = of_staging(&api).await;
+    let staging = secret_on(&api, TokenRole::Developer, &["env:main/shop/staging"]).await;
     let owner = Visitor::new(&api, OWNER).await;
     let others = [Visitor::new(&api, &staging).await, Visitor::new(&api, FOREIGN).await];
     for (text, url) in [

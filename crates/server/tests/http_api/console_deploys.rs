@@ -130,10 +130,7 @@ async fn rollback_pins_its_release_and_names_who_asked() {
 async fn deploys_of_another_environment_stay_hidden() {
     let api = TestServer::with_shop().await;
     let deploy = latest(&api);
-    let mut staging = shop("registry.test/shop:staging");
-    staging.env = name("staging");
-    staging.manifest.routes.clear();
-    api.write(routes::APPLY, MAIN_ORG, &staging).await.expect("applied");
+    api.apply_to("staging", "registry.test/shop:staging", None).await;
     let secret = secret_on(&api, TokenRole::Developer, &["env:main/shop/staging"]).await;
     let (visitor, client) = (Visitor::new(&api, &secret).await, api.client(&secret));
     assert!(visitor.page("/apps/shop/staging/deploys").await.contains("shop:staging"));

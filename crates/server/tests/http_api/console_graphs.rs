@@ -1,8 +1,8 @@
 //! Graphs: from the leases of nodes to the API and the console.
 
-use crate::http_api::{console::Visitor, test_server::*};
+use crate::http_api::{console::Visitor, scopes::secret_on, test_server::*};
 use holdfast_api::{
-    Code, TokenRequest, TokenRole,
+    Code, TokenRole,
     graphs::{GraphQuery, GraphRange, GraphSet, HostUsage, Measurements, RouteTraffic, Traffic},
     routes,
 };
@@ -11,7 +11,6 @@ use holdfast_types::{
     Generation, InstanceId, InstanceUsage, RouteId,
     plan::{Lease, NodeRole},
 };
-use serde_json::json;
 use std::path::Path;
 
 const MIB: u64 = 1 << 20;
@@ -20,10 +19,7 @@ const MIB: u64 = 1 << 20;
 async fn server(dir: &Path) -> (TestServer, Graphs) {
     let graphs = Graphs::new(dir.to_owned());
     let api = TestServer::with(Options { graphs: graphs.clone(), ..Options::default() }).await;
-    let mut request = shop(IMAGE);
-    let route = json!([{ "host": "shop.test", "process": "web", "port": "http", "mode": "http" }]);
-    request.manifest.routes = serde_json::from_value(route).expect("routes");
-    api.write(routes::APPLY, MAIN_ORG, &request).await.expect("applied");
+    api.apply_to("prod", IMAGE, Some("shop.test")).await;
     (api, graphs)
 }
 
@@ -104,14 +100,8 @@ async fn user_of_another_environment_sees_no_graphs() {
     let instance = api.place(ONE).await;
     report_usage(&api, NODE_ONE, &[(instance, 30)]).await;
     graphs.flush(&api.core).await;
-    let mut staging = shop(IMAGE);
-    staging.env = name("staging");
-    staging.manifest.routes.clear();
-    api.write(routes::APPLY, MAIN_ORG, &staging).await.expect("applied");
-    let on = vec!["env:main/shop/staging".parse().expect("a scope")];
-    let request = TokenRequest { on, ..token_request(TokenRole::Viewer) };
-    let created = api.write(routes::TOKEN_CREATE, &[], &request).await.expect("created");
-    let secret = created.result.secret.expect("a secret");
+    api.apply_to("staging", IMAGE, None).await;
+    let secret = secret_on(&api, TokenRole::Viewer, &["env:main/shop/staging"]).await;
 
     let (other, query) =
         (api.client(&secret), GraphQuery { instance: Some(instance), ..GraphQuery::default() });

@@ -1,8 +1,7 @@
 //! The map of hosts and the page of one.
 
-use crate::http_api::{console::Visitor, test_server::*};
-use holdfast_api::{TokenRequest, TokenRole, routes};
-use holdfast_types::RoleScope;
+use crate::http_api::{console::Visitor, scopes::secret_on, test_server::*};
+use holdfast_api::{TokenRole, routes};
 use reqwest::StatusCode;
 
 #[tokio::test]
@@ -29,10 +28,7 @@ async fn host_is_drained_from_its_page() {
 async fn role_on_the_cluster_only_counts_instances_of_others() {
     let api = TestServer::with_shop().await;
     let instance = api.place(ONE).await.to_string();
-    let on = ["cluster", "env:main/shop/staging"].map(|scope| scope.parse::<RoleScope>().expect("a scope"));
-    let request = TokenRequest { on: on.into(), ..token_request(TokenRole::Operator) };
-    let receipt = api.write(routes::TOKEN_CREATE, &[], &request).await.expect("created");
-    let secret = receipt.result.secret.expect("a secret");
+    let secret = secret_on(&api, TokenRole::Operator, &["cluster", "env:main/shop/staging"]).await;
     let rows = api.client(&secret).rows(routes::INSTANCES_BY_NODE, &[]).await.expect("rows");
     assert!(rows.len() == 2 && rows.iter().all(|row| row.instances.is_empty()), "{rows:?}");
     let operator = Visitor::new(&api, &secret).await;

@@ -3,11 +3,12 @@
 use crate::http_api::{
     console::Visitor,
     logs::{agent_messages, log_request},
+    scopes::secret_on,
     test_server::*,
 };
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use holdfast_api::{LogLine, LogRow, LogStream, TokenRequest, TokenRole, routes};
+use holdfast_api::{LogLine, LogRow, LogStream, TokenRole, routes};
 use holdfast_types::{InstanceId, Timestamp};
 use reqwest::StatusCode;
 use serde_json::json;
@@ -78,11 +79,6 @@ fn lines(html: &str) -> Vec<&str> {
     html.split("</b> <span>").skip(1).filter_map(|rest| rest.split("</span>").next()).collect()
 }
 
-/// A request as the script of an open page sends it.
-async fn unattended(visitor: &Visitor<'_>, path: &str) -> reqwest::Response {
-    visitor.api("GET", &visitor.path(path)).header("holdfast-unattended", "true").fetch().await
-}
-
 #[tokio::test]
 async fn logs_are_merged_filtered_and_linked_to_a_moment() {
     let api = TestServer::with_shop().await;
@@ -103,7 +99,7 @@ async fn logs_are_merged_filtered_and_linked_to_a_moment() {
     let page = visitor.page(&format!("/apps/shop/prod/instances/{REMOVED}")).await;
     assert!(page.contains("exit status 3") && lines(&page) == ["second"], "{page}");
     let count = requests.load(Ordering::Relaxed);
-    assert_eq!(unattended(&visitor, LOGS).await.status(), StatusCode::OK);
+    assert_eq!(visitor.get_unattended(LOGS).await.status(), StatusCode::OK);
     assert_eq!(requests.load(Ordering::Relaxed), count, "renewing the header reads no log");
 }
 
@@ -114,7 +110,8 @@ async fn log_stream_repeats_nothing_and_ends_with_its_token() {
     agent(&api).await;
     let token = api.create_token(TokenRole::Viewer).await;
     let visitor = Visitor::new(&api, &token.secret).await;
-    let (mut stream, mut text) = (unattended(&visitor, &format!("{LOGS}?follow=true")).await, String::new());
+    let (mut stream, mut text) =
+        (visitor.get_unattended(&format!("{LOGS}?follow=true")).await, String::new());
     while !text.contains("fourth</span>") {
         let chunk = soon("a line", stream.chunk()).await.expect("bytes").expect("an open stream");
         text.push_str(&String::from_utf8_lossy(&chunk));
@@ -146,10 +143,8 @@ async fn task_is_run_and_stopped_and_hidden_from_other_envs() {
     request.env = name("staging");
     request.manifest.routes.clear();
     api.write(routes::APPLY, MAIN_ORG, &request).await.expect("applied");
-    let on = vec!["env:main/shop/staging".parse().expect("a scope")];
-    let token = TokenRequest { on, ..token_request(TokenRole::Developer) };
-    let token = api.write(routes::TOKEN_CREATE, &[], &token).await.expect("created").result;
-    let other = Visitor::new(&api, &token.secret.expect("a secret")).await;
+    let other =
+        Visitor::new(&api, &secret_on(&api, TokenRole::Developer, &["env:main/shop/staging"]).await).await;
     for path in [
         LOGS.to_owned(),
         format!("{LOGS}?download=true"),
@@ -160,7 +155,7 @@ async fn task_is_run_and_stopped_and_hidden_from_other_envs() {
     ] {
         assert!(other.get(&path).await.status().is_client_error(), "{path}");
     }
-    assert!(unattended(&other, &format!("{LOGS}?follow=true")).await.status().is_client_error());
+    assert!(other.get_unattended(&format!("{LOGS}?follow=true")).await.status().is_client_error());
     let page = other.get(&format!("/apps/shop/staging/instances/{instance}")).await;
     assert!(!page.status().is_success(), "an instance of another environment");
 }

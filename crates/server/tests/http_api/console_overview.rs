@@ -1,7 +1,9 @@
 //! The overview never says that all is well when it is not, and shows a user only the user's own apps.
 
-use crate::http_api::{certificates::certificate, config, console::Visitor, test_server::*};
-use holdfast_api::{ApplyRequest, DraftRequest, ScaleRequest, TokenRequest, TokenRole, routes};
+use crate::http_api::{
+    certificates::certificate, config, console::Visitor, scopes::secret_on, test_server::*,
+};
+use holdfast_api::{ApplyRequest, DraftRequest, ScaleRequest, TokenRole, routes};
 use holdfast_domain::{
     Actor, Alert, Command, DeployCommand, DeployFailure, InstanceCommand,
     config::{Reviewers, Settings},
@@ -169,19 +171,6 @@ impl Fixture {
         self.api.submit(Command::Volume(VolumeCommand::Alert { volume, alert, text })).await;
     }
 
-    /// The secret of a new viewer of one scope.
-    async fn viewer_of(&self, scope: &str) -> String {
-        let request =
-            TokenRequest { on: vec![scope.parse().expect("a scope")], ..token_request(TokenRole::Viewer) };
-        self.api
-            .write(routes::TOKEN_CREATE, &[], &request)
-            .await
-            .expect("created")
-            .result
-            .secret
-            .expect("a secret")
-    }
-
     /// Asserts that what needs attention is about `last` and has these texts, and that its row has the verdict of `status`.
     async fn assert_shown(&self, visitor: &Visitor<'_>, texts: &[&str]) {
         let page = visitor.page("/").await;
@@ -212,7 +201,7 @@ fn rows(page: &str) -> Vec<&str> {
 async fn overview_shows_eight_faults_of_the_last_of_300_apps() {
     let fixture = Fixture::with_apps(300).await;
     let (api, last) = (&fixture.api, fixture.last);
-    let visitor = &Visitor::new(api, &fixture.viewer_of("org:main").await).await;
+    let visitor = &Visitor::new(api, &secret_on(api, TokenRole::Viewer, &["org:main"]).await).await;
     let whole = visitor.get("/?sort=memory").await.text().await.expect("a page");
     assert!(
         whole.len() < 200_000 && whole.contains(ALL_WELL),
@@ -276,7 +265,8 @@ async fn overview_shows_eight_faults_of_the_last_of_300_apps() {
 #[tokio::test]
 async fn user_of_one_environment_sees_no_other_on_the_overview() {
     let fixture = Fixture::with_apps(3).await;
-    let (api, secret) = (&fixture.api, fixture.viewer_of("env:main/app-1/prod").await);
+    let api = &fixture.api;
+    let secret = secret_on(api, TokenRole::Viewer, &["env:main/app-1/prod"]).await;
     let digest = async |secret: &str| {
         api.client(secret).read(routes::STATUS_DIGEST, MAIN_ORG).await.expect("a digest")
     };
@@ -311,10 +301,7 @@ async fn overview_lists_hosts_certificates_and_reviews() {
     let api = TestServer::with_master_key().await;
     let owner = Visitor::new(&api, OWNER).await;
     assert!(owner.page("/").await.contains("No apps yet"));
-    let mut site = shop(IMAGE);
-    let route = json!({ "mode": "http", "host": "shop.example", "process": "web", "port": "http" });
-    site.manifest.routes = vec![serde_json::from_value(route).expect("a route")];
-    api.write(routes::APPLY, MAIN_ORG, &site).await.expect("applied");
+    api.apply_to("prod", IMAGE, Some("shop.example")).await;
     api.write(routes::CERTIFICATE_UPLOAD, MAIN_ORG, &certificate("shop.example", 2026))
         .await
         .expect("uploaded");

@@ -1,8 +1,12 @@
 //! The settings of an app in the console, and new apps from pasted text.
 
-use crate::http_api::{console::Visitor, test_server::*};
-use holdfast_api::{TokenRequest, TokenRole, routes};
-use reqwest::{StatusCode, header::HeaderMap};
+use crate::http_api::{
+    console::{Visitor, encoded},
+    scopes::secret_on,
+    test_server::*,
+};
+use holdfast_api::TokenRole;
+use reqwest::StatusCode;
 
 const SETTINGS: &str = "/apps/shop/prod/settings";
 const COMPOSE: &str = "name: blog\r\nservices:\r\n  web:\r\n    image: registry.test/blog:1\r\n    \
@@ -12,13 +16,9 @@ const CANARY: &str = "Canary$\"1234";
 
 /// `POST /new` from a page of this site.
 async fn post_new(visitor: &Visitor<'_>, site: &str, fields: &[(&str, &str)]) -> (StatusCode, String) {
-    let pair = |(name, value): &(&str, &str)| format!("{name}={}", &routes::fill("/{x}", &[*value])[1..]);
-    let body = fields.iter().map(pair).collect::<Vec<_>>().join("&");
-    let mut headers = HeaderMap::new();
-    headers.insert("sec-fetch-site", site.parse().expect("a value"));
-    let request = visitor.api("POST", &visitor.path("/new")).headers(headers);
-    let response = request.body(body).fetch().await;
-    (response.status(), response.text().await.expect("a page").replace(&visitor.path(""), ""))
+    let request = visitor.request("POST", "/new").header("sec-fetch-site", site);
+    let response = request.body(encoded(fields)).fetch().await;
+    (response.status(), visitor.text(response).await)
 }
 
 async fn plan(visitor: &Visitor<'_>, fields: &[(&str, &str)]) -> String {
@@ -145,10 +145,8 @@ async fn secret_is_set_and_removed_and_never_shown() {
 #[tokio::test]
 async fn settings_and_plans_need_a_role_on_the_environment() {
     let api = TestServer::with_shop().await;
-    let on = vec!["env:main/shop/staging".parse().expect("a scope")];
-    let request = TokenRequest { on, ..token_request(TokenRole::Developer) };
-    let token = api.write(routes::TOKEN_CREATE, &[], &request).await.expect("created").result.secret;
-    let other = Visitor::new(&api, &token.expect("a secret")).await;
+    let other =
+        Visitor::new(&api, &secret_on(&api, TokenRole::Developer, &["env:main/shop/staging"]).await).await;
     let image = |env| [("image", "registry.test/own:1"), ("app", "shop"), ("env", env), ("port", "80")];
     assert_eq!(other.get(SETTINGS).await.status(), StatusCode::FORBIDDEN);
     assert!(!other.page("/new?app=shop&env=prod").await.contains(IMAGE));

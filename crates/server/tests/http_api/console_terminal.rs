@@ -4,11 +4,12 @@ use crate::http_api::{
     console::Visitor,
     exec::{next_ask, running},
     logs::agent_messages,
+    scopes::secret_on,
     test_server::*,
 };
 use futures_util::{SinkExt as _, StreamExt as _};
 use holdfast_api::{
-    AuditType, Code, TokenRequest, TokenRole,
+    AuditType, Code, TokenRole,
     exec::{Action, Frame, Request},
     routes,
 };
@@ -138,14 +139,8 @@ async fn grant_opens_one_shell_for_its_session_and_origin() {
 #[tokio::test]
 async fn form_needs_the_origin_and_exec_in_the_environment() {
     let (api, instance) = running().await;
-    let mut staging = shop(IMAGE);
-    staging.manifest.routes.clear();
-    let staging = holdfast_api::ApplyRequest::new(name("staging"), staging.manifest);
-    api.write(routes::APPLY, MAIN_ORG, &staging).await.expect("applied");
-    let on = vec!["env:main/shop/staging".parse().expect("a scope")];
-    let token = TokenRequest { on, ..token_request(TokenRole::Developer) };
-    let token = api.write(routes::TOKEN_CREATE, &[], &token).await.expect("created").result.secret;
-    let neighbour = token.expect("a secret");
+    api.apply_to("staging", IMAGE, None).await;
+    let neighbour = secret_on(&api, TokenRole::Developer, &["env:main/shop/staging"]).await;
     for (secret, site, status) in [
         (OWNER, "same-site", 403),
         (VIEWER, "same-origin", 403),

@@ -351,6 +351,16 @@ impl TestServer {
         self.write(routes::APPLY, MAIN_ORG, &shop(image)).await.expect("applied")
     }
 
+    /// Deploys [`shop`] to an environment, with an HTTP route for this host name or with no route.
+    pub async fn apply_to(&self, env: &str, image: &str, host: Option<&str>) {
+        let route =
+            |host| serde_json::json!({ "mode": "http", "host": host, "process": "web", "port": "http" });
+        let mut request = ApplyRequest::new(name(env), shop(image).manifest);
+        request.manifest.routes =
+            serde_json::from_value(host.map(route).into_iter().collect()).expect("routes");
+        self.write(routes::APPLY, MAIN_ORG, &request).await.expect("applied");
+    }
+
     pub async fn create_token(&self, role: TokenRole) -> Token {
         let made = self.write(routes::TOKEN_CREATE, &[], &token_request(role)).await.expect("made").result;
         Token { id: made.token.expect("a token"), secret: made.secret.expect("a secret") }
