@@ -18,7 +18,7 @@
   let retry = RETRY_MIN;
   let isDue = !around; // Whether a stream is needed.
   let status = around ? [around, "idle"] : ["Connecting", "idle"];
-  let held = []; // Lines that wait while the user reads further up.
+  let pending = []; // Lines that wait while the user reads further up.
   let replaces = false;
   let lastNotes = null;
 
@@ -35,17 +35,17 @@
   const insert = () => {
     if (replaces) {
       // The same lines stay, with their selection and focus.
-      if (held.map((row) => row.textContent).join("") !== list.textContent) list.replaceChildren(...held);
+      if (pending.map((row) => row.textContent).join("") !== list.textContent) list.replaceChildren(...pending);
       for (const row of list.children) row.hidden = false;
       center();
     } else {
-      for (const row of held) {
+      for (const row of pending) {
         let before = list.lastElementChild;
         while (before && at(before) > at(row)) before = before.previousElementSibling;
         list.insertBefore(row, before ? before.nextSibling : list.firstChild);
       }
     }
-    [held, replaces] = [[], false];
+    [pending, replaces] = [[], false];
     while (list.childElementCount > LINES) list.firstChild.remove();
     if (!list.firstChild) return;
     part("earlier").value = at(list.firstChild);
@@ -53,7 +53,7 @@
   };
 
   const draw = () => {
-    if (!isPaused() && (replaces || held.length)) insert();
+    if (!isPaused() && (replaces || pending.length)) insert();
     const [word, tone] = isPaused() && status[1] === "ok" ? ["Paused: scroll down to follow", "busy"] : status;
     if (state.textContent !== word) state.textContent = word;
     state.className = `badge ${tone}`;
@@ -67,7 +67,7 @@
   const receive = (message, isFirst) => {
     const rows = document.createElement("template");
     rows.innerHTML = message.lines;
-    held = [...(isFirst ? [] : held), ...rows.content.children].sort((a, b) => at(a) - at(b)).slice(-LINES);
+    pending = [...(isFirst ? [] : pending), ...rows.content.children].sort((a, b) => at(a) - at(b)).slice(-LINES);
     replaces ||= isFirst;
     if (message.notes !== lastNotes) notes.innerHTML = lastNotes = message.notes;
     if (!isFirst) retry = RETRY_MIN;
@@ -126,7 +126,7 @@
     close();
     const text = part("filter").value.toLowerCase();
     for (const row of list.children) row.hidden = !row.lastChild.textContent.toLowerCase().includes(text);
-    [held, replaces, isDue] = [[], false, true];
+    [pending, replaces, isDue] = [[], false, true];
     if (!around) view.scrollTop = 0;
     report("Searching", "busy");
     timer = setTimeout(() => {

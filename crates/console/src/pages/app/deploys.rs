@@ -165,7 +165,7 @@ fn head(app: &AppPage, deploy: &DeployRow) -> Markup {
 fn reason(app: &AppPage, deploy: &DeployRow, output: Option<(InstanceId, Markup)>) -> Markup {
     let Some(reason) = &deploy.reason else { return Markup::default() };
     let (tone, heading) = match deploy.state {
-        DeployState::Failed if is_superseded(deploy) => (Tone::Idle, "A newer deploy took its place"),
+        DeployState::Failed if is_superseded(deploy) => (Tone::Idle, "Superseded by a newer deploy"),
         DeployState::Failed => (Tone::Bad, "Why it failed"),
         DeployState::Succeeded => (Tone::Warn, "Its instances have crashed since"),
         _ => (Tone::Busy, "What it waits for"),

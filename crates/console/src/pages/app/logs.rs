@@ -27,7 +27,7 @@ use holdfast_api::{Code, InstanceRow, LogRow, LogStream, Problem, routes};
 use holdfast_server::browser::stream_events;
 use holdfast_types::{InstanceId, Name, Timestamp};
 use maud::{Markup, html};
-use reader::{Batch, Found, Line, READ_TIMEOUT, SEARCHED_LINES, View, text_or_empty};
+use reader::{Batch, Instances, Line, READ_TIMEOUT, SEARCHED_LINES, View, text_or_empty};
 use serde_json::json;
 use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration};
 
@@ -70,7 +70,7 @@ pub(crate) async fn instance(app: AppPage, Path((_, _, id)): Path<(String, Strin
 /// The last output of an instance or a run, also of a removed one, or why there is none.
 pub(crate) async fn last_output(app: &AppPage, id: InstanceId, lines: u32) -> Markup {
     let view = View { instance: Some(id), lines: lines as usize, ..View::default() };
-    match Found::all(app, Some(id)).await {
+    match Instances::all(app, Some(id)).await {
         Ok(found) => output(&found.read(app, &view, READ_TIMEOUT).await),
         Err(problem) => components::unreadable("the output", &problem),
     }
@@ -96,11 +96,11 @@ async fn instance_content(app: &AppPage, id: InstanceId) -> ApiResult<Markup> {
     let subject = Subject::Instance { env: app.names(), id };
     // Only the parts that are renewed.
     if app.page.is_unattended() {
-        let found = Found::without_removed(app, Some(id)).await?;
+        let found = Instances::without_removed(app, Some(id)).await?;
         let graphs = graphs::section(&app.page, subject).await;
         return Ok(html! { (facts(app, id, found.existing.first())) (graphs) });
     }
-    let found = Found::all(app, Some(id)).await?;
+    let found = Instances::all(app, Some(id)).await?;
     if found.existing.is_empty() && found.removed.is_empty() {
         return Err(match found.problem {
             Some(why) => Problem::new(Code::Unavailable, why).into(),
@@ -197,12 +197,12 @@ pub(super) async fn viewer(app: &AppPage, instance: Option<InstanceId>) -> ApiRe
     if app.page.is_unattended() {
         return Ok(Markup::default());
     }
-    let (view, found) = (view_of(&app.page, instance), Found::all(app, instance).await?);
+    let (view, found) = (view_of(&app.page, instance), Instances::all(app, instance).await?);
     let batch = found.read(app, &view, READ_TIMEOUT).await;
     Ok(log_card(app, &view, &found, &batch))
 }
 
-fn log_card(app: &AppPage, view: &View, found: &Found, batch: &Batch) -> Markup {
+fn log_card(app: &AppPage, view: &View, found: &Instances, batch: &Batch) -> Markup {
     let command = match view.instance {
         Some(id) => format!("holdfast logs {id}"),
         None => "holdfast logs -f".to_owned(),
@@ -225,7 +225,7 @@ fn log_card(app: &AppPage, view: &View, found: &Found, batch: &Batch) -> Markup 
     }
 }
 
-fn controls(app: &AppPage, view: &View, found: &Found, batch: &Batch) -> Markup {
+fn controls(app: &AppPage, view: &View, found: &Instances, batch: &Batch) -> Markup {
     let url = &app.page.url;
     let mut processes: BTreeSet<&str> = app.status.processes.iter().map(|row| row.process.as_str()).collect();
     processes.extend(found.existing.iter().map(|row| row.process.as_str()));
@@ -349,7 +349,7 @@ pub(super) async fn follow(app: AppPage, instance: Option<InstanceId>) -> Respon
 
 async fn download(app: &AppPage) -> ApiResult<Response> {
     let view = View { lines: DOWNLOAD_LINES, ..view_of(&app.page, None) };
-    let found = Found::all(app, None).await?;
+    let found = Instances::all(app, None).await?;
     let batch = found.read(app, &view, DOWNLOAD_TIMEOUT).await;
     let mut text = String::new();
     for problem in &batch.problems {

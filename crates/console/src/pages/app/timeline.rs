@@ -46,7 +46,7 @@ impl Axis {
     }
 
     /// The left edge and the width of a phase, in percent.
-    fn place(self, phase: &TimelinePhase) -> (f64, f64) {
+    fn extent(self, phase: &TimelinePhase) -> (f64, f64) {
         let percent =
             |at: Timestamp| at.since(self.from).as_ms() as f64 * 100.0 / (self.step_ms * self.steps) as f64;
         let left = percent(phase.from).min(100.0 - WIDTH_MIN);
@@ -112,7 +112,7 @@ fn row(app: &AppPage, axis: Axis, bar: &TimelineBar) -> Markup {
             }
             svg height="14" aria-hidden="true" {
                 @for phase in &bar.phases {
-                    @let (left, width) = axis.place(phase);
+                    @let (left, width) = axis.extent(phase);
                     rect class=(class(phase)) x=(format!("{left:.1}%")) width=(format!("{width:.1}%")) height="14" {
                         title { (text(phase)) }
                     }
@@ -138,8 +138,8 @@ mod tests {
         }
         let phase = |from, to| TimelinePhase { name: "failed".to_owned(), from: at(from), to: at(to) };
         let axis = Axis::new(at(0), at(4000));
-        assert_eq!(axis.place(&phase(1000, 3000)), (25.0, 50.0));
-        let (left, width) = axis.place(&phase(4000, 4000));
+        assert_eq!(axis.extent(&phase(1000, 3000)), (25.0, 50.0));
+        let (left, width) = axis.extent(&phase(4000, 4000));
         assert!(width >= WIDTH_MIN && left + width < 100.01, "{left} {width}");
     }
 }

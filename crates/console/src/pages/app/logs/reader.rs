@@ -2,7 +2,7 @@
 //! docs/decisions/0123-logs-in-the-console.md.
 //!
 //! ```text
-//!   Found ─select─▶ sources ─read once, or follow─▶ Reader (a cursor per log) ─take─▶ Batch
+//!   Instances ─select─▶ sources ─read once, or follow─▶ Reader (a cursor per log) ─take─▶ Batch
 //! ```
 //! Invariants: a reader yields no line twice; a log that cannot be read is named in the batch.
 
@@ -124,7 +124,7 @@ pub(super) struct Batch {
 
 /// The instances of an environment, or one of them.
 #[derive(Default)]
-pub(super) struct Found {
+pub(super) struct Instances {
     pub(super) existing: Vec<InstanceRow>,
     /// Those of which only the log is left.
     pub(super) removed: Vec<LogRow>,
@@ -150,7 +150,7 @@ struct Selection {
     problem: Option<String>,
 }
 
-impl Found {
+impl Instances {
     /// Finds all, or one.
     pub(super) async fn all(app: &AppPage, only: Option<InstanceId>) -> ApiResult<Self> {
         let mut found = Self::without_removed(app, only).await?;
@@ -324,7 +324,7 @@ impl Reader<'_> {
 
     /// Sends a batch in every round, which is also the heartbeat. Ends if the instances cannot be listed.
     async fn run(&self, is_changed: &AtomicBool, batches: &mpsc::Sender<Batch>) -> Option<()> {
-        let mut found = Found::all(self.app, self.view.instance).await.ok()?;
+        let mut found = Instances::all(self.app, self.view.instance).await.ok()?;
         let mut selection = found.select(self.view, self.now());
         self.read_all(&selection.sources, READ_TIMEOUT).await;
         let (mut follows, mut followed) = (FuturesUnordered::new(), BTreeMap::<InstanceId, String>::new());
@@ -370,13 +370,18 @@ impl Reader<'_> {
     }
 
     /// One round: reads logs that are not followed, waits, and lists the instances if that is due.
-    async fn poll(&self, due: Vec<Source>, round: u32, is_changed: &AtomicBool) -> Option<ApiResult<Found>> {
+    async fn poll(
+        &self,
+        due: Vec<Source>,
+        round: u32,
+        is_changed: &AtomicBool,
+    ) -> Option<ApiResult<Instances>> {
         self.read_all(&due, READ_TIMEOUT).await;
         tokio::time::sleep(ROUND).await;
         if !is_changed.swap(false, Ordering::Relaxed) && !round.is_multiple_of(ROUNDS_PER_LIST) {
             return None;
         }
-        Some(Found::all(self.app, self.view.instance).await)
+        Some(Instances::all(self.app, self.view.instance).await)
     }
 
     async fn follow_one(&self, source: Source) -> InstanceId {
@@ -561,7 +566,7 @@ mod tests {
             ended: Some(Timestamp::from_ms(second * 1000 + 500)),
             how: None,
         };
-        let found = Found { removed: (0..200).map(row).collect(), ..Found::default() };
+        let found = Instances { removed: (0..200).map(row).collect(), ..Instances::default() };
         let nearest = |at: Option<u64>| {
             let view = View { at: at.map(Timestamp::from_ms), ..View::default() };
             let selection = found.select(&view, Timestamp::from_ms(900_000));
