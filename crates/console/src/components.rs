@@ -69,7 +69,7 @@ pub(crate) fn id_suffix(id: impl std::fmt::Display) -> String {
 
 /// The end of an id. Pointing at it shows all of it.
 pub(crate) fn short_id(id: impl std::fmt::Display) -> Markup {
-    html! { span .id title=(id.to_string()) { (id_suffix(&id)) } }
+    html! { span .id title=(id.to_string()) { (id_suffix(id)) } }
 }
 
 /// The value, or a dash that screen readers call "none".

@@ -10,7 +10,7 @@ use axum::response::Response;
 use holdfast_api::{
     Code,
     graphs::{Graph, GraphLine, GraphSet, GraphUnit},
-    rounded_size, routes,
+    routes,
 };
 use holdfast_types::{ByteSize, InstanceId};
 use maud::{Markup, html};
@@ -148,7 +148,7 @@ fn format_value(value: f64, unit: GraphUnit) -> String {
         (value * scale).round() / scale
     };
     match unit {
-        GraphUnit::Bytes => rounded_size(ByteSize::from_bytes(value as u64)),
+        GraphUnit::Bytes => components::size(ByteSize::from_bytes(value as u64)),
         GraphUnit::Cores => format!("{}%", three_digits(value * 100.0)),
         GraphUnit::PerSecond => format!("{}/s", three_digits(value)),
         GraphUnit::Seconds if value < 1.0 => format!("{} ms", three_digits(value * 1000.0)),

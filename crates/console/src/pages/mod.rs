@@ -28,7 +28,6 @@ pub(crate) mod volumes;
 use super::{Console, actions::Action, page_context::PageContext};
 use axum::{Router, routing::get};
 use holdfast_api::routes::{NODES, fill};
-use holdfast_types::Name;
 use maud::{Markup, html};
 
 /// All actions, with the path of their page in the menu.
@@ -106,7 +105,7 @@ fn next_page(page: &PageContext, next: Option<&str>) -> Markup {
 }
 
 /// The name of a host, as a link if the user can see hosts.
-fn host_link(page: &PageContext, host: &Name) -> Markup {
+fn host_link(page: &PageContext, host: &str) -> Markup {
     html! { @if page.may(&NODES) { a href={ "/nodes/" (host) } { (host) } } @else { (host) } }
 }
 

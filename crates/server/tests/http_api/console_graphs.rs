@@ -88,7 +88,7 @@ async fn leases_become_graphs_of_what_is_on_each_node() {
     let host = api.owner().read(routes::NODE_GRAPHS, &[&"one"]).await.expect("graphs");
     assert_eq!(points(&host), [("Memory", "used", (900 * MIB) as f64), ("CPU", "used", 0.0)]);
     let page = Visitor::new(&api, VIEWER).await.page("/apps/shop/prod/graphs?range=week").await;
-    for text in ["<strong>50.0 MiB</strong>", "cap 128.0 MiB", "<h2>shop.test</h2>", "20/s", "7.5 ms"] {
+    for text in ["<strong>50 MiB</strong>", "cap 128 MiB", "<h2>shop.test</h2>", "20/s", "7.5 ms"] {
         assert!(page.contains(text), "{text}: {page}");
     }
 }

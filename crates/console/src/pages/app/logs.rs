@@ -146,7 +146,7 @@ fn facts(app: &AppPage, id: InstanceId, row: Option<&InstanceRow>) -> Markup {
                 dl {
                     dt { "State changed" } dd { (time(row.since, page.now)) }
                     dt { "Release" } dd { (row.release) }
-                    dt { "Host" } dd { (host_link(page, &row.node)) @if row.is_microvm { ", in a microVM" } }
+                    dt { "Host" } dd { (host_link(page, row.node.as_str())) @if row.is_microvm { ", in a microVM" } }
                     dt { "Restarts" } dd { @if row.restarts > 0 { (badge(Tone::Warn, row.restarts)) } @else { "0" } }
                     @if let Some(usage) = row.usage {
                         dt { "Memory" } dd { (components::size_meter(usage.memory_bytes, usage.memory_limit_bytes)) }

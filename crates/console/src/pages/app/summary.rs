@@ -150,7 +150,7 @@ fn instances_table(app: &AppPage, instances: &Page<InstanceRow>) -> Markup {
         (table("", "Instances", "none is running", rows, &[
             ("Instance", &|row: &InstanceRow| app.instance_link(row)),
             ("State", &|row| html! { (components::instance_badge(row)) " " span .note { (time(row.since, app.page.now)) } }),
-            ("Host", &|row| host_link(&app.page, &row.node)),
+            ("Host", &|row| host_link(&app.page, row.node.as_str())),
             ("Release", &|row| html! { (row.release) }),
             ("Memory", &|row| html! {
                 @if let Some(usage) = row.usage { (components::size_meter(usage.memory_bytes, usage.memory_limit_bytes)) }

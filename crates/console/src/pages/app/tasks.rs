@@ -170,7 +170,7 @@ fn facts(app: &AppPage, run: &RunRow) -> Markup {
                 }
                 @if !run.command.is_empty() { dt { "Command" } dd { code { (run.command.join(" ")) } } }
                 dt { "Release" } dd { (run.release) }
-                @if let Some(host) = &run.node { dt { "Host" } dd { (host_link(page, host)) } }
+                @if let Some(host) = &run.node { dt { "Host" } dd { (host_link(page, host.as_str())) } }
                 dt { "ID" } dd { span .id { (run.id) } }
             }
             @if is_unknown {

@@ -186,7 +186,7 @@ fn instances(app: &AppPage, rows: &[InstanceRow]) -> Markup {
             ("Instance", &|row: &InstanceRow| app.instance_link(row)),
             ("State", &|row: &InstanceRow| components::instance_badge(row)),
             ("Release", &|row: &InstanceRow| html! { (row.release) }),
-            ("Host", &|row: &InstanceRow| host_link(&app.page, &row.node)),
+            ("Host", &|row: &InstanceRow| host_link(&app.page, row.node.as_str())),
             ("Actions", &|row: &InstanceRow| button(app, Some(row))),
         ],
     )
