@@ -7,14 +7,14 @@ use super::{attention, env_link};
 use crate::{
     components::{self, Tone},
     layout::Refresh,
-    page_context::{ApiResult, PageContext, query},
+    page_context::{ApiResult, PageContext},
 };
 use axum::response::Response;
 use holdfast_api::{
     CertificateRow, ChangeRow, ClusterStatus, Code, EnvSummary, NodeRow, Ready, RecoveryStatus,
     operation::List, percent, routes,
 };
-use holdfast_types::{ByteSize, EnvHealth, Timestamp};
+use holdfast_types::{EnvHealth, Timestamp};
 use maud::{Markup, html};
 use serde::de::DeserializeOwned;
 use std::{cmp::Ordering, collections::BTreeMap};
@@ -78,22 +78,12 @@ async fn apps(page: &PageContext) -> ApiResult<Vec<EnvSummary>> {
     }
 }
 
-/// All pages of a list.
 async fn rows<T: DeserializeOwned>(page: &PageContext, list: &List<T>, filter: &str) -> ApiResult<Vec<T>> {
-    let (mut all, mut cursor) = (Vec::new(), String::new());
     // A user may have roles on the cluster only.
     if list.path().contains("{org}") && page.orgs().is_empty() {
-        return Ok(all);
+        return Ok(Vec::new());
     }
-    loop {
-        let params = format!("{filter}&{}", query(&[("cursor", &cursor)]));
-        let found = page.get(list, &[], &params).await?;
-        all.extend(found.rows);
-        match found.next {
-            Some(next) if next != cursor => cursor = next,
-            _ => return Ok(all),
-        }
-    }
+    page.all(list, &[], filter).await
 }
 
 fn render(page: &PageContext, overview: &Overview) -> Markup {
@@ -186,7 +176,6 @@ fn table(page: &PageContext, apps: &[EnvSummary]) -> Markup {
 }
 
 fn row(app: &EnvSummary, now: Timestamp) -> Markup {
-    let size = |bytes| components::size(ByteSize::from_bytes(bytes));
     html! {
         tr {
             th scope="row" { (env_link(app.app.as_str(), app.env.as_str())) }
@@ -197,12 +186,7 @@ fn row(app: &EnvSummary, now: Timestamp) -> Markup {
                     (serving.release) " " small { (serving.by) ", " (components::time(serving.at, now)) }
                 }
             }
-            td {
-                @if let Some(usage) = app.usage {
-                    @let (used, limit) = (usage.memory_bytes, usage.memory_limit_bytes);
-                    (components::meter(format!("{} of {}", size(used), size(limit)), used, limit))
-                }
-            }
+            td { @if let Some(usage) = app.usage { (components::size_meter(usage.memory_bytes, usage.memory_limit_bytes)) } }
             td { @if let Some(usage) = app.usage { (percent(usage.cpu_millicores, 1000)) } }
             td {
                 @if let Some(address) = &app.address {

@@ -1,6 +1,6 @@
 //! The deploys and releases of an app, one deploy, and the question before a rollback.
 
-use super::{AppPage, logs, summary::short, timeline};
+use super::{AppPage, logs, timeline};
 use crate::{
     actions::Action,
     components::{self, Tone, badge, differences, span, table, time},
@@ -165,7 +165,7 @@ fn head(app: &AppPage, deploy: &DeployRow) -> Markup {
 fn reason(app: &AppPage, deploy: &DeployRow, output: Option<(InstanceId, Markup)>) -> Markup {
     let Some(reason) = &deploy.reason else { return Markup::default() };
     let (tone, heading) = match deploy.state {
-        DeployState::Failed if is_superseded(deploy) => (Tone::Idle, "A newer deploy took its place"),
+        DeployState::Failed if is_superseded(deploy) => (Tone::Idle, "Superseded by a newer deploy"),
         DeployState::Failed => (Tone::Bad, "Why it failed"),
         DeployState::Succeeded => (Tone::Warn, "Its instances have crashed since"),
         _ => (Tone::Busy, "What it waits for"),
@@ -175,7 +175,7 @@ fn reason(app: &AppPage, deploy: &DeployRow, output: Option<(InstanceId, Markup)
             h2 { (heading) }
             p { (reason) }
             @if let Some((id, output)) = output {
-                h3 { "Last output of " span .id title=(id) { (short(id)) } }
+                h3 { "Last output of " (components::short_id(id)) }
                 div #deploy-output { (output) }
             }
             @if let Some(next) = deploy.way_back.as_ref().filter(|_| is_latest(app, deploy)) { p { "Now: " (next) } }

@@ -7,10 +7,13 @@ mod reader;
 use super::{AppPage, terminal};
 use crate::{
     assets,
-    components::{self, Tone, badge, time},
+    components::{self, Tone, badge, short_id, time},
     layout,
     page_context::{ApiResult, PageContext, body_of, query},
-    pages::graphs::{self, Subject},
+    pages::{
+        graphs::{self, Subject},
+        host_link,
+    },
 };
 use axum::{
     body::Body,
@@ -22,9 +25,9 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use holdfast_api::{Code, InstanceRow, LogRow, LogStream, Problem, routes};
 use holdfast_server::browser::stream_events;
-use holdfast_types::{ByteSize, InstanceId, Name, Timestamp};
+use holdfast_types::{InstanceId, Name, Timestamp};
 use maud::{Markup, html};
-use reader::{Batch, Found, Line, READ_TIMEOUT, SEARCHED_LINES, View, text_or_empty};
+use reader::{Batch, Instances, Line, READ_TIMEOUT, SEARCHED_LINES, View, text_or_empty};
 use serde_json::json;
 use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration};
 
@@ -67,9 +70,9 @@ pub(crate) async fn instance(app: AppPage, Path((_, _, id)): Path<(String, Strin
 /// The last output of an instance or a run, also of a removed one, or why there is none.
 pub(crate) async fn last_output(app: &AppPage, id: InstanceId, lines: u32) -> Markup {
     let view = View { instance: Some(id), lines: lines as usize, ..View::default() };
-    match Found::all(app, Some(id)).await {
+    match Instances::all(app, Some(id)).await {
         Ok(found) => output(&found.read(app, &view, READ_TIMEOUT).await),
-        Err(problem) => html! { p .notice.warn { "The output cannot be read: " (problem.detail) "." } },
+        Err(problem) => components::unreadable("the output", &problem),
     }
 }
 
@@ -84,17 +87,6 @@ fn output(batch: &Batch) -> Markup {
     }
 }
 
-/// The end of an id, which differs between instances that were created together.
-pub(super) fn short_id(id: InstanceId) -> String {
-    let mut text = id.to_string();
-    text.split_off(text.len() - 6)
-}
-
-/// The name of a host, as a link if the user can see hosts.
-pub(super) fn host_link(page: &PageContext, host: &Name) -> Markup {
-    html! { @if page.may(&routes::NODES) { a href={ "/nodes/" (host) } { (host) } } @else { (host) } }
-}
-
 fn no_instance(id: &str) -> Box<Problem> {
     let detail = format!("this environment has no instance {id}, and no log of it");
     Problem::new(Code::NotFound, detail).into()
@@ -104,11 +96,11 @@ async fn instance_content(app: &AppPage, id: InstanceId) -> ApiResult<Markup> {
     let subject = Subject::Instance { env: app.names(), id };
     // Only the parts that are renewed.
     if app.page.is_unattended() {
-        let found = Found::without_removed(app, Some(id)).await?;
+        let found = Instances::without_removed(app, Some(id)).await?;
         let graphs = graphs::section(&app.page, subject).await;
         return Ok(html! { (facts(app, id, found.existing.first())) (graphs) });
     }
-    let found = Found::all(app, Some(id)).await?;
+    let found = Instances::all(app, Some(id)).await?;
     if found.existing.is_empty() && found.removed.is_empty() {
         return Err(match found.problem {
             Some(why) => Problem::new(Code::Unavailable, why).into(),
@@ -137,15 +129,12 @@ async fn instance_content(app: &AppPage, id: InstanceId) -> ApiResult<Markup> {
 
 fn facts(app: &AppPage, id: InstanceId, row: Option<&InstanceRow>) -> Markup {
     let page = &app.page;
-    let size = |bytes: u64| components::size(ByteSize::from_bytes(bytes));
     html! {
         section .card #instance data-renewed {
             @if let Some(row) = row {
                 div .head {
-                    h2 { (row.process) " " span .quiet { (short_id(id)) } " " (components::state(&row.state)) }
-                    @if matches!(row.state.as_str(), "booting" | "ready" | "draining" | "running") {
-                        (terminal::button(app, Some(id)))
-                    }
+                    h2 { (row.process) " " (short_id(id)) " " (components::instance_badge(row)) }
+                    (terminal::button(app, Some(row)))
                 }
                 @if let Some(reason) = &row.reason {
                     p .notice.warn {
@@ -157,18 +146,17 @@ fn facts(app: &AppPage, id: InstanceId, row: Option<&InstanceRow>) -> Markup {
                 dl {
                     dt { "State changed" } dd { (time(row.since, page.now)) }
                     dt { "Release" } dd { (row.release) }
-                    dt { "Host" } dd { (host_link(page, &row.node)) @if row.is_microvm { ", in a microVM" } }
+                    dt { "Host" } dd { (host_link(page, row.node.as_str())) @if row.is_microvm { ", in a microVM" } }
                     dt { "Restarts" } dd { @if row.restarts > 0 { (badge(Tone::Warn, row.restarts)) } @else { "0" } }
                     @if let Some(usage) = row.usage {
-                        @let (used, limit) = (usage.memory_bytes, usage.memory_limit_bytes);
-                        dt { "Memory" } dd { (components::meter(format!("{} of {}", size(used), size(limit)), used, limit)) }
+                        dt { "Memory" } dd { (components::size_meter(usage.memory_bytes, usage.memory_limit_bytes)) }
                         dt { "CPU" } dd { (holdfast_api::percent(usage.cpu_millicores, 1000)) " of a core" }
                     }
                     dt { "Address" } dd { span .id { (row.address) } }
-                    dt { "Id" } dd { span .id { (id) } }
+                    dt { "ID" } dd { span .id { (id) } }
                 }
             } @else {
-                h2 { "Instance " span .quiet { (short_id(id)) } " " (badge(Tone::Idle, "removed")) }
+                h2 { "Instance " (short_id(id)) " " (badge(Tone::Idle, "removed")) }
                 p { span .id { (id) } " has ended. Its host keeps its log for some days." }
             }
         }
@@ -209,12 +197,12 @@ pub(super) async fn viewer(app: &AppPage, instance: Option<InstanceId>) -> ApiRe
     if app.page.is_unattended() {
         return Ok(Markup::default());
     }
-    let (view, found) = (view_of(&app.page, instance), Found::all(app, instance).await?);
+    let (view, found) = (view_of(&app.page, instance), Instances::all(app, instance).await?);
     let batch = found.read(app, &view, READ_TIMEOUT).await;
     Ok(log_card(app, &view, &found, &batch))
 }
 
-fn log_card(app: &AppPage, view: &View, found: &Found, batch: &Batch) -> Markup {
+fn log_card(app: &AppPage, view: &View, found: &Instances, batch: &Batch) -> Markup {
     let command = match view.instance {
         Some(id) => format!("holdfast logs {id}"),
         None => "holdfast logs -f".to_owned(),
@@ -237,7 +225,7 @@ fn log_card(app: &AppPage, view: &View, found: &Found, batch: &Batch) -> Markup 
     }
 }
 
-fn controls(app: &AppPage, view: &View, found: &Found, batch: &Batch) -> Markup {
+fn controls(app: &AppPage, view: &View, found: &Instances, batch: &Batch) -> Markup {
     let url = &app.page.url;
     let mut processes: BTreeSet<&str> = app.status.processes.iter().map(|row| row.process.as_str()).collect();
     processes.extend(found.existing.iter().map(|row| row.process.as_str()));
@@ -318,7 +306,7 @@ fn rows(app: &AppPage, lines: &[Line]) -> Markup {
             div .stderr[is_stderr] .marked[marked_at == Some(at)] id=[(marked == Some(index)).then_some("moment")]
                 title=[is_stderr.then_some("stderr")] data-at=(at.as_ms()) {
                 @if at > Timestamp::ZERO { a href={ (link) (at.as_ms()) "#moment" } title=(at) { (clock(at)) } " " }
-                b class={ "c" (colour(app, &line.process)) } { (line.process) " " (short_id(line.instance)) }
+                b class={ "c" (colour(app, &line.process)) } { (line.process) " " (components::id_suffix(line.instance)) }
                 " " span { (line.text) }
             }
         }
@@ -361,7 +349,7 @@ pub(super) async fn follow(app: AppPage, instance: Option<InstanceId>) -> Respon
 
 async fn download(app: &AppPage) -> ApiResult<Response> {
     let view = View { lines: DOWNLOAD_LINES, ..view_of(&app.page, None) };
-    let found = Found::all(app, None).await?;
+    let found = Instances::all(app, None).await?;
     let batch = found.read(app, &view, DOWNLOAD_TIMEOUT).await;
     let mut text = String::new();
     for problem in &batch.problems {
