@@ -141,7 +141,11 @@ mod tests {
     fn copies_in_pasted_text_are_bounded() {
         let long = "a".repeat(100_000);
         let configs: String = (0..12).map(|index| format!("{{ source: a, target: /{index} }},")).collect();
+        let missing: String = (0..2000).map(|index| format!("$B{index}")).collect();
+        let heirs: String = (0..12).map(|index| format!("  w{index}: {{ extends: web }}\n")).collect();
         for lines in [
+            format!("    command: {missing}\n{heirs}"),
+            format!("    ports: [{}]", "1-16,".repeat(300)),
             format!("x-a: &a {long}\nx-b: [{}]", "*a,".repeat(12)),
             format!("    command: {}", "$A ".repeat(12)),
             format!("    configs: [{configs}]\nconfigs: {{ a: {{ content: {long} }} }}"),

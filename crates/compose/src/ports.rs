@@ -18,6 +18,8 @@ const NOT_HTTP: [u16; 40] = [
 ];
 /// The longest range of ports that is translated, and the ports of a process.
 const PORTS_MAX: usize = 16;
+/// The weight of each port of a range, which may become a route.
+const PORT_BYTES: usize = 256;
 
 /// A port that a service listens on.
 pub(crate) struct Published {
@@ -96,6 +98,7 @@ impl Translator<'_> {
         let public = if public.is_empty() || public == "0" { target } else { public };
         let (targets, publics) =
             (self.accept(&item.at, range(target))?, self.accept(&item.at, range(public))?);
+        self.afford(&item.at, targets.len().min(PORTS_MAX) * PORT_BYTES)?;
         // An address that is not understood stays private too.
         let address = address.trim_matches(['[', ']']);
         let is_local = !address.is_empty()

@@ -124,7 +124,7 @@ impl Node {
             (bytes + key + more, depth.max(below + 1))
         };
         match &self.value {
-            Value::Text(text) => (64 + text.len(), 0),
+            Value::Text(text) | Value::Invalid(text) => (64 + text.len(), 0),
             Value::List(items) => items.iter().map(|item| (0, item)).fold((64, 0), add),
             _ => self.entries().iter().map(|(key, value)| (key.len(), value)).fold((64, 0), add),
         }

@@ -17,7 +17,7 @@ use toml::de::{DeTable, DeValue};
 const NAME: &str = "manifest";
 /// The values of a text, times the copies that `like` and `[environments]` can make of them.
 const EXPANDED_VALUES_MAX: usize = 128 << 10;
-/// So many bytes of a string count as one more value.
+/// So many bytes of a string, or of its path, count as one more value.
 const VALUE_BYTES: usize = 64;
 /// The longest path of a key. Positions are kept by their paths.
 const PATH_BYTES_MAX: usize = 512;
@@ -55,19 +55,20 @@ pub fn parse_pasted(text: &str, env: Target<'_>, layouts: &[&str]) -> Result<Man
     report.finish().map(|()| manifest)
 }
 
-/// The values in a tree, and its keys named `like`. None if a path is too long.
+/// The values in a tree, and its keys named `like`, both weighed by their paths. None if a path is too long.
 fn count(value: &Value<'_>, path_bytes: usize) -> Option<(usize, usize)> {
     if path_bytes > PATH_BYTES_MAX {
         return None;
     }
+    let own = 1 + path_bytes / VALUE_BYTES;
     let children: Vec<(&str, &Value<'_>)> = match value.get_ref() {
         DeValue::Table(table) => table.iter().map(|(key, child)| (&**key.get_ref(), child)).collect(),
         DeValue::Array(array) => array.iter().map(|child| ("[]", child)).collect(),
-        _ => return Some((1 + value.span().len() / VALUE_BYTES, 0)),
+        _ => return Some((own + value.span().len() / VALUE_BYTES, 0)),
     };
-    children.into_iter().try_fold((1, 0), |(values, likes), (key, child)| {
+    children.into_iter().try_fold((own, 0), |(values, likes), (key, child)| {
         let below = count(child, path_bytes + 1 + key.len())?;
-        Some((values + below.0, likes + below.1 + usize::from(key == "like")))
+        Some((values + below.0, likes + below.1 + own * usize::from(key == "like")))
     })
 }
 
@@ -121,9 +122,11 @@ mod tests {
     #[test]
     fn expansion_is_bounded_before_it_happens() {
         let heirs: String = (0..100).map(|index| format!("[processes.p{index}]\nlike = 'web'\n")).collect();
-        for keys in
-            [format!("args = [{}]\n{heirs}", "'a',".repeat(2000)), format!("env.{} = 1", "A".repeat(600))]
-        {
+        for keys in [
+            format!("args = [{}]\n{heirs}", "'a',".repeat(2000)),
+            format!("env.{} = 1", "A".repeat(600)),
+            format!("env.{} = [{}]", "A".repeat(400), "1,".repeat(20_000)),
+        ] {
             let errors = pasted(&keys).expect_err("too large").to_string();
             assert!(errors.contains("too large once"), "{errors}");
         }
