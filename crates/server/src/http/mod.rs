@@ -38,6 +38,7 @@ pub(crate) mod sessions;
 pub(crate) mod status_cache;
 pub(crate) mod streams;
 pub(crate) mod submission;
+mod turns;
 pub(crate) mod websocket;
 pub(crate) mod write;
 mod write_timeout;
@@ -193,6 +194,10 @@ pub struct Shared {
     pub(crate) webhooks: Webhooks,
     pub(crate) acme: Acme,
     pub(crate) status_cache: status_cache::StatusCache,
+    /// For search and activity.
+    pub(crate) search_turns: turns::Turns,
+    /// Apart from those, so that a hanging disk costs only graphs.
+    pub(crate) graph_turns: turns::Turns,
     pub(crate) streams: streams::Slots,
     pub(crate) node_streams: streams::NodeSlots,
     pub(crate) overlay_polls: streams::NodeSlots,
@@ -277,6 +282,8 @@ pub(crate) fn shared(core: Core, options: Options) -> Http {
         webhooks: options.webhooks,
         acme: options.acme,
         status_cache: Default::default(),
+        search_turns: Default::default(),
+        graph_turns: Default::default(),
         streams: streams::Slots::new(options.streams),
         node_streams: streams::NodeSlots::new("streams of plans", options.node_streams),
         overlay_polls: streams::NodeSlots::new("polls for overlay plans", OVERLAY_POLLS),

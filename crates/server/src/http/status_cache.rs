@@ -2,7 +2,7 @@
 //!
 //! It has all environments of an org: a handler must filter them for its caller.
 
-use super::Read;
+use super::{Read, Result, turns::Turns};
 use holdfast_api::EnvSummary;
 use holdfast_types::{DurationMs, EnvId, EventId, OrgId, Timestamp, limits};
 use std::{collections::BTreeMap, sync::Arc};
@@ -45,7 +45,10 @@ struct Cached {
 
 /// At most one status per org. The lock is held while one is made, so that concurrent readers make it once.
 #[derive(Default)]
-pub(crate) struct StatusCache(tokio::sync::Mutex<BTreeMap<OrgId, Cached>>);
+pub(crate) struct StatusCache {
+    orgs: tokio::sync::Mutex<BTreeMap<OrgId, Cached>>,
+    turns: Turns,
+}
 
 impl StatusCache {
     /// The status of an org; from `make` if none is new enough.
@@ -55,11 +58,13 @@ impl StatusCache {
         org: OrgId,
         freshness: Freshness,
         make: fn(&Read, OrgId) -> OrgStatus,
-    ) -> Arc<OrgStatus> {
+    ) -> Result<Arc<OrgStatus>> {
         let (core, head) = (&read.http.core, read.state.head);
         // A view knows who deployed. If it is stuck, the rest is shown all the same.
         let _late = core.wait_for(head).await;
-        let mut all = self.0.lock().await;
+        // While a tenant writes, each of its reads can need a new status.
+        let _turn = if freshness == Freshness::Current { Some(self.turns.take(read).await?) } else { None };
+        let mut all = self.orgs.lock().await;
         let (now, leads) = (core.steady(), core.leads());
         let heartbeats = *core.heartbeats().changed().borrow();
         all.retain(|_, cached| now.since(cached.made) < STATUS_TTL && cached.leads == leads);
@@ -67,10 +72,10 @@ impl StatusCache {
         if let Some(cached) = all.get(&org)
             && (freshness == Freshness::Recent || is_current(cached))
         {
-            return Arc::clone(&cached.status);
+            return Ok(Arc::clone(&cached.status));
         }
         let status = Arc::new(make(read, org));
         all.insert(org, Cached { made: now, head, heartbeats, leads, status: Arc::clone(&status) });
-        status
+        Ok(status)
     }
 }

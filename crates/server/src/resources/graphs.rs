@@ -72,6 +72,7 @@ fn routes(read: &Read<GraphQuery>, env: EnvId) -> Vec<NamedRoute> {
 }
 
 async fn load(read: &Read<GraphQuery>, selection: Selection) -> Result<Table> {
+    let _turn = read.http.graph_turns.take(read).await?;
     let (range, now) = (read.query.range, read.http.core.now());
     let table = read.http.graphs.with_store(move |store| store.read(&selection, range, now)).await;
     table.map_err(|error| refused(Code::Unavailable, format!("the server cannot read its graphs: {error}")))

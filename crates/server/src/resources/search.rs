@@ -41,8 +41,12 @@ struct Search<'a> {
 /// `GET /v1/orgs/{org}/search`
 pub(crate) async fn find(read: Read<OrgSearchQuery>, org: OrgId) -> Result<SearchResults> {
     let catalog = Catalog::of(&read.http, read.caller).await?;
-    let results = tokio::task::spawn_blocking(move || search(&read, &catalog, org)).await;
-    results.map_err(|error| unreadable(&error))?
+    let turn = read.http.search_turns.take(&read).await?;
+    let work = tokio::task::spawn_blocking(move || {
+        let _turn = turn;
+        search(&read, &catalog, org)
+    });
+    work.await.map_err(|error| unreadable(&error))?
 }
 
 /// Blocks.

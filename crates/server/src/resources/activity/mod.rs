@@ -28,8 +28,12 @@ const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// `GET /v1/orgs/{org}/activity`
 pub(crate) async fn list(read: Read<ActivityQuery>, org: OrgId) -> Result<Page<ActivityRow>> {
     let catalog = Catalog::of(&read.http, read.caller).await?;
-    let page = tokio::task::spawn_blocking(move || page(&read, &catalog, org)).await;
-    page.map_err(|error| unreadable(&error))?
+    let turn = read.http.search_turns.take(&read).await?;
+    let work = tokio::task::spawn_blocking(move || {
+        let _turn = turn;
+        page(&read, &catalog, org)
+    });
+    work.await.map_err(|error| unreadable(&error))?
 }
 
 /// Blocks.

@@ -34,13 +34,13 @@ const MANUAL_RUN_TTL: DurationMs = DurationMs::from_secs(24 * 3600);
 
 /// `GET …/status`
 pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<EnvSummary>> {
-    let status = read.http.status_cache.get(&read, org, Freshness::Current, of_org).await;
+    let status = read.http.status_cache.get(&read, org, Freshness::Current, of_org).await?;
     Ok(page(&read, visible(&read, org, &status)))
 }
 
 /// `GET …/status/digest`
 pub(crate) async fn digest(read: Read, org: OrgId) -> Result<StatusDigest> {
-    let status = read.http.status_cache.get(&read, org, Freshness::Recent, of_org).await;
+    let status = read.http.status_cache.get(&read, org, Freshness::Recent, of_org).await?;
     let mut hasher = DefaultHasher::new();
     for entry in visible(&read, org, &status) {
         entry.hash.hash(&mut hasher);
