@@ -35,6 +35,8 @@ use tokio::{
 pub(super) const SEARCHED_LINES: usize = 10_000;
 /// Longer lines are cut.
 const LINE_BYTES: usize = 4096;
+/// The text of all lines of a view. Only a download reaches it.
+const VIEW_BYTES: usize = 8 << 20;
 /// Logs that one view reads.
 const LOGS_MAX: usize = 500;
 /// Of those, the logs of removed instances that did not run at the time of the view.
@@ -88,7 +90,13 @@ impl View {
             let before = lines.partition_point(|line| line.at() < at);
             lines.truncate(before + self.lines / 2);
         }
-        lines.drain(..lines.len().saturating_sub(self.lines));
+        let mut bytes = 0;
+        let newest = lines.iter().rev().take(self.lines).take_while(|line| {
+            bytes += line.text.len();
+            bytes <= VIEW_BYTES
+        });
+        let kept = newest.count();
+        lines.drain(..lines.len() - kept);
     }
 }
 
@@ -278,6 +286,8 @@ struct Reader<'a> {
 #[derive(Default)]
 struct State {
     lines: Vec<Line>,
+    /// The text that was added since the lines were trimmed.
+    added_bytes: usize,
     cursors: BTreeMap<InstanceId, Cursor>,
     problems: BTreeMap<InstanceId, String>,
 }
@@ -483,10 +493,12 @@ impl Reader<'_> {
         let mut state = self.state();
         state.cursors.entry(source.id).or_default().advance(line.at);
         if is_match {
+            state.added_bytes += text.len();
             let (instance, process) = (source.id, source.process.clone());
             state.lines.push(Line { at_ns: line.at, instance, process, stream: line.stream, text });
         }
-        if state.lines.len() > 2 * self.view.lines {
+        if state.lines.len() > 2 * self.view.lines || state.added_bytes > VIEW_BYTES {
+            state.added_bytes = 0;
             self.view.trim(&mut state.lines);
         }
         is_match
@@ -540,6 +552,20 @@ mod tests {
         }
         let cut = printable(&format!("a{}", "ü".repeat(LINE_BYTES)));
         assert!(cut.ends_with("ü [4098 more bytes]"), "{cut}");
+    }
+
+    #[test]
+    fn view_keeps_the_newest_lines_that_fit_its_bytes() {
+        let line = |at_ns| Line {
+            at_ns,
+            instance: InstanceId::from_u128(1),
+            process: "web".parse().expect("a name"),
+            stream: LogStream::Stdout,
+            text: "a".repeat(LINE_BYTES),
+        };
+        let mut lines: Vec<Line> = (0..3000).map(line).collect();
+        View { lines: 3000, ..View::default() }.trim(&mut lines);
+        assert_eq!((lines.len(), lines.last().map(|line| line.at_ns)), (VIEW_BYTES / LINE_BYTES, Some(2999)));
     }
 
     #[test]
