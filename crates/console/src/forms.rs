@@ -372,6 +372,7 @@ pub(crate) fn hidden_fields(page: &PageContext, fields: &[(String, String)]) -> 
         @if !fields.iter().any(|(name, _)| name == REQUEST) {
             input type="hidden" name=(REQUEST) value=(page.request_id());
         }
+        @if !fields.iter().any(|(name, _)| name == ORG) { input type="hidden" name=(ORG) value=(page.org()); }
         @for (name, value) in fields { input type="hidden" name=(name) value=(value); }
     }
 }
@@ -380,6 +381,8 @@ pub(crate) fn hidden_fields(page: &PageContext, fields: &[(String, String)]) -> 
 const OPEN: &str = "open";
 /// The field with the URL of the form's page.
 pub(crate) const PAGE: &str = "from_page";
+/// The field with the org of the form's page.
+pub(crate) const ORG: &str = "from_org";
 /// The field with the URL of the page that follows the action, if that is another.
 pub(crate) const NEXT_PAGE: &str = "to_page";
 /// The field with the request id.

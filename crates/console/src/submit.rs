@@ -46,7 +46,8 @@ pub(crate) async fn submit(page: PageContext, Path(key): Path<String>, request: 
         return outcome.on(page.render(action.title, Refresh::Never, Err(problem)));
     }
     let is_explanation = action.is_guarded() && form.get(EXPLAINED).is_empty();
-    let mut checked = keep_kind(&page, action, &mut form).await;
+    let mut checked = check_org(&page, &form);
+    checked = checked.and(keep_kind(&page, action, &mut form).await);
     checked = checked.and(new_app::check_base(&page, &form).await);
     checked = checked.and_then(|()| check(action, &form, is_explanation));
     if let Err(problem) = checked {
@@ -97,6 +98,15 @@ async fn keep_kind(page: &PageContext, action: &Action, form: &mut FormData) -> 
         Err(problem) if matches!(problem.code, Code::NotFound | Code::InvalidRequest) => Ok(()),
         Err(problem) => Err(Box::new(problem.with_outcome(Outcome::NotExecuted))),
     }
+}
+
+/// All tabs of a session have one org. After a switch in another tab, a form would take its secrets to that org.
+fn check_org(page: &PageContext, form: &FormData) -> ApiResult<()> {
+    if !form.has(forms::ORG) || form.get(forms::ORG) == page.org() {
+        return Ok(());
+    }
+    let detail = format!("this form is from another org than {}; nothing was sent", page.org());
+    Err(Problem::new(Code::PreconditionFailed, detail).with_hint("switch back to its org").into())
 }
 
 /// Checks what can be checked before anything is sent.

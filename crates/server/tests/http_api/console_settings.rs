@@ -138,6 +138,9 @@ async fn secret_is_set_and_removed_and_never_shown() {
     }
     assert!(between(&visitor.page(SETTINGS).await, "id=\"secret-list\"", "<form").contains(">KEY<"));
     assert!(!format!("{:?}", api.audit_rows().await).contains("Canary"));
+    assert!(visitor.page(SETTINGS).await.contains("name=\"from_org\" value=\"main\""));
+    let switched = [&[("from_org", "other")][..], &fields("KEY", CANARY)].concat();
+    assert_eq!(visitor.send(SETTINGS, "set-secret", &switched).await.0, StatusCode::PRECONDITION_FAILED);
     let page = visitor.submit(SETTINGS, "unset-secret", &fields("KEY", "")).await;
     assert!(page.contains("No secrets."), "{page}");
 }
