@@ -267,7 +267,7 @@ async fn deploy_without_progress_needs_attention() {
     let fixture = Fixture::with_apps(1).await;
     let api = &fixture.api;
     api.write(routes::APPLY, MAIN_ORG, &request("last", "registry.test/last:2")).await.expect("applied");
-    let visitor = Visitor::new(api, &fixture.viewer_of("org:main").await).await;
+    let visitor = Visitor::new(api, &secret_on(api, TokenRole::Viewer, &["org:main"]).await).await;
     assert!(visitor.page("/").await.contains(ALL_WELL));
     api.clock.advance(DurationMs::from_secs(600));
     fixture.renew(|_| {}).await;
