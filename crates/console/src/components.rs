@@ -20,7 +20,7 @@ pub(crate) fn time(at: Timestamp, now: Timestamp) -> Markup {
 
 /// A time with its age, for records.
 pub(crate) fn exact_time(at: Timestamp, now: Timestamp) -> Markup {
-    html! { (utc(at)) " (" (time(at, now)) ")" }
+    html! { span .unbroken { (utc(at)) } " " span .unbroken.quiet { "(" (time(at, now)) ")" } }
 }
 
 fn utc(at: Timestamp) -> String {
@@ -274,6 +274,12 @@ fn cell(heading: &str, cell: &Cell, now: Timestamp) -> Markup {
     }
 }
 
+/// The beginning of a digest, as Docker shows it; pointing at it shows all of it. Other text stays as it is.
+pub(crate) fn short_digest(text: &str) -> Markup {
+    let short = text.get(..19).filter(|_| text.parse::<holdfast_types::Digest>().is_ok());
+    html! { @if let Some(short) = short { span title=(text) { (short) "…" } } @else { (text) } }
+}
+
 /// Differences between two manifests. With an id, the table is updated while the page is open.
 pub(crate) fn differences(id: &str, caption: &str, rows: &[Difference]) -> Markup {
     table(
@@ -285,11 +291,11 @@ pub(crate) fn differences(id: &str, caption: &str, rows: &[Difference]) -> Marku
             ("Field", &|row: &Difference| html! { span .diff-path { (row.path) } }),
             (
                 "Before",
-                &|row| html! { @if let Some(value) = &row.before { del .bad { (value) } } @else { (or_dash(None::<u8>)) } },
+                &|row| html! { @if let Some(value) = &row.before { del .bad { (short_digest(value)) } } @else { (or_dash(None::<u8>)) } },
             ),
             (
                 "After",
-                &|row| html! { @if let Some(value) = &row.after { ins .ok { (value) } } @else { (or_dash(None::<u8>)) } },
+                &|row| html! { @if let Some(value) = &row.after { ins .ok { (short_digest(value)) } } @else { (or_dash(None::<u8>)) } },
             ),
         ],
     )

@@ -5,10 +5,13 @@
   const root = document.getElementById("graphs");
   if (!root) return;
   const FONT = `11px ${getComputedStyle(root).fontFamily}`;
+  const POINTS_MIN = 24;
+  const TICKS_S = [60, 120, 300, 600, 900, 1800, 3600, 7200, 14400, 21600, 43200, 86400, 172800, 259200, 604800];
   const SIZES = ["B", "KiB", "MiB", "GiB", "TiB"];
   const POWERS_OF_TWO = Array.from({ length: 60 }, (_, power) => 2 ** power);
   let views = new Map();
   let set = null;
+  let first = 0; // The point at which the time axes begin.
 
   const digits = (value) => (value >= 100 ? Math.round(value) : Number(value.toPrecision(3)));
   // For each unit: its format, and the top of an axis that has only zeros.
@@ -50,6 +53,7 @@
     Object.assign(ctx, { font: FONT.replace("11", 11 * ratio), textAlign: "left", textBaseline: "bottom", lineWidth: ratio });
     for (const { at, release, is_failed } of [...set.deploys].reverse()) {
       const x = Math.round(Math.min(plot.valToPos(at / 1000, "x", true), bbox.left + bbox.width));
+      if (x < bbox.left) continue;
       ctx.strokeStyle = ctx.fillStyle = is_failed ? red : quiet;
       ctx.beginPath();
       ctx.moveTo(x, bbox.top);
@@ -96,9 +100,9 @@
       padding: [18, 14, 0, 0],
       legend: { show: false },
       cursor: { y: false, drag: { x: false, y: false }, points: { show: false } },
-      scales: { y: { range: (plot, min, max) => [0, max > 0 ? max * 1.1 : least] } },
+      scales: { x: { range: (plot, min, max) => [min + first * (set.step_ms / 1000), max] }, y: { range: (plot, min, max) => [0, max > 0 ? max * 1.1 : least] } },
       axes: [
-        { ...axis, size: 24, space: set.step_ms < 3600000 ? 60 : 45, grid: { show: false }, values: times, ...(set.step_ms >= 3600000 && { incrs: [86400, 172800, 259200, 604800] }) },
+        { ...axis, size: 24, space: 60, grid: { show: false }, values: times, incrs: TICKS_S },
         { ...axis, size: 62, grid: { stroke: () => token("line"), width: 1 }, values: (plot, ticks) => ticks.map(format), ...(unit === "bytes" && { incrs: POWERS_OF_TWO }) },
       ],
       series: [{}, ...series],
@@ -110,6 +114,9 @@
     set = JSON.parse(root.dataset.graphs || "null");
     const [before, cards] = [views, root.querySelectorAll("[data-graph]")];
     views = new Map();
+    // A new app has only the end of the range.
+    const begins = ({ values }) => Math.min(values.length - POINTS_MIN, values.findIndex((value) => value !== null) - 2);
+    first = Math.max(0, Math.min(...(set?.graphs ?? []).flatMap(({ lines }) => lines.map(begins))));
     set?.graphs.forEach((graph, index) => {
       const [card, { lines }] = [cards[index], graph];
       const box = card?.querySelector(".plot");

@@ -136,7 +136,9 @@ fn items(overview: &Overview, now: Timestamp) -> Vec<Item<'_>> {
     });
     items.extend(cluster.into_iter().flat_map(of_servers));
     items.extend(of_hosts(hosts.map(Vec::as_slice), apps));
-    items.extend(apps.iter().flat_map(of_app));
+    let mut worst_first: Vec<&EnvSummary> = apps.iter().collect();
+    worst_first.sort_by_key(|app| Reverse(app.health));
+    items.extend(worst_first.into_iter().flat_map(of_app));
 
     // The item of a closed route has the error of its certificate.
     let closed = apps.iter().flat_map(|app| &app.faults);
@@ -149,7 +151,7 @@ fn items(overview: &Overview, now: Timestamp) -> Vec<Item<'_>> {
 
     items.extend(cluster.and_then(|cluster| cluster.backup.as_ref()).and_then(of_log_backup));
     for problem in recovery.into_iter().flat_map(|recovery| &recovery.problems) {
-        let item = Item::new(Tone::Warn, "at risk", "Backups", &problem.what, BACKUPS);
+        let item = Item::new(Tone::Warn, "at risk", "Cluster backups", &problem.what, BACKUPS);
         items.push(item.with_hint(Some(&problem.hint)));
     }
     items.extend(changes.into_iter().flatten().map(of_change));
@@ -293,7 +295,9 @@ fn of_fault<'a>(app: &EnvSummary, EnvFault { kind, target, line }: &EnvFault) ->
         _ => format!("{}: {}", line.subject, line.why),
     };
     let (subject, url) = (format!("{}/{}", app.app, app.env), url_of(app));
-    let item = Item::new(Tone::of(health), &word, &subject, &reason, (action, &format!("{url}{below}")));
+    let has_failed = word.ends_with(" failed") || word == "crashing";
+    let tone = if has_failed { Tone::Bad } else { Tone::of(health) };
+    let item = Item::new(tone, &word, &subject, &reason, (action, &format!("{url}{below}")));
     Item { subject_url: Some(url), ..item.with_hint(line.next.as_deref()) }
 }
 

@@ -70,11 +70,11 @@ pub(crate) async fn show(page: PageContext) -> Response {
 pub(super) fn servers(status: &ClusterStatus) -> Markup {
     html! {
         div .card.servers #servers {
-            h2 { a href="/cluster" { "Servers" } }
+            h2 { a href="/cluster" { "Servers" } " " span .quiet { "control plane" } }
             @if status.leader.is_none() { p { (badge(Tone::Bad, "no leader")) " Writes are refused." } }
             @for row in &status.members {
                 p {
-                    strong { (row.name) } " " (role(row))
+                    strong { @if status.members.len() == 1 { "One server" } @else { (row.name) } } " " (role(row))
                     @if let (Some(lag), false) = (row.lag_events, row.leads) {
                         span .quiet { @if lag == 0 { " up to date" } @else { " " (lag) " events behind" } }
                     }
@@ -115,6 +115,7 @@ fn render(status: &ClusterStatus, now: Timestamp) -> Markup {
             dt { "Last event" } dd { (status.head) }
             dt { "Failover" }
             dd { @match status.failover {
+                _ if status.members.len() == 1 => "none: there is only one server",
                 Failover::Automatic => "automatic: servers elect a new leader",
                 Failover::Operator => "manual: an operator promotes a new leader",
             } }

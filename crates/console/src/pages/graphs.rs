@@ -31,7 +31,13 @@ pub(crate) async fn of_app(app: AppPage) -> Response {
     let (page, names) = (&app.page, app.names());
     let route = page.url.param("route");
     let params = query(&[("range", &range(page)), ("route", &route)]);
-    let graphs = page.get(&routes::ENV_GRAPHS, &names, &params).await;
+    let mut graphs = page.get(&routes::ENV_GRAPHS, &names, &params).await;
+    // Processes before tasks, which gives them the colours that they have in logs.
+    for graph in graphs.iter_mut().flat_map(|set| &mut set.graphs) {
+        graph
+            .lines
+            .sort_by_key(|line| app.status.processes.iter().all(|it| it.process.as_str() != line.name));
+    }
     let title = if route.is_empty() { "Usage" } else { "Traffic" };
     app.render("Graphs", Ok(render(page, title, "", "cap", &graphs)))
 }

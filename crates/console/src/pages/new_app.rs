@@ -344,10 +344,10 @@ fn text_form(input: &FormData, errors: &[Message]) -> Markup {
                 div .fields {
                     (line("paste", input, ["app", "App", "as in the text"]))
                     (line("paste", input, ["env", "Environment", ""]))
-                    (line("paste", input, ["publish", "Public ports", "none"]))
+                    (line("paste", input, ["publish", "Ports to make public", "none, or 8080"]))
                 }
             } @else if !input.get("publish").is_empty() {
-                (line("paste", input, ["publish", "Public ports", "none"]))
+                (line("paste", input, ["publish", "Ports to make public", "none, or 8080"]))
             }
             @if !is_edit || !input.get("variables").is_empty() { (variables_field("paste", input, "Variables of a Compose file")) }
             button .primary #paste-plan { "Show plan" }
@@ -366,10 +366,10 @@ fn image_form(input: &FormData) -> Markup {
                 (line("image", input, ["memory", "Memory", "512Mi"]))
             }
             div .fields {
-                (line("image", input, ["port", "HTTP port", "80"]))
-                (line("image", input, ["host", "Host name", "generated"]))
+                (line("image", input, ["port", "HTTP port", "none"]))
+                (line("image", input, ["host", "Host name", "none"]))
             }
-            p .note { "With a port or a host name the app is public. Without both it stays private." }
+            p .note { "Enter the port that the app listens on to make it public; its host name is generated unless you enter one. Leave both empty to keep it private." }
             (variables_field("image", input, "Variables"))
             button .primary #image-plan { "Show plan" }
         }

@@ -10,7 +10,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 /// The width of a host's memory over its height, roughly.
 const ASPECT: f64 = 3.0;
-/// The least width of allocated memory, in percent: small instances on a large host stay visible.
+/// The least width of allocated memory, in percent: the instances of a nearly empty host stay visible.
 const ALLOCATED_PERCENT_MIN: f64 = 8.0;
 /// With more hosts than this, links are only listed.
 const RING_HOSTS: usize = 12;
@@ -48,16 +48,23 @@ pub(super) fn instance_name(placed: &PlacedInstance, org: &str) -> (String, Opti
 }
 
 /// The memory of a host. At most `limit` instances have their own block, the worst and largest; all others share one.
-pub(super) fn memory(node: &NodeRow, instances: &[PlacedInstance], org: &str, limit: usize) -> Markup {
+/// The whole width stands for `scale` bytes.
+pub(super) fn memory(
+    node: &NodeRow,
+    instances: &[PlacedInstance],
+    org: &str,
+    limit: usize,
+    scale: u64,
+) -> Markup {
     let mut shown: Vec<&PlacedInstance> = instances.iter().collect();
     shown.sort_by_key(|placed| Reverse((instance_state(node, placed).0, placed.memory.bytes())));
     shown.truncate(limit);
     let mut sizes: Vec<u64> = shown.iter().map(|placed| placed.memory.bytes()).collect();
-    let (used, capacity) = (node.used.memory.bytes(), node.capacity.memory.bytes());
+    let used = node.used.memory.bytes();
     let others = (node.instances.values().sum::<u32>() as usize).saturating_sub(shown.len());
     let rest = used.saturating_sub(sizes.iter().sum());
     sizes.extend((others > 0).then_some(rest));
-    let width = (100.0 * used as f64 / capacity.max(1) as f64).clamp(ALLOCATED_PERCENT_MIN, 100.0);
+    let width = (100.0 * used as f64 / scale.max(1) as f64).clamp(ALLOCATED_PERCENT_MIN, 100.0);
     let areas = treemap(&sizes, Area { x: 0.0, y: 0.0, width, height: 100.0 });
     html! {
         svg .memory aria-hidden="true" {
@@ -260,11 +267,11 @@ mod tests {
                 .expect("a row")
         };
         let all = [placed("256Mi", "ready", None), placed("128Mi", "booting", Some("exited"))];
-        let text = memory(&node("a", "active", &json!([])), &all, "main", 1).into_string();
+        let text = memory(&node("a", "active", &json!([])), &all, "main", 1, 1 << 30).into_string();
         for part in ["shop/prod/web: failing, 128 MiB", "width=\"12.50%\"", "Other instances: 2, 384 MiB"] {
             assert!(text.contains(part), "{part}: {text}");
         }
-        let text = memory(&node("a", "offline", &json!([])), &all, "other", 9).into_string();
+        let text = memory(&node("a", "offline", &json!([])), &all, "other", 9, 1 << 30).into_string();
         assert!(text.contains("web in main: unknown") && !text.contains("/apps/"), "{text}");
     }
 }

@@ -78,6 +78,8 @@ async fn map(page: &PageContext) -> ApiResult<Markup> {
     let mut sorted: Vec<&NodeRow> = nodes.rows.iter().collect();
     sorted.sort_by_cached_key(|node| problems(node).is_empty());
     let links = node_diagram::links(&nodes.rows);
+    // The fullest host fills its box, so blocks are as large as they can be, and comparable between hosts.
+    let scale = sorted.iter().map(|node| node.used.memory.bytes()).max().unwrap_or_default();
     Ok(html! {
         (components::head("Hosts", &Forms::default().folded(page, &ACTIONS[..1])))
         div #map data-renewed {
@@ -93,7 +95,7 @@ async fn map(page: &PageContext) -> ApiResult<Markup> {
                 }
             } @else {
                 div .hosts {
-                    @for node in &sorted { (host(node, instances_of(node, &placed), page.org(), BLOCKS / sorted.len())) }
+                    @for node in &sorted { (host(node, instances_of(node, &placed), page.org(), BLOCKS / sorted.len(), scale)) }
                 }
                 (node_diagram::legend())
             }
@@ -119,13 +121,13 @@ fn instances_of<'a>(node: &NodeRow, placed: &'a ApiResult<Page<NodeInstances>>) 
 }
 
 /// The box of a host.
-fn host(node: &NodeRow, instances: &[PlacedInstance], org: &str, blocks: usize) -> Markup {
+fn host(node: &NodeRow, instances: &[PlacedInstance], org: &str, blocks: usize, scale: u64) -> Markup {
     let (tone, word) = state(node);
     html! {
         div .card id={ "host-" (node.name) } {
             div .head { h2 { a href={ "/nodes/" (node.name) } { (node.name) } } (badge(tone, word)) }
             p .note { (summary(node)) }
-            (load(node, instances, org, blocks))
+            (load(node, instances, org, blocks, scale))
         }
     }
 }
@@ -155,13 +157,14 @@ fn summary(node: &NodeRow) -> String {
 }
 
 /// What is allocated on a host, and its problems.
-fn load(node: &NodeRow, instances: &[PlacedInstance], org: &str, blocks: usize) -> Markup {
+fn load(node: &NodeRow, instances: &[PlacedInstance], org: &str, blocks: usize, scale: u64) -> Markup {
     let (used, all, problems) = (node.used, node.capacity, problems(node));
-    let memory = format!("{} of {} allocated", size(used.memory), size(all.memory));
+    let memory = format!("{} of {}", size(used.memory), size(all.memory));
     let cpu = format!("{} of {} cores", used.cpu, all.cpu);
     html! {
-        (node_diagram::memory(node, instances, org, blocks))
+        (node_diagram::memory(node, instances, org, blocks, scale))
         div .meters {
+            span .quiet { "Memory allocated" } span .quiet { "CPU allocated" }
             div { (meter(memory, used.memory.bytes(), all.memory.bytes())) }
             div { (meter(cpu, u64::from(used.cpu.get()), u64::from(all.cpu.get()))) }
         }
@@ -244,7 +247,7 @@ async fn details(page: &PageContext, name: &str) -> ApiResult<Markup> {
                 div .toolbar { @for action in buttons { (forms.button(page, action, action.title)) } }
             }
             (gaps(&nodes, &placed))
-            div .card { (load(node, instances, page.org(), BLOCKS)) (node_diagram::legend()) }
+            div .card { (load(node, instances, page.org(), BLOCKS, node.used.memory.bytes())) (node_diagram::legend()) }
             (instances_tables(node, instances, page.org()))
         }
         (graphs)

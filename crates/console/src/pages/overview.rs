@@ -36,7 +36,7 @@ pub(super) struct Overview {
 type Column = (&'static str, &'static str, bool, fn(&EnvSummary, &EnvSummary) -> Ordering);
 
 static COLUMNS: [Column; 7] = [
-    ("app", "App", false, |a, b| (&a.app, &a.env).cmp(&(&b.app, &b.env))),
+    ("app", "App", false, |a, b| by_name(a).cmp(&by_name(b))),
     ("health", "Health", true, |a, b| a.health.cmp(&b.health)),
     ("instances", "Instances", true, |a, b| (a.desired, a.ready).cmp(&(b.desired, b.ready))),
     ("release", "Release", true, |a, b| {
@@ -52,6 +52,14 @@ static COLUMNS: [Column; 7] = [
         (a.address.is_none(), &a.address).cmp(&(b.address.is_none(), &b.address))
     }),
 ];
+
+/// `web-2` comes before `web-10`.
+fn by_name(row: &EnvSummary) -> impl Ord {
+    [&row.app, &row.env].map(|name| {
+        let name = name.as_str();
+        (name.trim_end_matches(|it: char| it.is_ascii_digit()), name.len(), name)
+    })
+}
 
 /// `GET /`
 pub(crate) async fn show(page: PageContext) -> Response {
@@ -127,8 +135,9 @@ fn first_steps(page: &PageContext, overview: &Overview) -> Markup {
                 ol {
                     @if lacks_host {
                         li {
-                            strong { "Add a host. " } "Apps run on hosts. " code { "holdfast nodes join-token" }
-                            " prints the command to run on the new machine."
+                            strong { "Add a host. " } "Apps run on hosts. "
+                            a href="/nodes?open=join-token" { "Create a join token here" } ", or with "
+                            code { "holdfast nodes join-token" } "."
                         }
                     }
                     li {
@@ -153,6 +162,7 @@ fn table(page: &PageContext, apps: &[EnvSummary]) -> Markup {
         *COLUMNS.iter().find(|it| it.0 == wanted).unwrap_or(&COLUMNS[1]);
     let is_descending = largest_first != is_reversed;
     let mut apps: Vec<&EnvSummary> = apps.iter().collect();
+    apps.sort_by_key(|app| by_name(app));
     apps.sort_by(|a, b| if is_descending { compare(b, a) } else { compare(a, b) });
     let direction = if is_descending { "descending" } else { "ascending" };
     html! {
@@ -183,7 +193,7 @@ fn row(app: &EnvSummary, now: Timestamp) -> Markup {
             td { (app.ready) "/" (app.desired) }
             td {
                 @if let Some(serving) = &app.serving {
-                    (serving.release) " " small { (serving.by) ", " (components::time(serving.at, now)) }
+                    (serving.release) small { " · " (serving.by) ", " (components::time(serving.at, now)) }
                 }
             }
             td { @if let Some(usage) = app.usage { (components::size_meter(usage.memory_bytes, usage.memory_limit_bytes)) } }

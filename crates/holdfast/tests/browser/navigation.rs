@@ -42,9 +42,10 @@ fn a_person_logs_in_and_reads_every_page() {
     browser.enter_token(&console.owner_token());
     browser.wait_text("Log out");
     assert_eq!(browser.url(), format!("{url}/nodes"), "redirects to the requested page");
-    for scheme in ["light", "dark"] {
+    // All pages have the same colours, so a few show the dark ones. `make pictures` checks all.
+    for (scheme, step) in [("light", 1), ("dark", 4)] {
         browser.set_color_scheme(scheme);
-        for path in PAGES {
+        for path in PAGES.into_iter().step_by(step) {
             browser.go(&format!("{url}{path}"));
             browser.assert_accessible(&format!("{path} ({scheme})"));
             let sent = browser.script(

@@ -480,6 +480,8 @@ async fn form_visibility_matches_api_permissions() {
         let targets = ["app", "env", "node", "id", "name"].map(|field| (field, "none"));
         let fields = [&targets[..], &[("request_id", &id)]].concat();
         for act in &all {
+            let secret = [("name", "NONE"), ("value", "none")].into_iter().filter(|_| act == "set-secret");
+            let fields: Vec<_> = secret.chain(fields.iter().copied()).collect();
             let (status, text) = visitor.post(act, &fields).await;
             let refused = status == StatusCode::FORBIDDEN && text.contains("may not do this; it requires");
             assert_eq!(refused, !offered.contains(act), "{role}: {act} is {status}: {text}");

@@ -18,7 +18,7 @@ async fn host_is_drained_from_its_page() {
     assert!(page.contains(&link) && !page.contains("/do/activate"), "{page}");
     assert!(!owner.page("/nodes/two").await.contains(&link));
     let page = owner.submit("/nodes/one", "drain", &[("node", "one"), ("from_page", "/nodes/one")]).await;
-    for part in ["Drain: executed", ">draining<", "/do/activate"] {
+    for part in ["Drain: started", ">draining<", "/do/activate"] {
         assert!(page.contains(part), "{part}: {page}");
     }
     assert_eq!(owner.get("/nodes/on").await.status(), StatusCode::NOT_FOUND);

@@ -14,13 +14,13 @@ use maud::{Markup, html};
 
 pub(crate) static ACTIONS: &[Action] = &[Action::new("rollback", "Roll back", &routes::ROLLBACK)
     .command("rollback {release} --app {app} --env {env}")
-    .note("Deploys the images and the manifest of that release. Secrets and the data in volumes stay as they are.")
+    .note("Deploys the images and the manifest of that release. Its deploy tasks do not run again. Secrets and the data in volumes stay as they are.")
     .fields(&[Field::new("release", "Release", Kind::Optional)])];
 
 /// Deploys, and releases, that the tab shows at once.
 const ROWS: usize = 20;
 /// Lines of output that a failed deploy shows.
-const OUTPUT_LINES: u32 = 40;
+const OUTPUT_LINES: u32 = 30;
 /// The query parameter with the cursor of releases; `cursor` is that of deploys.
 const RELEASES_CURSOR: &str = "releases";
 
@@ -107,8 +107,10 @@ fn images(release: &ReleaseRow) -> Markup {
         @for image in release.distinct_images() {
             @let users = release.images.iter().filter(|(_, own)| *own == image).map(|(name, _)| name.as_str());
             @let users = users.collect::<Vec<_>>().join(", ");
-            div { @if !users.is_empty() { span .quiet { (users) ": " } } (image.reference) }
-            div { span .id { (image.digest) } }
+            div {
+                @if !users.is_empty() { span .quiet { (users) ": " } }
+                (image.reference) " " span .id { (components::short_digest(&image.digest.to_string())) }
+            }
         }
     }
 }

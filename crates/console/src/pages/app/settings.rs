@@ -83,7 +83,10 @@ pub(crate) async fn show(app: AppPage) -> Response {
         div .settings {
             (card("variables", "Variables", &of_manifest(&app, &manifest, "edit-variables", variables)))
             (secrets_card(&app, &secrets))
-            (card("routes", "Routes", &route_list(&app, &dns, &certificates)))
+            (card("routes", "Routes", &html! {
+                (route_list(&app, &dns, &certificates))
+                (edit_link(&app, "edit-routes", "Edit routes in the manifest"))
+            }))
             (card("volumes", "Volumes", &volume_list(&app)))
             (card("manifest", "Manifest", &of_manifest(&app, &manifest, "edit-manifest", manifest_text)))
             @if !delete.0.is_empty() { section .card.acts #danger { h2 { "Danger zone" } (delete) } }
@@ -121,6 +124,11 @@ async fn read_certificates(app: &AppPage) -> ApiResult<Vec<CertificateRow>> {
     app.page.all(&routes::CERTIFICATES, &[], "").await
 }
 
+fn edit_link(app: &AppPage, id: &str, label: &str) -> Markup {
+    let url = format!("/new?app={}&env={}", app.status.app, app.status.env);
+    html! { @if app.page.may(&routes::DEPLOY) { p { a .button id=(id) href=(url) { (label) } } } }
+}
+
 /// A part of the manifest with the link to its editor, or why there is none.
 fn of_manifest(
     app: &AppPage,
@@ -128,10 +136,7 @@ fn of_manifest(
     link_id: &str,
     part: fn(&Manifest) -> Markup,
 ) -> Markup {
-    let link = |label: &str| {
-        let url = format!("/new?app={}&env={}", app.status.app, app.status.env);
-        html! { @if app.page.may(&routes::DEPLOY) { p { a .button id=(link_id) href=(url) { (label) } } } }
-    };
+    let link = |label: &str| edit_link(app, link_id, label);
     match manifest {
         Ok(Some(current)) => html! {
             p .note { "As declared in release " (current.release) "." }

@@ -18,7 +18,7 @@ const PHASES: [(&str, &str); 8] = [
     ("ready", "phase-ready"),
     ("stable", "ok"),
     ("failed", "bad"),
-    ("draining", "warn"),
+    ("draining", "phase-draining"),
 ];
 /// Distances between the labels of the axis, in seconds. Their multiples are round numbers in [`span`].
 const STEPS_S: [u64; 13] = [1, 2, 5, 10, 20, 60, 120, 300, 600, 1200, 3600, 7200, 21_600];

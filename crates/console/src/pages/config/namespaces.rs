@@ -80,6 +80,7 @@ async fn namespaces(page: &PageContext) -> ApiResult<Markup> {
     let waiting = waiting_for_approval(page).await?;
     Ok(html! {
         (head("Configuration", &Forms::default().folded(page, LIST_ACTIONS)))
+        p .quiet { "Values that apps read while they run. Variables and secrets are in the settings of each app." }
         (waiting)
         (search_form("/config", "Search keys, descriptions and values of all namespaces", ""))
         (namespaces_table(&namespaces.rows))

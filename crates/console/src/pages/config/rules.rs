@@ -357,7 +357,7 @@ mod tests {
             "Writers</th><td>every operator, bob</td><td>this namespace",
             &format!("Reviewers</th><td>ann</td><td>{of_shop}"),
             "Maximum number of values</th><td>5; in use: 3</td><td>this namespace",
-            "1024 KiB; in use: 9 B",
+            "1 MiB; in use: 9 B",
             "&lt;b&gt;",
         ] {
             assert!(text.contains(part), "{part}: {text}");

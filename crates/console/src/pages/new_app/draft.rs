@@ -115,7 +115,7 @@ impl Input<'_> {
         let numbers = self.form.get("publish").split([' ', ',']).filter(|word| !word.is_empty());
         let publish: Result<BTreeSet<u16>, _> = numbers.map(str::parse::<u16>).collect();
         let publish =
-            publish.map_err(|_| error("Public ports: expected numbers, as in 8080 5432.".into()))?;
+            publish.map_err(|_| error("Ports to make public: expected numbers, as in 8080 5432.".into()))?;
         let draft = self.translate(self.form.exact("text").to_owned(), publish.clone())?;
         // All files without a name would replace each other.
         if self.app.is_none() && draft.request.manifest.app.as_str() == "app" {
@@ -123,7 +123,7 @@ impl Input<'_> {
         }
         match publish.iter().find(|number| draft.ports.iter().all(|port| port.number != **number)) {
             Some(number) => {
-                Err(error(format!("Public ports: no service publishes {number} beyond 127.0.0.1.")))
+                Err(error(format!("Ports to make public: no service publishes {number} beyond 127.0.0.1.")))
             }
             None => Ok(draft),
         }

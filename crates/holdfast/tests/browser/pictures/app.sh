@@ -33,6 +33,7 @@ request)
     printf 'HTTP/1.1 %s \r\ncontent-length: 0\r\nconnection: close\r\n\r\n' $status
     ;;
 work)
+    trap 'exit 0' TERM
     for order in $(seq 48211 58211); do
         echo "INFO  sent the confirmation of order $order in $((80 + RANDOM % 200))ms"
         sleep $((1 + RANDOM % 3))
