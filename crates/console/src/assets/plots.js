@@ -100,7 +100,8 @@
       padding: [18, 14, 0, 0],
       legend: { show: false },
       cursor: { y: false, drag: { x: false, y: false }, points: { show: false } },
-      scales: { x: { range: (plot, min, max) => [min + first * (set.step_ms / 1000), max] }, y: { range: (plot, min, max) => [0, max > 0 ? max * 1.1 : least] } },
+      // From the data, because redraw() passes the last result as the minimum and maximum.
+    scales: { x: { range: ({ data: [times] }) => [times[first], times.at(-1)] }, y: { range: (plot, min, max) => [0, max > 0 ? max * 1.1 : least] } },
       axes: [
         { ...axis, size: 24, space: 60, grid: { show: false }, values: times, incrs: TICKS_S },
         { ...axis, size: 62, grid: { stroke: () => token("line"), width: 1 }, values: (plot, ticks) => ticks.map(format), ...(unit === "bytes" && { incrs: POWERS_OF_TWO }) },
