@@ -14,6 +14,7 @@ mod config_rollouts;
 mod failover_crashes;
 pub mod faulty_disk;
 mod full_disk;
+pub mod graphs;
 mod hung_disk;
 mod joining;
 mod log_corruption;

@@ -5,6 +5,7 @@
 //! `HOLDFAST_POSTGRES_BIN` names the programs of another PostgreSQL.
 
 mod failovers;
+mod graphs;
 mod invalid_input;
 mod long_runs;
 mod outages;
