@@ -3,7 +3,14 @@
 use super::{Fixture, in_microvm};
 use crate::support::{eventually, run, wait_until, write_key};
 use holdfast_testkit::{Platform, Role};
-use std::{fs, os::unix::fs::MetadataExt as _, process::Command};
+use std::{
+    fs,
+    net::UdpSocket,
+    os::unix::fs::MetadataExt as _,
+    process::Command,
+    sync::mpsc::{RecvTimeoutError, sync_channel},
+    time::Duration,
+};
 
 const KEY_FILE: &str = "/etc/shop/key";
 const GREETING_FILE: &str = "/run/config/shop/values/greeting";
@@ -77,10 +84,12 @@ fn runs_without_agent_and_is_adopted(fixture: &mut Fixture) {
 
 fn restarts_without_server(fixture: &mut Fixture, key: &str) {
     let (qemu, id) = (fixture.qemu(), fixture.platform.running().remove(0).instance);
+    let address = fixture.row("shop", "web")["address"].as_str().expect("an address").to_owned();
     fixture.platform.kill_hard(Role::Server);
     fixture.wait_file("/index.html", "hello\n");
     qemu.kill(libc::SIGKILL);
     wait_until("QEMU to end", || !qemu.runs());
+    assert_host_learns_no_other_mac(fixture, &address);
     fixture.wait_file(KEY_FILE, key);
 
     let qemu = fixture.qemu();
@@ -96,6 +105,23 @@ fn restarts_without_server(fixture: &mut Fixture, key: &str) {
     fixture.platform.start_server().expect("the server, later");
     wait_until("the agent to run a command", || fixture.sh("true").code == 0);
     assert_eq!(fixture.qemu(), qemu, "a late server restarts nothing");
+}
+
+/// Sends packets while the guest's container is set up. With the container's MAC address in the host's cache, the guest
+/// would get no packet until that entry expires.
+fn assert_host_learns_no_other_mac(fixture: &Fixture, address: &str) {
+    let (socket, (running, stopped)) = (UdpSocket::bind("[::]:0").expect("a socket"), sync_channel::<()>(0));
+    std::thread::scope(|scope| {
+        scope.spawn(move || {
+            while stopped.recv_timeout(Duration::from_millis(2)) == Err(RecvTimeoutError::Timeout) {
+                let _unreachable_at_first = socket.send_to(b"", (address, 9));
+            }
+        });
+        fixture.qemu();
+        drop(running);
+    });
+    let entry = run(Command::new("ip").args(["neigh", "show", address])).success().stdout;
+    assert!(!entry.contains("lladdr") || entry.contains("lladdr 52:54:00:"), "{entry}");
 }
 
 /// The server has the wrong master key, and the agent's copies are damaged.

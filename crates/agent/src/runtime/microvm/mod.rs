@@ -209,6 +209,10 @@ impl Runtime for MicroVms {
             let nft = [&*tools.nft.to_string_lossy(), "-f", &rules.to_string_lossy()];
             let joined = tools.in_namespace(namespace.pid(), &nft, "").await;
             joined.map_err(|error| StartError::new(Reason::NetworkFailed, &error))?;
+            // Until now the container has answered for the guest's addresses, and the host would keep its MAC address.
+            let flushed =
+                tools.ip(&format!("neigh flush dev {}\n", crate::network::veth::host_end(id))).await;
+            flushed.map_err(|error| StartError::new(Reason::NetworkFailed, &error))?;
         }
         let tenant = Tenant::of(spec);
         let _turn = self.boots.take(tenant.holders()).await;
