@@ -78,7 +78,7 @@ pub(crate) enum Refresh {
 }
 
 /// Seconds between two loads of a page on which nothing happens.
-const REFRESH_AT_REST_S: u32 = 60;
+const REFRESH_AT_REST_S: u32 = 120;
 
 /// Only scripts and styles of this server are loaded, inline ones do not run, and no page can be framed.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
