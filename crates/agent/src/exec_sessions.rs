@@ -59,12 +59,10 @@ impl Sessions {
     pub(crate) async fn serve(&self, shared: &Shared, Session { grant, sender, mut receiver }: Session) {
         let mut slot = None;
         let work = async {
-            let not_running =
-                || Problem::new(Code::Conflict, format!("instance {} is not running", grant.instance));
             let started = Started::read(&shared.paths.instance(grant.instance));
             let Some(Started { spec, .. }) = started.filter(|_| shared.runtime.has_processes(grant.instance))
             else {
-                return not_running().into();
+                return not_running(&grant);
             };
             match self.take(&grant, &spec) {
                 Ok(taken) => slot = Some(taken),
@@ -122,6 +120,11 @@ async fn start(shared: &Shared, grant: &Grant, spec: &InstanceSpec) -> io::Resul
         started
     };
     timeout(AGENT_COMMAND_TIMEOUT.into(), started).await?
+}
+
+/// The last frame for an instance that has ended.
+fn not_running(grant: &Grant) -> Frame {
+    Problem::new(Code::Conflict, format!("instance {} is not running", grant.instance)).into()
 }
 
 /// The last frame for a command that was not started.
@@ -244,7 +247,10 @@ async fn forward(
         io::Error::other(format!("port {port} of {} {}: {error}", grant.process, grant.instance))
     };
     let connected = timeout(CONNECT_TIMEOUT.into(), connect(shared, grant, spec, port)).await;
-    let mut stream = connected.unwrap_or_else(|late| Err(late.into())).map_err(failed)?;
+    let mut stream = match connected.unwrap_or_else(|late| Err(late.into())) {
+        Err(_) if !shared.runtime.has_processes(grant.instance) => return Ok(not_running(grant)),
+        connected => connected.map_err(failed)?,
+    };
     stream.set_nodelay(true)?;
     // A reset, unless all has gone well: a stream that was cut must not look complete.
     rustix::net::sockopt::set_socket_linger(&stream, Some(Duration::ZERO))?;
@@ -281,6 +287,10 @@ async fn connect(shared: &Shared, grant: &Grant, spec: &InstanceSpec, port: u16)
         if connected.is_err() {
             connected = shared.runtime.connect(grant.instance, (address, port).into()).await.or(connected);
         }
+    }
+    if connected.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+        // Its first process leaves the namespace before the others have ended, and QEMU takes a while.
+        shared.runtime.wait(grant.instance).await;
     }
     connected
 }

@@ -257,7 +257,7 @@ fn assert_ports_are_forwarded(fixture: &Fixture) {
         stream.write_all(request).and_then(|()| stream.shutdown(Shutdown::Write))?;
         stream.read_to_string(&mut response).map(|_| response)
     };
-    let [(mut web, http), (mut count, counter), (closed, nothing)] =
+    let [(mut web, http), (mut count, counter), (mut closed, nothing)] =
         [8080, 7000, 9].map(|port| port_forward(fixture.command(&[]), "web", port));
     wait_until("the app to listen", || exchange(counter, b"x").is_ok_and(|count| count == "1\n"));
     assert!(exchange(http, b"GET /hosts HTTP/1.0\r\n\r\n").expect("a response").contains("localhost"));
@@ -274,6 +274,7 @@ fn assert_ports_are_forwarded(fixture: &Fixture) {
     fixture.platform.run(&["restart"]);
     wait_until("the end of the instance", || fixture.platform.running().len() == 1);
     exchange(nothing, b"").expect_err("it is reset");
+    eventually("the end of port-forward", || closed.try_wait().expect("its status"));
     let output = wait_output(closed);
     assert!(output.code != 0 && output.stderr.contains("Connection refused"), "{output:?}");
 }
