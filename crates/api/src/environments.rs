@@ -1,7 +1,7 @@
 //! Environments: what is declared, what runs, and why they differ.
 
 use crate::{
-    DeployRow, DeployState, ReleaseRow, RouteRow,
+    DeployRow, DeployState, FaultKind, ReleaseRow, RouteRow,
     pagination::{Cell, Column, Listed},
 };
 use holdfast_types::{ByteSize, EnvHealth, EnvId, EventId, Name, Timestamp};
@@ -151,6 +151,12 @@ pub struct ExplanationLine {
     pub awaited: bool,
     /// The subject.
     pub subject: String,
+    /// What the subject is; `other` from a server of an earlier version.
+    #[serde(default)]
+    pub kind: FaultKind,
+    /// The id of the deploy, volume or task's run, the name of the process or node, or the host of the route.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub target: Option<String>,
     /// The desired state.
     pub desired: String,
     /// The actual state.

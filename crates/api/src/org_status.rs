@@ -48,7 +48,7 @@ pub struct EnvUsage {
 pub struct EnvFault {
     /// What it is about.
     pub kind: FaultKind,
-    /// The id of the deploy or of the task's run, or the name of the process, route, volume or node.
+    /// The `target` of its line.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
     /// The reason, as in the environment's status; a long one is cut.
@@ -56,11 +56,13 @@ pub struct EnvFault {
 }
 
 /// What a fault is about.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum FaultKind {
     /// The last deploy.
     Deploy,
+    /// The rollout of secrets.
+    Secrets,
     /// The instances of a process.
     Process,
     /// A route.
@@ -74,6 +76,7 @@ pub enum FaultKind {
     /// Links between nodes, or missing reports of all nodes.
     Network,
     /// Anything else.
+    #[default]
     #[serde(other)]
     Other,
 }

@@ -251,6 +251,7 @@ proptest! {
                 health: seed.maybe(holdfast_types::EnvHealth::Down), awaited: seed.some, next: seed.maybe(seed.text.clone()),
                 subject: seed.text.clone(), desired: seed.text.clone(), actual: seed.text.clone(),
                 why: seed.text.clone(), since_event: seed.maybe(EventId::new(seed.n)),
+                kind: FaultKind::Node, target: seed.maybe(seed.text.clone()),
             }],
         });
         same(PlanQuery { plan: seed.some });

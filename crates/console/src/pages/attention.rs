@@ -281,7 +281,7 @@ fn of_fault<'a>(app: &EnvSummary, EnvFault { kind, target, line }: &EnvFault) ->
             ("crashing".to_owned(), "View logs", format!("/logs?process={name}"))
         }
         (FaultKind::Task, Some(id)) => (format!("task {}", line.actual), "View run", format!("/runs/{id}")),
-        (FaultKind::Volume, Some(name)) => (line.actual.clone(), "View volume", format!("/volumes/{name}")),
+        (FaultKind::Volume, Some(id)) => (line.actual.clone(), "View volume", format!("/volumes/{id}")),
         (FaultKind::Route, _) if line.actual == "closed" => {
             ("route closed".to_owned(), "View routes", "/settings#routes".to_owned())
         }

@@ -20,7 +20,7 @@ use crate::{
 use holdfast_types::{
     DeployId, DurationMs,
     EnvHealth::{self, Degraded, Deploying, Down, Healthy, Unknown},
-    EnvId, EventId, Name, NodeId, SecretKey, Timestamp, limits,
+    EnvId, EventId, HostPattern, InstanceId, Name, NodeId, SecretKey, Timestamp, VolumeId, limits,
     manifest::Strategy,
     plan::{CONNECTIONS_NOT_ALLOWED, NodeRole, RouteMatch},
 };
@@ -40,6 +40,21 @@ pub enum Severity {
     Problem,
 }
 
+/// The subject of a [`Difference`] as data. A route has its host, and a task the run that went wrong.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "variants repeat the vocabulary of their types")]
+pub enum About {
+    Deploy(DeployId),
+    Secrets,
+    Process(Name),
+    Route(Option<HostPattern>),
+    Task(InstanceId),
+    Volume(VolumeId),
+    Node(NodeId),
+    Network,
+    Other,
+}
+
 /// One thing that is not as declared, or that people ask about.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
@@ -49,6 +64,8 @@ pub struct Difference {
     pub severity: Severity,
     /// What it is about: `web`, `deploy`, `route shop.example`, `node eu-1`.
     pub subject: String,
+    /// The same for programs.
+    pub about: About,
     /// The desired state.
     pub desired: String,
     /// What there is.
@@ -64,6 +81,10 @@ pub struct Difference {
 impl Difference {
     /// The `actual` of an agent or edge without a recent lease.
     pub(super) const SILENT: &str = "silent";
+
+    pub(super) fn about(self, about: About) -> Self {
+        Self { about, ..self }
+    }
 
     pub(super) fn with_next(self, next: impl Into<String>) -> Self {
         Self { next: Some(next.into()), ..self }
@@ -81,7 +102,7 @@ impl Inventory<'_> {
     ) -> Difference {
         let ([desired, actual], subject, why) = (states.map(str::to_owned), subject.into(), why.into());
         let (severity, since) = (Severity::Problem, self.env.changed);
-        Difference { health, severity, subject, desired, actual, why, since, next: None }
+        Difference { health, severity, subject, about: About::Other, desired, actual, why, since, next: None }
     }
 
     /// A line that does not.
@@ -137,10 +158,10 @@ pub(super) fn differences(inventory: &Inventory<'_>, shortfalls: &Shortfalls) ->
 
 /// A scheduled task whose last run went wrong.
 fn task_line(inventory: &Inventory<'_>, task: &Name) -> Option<Difference> {
-    let (alert, why) = inventory.state.finding(inventory.env_id, task)?;
+    let (alert, why, run) = inventory.state.finding(inventory.env_id, task)?;
     let actual = alert.name().trim_start_matches("task.");
     let line = inventory.note(Degraded, format!("task {task}"), ["succeeded", actual], why);
-    Some(line.with_next(inventory.command(&format!("tasks runs {task}"))))
+    Some(line.about(About::Task(run)).with_next(inventory.command(&format!("tasks runs {task}"))))
 }
 
 /// For each process, connections to other environments that the firewall has refused.
@@ -188,7 +209,7 @@ fn deploy_line(inventory: &Inventory<'_>) -> Option<Difference> {
     };
     let line = inventory.line(health, "deploy", [format!("release {number}").as_str(), actual.as_str()], why);
     let next = (health != Deploying).then(|| inventory.command(&format!("logs --release {number}")));
-    Some(Difference { severity: inventory.severity_of_deploy(), next, ..line })
+    Some(Difference { severity: inventory.severity_of_deploy(), next, about: About::Deploy(id), ..line })
 }
 
 /// The secrets that a deploy waits for, with the command to set them.
@@ -225,7 +246,8 @@ fn secrets_line(inventory: &Inventory<'_>) -> Option<Difference> {
     let (desired, actual) =
         (format!("version {newest}"), counts.iter().map(text).collect::<Vec<_>>().join(", "));
     let health = if rolling.is_some() { Deploying } else { Degraded };
-    let line = inventory.line(health, "secrets", [desired.as_str(), actual.as_str()], why);
+    let line =
+        inventory.line(health, "secrets", [desired.as_str(), actual.as_str()], why).about(About::Secrets);
     Some(Difference { severity: inventory.severity_of_deploy(), since: bundle.current()?.event, ..line })
 }
 
@@ -347,7 +369,7 @@ fn process_line(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Op
     let line =
         inventory.line(health, name.as_str(), [desired.as_str(), actual.as_str()], problems.join("; "));
     let severity = if is_healthy && !is_looping { Severity::Info } else { Severity::Problem };
-    Some(Difference { severity, since, next, ..line })
+    Some(Difference { severity, since, next, about: About::Process(name.clone()), ..line })
 }
 
 /// How bad it is that a process is not as wanted. Instances that start, or are replaced as planned, are no fault.
@@ -535,7 +557,8 @@ fn route_line(inventory: &Inventory<'_>, route: &Route) -> Option<Difference> {
         }
     };
     let line = inventory.line(health, format!("route {}", route.matches), ["active", actual.as_str()], why);
-    Some(Difference { since: inventory.state.event_of(route.routed).unwrap_or(inventory.state.head), ..line })
+    let since = inventory.state.event_of(route.routed).unwrap_or(inventory.state.head);
+    Some(Difference { since, about: About::Route(route.matches.host()), ..line })
 }
 
 /// Whether a route that is closed still answers some clients: over plain HTTP, or at another edge.
@@ -622,5 +645,5 @@ fn node_line(inventory: &Inventory<'_>, id: NodeId) -> Option<Difference> {
         found.why.push_str("; processes with volumes there are not started elsewhere");
     }
     let next = (found.health >= Degraded).then(|| "holdfast nodes".to_owned());
-    Some(Difference { since: node.changed, next, ..found })
+    Some(Difference { since: node.changed, next, about: About::Node(id), ..found })
 }

@@ -2,7 +2,7 @@
 
 use super::{ALERT_LISTED_NODES_MAX, PLAN_STEPS};
 use super::{
-    Difference,
+    About, Difference,
     environment_inventory::{Group, Inventory},
     placement::Fleet,
     rollout::short,
@@ -95,7 +95,9 @@ pub(super) fn volume_lines(inventory: &Inventory<'_>) -> Vec<Difference> {
             let health = if is_new { EnvHealth::Deploying } else { EnvHealth::Degraded };
             lines.extend(trouble.or_else(small).map(|(desired, actual, why)| {
                 let subject = format!("volume {}", volume.short_name());
-                inventory.line(health, subject, [desired.as_str(), actual.as_str()], why)
+                inventory
+                    .line(health, subject, [desired.as_str(), actual.as_str()], why)
+                    .about(About::Volume(id))
             }));
         }
     }

@@ -49,7 +49,7 @@ pub use config_rollouts::{ClientReport, ClientReports, staging};
 pub use config_schedule::publishing;
 pub use drains::{Drain, drain};
 pub use edge_acks::edges_acknowledged;
-pub use explain::{Difference, Severity, explain, rollback_hint, serves};
+pub use explain::{About, Difference, Severity, explain, rollback_hint, serves};
 pub use explain_placement::{Candidate, candidates};
 pub use liveness::{garbage, liveness, next_expiry, suspicion};
 pub use rollout::{Round, next_wake, rollout};

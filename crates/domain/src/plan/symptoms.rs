@@ -3,7 +3,7 @@
 //! No planner mends these, so they do not keep an environment from converging, unless its instances are cut off.
 
 use super::{
-    Contact, Difference, Observed,
+    About, Contact, Difference, Observed,
     environment_inventory::{Group, Inventory, Replica},
     suspicion,
     verdict::DeadLinks,
@@ -77,13 +77,16 @@ impl Network {
     pub(super) fn symptoms(&self, inventory: &Inventory<'_>, known: &[Difference]) -> Vec<Difference> {
         let routes: Vec<&Route> =
             inventory.state.routes_of(inventory.env_id).map(|(_, route)| route).collect();
-        let mut lines: Vec<Difference> =
-            routes.iter().filter_map(|route| self.route_line(inventory, route, known)).collect();
+        let mut lines = Vec::new();
+        for route in &routes {
+            let line = self.route_line(inventory, route, known);
+            lines.extend(line.map(|line| line.about(About::Route(route.matches.host()))));
+        }
         if !routes.is_empty() {
             let absent = self.edges.iter().filter(|(_, contact)| **contact != Contact::Live);
-            lines.extend(
-                absent.take(LISTED_MAX).map(|(id, contact)| self.edge_line(inventory, *id, *contact)),
-            );
+            for (id, contact) in absent.take(LISTED_MAX) {
+                lines.push(self.edge_line(inventory, *id, *contact).about(About::Node(*id)));
+            }
         }
         lines.extend(self.link_lines(inventory, &routes));
         lines
@@ -193,7 +196,7 @@ impl Network {
             let why = "this server has just begun to lead, and not all hosts have reported their links";
             lines.push(inventory.note(Unknown, "links", ["up", "unknown"], why));
         }
-        lines.into_iter().map(|line| line.with_next("holdfast nodes links")).collect()
+        lines.into_iter().map(|line| line.about(About::Network).with_next("holdfast nodes links")).collect()
     }
 }
 
@@ -229,7 +232,7 @@ pub(super) fn of_instances(inventory: &Inventory<'_>) -> Vec<Difference> {
 /// The alerts of declared volumes, except those that are differences too.
 pub(super) fn of_volumes(inventory: &Inventory<'_>) -> Vec<Difference> {
     let (state, env, mut lines) = (inventory.state, inventory.env_id, Vec::new());
-    for (_, volume) in state.volumes.of_env(env) {
+    for (id, volume) in state.volumes.of_env(env) {
         if !volume.is_current() || state.declared_volume(env, &volume.name).is_none() {
             continue;
         }
@@ -240,7 +243,8 @@ pub(super) fn of_volumes(inventory: &Inventory<'_>) -> Vec<Difference> {
             let (name, actual) = (volume.short_name(), alert.name().trim_start_matches("volume."));
             let (subject, actual) = (format!("volume {name}"), actual.replace('_', " "));
             let line = inventory.note(Degraded, subject, ["well", actual.as_str()], raised.text.as_str());
-            lines.push(line.with_next(inventory.command(&format!("volumes show {name}"))));
+            let next = inventory.command(&format!("volumes show {name}"));
+            lines.push(line.about(About::Volume(id)).with_next(next));
         }
     }
     lines

@@ -8,7 +8,7 @@
 //! - a verdict has no reason that belongs to another environment.
 
 use super::{
-    Difference, Observed, Severity,
+    About, Difference, Observed, Severity,
     edge_acks::Edges,
     environment_inventory::Inventory,
     explain::differences,
@@ -82,7 +82,7 @@ impl<'a> Verdicts<'a> {
             // Without leases every node seems silent.
             reasons.retain(|reason| reason.actual != Difference::SILENT);
             let unknown = inventory.line(EnvHealth::Unknown, "nodes", ["well", "unknown"], NO_LEASES);
-            reasons.insert(0, unknown.with_next("holdfast cluster status"));
+            reasons.insert(0, unknown.about(About::Network).with_next("holdfast cluster status"));
         }
         if self.network.is_none() || serves(&inventory, &reasons) {
             let down = reasons.iter_mut().filter(|reason| reason.health == EnvHealth::Down);

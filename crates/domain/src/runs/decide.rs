@@ -273,7 +273,7 @@ fn place_run(state: &State, id: InstanceId, node: NodeId) -> Result<Vec<Event>, 
 fn alert(state: &State, env: EnvId, task: &Name) -> Vec<Event> {
     let (raised, task) = (state.runs.alert(env, task), task.clone());
     let event = match state.finding(env, &task) {
-        Some((alert, text)) if raised != Some(alert) => RunEvent::AlertRaised { env, task, alert, text },
+        Some((alert, text, _)) if raised != Some(alert) => RunEvent::AlertRaised { env, task, alert, text },
         None if raised.is_some() => RunEvent::AlertCleared { env, task },
         _ => return Vec::new(),
     };

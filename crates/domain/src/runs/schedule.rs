@@ -135,12 +135,12 @@ impl State {
     pub(crate) fn stale_alerts(&self, env: EnvId) -> BTreeSet<&Name> {
         let Some(history) = self.runs.envs.get(&env) else { return BTreeSet::new() };
         let is_stale =
-            |task: &&Name| self.finding(env, task).map(|(alert, _)| alert) != self.runs.alert(env, task);
+            |task: &&Name| self.finding(env, task).map(|(alert, ..)| alert) != self.runs.alert(env, task);
         history.cursors.keys().chain(history.alerts.keys()).filter(is_stale).collect()
     }
 
-    /// The alert that a task deserves: for the last verdict on an instant, unless the task has succeeded since.
-    pub(crate) fn finding(&self, env: EnvId, task: &Name) -> Option<(Alert, String)> {
+    /// The alert that a task deserves, with its run: for the last verdict on an instant, unless the task has succeeded since.
+    pub(crate) fn finding(&self, env: EnvId, task: &Name) -> Option<(Alert, String, InstanceId)> {
         self.scheduled(env).find(|(name, _)| *name == task)?;
         let own = || self.runs.of(env).filter(|(_, run)| run.of.name == *task && run.of.command.is_empty());
         let is_retried = |run: &Run| {
@@ -159,6 +159,6 @@ impl State {
             Outcome::Unknown => (Alert::TaskUnknown, "has an unknown outcome"),
             Outcome::Missed => (Alert::TaskMissed, "was missed"),
         };
-        Some((alert, format!("task {task} of {} {what}: {} (run {id})", self.env_label(env), end.detail)))
+        Some((alert, format!("task {task} of {} {what}: {} (run {id})", self.env_label(env), end.detail), id))
     }
 }

@@ -242,7 +242,8 @@ async fn overview_shows_eight_faults_of_the_last_of_300_apps() {
     fixture.assert_recovers(visitor).await;
 
     fixture.alert_of_volume(Some("is overdue for verification")).await;
-    fixture.assert_shown(visitor, &[">unproven<", &format!("{LAST}/volumes/data")]).await;
+    let volume = api.core.state().volumes.of_env(last).next().expect("a volume").0;
+    fixture.assert_shown(visitor, &[">unproven<", &format!("{LAST}/volumes/{volume}")]).await;
     fixture.alert_of_volume(None).await;
     fixture.assert_recovers(visitor).await;
 

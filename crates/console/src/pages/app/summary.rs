@@ -8,7 +8,7 @@ use crate::{
 };
 use axum::response::Response;
 use holdfast_api::{
-    DeployRow, DeployState, DeployTimeline, ExplanationLine, InstanceRow, Page, TaskRow, routes,
+    DeployRow, DeployState, DeployTimeline, ExplanationLine, FaultKind, InstanceRow, Page, TaskRow, routes,
 };
 use holdfast_types::{DurationMs, EnvHealth};
 use maud::{Markup, html};
@@ -84,28 +84,24 @@ fn next_step(
     line: &ExplanationLine,
     instances: &[InstanceRow],
 ) -> Option<(String, &'static str)> {
-    let status = &app.status;
-    match line.subject.split_once(' ').unwrap_or((line.subject.as_str(), "")) {
-        ("deploy", "") => status.deploy.as_ref().map(|deploy| {
+    match (line.kind, line.target.as_deref()) {
+        (FaultKind::Deploy, _) => app.status.deploy.as_ref().map(|deploy| {
             let title =
                 if deploy.state == DeployState::Failed { "Show why it failed" } else { "Show the deploy" };
             (deploys::url(app, deploy.id), title)
         }),
-        ("secrets", "") => Some((app.url("/settings"), "Show the secrets")),
-        (process, "") => {
+        (FaultKind::Secrets, _) => Some((app.url("/settings#secrets"), "Show the secrets")),
+        (FaultKind::Process, Some(process)) => {
             let failing = instances
                 .iter()
                 .filter(|it| it.process.as_str() == process && (it.reason.is_some() || it.restarts > 0));
             let worst = failing.max_by_key(|it| (it.reason.is_some(), it.since))?;
             Some((app.url(format!("/instances/{}", worst.id)), "Show its output"))
         }
-        ("task", _) => Some((app.url("/tasks"), "Show its runs")),
-        ("route", _) => Some((app.url("/settings#routes"), "Show the routes")),
-        ("volume", name) => {
-            let volume = status.volumes.iter().rfind(|volume| volume.name == name)?;
-            Some((app.url(format!("/volumes/{}", volume.id)), "Show the volume"))
-        }
-        ("node" | "edge", name) if app.page.may(&routes::NODES) => {
+        (FaultKind::Task, _) => Some((app.url("/tasks"), "Show its runs")),
+        (FaultKind::Route, _) => Some((app.url("/settings#routes"), "Show the routes")),
+        (FaultKind::Volume, Some(id)) => Some((app.url(format!("/volumes/{id}")), "Show the volume")),
+        (FaultKind::Node, Some(name)) if app.page.may(&routes::NODES) => {
             Some((format!("/nodes/{name}"), "Show the host"))
         }
         _ => None,

@@ -71,7 +71,7 @@ fn of_org(read: &Read, org: OrgId) -> OrgStatus {
     let entry = |id: EnvId| {
         let env = state.envs.get(&id)?;
         let app = state.apps.get(&env.app).filter(|app| app.org == org)?;
-        let verdict = status::to_api(verdicts.of(id)?);
+        let verdict = status::to_api(state, verdicts.of(id)?);
         let mut hasher = DefaultHasher::new();
         for line in &verdict.lines {
             (id, line.health.map(|health| health as u8), &line.subject, &line.actual, &line.why)
@@ -108,44 +108,21 @@ fn faults(Snapshot { state, now, .. }: &Snapshot, env: EnvId, lines: Vec<Explana
     };
     let mut faults = Vec::<EnvFault>::new();
     for line in lines {
-        let lacks_secrets = line.subject == "deploy" && line.actual == "waiting";
+        let lacks_secrets = line.kind == FaultKind::Deploy && line.actual == "waiting";
         let is_listed = match line.health {
             Some(EnvHealth::Deploying) => lacks_secrets || (faults.is_empty() && is_stalled()),
             health => health > Some(EnvHealth::Deploying),
         };
-        if let Some(fault) = is_listed.then(|| fault(state, env, line))
-            && faults.iter().filter(|known| known.kind == fault.kind).count() < FAULTS_MAX
-        {
-            faults.push(fault);
+        if is_listed && faults.iter().filter(|known| known.kind == line.kind).count() < FAULTS_MAX {
+            faults.push(fault(line));
         }
     }
     faults
 }
 
-/// Finds what a line is about. Its subject is a noun and a name, or one word: see [`holdfast_domain::plan::Difference`].
-fn fault(state: &State, env: EnvId, mut line: ExplanationLine) -> EnvFault {
-    let (kind, target) = match line.subject.split_once(' ') {
-        None if line.desired.ends_with(" wanted") => (FaultKind::Process, Some(line.subject.clone())),
-        None if line.subject == "deploy" => {
-            (FaultKind::Deploy, state.envs.get(&env).and_then(|env| env.latest).map(|id| id.to_string()))
-        }
-        None if matches!(line.subject.as_str(), "nodes" | "links") => (FaultKind::Network, None),
-        Some(("link", _)) => (FaultKind::Network, None),
-        Some(("node" | "edge", name)) => (FaultKind::Node, Some(name.to_owned())),
-        Some(("route", name)) => (FaultKind::Route, Some(name.to_owned())),
-        Some(("volume", name)) => {
-            let mut names = state.volumes.of_env(env).map(|(_, volume)| volume.short_name());
-            (FaultKind::Volume, names.find(|own| own == name))
-        }
-        Some(("task", name)) => {
-            let has_failed = |run: &Run| run.outcome().is_some_and(|outcome| outcome != Outcome::Succeeded);
-            let run = state.runs.of(env).rfind(|(_, run)| run.of.name.as_str() == name && has_failed(run));
-            (FaultKind::Task, run.map(|(id, _)| id.to_string()))
-        }
-        _ => (FaultKind::Other, None),
-    };
+fn fault(mut line: ExplanationLine) -> EnvFault {
     line.why = crate::truncated(&line.why, limits::DETAIL_CHARS);
-    EnvFault { kind, target, line }
+    EnvFault { kind: line.kind, target: line.target.clone(), line }
 }
 
 /// The tasks whose last run was started by a user, and failed by itself. They do not count for the verdict.
@@ -174,9 +151,11 @@ fn failed_manual_runs(
             why: format!("{subject} failed: {}", end.detail),
             since_event: Some(event),
             subject,
+            kind: FaultKind::Task,
+            target: Some(id.to_string()),
             ..ExplanationLine::default()
         };
-        is_listed.then(|| EnvFault { kind: FaultKind::Task, target: Some(id.to_string()), line })
+        is_listed.then(|| fault(line))
     };
     last.into_values().filter_map(failure).take(FAULTS_MAX).collect()
 }

@@ -11,12 +11,12 @@ use crate::{
         volumes::to_api::Rows,
     },
 };
-use holdfast_api::{EnvStatus, Explanation, ExplanationLine, ProcessStatus};
+use holdfast_api::{EnvStatus, Explanation, ExplanationLine, FaultKind, ProcessStatus};
 use holdfast_domain::{
-    NodeHealth,
+    NodeHealth, State,
     microvms::placed_before_warning,
     node_plans::edge_plan,
-    plan::{self, EnvVerdict, Observed, Verdicts},
+    plan::{self, About, EnvVerdict, Observed, Verdicts},
     state::{Instance, InstanceState},
 };
 use holdfast_types::{Generation, InstanceId, Name, manifest::EnvLabel};
@@ -48,7 +48,7 @@ pub(crate) fn of(read: &Read, env: &EnvironmentRef) -> Result<EnvStatus> {
         volumes: Rows { state, observed, now: *now }.of_env(env.id),
         converged: verdict.is_converged(),
         why: verdict.reasons.iter().map(sentence).collect(),
-        verdict: to_api(verdict),
+        verdict: to_api(state, verdict),
         notes: notes(snapshot, env),
         event: state.head,
     })
@@ -66,16 +66,23 @@ fn verdict(read: &Read, snapshot: &Snapshot, env: &EnvironmentRef) -> Result<Env
     verdict.ok_or_else(|| missing(format_args!("environment {}/{}", env.app, env.record.name)))
 }
 
-pub(super) fn to_api(EnvVerdict { health, summary, reasons }: EnvVerdict) -> Explanation {
-    let line = |line: plan::Difference| ExplanationLine {
-        health: Some(line.health),
-        awaited: line.severity == plan::Severity::Problem,
-        subject: line.subject,
-        desired: line.desired,
-        actual: line.actual,
-        why: line.why,
-        since_event: Some(line.since),
-        next: line.next,
+pub(super) fn to_api(state: &State, EnvVerdict { health, summary, reasons }: EnvVerdict) -> Explanation {
+    let line = |line: plan::Difference| {
+        let (kind, target) = match line.about {
+            About::Deploy(id) => (FaultKind::Deploy, Some(id.to_string())),
+            About::Secrets => (FaultKind::Secrets, None),
+            About::Process(name) => (FaultKind::Process, Some(name.to_string())),
+            About::Route(host) => (FaultKind::Route, host.map(|host| host.to_string())),
+            About::Task(run) => (FaultKind::Task, Some(run.to_string())),
+            About::Volume(id) => (FaultKind::Volume, Some(id.to_string())),
+            About::Node(id) => (FaultKind::Node, state.nodes.get(&id).map(|node| node.name.to_string())),
+            About::Network => (FaultKind::Network, None),
+            About::Other => (FaultKind::Other, None),
+        };
+        let plan::Difference { health, severity, subject, desired, actual, why, since, next, .. } = line;
+        let (health, since_event) = (Some(health), Some(since));
+        let awaited = severity == plan::Severity::Problem;
+        ExplanationLine { health, awaited, subject, kind, target, desired, actual, why, since_event, next }
     };
     Explanation { health, summary, lines: reasons.into_iter().map(line).collect(), placement: Vec::new() }
 }
@@ -152,7 +159,10 @@ fn processes(
                     && acknowledged.is_some_and(|generation| generation >= instance.routed)
             }),
             microvm_overhead: in_microvm.map(microvms::overhead),
-            why: lines.iter().find(|line| line.subject == name.as_str()).map(|line| line.why.clone()),
+            why: lines
+                .iter()
+                .find(|it| it.about == About::Process(name.clone()))
+                .map(|line| line.why.clone()),
         }
     };
     names.into_iter().map(one).collect()
@@ -180,5 +190,5 @@ pub(crate) fn explanation(read: &Read, env: &EnvironmentRef) -> Result<Explanati
     };
     let candidates = plan::candidates(&snapshot.state, env.id, &snapshot.observed, snapshot.now);
     let placement = candidates.into_iter().filter(|_| read.http.core.leads()).map(row).collect();
-    Ok(Explanation { placement, ..to_api(verdict(read, snapshot, env)?) })
+    Ok(Explanation { placement, ..to_api(&snapshot.state, verdict(read, snapshot, env)?) })
 }
