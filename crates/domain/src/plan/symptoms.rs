@@ -156,6 +156,9 @@ impl Network {
 
     /// Dead links from edges to the hosts of routed processes, and from its hosts to those of processes that it may call.
     fn link_lines(&self, inventory: &Inventory<'_>, routes: &[&Route]) -> Vec<Difference> {
+        if self.cuts.is_empty() && self.unreported.is_empty() {
+            return Vec::new();
+        }
         let (state, env) = (inventory.state, inventory.env_id);
         let callers: BTreeSet<NodeId> =
             state.instances_of(env).filter(|(_, it)| it.is_live()).map(|(_, it)| it.node).collect();

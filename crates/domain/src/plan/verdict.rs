@@ -84,7 +84,8 @@ impl<'a> Verdicts<'a> {
             let unknown = inventory.line(EnvHealth::Unknown, "nodes", ["well", "unknown"], NO_LEASES);
             reasons.insert(0, unknown.about(About::Network).with_next("holdfast cluster status"));
         }
-        if self.network.is_none() || serves(&inventory, &reasons) {
+        let has_down = reasons.iter().any(|reason| reason.health == EnvHealth::Down);
+        if has_down && (self.network.is_none() || serves(&inventory, &reasons)) {
             let down = reasons.iter_mut().filter(|reason| reason.health == EnvHealth::Down);
             down.for_each(|reason| reason.health = EnvHealth::Degraded);
         }
