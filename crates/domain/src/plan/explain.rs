@@ -356,8 +356,9 @@ fn process_line(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Op
         return None;
     }
     let is_looping = crashes.iter().any(|(_, crash)| crash.in_a_row > 1);
-    problems
-        .extend(crashes.iter().take(LISTED_INSTANCES_MAX).map(|(replica, crash)| crash_text(replica, crash)));
+    // The text may be cut, so errors come first.
+    let listed = crashes.iter().take(LISTED_INSTANCES_MAX);
+    problems.splice(..0, listed.map(|(replica, crash)| crash_text(replica, crash)));
     let replicas = [&group.keep, &group.old, &group.useless, &group.evicted, &group.failed, &group.draining];
     let since = replicas.into_iter().flatten().map(|replica| replica.instance.changed).max();
     let since = since.unwrap_or(inventory.env.changed);
@@ -410,7 +411,8 @@ fn problems(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Vec<St
     let unready = group.keep.iter().filter(|replica| !replica.available || !replica.is_stable(inventory.now));
     let old = group.old.iter().filter(|replica| !replica.ready());
     let others = old.chain(&group.evicted).chain(&group.failed).chain(&group.draining);
-    let named: Vec<&Replica<'_>> = unready.chain(others).collect();
+    let mut named: Vec<&Replica<'_>> = unready.chain(others).collect();
+    named.sort_by_key(|replica| replica.instance.reason.is_none());
     texts.extend(named.iter().take(LISTED_INSTANCES_MAX).map(|replica| replica_text(inventory, replica)));
     if named.len() > LISTED_INSTANCES_MAX {
         texts.push(format!("and {} more like these", named.len() - LISTED_INSTANCES_MAX));
