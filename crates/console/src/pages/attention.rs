@@ -1,7 +1,7 @@
 //! What needs attention, the worst first: each item with a colour, a word, a reason and its next step.
 //!
 //! Invariants:
-//! - an app that is degraded, down or unknown has an item, or is counted in that of a host or link.
+//! - an app that is degraded, down or unknown has an item, or is counted in that of a host, link or certificate.
 //! - a read that fails is an item too, unless the user has no access to it.
 
 use super::{env_link, overview::Overview};
@@ -15,14 +15,11 @@ use holdfast_api::{
 };
 use holdfast_types::{EnvHealth, Timestamp};
 use maud::{Markup, html};
-use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
-};
+use std::{cmp::Reverse, collections::BTreeMap};
 
 /// Items with the same next step that are shown at first, so that one cause in all apps hides no other.
 const ALIKE_MAX: usize = 5;
-/// Apps that an item of a host or link names; the rest is counted.
+/// Apps that an item of a host, link or certificate names; the rest is counted.
 const AFFECTED_MAX: usize = 3;
 /// Characters of a reason. The page of its next step has all of it.
 const REASON_CHARS: usize = 200;
@@ -52,7 +49,7 @@ struct Item<'a> {
     affected: Vec<&'a EnvSummary>,
 }
 
-impl Item<'_> {
+impl<'a> Item<'a> {
     fn new(tone: Tone, word: &str, subject: &str, reason: &str, (action, url): Step<'_>) -> Self {
         let reason = holdfast_server::truncated(reason, REASON_CHARS);
         let (word, subject, url) = (word.to_owned(), subject.to_owned(), url.to_owned());
@@ -61,6 +58,12 @@ impl Item<'_> {
 
     fn with_hint(self, hint: Option<&str>) -> Self {
         Self { hint: hint.map(str::to_owned), ..self }
+    }
+
+    fn add_affected(&mut self, app: &'a EnvSummary) {
+        if self.affected.last().is_none_or(|last| !std::ptr::eq(*last, app)) {
+            self.affected.push(app);
+        }
     }
 
     fn render(&self) -> Markup {
@@ -136,19 +139,7 @@ fn items(overview: &Overview, now: Timestamp) -> Vec<Item<'_>> {
     });
     items.extend(cluster.into_iter().flat_map(of_servers));
     items.extend(of_hosts(hosts.map(Vec::as_slice), apps));
-    let mut worst_first: Vec<&EnvSummary> = apps.iter().collect();
-    worst_first.sort_by_key(|app| Reverse(app.health));
-    items.extend(worst_first.into_iter().flat_map(of_app));
-
-    // The item of a closed route has the error of its certificate.
-    let closed = apps.iter().flat_map(|app| &app.faults);
-    let closed = closed.filter(|fault| fault.kind == FaultKind::Route && fault.line.actual == "closed");
-    let closed: BTreeSet<&str> = closed.filter_map(|fault| fault.target.as_deref()).collect();
-    let certificates = certificates.into_iter().flatten();
-    let others = certificates
-        .filter(|row| row.state == CertificateState::Expiring || !closed.contains(row.name.as_str()));
-    items.extend(others.filter_map(|row| of_certificate(row, now)));
-
+    items.extend(of_apps(apps, certificates.map_or(&[][..], Vec::as_slice), now));
     items.extend(cluster.and_then(|cluster| cluster.backup.as_ref()).and_then(of_log_backup));
     for problem in recovery.into_iter().flat_map(|recovery| &recovery.problems) {
         let item = Item::new(Tone::Warn, "at risk", "Cluster backups", &problem.what, BACKUPS);
@@ -219,9 +210,7 @@ fn of_hosts<'a>(hosts: Option<&[NodeRow]>, apps: &'a [EnvSummary]) -> Vec<Item<'
                 let hint = line.next.as_deref().filter(|_| hosts.is_some());
                 Item::new(Tone::Warn, &line.actual, subject, &line.why, (action, &url)).with_hint(hint)
             });
-            if item.affected.last().is_none_or(|last| !std::ptr::eq(*last, app)) {
-                item.affected.push(app);
-            }
+            item.add_affected(app);
         }
     }
     if let Some(why) = hosts.unwrap_or_default().iter().find_map(|host| host.unknown.as_ref()) {
@@ -259,11 +248,36 @@ fn url_of(app: &EnvSummary) -> String {
     format!("/apps/{}/{}", app.app, app.env)
 }
 
-fn of_app<'a>(app: &EnvSummary) -> Vec<Item<'a>> {
-    let is_stopped = |it: &EnvFault| it.kind == FaultKind::Process && it.line.health == Some(EnvHealth::Down);
-    let has_cause = app.faults.iter().any(is_stopped);
-    let is_effect = |it: &EnvFault| has_cause && it.kind == FaultKind::Route && it.line.actual != "closed";
-    app.faults.iter().filter(|it| !is_shared(it) && !is_effect(it)).map(|it| of_fault(app, it)).collect()
+/// The faults of apps, then one item per certificate, which stands for the routes that are closed without it.
+fn of_apps<'a>(apps: &'a [EnvSummary], rows: &[CertificateRow], now: Timestamp) -> Vec<Item<'a>> {
+    let (mut certificates, mut lacking) = (BTreeMap::<&str, Item<'a>>::new(), BTreeMap::<&str, &str>::new());
+    for row in rows {
+        let Some(item) = of_certificate(row, now) else { continue };
+        let key = row.certificate.as_ref().map_or(row.name.as_str(), |it| it.fingerprint.as_str());
+        if matches!(row.state, CertificateState::Expired | CertificateState::Missing) {
+            lacking.insert(row.name.as_str(), key);
+        }
+        certificates.entry(key).or_insert(item);
+    }
+    let mut worst_first: Vec<&EnvSummary> = apps.iter().collect();
+    worst_first.sort_by_key(|app| Reverse(app.health));
+    let mut items = Vec::new();
+    for app in worst_first {
+        let is_stopped =
+            |it: &EnvFault| it.kind == FaultKind::Process && it.line.health == Some(EnvHealth::Down);
+        let has_cause = app.faults.iter().any(is_stopped);
+        for fault in app.faults.iter().filter(|it| !is_shared(it)) {
+            let is_closed = fault.kind == FaultKind::Route && fault.line.actual == "closed";
+            let key = fault.target.as_deref().filter(|_| is_closed).and_then(|host| lacking.get(host));
+            match key.and_then(|key| certificates.get_mut(key)) {
+                Some(item) => item.add_affected(app),
+                None if has_cause && fault.kind == FaultKind::Route && !is_closed => {}
+                None => items.push(of_fault(app, fault)),
+            }
+        }
+    }
+    items.extend(certificates.into_values());
+    items
 }
 
 fn of_fault<'a>(app: &EnvSummary, EnvFault { kind, target, line }: &EnvFault) -> Item<'a> {
@@ -314,7 +328,9 @@ fn of_certificate<'a>(row: &CertificateRow, now: Timestamp) -> Option<Item<'a>> 
         _ => return None,
     };
     let reason = row.error.as_ref().map_or_else(|| what.to_owned(), |error| format!("{what}: {error}"));
-    Some(Item::new(tone, word, row.name.as_str(), &reason, ("View certificates", "/certificates")))
+    let mut names = row.certificate.iter().flat_map(|certificate| &certificate.names);
+    let name = names.find(|name| name.covers(row.name.as_str())).unwrap_or(&row.name);
+    Some(Item::new(tone, word, name.as_str(), &reason, ("View certificates", "/certificates")))
 }
 
 fn of_log_backup<'a>(backup: &BackupStatus) -> Option<Item<'a>> {
@@ -393,6 +409,24 @@ mod tests {
         );
         assert!(short.len() < 5000, "{} bytes", short.len());
         assert_eq!(text(&overview, "/?attention=all").matches("<li>").count(), 300);
+    }
+
+    #[test]
+    fn wildcard_certificate_is_one_item_with_its_apps() {
+        let app = |name: &str| {
+            let line = json!({ "health": "down", "subject": "route", "desired": "active", "actual": "closed", "why": "" });
+            json!({ "app": name, "env": "prod", "health": "down", "ready": 1, "desired": 1,
+                "faults": [{ "kind": "route", "target": format!("{name}.shop.test"), "line": line }] })
+        };
+        let row = |name: &str| {
+            let certificate = json!({ "fingerprint": format!("sha256:{}", "a".repeat(64)), "uploaded": true,
+                "names": ["*.shop.test"], "issuer": "CA", "not_before": 0, "not_after": 0 });
+            json!({ "name": format!("{name}.shop.test"), "state": "expired", "certificate": certificate })
+        };
+        let certificates = parsed(json!([row("one"), row("two")]));
+        let text = text(&Overview { certificates, ..overview(parsed(json!([app("one"), app("two")]))) }, "/");
+        assert_eq!(text.matches("<li>").count(), 1, "{text}");
+        assert!([">*.shop.test<", ">one/prod<", ">two/prod<"].iter().all(|it| text.contains(it)), "{text}");
     }
 
     #[test]
