@@ -5,10 +5,10 @@
 use super::AppPage;
 use crate::{
     actions::Action,
-    components::{self, Column, Tone, badge, card, or_dash, table, time, unreadable},
+    components::{Column, Tone, badge, card, or_dash, table, time, unreadable},
     forms::{Field, FormData, Kind, REASON},
     page_context::ApiResult,
-    pages::volumes::volumes_table,
+    pages::{routes::routes_table, volumes::volumes_table},
 };
 use axum::response::Response;
 use holdfast_api::{
@@ -252,19 +252,7 @@ fn route_list(app: &AppPage, dns: &ApiResult<Dns>, certificates: &ApiResult<Vec<
         @if let Ok(Dns { unchecked: Some(why), .. }) = dns {
             p .note { "DNS was not checked: " (why) ". " code { "holdfast doctor" } " checks it from your machine." }
         }
-        (table("", "List of routes", "none", &app.status.routes, &[
-            ("Route", &|route: &RouteRow| match &route.url {
-                Some(url) => html! { a href=(url) target="_blank" { (url) } },
-                None => html! { (route.label()) },
-            }),
-            ("Target", &|route| html! { (route.target()) }),
-            ("State", &|route| html! {
-                (components::state(&route.state))
-                @for why in route.why.iter().chain(&route.warning) { span .note { (why) } }
-            }),
-            ("DNS", &dns_of),
-            ("Certificate", &certificate_of),
-        ]))
+        (routes_table("List of routes", &app.status.routes, &[("DNS", &dns_of), ("Certificate", &certificate_of)]))
     }
 }
 

@@ -167,7 +167,7 @@ fn details(app: &AppPage) -> Markup {
         details #tables {
             summary { "Processes, routes and volumes in detail" }
             (list("processes", "Processes", &status.processes, now))
-            (routes_table(&status.routes))
+            div #routes data-renewed { (routes_table("Routes", &status.routes, &[])) }
             div #volumes data-renewed { (volumes_table(&app.page, "Volumes", &status.volumes, false)) }
         }
     }
