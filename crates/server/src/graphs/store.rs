@@ -140,12 +140,18 @@ impl Store {
             self.downsample(&mut index, GraphRange::Hour, GraphRange::Day, now)?;
             self.downsample(&mut index, GraphRange::Day, GraphRange::Week, now)
         };
-        let written = write();
-        let expired = index.values().filter(|id| !id.is_kept(now)).map(|id| self.path(id));
+        let written = skip_lost(write());
+        let expired = GraphRange::ALL.into_iter().flat_map(|tier| {
+            // The clock may be wrong, so frames expire only to make room: in a full tier, or on a full disk.
+            let room = if written.is_ok() { tier.points() as usize + 2 } else { 0 };
+            let mut ids: Vec<&FrameId> = index.values().filter(|id| id.tier == tier).collect();
+            ids.sort_by_key(|id| id.start_ms.abs_diff(now.as_ms()));
+            ids.into_iter().skip(room).filter(|id| !id.is_kept(now)).map(|id| self.path(id))
+        });
         for path in others.into_iter().chain(expired) {
             let _tried_again_later = fs::remove_file(path);
         }
-        skip_lost(written).map(drop)
+        written.map(drop)
     }
 
     /// Reads series. Steps that are not downsampled yet are made of finer frames; lost frames are gaps.
@@ -232,7 +238,10 @@ impl Store {
         now: Timestamp,
     ) -> io::Result<()> {
         let (step, mut steps) = (coarse.step_ms(), BTreeMap::<u64, Vec<FrameId>>::new());
-        for id in index.values().filter(|id| id.tier == fine && id.start_ms / step < now.as_ms() / step) {
+        // A coarse frame that has made room is not made again.
+        let oldest_ms = index.values().find(|id| id.tier == coarse).map_or(0, |id| id.start_ms);
+        let ended = index.values().filter(|id| id.tier == fine && id.start_ms / step < now.as_ms() / step);
+        for id in ended.filter(|id| id.is_kept(now) || id.start_ms >= oldest_ms) {
             steps.entry(id.start_ms / step * step).or_default().push(*id);
         }
         for (start_ms, parts) in steps {

@@ -34,7 +34,7 @@ fn points(graphs: &Graphs, range: GraphRange, now: Timestamp) -> Vec<Row> {
 
 #[test]
 fn downsampling_keeps_peaks_and_averages_until_they_expire() {
-    let (dir, graphs) = server();
+    let (_dir, graphs) = server();
     feed(&graphs, 0..40);
     let seen = |range, now| -> Vec<(u64, u64, f64)> {
         points(&graphs, range, now).iter().map(|row| (row.samples, row.peaks[0], row.mean(0))).collect()
@@ -47,8 +47,19 @@ fn downsampling_keeps_peaks_and_averages_until_they_expire() {
         let later = end_of(39).plus(DurationMs::from_secs(days * 86_400));
         graphs.0.store.append(Frame::new(), later).expect("stored");
         assert_eq!(seen(GraphRange::Week, later), week);
-        assert_eq!(fs::read_dir(dir.path()).expect("listed").count(), week.len());
     }
+}
+
+#[test]
+fn wrong_clock_deletes_only_what_new_frames_replace() {
+    let (_dir, graphs) = server();
+    feed(&graphs, 0..40);
+    let count = || GraphRange::ALL.map(|range| points(&graphs, range, end_of(39)).len());
+    let ahead = 8 * 8640;
+    feed(&graphs, ahead..ahead + 10);
+    assert_eq!(count(), [40, 2, 1]);
+    feed(&graphs, ahead + 10..ahead + 370);
+    assert_eq!(count(), [0, 2, 1]);
 }
 
 #[tokio::test]
