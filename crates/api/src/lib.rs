@@ -87,8 +87,9 @@ pub use cluster::{
     MemberJoinRequest, MemberJoinSecret, MemberRow, PeerRefused, SnapshotDone,
 };
 pub use config::changes::{
-    ApproveRequest, ChangeEdit, ChangeQuery, ChangeRow, ChangeStage, ChangeStepRow, ChangeView, ChangesQuery,
-    CommentRequest, DraftRequest, OpenStepRow, RejectRequest, ScheduleRequest, ThreeWayRow, WithdrawRequest,
+    AffectedRow, ApproveRequest, ChangeEdit, ChangeQuery, ChangeRow, ChangeStage, ChangeStepRow, ChangeView,
+    ChangesQuery, CommentRequest, DraftRequest, OpenStepRow, RejectRequest, ScheduleRequest, ThreeWayRow,
+    WithdrawRequest,
 };
 pub use config::namespaces::{
     NamespaceChange, NamespaceRequest, NamespaceRow, NamespaceSettings, ReviewersBody, SettingName,

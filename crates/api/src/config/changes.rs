@@ -1,7 +1,7 @@
 //! Configuration changes: drafted, reviewed, published.
 
 use crate::{ByWhom, EditBody, PutBody, ValueRow};
-use holdfast_types::{ChangeId, ConfigKey, EventId, NamespacePath, Timestamp};
+use holdfast_types::{ChangeId, ConfigKey, EventId, Name, NamespacePath, Timestamp};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -264,4 +264,19 @@ pub struct ChangeView {
     /// Possible next steps; empty if it is published or withdrawn.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub open_steps: Vec<OpenStepRow>,
+    /// The environments that read one of its keys, as far as the caller may read them: by name, at most one page. Absent
+    /// if it is published or withdrawn, and from older servers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub affected: Option<Vec<AffectedRow>>,
+}
+
+/// An environment whose current or next release reads a key of a change.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+pub struct AffectedRow {
+    /// The app's name.
+    pub app: Name,
+    /// The environment's name.
+    pub env: Name,
+    /// The namespace in its manifest: that of the change, or one that inherits the key.
+    pub namespace: NamespacePath,
 }

@@ -13,11 +13,13 @@ use crate::{
     forms::{Field, Forms, Kind, REASON, number},
     layout::Refresh,
     page_context::{ApiResult, PageContext, PageUrl, query},
-    pages::next_page,
+    pages::{env_link, next_page},
 };
 use axum::{extract::Path, response::Response};
-use holdfast_api::{ChangeStage, ChangeStepRow, ChangeView, PutBody, ThreeWayRow, display::Side, routes};
-use holdfast_types::{Stages, Timestamp};
+use holdfast_api::{
+    AffectedRow, ChangeStage, ChangeStepRow, ChangeView, PutBody, ThreeWayRow, display::Side, routes,
+};
+use holdfast_types::{Stages, Timestamp, limits};
 use maud::{Markup, html};
 use serde_json::json;
 
@@ -171,6 +173,9 @@ fn render(view: &ChangeView, url: &PageUrl, can_edit: bool, now: Timestamp) -> M
         }
         (edits_table(view, url, can_edit))
         @if let Some(next) = &view.next { p { a href=(url.with("cursor", next.as_str())) { "More keys" } } }
+        div #affected data-renewed {
+            @if !matches!(change.stage, ChangeStage::Published | ChangeStage::Withdrawn) { (affected(view)) }
+        }
         (table("steps", "History", "none", &view.steps, &[
             ("Step", &|step: &ChangeStepRow| html! { (step.label()) }),
             ("User", &|step| html! { @match &step.by { Some(who) => (author(who)), None => "automatic" } }),
@@ -179,6 +184,27 @@ fn render(view: &ChangeView, url: &PageUrl, can_edit: bool, now: Timestamp) -> M
             ("Event", &|step| event_link(step.event)),
         ]))
         (components::command(&format!("holdfast config change show {}", change.id)))
+    }
+}
+
+/// The apps that get the values when the change is published.
+fn affected(view: &ChangeView) -> Markup {
+    let rows = view.affected.as_deref().unwrap_or_default();
+    let empty = if view.affected.is_some() {
+        "none that you can see"
+    } else {
+        "unknown until all servers are upgraded"
+    };
+    html! {
+        (table("", "Affected apps", empty, rows, &[
+            ("App", &|row: &AffectedRow| env_link(row.app.as_str(), row.env.as_str())),
+            ("Reads the namespace", &|row| html! { (row.namespace) }),
+        ]))
+        p .note {
+            @if rows.len() >= limits::PAGE_ROWS { "These are the first " (rows.len()) ". " }
+            "Apps get the values without a restart. Only those that you can see are listed; "
+            a href={ (namespace_url(&view.change.namespace)) "/rollout#clients" } { "other clients" } " may read them too."
+        }
     }
 }
 
@@ -416,6 +442,7 @@ mod tests {
             "--from-file rules=FILE",
             "number, was string",
             "break-glass",
+            "Affected apps</strong>: unknown",
         ] {
             assert!(text.contains(part), "{part}: {text}");
         }

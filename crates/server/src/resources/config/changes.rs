@@ -15,17 +15,17 @@ use crate::http::{
 use crate::{config::to_api, resources::instances::ACTION_LISTED_INSTANCES_MAX};
 use axum::extract::State;
 use holdfast_api::{
-    ActRequest, ApproveRequest, ChangeEdit, ChangeQuery, ChangeRow, ChangeView, ChangesQuery, Code,
-    CommentRequest, DraftRequest, EditBody, Override, Page, Problem, RejectRequest, ScheduleRequest,
+    ActRequest, AffectedRow, ApproveRequest, ChangeEdit, ChangeQuery, ChangeRow, ChangeView, ChangesQuery,
+    Code, CommentRequest, DraftRequest, EditBody, Override, Page, Problem, RejectRequest, ScheduleRequest,
     StagedPublishRequest, WithdrawRequest,
 };
 use holdfast_domain::{
     Command, Confirmation, Confirmed, Content, Context, State as Decided,
     config::{ChangeStep, ConfigCommand, Edit, Put, Stage},
-    state::{Change, Namespace},
+    state::{Change, Namespace, Reader},
     view::Configs,
 };
-use holdfast_types::{ChangeId, NamespaceId, NamespacePath, OrgId, ValueKind, hex, limits};
+use holdfast_types::{ChangeId, EnvId, NamespaceId, NamespacePath, OrgId, ValueKind, hex, limits};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
@@ -106,6 +106,7 @@ pub(crate) async fn show(
     let row = change_to_api::change(&state, &past, id, http.core.now()).ok_or_else(|| no_change(&change))?;
     let (head, tag, steps) = (state.head, row.event, change_to_api::steps(&state, &stored));
     let open_steps = next_steps::of(&http, &caller, &state, id);
+    let affected = state.config.changes.get(&id).map(|open| affected_envs(&state, &caller, org, open));
     let core = http.core.clone();
     let read = tokio::task::spawn_blocking(move || {
         let change = change_to_api::StoredChange { id, row: &stored };
@@ -117,7 +118,30 @@ pub(crate) async fn show(
     };
     let read = read.await.map_err(|error| unreadable(error.to_string()))?;
     let (edits, next) = read.map_err(|error| unreadable(error.to_string()))?;
-    Ok(Versioned::new(head, ChangeView { change: row, edits, next, steps, open_steps }).tagged(tag))
+    Ok(Versioned::new(head, ChangeView { change: row, edits, next, steps, open_steps, affected }).tagged(tag))
+}
+
+/// The environments that the caller may read, and that get a key of the change without an override in between.
+fn affected_envs(state: &Decided, caller: &Caller, org: OrgId, change: &Change) -> Vec<AffectedRow> {
+    let gets_a_key = |path: &NamespacePath| {
+        let Some((id, _)) = state.config.at(org, path) else { return false };
+        let seen = state.config.seen(id, Reader::Newest);
+        state.config.chain(id).any(|(above, _)| above == change.namespace)
+            && change.edits.keys().any(|key| seen.reads(change.namespace, key))
+    };
+    let row = |id: &EnvId| {
+        let env = state.envs.get(id)?;
+        let app = state.apps.get(&env.app).filter(|app| app.org == org)?;
+        let releases = [env.serving, env.rolling].into_iter().filter_map(|deploy| state.release_of(deploy));
+        let mut paths = releases.flat_map(|release| &release.manifest.config.namespaces);
+        let namespace = paths.find(|path| gets_a_key(path))?.clone();
+        let row = AffectedRow { app: app.name.clone(), env: env.name.clone(), namespace };
+        caller.reaches(state, state.env_scope(*id)).then_some(row)
+    };
+    let mut rows: Vec<AffectedRow> = state.env_names.values().filter_map(row).collect();
+    rows.sort();
+    rows.truncate(limits::PAGE_ROWS);
+    rows
 }
 
 /// Converts edits to the domain.

@@ -3,16 +3,17 @@
 
 use super::{
     SHOP, main_org, path,
-    review_fixture::{ReviewFixture, reviewed},
+    review_fixture::{ReviewFixture, drafted, reviewed},
     set, staged,
 };
 use crate::http_api::{
     console::{Visitor, hidden},
+    scopes::secret_on,
     test_server::*,
 };
 use holdfast_api::{
-    ChangeEdit, ChangesQuery, ClientWord, EditBody, OpenStepRow, PutBody, ValuesQuery, WriteRequest,
-    operation::PathParams, routes,
+    ChangeEdit, ChangesQuery, ClientWord, DraftRequest, EditBody, OpenStepRow, PutBody, TokenRole,
+    ValuesQuery, WriteRequest, operation::PathParams, routes,
 };
 use holdfast_domain::config::Settings;
 use holdfast_types::ChangeId;
@@ -73,6 +74,28 @@ async fn change_lists_available_actions_and_callers_blockers() {
     fixture.settings("shop/prod", reviewed()).await;
     fixture.publish("bob", change).await.expect("published");
     assert_eq!(steps(&fixture, "ann", change).await, []);
+}
+
+#[tokio::test]
+async fn change_names_affected_apps_within_scope() {
+    let api = super::server_with(&["shop", "shop/eu", "shop/own", "other"]).await;
+    edited(&api, "shop/own", set("a", "overridden")).await;
+    for (env, namespace) in [("prod", "shop"), ("eu", "shop/eu"), ("own", "shop/own"), ("other", "other")] {
+        let mut request = shop(IMAGE);
+        request.env = name(env);
+        request.manifest.routes.clear();
+        request.manifest.config.namespaces = vec![path(namespace)];
+        api.write(routes::APPLY, MAIN_ORG, &request).await.expect("applied");
+    }
+    let draft = DraftRequest { title: "more".into(), edits: vec![set("a", "1")] };
+    let change = drafted(&api.write(routes::DRAFT, SHOP, &draft).await.expect("drafted"));
+    let limited = secret_on(&api, TokenRole::Viewer, &["namespace:main/shop", "env:main/shop/eu"]).await;
+    for (secret, expected) in [(OWNER, &["eu", "prod"][..]), (limited.as_str(), &["eu"][..])] {
+        let page = Visitor::new(&api, secret).await.page(&format!("/changes/{change}")).await;
+        let links = page.split("href=\"/apps/shop/").skip(1);
+        let envs: Vec<&str> = links.filter_map(|rest| rest.split('"').next()).collect();
+        assert_eq!(envs, expected, "{page}");
+    }
 }
 
 #[tokio::test]
