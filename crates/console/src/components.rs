@@ -249,12 +249,26 @@ pub(crate) fn list<'a, T: Listed>(
     rows: impl IntoIterator<Item = &'a T>,
     now: Timestamp,
 ) -> Markup {
+    list_with(id, caption, rows, now, None)
+}
+
+/// The same with a last column, for the actions of a row.
+pub(crate) fn list_with<'a, T: Listed>(
+    id: &str,
+    caption: &str,
+    rows: impl IntoIterator<Item = &'a T>,
+    now: Timestamp,
+    last: Option<Column<'_, T>>,
+) -> Markup {
     let cells: Vec<_> = T::COLUMNS
         .iter()
         .map(|(heading, value)| move |row: &T| cell(heading, &value(row, now), now))
         .collect();
-    let columns: Vec<Column<'_, T>> =
+    let mut columns: Vec<Column<'_, T>> =
         T::COLUMNS.iter().zip(&cells).map(|((heading, _), cell)| (*heading, cell as _)).collect();
+    if let Some(last) = last {
+        columns.push(last);
+    }
     table(id, caption, T::EMPTY, rows, &columns)
 }
 

@@ -3,7 +3,7 @@
 use super::{
     actions::{Action, IF_MATCH},
     components,
-    page_context::{PageContext, query},
+    page_context::{PageContext, PageUrl, query},
 };
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use holdfast_api::Problem;
@@ -342,6 +342,11 @@ impl Forms {
     }
 }
 
+/// A link from a row to the box `#row` with its forms, where the one with the key `open` is unfolded.
+pub(crate) fn row_link(page: &PageContext, row: &str, open: &str, label: &str) -> Markup {
+    html! { a .button href={ (PageUrl::new(&page.url.with(ROW, row)).with(OPEN, open)) "#row" } { (label) } }
+}
+
 /// The link to a login that leads back to the form of an action. A form that has input stays open in its tab, where
 /// the script gives it the new session.
 fn log_in_again(page: &PageContext, action: &Action) -> Markup {
@@ -379,6 +384,8 @@ pub(crate) fn hidden_fields(page: &PageContext, fields: &[(String, String)]) -> 
 
 /// The query parameter with the key of a form that is shown unfolded.
 const OPEN: &str = "open";
+/// The query parameter with the name or id of the row whose forms are shown.
+pub(crate) const ROW: &str = "row";
 /// The field with the URL of the form's page.
 pub(crate) const PAGE: &str = "from_page";
 /// The field with the org of the form's page.

@@ -3,19 +3,19 @@
 use super::next_page;
 use crate::{
     actions::Action,
-    components::{head, list},
-    forms::{Field, FormData, Forms, Kind},
+    components::{Column, card, head, list_with},
+    forms::{Field, FormData, Forms, Kind, ROW, row_link},
     layout::Refresh,
     page_context::PageContext,
 };
 use axum::response::Response;
-use holdfast_api::routes;
+use holdfast_api::{TokenRow, routes};
+use holdfast_server::browser::may;
 use holdfast_types::RoleScope;
-use maud::html;
+use maud::{Markup, html};
 
 pub(crate) const NAME: Field = Field::new("name", "Name", Kind::Text);
 pub(crate) const ROLE: Field = Field::new("role", "Role", Kind::Choice(&[]));
-pub(crate) const TOKEN: Field = Field::new("id", "Token", Kind::Choice(&[]));
 pub(crate) const EXPIRES_IN: Field = Field::new("expires_in", "Expires after", Kind::Text);
 pub(crate) const SCOPE: Field = Field::new(
     "on",
@@ -35,26 +35,44 @@ pub(crate) static ACTIONS: &[Action] = &[
         .note("The token is shown only once. Without a scope its role is on your own org and, in the first org, the cluster.")
         .fields(&[NAME, ROLE, SCOPE, EXPIRES_IN.initial("90d")])
         .arguments(scope_flags),
-    Action::new("revoke", "Revoke a token", &routes::TOKEN_REVOKE)
+    Action::new("revoke", "Revoke the token", &routes::TOKEN_REVOKE)
         .command("tokens revoke {id}")
-        .note("It stops working immediately, and open streams end.")
-        .fields(&[TOKEN]),
+        .note("It stops working immediately, and open streams end."),
 ];
 
 /// `GET /tokens`
 pub(crate) async fn show(page: PageContext) -> Response {
     let content = page.list(&routes::TOKENS, &[]).await.map(|tokens| {
-        let valid = tokens.rows.iter().filter(|token| !token.revoked);
-        let forms = Forms::default().choices("role", page.grantable_roles()).choices(
-            "id",
-            valid.map(|token| (token.id, format!("{} ({}), {}", token.name, token.role, token.id))),
-        );
+        let forms = Forms::default().choices("role", page.grantable_roles());
         html! {
             (head("Tokens", &forms.folded(&page, &ACTIONS[..1])))
-            (list("tokens", "Tokens", &tokens.rows, page.now))
+            (tokens_table(&page, "tokens", "Tokens", &tokens.rows, &ACTIONS[1]))
             (next_page(&page, tokens.next.as_deref()))
-            (forms.show(&page, &ACTIONS[1..]))
         }
     });
     page.render("Tokens", Refresh::OnEvents, content)
+}
+
+/// Tokens, each with a link to the form that revokes it: one click would be too little for what cannot be undone.
+pub(super) fn tokens_table(
+    page: &PageContext,
+    id: &str,
+    caption: &str,
+    rows: &[TokenRow],
+    revoke: &Action,
+) -> Markup {
+    let (may_revoke, row) = (may(&page.user.roles, &revoke.operation), page.url.param(ROW));
+    let link = |token: &TokenRow| {
+        html! { @if !token.revoked { (row_link(page, &token.id.to_string(), "", "Revoke")) } }
+    };
+    let actions: Column<'_, TokenRow> = ("Actions", &link);
+    let chosen = rows.iter().find(|token| may_revoke && !token.revoked && token.id.to_string() == row);
+    html! {
+        @if let Some(token) = chosen {
+            @let owner = token.member.as_ref().map(|name| format!(" of {name}")).unwrap_or_default();
+            @let form = Forms::default().hidden("id", token.id).open(page, revoke);
+            (card("row", &format!("Revoke the token {}{owner}?", token.name), &form))
+        }
+        (list_with(id, caption, rows, page.now, may_revoke.then_some(actions)))
+    }
 }

@@ -2,20 +2,19 @@
 
 use super::{
     next_page,
-    tokens::{EXPIRES_IN, NAME, ROLE, SCOPE, TOKEN, scope_flags},
+    tokens::{self, EXPIRES_IN, NAME, ROLE, SCOPE, scope_flags, tokens_table},
 };
 use crate::{
     actions::{Action, repeated},
-    components::{card, head, list, span},
-    forms::{Field, Forms, Kind},
+    components::{Column, card, head, list_with, span},
+    forms::{Field, Forms, Kind, ROW, row_link},
     layout::Refresh,
     page_context::{ApiResult, PageContext},
 };
 use axum::response::Response;
-use holdfast_api::{Page, PersonRow, routes};
+use holdfast_api::{PersonRow, routes};
 use maud::{Markup, html};
 
-const USER: Field = Field::new("name", "User", Kind::Choice(&[]));
 const NEW_PASSWORD: Field = Field::new("password", "New password", Kind::Password("new-password"));
 
 pub(crate) static ACTIONS: &[Action] = &[
@@ -30,49 +29,45 @@ pub(crate) static ACTIONS: &[Action] = &[
         .command("login {member} --role {role} --token-name {name} --expires-in {expires_in}")
         .note("It has your role or a lower one, and is shown only once.")
         .fields(&[NAME, ROLE, EXPIRES_IN.initial("12h")]),
-    Action::new("revoke-own", "Revoke one of your tokens", &routes::OWN_TOKEN_REVOKE)
+    Action::new("revoke-own", "Revoke your token", &routes::OWN_TOKEN_REVOKE)
         .command("tokens revoke {id}")
-        .note("It stops working immediately, and open streams end.")
-        .fields(&[TOKEN]),
+        .note("It stops working immediately, and open streams end."),
     Action::new("add-member", "Add a user", &routes::MEMBER_ADD)
         .command("users create {name} --role {role}")
         .note("Without a scope the user's role is on your own org and, in the first org, the cluster.")
         .fields(&[NAME, ROLE, SCOPE, NEW_PASSWORD])
         .arguments(scope_flags),
-    Action::new("grant-role", "Give a user a role on a scope", &routes::MEMBER_GRANT)
+    Action::new("grant-role", "Give a role on a scope", &routes::MEMBER_GRANT)
         .command("users grant {name} --role {role}")
         .note("Replaces the user's role on that scope.")
-        .fields(&[USER, ROLE, SCOPE])
+        .fields(&[ROLE, SCOPE])
         .arguments(scope_flags),
-    Action::new("revoke-role", "Take away a user's role on a scope", &routes::MEMBER_GRANT)
+    Action::new("revoke-role", "Take away the role on a scope", &routes::MEMBER_GRANT)
         .command("users revoke {name}")
         .note("Applies immediately, also to open pages and streams.")
-        .fields(&[USER, SCOPE])
+        .fields(&[SCOPE])
         .arguments(scope_flags),
-    Action::new("set-role", "Change a user's role", &routes::MEMBER_SET)
+    Action::new("set-role", "Change the role", &routes::MEMBER_SET)
         .command("users set {name} --role {role}")
         .note("Applies immediately, also to open pages and streams.")
-        .fields(&[USER, ROLE]),
-    Action::new("set-password", "Set a user's password", &routes::MEMBER_SET)
+        .fields(&[ROLE]),
+    Action::new("set-password", "Set the password", &routes::MEMBER_SET)
         .command("users set {name} --password")
         .note("Ends the sessions of the old password.")
-        .fields(&[USER, NEW_PASSWORD]),
-    Action::new("link-member", "Link a user to a login provider", &routes::MEMBER_LINK)
+        .fields(&[NEW_PASSWORD]),
+    Action::new("link-member", "Link to a login provider", &routes::MEMBER_LINK)
         .command("users link {name} --issuer {issuer} --subject {subject}")
         .note("This identity can then log in as this user. A refused login shows issuer and subject.")
         .fields(&[
-            USER,
             Field::new("issuer", "Issuer URL", Kind::Text),
             Field::new("subject", "Subject", Kind::Text),
         ]),
-    Action::new("unlink-member", "Unlink a user from the login provider", &routes::MEMBER_UNLINK)
+    Action::new("unlink-member", "Unlink from the login provider", &routes::MEMBER_UNLINK)
         .command("users unlink {name}")
-        .note("Ends the sessions that were opened with the provider.")
-        .fields(&[USER]),
-    Action::new("remove-member", "Remove a user", &routes::MEMBER_REMOVE)
+        .note("Ends the sessions that were opened with the provider."),
+    Action::new("remove-member", "Remove the user", &routes::MEMBER_REMOVE)
         .command("users delete {name}")
-        .note("Ends the user's sessions and revokes the tokens. The last owner cannot be removed.")
-        .fields(&[USER]),
+        .note("Ends the user's sessions and revokes the tokens. The last owner cannot be removed."),
     Action::new("service", "Create a service account", &routes::TOKEN_CREATE)
         .command("tokens create {name} --role {role} --service --expires-in {expires_in}")
         .note(
@@ -97,18 +92,16 @@ pub(crate) async fn show(page: PageContext) -> Response {
 
 async fn render(page: &PageContext) -> ApiResult<Markup> {
     let users = if page.may(&routes::MEMBERS) { Some(page.list(&routes::MEMBERS, &[]).await?) } else { None };
-    let services =
+    let mut services =
         if page.may(&routes::TOKENS) { Some(page.all(&routes::TOKENS, &[], "").await?) } else { None };
     let own = match page.user.member {
         Some(_) => page.all(&routes::OWN_TOKENS, &[], "").await?,
         None => Vec::new(),
     };
-    let rows = users.iter().flat_map(|users: &Page<PersonRow>| &users.rows);
-    let valid = own.iter().filter(|token| !token.revoked);
-    let mut forms = Forms::default()
-        .choices("role", page.grantable_roles())
-        .choices("name", rows.map(|user| (&user.name, format!("{} ({})", user.name, user.role))))
-        .choices("id", valid.map(|token| (token.id, format!("{} ({})", token.name, token.id))));
+    if let Some(all) = &mut services {
+        all.retain(|token| token.scopes.is_some());
+    }
+    let mut forms = Forms::default().choices("role", page.grantable_roles());
     if let Some(name) = &page.user.member {
         forms = forms.hidden("member", name);
     }
@@ -116,24 +109,43 @@ async fn render(page: &PageContext) -> ApiResult<Markup> {
     let actions = ACTIONS.iter().filter(|action| match action.key {
         "own-password" => page.user.member.is_some(),
         "own-token" => page.user.member.is_some() && has_session,
-        _ => true,
+        key => matches!(key, "add-member" | "service"),
     });
     let (main, rare): (Vec<&Action>, Vec<&Action>) =
         actions.partition(|action| matches!(action.key, "own-token" | "add-member"));
     Ok(html! {
         (head("Users", &forms.folded(page, main)))
         @match &users {
-            Some(users) => { (list("members", "Users", &users.rows, page.now)) (next_page(page, users.next.as_deref())) }
+            Some(users) => { (users_table(page, &users.rows)) (next_page(page, users.next.as_deref())) }
             None => p .quiet { "Your role cannot list other users." },
         }
         @if let Some(services) = &services {
-            @let services = services.iter().filter(|token| token.scopes.is_some());
-            (list("services", "Service accounts", services, page.now))
+            (tokens_table(page, "services", "Service accounts", services, &tokens::ACTIONS[1]))
         }
         (card("account", "Your account", &account(page)))
-        @if page.user.member.is_some() { (list("own", "Your tokens", &own, page.now)) }
+        @if page.user.member.is_some() { (tokens_table(page, "own", "Your tokens", &own, &ACTIONS[2])) }
         (forms.show(page, rare))
     })
+}
+
+/// The users, below the forms of the one that is chosen.
+fn users_table(page: &PageContext, rows: &[PersonRow]) -> Markup {
+    let (may_manage, row) = (page.may(&routes::MEMBER_SET), page.url.param(ROW));
+    let links = |user: &PersonRow| {
+        html! {
+            @for (open, label) in [("set-role", "Change role"), ("remove-member", "Remove"), ("", "More")] {
+                (row_link(page, user.name.as_str(), open, label))
+            }
+        }
+    };
+    let actions: Column<'_, PersonRow> = ("Actions", &links);
+    let chosen = rows.iter().find(|user| may_manage && user.name.as_str() == row).map(|user| {
+        let forms = Forms::default().hidden("name", &user.name).choices("role", page.grantable_roles());
+        let of_user = ACTIONS.iter().filter(|action| action.operation.path.contains("{name}"));
+        let forms = forms.value("role", user.role).folded(page, of_user);
+        card("row", &format!("User {}", user.name), &html! { div .acts { (forms) } })
+    });
+    html! { (chosen.unwrap_or_default()) (list_with("members", "Users", rows, page.now, may_manage.then_some(actions))) }
 }
 
 fn account(page: &PageContext) -> Markup {

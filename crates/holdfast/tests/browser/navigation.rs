@@ -217,6 +217,9 @@ fn filters_audit_log_and_creates_users_who_log_in() {
     browser.assert_accessible("a form for a new member");
     browser.send("add-member");
     browser.wait_text("Add a user: executed");
+    browser.click("#members a[href*='open=set-role']");
+    browser.wait_in("#row", "holdfast users set ann");
+    browser.assert_accessible("the forms of a user");
     let other = Browser::start(&Launcher::local());
     other.go(&format!("{url}/members"));
     other.enter_password("ann", PASSWORD);

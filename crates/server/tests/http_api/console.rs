@@ -540,13 +540,19 @@ async fn user_management_and_self_service_forms_work() {
     let token = [("name", "own"), ("role", "viewer"), ("expires_in", "1h"), ("member", "ann")];
     let (status, text) = visitor.send("/members", "own-token", &token).await;
     assert!(status == StatusCode::OK && text.contains("class=\"secret\">"), "{text}");
+    let page = visitor.page("/members").await;
+    let id = page.split("/members?row=").nth(1).and_then(|rest| rest.split('#').next()).expect("a link");
+    let form = format!("/members?row={id}");
+    assert_eq!(hidden(&visitor.page(&form).await, "revoke-own", "id"), id);
+    visitor.submit(&form, "revoke-own", &[("id", id)]).await;
+    assert!(!visitor.page(&form).await.contains("/do/revoke-own"), "it is revoked");
     let change = [("current", long), ("password", longer)];
     let (status, text) = visitor.send("/members", "own-password", &change).await;
     assert!(status == StatusCode::OK && !text.contains(longer), "{text}");
     assert!(visitor.is_out().await, "the old password opened it");
     assert!(enter(long).await.is_none());
     let visitor = enter(longer).await.expect("the new one");
-    owner.submit("/members", "set-role", &[("name", "ann"), ("role", "auditor")]).await;
+    owner.submit("/members?row=ann", "set-role", &[("name", "ann"), ("role", "auditor")]).await;
     assert!(visitor.page("/audit").await.contains("Requests, newest first"));
     let service = [
         ("name", "ci"),
@@ -557,7 +563,11 @@ async fn user_management_and_self_service_forms_work() {
     owner.submit("/members", "service", &service).await;
     let page = owner.page("/members").await;
     assert!(page.contains("confirm:cluster.fence") && page.contains("confirm:cluster.promote"), "{page}");
-    owner.submit("/members", "remove-member", &[("name", "ann")]).await;
+    let form = "/members?open=remove-member&row=ann";
+    assert!(page.contains(&form.replace('&', "&amp;")) && !page.contains("/do/remove-member"), "{page}");
+    assert_eq!(hidden(&owner.page(form).await, "remove-member", "name"), "ann");
+    assert!(!visitor.page(form).await.contains("#row"), "an auditor has no actions on users");
+    owner.submit(form, "remove-member", &[("name", "ann")]).await;
     assert!(visitor.is_out().await);
 }
 
