@@ -3,7 +3,7 @@
 (() => {
   "use strict";
   const part = (name) => document.getElementById(`log-${name}`);
-  const [form, view, list, notes, state] = ["form", "view", "lines", "notes", "state"].map(part);
+  const [form, view, list, notes, state, pause] = ["form", "view", "lines", "notes", "state", "pause"].map(part);
   if (!form || !window.holdfast) return;
   const LINES = Number(list.dataset.max);
   const SILENCE = 25000; // The server sends a message every few seconds.
@@ -18,14 +18,15 @@
   let retry = RETRY_MIN;
   let isDue = !around; // Whether a stream is needed.
   let status = around ? [around, "idle"] : ["Connecting", "idle"];
-  let pending = []; // Lines that wait while the user reads further up.
+  let pending = []; // Lines that wait during a pause.
+  let isHeld = false; // Paused by the button; scrolling up pauses too.
   let replaces = false;
   let lastNotes = null;
 
   const at = (row) => Number(row.dataset.at);
   const query = () => new URLSearchParams([...new FormData(form)].filter(([, value]) => value));
   // The view is a reversed column: it is at 0 at its end.
-  const isPaused = () => !around && view.scrollTop < -8;
+  const isPaused = () => !around && (isHeld || view.scrollTop < -8);
 
   const center = () => {
     const row = document.getElementById("moment");
@@ -54,9 +55,11 @@
 
   const draw = () => {
     if (!isPaused() && (replaces || pending.length)) insert();
-    const [word, tone] = isPaused() && status[1] === "ok" ? ["Paused: scroll down to follow", "busy"] : status;
+    const [word, tone] = isPaused() && status[1] === "ok" ? ["Paused", "busy"] : status;
     if (state.textContent !== word) state.textContent = word;
     state.className = `badge ${tone}`;
+    const label = isPaused() ? "Resume" : "Pause";
+    if (pause.textContent !== label) pause.textContent = label;
   };
 
   const report = (word, tone) => {
@@ -126,7 +129,7 @@
     close();
     const text = part("filter").value.toLowerCase();
     for (const row of list.children) row.hidden = !row.lastChild.textContent.toLowerCase().includes(text);
-    [pending, replaces, isDue] = [[], false, true];
+    [pending, replaces, isDue, isHeld] = [[], false, true, false];
     if (!around) view.scrollTop = 0;
     report("Searching", "busy");
     timer = setTimeout(() => {
@@ -135,12 +138,18 @@
     }, TYPING);
   });
 
+  pause.addEventListener("click", () => {
+    isHeld = !isPaused();
+    view.scrollTop = 0;
+    draw();
+  });
   view.addEventListener("scroll", draw);
   document.addEventListener("visibilitychange", open);
   // The user may have logged in again in another tab.
   addEventListener("storage", () => request || open());
   addEventListener("pagehide", close);
   part("apply").hidden = true;
+  pause.hidden = Boolean(around);
   center();
   draw();
   open();

@@ -226,6 +226,12 @@ impl Fixture {
             browser.wait_in("#log-lines", "/after-opening");
             assert!(!browser.text("#log-lines").contains("listening"), "the filter hides other lines");
         });
+        self.browser.click("#log-pause");
+        self.browser.wait_in("#log-state", "Paused");
+        self.wait_served("shop", "/after-opening/paused", "404");
+        assert!(!self.browser.text("#log-lines").contains("/paused"), "new lines wait");
+        self.browser.click("#log-pause");
+        self.browser.wait_in("#log-lines", "/paused");
     }
 
     fn shell(&self) {

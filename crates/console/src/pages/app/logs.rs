@@ -252,6 +252,7 @@ fn controls(app: &AppPage, view: &View, found: &Instances, batch: &Batch) -> Mar
                 }
             }
             button #log-apply { "Apply" }
+            button #log-pause type="button" hidden { "Pause" }
             button #log-earlier name="at" value=(first.as_ms()) { "Earlier" }
             @if let Some(at) = view.at {
                 button #log-later name="at" value=(batch.lines.last().map_or(at, Line::at).as_ms().saturating_add(1)) { "Later" }
