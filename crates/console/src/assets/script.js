@@ -1,5 +1,5 @@
 // Keeps the session's CSRF token out of sight, and an open page current: updates ages, loads the page again on events,
-// and reports an unreachable server. Only reads are repeated, never forms.
+// filters long lists, and reports an unreachable server. Only reads are repeated, never forms.
 (() => {
   "use strict";
   const { body } = document;
@@ -120,6 +120,47 @@
     document.getElementById("q")?.select();
   });
 
+  // A part with many rows gets a filter. It is outside of the part, so a renewal keeps its text and focus.
+  const FILTERED_FROM = 21; // Rows.
+  const filters = new Map();
+  const filterKey = (part) => `${here.split("?")[0]}#${part.id}`;
+  // Only the page before is remembered: enough for sorting and paging.
+  const earlier = new URLSearchParams(storage ? (sessionStorage.getItem("filters") ?? "") : "");
+  addEventListener("pagehide", () => {
+    const texts = [...filters].map(([part, [input]]) => [filterKey(part), input.value]);
+    if (storage) sessionStorage.setItem("filters", new URLSearchParams(texts));
+  });
+
+  const addFilter = (part, name) => {
+    const box = Object.assign(document.createElement("p"), { className: "filter" });
+    box.innerHTML = '<label>Filter <input autocomplete="off" spellcheck="false"></label><span class="note" role="status"></span>';
+    const input = box.querySelector("input");
+    const value = earlier.get(filterKey(part)) ?? "";
+    Object.assign(input, { id: `${part.id}-filter`, placeholder: name, ariaLabel: `Filter ${name}`, value, oninput: filter });
+    (part.closest(".columns") ?? part).before(box);
+    filters.set(part, [input, box.lastChild]);
+  };
+
+  const filter = () => {
+    for (const part of document.querySelectorAll("[data-renewed][id]")) {
+      const rows = [...part.querySelectorAll(".hosts > .card, .list tbody > tr:not(tr tr, .hosts ~ * tr)")];
+      if (!filters.has(part)) {
+        if (rows.length < (earlier.get(filterKey(part)) ? 1 : FILTERED_FROM)) continue;
+        addFilter(part, (rows[0].closest("table")?.caption ?? document.querySelector("h1")).textContent);
+      }
+      const [input, status] = filters.get(part);
+      const words = input.value.toLowerCase().match(/\S+/g) ?? [];
+      const lacks = (text) => words.some((word) => !text.includes(word));
+      const text = (row) => [...row.children].map((cell) => cell.textContent).join(" ").toLowerCase();
+      const shown = rows.filter((row) => !row.toggleAttribute("data-filtered", words.length > 0 && lacks(text(row))));
+      const others = document.querySelector('main a[href*="cursor="]') ? " Other pages may have more." : "";
+      const count = words.length ? `${shown.length} of ${rows.length} on this page.${others}` : "";
+      if (status.textContent !== count) status.textContent = count;
+    }
+  };
+  addEventListener("renewed", filter);
+  filter();
+
   if (!body.dataset.live || !window.EventSource) return;
 
   let since = null; // Since when the server is unreachable.
@@ -164,8 +205,8 @@
     say("Your session has ended. The data on this page is old.", true);
   };
 
-  // Forms have new request ids each time, and ages are updated here.
-  const content = (part) => part.innerHTML.replace(/(?<=name="request_id" value=")[^"]*|(?<=>)[^<>]*(?=<\/time>)/g, "");
+  // Forms have new request ids each time, and ages and filters are updated here.
+  const content = (part) => part.innerHTML.replace(/(?<=name="request_id" value=")[^"]*|(?<=>)[^<>]*(?=<\/time>)| data-filtered=""/g, "");
   const isEdited = (part) =>
     [...part.querySelectorAll("input, textarea")].some((it) => it.value !== it.defaultValue) ||
     part.querySelector("option[selected]:not(:checked)");

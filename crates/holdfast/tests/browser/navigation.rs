@@ -162,6 +162,25 @@ fn form_input_survives_server_outage_and_session_expiry() {
     browser.send("create-namespace");
     browser.wait_text("Create a namespace: executed");
     assert!(browser.text("#namespaces").contains("typed-before"), "{}", browser.page_text());
+    filter_survives_renewal(&console, &browser);
+}
+
+/// The filter of a long list keeps its text and focus, and tells that there are other pages.
+fn filter_survives_renewal(console: &Console, browser: &Browser) {
+    console.run("config namespaces create long --direct yes");
+    let keys: Vec<String> = (0..101).map(|nth| format!("key{nth:03}=1")).collect();
+    console.run(&format!("config set long {}", keys.join(" ")));
+    browser.go(&format!("{}/config/long", console.platform.url()));
+    browser.type_in("#values-filter", "KEY100");
+    browser.wait_in(".filter", "0 of 100 on this page. Other pages may have more.");
+    console.run("config set long a/key100=1");
+    browser.wait_in(".filter", "1 of 100");
+    let rows = browser.text("#values tbody");
+    assert!(rows.contains("a/key100") && !rows.contains("key000"), "{rows}");
+    assert_eq!(browser.script("return document.activeElement.id"), "values-filter");
+    browser.assert_accessible("a filtered list");
+    browser.click("main a[href*='cursor=']");
+    browser.wait_in(".filter", "1 of 1 on this page");
 }
 
 /// Records the `holdfast-unattended` header of each background request of the page.
