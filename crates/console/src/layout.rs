@@ -272,7 +272,7 @@ impl PageContext {
                         @for org in self.orgs() { button name="org" value=(org) disabled[org.as_str() == self.org()] { (org) } }
                     }
                 }
-                form .who method="post" action="/logout" data-user=(self.user.principal) {
+                form .who method="post" action="/logout" data-user=(self.user.principal) data-org=(self.org()) {
                     span title=(self.user.principal) {
                         @if let Some(name) = &self.user.member { strong { (name) } " · " }
                         (self.user.role)

@@ -18,6 +18,7 @@
   // The answer to a form is the page that the form was on.
   const here = body.dataset.url ?? plain(location.pathname) + location.search;
   const visitor = (page) => page.querySelector(".who")?.dataset.user;
+  const org = (page) => page.querySelector(".who")?.dataset.org;
   const storage = (() => {
     try {
       return localStorage;
@@ -233,6 +234,15 @@
     dispatchEvent(new Event("renewed"));
   };
 
+  // All tabs of a session have one org. Input, and a secret that is shown only once, are not loaded away.
+  const switched = (to) => {
+    ended = true;
+    drop();
+    say(`Another tab has switched to the org ${to}. This page shows old data of ${org(document)} until you switch back.`);
+    const hasInput = [...document.querySelectorAll("main form[method=post]")].some(isEdited);
+    if (!hasInput && !document.querySelector(".secret")) location.replace(inSession(here));
+  };
+
   const read = async () => {
     const answer = await fetch(inSession(here), {
       // Automatic reads do not keep the session alive.
@@ -242,9 +252,10 @@
       signal: AbortSignal.timeout(10000),
     });
     if (answer.type === "opaqueredirect" || answer.status === 401) return over();
-    const text = await answer.text();
+    const next = new DOMParser().parseFromString(await answer.text(), "text/html");
+    // Before the status: the other org may lack this page.
+    if (visitor(next) === visitor(document) && org(next) !== org(document)) return switched(org(next));
     if (!answer.ok) throw new Error(`answers ${answer.status}`);
-    const next = new DOMParser().parseFromString(text, "text/html");
     if (visitor(next) !== visitor(document)) return over();
     hideToken(next);
     renew(next);

@@ -163,6 +163,20 @@ fn form_input_survives_server_outage_and_session_expiry() {
     browser.wait_text("Create a namespace: executed");
     assert!(browser.text("#namespaces").contains("typed-before"), "{}", browser.page_text());
     filter_survives_renewal(&console, &browser);
+    page_follows_org_of_other_tab(&console, &browser);
+}
+
+/// The page is loaded again whole, also if the other org does not have it.
+fn page_follows_org_of_other_tab(console: &Console, browser: &Browser) {
+    console.run("orgs create acme");
+    let before = browser.open_window();
+    browser.go(&format!("{}/", console.platform.url()));
+    browser.click(".orgs button[value='acme']");
+    browser.wait_text("owner in acme");
+    browser.window(&before);
+    console.token("an-event", "viewer", "1h");
+    browser.wait_text("owner in acme");
+    assert!(!browser.has("#values"), "{}", browser.page_text());
 }
 
 /// The filter of a long list keeps its text and focus, and tells that there are other pages.
