@@ -177,6 +177,11 @@
     for (const old of document.querySelectorAll("[data-renewed][id]")) {
       const fresh = next.getElementById(old.id);
       if (!fresh || old.querySelector("details[open]") || isEdited(old) || content(old) === content(fresh)) continue;
+      // A click is lost if its target is replaced between press and release.
+      if (old.matches(":active")) {
+        soon();
+        continue;
+      }
       const had = old.contains(kept);
       old.replaceChildren(...document.importNode(fresh, true).childNodes);
       for (const name of Object.keys(fresh.dataset)) old.dataset[name] = fresh.dataset[name];
