@@ -123,7 +123,8 @@ impl Fixture {
         let browser = &self.browser;
         browser.assert_accessible(page);
         browser.set_width(NARROW);
-        assert!(!browser.scrolls_sideways(), "{page} is wider than a phone");
+        // Plots and the terminal adapt some frames later.
+        browser.wait_until(&format!("{page} to fit a phone"), || !browser.scrolls_sideways());
         browser.set_width(WIDE);
         let errors = browser.errors();
         assert!(errors.is_empty(), "{page}: {errors:#?}");

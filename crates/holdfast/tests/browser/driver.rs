@@ -3,7 +3,7 @@
 //! A client crate would add another HTTP stack, for a dozen calls with one JSON body each.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use holdfast_testkit::{Process, alive, image::run, net::Host, wait_for};
+use holdfast_testkit::{Process, alive, cluster::retry, image::run, net::Host, wait_for};
 use serde_json::{Value, json};
 use std::{
     cell::Cell,
@@ -33,6 +33,22 @@ const DOCUMENT_HEIGHT_MAX: u64 = 1800;
 pub const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 /// The key under which WebDriver names an element.
 const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
+/// Errors of a command that has done nothing, because the page changed after its element was found.
+const PAGE_CHANGED: [&str; 4] = [
+    "stale element reference",
+    "does not belong to the document",
+    "element click intercepted",
+    "element not interactable",
+];
+/// On a live page, cancels clicks until one reaches the selector `css`. Then `window.aim` is null again.
+const AIM: &str = "
+if (!window.holdfast || !document.body.dataset.live) return;
+if (window.aim === undefined) addEventListener('click', (event) => {
+  if (!window.aim || event.target.closest(window.aim)) return void (window.aim = null);
+  event.preventDefault();
+  event.stopImmediatePropagation();
+}, true);
+window.aim = css;";
 
 /// The flags that headless Chromium needs as root, and those that disable its own network calls.
 const FLAGS: [&str; 12] = [
@@ -217,21 +233,26 @@ impl Browser {
         wait_for(css, TIMEOUT, find).unwrap_or_else(|error| panic!("{error}: {}", self.page_text()))
     }
 
-    /// Runs a command on an element. Retries if a live update has replaced the element.
+    /// Runs a command on an element. Retries if a live update has replaced or moved the element.
     fn with(&self, css: &str, method: &str, what: &str, body: &Value) -> Value {
         let done = || {
             let path = format!("/element/{}/{what}", self.element(css));
             match self.try_command(method, &path, (method == "POST").then_some(body)) {
-                Err(error) if error.contains("stale element reference") => None,
-                answer => Some(answer),
+                Err(error) if PAGE_CHANGED.iter().any(|text| error.contains(text)) => Err(error),
+                answer => Ok(answer),
             }
         };
-        let answer = wait_for(css, TIMEOUT, done).unwrap_or_else(|error| panic!("{error}"));
-        answer.unwrap_or_else(|error| panic!("{what} of {css}: {error}"))
+        retry(css, done).unwrap_or_else(|error| panic!("{what} of {css}: {error}"))
     }
 
+    /// The driver clicks a position, from which a live update may just have moved the element. Then this clicks again.
     pub fn click(&self, css: &str) {
-        self.with(css, "POST", "click", &json!({}));
+        self.wait_until(&format!("a click on {css}"), || {
+            self.element(css);
+            self.holds(&format!("const css = {};{AIM}", json!(css)));
+            self.with(css, "POST", "click", &json!({}));
+            !self.holds("return Boolean(window.aim)")
+        });
         self.clicks.set(self.clicks.get() + 1);
     }
 
@@ -247,7 +268,8 @@ impl Browser {
 
     /// Selects the option with this value.
     pub fn choose(&self, css: &str, value: &str) {
-        self.click(&format!("{css} option[value=\"{value}\"]"));
+        self.with(&format!("{css} option[value=\"{value}\"]"), "POST", "click", &json!({}));
+        self.clicks.set(self.clicks.get() + 1);
     }
 
     /// The visible text of an element.
@@ -279,13 +301,15 @@ impl Browser {
         self.wait_until(text, || self.page_text().contains(text));
     }
 
+    /// Whether a script returns true. It fails while another page loads.
+    fn holds(&self, script: &str) -> bool {
+        let body = json!({ "script": script, "args": [] });
+        self.try_command("POST", "/execute/sync", Some(&body)).is_ok_and(|result| result == true)
+    }
+
     /// Waits until a script returns true.
     pub fn wait_script(&self, what: &str, script: &str) {
-        let body = json!({ "script": script, "args": [] });
-        // A script fails while another page loads.
-        let holds =
-            || self.try_command("POST", "/execute/sync", Some(&body)).is_ok_and(|result| result == true);
-        self.wait_until(what, holds);
+        self.wait_until(what, || self.holds(script));
     }
 
     /// Waits until a visible element has this text, in any case.

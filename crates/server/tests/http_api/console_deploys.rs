@@ -60,6 +60,7 @@ async fn timeline_outlives_instances_and_newer_deploys() {
     api.clock.advance(DurationMs::from_secs(12));
     let failure = DeployFailure::Attempts { reason, detail };
     api.submit(Command::Deploy(DeployCommand::Fail { deploy, failure })).await;
+    api.core.wait_for(api.head()).await.expect("in the views");
     let owner = Visitor::new(&api, OWNER).await;
     assert!(owner.page(PROD).await.contains(&format!("/deploys/{deploy}\">Show why it failed")));
     let before = timeline(&api, deploy).await;

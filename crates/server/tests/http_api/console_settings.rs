@@ -124,7 +124,8 @@ async fn edited_manifest_is_refused_after_another_deploy() {
 #[tokio::test]
 async fn secret_is_set_and_removed_and_never_shown() {
     let api = TestServer::with_master_key().await;
-    api.apply(IMAGE).await;
+    // Without a route the page waits for no DNS, which would use up the time that the answer to a form has.
+    api.apply_to("prod", IMAGE, None).await;
     let visitor = Visitor::new(&api, OWNER).await;
     let fields = |name, value| {
         [("app", "shop"), ("env", "prod"), ("from_page", SETTINGS), ("name", name), ("value", value)]
