@@ -94,14 +94,15 @@
       },
       { stroke: colour(line), width: 1, dash: [4, 4].map((px) => px * uPlot.pxRatio), points: { show: false } },
     ]);
-    const times = (plot, ticks, index, space, step) => ticks.map((at) => clock(at, step >= 86400 ? DAY : TIME));
+    // Midnight shows its day, so that the times between two can be told apart.
+    const times = (plot, ticks, index, space, step) => ticks.map((at) => clock(at, step >= 86400 || clock(at, TIME) === "00:00" ? DAY : TIME));
     return {
       ...view.size,
       padding: [18, 14, 0, 0],
       legend: { show: false },
       cursor: { y: false, drag: { x: false, y: false }, points: { show: false } },
       // From the data, because redraw() passes the last result as the minimum and maximum.
-    scales: { x: { range: ({ data: [times] }) => [times[first], times.at(-1)] }, y: { range: (plot, min, max) => [0, max > 0 ? max * 1.1 : least] } },
+      scales: { x: { range: ({ data: [times] }) => [times[first], times.at(-1)] }, y: { range: (plot, min, max) => [0, max > 0 ? max * 1.1 : least] } },
       axes: [
         { ...axis, size: 24, space: 60, grid: { show: false }, values: times, incrs: TICKS_S },
         { ...axis, size: 62, grid: { stroke: () => token("line"), width: 1 }, values: (plot, ticks) => ticks.map(format), ...(unit === "bytes" && { incrs: POWERS_OF_TWO }) },

@@ -79,6 +79,8 @@ fn daily_tasks_take_few_clicks_from_the_overview() {
     fixture.find_app_of_host_name();
     fixture.most_memory();
     fixture.other_pages();
+    fixture.graphs();
+    fixture.deploy_restart_and_scale(&pushed);
     fixture.set_secret();
     fixture.drain_host();
 
@@ -308,7 +310,11 @@ impl Fixture {
         self.inspect("an instance");
         let (file, page) = (browser.download("#log-download"), browser.url());
         assert!(page.ends_with(&format!("/instances/{}", file.trim_end_matches(".log"))), "{file} at {page}");
-        go("/graphs");
+    }
+
+    fn graphs(&self) {
+        let browser = &self.browser;
+        browser.go(&format!("{}/apps/shop/prod/graphs", self.url));
         browser.wait_in("[data-graph='Memory']:has(canvas) .graph-legend strong", "Mi");
         browser.wait_script(
             "requests in a graph",
@@ -317,6 +323,33 @@ impl Fixture {
                && document.querySelector('[data-graph=Requests] canvas') !== null",
         );
         self.inspect("the graphs");
+        for (range, step_ms) in [("day", 300_000), ("week", 3_600_000)] {
+            browser.click(&format!("#graph-range a[href$='range={range}']"));
+            browser.wait_in("#graph-range [aria-current]", range);
+            browser.wait_in("[data-graph='Memory']:has(canvas) .graph-legend strong", "Mi");
+            let step = "return JSON.parse(document.getElementById('graphs').dataset.graphs).step_ms";
+            assert_eq!(browser.script(step), step_ms);
+        }
+        self.inspect("the graphs of a week");
+    }
+
+    /// The forms in the header of an app.
+    fn deploy_restart_and_scale(&self, image: &str) {
+        let browser = &self.browser;
+        browser.go(&format!("{}/apps/shop/prod", self.url));
+        let succeeded = "#rollout [data-state='succeeded']";
+        for (action, fields, part, result) in [
+            ("deploy", &[("image", image)][..], succeeded, "Deploy of release 3"),
+            ("restart", &[], succeeded, "Restart of release 3"),
+            ("scale", &[("replicas", "2")], "#app-status", "2/2"),
+        ] {
+            browser.submit(action, fields);
+            browser.wait_in(part, result);
+            // Only the response to the form has this notice, so the page was not loaded again.
+            browser.wait_in("#done", &format!("{action}: "));
+        }
+        browser.wait_in("#app-status", "release 3 · ann");
+        browser.wait_in("#picture", image);
     }
 
     fn set_secret(&self) {
