@@ -5,7 +5,7 @@ use crate::{
     actions::Action,
     components::{Tone, badge, command, event_link, exact_time, id_suffix},
     forms::Forms,
-    layout::Refresh,
+    layout::{self, Refresh},
     page_context::PageContext,
 };
 use axum::response::Response;
@@ -29,14 +29,20 @@ pub(crate) async fn show(page: PageContext) -> Response {
                 @if page.may(&routes::AUDIT) {
                     p { a href=(audit::url(Some(state.request_id), state.event)) { "Audit records of this request" } }
                 }
-                @if state.state == RequestVerdict::NotSeen {
-                    (Forms::default().hidden("id", &id).show(&page, ACTIONS))
-                }
+                // Also without an action, so that an open page loses the form when the request arrives.
+                @let actions = if state.state == RequestVerdict::NotSeen { ACTIONS } else { &[] };
+                (Forms::default().hidden("id", &id).show(&page, actions))
             }
         })
     };
-    let content = content.map(|result| html! { h1 { "Requests" } (search(&id)) (result) });
-    page.render("Requests", Refresh::OnEvents, content)
+    let respond = |refresh, result: Markup| {
+        page.render("Requests", refresh, Ok(html! { h1 { "Requests" } (search(&id)) (result) }))
+    };
+    match content {
+        Ok(result) => respond(Refresh::OnEvents, result),
+        // The form stays, so that a mistyped id can be corrected.
+        Err(problem) => layout::with_status(respond(Refresh::Never, page.problem(&problem)), &problem),
+    }
 }
 
 /// A link to a request, with the end of its id.

@@ -116,6 +116,21 @@ async fn search_finds_names_urls_and_ids_within_scope() {
 }
 
 #[tokio::test]
+async fn request_is_looked_up_and_voided() {
+    let api = TestServer::with_shop().await;
+    let (owner, request) = (Visitor::new(&api, OWNER).await, api.id());
+    let (id, path) = (request.to_string(), format!("/requests?id={request}"));
+    assert!(owner.page(&path).await.contains(">not seen so far<"));
+    let page = owner.submit(&path, "void", &[("id", id.as_str()), ("from_page", path.as_str())]).await;
+    assert!(page.contains("It will never run.") && !page.contains("/do/void"), "{page}");
+    scale(&api.owner(), request, 3).await.expect_err("it is void");
+
+    let mistyped = owner.get("/requests?id=typo").await;
+    assert!(mistyped.status().is_client_error(), "{}", mistyped.status());
+    assert!(owner.text(mistyped).await.contains("name=\"id\" value=\"typo\""), "the form stays");
+}
+
+#[tokio::test]
 async fn quarantined_view_is_reported_instead_of_no_results() {
     let api = TestServer::without_history().await;
     let owner = Visitor::new(&api, OWNER).await;
