@@ -401,13 +401,7 @@ fn plan_page(page: &PageContext, input: &FormData, plan: &Plan) -> Markup {
                 @if !answer.warnings.is_empty() {
                     ul #warnings { @for warning in &answer.warnings { li { (badge(Tone::Warn, "warning")) " " (warning) } } }
                 }
-                @for port in &draft.ports {
-                    p {
-                        @if port.is_public { (badge(Tone::Busy, "public")) } @else { (badge(Tone::Idle, "private")) }
-                        " " (port.description) " "
-                        @if !port.is_public { button form="paste-form" name="publish" value=(port.number) { "Make public" } }
-                    }
-                }
+                @if !draft.ports.is_empty() { (ports_form(page, input, draft)) }
                 @if !answer.changes.is_empty() { (deploy_form(page, input, plan)) }
             }
             @if !removed.is_empty() { (components::differences("removed", "Removed", &removed)) }
@@ -420,6 +414,22 @@ fn plan_page(page: &PageContext, input: &FormData, plan: &Plan) -> Markup {
             }
         }
         details { summary #change-input { "Change the input" } (input_forms(input, &[])) }
+    }
+}
+
+/// A form of its own: as the first button of the input's form, Enter in any field would make a port public.
+fn ports_form(page: &PageContext, input: &FormData, draft: &Draft) -> Markup {
+    html! {
+        form #ports method="post" action="/new" {
+            (forms::hidden_fields(page, &input.0))
+            @for port in &draft.ports {
+                p {
+                    @if port.is_public { (badge(Tone::Busy, "public")) } @else { (badge(Tone::Idle, "private")) }
+                    " " (port.description) " "
+                    @if !port.is_public { button name="publish" value=(port.number) { "Make public" } }
+                }
+            }
+        }
     }
 }
 

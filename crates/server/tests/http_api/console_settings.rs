@@ -36,21 +36,26 @@ fn unescaped(text: &str) -> String {
     text.replace("&quot;", "\"").replace("&lt;", "<").replace("&gt;", ">").replace("&amp;", "&")
 }
 
+/// The names and values of all inputs and buttons of the form that has this attribute.
+fn form_fields<'a>(page: &'a str, attribute: &str) -> Vec<(&'a str, String)> {
+    let tags = between(page, attribute, "</form>").split(" name=\"").skip(1);
+    tags.map(|tag| (between(tag, "", "\""), unescaped(between(tag, "value=\"", "\"")))).collect()
+}
+
+fn borrowed<'a>(fields: &'a [(&str, String)]) -> Vec<(&'a str, &'a str)> {
+    fields.iter().map(|(name, value)| (*name, value.as_str())).collect()
+}
+
 /// Presses Deploy on the page of a plan.
 async fn deploy(visitor: &Visitor<'_>, plan: &str) -> (StatusCode, String) {
-    let inputs = between(plan, "action=\"/do/new-app\"", "</form>").split("<input ").skip(1);
-    let owned: Vec<(&str, String)> = inputs
-        .map(|tag| (between(tag, "name=\"", "\""), unescaped(between(tag, "value=\"", "\""))))
-        .collect();
-    let fields: Vec<(&str, &str)> = owned.iter().map(|(name, value)| (*name, value.as_str())).collect();
-    visitor.post("new-app", &fields).await
+    visitor.post("new-app", &borrowed(&form_fields(plan, "action=\"/do/new-app\""))).await
 }
 
 #[tokio::test]
 async fn pasted_compose_file_asks_for_variables_and_deploys() {
     let api = TestServer::with_master_key().await;
     let (visitor, head) = (Visitor::new(&api, OWNER).await, api.head());
-    let pasted = [("text", COMPOSE), ("env", "prod"), ("publish", "8080")];
+    let pasted = [("text", COMPOSE), ("env", "prod")];
     let (status, page) = post_new(&visitor, "same-origin", &pasted).await;
     assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY, "{page}");
     // The server has a `PATH`, and does not use it.
@@ -60,6 +65,9 @@ async fn pasted_compose_file_asks_for_variables_and_deploys() {
     }
     let page =
         plan(&visitor, &[&pasted[..], &[("var.PATH", "on"), ("var.DB_PASSWORD", CANARY)]].concat()).await;
+    assert!(page.contains(">private<") && page.contains(">Make public<"), "{page}");
+    let page = plan(&visitor, &borrowed(&form_fields(&page, "id=\"ports\""))).await;
+    assert!(page.contains(">public<") && !page.contains(">Make public<"), "{page}");
     let changes = between(&page, "id=\"changes\"", "<details");
     assert!(changes.contains("secrets.DB_PASSWORD") && !changes.contains("Canary"), "{changes}");
     assert!(unescaped(&page).contains(r#""DB_PASSWORD":"Canary$\"1234""#), "{page}");
