@@ -23,7 +23,35 @@ impl Turns {
     /// Waits for a turn of the caller.
     pub(crate) async fn take<Q: Sync>(&self, read: &Read<Q>) -> Result<Permit<String>> {
         let holders = [read.caller.own_org()?.to_string(), read.caller.share_holder(&read.state).to_string()];
-        let turn = tokio::time::timeout(TURN_TIMEOUT, self.0.take(&holders)).await;
+        self.take_for(&holders).await
+    }
+
+    /// `holders` are an org and one of its users.
+    async fn take_for(&self, holders: &[String; 2]) -> Result<Permit<String>> {
+        let turn = tokio::time::timeout(TURN_TIMEOUT, self.0.take(holders)).await;
         turn.map_err(|_| refused(Code::Unavailable, "too many such reads are waiting").with_hint("try again"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn user_and_org_wait_for_their_share_while_others_get_a_turn() {
+        let turns = Turns::default();
+        let take = async |org: &str, user: &str| {
+            turns.take_for(&[org.to_owned(), user.to_owned()]).await.map_err(|error| error.problem.code)
+        };
+        let mut held = Vec::new();
+        for _ in 0..TURNS - 2 {
+            held.push(take("big", "ann").await.expect("within her share"));
+        }
+        assert_eq!(take("big", "ann").await.err(), Some(Code::Unavailable));
+        held.push(take("big", "bob").await.expect("another user"));
+        assert_eq!(take("big", "eve").await.err(), Some(Code::Unavailable));
+        held.push(take("small", "joe").await.expect("another org"));
+        let (turn, ()) = tokio::join!(take("big", "ann"), async { held.clear() });
+        assert!(turn.is_ok(), "a read that waits gets a turn that is released");
     }
 }
