@@ -6,7 +6,11 @@ use crate::{
 };
 use holdfast_testkit::{
     Cli, Platform, Process, Programs, Role, clear_host,
-    cluster::{Cluster, STABLE_LEADER, wait_output},
+    cluster::{
+        Cluster, REQUEST_TIMEOUT, STABLE_LEADER,
+        http_client::{Call, call_over_tls},
+        tls_config, wait_output,
+    },
     kill,
     microvm::first_qemu,
 };
@@ -387,6 +391,53 @@ fn exec_works_through_every_server() {
         let mut exec = cluster.command(HOST, &["exec", "--server", server, "--", "wc", "-c"]);
         assert_eq!(Cli::run(&mut exec, "four").expect("it runs").exits(0).stdout, "4\n");
     }
+    (0..HOST).for_each(|server| assert_console_has_a_shell(&cluster, server));
     agent.kill_hard();
     clear_host(cluster.dir()).expect("cleared");
+}
+
+/// Logs in to the console of a server, and opens a shell as its script does.
+fn assert_console_has_a_shell(cluster: &Cluster, server: usize) {
+    let (host, address, tls) =
+        (cluster.host(server), cluster.address(server), tls_config(&cluster.authority()));
+    let post = |path: &str, cookie: &str, form: String| {
+        let (headers, form) =
+            ([("sec-fetch-site", "same-origin"), ("cookie", cookie)], serde_json::Value::from(form));
+        call_over_tls(host, &tls, &Call::post(path, &headers, &form), REQUEST_TIMEOUT).expect("an answer")
+    };
+    let login = post("/login", "", format!("token={}&to=/apps/shop/prod/shell", cluster.token()));
+    let [path, cookie] = ["location", "set-cookie"]
+        .map(|name| login.header(name).and_then(|it| it.split(';').next()).expect(name));
+    let page = post(path, cookie, String::new()).body;
+    let page = page.as_str().expect("a page");
+    let [grant, instance] = ["data-grant=", "data-instance="]
+        .map(|name| page.split_once(name).and_then(|(_, rest)| rest.split('"').nth(1)).expect(page));
+
+    let socket = host.inside(|| TcpStream::connect(address)).expect("connected");
+    socket.set_read_timeout(Some(REQUEST_TIMEOUT)).expect("set");
+    let session = rustls::ClientConnection::new(tls, address.ip().into()).expect("a session");
+    let mut stream = rustls::StreamOwned::new(session, socket);
+    let mut exchange = |sent: &[u8], expected: &str| {
+        stream.write_all(sent).expect("sent");
+        let (mut read, mut byte) = (String::new(), [0_u8]);
+        while !read.ends_with(expected) {
+            stream.read_exact(&mut byte).unwrap_or_else(|error| panic!("no {expected} in {read}: {error}"));
+            read.push(byte[0].into());
+        }
+    };
+    let handshake = format!(
+        "GET {path}/socket HTTP/1.1\r\nhost: holdfast\r\norigin: https://holdfast\r\ncookie: {cookie}\r\n\
+         connection: Upgrade\r\nupgrade: websocket\r\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\n\
+         sec-websocket-protocol: holdfast-exec, {grant}\r\n\r\n"
+    );
+    exchange(handshake.as_bytes(), "HTTP/1.1 101");
+    // A frame of less than 126 bytes, masked with zeros. The opcode 1 is text, and 2 is binary.
+    let frame = |opcode: u8, text: &str| {
+        [&[0x80 | opcode, 0x80 | text.len() as u8, 0, 0, 0, 0], text.as_bytes()].concat()
+    };
+    exchange(
+        &frame(1, &format!(r#"{{"request":{{"instance":"{instance}","action":"shell"}}}}"#)),
+        "\"started\"",
+    );
+    exchange(&frame(2, "\0exit 7\n"), r#"{"exit":7}"#);
 }
