@@ -124,10 +124,10 @@ impl Store {
         Self { dir, writing: Mutex::default() }
     }
 
-    /// Stores the step that has ended last, downsamples, and deletes what has expired.
+    /// Stores the step that has ended last, downsamples, and deletes expired frames for which their tier has no room.
     ///
     /// # Errors
-    /// The disk is full or fails. Expired files are deleted nevertheless.
+    /// The disk is full or fails. All expired frames are deleted then.
     pub fn append(&self, mut frame: Frame, now: Timestamp) -> io::Result<()> {
         let _writing = self.writing.lock();
         let (mut index, others) = self.list()?;
