@@ -6,7 +6,8 @@ use libfuzzer_sys::fuzz_target;
 use holdfast_types::{Epoch, EventId};
 
 fuzz_target!(|bytes: &[u8]| {
-    let (id, epoch) = (EventId::new(1), Epoch::new(1));
+    let id = EventId::new(1);
+    let epoch = Epoch::new(1);
     if let Ok(envelope) = codec::decode(id, epoch, bytes) {
         let again = codec::decode(id, epoch, &codec::encode(&envelope));
         assert_eq!(again.as_ref().ok(), Some(&envelope), "{again:?}");

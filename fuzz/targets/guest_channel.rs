@@ -47,14 +47,17 @@ fn read_frames(mut bytes: &[u8], limit: usize) {
 type Relayed = Option<(Vec<u8>, Vec<u8>, usize)>;
 
 fn relay(bytes: &[u8], size: usize) -> Relayed {
-    let (mut from, mut stdout, mut stderr) = (Pieces { rest: bytes, size }, Vec::new(), Vec::new());
+    let mut from = Pieces { rest: bytes, size };
+    let mut stdout = Vec::new();
+    let mut stderr = Vec::new();
     protocol::relay(&mut from, &mut stdout, &mut stderr).ok()?;
     Some((stdout, stderr, from.rest.len()))
 }
 
 /// What [`relay`] must return if it succeeds.
 fn expected(mut bytes: &[u8]) -> Relayed {
-    let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
+    let mut stdout = Vec::new();
+    let mut stderr = Vec::new();
     loop {
         let (kind, payload, rest) = split(bytes)?;
         match kind {

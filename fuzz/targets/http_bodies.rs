@@ -67,7 +67,9 @@ fn beginning() -> Vec<Event> {
 async fn written(log: &MemoryLog) {
     let envelope = |(nth, event): (usize, Event)| {
         let id = EventId::new(nth as u64 + 1);
-        let (epoch, actor, sequence) = (Epoch::new(1), Actor::System, 1);
+        let epoch = Epoch::new(1);
+        let actor = Actor::System;
+        let sequence = 1;
         codec::encode(&Envelope { id, epoch, at: START, actor, request: None, cause: None, sequence, event })
     };
     let events = beginning().into_iter().enumerate().map(|event| envelope(event).into()).collect();
@@ -130,7 +132,8 @@ impl World {
     fn new() -> Self {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
         let clock = Arc::new(SimClock::new(START));
-        let (stop, log) = (CancellationToken::new(), Arc::new(MemoryLog::new()));
+        let stop = CancellationToken::new();
+        let log = Arc::new(MemoryLog::new());
         let router = runtime.block_on(async {
             written(&log).await;
             let random = Arc::new(SimRandom::new(1)) as Arc<dyn Random>;

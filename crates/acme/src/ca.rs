@@ -110,7 +110,8 @@ impl Ca {
 
     /// Repeating a signed request is safe: if the CA has seen it, it refuses the nonce.
     async fn send(&self, request: &Request<Bytes>, sends: u32) -> Result<(Parts, Bytes), Error> {
-        let (mut sent, began) = (0, tokio::time::Instant::now());
+        let mut sent = 0;
+        let began = tokio::time::Instant::now();
         loop {
             let answer = self.send_once(request).await;
             sent += 1;

@@ -61,7 +61,8 @@ pub(crate) async fn run(
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
     let mut child = command.spawn().map_err(|error| failed(format!("cannot be started: {error}")))?;
     let mut group = Group(child.id().and_then(|id| Pid::from_raw(id.cast_signed())));
-    let (mut stderr, mut tail) = (child.stderr.take().expect("it is piped"), Vec::new());
+    let mut stderr = child.stderr.take().expect("it is piped");
+    let mut tail = Vec::new();
     let ended = async {
         tokio::select! {
             status = child.wait() => status,

@@ -97,8 +97,11 @@ pub(crate) struct Shared<H> {
 impl<H: Host> Shared<H> {
     /// Returns when to look again.
     fn start_jobs(self: &Arc<Self>, jobs: &mut JoinSet<HostPattern>) -> Timestamp {
-        let (wanted, edges, now) = (self.host.wanted(), self.host.edges(), self.host.now());
-        let (mut memory, ledger) = (self.memory.lock(), self.ledger.lock());
+        let wanted = self.host.wanted();
+        let edges = self.host.edges();
+        let now = self.host.now();
+        let mut memory = self.memory.lock();
+        let ledger = self.ledger.lock();
         memory.prune(&wanted, now);
         let plan = View {
             config: &self.config,
@@ -146,7 +149,8 @@ impl<H: Host> Shared<H> {
     /// Why DNS-01 has failed for a name, while it is not tried again. A user's request ends that time.
     pub fn paused_dns_failure(&self, wanted: &Wanted) -> Option<Error> {
         let is_requested = wanted.renewal.requested && wanted.renewal.retry_at == Timestamp::ZERO;
-        let (now, memory) = (self.host.now(), self.memory.lock());
+        let now = self.host.now();
+        let memory = self.memory.lock();
         let last =
             memory.dns_failures.get(&wanted.name).filter(|last| !is_requested && now < last.retry_at)?;
         Some(Error::new(Cause::Dns, last.message.as_str()))
@@ -154,13 +158,16 @@ impl<H: Host> Shared<H> {
 
     /// Makes a try and stores how it went.
     async fn order(&self, wanted: &Wanted) -> Result<(), Error> {
-        let (name, began, mut attempt) = (&wanted.name, self.host.now(), Attempt::new(self, wanted));
+        let name = &wanted.name;
+        let began = self.host.now();
+        let mut attempt = Attempt::new(self, wanted);
         let Err(error) = attempt.run().await else {
             self.memory.lock().outage = None;
             self.memory.lock().dns_failures.remove(name);
             return Ok(());
         };
-        let (mut failure, now) = (error.failure(), self.host.now());
+        let mut failure = error.failure();
+        let now = self.host.now();
         tracing::warn!(%name, error = failure.message, "no certificate");
         // No field says what a limit is about, but CAs name the domain if it is about one.
         let affects_all_names = error.cause == Cause::Unavailable
@@ -222,7 +229,8 @@ impl<H: Host> Shared<H> {
                 None => Ok(None),
             }
         };
-        let (window, now) = (window.await, self.host.now());
+        let window = window.await;
+        let now = self.host.now();
         let retry_after = match &window {
             Ok(Some(window)) => window.retry_after,
             Ok(None) => {
@@ -261,7 +269,8 @@ impl<H: Host> Shared<H> {
 
     /// A client for one try, with a directory that is fresh enough.
     pub async fn transport(&self) -> Result<Transport, Error> {
-        let (known, now) = (self.directory.lock().clone(), self.host.now());
+        let known = self.directory.lock().clone();
+        let now = self.host.now();
         let directory = match known {
             Some((read_at, directory)) if now.since(read_at) < ACME_DIRECTORY_AGE => directory,
             _ => {

@@ -115,7 +115,9 @@ impl<'a, H: Host> Attempt<'a, H> {
             placed => placed?,
         };
         let key = KeyPair::generate().map_err(own_fault)?.serialize_pem();
-        let (url, account, made_at) = (order.url().to_owned(), account.id().to_owned(), shared.host.now());
+        let url = order.url().to_owned();
+        let account = account.id().to_owned();
+        let made_at = shared.host.now();
         self.store(Stored { url, account, made_at, key, ways, doubt, record: None }).await?;
         self.complete(&transport, &mut order).await
     }
@@ -124,7 +126,8 @@ impl<'a, H: Host> Attempt<'a, H> {
     async fn choose_ways(&mut self) -> Result<(Vec<Validation>, Option<String>), Error> {
         let Self { shared, wanted, .. } = *self;
         let Some(host) = wanted.name.exact() else { return Ok((vec![Validation::Dns], None)) };
-        let (preferred, has_dns) = (wanted.renewal.validation, may_use_dns(&shared.config, wanted));
+        let preferred = wanted.renewal.validation;
+        let has_dns = may_use_dns(&shared.config, wanted);
         match reachability_check::check(shared, &host, preferred).await {
             Ok((mut ways, doubt)) if has_dns => {
                 let index = if preferred == Some(Validation::Dns) { 0 } else { ways.len() };
@@ -144,7 +147,8 @@ impl<'a, H: Host> Attempt<'a, H> {
 
     /// Goes on with the stored order. `None` if there is none that is still of use.
     async fn resume(&mut self) -> Result<Option<Certificate>, Error> {
-        let (shared, now) = (self.shared, self.shared.host.now());
+        let shared = self.shared;
+        let now = self.shared.host.now();
         let Some(stored) = self.stored.clone().filter(|it| now.since(it.made_at) < ACME_ORDER_AGE) else {
             return Ok(None);
         };
@@ -172,7 +176,8 @@ impl<'a, H: Host> Attempt<'a, H> {
         let present =
             wanted.certificate.as_ref().filter(|_| is_ours && transport.directory.renewal_info.is_some());
         let mut replaces = present.and_then(|facts| facts.renewal_id.as_ref()?.split_once('.'));
-        let (mut sent, began) = (0, Instant::now());
+        let mut sent = 0;
+        let began = Instant::now();
         loop {
             let mut new = NewOrder::new(&identifiers);
             if let Some((key, serial)) = replaces {
@@ -212,7 +217,8 @@ impl<'a, H: Host> Attempt<'a, H> {
             with_nonces!(order.refresh().await.map(drop))?;
         }
         let key = self.stored().key.clone();
-        let (mut poll, mut is_finalized) = (Poll::new(transport), false);
+        let mut poll = Poll::new(transport);
+        let mut is_finalized = false;
         loop {
             let state = order.state();
             match (state.status, &state.error) {
@@ -278,7 +284,8 @@ impl<'a, H: Host> Attempt<'a, H> {
         let mut refusal =
             if status == AuthorizationStatus::Pending { self.answer(order).await? } else { None };
         let mut all = order.authorizations();
-        let (mut poll, mut state) = (Poll::new(transport), authorization(&mut all).await?);
+        let mut poll = Poll::new(transport);
+        let mut state = authorization(&mut all).await?;
         while state.status == AuthorizationStatus::Pending {
             poll.pause("validated the name").await?;
             with_nonces!(state.refresh().await.map(drop))?;
@@ -330,8 +337,8 @@ impl<'a, H: Host> Attempt<'a, H> {
         let begun = ways
             .iter()
             .find(|method| status(method).is_some_and(|status| status != ChallengeStatus::Pending));
-        let (is_begun, method) =
-            (begun.is_some(), begun.or_else(|| ways.iter().find(|method| status(method).is_some())));
+        let is_begun = begun.is_some();
+        let method = begun.or_else(|| ways.iter().find(|method| status(method).is_some()));
         let Some(mut challenge) = method.and_then(|method| state.challenge(challenge_type(*method))) else {
             let ways: Vec<String> = ways.iter().map(Validation::to_string).collect();
             return Err(Error::new(Cause::Refused, format!("the CA does not offer {}", ways.join(" or "))));

@@ -93,7 +93,8 @@ fn check_order(chain: &[X509Certificate<'_>]) -> Result<(), ReadError> {
 }
 
 fn facts(leaf: &X509Certificate<'_>, der: &[u8]) -> Result<Facts, ReadError> {
-    let (mut names, mut renewal_id) = (Vec::<HostPattern>::new(), None);
+    let mut names = Vec::<HostPattern>::new();
+    let mut renewal_id = None;
     for extension in leaf.extensions() {
         match extension.parsed_extension() {
             ParsedExtension::SubjectAlternativeName(found) => {

@@ -70,7 +70,8 @@ impl Limit<'_> {
 
     /// What to merge into `ledger` to take a token.
     pub fn take(self, ledger: &Ledger, now: Timestamp) -> Ledger {
-        let ((tokens, period), bucket) = (self.size(), self.bucket());
+        let (tokens, period) = self.size();
+        let bucket = self.bucket();
         let full_at = ledger.0.get(&bucket).map_or(now, |at| now.max(*at));
         let full_at = full_at.plus(DurationMs::from_ms(period / tokens));
         // What was taken beyond a share while there was enough is not held against its holder for ever.
@@ -95,7 +96,8 @@ impl Limit<'_> {
             Self::Domain(name) => format!("new names under {}", registered_domain(name)),
         };
         let (tokens, period) = self.size();
-        let (period, each) = (DurationMs::from_ms(period), DurationMs::from_ms(period / tokens).roughly());
+        let each = DurationMs::from_ms(period / tokens).roughly();
+        let period = DurationMs::from_ms(period);
         format!(
             "waiting for the CA's rate limit of {tokens} {what} in {period}; it allows one more every {each}"
         )

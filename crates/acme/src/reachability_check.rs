@@ -96,10 +96,8 @@ pub(crate) fn evaluate(
             "{host} has no address in DNS, so the CA was not asked; add an A or AAAA record for {edges}"
         ));
     }
-    let (ours, silent) = (
-        addresses_with(&[ProbeResult::Edge, ProbeResult::EdgeByTls]),
-        addresses_with(&[ProbeResult::NoResponse]),
-    );
+    let ours = addresses_with(&[ProbeResult::Edge, ProbeResult::EdgeByTls]);
+    let silent = addresses_with(&[ProbeResult::NoResponse]);
     // NAT explains silence only at a public address, and only if the edges have no other.
     let is_elsewhere = |address: &IpAddr| {
         holdfast_egress::is_inside(*address)
@@ -139,7 +137,8 @@ async fn probe(challenge: &Challenge, edges: &Edges, address: IpAddr) -> (IpAddr
 }
 
 async fn by_http(challenge: &Challenge, at: SocketAddr) -> Option<ProbeResult> {
-    let (host, expected) = (challenge.host.as_str(), challenge.key_authorization.as_bytes());
+    let host = challenge.host.as_str();
+    let expected = challenge.key_authorization.as_bytes();
     let path = format!("/.well-known/acme-challenge/{}", challenge.key_authorization.split('.').next()?);
     // A CDN may send the CA to HTTPS first, where the CA accepts any certificate. No other redirect is followed.
     let secure = format!("https://{host}{path}");
@@ -235,7 +234,8 @@ mod tests {
                 found.iter().map(|(address, found)| (address.parse().unwrap(), *found)).collect();
             evaluate(&"shop.example".parse().unwrap(), &found, &[known.parse().unwrap()])
         };
-        let (public, six) = ("93.184.215.14", "2606:2800::1");
+        let public = "93.184.215.14";
+        let six = "2606:2800::1";
         let silent = [(public, NoResponse)];
         assert!(evaluated(&silent, "10.0.0.5").unwrap().unwrap().contains(public));
         assert!(evaluated(&silent, "93.184.215.15").unwrap_err().contains("--public-address"));

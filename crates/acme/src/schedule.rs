@@ -91,7 +91,8 @@ impl<'a> View<'a> {
             at <= self.now
         };
         let outage_end = self.outage_end();
-        let (mut orders, mut others) = (Vec::new(), Vec::new());
+        let mut orders = Vec::new();
+        let mut others = Vec::new();
         // One at a time: these are never urgent, and one answer may show that the others are needless.
         let mut is_fetching_suggestion = self.memory.running.values().any(|job| *job == Job::Suggestion);
         for wanted in self.wanted.iter().filter(|wanted| !self.memory.running.contains_key(&wanted.name)) {
@@ -159,7 +160,8 @@ impl<'a> View<'a> {
     }
 
     fn due(&self, wanted: &Wanted) -> Timestamp {
-        let (renewal, directory) = (&wanted.renewal, &self.config.directory);
+        let renewal = &wanted.renewal;
+        let directory = &self.config.directory;
         // A certificate of another CA, such as a staging one, is replaced at once.
         let is_ours = renewal.issued_by.as_ref().is_none_or(|by| by == directory);
         let present = wanted.certificate.as_ref().filter(|_| is_ours);
@@ -281,7 +283,8 @@ mod tests {
     }
 
     fn plan(wanted: &[Wanted], ledger: &Ledger, memory: &Memory) -> (Vec<(String, Job)>, DurationMs) {
-        let (config, edges) = (Config::new(LETS_ENCRYPT), Edges { tls_port: Some(443), ..Edges::default() });
+        let config = Config::new(LETS_ENCRYPT);
+        let edges = Edges { tls_port: Some(443), ..Edges::default() };
         let plan = View { config: &config, wanted, edges: &edges, ledger, memory, now: NOW }.plan();
         (plan.start.into_iter().map(|(one, job)| (one.name.to_string(), job)).collect(), plan.wake.since(NOW))
     }
@@ -348,7 +351,8 @@ mod tests {
             name("*.a.open.org", None),
             name("*.reopen.org", None),
         ];
-        let (edges, ledger) = (Edges { tls_port: Some(443), ..Edges::default() }, Ledger::default());
+        let edges = Edges { tls_port: Some(443), ..Edges::default() };
+        let ledger = Ledger::default();
         let memory = Memory::default();
         let view = View {
             config: &config,

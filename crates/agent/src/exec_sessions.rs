@@ -161,11 +161,13 @@ impl Drop for Attended<'_> {
 async fn run(mut started: Box<dyn Execution>, sender: &Sender, receiver: &mut Receiver) -> io::Result<Frame> {
     let SessionStreams { input, output, errors, resize } =
         started.take_streams().ok_or(io::ErrorKind::Unsupported)?;
-    let (mut input, is_amid_input) = (Some(input), AtomicBool::new(false));
+    let mut input = Some(input);
+    let is_amid_input = AtomicBool::new(false);
     // Dropped before `input`: a command whose client has vanished is killed, and does not see the end of its input.
     let mut attended = Attended { execution: started, sender, is_amid_input: &is_amid_input };
     sender.send(Frame::Started).await;
-    let (exited, hung_up) = (CancellationToken::new(), CancellationToken::new());
+    let exited = CancellationToken::new();
+    let hung_up = CancellationToken::new();
     let exit = async {
         let code = attended.execution.wait().await;
         exited.cancel();
@@ -302,9 +304,11 @@ mod tests {
 
     #[test]
     fn user_at_its_share_leaves_room_for_others() {
-        let (sessions, spec) = (Sessions::default(), crate::fixtures::spec(5));
+        let sessions = Sessions::default();
+        let spec = crate::fixtures::spec(5);
         let take = |user: &str, action| {
-            let (instance, process) = (InstanceId::from_u128(1), spec.process.clone());
+            let instance = InstanceId::from_u128(1);
+            let process = spec.process.clone();
             sessions.take(&Grant { instance, process, user: user.into(), action, terminal: None }, &spec)
         };
         let _held: Vec<_> = std::iter::from_fn(|| take("ann", Action::Shell).ok()).collect();

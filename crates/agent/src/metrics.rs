@@ -113,7 +113,8 @@ fn usage(page: &mut Page, gauges: &Gauges) {
     let mut add = |name: &str, help, value: fn(&InstanceUsage) -> f64| {
         page.head(name, if name.ends_with("_total") { "counter" } else { "gauge" }, help);
         for (id, names, usage) in &gauges.usage {
-            let ([org, app, env, process], id) = (names.each_ref().map(Name::as_str), id.to_string());
+            let [org, app, env, process] = names.each_ref().map(Name::as_str);
+            let id = id.to_string();
             let labels = [("org", org), ("app", app), ("env", env), ("process", process), ("id", &id)];
             page.line(name, &labels, value(usage));
         }

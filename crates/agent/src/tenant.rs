@@ -82,7 +82,8 @@ pub(crate) mod tests {
 
     #[test]
     fn tenant_at_its_share_is_named_and_waits_for_a_release() {
-        let (pool, hog) = (TenantPool::new("slots", 16), Tenant::new("acme", "hog", "prod"));
+        let pool = TenantPool::new("slots", 16);
+        let hog = Tenant::new("acme", "hog", "prod");
         let mut held = take_all(&pool, &hog);
         let over = pool.refusal(hog.holders()).expect("at its share");
         assert_eq!(over.to_string(), "too many slots: acme/hog/prod has 10 of 16");

@@ -117,7 +117,8 @@ async fn an_image_is_pulled_by_digest_and_kept() {
 #[tokio::test]
 async fn fm_k_cached_image_needs_no_registry() {
     let mut fixture = Fixture::new();
-    let (first, second) = (fixture.layout.image("1", &two_layers()), fixture.layout.image("2", &[]));
+    let first = fixture.layout.image("1", &two_layers());
+    let second = fixture.layout.image("2", &[]);
     let mut registry = Registry::start(fixture.dir.path());
     let one = pin(registry.push(&fixture.layout, "1", "shop"), &first);
     let two = pin(registry.push(&fixture.layout, "2", "shop"), &second);
@@ -141,7 +142,8 @@ async fn an_image_is_read_from_an_oci_layout() {
     let found = fixture.store().ensure(&pin(fixture.layout.reference("1"), &wanted)).await.expect("read");
     assert_eq!(text(&found, "new"), "upper");
     drop(found);
-    let (store, nothing) = (fixture.store(), BTreeSet::new());
+    let store = fixture.store();
+    let nothing = BTreeSet::new();
     store.evict_unused(&nothing, Evict::AsNeeded).expect("evicted");
     assert!(store.cached(&wanted).is_some(), "it was used a moment ago, and there is space");
     store.evict_unused(&nothing, Evict::Everything).expect("evicted");
@@ -171,7 +173,8 @@ async fn a_missing_image_is_reported_as_not_found() {
 async fn a_wrong_digest_is_refused_and_leaves_no_files() {
     let mut fixture = Fixture::new();
     let layers = two_layers();
-    let (upper, upper_size) = (digest(&layers[1].packed), layers[1].packed.len());
+    let upper = digest(&layers[1].packed);
+    let upper_size = layers[1].packed.len();
     let wanted = fixture.layout.image("1", &layers);
     type Spoil = fn(Vec<u8>) -> Answer;
     let flip: Spoil = |mut bytes| {
@@ -189,7 +192,8 @@ async fn a_wrong_digest_is_refused_and_leaves_no_files() {
     assert!(upper_size > 20);
     for spoiled in [wanted.clone(), upper] {
         for (name, spoil, reason) in cases {
-            let (blob, target) = (fixture.blobs(), spoiled.clone());
+            let blob = fixture.blobs();
+            let target = spoiled.clone();
             let fake = Fake::start(move |path| {
                 if path.ends_with(target.hex()) { spoil(blob(path)) } else { Answer::Bytes(blob(path)) }
             });
@@ -246,7 +250,9 @@ async fn a_registry_may_not_redirect_to_private_addresses_by_default() {
     let mut fixture = Fixture::new();
     let wanted = fixture.layout.image("1", &two_layers());
     let inner = serve(&fixture);
-    let (blob, manifest, port) = (fixture.blobs(), wanted.clone(), inner.port);
+    let blob = fixture.blobs();
+    let manifest = wanted.clone();
+    let port = inner.port;
     let outer = Fake::start(move |path| {
         if path.ends_with(manifest.hex()) {
             Answer::Bytes(blob(path))
@@ -268,7 +274,8 @@ async fn concurrent_requests_for_an_image_cause_one_pull() {
     let mut fixture = Fixture::new();
     let wanted = fixture.layout.image("1", &two_layers());
     let fake = serve(&fixture);
-    let (store, image) = (fixture.store(), pin_at(&fake, &wanted));
+    let store = fixture.store();
+    let image = pin_at(&fake, &wanted);
     let all: Vec<_> = (0..32).map(|_| ensure(&store, &image)).collect();
     let first = store.ensure(&image).await.expect("pulled");
     for each in all {
@@ -371,7 +378,8 @@ async fn wait_for_status(store: &ImageStore, image: &Digest, wanted: &str) {
 }
 
 fn ensure(store: &ImageStore, image: &PinnedImage) -> JoinHandle<Result<Arc<UnpackedImage>, ImageError>> {
-    let (store, image) = (store.clone(), image.clone());
+    let store = store.clone();
+    let image = image.clone();
     tokio::spawn(async move { store.ensure(&image).await })
 }
 
@@ -383,11 +391,13 @@ fn in_mb(bytes: usize) -> String {
 async fn pull_progress_is_reported() {
     let mut fixture = Fixture::new();
     let [one, two] = [1, 2].map(|seed| Layer::files(&[("noise", &noise(seed, 3_000_000))]));
-    let (here, all) = (in_mb(one.packed.len()), in_mb(one.packed.len() + two.packed.len()));
+    let here = in_mb(one.packed.len());
+    let all = in_mb(one.packed.len() + two.packed.len());
     let gated = digest(&two.packed);
     let wanted = fixture.layout.image("1", &[one, two]);
     let (fake, go_on) = serve_gated(&fixture, gated);
-    let (store, image) = (fixture.store(), pin_at(&fake, &wanted));
+    let store = fixture.store();
+    let image = pin_at(&fake, &wanted);
     let pull = ensure(&store, &image);
     wait_for_status(&store, &wanted, &format!("pulling its image: {here} of {all} MB")).await;
     go_on.send(()).expect("the registry waits");
@@ -400,7 +410,8 @@ async fn concurrent_pulls_fetch_shared_layer_once() {
     let mut fixture = Fixture::new();
     let below = || Layer::files(&[("noise", &noise(1, 3_000_000))]);
     let shared = below();
-    let (gated, all) = (digest(&shared.packed), in_mb(shared.packed.len()));
+    let gated = digest(&shared.packed);
+    let all = in_mb(shared.packed.len());
     let layers = |name: &str| [below(), Layer::files(&[("name", name)])];
     let images = ["one", "two"].map(|name| fixture.layout.image(name, &layers(name)));
     let (fake, go_on) = serve_gated(&fixture, gated);
@@ -443,7 +454,8 @@ async fn shared_layers_are_kept_while_referenced() {
     let _disk = SmallDisk::mount(fixture.images());
     let store = fixture.store();
     let (first, second) = tokio::join!(store.ensure(&one), store.ensure(&two));
-    let (first, second) = (first.expect("read"), second.expect("read"));
+    let first = first.expect("read");
+    let second = second.expect("read");
     assert_eq!((fixture.layers().len(), &first.layers[0]), (3, &second.layers[0]));
     // A disk this small is always nearly full, so every unused image is removed.
     drop((first, second));
@@ -458,7 +470,8 @@ async fn shared_layers_are_kept_while_referenced() {
 async fn root_disk_is_collected_with_its_image() {
     let mut fixture = Fixture::new();
     let [one, two] = ["1", "2"].map(|tag| fixture.add_image(tag, &[Layer::files(&[("release", tag)])]));
-    let (store, disks) = (fixture.store(), fixture.images().join("disks"));
+    let store = fixture.store();
+    let disks = fixture.images().join("disks");
     for image in [&one, &two] {
         store.ensure(image).await.expect("read");
         fs::write(disks.join(image.digest.hex()), vec![1; 1 << 20]).expect("written");
@@ -517,8 +530,10 @@ async fn restricted_pull_proves_access_once_and_shares_layers() {
     let mut fixture = Fixture::new();
     let first = fixture.add_image("1", &two_layers());
     let second = fixture.layout.image("2", &two_layers());
-    let (fake, store) = (serve(&fixture), fixture.store());
-    let (one, two) = (pin_at(&fake, &first.digest), pin_at(&fake, &second));
+    let fake = serve(&fixture);
+    let store = fixture.store();
+    let one = pin_at(&fake, &first.digest);
+    let two = pin_at(&fake, &second);
     let cached = store.ensure(&first).await.expect("read");
     assert_eq!(restricted(&store, "main", &one).await.expect("pulled").layers, cached.layers);
     assert_eq!((fake.connections(), fixture.layers().len()), (3, 2), "a configuration and two layers");
@@ -625,9 +640,11 @@ fn tenant(app: &str) -> holdfast_agent::Tenant {
 async fn slow_pulls_of_one_app_hold_up_no_other() {
     use futures_util::FutureExt;
     let mut fixture = Fixture::new();
-    let (common, store) = (fixture.add_image("1", &two_layers()), fixture.store());
+    let common = fixture.add_image("1", &two_layers());
+    let store = fixture.store();
     let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-    let (hog, address) = (as_app(&store, "hog"), silent.local_addr().expect("bound"));
+    let hog = as_app(&store, "hog");
+    let address = silent.local_addr().expect("bound");
     for number in 0..20 {
         let slow = pin(format!("{address}/slow:{number}"), &digest(&[number]));
         assert!(hog.ensure(&slow).now_or_never().is_none());

@@ -122,7 +122,8 @@ impl NodeClient {
     /// See [`ClientError`].
     pub async fn certificates(&self, fingerprints: &[Digest]) -> Result<Vec<CertifiedKey>, ClientError> {
         let fingerprints = fingerprints.iter().map(Digest::as_str).collect::<Vec<_>>().join(",");
-        let (wire, query) = (self.wire(), NodeCertificatesQuery { fingerprints });
+        let wire = self.wire();
+        let query = NodeCertificatesQuery { fingerprints };
         let call = wire.call(Method::GET, routes::NODE_CERTIFICATES.path()).query(&query);
         let answer: NodeCertificates = wire.json(call).await?;
         Ok(answer.certificates)

@@ -195,7 +195,8 @@ pub async fn consume<E: Display>(
         let mut reader = Receiving { pieces, piece: Bytes::new() };
         read(&mut reader).and_then(|()| io::copy(&mut reader, &mut io::sink()))
     });
-    let (mut bytes, mut buffer) = (pin!(bytes), BytesMut::new());
+    let mut bytes = pin!(bytes);
+    let mut buffer = BytesMut::new();
     let received = loop {
         match next_frame(&mut bytes, &mut buffer).await {
             Ok(Frame::Data(piece)) => match sender.send(piece).await {

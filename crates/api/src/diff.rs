@@ -11,9 +11,11 @@ const STEPS_MAX: usize = 1 << 20;
 /// The lines of both texts in order, marked ` ` if unchanged, `-` if deleted and `+` if inserted.
 pub(crate) fn between<'a>(before: &'a [String], after: &'a [String]) -> Vec<(char, &'a str)> {
     let front = before.iter().zip(after).take_while(|(one, other)| one == other).count();
-    let (first, second) = (&before[front..], &after[front..]);
+    let first = &before[front..];
+    let second = &after[front..];
     let back = first.iter().rev().zip(second.iter().rev()).take_while(|(one, other)| one == other).count();
-    let (first, second) = (&first[..first.len() - back], &second[..second.len() - back]);
+    let first = &first[..first.len() - back];
+    let second = &second[..second.len() - back];
     let all = |sign: char, lines: &'a [String]| lines.iter().map(move |line| (sign, line.as_str()));
     let middle = fewest(first, second).unwrap_or_else(|| all('-', first).chain(all('+', second)).collect());
     all(' ', &before[..front]).chain(middle).chain(all(' ', &before[before.len() - back..])).collect()
@@ -21,7 +23,8 @@ pub(crate) fn between<'a>(before: &'a [String], after: &'a [String]) -> Vec<(cha
 
 /// The shortest edit script; none if it exceeds the work limit.
 fn fewest<'a>(before: &'a [String], after: &'a [String]) -> Option<Vec<(char, &'a str)>> {
-    let (mut rows, mut work): (Vec<Vec<usize>>, usize) = (Vec::new(), 0);
+    let mut rows: Vec<Vec<usize>> = Vec::new();
+    let mut work: usize = 0;
     let mut is_done = false;
     while !is_done {
         let edits = rows.len();
@@ -53,7 +56,9 @@ fn entered(rows: &[Vec<usize>], edits: usize, at: usize) -> (usize, bool) {
 
 /// Traces the complete path back from its end.
 fn traced<'a>(rows: &[Vec<usize>], before: &'a [String], after: &'a [String]) -> Vec<(char, &'a str)> {
-    let (mut old, mut new, mut script) = (before.len(), after.len(), Vec::new());
+    let mut old = before.len();
+    let mut new = after.len();
+    let mut script = Vec::new();
     for edits in (0..rows.len()).rev() {
         let (from, is_inserted) = entered(rows, edits, (old + edits - new) / 2);
         while old > from {
@@ -115,7 +120,8 @@ mod tests {
     #[test]
     fn expensive_diff_falls_back_to_full_replacement() {
         let text = |of: &str| (0..3000).map(|nth| format!("{of} {nth}")).collect::<Vec<_>>();
-        let (before, after) = (text("old"), text("new"));
+        let before = text("old");
+        let after = text("new");
         assert_eq!(fewest(&before, &after), None);
         let script = between(&before, &after);
         assert_eq!((script.len(), script[0], script[3000]), (6000, ('-', "old 0"), ('+', "new 0")));

@@ -39,14 +39,16 @@ pub struct Side<'a> {
 
 impl<'a> From<&'a ValueRow> for Side<'a> {
     fn from(row: &'a ValueRow) -> Self {
-        let (description, tags) = (Some(row.description.as_str()), Some(row.tags.as_slice()));
+        let description = Some(row.description.as_str());
+        let tags = Some(row.tags.as_slice());
         Self { kind: row.kind, value: &row.value, description, tags }
     }
 }
 
 impl<'a> From<&'a ValueBody> for Side<'a> {
     fn from(body: &'a ValueBody) -> Self {
-        let (description, tags) = (body.description.as_deref(), body.tags.as_deref());
+        let description = body.description.as_deref();
+        let tags = body.tags.as_deref();
         Self { kind: body.kind.unwrap_or(ValueKind::Json), value: &body.value, description, tags }
     }
 }
@@ -177,7 +179,8 @@ pub fn notes(before: Option<Side<'_>>, after: Side<'_>) -> Vec<String> {
     let then = before.map(annotations).unwrap_or_default();
     let each = ["description", "tags"].into_iter().zip(then).zip(annotations(after));
     each.filter_map(|((name, then), now)| {
-        let (then, now) = (then.unwrap_or_default(), now?);
+        let then = then.unwrap_or_default();
+        let now = now?;
         match before {
             _ if then == now => None,
             None => Some(format!("      {name}: {now:?}")),
@@ -204,7 +207,8 @@ fn changed(before: &[String], after: &[String]) -> Vec<String> {
         around.iter().any(|(sign, _)| *sign != ' ')
     };
     let as_before = |lines: usize| (lines > 0).then(|| format!("      … {lines} unchanged lines"));
-    let (mut text, mut left_out) = (Vec::new(), 0);
+    let mut text = Vec::new();
+    let mut left_out = 0;
     for (at, (sign, line)) in script.iter().enumerate() {
         if is_near(at) {
             text.extend(as_before(std::mem::take(&mut left_out)));
@@ -283,7 +287,8 @@ mod tests {
 
     #[test]
     fn short_value_renders_on_one_line() {
-        let (ten, yes) = (body(ValueKind::Number, json!(10)), body(ValueKind::Boolean, json!(true)));
+        let ten = body(ValueKind::Number, json!(10));
+        let yes = body(ValueKind::Boolean, json!(true));
         assert_eq!(rendered(None, Some(&ten)), "  + db/pool = 10");
         assert_eq!(rendered(Some(&ten), None), "  - db/pool = 10");
         assert_eq!(rendered(Some(&ten), Some(&yes)), "  ~ db/pool = 10 → true  (boolean, was number)");
@@ -308,7 +313,8 @@ mod tests {
     #[test]
     fn text_diff_shows_only_changed_lines() {
         let text = |text: &str| body(ValueKind::Text, json!(text));
-        let (before, after) = (text("a\nb\nc\nd\ne\nf\ng\nh\ni\n"), text("a\nx\ny\nd\ne\nf\ng\nh\nj\n"));
+        let before = text("a\nb\nc\nd\ne\nf\ng\nh\ni\n");
+        let after = text("a\nx\ny\nd\ne\nf\ng\nh\nj\n");
         let expected = "  ~ db/pool
         a
       - b
@@ -332,11 +338,12 @@ mod tests {
     fn diff_includes_description_and_tags() {
         let annotated = |description: &str, tags: &[&str]| {
             let tags = tags.iter().map(|tag| tag.parse().expect("a name")).collect();
-            let (description, tags) = (Some(description.to_owned()), Some(tags));
+            let description = Some(description.to_owned());
+            let tags = Some(tags);
             ValueBody { description, tags, ..body(ValueKind::Number, json!(1)) }
         };
-        let (before, after) =
-            (annotated("machines", &["db"]), annotated("machines\n  - x = 1", &["db", "size"]));
+        let before = annotated("machines", &["db"]);
+        let after = annotated("machines\n  - x = 1", &["db", "size"]);
         let expected = "  ~ db/pool = 1
       description: \"machines\" → \"machines\\n  - x = 1\"
       tags: \"db\" → \"db size\"";
@@ -354,7 +361,8 @@ mod tests {
     #[test]
     fn removal_diff_shows_inherited_value() {
         let row = |value: Json, from: &str| {
-            let (key, kind) = ("a", ValueKind::Text);
+            let key = "a";
+            let kind = ValueKind::Text;
             json!({ "key": key, "kind": kind, "value": value, "from": from, "version": 1, "release": 1, "event": 5 })
         };
         let rendered = |stage: &str, proposed: &str, inherited: Json| {
@@ -383,7 +391,8 @@ mod tests {
     #[test]
     fn review_diff_shows_every_changed_line() {
         let text = |line: &str| body(ValueKind::Text, json!(format!("{line}\n").repeat(100)));
-        let (before, after) = (text("old"), text("new"));
+        let before = text("old");
+        let after = text("new");
         for (before, lines) in [(None, 100), (Some(&before), 200)] {
             assert_eq!(rendered(before, Some(&after)).lines().count(), 1 + lines);
             let key = "db/pool".parse().expect("a key");

@@ -23,7 +23,8 @@ pub fn read<T: DeserializeOwned>(json: &[u8]) -> Result<T, serde_json::Error> {
     if long.is_empty() {
         return serde_json::from_slice(json);
     }
-    let (mut marked, mut done) = (Vec::with_capacity(2 * json.len()), 0);
+    let mut marked = Vec::with_capacity(2 * json.len());
+    let mut done = 0;
     for number in long {
         marked.extend_from_slice(&json[done..number.start]);
         marked.push(b'"');
@@ -65,8 +66,8 @@ mod tests {
         for text in
             ["{}", "1e30", "-0.5", r#"["\"123456789012345678901\\", 1.5e300]"#, "123456789012345678901.5"]
         {
-            let (exact, plain): (Value, Value) =
-                (read(text.as_bytes()).expect(text), serde_json::from_str(text).expect(text));
+            let exact: Value = read(text.as_bytes()).expect(text);
+            let plain: Value = serde_json::from_str(text).expect(text);
             assert_eq!(exact, plain);
         }
         assert!(read::<u64>(b"18446744073709551616").is_err());

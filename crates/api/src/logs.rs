@@ -255,7 +255,8 @@ impl Client {
         // A server of an earlier version knows only text.
         let media = response.headers().get("content-type");
         let is_text = !media.is_some_and(|media| media.as_bytes().starts_with(b"text/event-stream"));
-        let (wire, mut parser) = (self.wire.clone(), SseParser::default());
+        let wire = self.wire.clone();
+        let mut parser = SseParser::default();
         let pieces = self.wire.bytes(response).map(move |piece| {
             let piece = piece?;
             if is_text {

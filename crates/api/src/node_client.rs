@@ -96,7 +96,8 @@ impl NodeClient {
         &self,
         held: H,
     ) -> Result<impl Stream<Item = Result<NodeMessage, ClientError>> + Send + use<H>, ClientError> {
-        let (wire, query) = (self.wire(), NodeStreamQuery::of(held.into(), false));
+        let wire = self.wire();
+        let query = NodeStreamQuery::of(held.into(), false);
         let request = wire
             .stream(routes::AGENT_STREAM.path())
             .header(crate::exec::AGENT_HEADER, crate::exec::AGENT_LEVEL);
@@ -127,7 +128,8 @@ impl NodeClient {
         &self,
         held: H,
     ) -> Result<impl Stream<Item = Result<EdgePlan, ClientError>> + Send + use<H>, ClientError> {
-        let (wire, query) = (self.wire(), NodeStreamQuery::of(held.into(), false));
+        let wire = self.wire();
+        let query = NodeStreamQuery::of(held.into(), false);
         let response = wire.send(wire.stream(routes::EDGE_STREAM.path()).query(&query)).await?;
         let messages = wire.messages(response).take_until(self.servers.switched_from(&wire));
         Ok(messages.filter_map(|message| async move {
@@ -160,7 +162,8 @@ impl NodeClient {
         path: &str,
         held: Held,
     ) -> Result<Option<T>, ClientError> {
-        let (wire, query) = (self.wire(), NodeStreamQuery::of(held, true));
+        let wire = self.wire();
+        let query = NodeStreamQuery::of(held, true);
         let wait = std::time::Duration::from(limits::POLL_WAIT)
             + std::time::Duration::from(limits::CLIENT_RESPONSE_TIMEOUT);
         wire.json_or_nothing(wire.call(Method::GET, path).query(&query).timeout(wait)).await
@@ -192,7 +195,8 @@ impl NodeClient {
         path: PathParams<'_>,
         query: &WatchQuery,
     ) -> Result<impl Stream<Item = Result<ConfigNews, ClientError>> + Send + use<>, ClientError> {
-        let (wire, path) = (self.wire(), routes::NODE_CONFIG.filled(path));
+        let wire = self.wire();
+        let path = routes::NODE_CONFIG.filled(path);
         let response = wire.send(wire.stream(&path).query(query)).await?;
         let messages = wire.messages(response).take_until(self.servers.switched_from(&wire));
         Ok(messages.map(|message| message.and_then(|(wire, message)| wire.read(&message.data))))
@@ -207,7 +211,8 @@ impl NodeClient {
         path: PathParams<'_>,
         heartbeat: &ClientWord,
     ) -> Result<ClientHeard, ClientError> {
-        let (wire, path) = (self.wire(), routes::NODE_CONFIG.filled(path));
+        let wire = self.wire();
+        let path = routes::NODE_CONFIG.filled(path);
         wire.json(wire.call(Method::POST, &path).json(heartbeat)).await
     }
 
@@ -281,7 +286,8 @@ impl NodeClient {
     /// # Errors
     /// As any call; *not found* if no instance here has that version.
     pub async fn secrets(&self, env: EnvId, version: u32) -> Result<NodeSecrets, ClientError> {
-        let (wire, query) = (self.wire(), NodeSecretsQuery { env, version });
+        let wire = self.wire();
+        let query = NodeSecretsQuery { env, version };
         wire.json(wire.call(Method::GET, routes::NODE_SECRETS.path()).query(&query)).await
     }
 }

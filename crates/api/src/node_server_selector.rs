@@ -149,7 +149,8 @@ impl Servers {
     /// Switches to the next server, if there is one.
     fn switch_to_next(&self, selection: &mut Selection) -> bool {
         selection.refused = 0;
-        let (all, last) = (self.all(), selection.wire.pinned_url());
+        let all = self.all();
+        let last = selection.wire.pinned_url();
         let after = all.iter().position(|server| *server == last).map_or(0, |at| at + 1);
         let mut others = all.iter().cycle().skip(after).take(all.len()).filter(|server| **server != last);
         let wire = |server: &String| {
@@ -167,7 +168,8 @@ impl Servers {
     /// After a switch from `failed`, goes on to a server that is ready. The next address may be out of this node's reach,
     /// or another one of the same server, and a renewal there would use up much of the lease.
     pub(crate) async fn skip_unready(&self, failed: &Wire) {
-        let (mut others, failed) = (self.all_from_current(), failed.pinned_url());
+        let mut others = self.all_from_current();
+        let failed = failed.pinned_url();
         let selected = self.current().pinned_url();
         others.retain(|server| *server != failed);
         if selected == failed || others.len() < 2 {
@@ -182,7 +184,8 @@ impl Servers {
 
     /// All known servers in the order of this node, beginning with the current one.
     pub(crate) fn all_from_current(&self) -> Vec<String> {
-        let (mut all, current) = (self.all(), self.current().pinned_url());
+        let mut all = self.all();
+        let current = self.current().pinned_url();
         let begin = all.iter().position(|server| *server == current).unwrap_or(0);
         all.rotate_left(begin);
         all
@@ -234,7 +237,8 @@ impl Servers {
 
     /// Completes when the client switches to another server.
     pub(crate) fn switched_from(&self, wire: &Wire) -> impl Future<Output = ()> + Send + use<> {
-        let (mut selection, from) = (self.selection.subscribe(), wire.pinned_url());
+        let mut selection = self.selection.subscribe();
+        let from = wire.pinned_url();
         async move {
             let has_switched =
                 selection.wait_for(|selection| selection.wire.pinned_url() != from).await.is_ok();
@@ -324,7 +328,8 @@ mod tests {
         let servers = servers(&format!("{ONE},{TWO}"));
         let mut refusals = Vec::new();
         for _ in 0..8 {
-            let (before, mut count) = (servers.current().pinned_url(), 1);
+            let before = servers.current().pinned_url();
+            let mut count = 1;
             while after(&servers, refused()) == before {
                 count += 1;
             }
@@ -383,7 +388,8 @@ mod tests {
     async fn failover_skips_addresses_that_do_not_answer() {
         let port = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = port.local_addr().expect("bound");
-        let (ready, socket) = (format!("http://{address}"), local_socket::listen(address).expect("root"));
+        let ready = format!("http://{address}");
+        let socket = local_socket::listen(address).expect("root");
         socket.set_nonblocking(true).expect("a socket");
         let listener = UnixListener::from_std(socket.try_clone().expect("a socket")).expect("a socket");
         let serving = tokio::spawn(async move {
@@ -421,7 +427,8 @@ mod tests {
     async fn node_returns_to_ready_local_server_and_ends_old_streams() {
         let port = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = port.local_addr().expect("bound");
-        let (home, socket) = (format!("http://{address}"), local_socket::listen(address).expect("root"));
+        let home = format!("http://{address}");
+        let socket = local_socket::listen(address).expect("root");
         socket.set_nonblocking(true).expect("a socket");
         let listener = UnixListener::from_std(socket.try_clone().expect("a socket")).expect("a socket");
         let servers = servers(&format!("{home},{TWO}"));

@@ -70,7 +70,8 @@ impl NodeClient {
     /// As any call; *not found* from servers that have no overlay yet.
     pub async fn overlay_poll(&self, held: Option<&OverlayPlan>) -> Result<Option<OverlayPlan>, ClientError> {
         let (after, cluster) = held.map(|held| (held.generation, held.cluster.clone())).unwrap_or_default();
-        let (wire, query) = (self.wire(), NodeStreamQuery { after, cluster, ..NodeStreamQuery::default() });
+        let wire = self.wire();
+        let query = NodeStreamQuery { after, cluster, ..NodeStreamQuery::default() };
         let wait = Duration::from(limits::POLL_WAIT) + Duration::from(LEASE_RESPONSE_TIMEOUT);
         let call = self.routine(&wire, Method::GET, routes::NODE_OVERLAY.path()).query(&query).timeout(wait);
         tokio::select! {

@@ -153,7 +153,8 @@ impl NodeClient {
         let mut answer: Result<Response, _> = wire.send(wire.download(&path)).await;
         for _ in 0..left.len() {
             let Err(before) = &answer else { break };
-            let (is_missing, asked) = (before.code() == Some(Code::ImageNotFound), wire.pinned_url());
+            let is_missing = before.code() == Some(Code::ImageNotFound);
+            let asked = wire.pinned_url();
             left.retain(|server| *server != asked);
             let Some(unasked) = left.first().cloned() else { break };
             // Side by side: many addresses may drop packets.

@@ -56,7 +56,8 @@ impl NodeClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn registry_login(&self, env: EnvId, registry: &str) -> Result<NodeRegistry, ClientError> {
-        let (wire, query) = (self.wire(), NodeRegistryQuery { env, registry: registry.to_owned() });
+        let wire = self.wire();
+        let query = NodeRegistryQuery { env, registry: registry.to_owned() };
         wire.json(wire.call(Method::GET, routes::NODE_REGISTRY.path()).query(&query)).await
     }
 }

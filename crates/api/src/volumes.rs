@@ -397,7 +397,8 @@ impl NodeClient {
     /// # Errors
     /// As any call; *not found* if the volume is not active on this node.
     pub async fn backup_store(&self, volume: VolumeId) -> Result<Option<RepositoryAccess>, ClientError> {
-        let (wire, path) = (self.wire(), routes::NODE_BACKUP_STORE.filled(&[volume]));
+        let wire = self.wire();
+        let path = routes::NODE_BACKUP_STORE.filled(&[volume]);
         wire.json(wire.call(Method::GET, &path)).await.map(|NodeBackupStore { store }| store)
     }
 }
@@ -469,7 +470,8 @@ impl VolumeRow {
 
     /// How full it is: `1.2 GiB (12 %)`.
     pub fn usage(&self) -> Option<String> {
-        let (used, free) = (self.used?, self.free?);
+        let used = self.used?;
+        let free = self.free?;
         Some(format!("{} ({} %)", rounded_size(used), percent(used.bytes(), free.bytes())))
     }
 }

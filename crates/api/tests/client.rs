@@ -26,7 +26,8 @@ impl Fake {
     fn start(act: impl Fn(UnixStream) + Send + 'static) -> Self {
         let port = TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = port.local_addr().expect("bound");
-        let (url, listener) = (format!("http://{address}"), local_socket::listen(address).expect("root"));
+        let url = format!("http://{address}");
+        let listener = local_socket::listen(address).expect("root");
         let connections = Arc::new(AtomicUsize::new(0));
         let count = Arc::clone(&connections);
         thread::spawn(move || {

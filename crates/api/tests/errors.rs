@@ -24,7 +24,8 @@ fn error_page_matches_code_and_gives_remedy() {
     for code in Code::ALL {
         let page = fs::read_to_string(pages().join(format!("{code}.md"))).expect("the page is there");
         let problem = Problem::new(*code, "");
-        let (title, outcome) = (code.title(), problem.outcome.to_string().replace('_', " "));
+        let title = code.title();
+        let outcome = problem.outcome.to_string().replace('_', " ");
         let exit = problem.exit_code();
         let status = code.status();
         let head = format!(

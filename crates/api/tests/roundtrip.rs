@@ -43,7 +43,8 @@ impl Seed {
         Capacity { memory: ByteSize::from_bytes(self.n), cpu: MilliCpu::new((self.n % 1_000_000) as u32) }
     }
     fn held(&self) -> Held {
-        let (epoch, event) = (Epoch::new(self.n), EventId::new(self.n));
+        let epoch = Epoch::new(self.n);
+        let event = EventId::new(self.n);
         Held { cluster: self.text.clone(), epoch, event, generation: Generation::new(self.n) }
     }
     fn small(&self) -> u32 {
@@ -255,7 +256,8 @@ proptest! {
             }],
         });
         same(PlanQuery { plan: seed.some });
-        let (env, since) = (EnvId::from_u128(seed.bits), seed.maybe(Timestamp::from_ms(seed.n)));
+        let env = EnvId::from_u128(seed.bits);
+        let since = seed.maybe(Timestamp::from_ms(seed.n));
         same(LogsQuery {
             tail: seed.maybe(seed.small()), follow: seed.some, lines: seed.some, previous: seed.some, since, until: since,
             stream: seed.maybe(LogStream::Stderr), env: seed.maybe(env), node: seed.maybe(NodeId::from_u128(seed.bits)),
@@ -405,7 +407,8 @@ proptest! {
         });
         let refused =
             PeerRefused { from: seed.text.clone(), why: seed.text.clone(), at: Timestamp::from_ms(seed.n) };
-        let (event, at) = (EventId::new(seed.n), Timestamp::from_ms(seed.n));
+        let event = EventId::new(seed.n);
+        let at = Timestamp::from_ms(seed.n);
         let row = BackupRow { id: seed.text.clone(), event, at, age_ms: seed.n };
         let failure =
             BackupFailure { step: seed.text.clone(), why: seed.text.clone(), at, goes_on: seed.some };
@@ -451,7 +454,9 @@ fn an_unknown_key_in_a_request_is_refused() {
 }
 
 fn users_round_trip(seed: &Seed) {
-    let (name, role, password) = (seed.name.clone(), TokenRole::Admin, Password::new(seed.text.clone()));
+    let name = seed.name.clone();
+    let role = TokenRole::Admin;
+    let password = Password::new(seed.text.clone());
     same(LoginRequest { name: seed.text.clone(), password: password.clone() });
     same(LoginAnswer {
         person: PersonId::from_u128(seed.bits),

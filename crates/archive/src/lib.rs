@@ -143,7 +143,8 @@ impl<W: Write> Packing<W> {
 
     /// Adds one entry, and returns it if it is a directory.
     fn entry(&mut self, dir: &File, name: &OsStr, path: &Path) -> io::Result<Option<File>> {
-        let (stat, mut header) = (fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW)?, Header::new_gnu());
+        let stat = fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW)?;
+        let mut header = Header::new_gnu();
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let mut file = match FileType::from_raw_mode(stat.st_mode) {
             FileType::Directory => open_dir(dir, name)?,
@@ -162,7 +163,8 @@ impl<W: Write> Packing<W> {
             // Devices and pipes are not opened.
             _ => return Ok(None),
         };
-        let (meta, changed) = (file.metadata()?, || io::Error::other("it changed while it was read"));
+        let meta = file.metadata()?;
+        let changed = || io::Error::other("it changed while it was read");
         header.set_metadata(&meta);
         header.set_size(0);
         if meta.is_dir() {
@@ -247,7 +249,8 @@ fn make_dirs(top: &File, names: &[&OsStr], owners: Owners) -> io::Result<File> {
 }
 
 fn put(entry: &mut Entry<'_, impl Read>, top: &File, path: &Path, owners: Owners) -> io::Result<()> {
-    let (header, names) = (entry.header().clone(), names(path)?);
+    let header = entry.header().clone();
+    let names = names(path)?;
     let Some((name, above)) = names.split_last().filter(|_| !header.entry_type().is_pax_global_extensions())
     else {
         return Ok(());
@@ -263,7 +266,8 @@ fn put(entry: &mut Entry<'_, impl Read>, top: &File, path: &Path, owners: Owners
             ((Some(Uid::from_raw(id(header.uid()?)?)), Some(Gid::from_raw(id(header.gid()?)?))), 0o7777)
         }
     };
-    let (dir, mode) = (make_dirs(top, above, owners)?, header.mode()? & mask);
+    let dir = make_dirs(top, above, owners)?;
+    let mode = header.mode()? & mask;
     let set = |file: &File, mode| -> io::Result<()> {
         fs::fchown(file, user, group)?;
         file.set_permissions(Permissions::from_mode(mode))
@@ -305,7 +309,8 @@ fn replace(dir: &File, name: &OsStr, make: impl FnOnce() -> io::Result<()>) -> i
 /// Writes a file with holes for long runs of zeros.
 fn write_sparse(from: &mut impl Read, file: &File) -> io::Result<()> {
     static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
-    let (mut block, mut size) = (Vec::with_capacity(ZEROS.len()), 0);
+    let mut block = Vec::with_capacity(ZEROS.len());
+    let mut size = 0;
     while from.by_ref().take(ZEROS.len() as u64).read_to_end(&mut block)? > 0 {
         if block != ZEROS {
             file.write_all_at(&block, size)?;

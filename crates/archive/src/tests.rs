@@ -70,7 +70,8 @@ fn nothing_is_written_through_a_link() {
     for (kind, name, target) in
         [(EntryType::Symlink, "door/new", "x"), (EntryType::Link, "new", "door/secret")]
     {
-        let (mut archive, mut header) = (Builder::new(Vec::new()), Header::new_gnu());
+        let mut archive = Builder::new(Vec::new());
+        let mut header = Header::new_gnu();
         header.set_entry_type(kind);
         header.set_size(0);
         header.set_mode(0o644);

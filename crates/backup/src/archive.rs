@@ -104,7 +104,8 @@ impl Archiver {
     /// See [`ArchiveError`]; call it again.
     pub async fn step(&mut self) -> Result<Step, ArchiveError> {
         self.store.is_of(&self.key, &self.cluster).await?;
-        let (source, archived) = (Arc::clone(&self.source), self.archived);
+        let source = Arc::clone(&self.source);
+        let archived = self.archived;
         let head = blocking(move || {
             let head = source.head()?;
             if head.index >= archived.index {
@@ -118,9 +119,11 @@ impl Archiver {
         }
         let mut sent = Sum::default();
         while self.archived.index < head.index {
-            let (source, archived) = (Arc::clone(&self.source), self.archived);
+            let source = Arc::clone(&self.source);
+            let archived = self.archived;
             let entries = self.entries.take();
-            let (key, cluster) = (self.key.clone(), self.cluster.clone());
+            let key = self.key.clone();
+            let cluster = self.cluster.clone();
             let cut = blocking(move || {
                 let mut entries = match entries {
                     Some(entries) => entries,
@@ -253,7 +256,8 @@ impl ArchiveCursor {
     /// The end of the archive, according to the names and the last part. If that part is damaged, archiving
     /// starts again from the backup.
     async fn find_end(&self, store: &Store, key: &Key, cluster: &str) -> Result<Head, ObjectError> {
-        let (mut index, mut newest) = (self.head.index, None);
+        let mut index = self.head.index;
+        let mut newest = None;
         while let Some((_, last, name)) = self.after(index).first() {
             (index, newest) = (*last, Some(name));
         }

@@ -108,7 +108,8 @@ impl ObjectStore for Slow {
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        let (rounds, all) = (self.roll() % 6, self.inner.list(prefix));
+        let rounds = self.roll() % 6;
+        let all = self.inner.list(prefix);
         let wait = async move {
             for _ in 0..rounds {
                 tokio::task::yield_now().await;
@@ -161,7 +162,8 @@ async fn claimed(store: &Arc<Slow>, clusters: u64, killed: bool) -> Vec<String> 
 async fn fm_b2_concurrent_claims_have_one_winner_on_any_store() {
     for conditions in [Conditions::Honoured, Conditions::Ignored, Conditions::Refused] {
         for seed in 0..400 {
-            let (clusters, killed) = (2 + seed % 3, seed % 4 == 3);
+            let clusters = 2 + seed % 3;
+            let killed = seed % 4 == 3;
             let store = Arc::new(Slow::new(conditions, seed));
             let owners = claimed(&store, clusters, killed).await;
             let markers = store.owners.lock().expect("no panic").len();

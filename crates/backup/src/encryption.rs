@@ -143,7 +143,9 @@ fn unseal(
     let chunks = body.len().div_ceil(CHUNK + TAG);
     let mut packed = Vec::with_capacity(body.len());
     for (chunk, sealed) in body.chunks(CHUNK + TAG).enumerate() {
-        let (offset, number, last) = (HEADER + chunk * (CHUNK + TAG), chunk as u64, chunk + 1 == chunks);
+        let offset = HEADER + chunk * (CHUNK + TAG);
+        let number = chunk as u64;
+        let last = chunk + 1 == chunks;
         let start = packed.len();
         packed.extend_from_slice(sealed);
         let Some(plain) = each(&cipher, number, last, &mut packed[start..]) else {

@@ -109,7 +109,8 @@ pub async fn store_master_keys(
 /// # Errors
 /// The store fails. Objects that do not open are left out.
 pub async fn master_keys(store: &Store, key: &Key, cluster: &str) -> Result<Vec<String>, ObjectError> {
-    let (mut objects, mut keys) = (store.list(KEYS).await?, Vec::<String>::new());
+    let mut objects = store.list(KEYS).await?;
+    let mut keys = Vec::<String>::new();
     objects.sort_by_key(|object| object.written);
     for object in objects.iter().rev() {
         let text = match get(store, key, Binding { cluster, name: &object.name }).await {
@@ -145,12 +146,14 @@ mod tests {
 
     #[tokio::test]
     async fn file_counts_with_its_last_chunk_until_it_is_pruned() {
-        let (dir, key) = (tempfile::tempdir().expect("a directory"), Key::new([1; 32]));
+        let dir = tempfile::tempdir().expect("a directory");
+        let key = Key::new([1; 32]);
         let store = Store::directory(dir.path()).expect("a store");
         let open = async || Files::open(store.clone(), key.clone()).await;
         assert!(matches!(open().await, Err(ObjectError::Missing { .. })), "it may not be mounted");
         store.mark("one").await.expect("marked");
-        let (mut files, size) = (open().await.expect("opened"), FILE_CHUNK as u64 + 3);
+        let mut files = open().await.expect("opened");
+        let size = FILE_CHUNK as u64 + 3;
         files.put("large", 0, &vec![7; FILE_CHUNK]).await.expect("written");
         assert!(!open().await.expect("opened").has("large", size));
         files.put("large", 1, b"end").await.expect("written");
@@ -168,7 +171,8 @@ mod tests {
 
     #[tokio::test]
     async fn master_keys_survive_rotation_and_need_the_key() {
-        let (dir, key) = (tempfile::tempdir().expect("a directory"), Key::new([1; 32]));
+        let dir = tempfile::tempdir().expect("a directory");
+        let key = Key::new([1; 32]);
         let store = Store::directory(dir.path()).expect("a store");
         for text in ["old", "new\nold", "new", "new"] {
             store_master_keys(&store, &key, "one", text).await.expect("stored");

@@ -77,9 +77,12 @@ impl FromStr for Id {
         let parse = || {
             let mut parts = text.split('-');
             let mut number = || parts.next()?.parse::<u64>().ok();
-            let (index, event, time) = (number()?, number()?, number()?);
+            let index = number()?;
+            let event = number()?;
+            let time = number()?;
             let nonce = u32::from_str_radix(parts.next()?, 16).ok()?;
-            let (index, event) = (Index::new(index), EventId::new(event));
+            let index = Index::new(index);
+            let event = EventId::new(event);
             let id = Self { index, event, time: Timestamp::from_ms(time), nonce };
             (id.to_string() == text).then_some(id)
         };
@@ -274,7 +277,8 @@ impl Manifest {
             Ok(text) => text,
             Err(error) => match origin_of(key, &name, &bytes) {
                 other @ Origin::Cluster(_) => {
-                    let (store, owner) = (store.to_string(), cluster.to_owned());
+                    let store = store.to_string();
+                    let owner = cluster.to_owned();
                     return Err(ObjectError::Mixed { store, owner, object: name, other });
                 }
                 _ => return Err(store.open_error(&name, error, key.id())),

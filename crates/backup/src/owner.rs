@@ -77,8 +77,9 @@ impl Store {
         if owner.cluster == cluster {
             return Ok(());
         }
-        let (store, requested, Owner { cluster: owner, since }) =
-            (self.to_string(), cluster.to_owned(), owner);
+        let store = self.to_string();
+        let requested = cluster.to_owned();
+        let Owner { cluster: owner, since } = owner;
         let has_ours = survey(self, key).await.is_ok_and(|all| all.iter().any(|one| one.of.is(cluster)));
         Err(if has_ours {
             ObjectError::Overtaken { store, owner, since, requested }

@@ -65,7 +65,8 @@ impl Part {
         let head = |at: usize| {
             Head::from_bytes(content[at..at + Head::BYTES].try_into().expect("a range as long as a head"))
         };
-        let (before, end) = (head(8), head(8 + Head::BYTES));
+        let before = head(8);
+        let end = head(8 + Head::BYTES);
         let full = content.len() >= BACKUP_PART;
         Ok(Self { before, end, content, full })
     }
@@ -78,7 +79,8 @@ impl Part {
         mut each: impl FnMut(&ExportedEntry, &Head) -> Walk,
     ) -> Result<Head, (u64, String)> {
         let mut rest = self.content.slice(HEADER..);
-        let (mut head, mut reached) = (self.before, self.before.index >= from.index);
+        let mut head = self.before;
+        let mut reached = self.before.index >= from.index;
         if reached && self.before != from {
             return Err((0, "it does not begin where the one before it ends".into()));
         }

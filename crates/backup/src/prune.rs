@@ -46,7 +46,9 @@ pub async fn prune(
     let archived = store.list(LOG).await?;
     let all = survey(store, key).await?;
     if let Some(share) = shares(&all, &cluster).unwrap_or_default().into_iter().next() {
-        let (store, owner, object) = (store.to_string(), cluster, share.backups[0].object());
+        let store = store.to_string();
+        let owner = cluster;
+        let object = share.backups[0].object();
         return Err(ObjectError::Mixed { store, owner, object, other: share.of });
     }
     let mut removed: Vec<Id> = all.into_iter().map(|one| one.id).collect();

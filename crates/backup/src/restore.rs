@@ -269,7 +269,8 @@ pub(crate) async fn restore_into(
     let (wal, recovered) = Wal::open(destination.disk, destination.dir, Options::default())?;
     assert!(recovered.head == end, "what was read back ends where it was written to");
     wal.close()?;
-    let (from, of) = (manifest.id, manifest.cluster);
+    let from = manifest.id;
+    let of = manifest.cluster;
     Ok(Restored { from, of, head, end, inside_batch_to, snapshot, fingerprint, read })
 }
 
@@ -349,7 +350,8 @@ impl<F: Fn(&Record) -> Option<Timestamp>> Filling<'_, F> {
     fn take(&mut self, part: &Part, name: &str) -> Result<Walk, RestoreError> {
         self.destination.check_space(part.content.len())?;
         let mut failed = None;
-        let (mut stopped, mut inside) = (Walk::On, None);
+        let mut stopped = Walk::On;
+        let mut inside = None;
         let Self { log, to, time_of, fingerprint, .. } = self;
         let walked = part.walk(log.head(), |entry, head| {
             let records = entry.records().expect("the walk has seen that they add up");
@@ -400,7 +402,8 @@ impl<F: Fn(&Record) -> Option<Timestamp>> Filling<'_, F> {
         self.log.open_epoch(&format!("restored from backup {}", self.manifest.id))?;
         let mut read_back = Fingerprinter::default();
         self.log.finish(|record| read_back.add(record))?;
-        let (written, found) = (self.fingerprint.clone().finish(), read_back.finish());
+        let written = self.fingerprint.clone().finish();
+        let found = read_back.finish();
         if written == found { Ok(found) } else { Err(RestoreError::Differs) }
     }
 }

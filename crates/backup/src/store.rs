@@ -269,7 +269,8 @@ impl Store {
     }
 
     pub(crate) fn failed(&self, object: &str) -> impl FnOnce(object_store::Error) -> ObjectError {
-        let (store, object) = (self.shown.clone(), object.to_owned());
+        let store = self.shown.clone();
+        let object = object.to_owned();
         |source| match source {
             object_store::Error::NotFound { .. } => ObjectError::Missing { store, object },
             object_store::Error::AlreadyExists { .. } => ObjectError::Exists { store, object },
@@ -293,7 +294,8 @@ impl Store {
         limit: usize,
     ) -> Result<(Bytes, Timestamp), ObjectError> {
         let found = self.inner.get(&self.at(name)).await.map_err(self.failed(name))?;
-        let (bytes, written) = (found.meta.size, written(&found.meta));
+        let bytes = found.meta.size;
+        let written = written(&found.meta);
         if bytes > limit as u64 {
             return Err(self.damaged(name, limit as u64, format!("object too large: {bytes} bytes")));
         }
@@ -322,7 +324,8 @@ impl Store {
     /// Writes the whole object, or nothing.
     pub(crate) async fn put(&self, name: &str, bytes: Bytes, put: Put) -> Result<(), ObjectError> {
         let mode = if put == Put::New { PutMode::Create } else { PutMode::Overwrite };
-        let (options, size) = (PutOptions::from(mode), bytes.len());
+        let options = PutOptions::from(mode);
+        let size = bytes.len();
         self.inner.put_opts(&self.at(name), bytes.into(), options).await.map_err(self.failed(name))?;
         self.pace(size).await;
         Ok(())
@@ -355,7 +358,8 @@ impl Store {
                 return Err(ObjectError::TooMany { store: self.shown.clone() });
             }
             let Some(last) = meta.location.filename() else { continue };
-            let (name, written) = (format!("{folder}/{last}"), written(&meta));
+            let name = format!("{folder}/{last}");
+            let written = written(&meta);
             found.push(ObjectInfo { name, bytes: meta.size, written });
         }
         found.sort_by(|a, b| a.name.cmp(&b.name));

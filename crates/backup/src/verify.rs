@@ -106,7 +106,9 @@ async fn newest_of_one(store: &Store, key: &Key) -> Result<(Surveyed, String), V
     let mut all = manifest::survey(store, key).await?;
     let is_foreign = |one: &&Surveyed| matches!(one.of, Origin::Cluster(_)) && !one.of.is(&owner);
     if let Some(one) = all.iter().find(is_foreign) {
-        let (store, object, other) = (store.to_string(), one.id.object(), one.of.clone());
+        let store = store.to_string();
+        let object = one.id.object();
+        let other = one.of.clone();
         return Err(ObjectError::Mixed { store, owner, object, other }.into());
     }
     let newest = all.pop().ok_or_else(|| VerifyError::None { store: store.to_string() })?;

@@ -125,7 +125,8 @@ pub async fn backup(
     store.claim(key, &identity.cluster).await?;
     let previous = previous(store, key, &identity.cluster).await?;
     if let Some(previous) = &previous {
-        let (log, known) = (head.index, previous.head.head());
+        let log = head.index;
+        let known = previous.head.head();
         (head, entries) = blocking(move || reach(entries, head, known)).await?;
         if head.index < known.index {
             return Err(BackupError::Behind { log, backup: known.index, last: previous.id });
@@ -141,7 +142,8 @@ pub async fn backup(
     };
     let (log, entries) = sender.log(entries, head, previous).await?;
     let snapshot = sender.snapshot(entries, head.event).await?;
-    let (sent, reused) = (sender.sent, sender.reused);
+    let sent = sender.sent;
+    let reused = sender.reused;
     let nonce = OsRandom.u128() as u32;
     let manifest = Manifest {
         version: VERSION,
@@ -202,7 +204,8 @@ impl Sender<'_> {
         let from = log.last().map_or(Head::NOTHING, |run| run.end.head());
         entries = blocking(move || entries.seek(&from).map(|()| entries)).await?;
         loop {
-            let (key, cluster) = (self.key.clone(), self.cluster.to_owned());
+            let key = self.key.clone();
+            let cluster = self.cluster.to_owned();
             let cut = blocking(move || {
                 let part = Part::cut(&mut entries, head.index, |passed| same_history(known, passed))?;
                 let sealed =
@@ -221,7 +224,8 @@ impl Sender<'_> {
         let Some((event, content)) = blocking(move || entries.snapshot(last)).await? else { return Ok(None) };
         let mut all = Vec::new();
         for piece in pieces(content) {
-            let (key, cluster) = (self.key.clone(), self.cluster.to_owned());
+            let key = self.key.clone();
+            let cluster = self.cluster.to_owned();
             let sealed = blocking(move || Ok(Object::seal(&key, &cluster, &piece))).await?;
             all.push(self.send(sealed.object, sealed.bytes).await?);
         }

@@ -6,7 +6,8 @@ use tokio_util::sync::CancellationToken;
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let (org, namespace) = ("main".parse()?, "shop/prod".parse()?);
+    let org = "main".parse()?;
+    let namespace = "shop/prod".parse()?;
     let token = std::env::var("HOLDFAST_TOKEN").ok();
     let clients = std::env::args().skip(1).map(|url| api::Client::new(&url, token.clone()));
     let servers = Remote::each(clients.collect::<Result<Vec<_>, _>>()?, &org, &namespace);

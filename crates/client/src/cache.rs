@@ -127,7 +127,8 @@ impl Cache {
 
     fn decode(&self, bytes: &[u8]) -> Result<(Document, Timestamp), String> {
         let end = bytes.iter().position(|byte| *byte == b'\n').ok_or("missing header")?;
-        let (head, body) = (&bytes[..end], &bytes[end + 1..]);
+        let head = &bytes[..end];
+        let body = &bytes[end + 1..];
         let sum = std::str::from_utf8(head).ok().and_then(|head| head.strip_prefix(MAGIC));
         let sum = sum.ok_or("not a configuration cache file")?;
         if sum != digits(body) {

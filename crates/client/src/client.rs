@@ -273,7 +273,8 @@ impl CacheWriter {
         if is_same && (since <= *noted || since.since(*noted) < note) {
             return;
         }
-        let (cache, document) = (cache.clone(), snapshot.document.clone());
+        let cache = cache.clone();
+        let document = snapshot.document.clone();
         let written =
             blocking(move || cache.lock().unwrap_or_else(PoisonError::into_inner).store(&document, since));
         match written.await {
@@ -300,7 +301,8 @@ struct StalenessMonitor {
 
 impl StalenessMonitor {
     async fn run(&mut self) {
-        let (mut seen, mut reported) = (self.snapshot.subscribe(), Freshness::Fresh);
+        let mut seen = self.snapshot.subscribe();
+        let mut reported = Freshness::Fresh;
         // A cached copy may be old at startup: report that only if no server responds soon.
         let live = seen.wait_for(|snapshot| snapshot.source == Source::Live);
         let _late = timeout(limits::CONFIG_STARTUP_TIMEOUT.into(), live).await.is_err();

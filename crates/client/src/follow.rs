@@ -153,7 +153,8 @@ impl Publisher {
     /// Applies a page. Values from a server that is cut off are better than none, but other servers may have newer
     /// ones.
     fn take_page(&mut self, page: ConfigNewsPage) -> Result<(), FollowError> {
-        let (age, current) = (page.age_ms.map(DurationMs::from_ms), self.document());
+        let age = page.age_ms.map(DurationMs::from_ms);
+        let current = self.document();
         // Its log may have been replaced by the one known here, and a partitioned server would not know.
         if age.is_some() && current.event > EventId::ZERO && *current.log != *page.log {
             return Err(FollowError::CutOff);

@@ -79,7 +79,8 @@ impl Heartbeat {
     /// release.
     async fn send_heartbeat(&mut self, time_limit: Duration) -> u32 {
         let document = self.snapshot.borrow().document.clone();
-        let (event, release) = (document.event, document.release);
+        let event = document.event;
+        let release = document.release;
         let trouble = self.trouble.borrow_and_update().as_deref().map(short);
         let Some(client) = self.client.clone() else { return release };
         let heartbeat = ClientWord { client, event, release, trouble, stays: self.stays };

@@ -146,7 +146,8 @@ mod tests {
 
     #[test]
     fn skips_failing_server_while_others_respond() {
-        let (random, mut now) = (SimRandom::new(1), Instant::now());
+        let random = SimRandom::new(1);
+        let mut now = Instant::now();
         let mut selector = ServerSelector::new(3, now, &random);
         let first = next_server(&selector, &mut now);
         selector.failed(first, now, &random);
@@ -161,8 +162,10 @@ mod tests {
     fn backoff_is_capped_and_jittered() {
         let mut waits = Vec::new();
         for seed in 0..50 {
-            let (random, begin) = (SimRandom::new(seed), Instant::now());
-            let (mut now, mut selector) = (begin, ServerSelector::new(1, begin, &random));
+            let random = SimRandom::new(seed);
+            let begin = Instant::now();
+            let mut now = begin;
+            let mut selector = ServerSelector::new(1, begin, &random);
             for _ in 0..10 {
                 let index = next_server(&selector, &mut now);
                 selector.failed(index, now, &random);

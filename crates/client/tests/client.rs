@@ -35,7 +35,8 @@ struct History {
 
 impl History {
     fn new(log: &str) -> Arc<Self> {
-        let (log, head) = (log.into(), watch::Sender::new(0));
+        let log = log.into();
+        let head = watch::Sender::new(0);
         Arc::new(Self { log, head, values: Mutex::default(), heartbeats: Mutex::default() })
     }
 
@@ -163,7 +164,8 @@ impl Server for Fake {
         self.pages.fetch_add(1, Ordering::Relaxed);
         let (history, mut news) = self.look(query)?;
         if news.is_empty() && query.wait {
-            let (mut head, mut up) = (history.head.subscribe(), self.up.subscribe());
+            let mut head = history.head.subscribe();
+            let mut up = self.up.subscribe();
             tokio::select! {
                 _ = head.changed() => {}
                 _ = up.changed() => return Err(self.gone()),
@@ -188,7 +190,8 @@ impl Server for Fake {
             })
             .boxed());
         }
-        let (head, up) = (history.head.subscribe(), self.up.subscribe());
+        let head = history.head.subscribe();
+        let up = self.up.subscribe();
         let at = first.last().map_or(query.after.unwrap_or_default(), |last| last.event).get();
         let later = futures_util::stream::unfold(
             (history, head, up, at),
@@ -254,7 +257,8 @@ impl Running {
 }
 
 fn settings(dir: Option<&Path>) -> Settings {
-    let (org, namespace) = ("main".parse().expect("a name"), "shop/prod".parse().expect("a namespace"));
+    let org = "main".parse().expect("a name");
+    let namespace = "shop/prod".parse().expect("a namespace");
     Settings { cache: dir.map(Path::to_owned), ..Settings::new(org, namespace) }
 }
 
@@ -310,7 +314,8 @@ async fn changes_arrive_once_in_order_despite_server_failures() {
     reaches(&running.config, 1).await;
     let mut changes = running.config.changes();
     for round in 0..60_usize {
-        let (down, other) = (&servers[round % 3], &servers[(round + 1) % 3]);
+        let down = &servers[round % 3];
+        let other = &servers[(round + 1) % 3];
         down.cut();
         // Another server lags: no change may be lost or delivered twice.
         other.lag.store(u64::from(round % 2 == 0), Ordering::Relaxed);
@@ -328,7 +333,8 @@ async fn changes_arrive_once_in_order_despite_server_failures() {
 
 #[tokio::test(start_paused = true)]
 async fn starts_offline_from_cache_then_catches_up() {
-    let (dir, clock) = (tempfile::tempdir().expect("a directory"), clock());
+    let dir = tempfile::tempdir().expect("a directory");
+    let clock = clock();
     let (history, server) = server_with_port();
     let running = begin(open(settings(Some(dir.path())), std::slice::from_ref(&server), &clock));
     reaches(&running.config, 1).await;
@@ -369,7 +375,8 @@ async fn empty_client_connects_soon_after_server_starts() {
 
 #[tokio::test(start_paused = true)]
 async fn the_bootstrap_file_is_for_the_first_start_only() {
-    let (dir, clock) = (tempfile::tempdir().expect("a directory"), clock());
+    let dir = tempfile::tempdir().expect("a directory");
+    let clock = clock();
     let file = dir.path().join("first.toml");
     std::fs::write(&file, "port = 80\n\"db/pool\" = 8\n\"db/host\" = \"h\"\n").expect("written");
     let settings = || Settings { bootstrap: Some(file.clone()), ..settings(Some(dir.path())) };
@@ -418,7 +425,8 @@ async fn falls_back_to_polling_when_stream_is_blocked() {
 
 #[tokio::test(start_paused = true)]
 async fn resyncs_on_new_log_and_ignores_lagging_server() {
-    let (one, restored) = (History::new("one"), History::new("two"));
+    let one = History::new("one");
+    let restored = History::new("two");
     let server = Fake::new("a", &one);
     for number in 0..5 {
         one.write(&format!("old{number}"));
@@ -459,7 +467,8 @@ async fn notifies_subscriber_of_stale_and_fresh_values() {
     let mut freshness = running.config.freshness().boxed();
     assert_eq!(freshness.next().await, Some(Freshness::Fresh));
     reaches(&running.config, 1).await;
-    let (cut, before) = (Instant::now(), running.config.snapshot());
+    let cut = Instant::now();
+    let before = running.config.snapshot();
     server.cut();
     let stale = freshness.next().await.expect("it runs");
     assert!(matches!(stale, Freshness::Stale { .. }), "{stale:?}");
@@ -476,7 +485,8 @@ async fn notifies_subscriber_of_stale_and_fresh_values() {
 
 #[tokio::test(start_paused = true)]
 async fn partitioned_server_is_used_only_as_last_resort() {
-    let (history, clock) = (History::new("one"), clock());
+    let history = History::new("one");
+    let clock = clock();
     let [alone, good] = ["a", "b"].map(|name| Fake::new(name, &history));
     history.write("port");
     alone.leave_alone(true);
@@ -509,8 +519,10 @@ async fn partitioned_server_is_used_only_as_last_resort() {
 
 #[tokio::test(start_paused = true)]
 async fn ignores_partitioned_server_with_abandoned_log() {
-    let (one, recovered) = (History::new("one"), History::new("two"));
-    let (old, good) = (Fake::new("a", &one), Fake::new("b", &recovered));
+    let one = History::new("one");
+    let recovered = History::new("two");
+    let old = Fake::new("a", &one);
+    let good = Fake::new("b", &recovered);
     one.write("old");
     recovered.write("new");
     old.leave_alone(true);
@@ -529,7 +541,8 @@ async fn values_age_after_client_stops_or_panics() {
     let clock = clock();
     let grows_old = async |config: &Config| {
         sleep(60).await;
-        let (source, age) = (config.snapshot().source, config.age().expect("it has one"));
+        let source = config.snapshot().source;
+        let age = config.age().expect("it has one");
         assert!(age >= DurationMs::from_secs(60), "{source}, {age}");
     };
     let open = || open(settings(None), std::slice::from_ref(&server), &clock);
@@ -655,7 +668,8 @@ async fn settle_waits_with_jitter_and_returns_latest() {
     let (history, server) = server_with_port();
     let running = start(settings(None), &[server]);
     reaches(&running.config, 1).await;
-    let (random, mut waits) = (SimRandom::new(1), Vec::new());
+    let random = SimRandom::new(1);
+    let mut waits = Vec::new();
     for event in 2..12 {
         let began = Instant::now();
         let settled = running.config.settle(DurationMs::from_secs(3600), &random);

@@ -91,8 +91,11 @@ impl Translator<'_> {
 /// The first TCP port that the last stage exposes, itself or through a well-known web server.
 fn exposed_port(text: &str) -> Option<u16> {
     let text = text.replace("\\\r\n", " ").replace("\\\n", " ");
-    let (mut stages, mut variables) = (BTreeMap::new(), BTreeMap::new());
-    let (mut stage, mut inherited, mut own) = ("", None, None);
+    let mut stages = BTreeMap::new();
+    let mut variables = BTreeMap::new();
+    let mut stage = "";
+    let mut inherited = None;
+    let mut own = None;
     for line in text.lines() {
         let words: Vec<&str> = line.split_whitespace().filter(|word| !word.starts_with("--")).collect();
         let Some((instruction, words)) = words.split_first() else { continue };

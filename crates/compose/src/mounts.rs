@@ -126,7 +126,8 @@ impl Translator<'_> {
         context: Option<&str>,
         service: &mut Service,
     ) {
-        let (mut extras, mut items) = (Extras::default(), Vec::<Item>::new());
+        let mut extras = Extras::default();
+        let mut items = Vec::<Item>::new();
         let own = (service.name.clone(), node, false);
         for (name, owner, is_read_only) in self.lenders(project, node).into_iter().chain([own]) {
             if self.afford(&node.at, owner.get("volumes").map_or(0, |all| all.weight().0)).is_none() {

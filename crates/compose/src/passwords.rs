@@ -143,7 +143,8 @@ impl Secrets {
         find: fn(&str, &str) -> Option<Range<usize>>,
     ) -> String {
         let is_end = |char: char| char.is_whitespace() || ends.contains(char);
-        let (mut done, mut previous) = (String::new(), "");
+        let mut done = String::new();
+        let mut previous = "";
         for piece in text.split_inclusive(is_end) {
             let word = piece.trim_end_matches(is_end);
             match find(previous, word) {

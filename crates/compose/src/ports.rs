@@ -96,8 +96,8 @@ impl Translator<'_> {
         let mut parts = text.rsplitn(3, ':');
         let [target, public, address] = std::array::from_fn(|_| parts.next().unwrap_or_default());
         let public = if public.is_empty() || public == "0" { target } else { public };
-        let (targets, publics) =
-            (self.accept(&item.at, range(target))?, self.accept(&item.at, range(public))?);
+        let targets = self.accept(&item.at, range(target))?;
+        let publics = self.accept(&item.at, range(public))?;
         self.afford(&item.at, targets.len().min(PORTS_MAX) * PORT_BYTES)?;
         // An address that is not understood stays private too.
         let address = address.trim_matches(['[', ']']);
@@ -171,8 +171,8 @@ impl Translator<'_> {
         let header = self.input.files.iter().flat_map(|file| file.text.lines().take(20));
         let main = || header.filter_map(|line| line.strip_prefix("# port:")?.trim().parse().ok()).next();
         let target = name_and_port(id).1;
-        let (public, coolify) =
-            (Some(target.or_else(main).unwrap_or(80)), Some((id.to_owned(), path.to_owned())));
+        let public = Some(target.or_else(main).unwrap_or(80));
+        let coolify = Some((id.to_owned(), path.to_owned()));
         service.ports.push(Published {
             at: at.clone(),
             target,
@@ -214,7 +214,9 @@ impl Translator<'_> {
         self.implied_routes(services);
         let mut routes = Vec::new();
         for service in services.iter_mut() {
-            let (mut seen, mut routed, mut http) = (BTreeSet::new(), Vec::new(), None);
+            let mut seen = BTreeSet::new();
+            let mut routed = Vec::new();
+            let mut http = None;
             for port in &service.ports {
                 let Some(public) = port.public.filter(|_| !service.is_task) else {
                     self.address(port, &service.name, false);
@@ -260,7 +262,8 @@ impl Translator<'_> {
     }
 
     fn udp_routes(&mut self, service: &Service) -> Vec<Table> {
-        let (mut seen, mut routes) = (BTreeSet::new(), Vec::new());
+        let mut seen = BTreeSet::new();
+        let mut routes = Vec::new();
         for port in service.udp_ports.iter().filter(|_| !service.is_task) {
             let Some(public) = port.public.filter(|public| seen.insert(*public)) else { continue };
             if HOLDFAST_UDP_PORTS.contains(&public) || [80, 443].contains(&public) {

@@ -56,7 +56,8 @@ impl Translator<'_> {
         if input.env_files.is_empty() {
             self.read_dot_env(&input.directory);
         }
-        let (mut root, mut room) = (None::<Node>, FILES_MAX);
+        let mut root = None::<Node>;
+        let mut room = FILES_MAX;
         for file in &input.files {
             let next = self.load_file(&file.text, &At::new(&file.name, &input.directory), &mut room)?;
             merge(root.get_or_insert_default(), next, "");

@@ -289,7 +289,8 @@ impl Translator<'_> {
     /// A new service with its variables.
     fn with_variables(&mut self, name: &str, node: &Node) -> Service {
         let mut service = Service::new(name_of(name), &node.at);
-        let (mut all, outer) = (Vec::new(), self.variables.of_files.clone());
+        let mut all = Vec::new();
+        let outer = self.variables.of_files.clone();
         for item in node.items_of("env_file") {
             self.known_keys(item, "env_file", "path required format");
             let Some(path) = self.path(item.get("path").unwrap_or(item)) else { continue };
@@ -509,7 +510,8 @@ impl Translator<'_> {
             Some(init) => service.set("init", Toml::raw(false), &init.at),
             None => {}
         }
-        let (declared, mut hosts) = (self.mapping(node, "extra_hosts"), Vec::new());
+        let declared = self.mapping(node, "extra_hosts");
+        let mut hosts = Vec::new();
         for (name, value) in declared.entries() {
             match self.plain(value) {
                 Some(address) if address == "host-gateway" => {

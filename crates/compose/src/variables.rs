@@ -58,7 +58,8 @@ impl Translator<'_> {
     }
 
     fn interpolate(&mut self, mut rest: &str, depth: usize) -> Result<String, String> {
-        let (mut done, mut problems) = (String::new(), BTreeSet::new());
+        let mut done = String::new();
+        let mut problems = BTreeSet::new();
         while let Some((before, after)) = rest.split_once('$') {
             done.push_str(before);
             let (expression, after) = match (after.strip_prefix('{'), name_length(after)) {
@@ -165,7 +166,9 @@ impl Translator<'_> {
     pub(crate) fn read_variables(&mut self, text: &str, start: &At, quoting: Quoting) -> Vec<(String, Node)> {
         let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
         let is_text = !text.contains(MARK);
-        let (mut all, mut rest, mut line) = (Vec::new(), text.as_str(), 1);
+        let mut all = Vec::new();
+        let mut rest = text.as_str();
+        let mut line = 1;
         while !rest.is_empty() {
             let at = start.on(line);
             let found = assignment(rest, quoting).filter(|_| is_text && all.len() < ENTRIES_MAX);
@@ -222,7 +225,8 @@ fn assignment(text: &str, quoting: Quoting) -> Option<(Option<Assignment<'_>>, &
         let value = value.split(" #").next().unwrap_or(value).trim_end();
         return Some((Some((name, Some(value.to_owned()))), next));
     };
-    let (mut chars, mut value) = (text[whole.len() - value.len() + 1..].chars(), String::new());
+    let mut chars = text[whole.len() - value.len() + 1..].chars();
+    let mut value = String::new();
     loop {
         match (chars.next()?, quote) {
             (char, _) if char == quote => break,

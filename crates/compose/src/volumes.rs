@@ -31,7 +31,8 @@ impl Translator<'_> {
         self.keep_data(services, &mounts);
         // A named volume keeps its name, whatever else is mounted.
         mounts.sort_by_key(|(_, mount)| !matches!(mount.source, Source::Named(_)));
-        let (mut names, mut tables) = (BTreeSet::new(), Vec::new());
+        let mut names = BTreeSet::new();
+        let mut tables = Vec::new();
         while let Some((_, first)) = mounts.first().cloned() {
             let users: Vec<_> = mounts.extract_if(.., |(_, mount)| mount.source == first.source).collect();
             let source = first.source.text();

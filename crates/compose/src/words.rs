@@ -5,7 +5,9 @@ use holdfast_types::{ByteSize, DurationMs};
 /// Splits a command without a shell. Like Compose it ends at an unquoted operator, which it returns.
 pub(crate) fn split(text: &str) -> Result<(Vec<String>, Option<char>), String> {
     let unclosed = || "a quote or a parenthesis is not closed; write the command as a list".to_owned();
-    let (mut words, mut word, mut chars) = (Vec::new(), None::<String>, text.chars());
+    let mut words = Vec::new();
+    let mut word = None::<String>;
+    let mut chars = text.chars();
     // What ends the open quote or substitution.
     let mut closer = None;
     while let Some(char) = chars.next() {
@@ -50,7 +52,8 @@ pub(crate) fn split(text: &str) -> Result<(Vec<String>, Option<char>), String> {
 pub(crate) fn duration(text: &str) -> Result<DurationMs, String> {
     let invalid = || format!("{text:?} is not a duration; expected one like 30s or 1m30s");
     let is_number = |char: char| char.is_ascii_digit() || char == '.';
-    let (mut rest, mut total_ms) = (if text == "0" { "" } else { text }, 0.0);
+    let mut rest = if text == "0" { "" } else { text };
+    let mut total_ms = 0.0;
     while !rest.is_empty() {
         let (number, after) = rest.split_at(rest.find(|char| !is_number(char)).ok_or_else(invalid)?);
         let (unit, after) = after.split_at(after.find(is_number).unwrap_or(after.len()));

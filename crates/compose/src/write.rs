@@ -265,7 +265,8 @@ impl Translator<'_> {
 
     /// A quoted text with the references of a manifest.
     fn with_references(&self, text: &str) -> String {
-        let (mut done, mut parts) = (String::new(), text.split(MARK));
+        let mut done = String::new();
+        let mut parts = text.split(MARK);
         while let Some(literal) = parts.next() {
             done.push_str(&secret_reference::escape(literal));
             match parts.next() {

@@ -31,7 +31,8 @@ impl At {
     }
 
     pub fn message(&self, text: &str) -> Message {
-        let (file, text) = (self.file.to_string(), text.replace(MARK, ""));
+        let file = self.file.to_string();
+        let text = text.replace(MARK, "");
         Message { file, lines: vec![self.line], column: self.column, text }
     }
 }
@@ -173,7 +174,8 @@ impl Builder {
     fn take(&mut self, event: Event<'_>, at: &At) -> Result<(), String> {
         let open = |value, anchor, tag: Option<&Tag>| {
             let name = tag.map(ToString::to_string).filter(|name| !name.starts_with("tag:yaml.org,"));
-            let (is_reset, replaces) = (name.as_deref() == Some("!reset"), name.is_some());
+            let is_reset = name.as_deref() == Some("!reset");
+            let replaces = name.is_some();
             match name.filter(|name| !is_reset && name != "!override") {
                 Some(name) => Err(format!("unknown tag {name}; put the value in quotes")),
                 None => {

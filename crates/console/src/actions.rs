@@ -240,7 +240,8 @@ pub(crate) mod tests {
                 "holdfast nodes drain '../../x?y'",
             ),
         ] {
-            let (action, form) = (action(key), form(fields));
+            let action = action(key);
+            let form = form(fields);
             assert_eq!(action.path(&form, "main"), path);
             assert_eq!(action.request_body(&form), body, "{key}");
             assert_eq!(action.command_line(&form), command);

@@ -108,7 +108,8 @@ pub(crate) fn tags(assets: &[Asset]) -> Result<Markup, Markup> {
 
 /// `GET /assets/{name}`
 pub(crate) async fn show(Path(name): Path<String>) -> Response {
-    let (url, all) = (format!("/assets/{name}"), [&COMMON[..], &LOGS, &PLOTS, &TERMINAL]);
+    let url = format!("/assets/{name}");
+    let all = [&COMMON[..], &LOGS, &PLOTS, &TERMINAL];
     let named = all.into_iter().flatten().filter(|asset| name.ends_with(asset.name));
     let Some((asset, loaded)) = named.filter_map(|it| Some((it, it.load()?))).find(|(_, it)| it.url == url)
     else {

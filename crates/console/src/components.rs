@@ -415,7 +415,8 @@ mod tests {
 
     #[test]
     fn timestamp_shows_age() {
-        let (at, now) = (Timestamp::from_ms(951_782_400_000), Timestamp::from_ms(951_782_465_000));
+        let at = Timestamp::from_ms(951_782_400_000);
+        let now = Timestamp::from_ms(951_782_465_000);
         let text = exact_time(at, now).into_string();
         assert!(text.contains("2000-02-29 00:00:00 UTC") && text.contains("65 s ago"), "{text}");
         assert!(time(now, at).into_string().contains("in 65 s"));

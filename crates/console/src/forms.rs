@@ -303,7 +303,8 @@ impl Forms {
     }
 
     fn input(&self, form: &str, field: &Field, entered: Option<&FormData>) -> Markup {
-        let (name, id) = (field.name, format!("{form}-{}", field.name));
+        let name = field.name;
+        let id = format!("{form}-{}", field.name);
         // What the user left as it was shows the present value: sending the form again reverts no change of others.
         let is_untouched =
             |form: &&FormData| form.has(name) && form.get(&shown(name)) == digest(form.exact(name));
@@ -350,8 +351,8 @@ pub(crate) fn row_link(page: &PageContext, row: &str, open: &str, label: &str) -
 /// The link to a login that leads back to the form of an action. A form that has input stays open in its tab, where
 /// the script gives it the new session.
 fn log_in_again(page: &PageContext, action: &Action) -> Markup {
-    let (to, why) =
-        (format!("{}#{}-summary", page.url.with(OPEN, action.key), action.key), "Log in again to continue.");
+    let to = format!("{}#{}-summary", page.url.with(OPEN, action.key), action.key);
+    let why = "Log in again to continue.";
     html! {
         p {
             a id={ (action.key) "-login" } href={ "/login?" (query(&[("to", &to), ("why", &why)])) }

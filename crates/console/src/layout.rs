@@ -186,7 +186,8 @@ impl PageContext {
     fn body(&self, refresh: Refresh, content: &Markup) -> Markup {
         let freshness = self.freshness();
         let every = (refresh == Refresh::OnEventsAndTimer).then_some(REFRESH_AT_REST_S);
-        let (after, status) = (freshness.event.unwrap_or_default(), every.map_or("", |_| "&status=true"));
+        let after = freshness.event.unwrap_or_default();
+        let status = every.map_or("", |_| "&status=true");
         let live = (refresh != Refresh::Never).then(|| format!("/live?after={after}{status}"));
         let url = self.answer.is_some().then_some(&self.url);
         html! {

@@ -176,7 +176,8 @@ impl PageContext {
         path_params: &[&str],
         filter: &str,
     ) -> ApiResult<Vec<T>> {
-        let (mut rows, mut cursor) = (Vec::new(), String::new());
+        let mut rows = Vec::new();
+        let mut cursor = String::new();
         for _ in 0..PAGES_MAX {
             let params = format!("{filter}&{}", query(&[("cursor", &cursor)]));
             let page = self.get(operation, path_params, params.trim_matches('&')).await?;
@@ -229,8 +230,8 @@ impl PageContext {
     /// # Errors
     /// A notice to show instead of what needs them, if a library is missing.
     pub(crate) fn include(&self, assets: &[Asset]) -> Result<(), Markup> {
-        let (tags, mut included) =
-            (assets::tags(assets)?, self.included.lock().unwrap_or_else(PoisonError::into_inner));
+        let tags = assets::tags(assets)?;
+        let mut included = self.included.lock().unwrap_or_else(PoisonError::into_inner);
         if !included.0.contains(&tags.0) {
             included.0.push_str(&tags.0);
         }

@@ -39,7 +39,8 @@ pub(crate) async fn submit(page: PageContext, Path(key): Path<String>, request: 
         Ok(fields) => FormData(fields),
         Err(problem) => return incomplete(&page, action, *problem),
     };
-    let (headers, connection) = (&parts.headers, &parts.extensions);
+    let headers = &parts.headers;
+    let connection = &parts.extensions;
     let browser = Browser { http: &page.console.http, headers, connection };
     if let Err(problem) = browser.check_origin() {
         let outcome = FormOutcome::refused(&problem, None);

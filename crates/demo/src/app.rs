@@ -142,7 +142,8 @@ async fn serve(app: Arc<App>, stop: watch::Sender<Option<Instant>>) -> io::Resul
 
 /// The TLS acceptor, if the image contains a certificate.
 fn acceptor() -> io::Result<Option<TlsAcceptor>> {
-    let (certificate, key) = ("/etc/demo/cert.pem", "/etc/demo/key.pem");
+    let certificate = "/etc/demo/cert.pem";
+    let key = "/etc/demo/key.pem";
     if !fs::exists(certificate)? {
         return Ok(None);
     }
@@ -356,7 +357,8 @@ fn config_page(host: &str) -> String {
     let greeting = fs::read_to_string("/run/config/demo/values/greeting").ok();
     let secrets = fs::read_to_string("/run/secrets/platform.env").unwrap_or_default();
     let key = secrets.lines().find_map(|line| line.strip_prefix("API_KEY='")?.strip_suffix('\''));
-    let (greeting, key) = (greeting.as_deref().unwrap_or("none"), key.map(holdfast_testkit::fingerprint));
+    let greeting = greeting.as_deref().unwrap_or("none");
+    let key = key.map(holdfast_testkit::fingerprint);
     format!("host={host} greeting={greeting} secret={}\n", key.as_deref().unwrap_or("none"))
 }
 

@@ -102,7 +102,8 @@ impl Scenario {
     }
 
     fn manifest(&self, version: &str) -> String {
-        let (database, outside) = (dependencies::DATABASE, self.site.hosts.client().address());
+        let database = dependencies::DATABASE;
+        let outside = self.site.hosts.client().address();
         let variables =
             format!("env = {{ DEMO_DATABASE = \"{database}\", DEMO_OUTSIDE = \"{outside}:8080\" }}\n");
         self.site.manifest(version, &variables)
@@ -207,7 +208,8 @@ impl Scenario {
 
     fn cut_power(&mut self) -> Outcome {
         heading("power cut of all three; h2 and h1 boot first, h0 with the server last");
-        let (all, first) = (self.site.ready_on(&[0, 1, 2])?, self.site.ready_on(&[1, 2])?);
+        let all = self.site.ready_on(&[0, 1, 2])?;
+        let first = self.site.ready_on(&[1, 2])?;
         self.site.hosts.kill_all()?;
         let start = Instant::now();
         [2, 1].into_iter().try_for_each(|index| self.site.hosts.start(index))?;

@@ -99,7 +99,8 @@ fn run_on_hosts() -> Outcome<Vec<String>> {
 }
 
 fn run_stack(hosts: usize) -> Outcome<Vec<String>> {
-    let (start, mut summary) = (Instant::now(), Summary::default());
+    let start = Instant::now();
+    let mut summary = Summary::default();
     let (binary, dir) = paths()?;
     clear(&dir)?;
     let result = stack::run(&binary, &dir, hosts, &mut summary);

@@ -31,7 +31,8 @@ struct Stack<'a> {
 /// Runs all phases on so many hosts.
 pub fn run(binary: &Path, dir: &Path, count: usize, summary: &mut Summary) -> Outcome {
     heading("making the images of the shop, PostgreSQL and Redis, and starting the hosts");
-    let (mut hosts, authority) = (Hosts::new(binary, dir, count)?, Authority::new()?);
+    let mut hosts = Hosts::new(binary, dir, count)?;
+    let authority = Authority::new()?;
     build_images(hosts.dir())?;
     // Python keeps a small machine busy for a while.
     hosts.add_flags(0, &["--node-lease", "1m"]);
@@ -89,7 +90,8 @@ impl Stack<'_> {
         heading("one apply: four processes from three images, generated passwords, and the first migration");
         self.deploy("1", "prod")?;
         self.show(&["ps"])?;
-        let (stores, target) = (self.instances(&["db", "redis"])?, self.target(HOSTS[0])?);
+        let stores = self.instances(&["db", "redis"])?;
+        let target = self.target(HOSTS[0])?;
         let targets = [("https", target)];
         let load =
             self.hosts.client().inside(|| Load::light(&targets, "/order", Duration::from_millis(250)))?;
@@ -157,7 +159,8 @@ fn expect(holds: bool, otherwise: &str) -> Outcome {
 
 /// Builds what the example's Dockerfile does, from the packages of this machine, and two later releases.
 fn build_images(dir: &Path) -> Outcome {
-    let (layout, failed) = (dir.join("image"), |error| Failure::new("make the images", error));
+    let layout = dir.join("image");
+    let failed = |error| Failure::new("make the images", error);
     let command = ["gunicorn", "--bind", "0.0.0.0:8000", "django.core.wsgi:get_wsgi_application()"];
     let command = command.map(|word| format!("--config.cmd={word}"));
     let config = [
@@ -177,7 +180,8 @@ fn build_images(dir: &Path) -> Outcome {
         ("3.py", "/app/shop/migrations/0003_broken.py"),
     ];
     for (below, (source, path)) in layers.into_iter().enumerate() {
-        let (image, tag) = (format!("image:{below}"), (below + 1).to_string());
+        let image = format!("image:{below}");
+        let tag = (below + 1).to_string();
         let mut umoci = Command::new("umoci");
         umoci.current_dir(dir).args(["insert", "--image", &image, "--tag", &tag, source, path]);
         expect(umoci.status().map_err(failed)?.success(), "umoci cannot add a layer")?;

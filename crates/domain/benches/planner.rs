@@ -37,8 +37,10 @@ fn name(text: impl AsRef<str>) -> Name {
 
 impl Cluster {
     fn write(&mut self, event: Event) {
-        let (id, sequence) = (self.state.head.next(), self.state.next_sequence(event.subject()));
-        let (actor, epoch) = (Actor::System, Epoch::new(1));
+        let id = self.state.head.next();
+        let sequence = self.state.next_sequence(event.subject());
+        let actor = Actor::System;
+        let epoch = Epoch::new(1);
         self.state.apply(&Envelope {
             id,
             epoch,
@@ -54,7 +56,8 @@ impl Cluster {
     fn submit(&mut self, command: &Command) {
         self.rng_state =
             self.rng_state.wrapping_mul(0x2360_ED05_1FC6_5DA4_4385_DF64_9FCC_F645).wrapping_add(1);
-        let (actor, random) = (Actor::System, self.rng_state >> 13);
+        let actor = Actor::System;
+        let random = self.rng_state >> 13;
         let context = Context { now: NOW, actor, judged: None, request: None, cause: None, random };
         let decision = decide(&self.state, command, &context).expect("the command is accepted");
         decision.events.into_iter().for_each(|event| self.write(event));
@@ -62,7 +65,8 @@ impl Cluster {
 
     /// Adds a host in one of three zones. Every second host has an SSD, and every hundredth an edge.
     fn join(&mut self, nth: u32) {
-        let (node, join) = (NodeId::from_u128(u128::from(nth) + 1), TokenId::from_u128(1));
+        let node = NodeId::from_u128(u128::from(nth) + 1);
+        let join = TokenId::from_u128(1);
         let is_edge = nth.is_multiple_of(100);
         let roles = [NodeRole::Agent].into_iter().chain(is_edge.then_some(NodeRole::Edge)).collect();
         let capacity = Capacity { memory: ByteSize::from_mib(16 << 10), cpu: MilliCpu::new(16_000) };
@@ -124,9 +128,11 @@ impl Cluster {
     /// Plans in rounds until everything is placed. Returns the time of planning, and of deciding and
     /// applying.
     fn fill(&mut self) -> (Duration, Duration) {
-        let (mut planning, mut applying) = (Duration::ZERO, Duration::ZERO);
+        let mut planning = Duration::ZERO;
+        let mut applying = Duration::ZERO;
         while self.state.instances.len() < INSTANCES as usize {
-            let (start, mut round) = (Instant::now(), Round::default());
+            let start = Instant::now();
+            let mut round = Round::default();
             let envs = self.state.envs.keys();
             let steps: Vec<_> =
                 envs.flat_map(|env| round.rollout(&self.state, *env, &self.observed, NOW)).collect();

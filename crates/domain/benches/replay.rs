@@ -40,7 +40,9 @@ impl Writer {
         self.now = self.now.plus(DurationMs::from_ms(20));
         let id = self.state.head.next();
         let sequence = self.state.next_sequence(event.subject());
-        let (at, actor, epoch) = (self.now, Actor::System, Epoch::new(1));
+        let at = self.now;
+        let actor = Actor::System;
+        let epoch = Epoch::new(1);
         let envelope = Envelope { id, epoch, at, actor, request: None, cause: Some(id), sequence, event };
         self.state.apply(&envelope);
         self.log.push(codec::encode(&envelope));
@@ -183,7 +185,8 @@ fn generate() -> Vec<Vec<u8>> {
     }
     let mut apps = Vec::new();
     for nth in 0..APPS {
-        let (app, env) = (AppId::from_u128(u128::from(nth) + 1), EnvId::from_u128(u128::from(nth) + 1));
+        let app = AppId::from_u128(u128::from(nth) + 1);
+        let env = EnvId::from_u128(u128::from(nth) + 1);
         let app_name = name(format!("app-{nth}"));
         writer.write(Event::AppCreated { app, org, name: app_name.clone() });
         writer.write(Event::EnvironmentCreated { env, app, name: name("prod") });
@@ -233,7 +236,8 @@ fn main() {
         std::hint::black_box(&state);
     });
     let all = median(|| {
-        let (mut state, mut views) = (State::default(), Views::new());
+        let mut state = State::default();
+        let mut views = Views::new();
         each(&log, |envelope| {
             state.apply(&envelope);
             views.apply(&envelope);
@@ -243,7 +247,8 @@ fn main() {
             std::hint::black_box(views.fingerprint(name));
         }
     });
-    let (ratio, rate) = (all / decode, EVENTS as f64 / all);
+    let ratio = all / decode;
+    let rate = EVENTS as f64 / all;
     println!("events {EVENTS}, {bytes} bytes");
     println!("decode            {decode:.3} s  {:.0} events/s", EVENTS as f64 / decode);
     println!("decode and state  {state_only:.3} s  {:.0} events/s", EVENTS as f64 / state_only);

@@ -194,7 +194,8 @@ impl Backups {
                 self.made = Some(BackupMade { id: id.clone(), place: place.clone(), event: *event, at });
             }
             BackupNote::Drilled { id, event, fingerprint } => {
-                let (id, fingerprint) = (id.clone(), fingerprint.clone());
+                let id = id.clone();
+                let fingerprint = fingerprint.clone();
                 self.drilled = Some(BackupDrilled { id, event: *event, fingerprint, at });
             }
             BackupNote::Recovered { .. } => {}

@@ -352,7 +352,8 @@ pub fn needs_cleanup(state: &State, now: Timestamp) -> bool {
 }
 
 fn cleanup_events(state: &State, now: Timestamp) -> Vec<CertificateEvent> {
-    let (stored, mut events) = (&state.certificates, Vec::new());
+    let stored = &state.certificates;
+    let mut events = Vec::new();
     let aged = stored.all().filter(|(_, found)| found.age != Age::of(found.facts(), now));
     let aged: BTreeMap<_, _> =
         aged.map(|((org, _), found)| ((*org, &found.facts().fingerprint), found.facts())).collect();

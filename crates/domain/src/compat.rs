@@ -192,7 +192,8 @@ pub(crate) fn release_event(
     if draft.manifest != draft.declared {
         state.require(Feature::ImageDefaults)?;
     }
-    let (manifest, image) = (Box::new(draft.declared.clone()), draft.images.main().clone());
+    let manifest = Box::new(draft.declared.clone());
+    let image = draft.images.main().clone();
     Ok(if state.supports(Feature::ImageDefaults) {
         Event::ReleasePinned { release, env, number, manifest, images: draft.images.clone(), content }
     } else if state.supports(Feature::JsonManifests) {

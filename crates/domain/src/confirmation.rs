@@ -69,7 +69,8 @@ impl Content {
         let mut what = String::new();
         for name in names.filter(|name| shown.0.get(*name) != self.0.get(*name)) {
             let between = if what.is_empty() { "" } else { "; " };
-            let (was, is) = (word(shown, name), word(self, name));
+            let was = word(shown, name);
+            let is = word(self, name);
             write!(what, "{between}{name} was {was} and is {is}").expect("writing to a string cannot fail");
         }
         if what.is_empty() { Ok(()) } else { Err(Rejection::Moved { what }) }

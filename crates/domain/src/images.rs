@@ -180,7 +180,8 @@ pub(crate) fn decide(
     | ImageCommand::Remove(repository, _)) = command;
     let org =
         *state.org_names.get(&repository.org).ok_or_else(|| missing(format!("org {}", repository.org)))?;
-    let (app, known) = (repository.app.clone(), state.images.get(repository).cloned().unwrap_or_default());
+    let app = repository.app.clone();
+    let known = state.images.get(repository).cloned().unwrap_or_default();
     let event = match command {
         ImageCommand::Push(_, push) => {
             if !known.images.contains_key(&push.digest) {
@@ -264,7 +265,8 @@ pub(crate) fn check_deploy(before: &State, events: &[Event], context: &Context) 
         };
         let foreign = known.tags.get(name).filter(|tag| !tag.scopes.iter().any(|its| its.contains(scope)));
         if let Some(tag) = foreign.filter(|_| !earlier().flat_map(pinned_of).any(|it| it == pinned)) {
-            let (tag, scopes) = (name.to_owned(), tag.scopes_text());
+            let scopes = tag.scopes_text();
+            let tag = name.to_owned();
             return Err(ImageRefusal::TagOutOfScope { tag, scopes, reference }.into());
         }
     }
@@ -384,7 +386,8 @@ impl State {
     pub(crate) fn apply_image(&mut self, envelope: &Envelope, event: &ImageEvent) {
         let Some(repository) = event.repository(self) else { return };
         let mut known = self.images.remove(&repository).unwrap_or_default();
-        let (by, at) = (envelope.actor, envelope.at);
+        let by = envelope.actor;
+        let at = envelope.at;
         let org = match event.clone() {
             ImageEvent::Pushed { org, push: Push { digest, size, children, tag }, .. } => {
                 known

@@ -83,7 +83,8 @@ pub(crate) fn decide(
         let releases = [found.serving.or(found.latest), found.rolling].map(|deploy| state.release_of(deploy));
         let mut volumes = releases.into_iter().flatten().flat_map(|release| &release.manifest.volumes);
         if let Some(shared) = volumes.find(|volume| volume.is_shared()) {
-            let (env, volume) = (state.env_label(id), shared.name.clone());
+            let env = state.env_label(id);
+            let volume = shared.name.clone();
             return Err(MicrovmRefusal::SharedVolume { env, volume }.into());
         }
     }

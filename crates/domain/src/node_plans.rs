@@ -115,7 +115,8 @@ fn specification(
     volumes: Vec<Mount>,
 ) -> InstanceSpec {
     let EnvNames { org, app, env } = names;
-    let (process, secret_names) = (process.for_node(), release.secrets_of(&instance.process));
+    let process = process.for_node();
+    let secret_names = release.secrets_of(&instance.process);
     let has_details = release.defaults.has(Behaviour::ReleaseDetails);
     let has_no_probe = process.probe().is_none() && process.ports.is_empty();
     InstanceSpec {
@@ -164,7 +165,8 @@ fn specification(
 /// [`specification`] is equal. Numbers of instances, placement, order, aliases, policies of deploys and other processes
 /// do not matter.
 pub(crate) fn has_same_spec(old: ReleaseSpec<'_>, new: ReleaseSpec<'_>, name: &Name) -> bool {
-    let (one, other) = (old.manifest, new.manifest);
+    let one = old.manifest;
+    let other = new.manifest;
     let [Some(was), Some(is)] = [one, other].map(|manifest| manifest.processes.get(name)) else {
         return false;
     };
@@ -251,7 +253,8 @@ fn declared<'a>(release: &'a Release, process: &Name, route: &Route) -> Option<&
 /// that does not lead this route to this process is taken to listen as the route says now, unless
 /// it has TLS on that port where the route needs plain HTTP, or the reverse.
 fn backend_protocol(release: &Release, process: &Name, route: &Route) -> Option<BackendProtocol> {
-    let (manifest, own) = (&release.manifest, declared(release, process, route));
+    let manifest = &release.manifest;
+    let own = declared(release, process, route);
     let is_opposite = |other: &manifest::Route| {
         let modes = [other.mode, Some(route.matches.mode())];
         other.leads_to(process)
@@ -278,7 +281,8 @@ pub(crate) fn routed_ports(
     modes: &[RouteMode],
 ) -> BTreeMap<InstanceId, BTreeSet<u16>> {
     let ports = |instance: &Instance| -> Option<BTreeSet<u16>> {
-        let (release, name) = (state.releases.get(&instance.release)?, &instance.process);
+        let release = state.releases.get(&instance.release)?;
+        let name = &instance.process;
         let process = release.manifest.processes.get(name).filter(|_| !instance.is_run)?;
         let own = release
             .manifest
@@ -388,6 +392,7 @@ pub fn edge_plan(state: &State, identity: &str) -> EdgePlan {
     }
     let Held { cluster, epoch, generation, .. } = name(state, identity, state.edge_generation);
     let served = state.served().map(|(_, host, found)| (host.clone(), found.facts().fingerprint.clone()));
-    let (certificates, challenges) = (served.collect(), state.certificates.offered());
+    let certificates = served.collect();
+    let challenges = state.certificates.offered();
     EdgePlan { cluster, epoch, generation, adoption: state.adoption(), routes, certificates, challenges }
 }

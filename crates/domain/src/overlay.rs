@@ -91,7 +91,8 @@ pub(crate) fn decide(state: &State, command: &OverlayCommand) -> Result<Decision
                 let why = "is the key of another node; delete overlay/key in the data directory";
                 return Err(Rejection::Invalid { what: format!("the WireGuard key of node {name}"), why });
             }
-            let (ip, port) = (announcement.endpoint.ip(), announcement.endpoint.port());
+            let ip = announcement.endpoint.ip();
+            let port = announcement.endpoint.port();
             // Events do not store a scope.
             let has_scope = announcement.endpoint != SocketAddr::new(ip, port);
             // Every peer would send its encrypted packets into its own tunnel again, without end.

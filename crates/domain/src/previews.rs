@@ -235,7 +235,8 @@ pub struct Countdown {
 impl Countdown {
     /// The previews whose time is over, or is due to be written to the log. `now` is the cluster's time.
     pub fn steps(&mut self, state: &State, now: Timestamp, steady: Timestamp) -> Vec<Step> {
-        let (before, mut steps) = (std::mem::take(&mut self.seen), Vec::new());
+        let before = std::mem::take(&mut self.seen);
+        let mut steps = Vec::new();
         for (env, preview) in state.previews.iter().filter(|(env, _)| !state.is_deleted(**env)) {
             let seen = before.get(&preview.event).copied().unwrap_or(steady);
             self.seen.insert(preview.event, seen);

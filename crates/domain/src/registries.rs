@@ -68,7 +68,9 @@ pub(crate) fn decide(state: &State, command: &RegistryCommand) -> Result<Decisio
             at_most("logins of an org at registries", others + 1, REGISTRY_LOGINS)?;
             let longest = registry.len().max(username.len());
             at_most("bytes of a registry name or username", longest, REGISTRY_NAME_BYTES)?;
-            let (org, registry, username) = (*org, registry.clone(), username.clone());
+            let org = *org;
+            let registry = registry.clone();
+            let username = username.clone();
             let summary = format!("logged in at {registry} as {username}");
             (RegistryEvent::LoggedIn { org, registry, username, sealed: sealed.clone() }, summary)
         }
@@ -120,7 +122,8 @@ impl State {
         }
         match event {
             RegistryEvent::LoggedIn { org, registry, username, sealed } => {
-                let (username, sealed) = (username.clone(), sealed.clone());
+                let username = username.clone();
+                let sealed = sealed.clone();
                 let login = RegistryLogin { username, sealed, by: envelope.actor, at: envelope.at };
                 self.logins.0.insert((*org, registry.clone()), login);
             }

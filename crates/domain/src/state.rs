@@ -198,7 +198,8 @@ impl State {
     /// Whether anything differs from an earlier state that reconcilers look after: environments, nodes, members,
     /// webhooks, and what is scheduled or goes out in stages; or their time was set back. Most of what is written on some days is values.
     pub fn is_reshaped_from(&self, before: &Self) -> bool {
-        let (config, old) = (&self.config, &before.config);
+        let config = &self.config;
+        let old = &before.config;
         !(self.envs.ptr_eq(&before.envs)
             && self.edge_generation == before.edge_generation
             && self.nodes.ptr_eq(&before.nodes)

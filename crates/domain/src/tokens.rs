@@ -200,7 +200,8 @@ impl State {
                 return;
             }
         };
-        let (created, sequence) = (envelope.at, envelope.sequence);
+        let created = envelope.at;
+        let sequence = envelope.sequence;
         let own_org = org.filter(|_| !matches!(holder, Some(Holder::Person(_))));
         let roles = own_org.map(|org| self.default_roles(org, role)).unwrap_or_default();
         let granted = Granted::new(roles, envelope.id);

@@ -389,7 +389,8 @@ impl Webhooks {
                 (found.suspended, found.in_a_row) = (None, 0);
             }
             WebhookEvent::Deleted { webhook, .. } => {
-                let (name, is_channel) = ((found.org, found.name.clone()), found.channel.is_some());
+                let name = (found.org, found.name.clone());
+                let is_channel = found.channel.is_some();
                 self.names_of(is_channel).remove(&name);
                 self.all.remove(webhook);
             }
@@ -531,7 +532,10 @@ fn create(
     }
     let webhook = WebhookId::from_parts(context.now, context.random_bits(0));
     let by = author_of(state, context.actor);
-    let (name, url, kinds, below) = (name.clone(), url.clone(), kinds.to_vec(), below.cloned());
+    let name = name.clone();
+    let url = url.clone();
+    let kinds = kinds.to_vec();
+    let below = below.cloned();
     let summary = format!("created webhook {name}");
     Ok(one_event(WebhookEvent::Created { webhook, org, by, name, url, kinds, below }, summary))
 }
@@ -575,9 +579,12 @@ fn create_channel(
         return Err(Rejection::Invalid { what: "the channel's event list".to_owned(), why });
     }
     let webhook = WebhookId::from_parts(context.now, context.random_bits(0));
-    let (by, name, url) = (author_of(state, context.actor), name.clone(), url.clone());
+    let by = author_of(state, context.actor);
+    let name = name.clone();
+    let url = url.clone();
     let summary = format!("created channel {name}");
-    let (alerts, channel) = (alerts.to_vec(), channel.clone());
+    let alerts = alerts.to_vec();
+    let channel = channel.clone();
     Ok(one_event(WebhookEvent::ChannelCreated { webhook, org, by, name, url, alerts, channel }, summary))
 }
 

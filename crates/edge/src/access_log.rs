@@ -65,7 +65,8 @@ impl AccessLog {
         let batch = batches.entry(network).or_default();
         let before = batch.text.len();
         access_log::push(&mut batch.text, instance, line);
-        let (held, length) = (batch.bytes.entry(instance).or_default(), (batch.text.len() - before) as u64);
+        let held = batch.bytes.entry(instance).or_default();
+        let length = (batch.text.len() - before) as u64;
         if *held + length <= share(*held, (limits::ACCESS_LOG_BATCH_BYTES - before) as u64) {
             *held += length;
             batch.lines += 1;
@@ -161,7 +162,8 @@ mod tests {
     #[tokio::test]
     async fn lines_are_buffered_for_agent_and_stored_or_counted() {
         let address = Ipv6Addr::from_bits(u128::from(std::process::id()) << 64 | 2);
-        let (log, line) = (AccessLog::new(), "x".repeat(1000));
+        let log = AccessLog::new();
+        let line = "x".repeat(1000);
         (0..3000).for_each(|_| log.write(ID, (address, 80).into(), &line));
         let overflow = log.dropped();
         assert!((1100..1300).contains(&overflow), "{overflow}");

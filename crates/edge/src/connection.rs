@@ -292,8 +292,10 @@ async fn pass_through(
         }
         first_bytes = if first_bytes.is_empty() { hello.bytes } else { [first_bytes, hello.bytes].concat() };
     }
-    let (wait, speakers) = (shared.config.half_closed_wait, &backend.route.first_speakers);
-    let (mut front, mut back) = (End(client, usage), End(backend.stream, usage));
+    let wait = shared.config.half_closed_wait;
+    let speakers = &backend.route.first_speakers;
+    let mut front = End(client, usage);
+    let mut back = End(backend.stream, usage);
     let ended_by = tokio::select! {
         biased;
         side = relay(&mut front.0, &mut back.0, first_bytes, wait, usage, |side| speakers.note(side)) => Some(side),
@@ -361,7 +363,8 @@ async fn read_hello(client: &mut TcpStream, reader: &mut client_hello::Reader) -
 async fn connect_any(shared: &Shared, route: &Route, has_hello: bool) -> Result<Connected, Outcome> {
     let deadline = Instant::now() + Duration::from(EDGE_CONNECT_TOTAL);
     for backend in Candidates::new(shared, route) {
-        let (proxy_protocol, counters) = (backend.proxy_protocol, &route.counters);
+        let proxy_protocol = backend.proxy_protocol;
+        let counters = &route.counters;
         let sends = has_hello || proxy_protocol != ProxyProtocol::Off || counters.first_speakers.is_client();
         if let Some(stream) = load_balancer::to(shared, deadline, route, &backend.target, sends).await {
             let open = OpenConnection::new(Arc::clone(&backend.target.counters));

@@ -74,7 +74,8 @@ pub async fn pass_through(
 
 fn host_and_port(url: &str) -> Option<(String, u16)> {
     let address = url.parse::<ServerAddress>().ok()?;
-    let (authority, port) = (address.url.split('/').nth(2)?, address.port()?);
+    let authority = address.url.split('/').nth(2)?;
+    let port = address.port()?;
     let host = authority.strip_suffix(format!(":{port}").as_str()).unwrap_or(authority);
     Some((host.trim_start_matches('[').trim_end_matches(']').to_owned(), port))
 }

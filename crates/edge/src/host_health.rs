@@ -209,7 +209,8 @@ pub async fn watch(shared: Arc<Shared>) {
 /// Where a prefix is. A line of `routes` begins with a destination and its length, in hexadecimal, and ends with an
 /// interface. Only this host's own addresses and instances have routes of their own.
 fn locality_of(prefix: u64, routes: &str) -> Option<Locality> {
-    let (prefix, mut locality) = (format!("{prefix:016x}"), None);
+    let prefix = format!("{prefix:016x}");
+    let mut locality = None;
     for line in routes.lines().filter(|line| line.starts_with(&prefix)) {
         let mut fields = line.split_ascii_whitespace();
         match (fields.nth(1), fields.next_back()) {
@@ -225,7 +226,9 @@ fn locality_of(prefix: u64, routes: &str) -> Option<Locality> {
 
 /// Probes a host for as long as a plan or a connection refers to it.
 async fn probe(shared: Arc<Shared>, host: Weak<Host>) {
-    let (mut open, mut missed, mut next) = (FuturesUnordered::new(), 0_usize, Instant::now());
+    let mut open = FuturesUnordered::new();
+    let mut missed = 0_usize;
+    let mut next = Instant::now();
     loop {
         let answer = tokio::select! {
             biased;
@@ -295,7 +298,8 @@ mod tests {
 
     #[tokio::test]
     async fn only_old_streams_survive_brief_host_outage() {
-        let (host, grace) = (Arc::new(Host::new(1)), Duration::from(HOST_EJECT_GRACE_PERIOD));
+        let host = Arc::new(Host::new(1));
+        let grace = Duration::from(HOST_EJECT_GRACE_PERIOD);
         let is_lost = |opened| timeout(Duration::from_millis(20), host.lost(opened)).map(|lost| lost.is_ok());
         host.eject();
         let far = Instant::now() + 1000 * grace;

@@ -136,7 +136,8 @@ pub async fn accept(shared: Arc<Shared>, listener: TcpListener, source: Source, 
 /// speaks first wakes the edge once, not twice.
 fn defer_accept(listener: &Socket) {
     let seconds: libc::c_int = 1;
-    let (value, size) = ((&raw const seconds).cast(), size_of_val(&seconds) as libc::socklen_t);
+    let value = (&raw const seconds).cast();
+    let size = size_of_val(&seconds) as libc::socklen_t;
     // SAFETY: `value` points to `size` bytes. If the call fails, connections are accepted at once.
     unsafe { libc::setsockopt(listener.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_DEFER_ACCEPT, value, size) };
 }

@@ -114,7 +114,8 @@ pub async fn serve(shared: Arc<Shared>, address: SocketAddr, stop: CancellationT
 
 /// All metrics of the edge.
 pub fn render(shared: &Shared) -> String {
-    let (mut page, meter) = (Page::new("holdfast_edge", None), &shared.meter);
+    let mut page = Page::new("holdfast_edge", None);
+    let meter = &shared.meter;
     let read = |counter: &AtomicU64| counter.load(Relaxed);
     let accepted = [
         ("tls", read(&meter.accepted_tls)),
@@ -131,7 +132,8 @@ pub fn render(shared: &Shared) -> String {
     page.gauge("http_buffered_bytes", "Disk space that buffered bodies take.", shared.bodies.used());
     page.head("crowded_by", "gauge", "The client and environment that lose connections if the edge is full.");
     if let Some((address, env)) = shared.slots.crowded_by() {
-        let (address, env) = (address.to_string(), env.map(|env| env.to_string()).unwrap_or_default());
+        let address = address.to_string();
+        let env = env.map(|env| env.to_string()).unwrap_or_default();
         page.line("crowded_by", &[("address", address.as_str()), ("env", env.as_str())], 1);
     }
     page.gauge("plan_generation", "Generation of the active plan.", table.generation);

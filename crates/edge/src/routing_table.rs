@@ -268,8 +268,10 @@ impl Table {
                 version: backend.version,
             };
             let own = own.into_iter().map(of_route).collect();
-            let (matches, counters) = (route.matches.clone(), backends.route(*id));
-            let (env, options) = (route.env, route.http);
+            let matches = route.matches.clone();
+            let counters = backends.route(*id);
+            let env = route.env;
+            let options = route.http;
             let requests = backends.requests(*id, options.max_connections);
             table.insert(Arc::new(Route {
                 id: *id,

@@ -30,7 +30,8 @@ impl Signal {
 
     /// Waits until it is raised. The future must stay in one task.
     pub async fn raised(&self) {
-        let (mut cancelled, mut is_registered) = (pin!(self.token.cancelled()), false);
+        let mut cancelled = pin!(self.token.cancelled());
+        let mut is_registered = false;
         poll_fn(|context| {
             if !std::mem::replace(&mut is_registered, true) {
                 let _same_as_the_flag = cancelled.as_mut().poll(context);

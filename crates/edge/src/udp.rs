@@ -91,8 +91,8 @@ pub async fn listen_on(shared: Arc<Shared>, number: u16, stop: CancellationToken
     shared.meter.ports_waiting.fetch_sub(1, Relaxed);
     let Some(socket) = socket else { return };
     let _open = shared.ports.opened(Transport::Udp, number);
-    let (port, mut sessions) =
-        (Arc::new(Port { shared: Arc::clone(&shared), number, socket }), Sessions::default());
+    let port = Arc::new(Port { shared: Arc::clone(&shared), number, socket });
+    let mut sessions = Sessions::default();
     let mut buffer = vec![0; DATAGRAM_BYTES];
     loop {
         tokio::select! {
@@ -155,7 +155,8 @@ impl Session {
         let target = Arc::clone(&candidates.next()?.target);
         let permit = shared.udp_sessions.admit(flow.address().into(), Some(route.env), || false)?;
         let socket = connect(target.address).ok()?;
-        let (is_answered, used_ms) = (AtomicBool::new(false), AtomicU64::new(0));
+        let is_answered = AtomicBool::new(false);
+        let used_ms = AtomicU64::new(0);
         Some(Arc::new(Self { flow, route: route.id, target, socket, permit, is_answered, used_ms }))
     }
 
@@ -186,7 +187,8 @@ impl Session {
         if table.by_id(self.route).is_some_and(|route| route.rules.admits(self.flow.address())) {
             self.used_ms.store(port.shared.active.now_ms(), Relaxed);
             self.is_answered.store(true, Relaxed);
-            let (to, parts) = (SockAddr::from(self.flow.client), [IoSlice::new(&buffer[..length])]);
+            let to = SockAddr::from(self.flow.client);
+            let parts = [IoSlice::new(&buffer[..length])];
             let message = MsgHdr::new().with_addr(&to).with_buffers(&parts).with_control(&self.flow.local);
             let _may_be_lost = SockRef::from(&port.socket).sendmsg(&message, 0);
         }
@@ -229,7 +231,8 @@ fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
     socket.set_only_v6(false)?;
     socket.set_recv_buffer_size(PORT_BUFFER_BYTES)?;
     let on: libc::c_int = 1;
-    let (value, size) = ((&raw const on).cast(), size_of_val(&on) as libc::socklen_t);
+    let value = (&raw const on).cast();
+    let size = size_of_val(&on) as libc::socklen_t;
     // SAFETY: `value` points to `size` bytes.
     if unsafe {
         libc::setsockopt(socket.as_raw_fd(), libc::IPPROTO_IPV6, libc::IPV6_RECVPKTINFO, value, size)
@@ -263,6 +266,7 @@ fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(Flow, usize)> {
     let length = usize::try_from(length).map_err(|_| io::Error::last_os_error())?;
     // The route to the client chooses the interface of answers.
     local[INTERFACE_AT..].fill(0);
-    let (ip, port) = (Ipv6Addr::from(from.sin6_addr.s6_addr), u16::from_be(from.sin6_port));
+    let ip = Ipv6Addr::from(from.sin6_addr.s6_addr);
+    let port = u16::from_be(from.sin6_port);
     Ok((Flow { client: SocketAddrV6::new(ip, port, 0, from.sin6_scope_id), local }, length))
 }

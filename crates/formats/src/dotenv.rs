@@ -133,7 +133,9 @@ fn is_typed(text: &str) -> bool {
 /// A line is invalid, or a name is duplicate. Errors do not quote the text, because it may be a secret.
 pub fn read(text: &str) -> Result<Vec<Variable>, Fault> {
     let mut found: BTreeMap<String, Variable> = BTreeMap::new();
-    let (mut rest, mut line, mut is_for_shell) = (text, 1, false);
+    let mut rest = text;
+    let mut line = 1;
+    let mut is_for_shell = false;
     while !rest.is_empty() {
         let fault = |what: &str| Fault { position: Some((line, 1)), what: what.to_owned() };
         let (first, mut after) = rest.split_once('\n').unwrap_or((rest, ""));
@@ -141,7 +143,8 @@ pub fn read(text: &str) -> Result<Vec<Variable>, Fault> {
             let start = rest.trim_start();
             let start = start.strip_prefix("export ").unwrap_or(start);
             let (name, value) = start.split_once('=').unwrap_or((start, ""));
-            let (name, unquoted) = (name.trim(), value.split('\n').next().unwrap_or_default());
+            let name = name.trim();
+            let unquoted = value.split('\n').next().unwrap_or_default();
             let value = value.trim_start_matches([' ', '\t']);
             if !first.contains('=') {
                 return Err(fault("missing ="));
@@ -176,7 +179,8 @@ pub fn left_out(text: &str) -> impl Iterator<Item = &str> {
 /// Parses a quoted value like a shell; gives it and the text after its line. In double quotes `\n` is a line end, as for all
 /// parsers except a shell.
 fn word(text: &str) -> Result<(String, &str), &'static str> {
-    let (mut value, mut quote) = (String::new(), None);
+    let mut value = String::new();
+    let mut quote = None;
     let mut letters = text.char_indices();
     let mut end = text.len();
     while let Some((at, letter)) = letters.next() {

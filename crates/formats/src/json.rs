@@ -23,7 +23,9 @@ pub(crate) fn read(text: &str) -> Result<Read, Fault> {
 }
 
 fn respelled(text: &str) -> Vec<Respelled> {
-    let (mut found, mut key, mut done) = (Vec::new(), "", 0);
+    let mut found = Vec::new();
+    let mut key = "";
+    let mut done = 0;
     for span in json_numbers(text.as_bytes()) {
         // The name is after the previous number.
         if let Some((before, _)) = text[done..span.start].rsplit_once("\":") {

@@ -17,7 +17,8 @@ pub fn levels(fields: Fields) -> Result<Fields, Unwritable> {
     }
     let mut root = Fields::new();
     for (key, value) in fields {
-        let (mut parent, mut names) = (&mut root, key.split('/').peekable());
+        let mut parent = &mut root;
+        let mut names = key.split('/').peekable();
         while let Some(name) = names.next() {
             if names.peek().is_none() {
                 parent.insert(name.to_owned(), value);

@@ -85,7 +85,8 @@ impl Builder {
             }
             Event::MappingStart { anchor_id, tag, .. } => {
                 check(tag.as_deref())?;
-                let (fields, merged) = (Fields::new(), Vec::new());
+                let fields = Fields::new();
+                let merged = Vec::new();
                 self.begin(anchor_id, Inner::Mapping { fields, key: None, merged })?;
             }
             Event::SequenceEnd { .. } | Event::MappingEnd { .. } => {

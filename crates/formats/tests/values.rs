@@ -75,7 +75,8 @@ fn output(command: &mut Command) -> Vec<u8> {
 #[test]
 fn fm_cfg11_third_party_parsers_agree_on_output() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let (scripts, modules) = (root.join("tests/readers"), root.join("../../target/tools/readers"));
+    let scripts = root.join("tests/readers");
+    let modules = root.join("../../target/tools/readers");
     let dir = tempfile::tempdir().expect("a directory");
     let dir = dir.path();
     let variables = dotenv::variables(&values()).expect("variables");

@@ -438,7 +438,9 @@ mod tests {
             .collect::<Vec<u8>>();
         send(&mut stream, &Reply::Exited(3)).expect("written");
         stream.extend(b"rest");
-        let (mut from, mut out, mut err) = (&stream[..], Vec::new(), Vec::new());
+        let mut from = &stream[..];
+        let mut out = Vec::new();
+        let mut err = Vec::new();
         assert!(matches!(relay(&mut from, &mut out, &mut err), Ok(Reply::Exited(3))));
         assert_eq!((&out[..], &err[..], from), (&b"ac"[..], &b"b"[..], &b"rest"[..]));
     }
@@ -474,7 +476,8 @@ mod tests {
         fn output_is_never_longer_than_its_stream(frames: Vec<(u8, u8, Vec<u8>)>) {
             let frame = |(kind, length, bytes): (u8, u8, Vec<u8>)| [vec![kind % 4, length % 64, 0, 0, 0], bytes].concat();
             let stream: Vec<u8> = frames.into_iter().flat_map(frame).collect();
-            let (mut out, mut err) = (Vec::new(), Vec::new());
+            let mut out = Vec::new();
+            let mut err = Vec::new();
             let _any = relay(&mut &stream[..], &mut out, &mut err);
             prop_assert!(out.len() + err.len() <= stream.len());
         }

@@ -159,7 +159,8 @@ fn update(change: impl FnOnce(&mut Status)) -> impl Sized {
     let mut state = lock(&STATE);
     let status = state.get_or_insert_default();
     change(status);
-    let (new, path) = (Path::new(DIR).join("status.new"), Path::new(DIR).join(STATUS));
+    let new = Path::new(DIR).join("status.new");
+    let path = Path::new(DIR).join(STATUS);
     let bytes = serde_json::to_vec(status).expect("it is plain data");
     let _the_next_one_may_fit = fs::write(&new, bytes).and_then(|()| fs::rename(new, path));
     state
@@ -184,8 +185,10 @@ fn end(how: Result<Exit, Failure>) -> ! {
 
 /// Reads the console until QEMU has ended, and says why it has. A kernel that panics reboots, which ends QEMU.
 fn watch_qemu(mut qemu: std::process::Child, console: io::PipeReader) -> Failure {
-    let (mut console, mut line) = (BufReader::new(console), Vec::new());
-    let (mut last, mut panic) = (String::new(), None);
+    let mut console = BufReader::new(console);
+    let mut line = Vec::new();
+    let mut last = String::new();
+    let mut panic = None;
     while console.by_ref().take(LINE_BYTES).read_until(b'\n', &mut line).is_ok_and(|length| length > 0) {
         let text = String::from_utf8_lossy(&line).trim().to_owned();
         match text.split_once("Kernel panic - not syncing: ") {
@@ -235,10 +238,12 @@ fn attend(
     if Path::new(CONFIG).exists() {
         context("its configuration", follow_config())?;
     }
-    let (has_input, has_terminal) = (command.has_input, command.terminal.is_some());
+    let has_input = command.has_input;
+    let has_terminal = command.terminal.is_some();
     let stream = open(&Request::Start(app, command))?;
     let unbuffered = |stream: &dyn AsFd| stream.as_fd().try_clone_to_owned().map(File::from);
-    let (mut stdout, mut stderr) = (unbuffered(&io::stdout())?, unbuffered(&io::stderr())?);
+    let mut stdout = unbuffered(&io::stdout())?;
+    let mut stderr = unbuffered(&io::stderr())?;
     let mut from = BufReader::new(stream.try_clone()?);
     match protocol::relay(&mut from, &mut stdout, &mut stderr)? {
         Reply::Failed(failure) => return Err(failure),

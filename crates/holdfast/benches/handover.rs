@@ -39,7 +39,8 @@ fn gap(port: u16, redeploy: impl FnOnce() + Send) -> f64 {
     wait_for("PostgreSQL", TIMEOUT, || logs_in(port)).expect("it runs");
     let is_done = AtomicBool::new(false);
     thread::scope(|scope| {
-        let (mut last, mut longest) = (Instant::now(), Duration::ZERO);
+        let mut last = Instant::now();
+        let mut longest = Duration::ZERO;
         scope.spawn(|| {
             redeploy();
             is_done.store(true, SeqCst);
@@ -72,7 +73,8 @@ fn median(mut figures: Vec<f64>) -> f64 {
 
 /// The downtimes of Holdfast and of Podman, measured alternately.
 fn measure(dir: &Path) -> (Vec<f64>, Vec<f64>) {
-    let (layout, data) = (dir.join("images"), dir.join("data"));
+    let layout = dir.join("images");
+    let data = dir.join("data");
     DATABASE.build(&layout).expect("an image");
     let mut platform = Platform::new(&holdfast_testkit::program(), dir).expect("a platform");
     platform.start().expect("it starts");
@@ -84,8 +86,8 @@ fn measure(dir: &Path) -> (Vec<f64>, Vec<f64>) {
     fs::create_dir(&data).and_then(|()| chown(&data, OWNER, OWNER)).expect("a directory");
     let image = podman(dir, &["pull", "--quiet", &format!("oci:images:{}", DATABASE.name())]);
     let start = |release: usize| {
-        let (name, volume) =
-            (format!("--name=r{release}"), format!("{}:{}", data.display(), DATABASE.path()));
+        let name = format!("--name=r{release}");
+        let volume = format!("{}:{}", data.display(), DATABASE.path());
         // Higher limits are rejected on machines where root's hard limits are low.
         let limits = ["--ulimit", "nofile=10000:10000", "--ulimit", "nproc=10000:10000"];
         let run = ["run", "--detach", "--network", "host", &name, "--volume", &volume];
@@ -114,7 +116,8 @@ fn main() {
     }
     let dir = tempfile::Builder::new().prefix("holdfast-gap-").tempdir().expect("a directory");
     let (ours, peers) = measure(dir.path());
-    let (ours, peers) = (median(ours), median(peers));
+    let ours = median(ours);
+    let peers = median(peers);
     let report = serde_json::json!({
         "what": "without connections in a redeploy of PostgreSQL with a volume, in milliseconds, beside podman stop and run",
         "gap_ms": ours,

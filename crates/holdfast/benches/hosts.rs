@@ -69,7 +69,9 @@ fn quantile(values: impl Iterator<Item = f64>, share: f64) -> f64 {
 
 /// Uses a new cluster for each kill, because repeated losses in one environment trigger a backoff.
 fn loss() -> Outcome<Value> {
-    let (mut seconds, mut failures, mut requests) = (Vec::new(), Vec::new(), 0);
+    let mut seconds = Vec::new();
+    let mut failures = Vec::new();
+    let mut requests = 0;
     for round in 0..KILLS {
         let (killed, took, tally) = with_site(|site| lose_host(site, RENEWAL * round / KILLS))?;
         eprintln!("kill {}: {took:.1?}, failed: {:?}", round + 1, tally.reasons);
@@ -173,9 +175,11 @@ struct Bare(Net);
 
 impl Bare {
     fn start(dir: &Path) -> Outcome<Self> {
-        let (bare, dir) = (Self(Net::new(2)?), dir.display());
+        let bare = Self(Net::new(2)?);
+        let dir = dir.display();
         for (own, other) in [(1, 2), (2, 1)] {
-            let (name, peer) = (Self::interface(own), bare.host(other).address());
+            let name = Self::interface(own);
+            let peer = bare.host(other).address();
             bare.host(own).shell(&format!(
                 "cd {dir}; umask 077; for at in 1 2; do [ -e key$at ] || wg genkey >key$at; done
                 nft flush ruleset
@@ -203,7 +207,8 @@ impl Bare {
         let namespace = |number| {
             self.host(number).shell("ip netns identify").map(|name| format!("/run/netns/{}", name.trim()))
         };
-        let (ipv4, ipv6) = ("192.0.2.2".to_owned(), "2001:db8::2".to_owned());
+        let ipv4 = "192.0.2.2".to_owned();
+        let ipv6 = "2001:db8::2".to_owned();
         Ok(Link { client: namespace(1)?, server: namespace(2)?, ipv4, ipv6 })
     }
 }

@@ -54,7 +54,8 @@ fn images(dir: &Path, registry: &Registry, port: u16) -> u64 {
     let page = dir.join("index.html");
     for release in 1..=RELEASES {
         fs::write(&page, text(release)).expect("a page");
-        let (from, tag) = (format!("{}:base", layout.display()), format!("r{release}"));
+        let from = format!("{}:base", layout.display());
+        let tag = format!("r{release}");
         run(
             "umoci",
             &["insert", "--image", &from, "--tag", &tag, &page.display().to_string(), "/srv/index.html"],
@@ -71,7 +72,9 @@ fn images(dir: &Path, registry: &Registry, port: u16) -> u64 {
 
 /// The disk usage of a directory, counting hard links once.
 fn disk(dir: &Path) -> u64 {
-    let (mut todo, mut seen, mut size) = (vec![dir.to_owned()], std::collections::BTreeSet::new(), 0);
+    let mut todo = vec![dir.to_owned()];
+    let mut seen = std::collections::BTreeSet::new();
+    let mut size = 0;
     while let Some(dir) = todo.pop() {
         // Skip files that are deleted during the walk.
         for path in fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()) {
@@ -88,7 +91,8 @@ fn disk(dir: &Path) -> u64 {
 }
 
 fn wait_for(port: u16, release: usize, begun: Instant) -> f64 {
-    let (address, wanted) = (format!("127.0.0.1:{port}"), text(release));
+    let address = format!("127.0.0.1:{port}");
+    let wanted = text(release);
     while begun.elapsed() < TIMEOUT {
         let answer = get_plain(&address, "/", Duration::from_secs(1));
         if answer.is_ok_and(|answer| answer.body == wanted.as_bytes()) {
@@ -103,7 +107,8 @@ fn holdfast(dir: &Path, registry: &str, port: u16) -> Figures {
     let binary = &holdfast_testkit::program();
     let mut platform = Platform::new(binary, dir).expect("a platform");
     platform.start().expect("it starts");
-    let (images, route) = (platform.data(Role::Agent).join("images"), platform.tcp_port());
+    let images = platform.data(Role::Agent).join("images");
+    let route = platform.tcp_port();
     let deploy = |release: usize| {
         let manifest = format!(
             "schema = 1\napp = \"shop\"\nimage.ref = \"{registry}/shop:r{release}\"\ndeploy.stable = \"1s\"\n\
@@ -111,7 +116,8 @@ fn holdfast(dir: &Path, registry: &str, port: u16) -> Figures {
              health = {{ type = \"http\", port = \"http\", path = \"/\" }}\n\
              [[routes]]\nmode = \"tcp\"\nlisten = {route}\nprocess = \"web\"\nport = \"http\"\n"
         );
-        let (before, begun) = (disk(&images), Instant::now());
+        let before = disk(&images);
+        let begun = Instant::now();
         std::thread::scope(|scope| {
             let applied =
                 scope.spawn(|| platform.apply(&manifest).expect("runs").executed().expect("applied"));
@@ -126,8 +132,10 @@ fn holdfast(dir: &Path, registry: &str, port: u16) -> Figures {
 }
 
 fn podman(dir: &Path, registry: &str, port: u16) -> Figures {
-    let (root, state) = (dir.join("storage"), dir.join("state"));
-    let (root_text, state_text) = (root.display().to_string(), state.display().to_string());
+    let root = dir.join("storage");
+    let state = dir.join("state");
+    let root_text = root.display().to_string();
+    let state_text = state.display().to_string();
     let podman = |arguments: &[&str]| {
         let mut all = vec!["--root", &root_text, "--runroot", &state_text, "--storage-driver", "overlay"];
         all.extend(["--cgroup-manager", "cgroupfs"]);
@@ -136,7 +144,8 @@ fn podman(dir: &Path, registry: &str, port: u16) -> Figures {
     };
     let mut before = 0;
     let mut deploy = |release: usize| {
-        let (image, name) = (format!("{registry}/shop:r{release}"), format!("holdfast-bench-{release}"));
+        let image = format!("{registry}/shop:r{release}");
+        let name = format!("holdfast-bench-{release}");
         let begun = Instant::now();
         podman(&["pull", "--quiet", "--tls-verify=false", &image]);
         // Higher limits are rejected on machines where root's hard limits are low.

@@ -101,7 +101,8 @@ fn prepare_bare(platform: &Platform) {
     };
     shell(MAKE_INITRD);
     for index in 0..GUESTS {
-        let (tap, host) = (format!("bare{index}"), 4 * index + 1);
+        let tap = format!("bare{index}");
+        let host = 4 * index + 1;
         shell(&format!(
             "ip tuntap add {tap} mode tap; ip address add 192.0.2.{host}/30 dev {tap}; ip link set {tap} up"
         ));
@@ -145,7 +146,8 @@ fn starts(platform: &Platform) -> Value {
         (own, Stamp::of(bare.pid()).expect("it runs").cpu_time().as_secs_f64())
     };
     let (own, bare) = (0..STARTS).map(turn).unzip();
-    let (own, bare) = (median(own), median(bare));
+    let own = median(own);
+    let bare = median(bare);
     json!({ "cpu seconds": own, "bare cpu seconds": bare, "ratio": rounded(own / bare) })
 }
 

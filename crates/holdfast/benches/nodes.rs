@@ -81,7 +81,8 @@ impl Simulated {
     }
 
     async fn agent(mut self) {
-        let (held, mut started) = (watch::Sender::new(Held::default()), BTreeSet::new());
+        let held = watch::Sender::new(Held::default());
+        let mut started = BTreeSet::new();
         tokio::spawn(self.clone().renew(NodeRole::Agent, held.subscribe()));
         self.all_joined.wait_for(|all| *all).await.expect("they join");
         let mut messages = Box::pin(self.client.agent_stream(Held::default()).await.expect("a stream"));
@@ -230,9 +231,11 @@ impl Cluster {
         let take =
             || counters.map(|of| self.nodes.iter().map(|node| of(node).swap(0, Relaxed)).collect::<Vec<_>>());
         take();
-        let (began, before) = (Instant::now(), self.server.cpu_time());
+        let began = Instant::now();
+        let before = self.server.cpu_time();
         work();
-        let (took, cpu) = (began.elapsed(), self.server.cpu_time() - before);
+        let took = began.elapsed();
+        let cpu = self.server.cpu_time() - before;
         let [agents, edges, overlays, renewals] = take();
         let reached = |counts: &[usize]| counts.iter().filter(|count| **count > 0).count();
         json!({

@@ -21,7 +21,8 @@ fn start() -> (f64, f64) {
     command.arg("--data-dir").arg(dir.path().join("data"));
     let begun = Instant::now();
     let mut up = Process::start(dir.path(), "up", &mut command).expect("up starts");
-    let (address, second) = (at(api), Duration::from_secs(1));
+    let address = at(api);
+    let second = Duration::from_secs(1);
     let ready = || {
         let answer = get_plain(&address, "/health/ready", second).ok()?;
         (answer.status == 200).then(|| begun.elapsed())

@@ -153,7 +153,8 @@ fn milliseconds(text: &str) -> f64 {
 
 fn start_holdfast(program: &str, dir: &Path) -> (Process, Served) {
     let [port] = free_ports().expect("ports");
-    let (address, context) = (format!("127.0.0.1:{port}"), dir.join("context.toml"));
+    let address = format!("127.0.0.1:{port}");
+    let context = dir.join("context.toml");
     let mut command = holdfast_testkit::clean_command(program);
     command.env("HOLDFAST_CONFIG", &context).current_dir(dir);
     command.args(["server", "--listen", &address]).arg("--data-dir").arg(dir.join("holdfast"));
@@ -259,7 +260,8 @@ async fn fill(owner: &Client) -> Vec<String> {
     let mut tokens = Vec::new();
     for nth in 0..TOKENS {
         let name = format!("bench-{nth}").parse().expect("a name");
-        let (role, expires_in) = (TokenRole::Developer, DurationMs::from_secs(3600));
+        let role = TokenRole::Developer;
+        let expires_in = DurationMs::from_secs(3600);
         let request = TokenRequest { name, role, on: Vec::new(), org: None, expires_in, scopes: None };
         let receipt = owner.write(routes::TOKEN_CREATE, &[], id(), &request).await.expect("a token");
         tokens.push(receipt.result.secret.expect("a secret"));
@@ -269,14 +271,16 @@ async fn fill(owner: &Client) -> Vec<String> {
 
 fn start_etcd(dir: &Path) -> (Process, Served) {
     let [port, peers] = free_ports().expect("ports");
-    let (address, peer) = (format!("http://127.0.0.1:{port}"), format!("http://127.0.0.1:{peers}"));
+    let address = format!("http://127.0.0.1:{port}");
+    let peer = format!("http://127.0.0.1:{peers}");
     let mut command = Command::new("etcd");
     command.args(["--name", "bench", "--log-level", "error"]).arg("--data-dir").arg(dir.join("etcd"));
     command.args(["--listen-client-urls", &address, "--advertise-client-urls", &address]);
     command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
     command.args(["--initial-cluster", &format!("bench={peer}")]);
     let mut etcd = Process::start(dir, "etcd", &mut command).expect("etcd starts; make setup installs it");
-    let (host, second) = (address.trim_start_matches("http://").to_owned(), Duration::from_secs(1));
+    let host = address.trim_start_matches("http://").to_owned();
+    let second = Duration::from_secs(1);
     let ready = || get_plain(&host, "/health", second).ok().filter(|answer| answer.status == 200);
     etcd.wait_until("etcd to be ready", TIMEOUT, ready).expect("it becomes ready");
     (etcd, Served { url: address, on: None })

@@ -81,14 +81,16 @@ fn value(number: usize) -> String {
 
 impl Side {
     fn holdfast(path: &str) -> Self {
-        let (dir, [api, peer]) = (dir(), free_ports().expect("ports"));
+        let dir = dir();
+        let [api, peer] = free_ports().expect("ports");
         let program = |arguments: &[&str]| {
             let mut command = holdfast_testkit::clean_command(path);
             command.env("HOLDFAST_CONFIG", dir.path().join("context.toml")).current_dir(dir.path());
             command.args(arguments).args(["--data-dir", "data"]);
             command
         };
-        let (peer, url) = (local(peer).to_string(), format!("http://{}", local(api)));
+        let peer = local(peer).to_string();
+        let url = format!("http://{}", local(api));
         let init = ["cluster", "init", "--name", "one", "--peer", &peer, "--api", &url];
         let made = program(&init).output().expect("it runs");
         let output = String::from_utf8_lossy(&made.stdout).into_owned();
@@ -104,8 +106,10 @@ impl Side {
     }
 
     fn etcd(protocol: Protocol) -> Self {
-        let (dir, [client, peer]) = (dir(), free_ports().expect("ports"));
-        let (client_url, peer_url) = (format!("http://{}", local(client)), format!("http://{}", local(peer)));
+        let dir = dir();
+        let [client, peer] = free_ports().expect("ports");
+        let client_url = format!("http://{}", local(client));
+        let peer_url = format!("http://{}", local(peer));
         let mut command = Command::new("etcd");
         command.args(["--name", "one", "--log-level", "error", "--data-dir"]).arg(dir.path().join("data"));
         command.args(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url]);
@@ -210,7 +214,8 @@ fn grpc_watch() -> Vec<u8> {
     let request = [vec![0x0a, u8::try_from(create.len()).expect("short")], create].concat();
     let length = u32::try_from(request.len()).expect("short").to_be_bytes();
     let message = [&[0], &length[..], &request].concat();
-    let (settings, head) = (frame(4, 0, 0, &[]), frame(1, 4, 1, &head.concat()));
+    let settings = frame(4, 0, 0, &[]);
+    let head = frame(1, 4, 1, &head.concat());
     [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &settings[..], &head, &frame(0, 0, 1, &message)].concat()
 }
 
@@ -265,7 +270,9 @@ impl Figures {
 }
 
 fn measure(runtime: &Runtime, side: Side, watchers: usize) -> Figures {
-    let (side, ready, seen) = (Arc::new(side), Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
+    let side = Arc::new(side);
+    let ready = Arc::new(AtomicUsize::new(0));
+    let seen = Arc::new(AtomicUsize::new(0));
     let before = side.memory();
     let mut all: Vec<JoinHandle<Vec<Instant>>> = Vec::with_capacity(watchers);
     while all.len() < watchers {
@@ -321,7 +328,8 @@ fn main() {
     if !std::env::args().any(|argument| argument == "--bench") {
         return;
     }
-    let (max, files) = (SIZES[SIZES.len() - 1], SIZES[SIZES.len() - 1] + RESERVED_FDS);
+    let max = SIZES[SIZES.len() - 1];
+    let files = SIZES[SIZES.len() - 1] + RESERVED_FDS;
     let allowed = holdfast_rt::open_files(files);
     assert!(
         allowed >= files,

@@ -91,7 +91,8 @@ fn density(program: &Path, dir: &Path, image: &str, instances: usize) -> [f64; 2
     let began = Instant::now();
     std::thread::scope(|scope| {
         for app in 0..APPS {
-            let (platform, text) = (&platform, manifest(&format!("app{app}"), image, instances / APPS));
+            let platform = &platform;
+            let text = manifest(&format!("app{app}"), image, instances / APPS);
             scope.spawn(move || {
                 platform.run_with_input(&["apply", "-f", "-", "--yes", "--timeout", "20m"], &text)
             });
@@ -136,7 +137,9 @@ fn requests(platform: &Platform, dir: &Path, authority: &Authority) -> Value {
     let ratio = |_| {
         let cpu = || [holdfast_cpu_seconds(), cpu_seconds(&["haproxy"])];
         let load = |port| Load::h2load(&["--h1"], &format!("https://{SITE}:{port}/"));
-        let (before, done, after) = (cpu(), loads::in_turns(ports.into_iter().map(load)), cpu());
+        let before = cpu();
+        let done = loads::in_turns(ports.into_iter().map(load));
+        let after = cpu();
         let [own, peer] = [0, 1].map(|nth| (after[nth] - before[nth]) / done[nth].0);
         own / peer
     };
@@ -189,7 +192,8 @@ fn commands(platform: &Platform, dir: &Path) -> Value {
         };
         let own = || drop(platform.run(&[verb, "--app", "site", "web", "--", "true"]));
         let (own, peer) = (0..COMMANDS).map(|_| (timed(&own), timed(&|| drop(podman(peer))))).unzip();
-        let (own, peer) = (median(own), median(peer));
+        let own = median(own);
+        let peer = median(peer);
         json!({ "ms": own, "podman ms": peer, "ratio": median(vec![own / peer]) })
     };
     let exec = compare("exec", &["exec", "site", "true"]);
@@ -206,8 +210,10 @@ fn main() {
     }
     holdfast_testkit::bench::isolate();
     let is_asked = |name: &str| arguments.iter().all(|part| part == "--bench" || name.contains(part));
-    let (folder, program) = (tempfile::tempdir().expect("a directory"), holdfast_testkit::program());
-    let (dir, mut report) = (folder.path(), Map::new());
+    let folder = tempfile::tempdir().expect("a directory");
+    let program = holdfast_testkit::program();
+    let dir = folder.path();
+    let mut report = Map::new();
     let files = [
         ("/nginx.conf", NGINX, 0o644),
         ("/var/lib/nginx/.keep", "", 0o644),
@@ -237,7 +243,8 @@ fn main() {
         }
     }
     if ["https requests", "service address", "commands"].into_iter().any(is_asked) {
-        let (mut platform, authority) = (host(&program, &dir.join("site")), Authority::new().expect("a CA"));
+        let mut platform = host(&program, &dir.join("site"));
+        let authority = Authority::new().expect("a CA");
         authority.write_leaf(&[SITE], dir).expect("a certificate");
         let [cert, key] = ["cert.pem", "key.pem"].map(|name| dir.join(name).display().to_string());
         platform.run(&["certs", "upload", "--cert", &cert, "--key", &key]);

@@ -37,7 +37,8 @@ fn main() {
 
 fn measure(mut cluster: Cluster) -> Value {
     let kills = std::env::var("HOLDFAST_KILLS").ok().and_then(|text| text.parse().ok()).unwrap_or(KILLS);
-    let (mut gaps, mut all) = (Vec::new(), Ledger::default());
+    let mut gaps = Vec::new();
+    let mut all = Ledger::default();
     while gaps.len() < kills {
         let leader = cluster.wait_leader(&ALL);
         let (gap, ledger) = kill(&mut cluster, leader);

@@ -113,7 +113,8 @@ fn is_sleeping() -> bool {
 /// Starts `port-forward` on a free port, and returns that.
 pub fn port_forward(mut holdfast: Command, process: &str, port: u16) -> (Child, u16) {
     holdfast.args(["port-forward", process, &format!("0:{port}")]).stdout(Stdio::piped());
-    let (mut child, mut line) = (holdfast.spawn().expect("it starts"), String::new());
+    let mut child = holdfast.spawn().expect("it starts");
+    let mut line = String::new();
     BufReader::new(child.stdout.take().expect("a pipe")).read_line(&mut line).expect("a line");
     let port = find_word(&line, "127.0.0.1:").rsplit(':').next().and_then(|port| port.parse().ok());
     (child, port.expect("a port"))
@@ -127,7 +128,8 @@ fn assert_round_trip(mut cat: Command, megabytes: u32) {
         (0..1_u32 << 20).map(|index| (index.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
     let block = |number: u32| [format!("stream-marker {number}\r\n").as_bytes(), &noise].concat();
     let mut child = cat.spawn().expect("it starts");
-    let (mut input, mut output) = (child.stdin.take().expect("a pipe"), child.stdout.take().expect("a pipe"));
+    let mut input = child.stdin.take().expect("a pipe");
+    let mut output = child.stdout.take().expect("a pipe");
     std::thread::scope(|scope| {
         scope.spawn(move || (0..megabytes).try_for_each(|number| input.write_all(&block(number))));
         for expected in (0..megabytes).map(block) {
@@ -257,7 +259,8 @@ fn assert_terminal_follows(fixture: &Fixture, verb: &str) {
 
 fn assert_ports_are_forwarded(fixture: &Fixture) {
     let exchange = |port: u16, request: &[u8]| {
-        let (mut stream, mut response) = (TcpStream::connect(("127.0.0.1", port))?, String::new());
+        let mut stream = TcpStream::connect(("127.0.0.1", port))?;
+        let mut response = String::new();
         stream.write_all(request).and_then(|()| stream.shutdown(Shutdown::Write))?;
         stream.read_to_string(&mut response).map(|_| response)
     };
@@ -398,11 +401,12 @@ fn exec_works_through_every_server() {
 
 /// Logs in to the console of a server, and opens a shell as its script does.
 fn assert_console_has_a_shell(cluster: &Cluster, server: usize) {
-    let (host, address, tls) =
-        (cluster.host(server), cluster.address(server), tls_config(&cluster.authority()));
+    let host = cluster.host(server);
+    let address = cluster.address(server);
+    let tls = tls_config(&cluster.authority());
     let post = |path: &str, cookie: &str, form: String| {
-        let (headers, form) =
-            ([("sec-fetch-site", "same-origin"), ("cookie", cookie)], serde_json::Value::from(form));
+        let headers = [("sec-fetch-site", "same-origin"), ("cookie", cookie)];
+        let form = serde_json::Value::from(form);
         call_over_tls(host, &tls, &Call::post(path, &headers, &form), REQUEST_TIMEOUT).expect("an answer")
     };
     let login = post("/login", "", format!("token={}&to=/apps/shop/prod/shell", cluster.token()));
@@ -419,7 +423,8 @@ fn assert_console_has_a_shell(cluster: &Cluster, server: usize) {
     let mut stream = rustls::StreamOwned::new(session, socket);
     let mut exchange = |sent: &[u8], expected: &str| {
         stream.write_all(sent).expect("sent");
-        let (mut read, mut byte) = (String::new(), [0_u8]);
+        let mut read = String::new();
+        let mut byte = [0_u8];
         while !read.ends_with(expected) {
             stream.read_exact(&mut byte).unwrap_or_else(|error| panic!("no {expected} in {read}: {error}"));
             read.push(byte[0].into());

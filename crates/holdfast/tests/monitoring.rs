@@ -116,7 +116,8 @@ fn expressions() -> Vec<(String, String)> {
 
 /// Runs promtool's tests against one rule. With the whole file, each test would evaluate all rules at every step.
 fn test_alert(alert: &str, interval: &str, tests: &str) {
-    let (all, start) = (read("ops/prometheus/holdfast.rules.yml"), format!("      - alert: {alert}\n"));
+    let all = read("ops/prometheus/holdfast.rules.yml");
+    let start = format!("      - alert: {alert}\n");
     let (_, rest) = all.split_once(&start).unwrap_or_else(|| panic!("no alert {alert}"));
     let rule: String = rest.split_inclusive('\n').take_while(|line| line.starts_with("        ")).collect();
     let dir = tempfile::tempdir().expect("a directory");
@@ -141,7 +142,8 @@ fn alerts_fire_only_when_expected() {
         let interval = values(&text, "evaluation_interval")[0];
         by_alert.iter().for_each(|(alert, tests)| test_alert(alert, interval, tests));
     }
-    let (rules, tests) = (read("ops/prometheus/holdfast.rules.yml"), tests_of_rules());
+    let rules = read("ops/prometheus/holdfast.rules.yml");
+    let tests = tests_of_rules();
     let tried: BTreeSet<&str> = values(&tests, "name").into_iter().collect();
     let alerts = values(&rules, "alert");
     assert!(alerts.len() >= 20, "{alerts:?}");
@@ -179,7 +181,9 @@ fn beside_another_cluster(alert: &str, tests: &str) -> String {
     let well = RuleTest::find(tests, &format!("{alert} is silent"));
     assert_eq!(ill.interval, well.interval, "{alert}: both tests have one interval");
     let test = |name: &str, series: [String; 2], alerts: &str| {
-        let (interval, when, series) = (ill.interval, ill.when, series.concat());
+        let interval = ill.interval;
+        let when = ill.when;
+        let series = series.concat();
         let given = format!("  - name: {alert}, {name}\n{interval}    input_series:\n{series}");
         format!("{given}    alert_rule_test:\n{when}        exp_alerts:\n{alerts}")
     };
@@ -187,7 +191,8 @@ fn beside_another_cluster(alert: &str, tests: &str) -> String {
         let series = [ill.series_of(label, "prod"), well.series_of(label, "staging")];
         test(&format!("one ill by {label}"), series, &ill.alerts_of(label, "prod"))
     };
-    let (label, both) = ("holdfast_cluster", ["prod", "staging"]);
+    let label = "holdfast_cluster";
+    let both = ["prod", "staging"];
     let alerts = both.map(|cluster| ill.alerts_of(label, cluster)).concat();
     [one("cluster"), one(label), test("both ill", both.map(|name| ill.series_of(label, name)), &alerts)]
         .concat()
@@ -259,7 +264,8 @@ fn metrics_pages(fixture: &UpFixture) -> Option<[String; 3]> {
 
 /// The type of each metric on a page. Asserts that `HELP` and `TYPE` precede every sample.
 fn kinds(page: &str) -> BTreeMap<String, String> {
-    let (mut kinds, mut helped) = (BTreeMap::new(), BTreeSet::new());
+    let mut kinds = BTreeMap::new();
+    let mut helped = BTreeSet::new();
     for line in page.lines() {
         if let Some((name, help)) = line.strip_prefix("# HELP ").and_then(|rest| rest.split_once(' ')) {
             assert!(!help.trim().is_empty() && helped.insert(name.to_owned()), "{line}");

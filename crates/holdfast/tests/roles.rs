@@ -65,7 +65,8 @@ impl Drop for Server {
 #[test]
 fn server_provides_token_and_keeps_data_dir_private() {
     let temp = temp_dir();
-    let (dir, [listen, other]) = (temp.path(), free_addresses());
+    let dir = temp.path();
+    let [listen, other] = free_addresses();
     let mut server = Server::start(dir, &listen);
 
     let context = dir.join("context.toml");
@@ -89,7 +90,8 @@ fn server_provides_token_and_keeps_data_dir_private() {
 
 #[test]
 fn server_survives_closed_output_pipe() {
-    let (dir, [listen]) = (temp_dir(), free_addresses());
+    let dir = temp_dir();
+    let [listen] = free_addresses();
     let mut command = command(dir.path(), &format!("server --data-dir data --listen {listen}"));
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the program runs");
     // As `holdfast server 2>&1 | head` does: its output is not read.
@@ -103,7 +105,8 @@ fn server_survives_closed_output_pipe() {
 
 #[test]
 fn corrupt_log_fails_startup_with_location() {
-    let (dir, [listen]) = (temp_dir(), free_addresses());
+    let dir = temp_dir();
+    let [listen] = free_addresses();
     drop(Server::start(dir.path(), &listen));
     flip_bit(&log_segments(&dir.path().join("data"))[0], 8);
     cli(dir.path(), &format!("server --data-dir data --listen {listen}")).fails(1, &[".seg", "damaged"]);
@@ -121,8 +124,11 @@ fn unjoined_machine_prints_join_hint() {
 fn user_logs_in_via_cli_and_loses_access_on_removal() {
     const PASSWORD: &str = "tables of green rain";
     const NEW_PASSWORD: &str = "seven rivers in winter";
-    let (owner_dir, ann_dir, [listen]) = (temp_dir(), temp_dir(), free_addresses());
-    let (owner, ann) = (owner_dir.path(), ann_dir.path());
+    let owner_dir = temp_dir();
+    let ann_dir = temp_dir();
+    let [listen] = free_addresses();
+    let owner = owner_dir.path();
+    let ann = ann_dir.path();
     let server = Server::start(owner, &listen);
     cli(owner, "wait ready --timeout 20s").success();
     cli_with_input(owner, "users create ann --role developer", PASSWORD).success();
@@ -166,7 +172,8 @@ fn user_logs_in_via_cli_and_loses_access_on_removal() {
 #[test]
 fn exposed_server_serves_tls_pinned_by_fingerprint() {
     let temp = temp_dir();
-    let (dir, [port]) = (temp.path(), free_ports().expect("a port"));
+    let dir = temp.path();
+    let [port] = free_ports().expect("a port");
     let server = Server::start(dir, &format!("0.0.0.0:{port}"));
     // The saved context has the fingerprint.
     cli(dir, "wait ready --timeout 20s").success();
@@ -175,7 +182,8 @@ fn exposed_server_serves_tls_pinned_by_fingerprint() {
     cli(dir, "cluster status --json").stdout_has(&[&format!("sha256={pin}")]);
 
     // Another fingerprint, none, and plain HTTP: nothing is sent, including the token.
-    let (url, wrong) = (format!("https://127.0.0.1:{port}"), "ab".repeat(32));
+    let url = format!("https://127.0.0.1:{port}");
+    let wrong = "ab".repeat(32);
     let pinned = format!("{url}#sha256={pin}");
     let with_token = |line: &str| run(command(dir, line).env("HOLDFAST_TOKEN", &server.token));
     let whoami = |url: &str| with_token(&format!("whoami --server {url}"));

@@ -105,7 +105,8 @@ fn migrations_succeed_fail_and_outlive_their_agent() {
     assert!(applied.combined().contains("task migrate"), "{applied:?}");
     platform.run(&["restart"]);
     assert_migrated_once(&platform, 1);
-    let (mut page, words) = (Page::read("task-failed"), [("TASK", "migrate"), ("APP", "shop")]);
+    let mut page = Page::read("task-failed");
+    let words = [("TASK", "migrate"), ("APP", "shop")];
     assert!(page.output("look", &platform, &words).contains("started"));
     page.run("again", &platform, &words);
     page.run("over", &platform, &words)[0].stdout_has(&["migrate", "succeeded", "Europe/Berlin"]);
@@ -113,7 +114,8 @@ fn migrations_succeed_fail_and_outlive_their_agent() {
     // It exits with 0 when it is told to stop.
     platform.cli(&["tasks", "start", "slow"]).unwrap().fails(1, &["timeout of 1s"]);
 
-    let (before, broken) = (web(&platform), manifest(2, "echo no such column; exit 3"));
+    let before = web(&platform);
+    let broken = manifest(2, "echo no such column; exit 3");
     for count in [1, 2] {
         platform
             .apply(&broken)

@@ -48,7 +48,8 @@ pub struct UpFixture {
 
 impl UpFixture {
     pub fn new(roles: Roles) -> Self {
-        let (dir, ports) = (temp_dir(), free_ports().expect("ports"));
+        let dir = temp_dir();
+        let ports = free_ports().expect("ports");
         let data = dir.path().join("data");
         Self { dir, data, binary: PROGRAM.into(), roles, listen_ip: "127.0.0.1", ports, up: None }
     }
@@ -213,7 +214,8 @@ fn children_of(parent: u32) -> Vec<(String, Stamp)> {
 #[test]
 fn fm_a2_up_restores_workloads_despite_corrupt_log() {
     let mut fixture = UpFixture::started(Roles::All);
-    let (authority, tcp) = (fixture.build_image(), fixture.ports[2]);
+    let authority = fixture.build_image();
+    let tcp = fixture.ports[2];
     fixture.apply(tcp, &[]).success();
     let targets =
         [Target::tls(fixture.ports[1], HOST, authority.der()).expect("a target"), Target::plain(tcp)];
@@ -229,7 +231,8 @@ fn fm_a2_up_restores_workloads_despite_corrupt_log() {
     assert!(Running::find(&fixture.data.join("agent")).is_empty());
     assert_eq!(answered(), None);
     flip_bit(&log_segments(&fixture.data)[0], 8);
-    let (before, log) = (fixture.log().len(), fixture.dir.path().join("logs/up.log"));
+    let before = fixture.log().len();
+    let log = fixture.dir.path().join("logs/up.log");
     fixture.start();
     fixture.until("an answer on every route, without a server", answered);
     fixture.until("the server's reason", || {
@@ -421,7 +424,8 @@ fn edge_never_binds_server_port_for_route() {
     fixture.stop();
 
     fixture.ports.swap(0, 2);
-    let (url, dir) = (fixture.url(), fixture.dir.path().to_owned());
+    let url = fixture.url();
+    let dir = fixture.dir.path().to_owned();
     let mut edge = fixture.command();
     let at = |port: u16| format!("127.0.0.1:{port}");
     edge.args(["edge", "--server", &url, "--tls-listen", &at(tls), "--tcp-address", "127.0.0.1"]);

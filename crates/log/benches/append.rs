@@ -42,7 +42,8 @@ fn raw(dir: &Path) -> f64 {
     file.allocate(64 << 20).expect("allocates");
     file.sync_data().expect("syncs");
     let bytes = [7; RECORD];
-    let (begun, mut count) = (Instant::now(), 0_u64);
+    let begun = Instant::now();
+    let mut count = 0_u64;
     while begun.elapsed() < RUN {
         file.write_at(count * RECORD as u64, &bytes).expect("writes");
         file.sync_data().expect("syncs");
@@ -55,7 +56,8 @@ fn raw(dir: &Path) -> f64 {
 
 /// Entries per second written directly to the WAL, `together` per sync.
 fn bare(dir: &Path, together: usize) -> f64 {
-    let (disk, node): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), NodeId::from_u128(1));
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    let node = NodeId::from_u128(1);
     Wal::create(&disk, dir, "bench", node).expect("creates");
     let mut wal = Wal::open(disk, dir, Options::default()).expect("opens").0;
     let event = bytes::Bytes::from(vec![7; EVENT]);
@@ -101,7 +103,9 @@ fn appends(dir: &Path, writers: usize, log: Arc<ClusterLog>) -> f64 {
     let count: u64 = runtime.block_on(async {
         let tasks: Vec<_> = (0..writers)
             .map(|_| {
-                let (log, next, event) = (Arc::clone(&log), Arc::clone(&next), event.clone());
+                let log = Arc::clone(&log);
+                let next = Arc::clone(&next);
+                let event = event.clone();
                 tokio::spawn(async move {
                     let mut count = 0;
                     while begun.elapsed() < RUN {
@@ -196,11 +200,13 @@ fn main() {
         rates[4].push(appends(dir.path(), 64, Arc::new(open_cluster(&log, None))));
     }
     let [raw, one, many, cluster_one, cluster_many] = rates.map(median);
-    let (single, group) = (one / raw, many / one);
+    let single = one / raw;
+    let group = many / one;
     println!("bare write and fdatasync of {RECORD} bytes  {raw:>10.0} /s");
     println!("log, one entry with each sync          {one:>10.0} /s   {single:.2} of the bare disk");
     println!("log, 64 entries with each sync         {many:>10.0} /s   {group:.1} times one");
-    let (through_one, through_many) = (cluster_one / one, cluster_many / many);
+    let through_one = cluster_one / one;
+    let through_many = cluster_many / many;
     println!(
         "cluster of one, 1 writer               {cluster_one:>10.0} /s   {through_one:.2} of the bare log"
     );

@@ -50,7 +50,8 @@ pub(crate) struct Known<'a> {
 impl Clocks {
     /// The clocks of a log without other members.
     pub fn of_one(own: Timestamp) -> Self {
-        let (members, off) = (BTreeMap::new(), BTreeSet::new());
+        let members = BTreeMap::new();
+        let off = BTreeSet::new();
         Self { own, time: Some(own), members, off, is_off: false, agree: true, is_mixed: false }
     }
 
@@ -115,7 +116,8 @@ mod tests {
         let reading =
             |(nth, ms): (usize, &i64)| (id(nth), Reading { reached: at(*ms), uncertainty: uncertainty(nth) });
         let all = clocks.iter().enumerate().map(reading).collect();
-        let (voters, before) = ((0..voters).map(id).collect(), before.iter().copied().map(id).collect());
+        let voters = (0..voters).map(id).collect();
+        let before = before.iter().copied().map(id).collect();
         Clocks::of(&Known { node: id(0), all, voters: &voters, before: &before, is_mixed: false })
     }
 

@@ -49,7 +49,8 @@ pub(crate) fn open_member(disk: &SimDisk, options: Options) -> Result<MemberLog,
 
 /// Opens a cluster of one, which is created if the disk has no log.
 pub(crate) fn open_alone(disk: &SimDisk) -> ClusterLog {
-    let (dir, options) = (Path::new(DIR), cluster::Options::default());
+    let dir = Path::new(DIR);
+    let options = cluster::Options::default();
     if !Wal::exists(disk, dir).expect("reads") {
         Wal::create(&share(disk), dir, "test", id(1)).expect("creates");
     }

@@ -151,7 +151,8 @@ fn promotion_is_denied_harmlessly_while_primary_is_alive() {
 fn fm_p6_promotion_without_quorum_is_denied_with_reason() {
     let cluster = TestCluster::on_real_disk(3, options(Failover::Operator));
     let old = cluster.replicate("before");
-    let (gone, chosen) = (old.node(), other_than(old.node()));
+    let gone = old.node();
+    let chosen = other_than(old.node());
     drop(old);
     cluster.stop(gone);
     cluster.network.cut(chosen);
@@ -193,10 +194,12 @@ fn fm_p3_old_primary_follows_after_failover_and_failback() {
 fn fm_p2_promotion_with_in_doubt_epoch_reports_unknown() {
     let cluster = TestCluster::on_real_disk(3, options(Failover::Operator));
     let old = cluster.replicate("before");
-    let (term, last) = (old.position().term, old.position().last.expect("it has entries").index);
+    let term = old.position().term;
+    let last = old.position().last.expect("it has entries").index;
     drop(old);
     cluster.stop(id(1));
-    let (chosen, third) = (cluster.member(id(2)), cluster.member(id(3)));
+    let chosen = cluster.member(id(2));
+    let third = cluster.member(id(3));
     cluster.network.mute(Some((third.node(), term)));
     let promoted = {
         let chosen = chosen.clone();
@@ -345,7 +348,8 @@ fn a_handover_that_fails_leaves_the_old_primary_writing() {
 fn stopping_leader_hands_over_with_automatic_failover() {
     let cluster = TestCluster::on_real_disk(3, options(Failover::Automatic));
     let old = cluster.replicate("before");
-    let (gone, term) = (old.node(), old.status().term);
+    let gone = old.node();
+    let term = old.status().term;
     drop(old);
     cluster.stop(gone);
     let led = (1..=3).map(id).filter(|node| *node != gone).any(|node| {
@@ -393,13 +397,16 @@ fn promotion_succeeds_after_failed_election() {
     for lost_elections in [1, 3] {
         let cluster = TestCluster::on_real_disk(3, options(Failover::Operator));
         let old = cluster.replicate("before");
-        let (leader, term) = (old.node(), old.status().term);
+        let leader = old.node();
+        let term = old.status().term;
         drop(old);
         let loser = other_than(leader);
         let next = (1..=3).map(id).find(|node| ![leader, loser].contains(node)).expect("a third member");
         cluster.stop(leader);
         cluster.stop(loser);
-        let (disk, path, fatal) = (cluster.disk(loser), cluster.path(loser), Box::new(|_: &_| ()));
+        let disk = cluster.disk(loser);
+        let path = cluster.path(loser);
+        let fatal = Box::new(|_: &_| ());
         let opened =
             wal::MemberLog::open(disk, &path, <_>::default(), Bytes::new(), 7, &ThreadSpawner, fatal);
         let (log, _) = opened.expect("opens");
@@ -423,7 +430,8 @@ fn promotion_succeeds_after_failed_election() {
 fn follower_fence_is_local_and_survives_restarts() {
     let cluster = TestCluster::on_real_disk(3, options(Failover::Automatic));
     let old = cluster.replicate("before");
-    let (leader, term) = (old.node(), old.status().term);
+    let leader = old.node();
+    let term = old.status().term;
     let node = other_than(leader);
     cluster.stop(node);
     let found = wal::fence(&cluster.disk(node), &cluster.path(node)).expect("fenced offline");
@@ -481,7 +489,8 @@ fn fm_cfg3_quorum_loss_is_recovered_as_new_cluster() {
     cluster.wait_for_replication(&leader);
     drop(leader);
     (1..=3).map(id).for_each(|node| cluster.stop(node));
-    let (disk, dir) = (cluster.disk(id(1)), cluster.path(id(1)));
+    let disk = cluster.disk(id(1));
+    let dir = cluster.path(id(1));
     let before = wal::position(&disk, &dir).expect("reads");
     assert_eq!((before.cluster.as_str(), before.tail.event.get()), (CLUSTER, 5));
     let anew = |name, node| recover(&disk, &dir, name, node, Member::default(), b"two machines burnt");
@@ -508,7 +517,8 @@ fn rejects_member_with_stale_data_dir() {
     let leader = cluster.leader();
     let node = other_than(leader.node());
     cluster.stop(node);
-    let (dir, copy) = (cluster.path(node), cluster.dir.path().join("copy"));
+    let dir = cluster.path(node);
+    let copy = cluster.dir.path().join("copy");
     let copied = std::process::Command::new("cp").arg("-r").args([&dir, &copy]).status();
     assert!(copied.expect("cp runs").success());
     cluster.start(node);
@@ -582,7 +592,8 @@ fn fm_cfg10_leader_with_hung_disk_learns_of_new_leader() {
 fn a_primary_sends_only_durable_entries_until_its_disk_hangs() {
     let cluster = TestCluster::on_sim_disks(3, options(Failover::Operator));
     let primary = cluster.replicate("before");
-    let (before, standby) = (primary.position().last, cluster.member(id(2)));
+    let before = primary.position().last;
+    let standby = cluster.member(id(2));
     let hangs = cluster.disks[&primary.node()].hang();
     let write = primary.append(EventId::new(1), event("under way"));
     wait_until("a standby to have the entry", || standby.position().last > before);

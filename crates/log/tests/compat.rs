@@ -82,7 +82,8 @@ fn version_1_log_is_readable_and_appendable() {
     copy(&kept(), dir.path());
     let report = wal::verify(&RealDisk, dir.path()).expect("verifies");
     assert!(report.is_good() && report.archived > 0 && report.segments > 1, "{report:?}");
-    let (mut epochs, mut blanks) = (0, 0);
+    let mut epochs = 0;
+    let mut blanks = 0;
     wal::scan(&RealDisk, dir.path(), EventId::ZERO, |header, _| match header.kind {
         Kind::Epoch => epochs += 1,
         Kind::Blank => blanks += 1,

@@ -86,7 +86,8 @@ impl Members<'_> {
     /// Only the leader gets the entry. It is committed if that member leads next, and truncated otherwise.
     fn append_while_cut(&self, batch: Batch, outcome: Outcome) -> Result<Appended, AppendError> {
         let cluster = &self.cluster;
-        let (old, next) = (cluster.leader(), self.other_member().node());
+        let old = cluster.leader();
+        let next = self.other_member().node();
         cluster.wait_for_replication(&old);
         cluster.network.cut(old.node());
         let before = old.position().last;
@@ -153,7 +154,8 @@ impl Subject for Members<'_> {
         if self.is_alone() {
             return self.restart_alone();
         }
-        let (old, next) = (self.cluster.leader(), self.other_member());
+        let old = self.cluster.leader();
+        let next = self.other_member();
         self.cluster.block_on(old.hand_over(next.node(), b"replaced", TIMEOUT)).expect("handed over");
         wait_for_authority(&next);
     }

@@ -31,7 +31,8 @@ fn rejected(cluster: &TestCluster) -> Vec<(NodeId, String)> {
 fn fm_cfg6_a_follower_whose_disk_is_full_votes() {
     let cluster = start(3);
     let old = cluster.replicate("before");
-    let (gone, full) = (old.node(), other_than(old.node()));
+    let gone = old.node();
+    let full = other_than(old.node());
     cluster.disks[&full].set_capacity(Some(0));
     drop(old);
     // An unclean stop, without a handover.
@@ -155,7 +156,8 @@ fn catch_up_is_throttled_and_not_reported_current() {
     }
     cluster.disks.insert(id(2), SimDisk::new(7));
     cluster.start_new(id(2));
-    let (adding, since) = (leader.clone(), Instant::now());
+    let adding = leader.clone();
+    let since = Instant::now();
     cluster.runtime.spawn(async move { adding.add_learner(id(2), Member::default(), TIMEOUT).await });
     let follower = cluster.member(id(2));
     let head = leader.head().event;

@@ -299,7 +299,8 @@ fn truncation_persists_and_log_continues() {
         assert_eq!((head, &left[..]), (wal.tail(), &events[..left.len()]));
     }
     assert!(files(&disk, ".seg").len() < segments, "whole segments were cut");
-    let (term, leader) = (Term::new(2), id(2));
+    let term = Term::new(2);
+    let leader = id(2);
     let entry = |kind, payload: Bytes| RawEntry { kind, term, leader, payload };
     let event = RawEntry::batch(term, leader, &["goes on".into()]);
     let members = entry(Kind::Membership, "1,2,3".into());
@@ -307,7 +308,8 @@ fn truncation_persists_and_log_continues() {
     wal.append(&[entry(Kind::Blank, "".into()), members, event, opens]).expect("appends");
     wal.commit();
     assert_eq!(wal.head().epoch.get(), 1);
-    let (head, left) = (wal.head(), everything(&wal));
+    let head = wal.head();
+    let left = everything(&wal);
     wal.close().expect("closes");
     assert_eq!(all(&disk), (head, left));
     assert!(verify(&disk).is_good());

@@ -122,7 +122,8 @@ pub fn open_alone(
     options: cluster::Options,
 ) -> (ClusterLog, FatalErrors) {
     let errors = FatalErrors::default();
-    let (disk, dir) = (Arc::new(disk.clone()), Path::new(DIR));
+    let disk = Arc::new(disk.clone());
+    let dir = Path::new(DIR);
     let opened = ClusterLog::open(disk, dir, options, &ThreadSpawner, Arc::new(Alone), errors.handler());
     (opened.expect("opens").0, errors)
 }

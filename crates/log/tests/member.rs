@@ -40,7 +40,8 @@ fn cluster_options() -> ClusterOptions {
 
 fn try_member(disk: &SimDisk) -> Result<(MemberLog, FatalErrors), String> {
     let errors = FatalErrors::default();
-    let (founding, fatal) = (Bytes::from_static(b"the founder"), errors.handler());
+    let founding = Bytes::from_static(b"the founder");
+    let fatal = errors.handler();
     let opened = MemberLog::open(share(disk), Path::new(DIR), small(), founding, 7, &ThreadSpawner, fatal);
     opened.map(|(log, _)| (log, errors)).map_err(|error| format!("{error:?}"))
 }
@@ -329,7 +330,8 @@ fn manual_failover_deposed_primary_does_not_campaign() {
 #[test]
 fn one_clock_cannot_set_time_after_adding_a_voter() {
     let disk = create(1);
-    let (noon, second) = (Timestamp::from_ms(1_800_000_000_000), DurationMs::from_secs(1));
+    let noon = Timestamp::from_ms(1_800_000_000_000);
+    let second = DurationMs::from_secs(1);
     let clock = Arc::new(SimClock::new(noon));
     let (log, _) = open_alone(&disk, ClusterOptions { clock: clock.clone(), ..cluster_options() });
     wait_for_authority(&log);
@@ -409,7 +411,8 @@ fn fm_cfg8_joiner_restarted_before_sync_does_not_bootstrap() {
 /// Wherever it is interrupted, a recovery either leaves the old log untouched or can be completed.
 #[test]
 fn fm_p2_recovery_is_atomic() {
-    let (mut cuts, mut old) = (0, 0);
+    let mut cuts = 0;
+    let mut old = 0;
     for operation in 1.. {
         let (disk, event) = standalone_log(operation);
         let (log, _) = member(&disk);
@@ -489,7 +492,8 @@ fn fence_survives_epochs_of_already_known_elections() {
     append(&log, vec![RawEntry { term: Term::new(2), ..opening(id(2)) }]);
     assert_eq!(log.fence().expect("fenced"), Epoch::new(1));
     log.commit(Index::new(2)).expect("durable");
-    let (epoch, ends) = (log.head().epoch, |opener, term| (opener, Term::new(term)));
+    let epoch = log.head().epoch;
+    let ends = |opener, term| (opener, Term::new(term));
     for (opener, term) in [ends(id(2), 2), ends(id(1), 3)] {
         assert!(!log.fence_ends_with(epoch, opener, term), "{opener} in term {term}");
     }
@@ -527,7 +531,8 @@ fn rejected_directory_cannot_restart() {
 fn concurrent_rejections_mark_directory_before_exit() {
     for seed in 0..500 {
         let (disk, _) = standalone_log(seed);
-        let ((log, _), together) = (member(&disk), std::sync::Barrier::new(4));
+        let (log, _) = member(&disk);
+        let together = std::sync::Barrier::new(4);
         let refuse = || {
             together.wait();
             log.refused("it runs twice");

@@ -25,7 +25,8 @@ fn leader_changes_by_handover_fence_and_promotion() {
 
 /// One of two members is no majority: the database decides.
 fn promote_over_a_paused_leader(cluster: &TestCluster) {
-    let (old, next) = (cluster.replicate("before"), cluster.member(id(2)));
+    let old = cluster.replicate("before");
+    let next = cluster.member(id(2));
     wait_until("a voter that knows its leader", || {
         let status = next.status();
         status.voters.contains(&status.own) && status.leader == Some(old.node())
@@ -61,7 +62,8 @@ fn table_only_grows_by_appends_and_fills_new_members() {
     let sizes = [1, 1 << 20, 1 << 20, 1, 3 << 20, 1, 1 << 20, 1];
     sizes.into_iter().for_each(|size| write(&leader, &"x".repeat(size)));
     cluster.add_learner(id(2));
-    let (head, late) = (leader.head(), cluster.member(id(2)));
+    let head = leader.head();
+    let late = cluster.member(id(2));
     wait_until("the new member to have the same hash chain", || late.head() == head);
 
     let beats = number(&database, "SELECT beats FROM holdfast_heartbeat");
@@ -116,7 +118,8 @@ fn assert_append_only(database: &Postgres) {
     let error = |sql: &str| database.sql(sql).expect_err("it is refused").to_string();
     for change in ["UPDATE holdfast_log SET chain = ''", "DELETE FROM holdfast_log", "TRUNCATE holdfast_log"]
     {
-        let (of_role, of_superuser) = (error(&format!("SET ROLE holdfast; {change}")), error(change));
+        let of_role = error(&format!("SET ROLE holdfast; {change}"));
+        let of_superuser = error(change);
         assert!(of_role.contains("permission denied for table holdfast_log"), "{of_role}");
         assert!(of_superuser.contains("holdfast_log is append-only"), "{of_superuser}");
     }

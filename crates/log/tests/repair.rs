@@ -24,7 +24,8 @@ impl Others for Peers<'_> {
         _member: &Member,
         question: &Question,
     ) -> BoxFuture<'static, Result<Answer, TransportError>> {
-        let (peer, question) = (self.0.reach(self.1, to), question.clone());
+        let peer = self.0.reach(self.1, to);
+        let question = question.clone();
         async move { peer?.answer(question).await.map_err(TransportError::Refused) }.boxed()
     }
 
@@ -54,7 +55,8 @@ fn last_file(cluster: &TestCluster, node: NodeId, suffix: &str) -> PathBuf {
 
 /// Repairs the one damaged file of a stopped member.
 fn repair_one(cluster: &TestCluster, node: NodeId) -> Repaired {
-    let (disk, peers) = (cluster.disk(node), Peers(&cluster.network, node));
+    let disk = cluster.disk(node);
+    let peers = Peers(&cluster.network, node);
     let repaired = cluster.block_on(repair(&disk, Path::new(DIR), &cluster.options.wal, &peers));
     let mut repaired = repaired.expect("repaired");
     assert_eq!(repaired.len(), 1, "{repaired:?}");
@@ -134,7 +136,8 @@ fn fm_cfg6_corruption_found_by_read_is_repaired_on_restart() {
 /// The last membership before the damage names the founder alone.
 #[test]
 fn founder_with_damage_before_the_joins_is_repaired() {
-    let (cluster, founder) = (start(), crate::fixtures::id(1));
+    let cluster = start();
+    let founder = crate::fixtures::id(1);
     write_events(&cluster, 3);
     cluster.stop(founder);
     let (path, _) = files(&cluster.disks[&founder], ".seg").into_iter().min().expect("a segment");

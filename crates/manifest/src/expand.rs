@@ -245,8 +245,8 @@ fn expand_health(workload: &mut Value<'_>) {
         *health.get_mut() = DeValue::String("none".into());
         return wrap(health, "type");
     }
-    let (number, has_port) =
-        (number_at(health, "port"), !matches!(text_at(health, "type"), Some("exec" | "none")));
+    let number = number_at(health, "port");
+    let has_port = !matches!(text_at(health, "type"), Some("exec" | "none"));
     match (get(health, "port"), number, &ports[..]) {
         (Some(port), Some(number), _) => {
             let name = ports.iter().find(|(own, _)| *own == Some(number)).map(|(_, name)| name.clone());

@@ -64,7 +64,8 @@ pub fn absolute_reference(reference: &str, home: &Path) -> String {
 
 /// Reports the errors of an expanded tree, and returns what could be read of it.
 fn check(mut tree: Value<'_>, report: &mut Report<'_>) -> Option<Manifest> {
-    let (spans, mut removed) = (Spans::of(&tree), Removed::default());
+    let spans = Spans::of(&tree);
+    let mut removed = Removed::default();
     let manifest = loop {
         let error = match deserialize(&tree) {
             Ok(manifest) => break manifest,
@@ -126,7 +127,8 @@ impl Removed {
     /// Removes the innermost keys, values and elements at a position; `like` may have copied them. Returns whether
     /// there were any.
     fn remove(&mut self, value: &mut Value<'_>, path: &str, span: &Range<usize>) -> bool {
-        let (own, mut is_found) = (value.span(), false);
+        let own = value.span();
+        let mut is_found = false;
         let has_names = |path: &str| {
             let keys: Vec<&str> = path.split(['.', '[']).collect();
             matches!(

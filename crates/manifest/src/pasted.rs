@@ -43,7 +43,8 @@ pub fn parse_pasted(text: &str, env: Target<'_>, layouts: &[&str]) -> Result<Man
     }
     let no_file = |_: &str| Err(format!("pasted text reads no files; write `content`, or {USE_APPLY}"));
     let (manifest, _) = parse(NAME, text, env, &no_file)?;
-    let (spans, mut report) = (Spans::of(&root), Report::new(NAME, text, Spans::of(&root)));
+    let spans = Spans::of(&root);
+    let mut report = Report::new(NAME, text, Spans::of(&root));
     for (name, image) in manifest.images() {
         let is_on_disk = image.starts_with(LOCAL) || (image.starts_with("oci:") && !layouts.contains(&image));
         if is_on_disk || image.starts_with("build:") {

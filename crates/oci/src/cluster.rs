@@ -68,7 +68,8 @@ impl Cluster {
 
     /// The content of a manifest or index, not verified.
     pub(crate) async fn document(&self, digest: &Digest) -> Result<Vec<u8>, FetchError> {
-        let (mut chunks, mut bytes) = (self.blob(digest, 0).await?, Vec::new());
+        let mut chunks = self.blob(digest, 0).await?;
+        let mut bytes = Vec::new();
         while let Some(chunk) = chunks.try_next().await? {
             bytes.extend_from_slice(&chunk);
             if bytes.len() as u64 > limits::IMAGE_METADATA_BYTES.bytes() {

@@ -346,7 +346,8 @@ impl Endpoint {
 
     fn refusal(&self, reference: &str, response: &Response) -> FetchError {
         let status = response.status();
-        let (location, what) = (&self.location, self.what(reference));
+        let location = &self.location;
+        let what = self.what(reference);
         match status.as_u16() {
             404 | 410 => {
                 FetchError::not_found(location, what, "check the name and the tag, and that it was pushed")
@@ -421,8 +422,8 @@ impl Endpoint {
     pub(crate) fn broken(&self, error: reqwest::Error) -> FetchError {
         let why = error_chain(&error.without_url());
         if why.contains(UNTRUSTED) {
-            let (location, why) =
-                (self.location.clone(), why.rsplit("other error: ").next().unwrap_or(&why).to_owned());
+            let location = self.location.clone();
+            let why = why.rsplit("other error: ").next().unwrap_or(&why).to_owned();
             return FetchError::Untrusted { location, why, name: self.name.clone() };
         }
         self.unreachable(&why)

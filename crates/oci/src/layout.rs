@@ -56,7 +56,9 @@ impl Layout {
     }
 
     async fn file(&self, below: &str, what: &str) -> Result<File, FetchError> {
-        let (dir, below, trust) = (self.name.path.clone(), below.to_owned(), self.trust);
+        let dir = self.name.path.clone();
+        let below = below.to_owned();
+        let trust = self.trust;
         let opened = tokio::task::spawn_blocking(move || open(&dir, &below, trust)).await;
         let opened = opened.unwrap_or_else(|error| Err(Error::other(error)));
         opened.map(File::from_std).map_err(|error| self.failure(what, &error))

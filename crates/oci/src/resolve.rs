@@ -71,7 +71,8 @@ pub async fn resolve(
 ) -> Result<Found, ResolveError> {
     let source = Source::new(reference, access.registries, access.trust, access.login)?;
     let end = Instant::now() + Duration::from(limits::IMAGE_RESOLVE_TIMEOUT);
-    let (mut pauses, mut may_wait) = (PAUSES.into_iter(), true);
+    let mut pauses = PAUSES.into_iter();
+    let mut may_wait = true;
     loop {
         let found = timeout_at(end, find(&source, pinned.as_ref(), platform)).await.unwrap_or_else(|_| {
             let why = format!("no complete answer within {}", limits::IMAGE_RESOLVE_TIMEOUT);

@@ -135,7 +135,8 @@ impl Registries {
         authorization: Authorization,
         lifetime: Duration,
     ) {
-        let (mut authorized, now) = (self.shared.authorized.lock(), Instant::now());
+        let mut authorized = self.shared.authorized.lock();
+        let now = Instant::now();
         authorized.retain(|_, (_, end)| now < *end);
         if authorized.len() < limits::REGISTRY_TOKENS {
             authorized.insert(key, (authorization, now + lifetime));
@@ -148,7 +149,8 @@ impl Registries {
     }
 
     pub(crate) fn pause(&self, account: Account, until: Timestamp) {
-        let (mut paused, now) = (self.shared.paused.lock(), now());
+        let mut paused = self.shared.paused.lock();
+        let now = now();
         paused.retain(|_, until| now < *until);
         if paused.len() < limits::REGISTRY_TOKENS {
             paused.insert(account, until);

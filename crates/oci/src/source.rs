@@ -181,7 +181,8 @@ impl Source {
             }
             Backend::Layout(layout) => {
                 let mut file = layout.blob(&wanted.digest).await?;
-                let (mut buffer, mut known) = (vec![0; BUFFER], check.received());
+                let mut buffer = vec![0; BUFFER];
+                let mut known = check.received();
                 loop {
                     let count = file.read(&mut buffer).await.map_err(|error| layout.unreachable(&error))?;
                     if count == 0 {

@@ -65,7 +65,8 @@ impl Parts {
 
     /// The responses of the storage server: the manifest, or the layer below `/blobs/`.
     fn storage(&self) -> impl Fn(&str) -> Answer + Send + Sync + use<> {
-        let (manifest, layer) = (self.manifest(), self.layer.packed.clone());
+        let manifest = self.manifest();
+        let layer = self.layer.packed.clone();
         move |path| Answer::Bytes(if path.contains("/blobs/") { layer.clone() } else { manifest.clone() })
     }
 
@@ -82,7 +83,8 @@ impl Parts {
 async fn registry_redirect_to_private_address_needs_allowlist() {
     let parts = Parts::new();
     let inner = Fake::start(parts.storage());
-    let (port, manifest) = (inner.port, parts.manifest());
+    let port = inner.port;
+    let manifest = parts.manifest();
     let outer = Fake::start(move |path| match path {
         path if path.ends_with("/manifests/token") => {
             Answer::TokenAt(format!("http://127.0.0.1:{port}/token"), manifest.clone())
@@ -156,7 +158,8 @@ fn in_a_network(addresses: &[&str], test: &str) {
         .env("SSL_CERT_FILE", dir.path().join("authority.pem"))
         .output()
         .expect("util-linux is installed");
-    let (output, errors) = (String::from_utf8_lossy(&run.stdout), String::from_utf8_lossy(&run.stderr));
+    let output = String::from_utf8_lossy(&run.stdout);
+    let errors = String::from_utf8_lossy(&run.stderr);
     assert!(run.status.success() && output.contains("1 passed"), "{output}\n{errors}");
 }
 

@@ -48,7 +48,8 @@ async fn private_registry_works_and_reports_missing_settings() {
     let registry = Registry::start_private(dir.path());
     let reference = registry.push(&layout, "1", "team/shop");
     let host = format!("127.0.0.1:{}", registry.port);
-    let (right, wrong) = (user(USER.0, USER.1), user(USER.0, "hunter3"));
+    let right = user(USER.0, USER.1);
+    let wrong = user(USER.0, "hunter3");
 
     let nothing_known = Registries::from(Policy::default());
     let untrusted =
@@ -135,12 +136,14 @@ async fn retry_after_of_a_registry_is_respected() {
     let (_dir, mut layout) = temp_layout();
     let one = layout.image("1", &[]);
     let manifest = fs::read(layout.blob_path(&one)).expect("written");
-    let (request_count, bytes) = (AtomicUsize::new(0), manifest.clone());
+    let request_count = AtomicUsize::new(0);
+    let bytes = manifest.clone();
     let soon = Fake::start(move |_| match request_count.fetch_add(1, Ordering::SeqCst) {
         0 => Answer::RetryAfter("1".into()),
         _ => Answer::Bytes(bytes.clone()),
     });
-    let (registries, begun) = (Registries::from(Policy::default()), Instant::now());
+    let registries = Registries::from(Policy::default());
+    let begun = Instant::now();
     let reference = format!("127.0.0.1:{}/x:1", soon.port);
     assert_eq!(pinned(&reference, &registries, Login::None).await.expect("after a second"), one);
     assert!(begun.elapsed() >= Duration::from_secs(1) && soon.connections() == 2);

@@ -127,10 +127,12 @@ fn pauses(pool: &Pool, id: VolumeId, file: &File, blocks: u64, scale: &Scale) ->
 
 /// The pauses of a volume that is three quarters full: fresh, and after random writes under a snapshot.
 fn snapshots(pool: &Pool, scale: &Scale) -> [(f64, f64); 2] {
-    let (id, mib) = (VolumeId::from_u128(2), scale.volume_mib * 3 / 4);
+    let id = VolumeId::from_u128(2);
+    let mib = scale.volume_mib * 3 / 4;
     pool.create(id, ByteSize::from_mib(scale.volume_mib)).expect("a volume");
     let file = File::create(pool.mount(id).expect("mounted").join("file")).expect("a file");
-    let (piece, blocks) = (vec![1; 1 << 20], (mib << 20) / BLOCK);
+    let piece = vec![1; 1 << 20];
+    let blocks = (mib << 20) / BLOCK;
     (0..mib).for_each(|index| file.write_all_at(&piece, index << 20).expect("written"));
     file.sync_all().expect("synced");
     let fresh = pauses(pool, id, &file, blocks, scale);
@@ -155,7 +157,8 @@ fn main() {
     fs::set_permissions(work_dir.0.path(), fs::Permissions::from_mode(0o755)).expect("opened");
     let pool = Pool::open(&work_dir.0.path().join("pool"));
     let [volume, hand, host] = pgbench(&work_dir, &pool, &scale);
-    let (to_hand, to_host) = (volume / hand, volume / host);
+    let to_hand = volume / hand;
+    let to_host = volume / host;
     println!(
         "pgbench on a volume {volume:.0} /s: {to_hand:.2} of by hand (target 0.95), {to_host:.2} of the host"
     );

@@ -140,7 +140,8 @@ pub(crate) fn bytes_in_place(file: &File) -> io::Result<u64> {
     let extents =
         Search { tree: OWN_TREE, object: file.metadata()?.ino(), kind: EXTENT_DATA, since: last_snapshot };
     extents.run(file, |_, item| {
-        let (is_inline, generation) = (item[20] == 0, number(item, 0));
+        let is_inline = item[20] == 0;
+        let generation = number(item, 0);
         if !is_inline && generation > last_snapshot && number(item, 21) != 0 {
             bytes += number(item, 45);
         }

@@ -116,7 +116,8 @@ impl Superblock {
 
 /// Makes a file system with an empty `data` directory in an image that is all holes. Uses `scratch` for a moment.
 pub(crate) fn make(image: &File, scratch: &Path) -> Result<(), Error> {
-    let (skeleton, data) = (scratch.join("skeleton"), scratch.join("skeleton").join(DATA));
+    let skeleton = scratch.join("skeleton");
+    let data = scratch.join("skeleton").join(DATA);
     sys::make_dir(&data)?;
     fs::set_permissions(&data, Permissions::from_mode(0o755)).context("set the mode of", &data)?;
     let options =
@@ -136,7 +137,8 @@ pub(crate) fn check(path: &Path, depth: Depth) -> Result<(), Error> {
     if depth == Depth::BeforeMount && superblock.inodes_used > limits::FULL_CHECK_INODES {
         return Ok(());
     }
-    let (image, arguments) = (sys::open(path)?, ["-f", "-n", STDIN_IMAGE_PATH]);
+    let image = sys::open(path)?;
+    let arguments = ["-f", "-n", STDIN_IMAGE_PATH];
     if !superblock.needs_recovery {
         return e2fsck(&arguments, &image);
     }

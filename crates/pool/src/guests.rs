@@ -45,7 +45,8 @@ impl Pool {
     /// [`Error::InUse`] if a container still has it. [`Error::Damaged`] if errors are recorded in it.
     pub fn give_to_guest(&self, image: impl Into<Image>) -> Result<(), Error> {
         let image = image.into();
-        let (_lock, path) = (self.lock(image), self.image_path(image));
+        let _lock = self.lock(image);
+        let path = self.image_path(image);
         self.root_with(Entry::Ready(image))?;
         self.detach(image)?;
         Superblock::read(&path)?.check()?;
@@ -55,7 +56,8 @@ impl Pool {
 
     /// Removes the mark of a volume that no guest has, and grows it if its guests have not. Only an operator decides that.
     pub fn trust(&self, id: holdfast_types::VolumeId) -> Result<(), Error> {
-        let (lock, path) = (self.lock(id.into()), self.image_path(id));
+        let lock = self.lock(id.into());
+        let path = self.image_path(id);
         self.root_with(Entry::Ready(id.into()))?;
         let file = sys::open(&path)?;
         fchown(&file, Some(0), None).and_then(|()| file.sync_all()).context("unmark", &path)?;

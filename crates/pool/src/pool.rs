@@ -133,7 +133,8 @@ impl Pool {
 
     /// [`Self::root`], for the holder of the ledger.
     pub(crate) fn attach(&self, ledger: &mut Ledger) -> Result<Option<File>, Error> {
-        let (file, target) = (self.layout.file(), self.layout.root());
+        let file = self.layout.file();
+        let target = self.layout.root();
         if sys::mounted(&target)?.is_none() {
             if !file.try_exists().context("inspect", &file)? {
                 self.layout.remove_new_files()?;
@@ -192,7 +193,8 @@ impl Pool {
 
     /// Makes the pool's file. It gets its name when it is complete.
     pub(crate) fn make_file(&self, bytes: u64) -> Result<(), Error> {
-        let (dir, path) = (&self.layout.0, self.layout.new_file());
+        let dir = &self.layout.0;
+        let path = self.layout.new_file();
         sys::make_dir(dir)?;
         let file =
             File::options().write(true).create_new(true).mode(0o600).open(&path).context("create", &path)?;
@@ -233,7 +235,8 @@ impl Pool {
     pub(crate) fn remove_file_if_empty(&self) -> Result<(), Error> {
         let mut ledger = self.ledger.lock();
         ledger.forget();
-        let (file, target) = (self.layout.file(), self.layout.root());
+        let file = self.layout.file();
+        let target = self.layout.root();
         let Some(root) = sys::mounted(&target)? else { return Ok(()) };
         // By the descriptor, and with any name: an unmounted directory or a foreign file must not pass for nothing.
         for entry in rustix::fs::Dir::read_from(&root).context("list", &target)? {
@@ -282,7 +285,9 @@ fn release_with(dir: &Path, last_act: fn(&File) -> std::io::Result<()>) -> Resul
 }
 
 fn mount(layout: &Layout) -> Result<(), Error> {
-    let (file, target, mounts) = (&layout.file(), &layout.root(), &layout.mounts());
+    let file = &layout.file();
+    let target = &layout.root();
+    let mounts = &layout.mounts();
     let device = match LoopDevice::find(file)? {
         Some(device) => device,
         None => LoopDevice::attach(file, Role::Pool)?,
@@ -317,7 +322,8 @@ fn unmount(layout: &Layout) -> Result<(), Error> {
 /// Reserves the room again that a copy of the data directory has lost, unless that would fill the host's disk.
 fn fill_holes(path: &Path) -> Result<(), Error> {
     let file = sys::open_writable(path)?;
-    let (found, host) = (file.metadata().context("inspect", path)?, rustix::fs::fstatvfs(&file));
+    let found = file.metadata().context("inspect", path)?;
+    let host = rustix::fs::fstatvfs(&file);
     let free = host.map(|host| host.f_bavail * host.f_frsize).context("inspect", path)?;
     match found.len().saturating_sub(found.blocks() * 512) {
         0 => Ok(()),

@@ -96,7 +96,8 @@ impl Budget {
 
     /// The next smaller size of a file of `length`, whose volumes overwrite `in_place` bytes in place.
     fn smaller(self, length: u64, last_chunk: Range<u64>, in_place: u64) -> Option<u64> {
-        let (unmoved, slack) = (self.size_for(0).max(last_chunk.end), limits::POOL_SLACK.bytes());
+        let unmoved = self.size_for(0).max(last_chunk.end);
+        let slack = limits::POOL_SLACK.bytes();
         if unmoved + slack <= length {
             return Some(unmoved);
         }
@@ -132,7 +133,8 @@ impl Pool {
     /// Gives room that is not reserved back to the host, one step at a time. Returns whether it did: then call it again.
     /// A step moves at most one chunk, and calls that need room wait for it.
     pub fn shrink(&self) -> Result<bool, Error> {
-        let (mut ledger, path) = (self.ledger.lock(), self.layout.root());
+        let mut ledger = self.ledger.lock();
+        let path = self.layout.root();
         if ledger.is_shrunk || ledger.has_reservations() {
             return Ok(false);
         }
@@ -176,9 +178,11 @@ impl Pool {
     /// Makes room for `bytes` more of images, and the pool itself if there is none. Returns its top directory too.
     pub(crate) fn reserve(&self, bytes: u64) -> Result<(Reservation<'_>, File), Error> {
         let mut ledger = self.ledger.lock();
-        let (root, path) = (self.attach(&mut ledger)?, self.layout.root());
+        let root = self.attach(&mut ledger)?;
+        let path = self.layout.root();
         // Writes never raise the need, so an earlier measurement will do if it says yes. A new one reads all extents.
-        let (is_earlier, mut budget) = (ledger.measured.is_some(), self.budget(&mut ledger, root.as_ref())?);
+        let is_earlier = ledger.measured.is_some();
+        let mut budget = self.budget(&mut ledger, root.as_ref())?;
         // Keeps sums of absurd sizes from overflowing.
         let wanted = bytes.min(budget.limit + 1);
         if is_earlier && budget.size_for(wanted) > budget.capacity {
@@ -228,10 +232,12 @@ impl Pool {
     fn budget(&self, ledger: &mut Ledger, root: Option<&File>) -> Result<Budget, Error> {
         let dir = self.layout.nearest();
         let host = rustix::fs::statvfs(dir).context("inspect", dir)?;
-        let (free, total) = (host.f_bavail * host.f_frsize, host.f_blocks * host.f_frsize);
+        let free = host.f_bavail * host.f_frsize;
+        let total = host.f_blocks * host.f_frsize;
         let beyond_files = limits::POOL_SLACK.bytes() + ledger.reserved;
         let Some(root) = root else { return Ok(Budget::new(beyond_files, 0, 0, free, total)) };
-        let (file, path) = (self.layout.file(), self.layout.root());
+        let file = self.layout.file();
+        let path = self.layout.root();
         let need = match ledger.measured {
             Some((at, need)) if at.elapsed() < Duration::from(limits::MEASUREMENT_AGE) => need,
             _ => {

@@ -164,7 +164,8 @@ fn used(root: &File) -> Result<u64, Errno> {
 
 /// Copies the blocks that are not all zeros.
 fn copy_sparse(from: &File, to: &File) -> io::Result<()> {
-    let (mut block, mut offset) = ([0; ext4::BLOCK as usize], 0);
+    let mut block = [0; ext4::BLOCK as usize];
+    let mut offset = 0;
     loop {
         offset = match rustix::fs::seek(from, SeekFrom::Data(offset)) {
             Err(Errno::NXIO) => return Ok(()),

@@ -41,7 +41,8 @@ impl Pool {
     /// system has met errors.
     pub fn snapshot(&self, id: VolumeId, which: Snapshot) -> Result<SnapshotStats, Error> {
         let _lock = self.lock(id.into());
-        let (root, entry) = (self.root_with(Entry::Ready(id.into()))?, Entry::Snapshot(id, which));
+        let root = self.root_with(Entry::Ready(id.into()))?;
+        let entry = Entry::Snapshot(id, which);
         match which {
             Snapshot::Numbered(_) => self.refuse_existing(entry)?,
             Snapshot::Backup => self.remove(&root, entry)?,
@@ -63,7 +64,8 @@ impl Pool {
 
     /// The same for one of its snapshots.
     pub fn mount_snapshot(&self, id: VolumeId, number: u32) -> Result<Option<PathBuf>, Error> {
-        let (copy, source) = (Image::Copy(id), Entry::Snapshot(id, Snapshot::Numbered(number)));
+        let copy = Image::Copy(id);
+        let source = Entry::Snapshot(id, Snapshot::Numbered(number));
         let _locks = (self.lock(id.into()), self.lock(copy));
         let root = self.root_with(source)?;
         self.delete_entries(copy, |entry| entry == Entry::Ready(copy))?;
@@ -138,7 +140,8 @@ impl Pool {
     }
 
     fn take(&self, root: &File, entry: Entry, access: Access) -> Result<SnapshotStats, Error> {
-        let (id, path) = (entry.volume(), self.layout.subvolume(entry));
+        let id = entry.volume();
+        let path = self.layout.subvolume(entry);
         let source = sys::open(&self.layout.subvolume(Entry::Ready(id.into())))?;
         let take = || btrfs::snapshot(&source, root, &entry.to_string(), access).context("create", &path);
         let Some(dir) = self.attached(id.into())? else {
@@ -211,12 +214,14 @@ mod tests {
     #[test]
     fn guard_thaws_volume_when_parent_is_unresponsive() {
         let dir = tempfile::tempdir().unwrap();
-        let (pool, id) = (Pool::open(dir.path()), VolumeId::from_u128(1));
+        let pool = Pool::open(dir.path());
+        let id = VolumeId::from_u128(1);
         let freeze_again = || {
             pool.create(id, ByteSize::from_mib(16))?;
             pool.mount(id)?;
             let path = pool.layout.mount_point(id.into());
-            let (top, guard) = (sys::open(&path)?, ThawGuard::start(&path)?);
+            let top = sys::open(&path)?;
+            let guard = ThawGuard::start(&path)?;
             ext4::freeze(&top).context("freeze", &path)?;
             // Closes the pipe, as the death of this process would.
             drop(guard);

@@ -42,7 +42,8 @@ impl Pool {
     /// Creates a volume with the content and size of a snapshot, in constant time.
     pub fn create_from_snapshot(&self, id: VolumeId, source: VolumeId, number: u32) -> Result<(), Error> {
         let _lock = self.lock(id.into());
-        let (entry, source) = (Entry::Ready(id.into()), Entry::Snapshot(source, Snapshot::Numbered(number)));
+        let entry = Entry::Ready(id.into());
+        let source = Entry::Snapshot(source, Snapshot::Numbered(number));
         self.refuse_existing(entry)?;
         self.root_with(source)?;
         let (_room, root) = self.reserve(length(&self.layout.image(source))?)?;
@@ -97,7 +98,8 @@ impl Pool {
             ext4::check(&path, Depth::BeforeMount)?;
             self.mount_device(image, &LoopDevice::attach(&path, Role::Image)?)?;
         }
-        let (path, data) = (self.layout.mount_point(image), self.data_dir(image));
+        let path = self.layout.mount_point(image);
+        let data = self.data_dir(image);
         let is_directory = fs::symlink_metadata(&data).is_ok_and(|data| data.is_dir());
         match ext4::errors(&sys::open(&path)?, &path)? {
             Some(text) => Err(Error::Damaged(text)),
@@ -136,7 +138,8 @@ impl Pool {
 
     /// Why a mounted volume must not be used any more. It does not wait for other calls on the volume.
     pub fn errors(&self, id: VolumeId) -> Result<Option<Fault>, Error> {
-        let (root, path) = (self.root_with(Entry::Ready(id.into()))?, self.layout.mount_point(id.into()));
+        let root = self.root_with(Entry::Ready(id.into()))?;
+        let path = self.layout.mount_point(id.into());
         let flags = rustix::fs::fstatvfs(&root).context("inspect", &self.layout.root())?.f_flag;
         if flags.contains(StatVfsMountFlags::RDONLY) {
             let text =
@@ -151,7 +154,8 @@ impl Pool {
     /// other calls on the volume.
     pub fn usage(&self, id: VolumeId) -> Result<Usage, Error> {
         self.root_with(Entry::Ready(id.into()))?;
-        let (image, path) = (self.image_path(id), self.layout.mount_point(id.into()));
+        let image = self.image_path(id);
+        let path = self.layout.mount_point(id.into());
         let stored = Superblock::read(&image)?.usage(length(&image)?);
         if self.is_marked(id) {
             // A guest can have written anything there.
@@ -178,14 +182,16 @@ impl Pool {
     pub fn grow(&self, id: VolumeId, size: ByteSize) -> Result<(), Error> {
         let _lock = self.lock(id.into());
         self.root_with(Entry::Ready(id.into()))?;
-        let (path, size) = (self.image_path(id), size.bytes());
+        let path = self.image_path(id);
+        let size = size.bytes();
         let is_marked = self.is_marked(id);
         let present = if is_marked { length(&path)? } else { Superblock::read(&path)?.size };
         if size < present {
             return Err(Error::Shrink { size: ByteSize::from_bytes(present) });
         }
         if let Some(more @ 1..) = size.checked_sub(length(&path)?) {
-            let (_room, image) = (self.reserve(more)?, sys::open_writable(&path)?);
+            let _room = self.reserve(more)?;
+            let image = sys::open_writable(&path)?;
             image.set_len(size).and_then(|()| image.sync_all()).context("extend", &path)?;
         }
         // A guest grows its file system when it sees the larger disk.
@@ -279,7 +285,8 @@ impl Pool {
         size: ByteSize,
         fill: impl FnOnce(&File) -> Result<T, E>,
     ) -> Result<Result<T, E>, Error> {
-        let (new, path) = (Entry::New(image), self.layout.image(Entry::New(image)));
+        let new = Entry::New(image);
+        let path = self.layout.image(Entry::New(image));
         let (room, root) = self.reserve(size.bytes())?;
         self.remove(&root, new)?;
         btrfs::create_subvolume(&root, &new.to_string()).context("create", &self.layout.subvolume(new))?;
@@ -303,7 +310,8 @@ impl Pool {
     }
 
     fn grow_unmounted(&self, path: &Path, size: u64) -> Result<(), Error> {
-        let (copy, grown) = (ext4::grown_copy(path, size)?, path.with_file_name(GROWN_IMAGE));
+        let copy = ext4::grown_copy(path, size)?;
+        let grown = path.with_file_name(GROWN_IMAGE);
         if_exists(fs::remove_file(&grown)).context("remove", &grown)?;
         let nameless = format!("/proc/self/fd/{}", copy.as_raw_fd());
         rustix::fs::linkat(CWD, nameless, CWD, &grown, AtFlags::SYMLINK_FOLLOW).context("create", &grown)?;

@@ -48,7 +48,8 @@ fn restic(dir: &Path, arguments: &[&str]) {
 /// Our times and restic's for each row, and the time of a first backup of the same data in an image of 100
 /// GiB.
 fn run(dir: &Path, runtime: &Handle) -> ([[f64; 2]; 3], f64) {
-    let (image, random) = (dir.join("image"), SimRandom::new(1));
+    let image = dir.join("image");
+    let random = SimRandom::new(1);
     let file = File::create(&image).expect("creates");
     let store = BackupStore { url: String::new(), password: PASSWORD.into(), variables: Default::default() };
     let open = |name: &str| {
@@ -56,7 +57,8 @@ fn run(dir: &Path, runtime: &Handle) -> ([[f64; 2]; 3], f64) {
         Repository::open_or_init(&url, &store, runtime.clone(), CancellationToken::new()).expect("opens")
     };
     let back_up = |name| {
-        let (volume, at) = (VolumeId::from_u128(1), SystemClock.now());
+        let volume = VolumeId::from_u128(1);
+        let at = SystemClock.now();
         let source = Source {
             image: &image,
             cluster: "bench",

@@ -88,7 +88,9 @@ fn add_tree(source: &Source<'_>, content: &Content, index: &Index, packer: &Pack
         let id = hash(bytes);
         packer.add(kind, iter::once((id, bytes)).filter(|_| index.get(kind, &id).is_none())).map(|()| id)
     };
-    let (mut ids, mut zeros, mut end) = (Vec::new(), BTreeMap::new(), 0);
+    let mut ids = Vec::new();
+    let mut zeros = BTreeMap::new();
+    let mut end = 0;
     let chunk = chunker::chunk_size(content.size);
     for (offset, id) in content.chunks.iter().map(|(at, id)| (*at, Some(*id))).chain([(content.size, None)]) {
         while end < offset {

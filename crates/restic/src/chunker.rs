@@ -85,7 +85,8 @@ pub(crate) fn read(
     let size = file.metadata().map_err(Error::image(path))?.len();
     let chunk = chunk_size(size) as usize;
     let segments = segments(&file, size).map_err(Error::image(path))?;
-    let (done, all) = (AtomicU64::new(0), segments.iter().map(|segment| segment.end - segment.start).sum());
+    let done = AtomicU64::new(0);
+    let all = segments.iter().map(|segment| segment.end - segment.start).sum();
     let mut chunks = parallel(&segments, |buffer: &mut Vec<u8>, segment| {
         let length = segment.end - segment.start;
         buffer.resize(length as usize, 0);
@@ -111,8 +112,10 @@ pub(crate) fn next_data(file: &File, from: u64) -> io::Result<Option<u64>> {
 
 /// The parts of a file that may have data, in whole chunks.
 fn segments(file: &File, size: u64) -> io::Result<Vec<Range<u64>>> {
-    let (mut segments, mut end) = (Vec::new(), 0);
-    let (chunk, segment) = (chunk_size(size), chunk_size(size).max(SEGMENT));
+    let mut segments = Vec::new();
+    let mut end = 0;
+    let chunk = chunk_size(size);
+    let segment = chunk_size(size).max(SEGMENT);
     while let Some(data) = next_data(file, end)?.filter(|data| *data < size) {
         let start = data - data % chunk;
         end = seek(file, SeekFrom::Hole(data))?.max(data + 1).next_multiple_of(chunk).min(size);

@@ -53,7 +53,8 @@ impl Repository {
         let ours = self.ours(snapshots);
         let tag =
             |name: &str| ours.last().and_then(|(_, file)| file.tag(name)).unwrap_or_default().to_owned();
-        let (label, cluster) = (tag("label"), tag("cluster"));
+        let label = tag("label");
+        let cluster = tag("cluster");
         let backups = ours
             .into_iter()
             .map(|(backup, _)| Backup { proof: proofs.get(&backup.id).copied().flatten(), ..backup });

@@ -68,7 +68,8 @@ impl Blob {
 
     /// Its content; `None` if it is damaged.
     pub(crate) fn open(&self, key: &Key, sealed: &[u8]) -> Option<Vec<u8>> {
-        let (stored, length) = (key.open(sealed)?, self.plain_length());
+        let stored = key.open(sealed)?;
+        let length = self.plain_length();
         let plain = match self.uncompressed_length {
             None => stored,
             Some(_) if length <= VOLUME_BACKUP_PACK as u64 => {
@@ -89,7 +90,8 @@ fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
 
 impl Pack {
     fn from_header(id: Id, mut header: &[u8]) -> Option<Self> {
-        let (mut blobs, mut offset) = (Vec::new(), 0_u32);
+        let mut blobs = Vec::new();
+        let mut offset = 0_u32;
         while !header.is_empty() {
             let blob = Blob::from_header(&mut header, offset)?;
             offset = offset.checked_add(blob.length)?;
@@ -137,7 +139,8 @@ impl Repository {
         // Packs are written before the index files that name them.
         let present = self.objects.list(Kind::Pack)?;
         let files = parallel(&files, |(): &mut (), id| Ok(vec![(*id, self.read_file(Kind::Index, id)?)]))?;
-        let (mut index, mut named) = (Index::default(), BTreeSet::new());
+        let mut index = Index::default();
+        let mut named = BTreeSet::new();
         for (id, file) in files {
             let Some(IndexFile { packs }) = file else {
                 index.unreadable.push(id);

@@ -86,9 +86,11 @@ fn parallel<I: Sync, S: Default, T: Send>(
     items: &[I],
     work: impl Fn(&mut S, &I) -> Result<Vec<T>> + Sync,
 ) -> Result<Vec<T>> {
-    let (next, failure) = (AtomicUsize::new(0), OnceLock::new());
+    let next = AtomicUsize::new(0);
+    let failure = OnceLock::new();
     let worker = || {
-        let (mut state, mut results) = (S::default(), Vec::new());
+        let mut state = S::default();
+        let mut results = Vec::new();
         while let Some(item) =
             items.get(next.fetch_add(1, Ordering::Relaxed)).filter(|_| failure.get().is_none())
         {

@@ -100,8 +100,8 @@ impl Repository {
     /// Sets these packs and index files aside, and makes the index name the packs that there are.
     fn reindex(&self, lock: &Lock, packs: &[Pack], index_files: &[Id]) -> Result<()> {
         for pack in packs {
-            let (bytes, packer) =
-                (self.objects.get_unchecked(Kind::Pack, &pack.id)?, Packer::new(self, lock, None));
+            let bytes = self.objects.get_unchecked(Kind::Pack, &pack.id)?;
+            let packer = Packer::new(self, lock, None);
             for blob in &pack.blobs {
                 let sealed = bytes.get(blob.range().start as usize..blob.range().end as usize);
                 let plain = sealed.and_then(|sealed| blob.open(&self.key, sealed));

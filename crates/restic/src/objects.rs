@@ -185,7 +185,8 @@ impl Objects {
 
     /// A part of a file.
     pub(crate) fn get_range(&self, kind: Kind, id: &Id, range: Range<u64>) -> Result<Bytes> {
-        let (name, length) = (kind.name(id), range.end - range.start);
+        let name = kind.name(id);
+        let length = range.end - range.start;
         let found = self.call(&name, |store, name| async move { store.get_range(&name, range).await })?;
         let found = found.filter(|bytes| bytes.len() as u64 == length);
         found.ok_or_else(|| self.damaged(format!("{name} is missing or too short")))

@@ -147,7 +147,8 @@ fn find_key(objects: &Objects, password: &str) -> Result<MasterKey> {
 }
 
 fn add_key(objects: &Objects, password: &str) -> Result<MasterKey> {
-    let (master, salt) = (MasterKey::new(), (0..4).flat_map(|_| OsRandom.u128().to_le_bytes()).collect());
+    let master = MasterKey::new();
+    let salt = (0..4).flat_map(|_| OsRandom.u128().to_le_bytes()).collect();
     let file = key_file(salt);
     let outer = Key::from_parts(file.kdf_key(&password).expect("the parameters are valid").to_keys());
     write_key(objects, file, &outer, &master)?;

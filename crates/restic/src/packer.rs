@@ -70,7 +70,8 @@ impl<'a> Packer<'a> {
             let sealed = self.repository.key.seal(&packed);
             let uncompressed_length = NonZeroU32::new(plain.len() as u32);
             let mut open = guard(&self.open);
-            let (offset, length) = (open.0.len() as u32, sealed.len() as u32);
+            let offset = open.0.len() as u32;
+            let length = sealed.len() as u32;
             if offset == 0 {
                 open.0.reserve(VOLUME_BACKUP_PACK + VOLUME_BACKUP_PACK / 16);
             }

@@ -60,7 +60,8 @@ impl Repository {
 
     fn write_image(&self, backup: &Backup, path: &Path, progress: Progress<'_>) -> Result<()> {
         let snapshot = self.snapshot_of(backup)?;
-        let (index, size) = (self.complete_index()?, backup.size.bytes());
+        let index = self.complete_index()?;
+        let size = backup.size.bytes();
         let mut uses = self.uses(&index, &snapshot.tree, size)?;
         uses.sort_unstable_by_key(|each| (each.pack, each.blob.offset, each.at));
         let file = create(path, size).map_err(Error::image(path))?;
@@ -68,7 +69,8 @@ impl Repository {
         let done = AtomicU64::new(0);
         let all = reads.iter().map(|read| span(read)).map(|span| span.end - span.start).sum();
         let mut chunks = parallel(&reads, |(): &mut (), read| {
-            let (pack, span) = (&index.packs[read[0].pack], span(read));
+            let pack = &index.packs[read[0].pack];
+            let span = span(read);
             let bytes = self.objects.get_range(Kind::Pack, pack, span.clone())?;
             let mut written = Vec::new();
             for same in read.chunk_by(|a, b| a.blob.id == b.blob.id) {
@@ -108,7 +110,8 @@ impl Repository {
         let plain = blob.open(&self.key, &self.objects.get_range(Kind::Pack, pack, blob.range())?);
         let tree = plain.and_then(|plain| serde_json::from_slice::<Tree>(&plain).ok());
         let node = tree.and_then(|tree| tree.nodes.into_iter().find(|node| node.name == IMAGE));
-        let (mut uses, mut at) = (Vec::new(), 0);
+        let mut uses = Vec::new();
+        let mut at = 0;
         for id in &node.ok_or_else(|| self.bad_blob(pack, blob))?.content {
             let (blob, pack) = find(BlobType::Data, id)?;
             if blob.plain_length().max(blob.length.into()) > VOLUME_BACKUP_PACK as u64 {
@@ -125,7 +128,8 @@ impl Repository {
     }
 
     fn bad_blob(&self, pack: &Id, blob: &Blob) -> Error {
-        let (name, offset) = (Kind::Pack.name(pack), blob.offset);
+        let name = Kind::Pack.name(pack);
+        let offset = blob.offset;
         self.objects.damaged(format!("{name} failed its integrity check at offset {offset}"))
     }
 }
@@ -144,7 +148,8 @@ fn create(path: &Path, size: u64) -> io::Result<File> {
 fn reads<'a>(uses: &'a [BlobUse<'a>]) -> Vec<&'a [BlobUse<'a>]> {
     let mut start = uses.first().map_or(0, |first| first.blob.range().start);
     let together = |a: &BlobUse<'_>, b: &BlobUse<'_>| {
-        let (last, next) = (a.blob.range(), b.blob.range());
+        let last = a.blob.range();
+        let next = b.blob.range();
         let is_near = a.pack == b.pack && next.start <= last.end + GAP;
         let fits = is_near && next.start - start <= VOLUME_BACKUP_PACK as u64;
         start = if fits { start } else { next.start };

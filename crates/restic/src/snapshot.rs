@@ -53,8 +53,12 @@ pub(crate) struct Node {
 
 impl Tree {
     pub(crate) fn of_image(source: &Source<'_>, size: u64, content: Vec<Id>) -> Self {
-        let (name, kind, time) = (IMAGE.into(), "file".into(), time_text(source.at));
-        let (mtime, atime, ctime) = (time.clone(), time.clone(), time);
+        let name = IMAGE.into();
+        let kind = "file".into();
+        let time = time_text(source.at);
+        let mtime = time.clone();
+        let atime = time.clone();
+        let ctime = time;
         Self { nodes: vec![Node { name, kind, mode: 0o600, mtime, atime, ctime, size, content }] }
     }
 }
@@ -72,7 +76,8 @@ impl SnapshotFile {
             format!("took_ms={}", backup.took.as_ms()),
         ];
         tags.extend(source.is_guest_written.then(|| GUEST_WRITTEN.into()));
-        let (time, paths) = (time_text(source.at), vec![format!("/{IMAGE}")]);
+        let time = time_text(source.at);
+        let paths = vec![format!("/{IMAGE}")];
         Self { time, tree, paths, hostname: source.label.into(), tags }
     }
 
@@ -135,7 +140,8 @@ impl Repository {
     /// There is none or several, it is another cluster's, or the store fails. A damaged snapshot file that might be the
     /// one is an error too: an older backup is never taken for the latest.
     pub fn find(&self, id: &str, cluster: Option<&str>) -> Result<Backup> {
-        let (url, is_latest) = (self.objects.url.clone(), id == "latest");
+        let url = self.objects.url.clone();
+        let is_latest = id == "latest";
         let snapshots = self.snapshots(if is_latest { "" } else { id })?;
         if let Some((id, _)) = snapshots.iter().find(|(_, file)| file.is_none()) {
             let why = format!("{} cannot be read; name another backup by its id", Kind::Snapshot.name(id));

@@ -103,14 +103,16 @@ mod tests {
 
     #[test]
     fn monotonic_time_ignores_wall_clock_changes() {
-        let (hour, day) = (DurationMs::from_secs(3600), DurationMs::from_secs(24 * 3600));
+        let hour = DurationMs::from_secs(3600);
+        let day = DurationMs::from_secs(24 * 3600);
         let clock = SimClock::new(Timestamp::ZERO.plus(day));
         let begun = clock.steady();
         clock.set(clock.now().plus(day));
         clock.advance(hour);
         clock.set(Timestamp::ZERO);
         assert_eq!((clock.steady().since(begun), clock.now()), (hour, Timestamp::ZERO));
-        let (shown, steady) = (SystemClock.now(), SystemClock.steady());
+        let shown = SystemClock.now();
+        let steady = SystemClock.steady();
         assert!(steady.since(shown).max(shown.since(steady)) < hour, "it begins as the clock stands");
         assert!(SystemClock.steady() >= steady);
     }

@@ -32,7 +32,8 @@ pub fn host_addresses() -> BTreeSet<IpAddr> {
     if unsafe { libc::getifaddrs(&raw mut first) } != 0 {
         return BTreeSet::new();
     }
-    let (mut all, mut next) = (BTreeSet::new(), first);
+    let mut all = BTreeSet::new();
+    let mut next = first;
     // SAFETY: the list is valid until it is freed. Each entry has a name, and no address or one of the family that it
     // names.
     unsafe {

@@ -92,7 +92,8 @@ pub fn in_network_of(namespace: &File, create: impl FnOnce() -> io::Result<Owned
 
 fn from_netlink(socket: &OwnedFd, transport: Transport) -> io::Result<Vec<Listener>> {
     let (_, protocol, state) = transport.constants();
-    let (mut found, mut buffer) = (Vec::new(), vec![0; DATAGRAM_BYTES]);
+    let mut found = Vec::new();
+    let mut buffer = vec![0; DATAGRAM_BYTES];
     for family in [libc::AF_INET, libc::AF_INET6] {
         let mut query = [0; HEADER + QUERY];
         query[..4].copy_from_slice(&((HEADER + QUERY) as u32).to_ne_bytes());

@@ -117,7 +117,8 @@ impl Page {
 
     /// The lines of one histogram of a metric that has several.
     pub fn histogram_lines(&mut self, name: &str, labels: &[(&str, &str)], histogram: &Histogram) {
-        let (bucket, mut count) = (format!("{name}_bucket"), 0);
+        let bucket = format!("{name}_bucket");
+        let mut count = 0;
         let bounds = BUCKETS.iter().map(ToString::to_string).chain(["+Inf".to_owned()]);
         for (bound, values) in bounds.zip(&histogram.buckets) {
             count += values.load(Relaxed);
@@ -130,7 +131,8 @@ impl Page {
 
 /// Answers `GET /metrics` on a port until it is dropped. It has no authentication, so the port must be a local one.
 pub async fn serve(listener: TcpListener, text: impl Fn() -> String + Send + Sync + 'static) {
-    let (text, requests) = (Arc::new(text), Arc::new(Semaphore::new(METRICS_REQUESTS)));
+    let text = Arc::new(text);
+    let requests = Arc::new(Semaphore::new(METRICS_REQUESTS));
     loop {
         let permit = Arc::clone(&requests).acquire_owned().await.expect("the semaphore is never closed");
         let Ok((stream, _)) = listener.accept().await else {
@@ -191,7 +193,8 @@ mod tests {
 
     #[test]
     fn histogram_counts_each_value_once_including_overflow() {
-        let (mut page, histogram) = (Page::new("holdfast", None), Histogram::default());
+        let mut page = Page::new("holdfast", None);
+        let histogram = Histogram::default();
         for ms in [0, 1, 3, 3, 60_000] {
             histogram.observe(Duration::from_millis(ms));
         }

@@ -70,7 +70,8 @@ mod tests {
         for _ in 0..20 {
             let long = moment.wait(Duration::from_secs(3600));
             assert!(tokio::time::timeout(Duration::from_millis(1), long).await.is_err());
-            let (begun, wait) = (Instant::now(), Duration::from_micros(300));
+            let begun = Instant::now();
+            let wait = Duration::from_micros(300);
             moment.wait(wait).await;
             assert!(begun.elapsed() >= wait);
             moment.wait(Duration::ZERO).await;
@@ -79,7 +80,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn wait_follows_paused_clock() {
-        let (begun, mut moment) = (tokio::time::Instant::now(), PreciseTimer::new());
+        let begun = tokio::time::Instant::now();
+        let mut moment = PreciseTimer::new();
         moment.wait(Duration::from_millis(5)).await;
         assert!(begun.elapsed() >= Duration::from_millis(5));
     }

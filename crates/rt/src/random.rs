@@ -65,7 +65,8 @@ mod tests {
 
     #[test]
     fn same_seed_gives_same_sequence() {
-        let (one, other) = (SimRandom::new(7), SimRandom::new(7));
+        let one = SimRandom::new(7);
+        let other = SimRandom::new(7);
         assert!((0..100).all(|_| one.u128() == other.u128()));
         assert_ne!(SimRandom::new(7).u64(), SimRandom::new(8).u64());
         assert_ne!(OsRandom.u128(), OsRandom.u128());

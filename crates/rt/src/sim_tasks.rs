@@ -378,7 +378,8 @@ mod tests {
             let (sender, receiver) = tokio::sync::watch::channel(0_u32);
             let (send, mut got) = tokio::sync::mpsc::channel(100);
             for number in 0..10_u32 {
-                let (mut receiver, send) = (receiver.clone(), send.clone());
+                let mut receiver = receiver.clone();
+                let send = send.clone();
                 inside.spawn_in(Process(u64::from(1 + number % 3)), async move {
                     while receiver.changed().await.is_ok() {
                         tokio::time::sleep(Duration::from_millis(u64::from(number % 4))).await;

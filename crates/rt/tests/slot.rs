@@ -125,7 +125,8 @@ fn full_disk_keeps_previous_content() {
 #[test]
 fn file_replacement_is_atomic() {
     for seed in 0..500 {
-        let (disk, path) = (disk_with_dir(seed), Path::new("/data/file"));
+        let disk = disk_with_dir(seed);
+        let path = Path::new("/data/file");
         replace_file(&disk, path, &[1; 2000]).expect("replaces");
         disk.fail_in(1 + seed % 8, Fault::Crash);
         let acked = replace_file(&disk, path, &[2; 3000]).is_ok();
@@ -142,7 +143,8 @@ fn simulated_disk_drops_unsynced_writes() {
     let mut lost_names = 0;
     let mut torn = 0;
     for seed in 0..200 {
-        let (disk, path) = (disk_with_dir(seed), Path::new("/data/file"));
+        let disk = disk_with_dir(seed);
+        let path = Path::new("/data/file");
         let file = disk.create(path).expect("creates");
         file.write_at(0, &[7; 2048]).expect("writes");
         disk.restart();
@@ -161,7 +163,8 @@ fn simulated_disk_drops_unsynced_writes() {
 fn later_sync_does_not_recover_failed_sync() {
     let mut lost = 0;
     for seed in 0..100 {
-        let (disk, path) = (disk_with_dir(seed), Path::new("/data/file"));
+        let disk = disk_with_dir(seed);
+        let path = Path::new("/data/file");
         let file = disk.create(path).expect("creates");
         disk.sync_dir(Path::new(DIR)).expect("syncs");
         file.write_at(0, &[7; 2048]).expect("writes");

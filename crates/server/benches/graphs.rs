@@ -28,7 +28,8 @@ fn frame(now_ms: u64, weight: u64) -> Frame {
         sums: sums.iter().map(|value| value * weight).collect(),
     };
     let usage = row([300 << 20, 512 << 20], &[250]);
-    let (web, mut frame) = ("web".parse::<Name>().expect("a name"), Frame::new());
+    let web = "web".parse::<Name>().expect("a name");
+    let mut frame = Frame::new();
     let mut put = |owner: u64, series: Series, row: Row| {
         frame.insert(Key { owner: id(owner), series }, row);
     };
@@ -58,7 +59,8 @@ fn main() {
     let target = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/bench");
     fs::create_dir_all(&target).expect("creates");
     let dir = tempfile::Builder::new().prefix("graphs-").tempdir_in(&target).expect("a directory");
-    let (store, before_mb) = (Store::new(dir.path().to_owned()), status_mb("VmRSS:"));
+    let store = Store::new(dir.path().to_owned());
+    let before_mb = status_mb("VmRSS:");
     let span_ms = |range: GraphRange| range.points() * range.step_ms();
     let mut now_ms = END_MS - span_ms(GraphRange::Week);
     while now_ms < END_MS {
@@ -78,7 +80,8 @@ fn main() {
     });
     let files = fs::read_dir(dir.path()).expect("listed").flatten();
     let blocks: u64 = files.map(|file| file.metadata().expect("a file").blocks()).sum();
-    let (disk_mb, memory_mb) = (blocks as f64 * 512.0 / 1e6, status_mb("VmHWM:") - before_mb);
+    let disk_mb = blocks as f64 * 512.0 / 1e6;
+    let memory_mb = status_mb("VmHWM:") - before_mb;
     let json = format!(
         "{{\"instances\": {INSTANCES}, \"disk_mb\": {disk_mb:.1}, \"peak_memory_mb\": {memory_mb:.1}, \"read_hour_ms\": {hour_ms:.1}, \"read_week_ms\": {week_ms:.1}}}\n"
     );

@@ -72,7 +72,9 @@ fn manifest() -> Manifest {
 
 /// The events that create the nodes, app, release and deploy that the instances refer to.
 fn setup_events(at: Timestamp) -> Vec<Event> {
-    let (org, app, env) = (OrgId::from_u128(1), AppId::from_u128(1), EnvId::from_u128(1));
+    let org = OrgId::from_u128(1);
+    let app = AppId::from_u128(1);
+    let env = EnvId::from_u128(1);
     let mut events = vec![
         Event::ClusterCreated { cluster: "bench".into() },
         Event::OrgCreated { org, name: name("acme") },
@@ -89,7 +91,8 @@ fn setup_events(at: Timestamp) -> Vec<Event> {
         });
         events.push(Event::NodeActivated { node });
     }
-    let (release, deploy) = (ReleaseId::from_u128(1), DeployId::from_u128(1));
+    let release = ReleaseId::from_u128(1);
+    let deploy = DeployId::from_u128(1);
     let manifest = Box::new(manifest());
     let image =
         PinnedImage { reference: manifest.image.reference.clone(), digest: Digest::from_sha256([1; 32]) };
@@ -97,7 +100,8 @@ fn setup_events(at: Timestamp) -> Vec<Event> {
     events.push(Event::EnvironmentCreated { env, app, name: name("prod") });
     events.push(Event::ReleaseCreated { release, env, number: 1, manifest, image, content: [1; 32] });
     events.push(Event::ReleaseAvailable { release });
-    let (kind, deadline) = (DeployKind::Apply, at.plus(DurationMs::from_secs(86_400)));
+    let kind = DeployKind::Apply;
+    let deadline = at.plus(DurationMs::from_secs(86_400));
     events.push(Event::DeployStarted { deploy, env, release, kind, deadline, attempts: 3 });
     events
 }
@@ -123,7 +127,8 @@ async fn fill(log: &ClusterLog, at: Timestamp) {
     while events.peek().is_some() {
         let head = state.head;
         let batch = events.by_ref().take(FILL as usize).map(|event| {
-            let (id, sequence) = (state.head.next(), state.next_sequence(event.subject()));
+            let id = state.head.next();
+            let sequence = state.next_sequence(event.subject());
             let actor = Actor::System;
             let envelope = Envelope { id, epoch, at, actor, request: None, cause: None, sequence, event };
             state.apply(&envelope);
@@ -137,7 +142,8 @@ async fn fill(log: &ClusterLog, at: Timestamp) {
 
 /// Submits commands for one `TURN`. Returns their latencies in microseconds, sorted.
 async fn commands(core: &Core, number: &mut u64) -> Vec<u64> {
-    let (started, mut durations) = (Instant::now(), Vec::new());
+    let started = Instant::now();
+    let mut durations = Vec::new();
     while started.elapsed() < TURN {
         *number += 1;
         let mut hash = [0; 32];
@@ -175,12 +181,16 @@ async fn measure(dir: &Path) -> String {
     let (core, driver) = core.expect("the log replays");
     let stop = CancellationToken::new();
     let driver = tokio::spawn(driver.run(stop.clone()));
-    let (mut alone, mut beside, mut snapshots, mut number) = (Vec::new(), Vec::new(), Vec::new(), 0);
+    let mut alone = Vec::new();
+    let mut beside = Vec::new();
+    let mut snapshots = Vec::new();
+    let mut number = 0;
     for _ in 0..TURNS {
         alone.push(p99(&commands(&core, &mut number).await));
         let stopped = Arc::new(AtomicBool::new(false));
         let saving = tokio::task::spawn_blocking({
-            let (core, stopped) = (core.clone(), Arc::clone(&stopped));
+            let core = core.clone();
+            let stopped = Arc::clone(&stopped);
             move || {
                 let mut durations = Vec::new();
                 while !stopped.load(Ordering::Relaxed) {
@@ -198,7 +208,9 @@ async fn measure(dir: &Path) -> String {
     stop.cancel();
     driver.await.expect("the writer exits cleanly");
     let count = snapshots.len();
-    let (alone, beside, snapshot) = (median(alone), median(beside), median(snapshots));
+    let alone = median(alone);
+    let beside = median(beside);
+    let snapshot = median(snapshots);
     let ratio = beside / alone;
     println!("aggregates {AGGREGATES}, commands {number}, snapshots {count}, each {snapshot:.2} s");
     println!("p99 of a command, no snapshot      {alone:>8.0} µs");

@@ -78,7 +78,8 @@ impl Acme {
 
     /// What is known of a name that needs a certificate.
     pub(crate) fn wanted(&self, state: &State, org: OrgId, name: &HostPattern) -> Wanted {
-        let (all, key) = (&state.certificates, (org, name.clone()));
+        let all = &state.certificates;
+        let key = (org, name.clone());
         let stored = all.renewals.get(&key);
         let renewal = match self.repeated.lock().get(name) {
             Some([before, newer]) if Some(before) == stored => Renewal::clone(newer),
@@ -183,9 +184,11 @@ impl Leader {
 
     /// Whether names or edges may have changed since the last call.
     fn has_changes(&self) -> bool {
-        let (state, edges) = (self.core.state(), holdfast_acme::Host::edges(self));
+        let state = self.core.state();
+        let edges = holdfast_acme::Host::edges(self);
         let (old, old_edges) = std::mem::replace(&mut *self.seen.lock(), (state.clone(), edges.clone()));
-        let (is, was) = (&state.certificates, &old.certificates);
+        let is = &state.certificates;
+        let was = &old.certificates;
         !(edges == old_edges
             && state.route_keys.ptr_eq(&old.route_keys)
             && is.console == was.console
@@ -237,7 +240,8 @@ impl holdfast_acme::Host for Leader {
     }
 
     fn edges(&self) -> Edges {
-        let (state, now) = (self.core.state(), self.core.heartbeat_time());
+        let state = self.core.state();
+        let now = self.core.heartbeat_time();
         let ports =
             |observed: &Observed| live_edges(&state, observed, now).map(|edge| edge.ports.clone()).collect();
         let ports: Vec<_> = self.core.heartbeats().with_leases(ports);
@@ -262,7 +266,8 @@ impl holdfast_acme::Host for Leader {
     }
 
     async fn secret(&self, secret: &Secret) -> Result<Option<String>, HostError> {
-        let (state, (org, context)) = (self.core.state(), self.secret_context(secret)?);
+        let state = self.core.state();
+        let (org, context) = self.secret_context(secret)?;
         let sealed = match secret {
             Secret::Account(directory) => state.certificates.accounts.get(directory),
             Secret::Order(host) => state.certificates.orders.get(&(org, host.clone())),
@@ -285,7 +290,9 @@ impl holdfast_acme::Host for Leader {
     }
 
     async fn store_renewal(&self, name: &HostPattern, renewal: Renewal) -> Result<(), HostError> {
-        let (org, host, renewal) = (self.org(name)?, name.clone(), Arc::new(renewal));
+        let org = self.org(name)?;
+        let host = name.clone();
+        let renewal = Arc::new(renewal);
         let stored = self.core.state().certificates.renewals.get(&(org, host.clone())).cloned();
         if let Some(stored) = stored.filter(|stored| is_repetition(stored, &renewal)) {
             self.acme.repeated.lock().insert(host, [stored, renewal]);
@@ -300,14 +307,17 @@ impl holdfast_acme::Host for Leader {
         certificate: holdfast_acme::Certificate,
         renewal: Renewal,
     ) -> Result<(), HostError> {
-        let (org, host, renewal) = (self.org(name)?, name.clone(), Arc::new(renewal));
+        let org = self.org(name)?;
+        let host = name.clone();
+        let renewal = Arc::new(renewal);
         Failpoint::CertificateReceived.reached();
         let certificate = seal(&self.core, org, certificate).await.map_err(key_error)?;
         self.record(CertificateEvent::Issued { org, host, certificate, renewal }).await
     }
 
     async fn offer(&self, challenge: Challenge) -> Result<(), HostError> {
-        let (host, key_authorization) = (challenge.host.into(), Some(challenge.key_authorization));
+        let host = challenge.host.into();
+        let key_authorization = Some(challenge.key_authorization);
         self.record(CertificateEvent::Challenged { org: self.org(&host)?, host, key_authorization }).await?;
         let generation = self.core.state().edge_generation;
         let all =
@@ -315,7 +325,8 @@ impl holdfast_acme::Host for Leader {
         let _late = tokio::time::timeout(CHALLENGE_EDGES_WAIT.into(), all).await;
         Failpoint::ChallengeOffered.reached();
         // A dead edge must not stop renewals.
-        let (state, (observed, now)) = (self.core.state(), self.core.observed());
+        let state = self.core.state();
+        let (observed, now) = self.core.observed();
         if live_edges(&state, &observed, now).any(|edge| edge.generation >= generation) {
             Ok(())
         } else {
@@ -337,15 +348,16 @@ mod tests {
     use holdfast_types::certificate::{Failure, Try};
 
     fn failed(failures: u32, cause: Cause, message: &str) -> Renewal {
-        let (at, failure) =
-            (Timestamp::from_ms(u64::from(failures)), Failure { cause, message: message.into() });
+        let at = Timestamp::from_ms(u64::from(failures));
+        let failure = Failure { cause, message: message.into() };
         let last_try = Some(Try { at, directory: LETS_ENCRYPT.into(), failure: Some(failure) });
         Renewal { last_try, failures, retry_at: at, ..Renewal::default() }
     }
 
     #[test]
     fn repeated_failures_are_recorded_with_backoff() {
-        let (mut stored, mut written) = (Renewal::default(), 0);
+        let mut stored = Renewal::default();
+        let mut written = 0;
         for new in (1..=100_000).map(|nth| failed(nth, Cause::Dns, "no address")) {
             if !is_repetition(&stored, &new) {
                 (stored, written) = (new, written + 1);

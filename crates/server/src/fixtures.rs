@@ -21,7 +21,8 @@ pub(crate) fn id(number: u128) -> NodeId {
 }
 
 pub(crate) fn envelope(id: EventId, event: Event) -> Envelope {
-    let (epoch, actor) = (Epoch::new(1), Actor::System);
+    let epoch = Epoch::new(1);
+    let actor = Actor::System;
     Envelope { id, epoch, at: START, actor, request: None, cause: None, sequence: 1, event }
 }
 
@@ -50,7 +51,9 @@ pub(crate) async fn execute(core: &Core, command: Command) {
 }
 
 pub(crate) fn create_namespace(org: OrgId, path: &str, inherits: Inherits) -> ConfigCommand {
-    let (path, description, settings) = (path.parse().expect("a path"), "".into(), Arc::default());
+    let path = path.parse().expect("a path");
+    let description = "".into();
+    let settings = Arc::default();
     ConfigCommand::CreateNamespace { org, path, inherits, description, settings, writers: None }
 }
 

@@ -194,7 +194,8 @@ impl Server {
         let peers = listen_for_members(&cluster, &config).await?;
         let stop_peers = CancellationToken::new();
         if let Some(peers) = peers {
-            let (cluster, stop) = (cluster.clone(), stop_peers.clone());
+            let cluster = cluster.clone();
+            let stop = stop_peers.clone();
             tokio::spawn(async move { cluster.serve(peers, stop).await });
         }
         let begun = match api_tls(&cluster, &config) {
@@ -285,15 +286,18 @@ impl Server {
             console: self.config.console,
             ..http::Options::default()
         };
-        let (core, cluster) = (self.core, self.cluster);
+        let core = self.core;
+        let cluster = self.cluster;
         parts.spawn(webhooks.run(core.clone(), stop.clone()));
         parts.spawn(self.config.acme.run(core.clone(), stop.clone()));
-        let (host, tls) = (self.config.console_host, certificates.clone());
+        let host = self.config.console_host;
+        let tls = certificates.clone();
         parts.spawn(console_host::run(core.clone(), host, tls, stop.clone()));
         let router = crate::router(core.clone(), options);
         let backups = self.config.backups.map(Backups::new);
         if let Some(backups) = backups.clone() {
-            let (log, dir) = (Arc::new(cluster.log().clone()), cluster.data_dir().join("log"));
+            let log = Arc::new(cluster.log().clone());
+            let dir = cluster.data_dir().join("log");
             parts.spawn(backups.run(core.clone(), log, dir, images.clone(), stop.clone()));
         }
         let pushed = PushedImages { store: images.clone(), cluster: Some(cluster.clone()) };
@@ -360,7 +364,9 @@ fn api_tls(
     cluster: &Cluster,
     config: &Config,
 ) -> Result<Option<(ApiCertificates, Fingerprint)>, ServerError> {
-    let (dir, identity, address) = (cluster.data_dir(), cluster.identity(), config.listen);
+    let dir = cluster.data_dir();
+    let identity = cluster.identity();
+    let address = config.listen;
     let clock = Arc::new(MajorityClock(cluster.clone()));
     let of = || {
         Ok((
@@ -410,7 +416,8 @@ impl Clock for MajorityClock {
 
 /// The certificate for clients before the log is open, if the data directory has one.
 fn stored_certificates(config: &Config) -> Option<ApiCertificates> {
-    let (dir, settings) = (&config.data_dir, Settings::load(&config.data_dir).ok()?.unwrap_or_default());
+    let dir = &config.data_dir;
+    let settings = Settings::load(&config.data_dir).ok()?.unwrap_or_default();
     let (name, identity) = stored_identity(dir)?;
     ApiCertificates::of(dir, &name, &identity, settings.hosts(&config.names()), Arc::new(SystemClock)).ok()
 }
@@ -447,8 +454,10 @@ async fn open(
     stop: CancellationToken,
 ) -> Result<Cluster, ServerError> {
     // Dropping this future stops the repair.
-    let (stop, done) = (stop.child_token(), CancellationToken::new());
-    let (_stops, _ends) = (stop.clone().drop_guard(), done.clone().drop_guard());
+    let stop = stop.child_token();
+    let done = CancellationToken::new();
+    let _stops = stop.clone().drop_guard();
+    let _ends = done.clone().drop_guard();
     let repairing = RepairProgress::new(stop);
     let transport = transport(config.listen, stored_certificates(config));
     let status_server = tokio::spawn(http::repair_mode::serve_meanwhile(
@@ -457,7 +466,8 @@ async fn open(
         repairing.subscribe(),
         done.clone(),
     ));
-    let (dir, runtime) = (config.data_dir.clone(), Handle::current());
+    let dir = config.data_dir.clone();
+    let runtime = Handle::current();
     let opened = tokio::task::spawn_blocking(move || {
         let settings = Settings::load(&dir)?.map(|settings| settings.announcing(address));
         Cluster::open_as(&dir, runtime, settings, Some(&repairing))
@@ -515,7 +525,8 @@ pub async fn init(
     // A member that was never admitted can start its own cluster.
     let settings = Settings { joined: joined && before, ..settings.clone() };
     crate::cluster::use_database(data_dir, &settings).await.map_err(failed)?;
-    let (dir, runtime) = (data_dir.to_owned(), Handle::current());
+    let dir = data_dir.to_owned();
+    let runtime = Handle::current();
     let opened = tokio::task::spawn_blocking(move || {
         let cluster = Cluster::open_as(&dir, runtime, Some(settings.clone()), None)?;
         // With the lock of the log, so that the settings of a running server are not changed.
@@ -523,7 +534,8 @@ pub async fn init(
     });
     let cluster = opened.await.expect("opening does not panic").map_err(failed)?;
     let begun = replay_and_bootstrap(&cluster, &org, master_key).await;
-    let (name, node) = (cluster.name().to_owned(), cluster.node_id());
+    let name = cluster.name().to_owned();
+    let node = cluster.node_id();
     let pin = cluster.identity().fingerprint().ok().map(Fingerprint);
     let ended = match begun {
         Ok((core, writer, owner)) => {
@@ -543,7 +555,8 @@ pub(crate) async fn with_core<T>(
     data_dir: &Path,
     work: impl AsyncFnOnce(&Core) -> T,
 ) -> Result<T, ServerError> {
-    let (dir, runtime) = (data_dir.to_owned(), Handle::current());
+    let dir = data_dir.to_owned();
+    let runtime = Handle::current();
     let opened = tokio::task::spawn_blocking(move || Cluster::open(&dir, runtime, None)).await;
     let failed = |source| ServerError::Log { dir: data_dir.to_owned(), source };
     let cluster = opened.expect("opening does not panic").map_err(failed)?;

@@ -167,7 +167,9 @@ impl Served {
     async fn at(address: SocketAddr, tls: Tls, echo: Echo) -> Self {
         let listener = TcpListener::bind(address).await.expect("a port");
         let address = listener.local_addr().expect("bound");
-        let (echo, contacts, stop) = (Arc::new(echo), Contacts::new(clock()), CancellationToken::new());
+        let echo = Arc::new(echo);
+        let contacts = Contacts::new(clock());
+        let stop = CancellationToken::new();
         let task = tokio::spawn(serve(
             listener,
             tls,
@@ -268,8 +270,8 @@ async fn silent_strangers_do_not_keep_a_member_out() {
 #[tokio::test]
 async fn peer_request_gets_response() {
     let authority = authority();
-    let (caller, served) =
-        (Caller::new(tls(&authority, 1)), Served::new(tls(&authority, 2), Echo::default()).await);
+    let caller = Caller::new(tls(&authority, 1));
+    let served = Served::new(tls(&authority, 2), Echo::default()).await;
     for length in [0, 1, holdfast_server::PEER_CHUNK_BYTES + 1, holdfast_server::PEER_MESSAGE] {
         let text = "x".repeat(length);
         assert_eq!(caller.call(2, served.address, &text).await.expect("answered"), text);
@@ -311,7 +313,8 @@ async fn returning_peer_is_contacted_without_backoff() {
 
 #[tokio::test]
 async fn rejects_peer_from_other_ca() {
-    let (ours, theirs) = (authority(), authority());
+    let ours = authority();
+    let theirs = authority();
     let served = Served::new(tls(&ours, 1), Echo::default()).await;
     let foreign = Caller::new(tls(&theirs, 2));
     let why = refusal(foreign.call(1, served.address, "hello").await);
@@ -441,7 +444,8 @@ async fn slow_requests_do_not_hold_up_a_quick_one() {
 #[tokio::test]
 async fn broken_connection_distinguishes_lost_from_unreachable() {
     let (authority, served) = first_member(Echo::gated()).await;
-    let (address, caller) = (served.address, Caller::new(tls(&authority, 2)));
+    let address = served.address;
+    let caller = Caller::new(tls(&authority, 2));
     let slow = caller.spawn_call(1, address, "slow");
     soon("it to be under way", || (served.begun() == 1).then_some(())).await;
     served.stop().await;
@@ -466,7 +470,8 @@ async fn broken_connection_distinguishes_lost_from_unreachable() {
 #[tokio::test]
 async fn unreachable_peer_is_retried_with_backoff() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let (address, tries) = (listener.local_addr().expect("bound"), Arc::new(AtomicUsize::new(0)));
+    let address = listener.local_addr().expect("bound");
+    let tries = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&tries);
     let away = tokio::spawn(async move {
         while listener.accept().await.is_ok() {
@@ -530,7 +535,8 @@ fn identity_is_readable_by_owner_only() {
 #[test]
 fn mismatched_identity_files_are_named_in_error() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (made, peer) = (authority(), dir.path().join("peer"));
+    let made = authority();
+    let peer = dir.path().join("peer");
     let load = || Identity::load(dir.path(), CLUSTER, id(1)).map(|_| ()).expect_err("not usable").to_string();
     let no_authority =
         |cluster: &str| Authority::load(dir.path(), cluster).expect_err("not usable").to_string();
@@ -592,7 +598,8 @@ impl Cluster {
         for node in (2..=count).map(id) {
             Wal::create_member(&disk, &cluster.path(node), CLUSTER, node).expect("made");
             cluster.start(node);
-            let (first, member) = (&cluster.running[&id(1)].log, cluster.members[&node].clone());
+            let first = &cluster.running[&id(1)].log;
+            let member = cluster.members[&node].clone();
             cluster
                 .runtime
                 .block_on(first.add_learner(node, member, Duration::from_secs(20)))
@@ -633,7 +640,8 @@ impl Cluster {
             Box::new(|error| panic!("{error}")),
         );
         let (log, _) = opened.expect("it opens");
-        let (contacts, stop) = (Contacts::new(clock()), CancellationToken::new());
+        let contacts = Contacts::new(clock());
+        let stop = CancellationToken::new();
         let receive = Arc::new(log.clone());
         let serving = self.runtime.spawn(serve(listener, tls, receive, contacts.clone(), stop.clone()));
         self.running.insert(node, Node { log, transport, contacts, stop, serving });
@@ -734,7 +742,8 @@ fn removed_voter_is_ignored() {
     let rest = cluster.running.keys().copied().filter(|node| *node != gone).collect();
     cluster.runtime.block_on(leader.set_voters(rest, Duration::from_secs(20))).expect("removed");
     // The leader rejects the removed member, whether or not that member knows of its removal.
-    let (transport, to) = (cluster.running[&gone].transport.clone(), leader.node());
+    let transport = cluster.running[&gone].transport.clone();
+    let to = leader.node();
     let why = cluster.soon("a refusal", || {
         let _left_on_the_line =
             cluster.runtime.spawn(transport.call(to, &cluster.members[&to], Bytes::new(), TIMEOUT));

@@ -376,7 +376,8 @@ async fn time_stays_monotonic_after_clock_is_set_back() {
 
 #[tokio::test(start_paused = true)]
 async fn future_dated_log_continues_and_resets_once_clock_is_steady() {
-    let (fixture, day) = (WriterFixture::begun().await, holdfast_types::DurationMs::from_secs(24 * 3600));
+    let fixture = WriterFixture::begun().await;
+    let day = holdfast_types::DurationMs::from_secs(24 * 3600);
     let old = fixture.request(5);
     event_of(&fixture.token_by(old, "reader").await);
     fixture.clock.set(START.plus(day).plus(day));
@@ -393,7 +394,8 @@ async fn future_dated_log_continues_and_resets_once_clock_is_steady() {
         fixture.core.now() >= ahead && fixture.core.clocks().log_ahead().is_some(),
         "it goes on from there"
     );
-    let (mut passed, second) = (0, holdfast_types::DurationMs::from_secs(1));
+    let mut passed = 0;
+    let second = holdfast_types::DurationMs::from_secs(1);
     while fixture.core.state().at >= ahead {
         let refused = fixture.token(7, "reader").await;
         assert!(matches!(&refused, Answer::Refused { code, .. } if code == "request_expired"), "{refused:?}");

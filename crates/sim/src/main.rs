@@ -172,7 +172,8 @@ fn run_all<T: Copy + Default + Send>(
             scope.spawn(work);
         }
     });
-    let (count, seconds) = (seeds.end - seeds.start, begun.elapsed().as_secs_f64());
+    let count = seeds.end - seeds.start;
+    let seconds = begun.elapsed().as_secs_f64();
     println!("{kind}: {count} rounds in {seconds:.1} s, {:.1} per second", count as f64 / seconds.max(0.001));
     results.into_inner().expect("no thread panics while it holds this")
 }

@@ -40,7 +40,8 @@ tally! {
 
 /// Runs the rounds of all these seeds. Returns the totals of those that passed, and the violations by seed.
 pub fn rounds(seeds: Range<u64>, mistake: Option<Mistake>) -> (Tally, BTreeMap<u64, Violation>) {
-    let (mut sum, mut failures) = (Tally::default(), BTreeMap::new());
+    let mut sum = Tally::default();
+    let mut failures = BTreeMap::new();
     for seed in seeds {
         match round(seed, mistake) {
             Ok(tally) => sum = sum.plus(&tally),
@@ -248,7 +249,8 @@ impl Machine {
         sequencer: &mut Sequencer,
         durable: &mut State,
     ) -> Result<Option<End>, Violation> {
-        let (mut entries, mut answers) = (Vec::new(), Vec::new());
+        let mut entries = Vec::new();
+        let mut answers = Vec::new();
         let mut after = durable.clone();
         for _ in 0..=self.random.below(3) {
             let proposals = workload::proposals(&after, &self.random, self.now, &mut self.sent);

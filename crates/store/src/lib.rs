@@ -107,7 +107,8 @@ impl Location {
         let failed = |source| OpenStoreError::Directory { dir: dir.into(), source };
         fs::create_dir_all(dir).map_err(|error| failed(error.into()))?;
         let objects = LocalFileSystem::new_with_prefix(dir).map_err(|error| failed(error.into()))?;
-        let (objects, shown) = (Arc::new(objects.with_fsync(true)), dir.display().to_string());
+        let objects = Arc::new(objects.with_fsync(true));
+        let shown = dir.display().to_string();
         Ok(Self { objects, prefix: Name::default(), shown, dir: Some(dir.into()) })
     }
 

@@ -67,7 +67,8 @@ pub fn build(folder: &Path, authority: &Authority, hosts: &[&str], recipes: &[Re
                 readable(&path, 0o644)?;
             }
         }
-        let (tag, source) = (recipe.version, settings.display().to_string());
+        let tag = recipe.version;
+        let source = settings.display().to_string();
         umoci(&["tag", "--image", &base, tag])?;
         umoci(&["insert", "--image", &format!("{layout}:{tag}"), &source, "/etc/demo"])?;
     }
@@ -98,7 +99,8 @@ pub fn build_busybox(folder: &Path) -> Outcome<String> {
 
 /// The image that all versions share: the app and its libraries.
 fn build_base(folder: &Path, tag: &str) -> Outcome {
-    let (app, root) = (crate::demo_app().display().to_string(), folder.with_extension("root"));
+    let app = crate::demo_app().display().to_string();
+    let root = folder.with_extension("root");
     let script = "root=$1 app=$2; shift 2; mkdir \"$root\"; cp \"$app\" \"$root/demo-app\"
         cp -L --parents \"$@\" \"$root\"; chmod -R a+rX \"$root\"";
     run(Command::new("sh").args(["-ec", script, "copy"]).arg(&root).arg(&app).args(libraries(&[&app])?))?;
@@ -141,7 +143,8 @@ pub(crate) fn cached(
     }
     drop(lock);
     folder.parent().map_or(Ok(()), fs::create_dir_all).map_err(failed)?;
-    let (from, to) = (format!("oci:{}:image", layout.display()), format!("oci:{}:{tag}", folder.display()));
+    let from = format!("oci:{}:image", layout.display());
+    let to = format!("oci:{}:{tag}", folder.display());
     run(Command::new("skopeo").args(["copy", "--quiet", "--insecure-policy", &from, &to])).map(drop)
 }
 

@@ -71,7 +71,8 @@ impl Net {
 
     fn add(&mut self, index: usize) -> Outcome {
         let number = u8::try_from(index + 1).expect("a few machines");
-        let (bridge, name) = (&self.bridge, format!("{}-{number}", self.own));
+        let bridge = &self.bridge;
+        let name = format!("{}-{number}", self.own);
         let address = Ipv4Addr::new(10, 77, 0, number);
         ip(&format!("netns add {name}"))?;
         let entry = File::open(format!("/run/netns/{name}"));

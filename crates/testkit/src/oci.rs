@@ -177,7 +177,9 @@ impl Registry {
     pub fn start_private(dir: &Path) -> Self {
         fs::write(dir.join("htpasswd"), HTPASSWD).expect("written");
         let file = |name: &str| dir.join(name).display().to_string();
-        let (users, certificate, key) = (file("htpasswd"), file("registry.pem"), file("registry.key"));
+        let users = file("htpasswd");
+        let certificate = file("registry.pem");
+        let key = file("registry.key");
         Self::start_as(
             dir,
             &format!(
@@ -327,8 +329,11 @@ impl Fake {
     ) -> Self {
         let listener = TcpListener::bind((address, 0)).expect("a port");
         let port = listener.local_addr().expect("bound").port();
-        let (connections, stop) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
-        let (count, end, answer) = (connections.clone(), stop.clone(), Arc::new(answer));
+        let connections = Arc::new(AtomicUsize::new(0));
+        let stop = Arc::new(AtomicBool::new(false));
+        let count = connections.clone();
+        let end = stop.clone();
+        let answer = Arc::new(answer);
         let requests = Arc::<Mutex<Vec<String>>>::default();
         let recorded = requests.clone();
         std::thread::spawn(move || {
@@ -369,7 +374,8 @@ impl Drop for Fake {
 
 /// The head of a request and its body.
 fn request(stream: &mut impl Read) -> std::io::Result<String> {
-    let (mut from, mut text) = (BufReader::new(stream).take(64 << 10), String::new());
+    let mut from = BufReader::new(stream).take(64 << 10);
+    let mut text = String::new();
     while from.read_line(&mut text)? > 2 {}
     let length = text.to_ascii_lowercase();
     let length =
@@ -427,7 +433,8 @@ fn serve<S: Read + Write>(
         ),
         Answer::Pieces(bytes, cut, ranges) => {
             let from = range.filter(|_| ranges == Ranges::Honoured).unwrap_or(0);
-            let (size, length) = (bytes.len(), format!("Content-Length: {}\r\n", bytes.len() - from));
+            let size = bytes.len();
+            let length = format!("Content-Length: {}\r\n", bytes.len() - from);
             match range {
                 Some(_) if ranges == Ranges::Refused => {
                     return head(&mut stream, "416 Range Not Satisfiable", "Content-Length: 0\r\n");

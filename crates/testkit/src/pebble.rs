@@ -118,7 +118,8 @@ impl Pebble {
 
     /// The server flags for using this CA, except `--acme-dns-command`.
     pub fn flags(&self) -> Vec<String> {
-        let (ca_file, resolver) = (self.ca_file.display().to_string(), self.resolver.to_string());
+        let ca_file = self.ca_file.display().to_string();
+        let resolver = self.resolver.to_string();
         ["--acme-directory", &self.directory, "--acme-ca-file", &ca_file, "--acme-resolver", &resolver]
             .map(str::to_owned)
             .into()
@@ -150,7 +151,8 @@ impl Pebble {
     /// # Errors
     /// It does not answer with 200.
     pub fn manage_dns(&self, action: &str, body: &Value) -> Outcome {
-        let (body, mut answer) = (body.to_string(), String::new());
+        let body = body.to_string();
+        let mut answer = String::new();
         let result = TcpStream::connect(local(self.dns_management)).and_then(|mut stream| {
             stream.set_read_timeout(Some(TIMEOUT))?;
             write!(stream, "POST /{action} HTTP/1.0\r\ncontent-length: {}\r\n\r\n{body}", body.len())?;

@@ -304,7 +304,8 @@ impl Platform {
     /// It does not come up.
     pub fn start_edge(&mut self) -> Outcome {
         let mut command = self.role(Role::Edge)?;
-        let (tls, metrics) = (format!("127.0.0.1:{}", self.tls), format!("127.0.0.1:{}", self.edge_metrics));
+        let tls = format!("127.0.0.1:{}", self.tls);
+        let metrics = format!("127.0.0.1:{}", self.edge_metrics);
         command.args(["--tls-listen", &tls, "--tcp-address", "127.0.0.1", "--edge-metrics", &metrics]);
         command.args(["--http-listen", &format!("127.0.0.1:{}", self.http)]);
         let mut edge = self.enrolled(Role::Edge, &mut command)?;

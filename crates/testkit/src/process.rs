@@ -129,7 +129,8 @@ impl Process {
     /// The program cannot be started, or its files cannot be made.
     pub fn start(dir: &Path, name: &str, command: &mut Command) -> Outcome<Self> {
         let fail = |error| Failure::new(format!("start {name} ({command:?})"), error);
-        let (logs, pids) = (dir.join("logs"), dir.join("pids"));
+        let logs = dir.join("logs");
+        let pids = dir.join("pids");
         fs::create_dir_all(&logs).and_then(|()| fs::create_dir_all(&pids)).map_err(fail)?;
         let log = logs.join(format!("{name}.log"));
         let file = File::options().create(true).append(true).open(&log).map_err(fail)?;
@@ -216,7 +217,8 @@ impl Process {
                         .signal()
                         .map_or(format!("ended ({status})"), |signal| format!("was killed ({signal})"))
                 });
-                let (name, tail) = (&self.name, self.log_tail());
+                let name = &self.name;
+                let tail = self.log_tail();
                 return Err(Failure(format!("{name} {how}, waiting for {what}; its log ends:\n{tail}")));
             }
             sleep(PAUSE_MIN);

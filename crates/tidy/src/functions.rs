@@ -47,7 +47,8 @@ fn line_end(bytes: &[u8], at: usize) -> usize {
 }
 
 fn block_comment_end(bytes: &[u8], start: usize) -> usize {
-    let (mut depth, mut at) = (0, start);
+    let mut depth = 0;
+    let mut at = start;
     while at < bytes.len() {
         if bytes[at..].starts_with(b"/*") {
             depth += 1;
@@ -131,7 +132,8 @@ pub fn functions(text: &str) -> Vec<Function> {
 }
 
 fn body_end(bytes: &[u8], start: usize) -> Option<usize> {
-    let (mut braces, mut brackets) = (0usize, 0usize);
+    let mut braces = 0usize;
+    let mut brackets = 0usize;
     for (at, byte) in bytes.iter().enumerate().skip(start) {
         match byte {
             b'(' | b'[' if braces == 0 => brackets += 1,

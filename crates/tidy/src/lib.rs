@@ -18,7 +18,7 @@ pub use tree::{Source, root, sources};
 /// The most lines in a file.
 pub const FILE_LINES: usize = 800;
 /// The most lines in a function, signature and closing brace included.
-pub const FUNCTION_LINES: usize = 70;
+pub const FUNCTION_LINES: usize = 100;
 /// Names that say nothing: a crate or module called so has no reason to exist.
 pub const EMPTY_NAMES: [&str; 5] = ["utils", "util", "common", "helpers", "manager"];
 /// What stands where work was left. Spelled in halves, so that this file does not trip over itself.

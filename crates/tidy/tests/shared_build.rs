@@ -27,7 +27,8 @@ fn libraries(edges: &str) -> BTreeMap<String, BTreeSet<String>> {
 
 #[test]
 fn cargo_build_and_cargo_test_share_artifacts() {
-    let (programs, tests) = (libraries("normal,build"), libraries("normal,build,dev"));
+    let programs = libraries("normal,build");
+    let tests = libraries("normal,build,dev");
     assert!(programs.len() > 100, "{programs:?}");
     let twice: Vec<String> = programs
         .iter()

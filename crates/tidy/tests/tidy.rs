@@ -4,26 +4,12 @@ use holdfast_tidy::{
     Claim, EMPTY_NAMES, FILE_LINES, FUNCTION_LINES, MARKERS, Source, claims, functions, root, shown_rust,
     sources,
 };
-use std::{collections::BTreeMap, fs};
 
 /// Each is one `match` with a line per event. Split, it would no longer be checked for completeness.
 const TABLES: [&str; 2] = [
     "crates/domain/src/event.rs::describe",
     "crates/domain/tests/domain/codec/variant_indexes.rs::variant_index",
 ];
-
-/// Functions that were already too long when the limit was introduced. Their lengths may only decrease, and
-/// an entry is removed once its function is short enough.
-fn ratchet() -> BTreeMap<String, usize> {
-    let text = fs::read_to_string(root().join("crates/tidy/golden/long_functions.txt")).expect("the ratchet");
-    text.lines()
-        .filter(|line| !line.starts_with('#') && !line.is_empty())
-        .map(|line| {
-            let (name, lines) = line.rsplit_once(' ').expect("a name and a number");
-            (name.to_owned(), lines.parse().expect("a number"))
-        })
-        .collect()
-}
 
 fn rust() -> Vec<Source> {
     sources(&[".rs"]).expect("readable sources")
@@ -45,21 +31,16 @@ fn files_are_short() {
 
 #[test]
 fn functions_are_short() {
-    let mut known = ratchet();
     let mut offenders = Vec::new();
     for source in rust() {
         for function in functions(&source.text).iter().filter(|function| function.lines > FUNCTION_LINES) {
             let name = format!("{}::{}", source.path, function.name);
-            if !TABLES.contains(&name.as_str())
-                && known.remove(&name).is_none_or(|allowed| function.lines > allowed)
-            {
+            if !TABLES.contains(&name.as_str()) {
                 offenders.push(format!("{name} (line {}): {} lines", function.line, function.lines));
             }
         }
     }
     none(&offenders, &format!("a function has at most {FUNCTION_LINES} lines"));
-    let stale: Vec<String> = known.into_keys().collect();
-    none(&stale, "short enough now: take these out of crates/tidy/golden/long_functions.txt");
 }
 
 #[test]

@@ -38,7 +38,8 @@ mod tests {
 
     #[test]
     fn newline_in_text_cannot_inject_entry() {
-        let (one, other) = (InstanceId::from_u128(1), InstanceId::from_u128(2));
+        let one = InstanceId::from_u128(1);
+        let other = InstanceId::from_u128(2);
         let mut batch = Vec::new();
         push(&mut batch, one, &format!("GET /\n{other} second line"));
         let batch = String::from_utf8(batch).expect("text") + &format!("{other} cut o");

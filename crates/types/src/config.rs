@@ -164,7 +164,8 @@ pub fn json_numbers(json: &[u8]) -> impl Iterator<Item = Range<usize>> {
     let mut at = 0;
     std::iter::from_fn(move || {
         while let Some(byte) = json.get(at) {
-            let (from, rest) = (at, &json[at..]);
+            let from = at;
+            let rest = &json[at..];
             let of_number = |byte: &&u8| byte.is_ascii_digit() || b"-+.eE".contains(byte);
             let is_number = matches!(byte, b'-' | b'0'..=b'9');
             at += match byte {

@@ -321,7 +321,8 @@ pub struct EdgeRoute {
 impl EdgeRoute {
     /// A route with default options.
     pub fn new(env: EnvId, matches: RouteMatch, backends: Vec<Backend>) -> Self {
-        let (http, rules) = (HttpOptions::default(), RouteRules::default());
+        let http = HttpOptions::default();
+        let rules = RouteRules::default();
         Self { env, matches, proxy_protocol: ProxyProtocol::Off, backends, http, rules }
     }
 }

@@ -118,8 +118,10 @@ where
 
 /// The header of version 1 for a connection from `client` to `edge`, the address that the client connected to.
 pub fn header_v1(client: SocketAddr, edge: SocketAddr) -> Vec<u8> {
-    let (from, to) = (client.ip().to_canonical(), edge.ip().to_canonical());
-    let (from_port, to_port) = (client.port(), edge.port());
+    let from = client.ip().to_canonical();
+    let to = edge.ip().to_canonical();
+    let from_port = client.port();
+    let to_port = edge.port();
     match (from, to) {
         (IpAddr::V4(_), IpAddr::V4(_)) => format!("PROXY TCP4 {from} {to} {from_port} {to_port}\r\n"),
         _ => format!("PROXY TCP6 {} {} {from_port} {to_port}\r\n", as_ipv6(from), as_ipv6(to)),
@@ -131,7 +133,8 @@ pub fn header_v1(client: SocketAddr, edge: SocketAddr) -> Vec<u8> {
 ///
 /// IPv4-mapped addresses of a dual-stack listener are written as IPv4.
 pub fn header(client: SocketAddr, edge: SocketAddr) -> Vec<u8> {
-    let (from, to) = (client.ip().to_canonical(), edge.ip().to_canonical());
+    let from = client.ip().to_canonical();
+    let to = edge.ip().to_canonical();
     let (family, addresses) = match (from, to) {
         (IpAddr::V4(from), IpAddr::V4(to)) => (TCP_OVER_IPV4, [from.octets(), to.octets()].concat()),
         _ => (TCP_OVER_IPV6, [as_ipv6(from).octets(), as_ipv6(to).octets()].concat()),
@@ -200,7 +203,8 @@ mod tests {
     #[test]
     fn parses_both_versions_however_they_are_cut() {
         for (from, to) in [("192.0.2.1:1", "192.0.2.2:2"), ("[2001:db8::1]:1", "[2001:db8::2]:2")] {
-            let (from, to) = (address(from), address(to));
+            let from = address(from);
+            let to = address(to);
             for bytes in [header_v1(from, to), header(from, to)] {
                 let expected = Header { length: bytes.len(), addresses: Some((from, to)), has_tls: false };
                 assert_eq!(parse(&[&bytes[..], &b"GET /\r\n"[..]].concat()), Ok(expected));

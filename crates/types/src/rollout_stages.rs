@@ -53,7 +53,8 @@ fn stage(text: &str, before: u8) -> Result<RolloutStage, &'static str> {
     if bake.is_some_and(|bake| bake > CONFIG_BAKE_TIME_MAX) {
         return Err("expected stages of at most 30 days");
     }
-    let (mut clients, mut percent) = (BTreeSet::new(), None);
+    let mut clients = BTreeSet::new();
+    let mut percent = None;
     for one in who.split(',').map(str::trim) {
         match one.strip_suffix('%') {
             Some(digits) => {
@@ -84,7 +85,8 @@ impl FromStr for Stages {
         if text.trim().is_empty() {
             return Ok(Self::default());
         }
-        let (mut stages, mut named) = (Vec::new(), 0);
+        let mut stages = Vec::new();
+        let mut named = 0;
         for one in text.split(';').map(str::trim) {
             if stages.len() == CONFIG_STAGES {
                 return Err(wrong("expected at most 16 stages"));

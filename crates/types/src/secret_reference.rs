@@ -138,7 +138,8 @@ fn trailing_dollars(text: &str) -> usize {
 }
 
 fn pieces(text: &str) -> Vec<Piece<'_>> {
-    let (mut pieces, mut rest) = (Vec::new(), text);
+    let mut pieces = Vec::new();
+    let mut rest = text;
     while let Some((before, after)) = rest.split_once(OPEN) {
         let dollars = trailing_dollars(before);
         pieces.push(Piece::Text(&before[..before.len() - dollars.div_ceil(2)]));

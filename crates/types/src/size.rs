@@ -33,7 +33,8 @@ impl FromStr for ByteSize {
     fn from_str(text: &str) -> Result<Self, ParseError> {
         let error = |why| ParseError::new("size", text, why);
         let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-        let (digits, unit) = (digits.trim_end(), &text[digits.len()..]);
+        let unit = &text[digits.len()..];
+        let digits = digits.trim_end();
         if unit.is_empty() {
             return Err(error("expected a unit: B, Ki, Mi, Gi or Ti, as in \"256Mi\""));
         }

@@ -37,7 +37,8 @@ impl Timestamp {
 impl fmt::Display for Timestamp {
     /// RFC 3339 in UTC. The civil date is computed as in Howard Hinnant's `civil_from_days`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (days, ms) = ((self.0 / 86_400_000) as i64, self.0 % 86_400_000);
+        let days = (self.0 / 86_400_000) as i64;
+        let ms = self.0 % 86_400_000;
         let z = days + 719_468;
         let era = z.div_euclid(146_097);
         let day_of_era = z.rem_euclid(146_097);
@@ -47,7 +48,9 @@ impl fmt::Display for Timestamp {
         let day = day_of_year - (153 * shifted + 2) / 5 + 1;
         let month = if shifted < 10 { shifted + 3 } else { shifted - 9 };
         let year = year_of_era + era * 400 + i64::from(month <= 2);
-        let (hour, minute, second) = (ms / 3_600_000, ms / 60_000 % 60, ms / 1000 % 60);
+        let hour = ms / 3_600_000;
+        let minute = ms / 60_000 % 60;
+        let second = ms / 1000 % 60;
         write!(f, "{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{:03}Z", ms % 1000)
     }
 }
@@ -145,7 +148,8 @@ pub fn with_dates(why: &str) -> String {
             rest.split(|letter: char| !letter.is_ascii_digit()).filter_map(|text| text.parse().ok());
         if let (Some(clock), Some(bound)) = (numbers.next(), numbers.next()) {
             let date = |seconds: u64| Timestamp::from_ms(seconds.saturating_mul(1000));
-            let (clock, bound) = (date(clock), date(bound));
+            let clock = date(clock);
+            let bound = date(bound);
             return format!(
                 "{before}the certificate {bounded} {bound}, and this machine's clock says {clock}: {so}"
             );

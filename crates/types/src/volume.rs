@@ -363,7 +363,8 @@ impl RepositoryName {
 
     /// The name, padded with zeros to the length that restic requires.
     pub fn salt(self) -> [u8; 64] {
-        let (text, mut salt) = (self.to_string(), [0; 64]);
+        let text = self.to_string();
+        let mut salt = [0; 64];
         salt[..text.len()].copy_from_slice(text.as_bytes());
         salt
     }

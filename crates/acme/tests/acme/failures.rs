@@ -26,7 +26,8 @@ async fn certificates_stay_valid_through_ca_errors_and_outage() {
             assert!(fixture.certificate(name).not_after > fixture.host.now(), "{name} on day {day}");
         }
     }
-    let (proxy, host) = (fixture.proxy.state(), fixture.host.state());
+    let proxy = fixture.proxy.state();
+    let host = fixture.host.state();
     println!(
         "{count} names: {} certificates, {} orders, {} requests, {} failed, {} nonces refused, {} writes",
         proxy.issued.len(),

@@ -184,7 +184,8 @@ impl ResolvesServerCert for FakeHost {
         let host: HostName = hello.server_name()?.parse().ok()?;
         let digest = Sha256::digest(self.state().challenges.get(&host)?);
         self.state().answered.1 += 1;
-        let (mut params, key) = (CertificateParams::new([host.to_string()]).ok()?, KeyPair::generate().ok()?);
+        let mut params = CertificateParams::new([host.to_string()]).ok()?;
+        let key = KeyPair::generate().ok()?;
         params.custom_extensions.push(CustomExtension::new_acme_identifier(&digest));
         let chain = vec![params.self_signed(&key).ok()?.der().clone()];
         let signer = ring::sign::any_supported_type(&key.serialize_der().try_into().ok()?).ok()?;
@@ -194,12 +195,14 @@ impl ResolvesServerCert for FakeHost {
 
 /// Answers each request at an address with the body that `page` gives for its first line.
 pub async fn serve_http(address: (&str, u16), page: impl Fn(&str) -> String + Send + Sync + 'static) {
-    let (listener, page) = (TcpListener::bind(address).await.expect("a free port"), Arc::new(page));
+    let listener = TcpListener::bind(address).await.expect("a free port");
+    let page = Arc::new(page);
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let page = page.clone();
             tokio::spawn(async move {
-                let (mut stream, mut head) = (BufReader::<TcpStream>::new(stream), String::new());
+                let mut stream = BufReader::<TcpStream>::new(stream);
+                let mut head = String::new();
                 while stream.read_line(&mut head).await.is_ok_and(|length| length > 2) {}
                 let body = page(head.lines().next().unwrap_or_default());
                 let response = format!(
@@ -251,7 +254,8 @@ impl Fixture {
 
     pub async fn with(change: impl FnOnce(&mut PebbleOptions)) -> Self {
         ring::default_provider().install_default().ok();
-        let ([http, tls], dir) = (free_ports().expect("ports"), tempfile::tempdir().expect("a folder"));
+        let [http, tls] = free_ports().expect("ports");
+        let dir = tempfile::tempdir().expect("a folder");
         let host = Arc::new(FakeHost::default());
         host.state().now = Timestamp::from_ms(UNIX_EPOCH.elapsed().expect("after 1970").as_secs() * 1000);
         host.state().edges =
@@ -312,7 +316,8 @@ impl Fixture {
         host.state().horizon = horizon;
         host.changed.notify_one();
         let run = self.run.get_or_insert_with(|| {
-            let (issuer, host) = (Issuer::new(self.config.clone()).expect("good flags"), host.clone());
+            let issuer = Issuer::new(self.config.clone()).expect("good flags");
+            let host = host.clone();
             // The first wait of a new issuer must not end before it has reported that it is idle.
             host.changed.notified().now_or_never();
             Box::pin(async move { issuer.run(host).await })

@@ -137,12 +137,13 @@ impl FaultProxy {
         let config =
             ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key).expect("they fit");
         let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
-        let (listener, served) =
-            (TcpListener::bind(("127.0.0.1", port)).await.expect("a free port"), proxy.clone());
+        let listener = TcpListener::bind(("127.0.0.1", port)).await.expect("a free port");
+        let served = proxy.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 stream.set_nodelay(true).ok();
-                let (handshake, proxy) = (acceptor.accept(stream), served.clone());
+                let handshake = acceptor.accept(stream);
+                let proxy = served.clone();
                 tokio::spawn(async move {
                     let service = service_fn(|request| proxy.answer(request));
                     let stream = TokioIo::new(handshake.await.ok()?);
@@ -159,7 +160,8 @@ impl FaultProxy {
 
     /// Returning an error closes the connection.
     async fn answer(&self, request: Request<Incoming>) -> Result<Answer, &'static str> {
-        let (now, roll) = (self.host.now(), getrandom::u32().expect("randomness") % 8);
+        let now = self.host.now();
+        let roll = getrandom::u32().expect("randomness") % 8;
         let fails = {
             let mut state = self.state();
             state.requests += 1;
@@ -185,7 +187,8 @@ impl FaultProxy {
 
     async fn forward(&self, request: Request<Incoming>, now: Timestamp) -> Result<Answer, &'static str> {
         let (head, body) = request.into_parts();
-        let (path, body) = (head.uri.path(), body.collect().await.map_err(|_| "cut")?.to_bytes());
+        let path = head.uri.path();
+        let body = body.collect().await.map_err(|_| "cut")?.to_bytes();
         let signed: Value = serde_json::from_slice(&body).unwrap_or_default();
         let payload =
             BASE64_URL_SAFE_NO_PAD.decode(signed["payload"].as_str().unwrap_or_default()).expect("base64url");
@@ -198,7 +201,8 @@ impl FaultProxy {
         let request = self.client.request(head.method.clone(), url).headers(head.headers.clone()).body(body);
         let _turn = self.turn.lock().await;
         let answer = request.send().await.map_err(|_| "pebble is down")?;
-        let (status, mut headers) = (answer.status(), answer.headers().clone());
+        let status = answer.status();
+        let mut headers = answer.headers().clone();
         let mut body = answer.bytes().await.map_err(|_| "cut")?;
         let mut json: Value = serde_json::from_slice(&body).unwrap_or_default();
         self.state().observe(path, status.as_u16(), &payload, &json, now);

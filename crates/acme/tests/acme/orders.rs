@@ -57,7 +57,8 @@ async fn a_wildcard_is_validated_by_the_dns_command() {
     fixture.failed("*.shop.example", Cause::Setup, &["--acme-dns-command"]);
     assert_eq!((fixture.proxy.state().requests, fixture.host.state().writes), (0, 1));
 
-    let (calls, real) = (fixture.dir.path().join("calls"), fixture.pebble.dns_command.display());
+    let calls = fixture.dir.path().join("calls");
+    let real = fixture.pebble.dns_command.display();
     let text = format!(
         "echo $1 $2 >>{0}\n[ $(wc -l <{0}) -gt 2 ] && exec {real} \"$@\"\necho 'zone not found' >&2; exit 3",
         calls.display()
@@ -75,7 +76,8 @@ async fn a_wildcard_is_validated_by_the_dns_command() {
 #[tokio::test]
 async fn name_that_leads_elsewhere_is_validated_by_dns_if_approved() {
     let mut fixture = Fixture::new().await;
-    let (calls, real) = (fixture.dir.path().join("calls"), fixture.pebble.dns_command.display());
+    let calls = fixture.dir.path().join("calls");
+    let real = fixture.pebble.dns_command.display();
     // Like many real ones, it succeeds for a zone that is not its own.
     let text = format!("echo $2 >>{}\ncase $2 in *.shop.example.) exec {real} \"$@\"; esac", calls.display());
     fixture.config.dns_command = Some(script(&fixture, &text));

@@ -41,10 +41,12 @@ async fn renewal_follows_ari_window_and_sets_replaces() {
     fixture.order(NAME).await;
     let first = fixture.certificate(NAME);
     let id = first.renewal_id.clone().expect("it has one");
-    let (start, end) = (first.not_before.plus(duration("70d")), first.not_before.plus(duration("72d")));
+    let start = first.not_before.plus(duration("70d"));
+    let end = first.not_before.plus(duration("72d"));
     fixture.proxy.state().windows = Some([(id.clone(), (start, end))].into());
     fixture.advance("1d").await;
-    let (suggestions, writes) = (fixture.proxy.state().suggestions, fixture.host.state().writes);
+    let suggestions = fixture.proxy.state().suggestions;
+    let writes = fixture.host.state().writes;
     fixture.advance("3d").await;
     assert_eq!(fixture.proxy.state().suggestions - suggestions, 24, "every three hours, as Retry-After says");
     assert_eq!(fixture.host.state().writes, writes, "the same window is not stored again");

@@ -14,12 +14,14 @@ const NOW: Timestamp = Timestamp::from_ms(1_780_272_000_000);
 
 /// A certificate valid for 2026, its issuer's certificate, and its private key.
 fn made(change: impl FnOnce(&mut CertificateParams)) -> (rcgen::Certificate, String, String) {
-    let (mut root, root_key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+    let mut root = CertificateParams::default();
+    let root_key = KeyPair::generate().unwrap();
     root.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     root.distinguished_name.push(DnType::OrganizationName, "Example");
     root.distinguished_name.push(DnType::CommonName, "R1");
     let names = ["Shop.example", "*.shop.example", "10.0.0.1"].map(String::from);
-    let (mut params, key) = (CertificateParams::new(names).unwrap(), KeyPair::generate().unwrap());
+    let mut params = CertificateParams::new(names).unwrap();
+    let key = KeyPair::generate().unwrap();
     (params.not_before, params.not_after) = (date_time_ymd(2026, 1, 1), date_time_ymd(2027, 1, 1));
     change(&mut params);
     let issuer = root.self_signed(&root_key).unwrap().pem();
@@ -49,7 +51,8 @@ fn a_bundle_is_read_and_its_key_is_kept_out_of_the_chain() {
 #[test]
 fn each_validation_error_has_a_message() {
     let (leaf, issuer, key) = made(|_| {});
-    let (leaf, other_key) = (leaf.pem(), KeyPair::generate().unwrap().serialize_pem());
+    let leaf = leaf.pem();
+    let other_key = KeyPair::generate().unwrap().serialize_pem();
     let changed = |change: fn(&mut CertificateParams)| {
         let (leaf, _, key) = made(change);
         (leaf.pem(), key)

@@ -79,7 +79,8 @@ impl Inner {
             return;
         }
         let current = async {
-            let (mut plans, mut newest) = (self.plan.subscribe(), None);
+            let mut plans = self.plan.subscribe();
+            let mut newest = None;
             loop {
                 match self.link.renew(&self.lease(None), None).await {
                     Ok(answer) if newest.is_none() => {
@@ -139,7 +140,8 @@ impl Inner {
     }
 
     fn answer_logs(self: &Arc<Self>, request: LogsAsk, server: Option<String>, readers: &TenantPool) {
-        let (own, readers) = (Arc::clone(self), readers.clone());
+        let own = Arc::clone(self);
+        let readers = readers.clone();
         tokio::spawn(async move {
             let (text, slot) = logs::admit(&own.shared.logs, &readers, request).await;
             let sent = match server.zip(own.link.copies()) {
@@ -155,7 +157,8 @@ impl Inner {
 
     fn answer_exec(self: &Arc<Self>, ask: Ask, sessions: &Sessions) {
         let Some(client) = self.link.copies() else { return };
-        let (own, sessions) = (Arc::clone(self), sessions.clone());
+        let own = Arc::clone(self);
+        let sessions = sessions.clone();
         tokio::spawn(async move {
             match client.answer_exec(&ask).await {
                 Ok(session) => sessions.serve(&own.shared, session).await,
@@ -249,8 +252,10 @@ impl Inner {
 
     /// Sends the report of each volume until a server has it: after a start, a change, and an adoption by another log.
     pub(super) async fn send_volume_reports(self: Arc<Self>) {
-        let (volumes, mut backoff) = (&self.shared.volumes, Backoff::link());
-        let (mut sent, mut sent_to) = (BTreeMap::<VolumeId, u64>::new(), None);
+        let volumes = &self.shared.volumes;
+        let mut backoff = Backoff::link();
+        let mut sent = BTreeMap::<VolumeId, u64>::new();
+        let mut sent_to = None;
         loop {
             let log =
                 volumes.context.plans.borrow().as_ref().map(|plan| {

@@ -35,9 +35,11 @@ const RELAY_STOP_DELAY: DurationMs = DurationMs::from_secs(2);
 impl Inner {
     /// Sends the instances and their readiness to the resolver and the firewall after each change.
     pub(super) async fn update_services(self: Arc<Self>) {
-        let (mut plans, mut silent) = (self.plan.subscribe(), self.silent_hosts.subscribe());
-        let (network, mut draining, mut pause) =
-            (&self.shared.network, BTreeSet::new(), DRAIN_CHECK_INTERVAL);
+        let mut plans = self.plan.subscribe();
+        let mut silent = self.silent_hosts.subscribe();
+        let network = &self.shared.network;
+        let mut draining = BTreeSet::new();
+        let mut pause = DRAIN_CHECK_INTERVAL;
         loop {
             plans.mark_unchanged();
             self.update_dns_table();

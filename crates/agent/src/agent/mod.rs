@@ -265,7 +265,8 @@ impl Agent {
         tasks.spawn(Arc::clone(&inner).renew_leases());
         tasks.spawn(Arc::clone(&inner).follow_plans());
         tasks.spawn(Arc::clone(&inner).reconcile());
-        let (plans, files) = (inner.plan.subscribe(), Arc::clone(&shared));
+        let plans = inner.plan.subscribe();
+        let files = Arc::clone(&shared);
         tasks.spawn(async move { files.config_files.run(plans, &files.paths).await });
         if let Some(metrics) = self.metrics {
             let shown = Arc::clone(&inner);
@@ -328,9 +329,11 @@ async fn open_volumes(
     deps: VolumeDeps<'_>,
     plan: Option<Arc<NodePlan>>,
 ) -> Arc<Volumes> {
-    let (Runtimes { instances: runtime, one_offs }, secrets) = (deps.runtimes, Arc::clone(deps.secrets));
+    let Runtimes { instances: runtime, one_offs } = deps.runtimes;
+    let secrets = Arc::clone(deps.secrets);
     let images = deps.images.clone();
-    let (node, paths) = (config.node, AgentPaths::new(&config.data_dir));
+    let node = config.node;
+    let paths = AgentPaths::new(&config.data_dir);
     let open = move || {
         Volumes::open(volumes::Context {
             pool: holdfast_pool::Pool::open(&paths.pool),
@@ -400,8 +403,10 @@ impl Inner {
     fn notes(&self) -> BTreeMap<InstanceId, Vec<String>> {
         let supervised: Vec<_> =
             self.supervised.lock().iter().map(|(id, one)| (*id, Arc::clone(&one.status))).collect();
-        let (shared, plan) = (&self.shared, self.plan.borrow().clone());
-        let (dns, table) = (shared.dns.status(), OnceCell::new());
+        let shared = &self.shared;
+        let plan = self.plan.borrow().clone();
+        let dns = shared.dns.status();
+        let table = OnceCell::new();
         let note = |(id, status): (InstanceId, Arc<Mutex<InstanceStatus>>)| {
             let spec = plan.as_ref().and_then(|plan| Some(&plan.instances.get(&id)?.spec));
             // A refused connection may be why it does not run.
@@ -435,7 +440,8 @@ impl Inner {
     }
 
     fn metrics(&self) -> String {
-        let (shared, network) = (&self.shared, &self.shared.network);
+        let shared = &self.shared;
+        let network = &self.shared.network;
         let plan = self.plan.borrow().clone();
         let named = |(id, usage)| {
             let spec = &plan.as_ref()?.instances.get(&id)?.spec;
@@ -540,7 +546,8 @@ impl Inner {
 
     fn observe(&self, listed: &BTreeMap<InstanceId, bool>) -> std::io::Result<Observed> {
         let files = self.shared.paths.on_disk()?;
-        let (supervised, plan) = (self.supervised.lock(), self.plan.borrow());
+        let supervised = self.supervised.lock();
+        let plan = self.plan.borrow();
         let planned = plan.iter().flat_map(|plan| plan.instances.keys());
         let ids: BTreeSet<InstanceId> =
             supervised.keys().chain(listed.keys()).chain(&files).chain(planned).copied().collect();

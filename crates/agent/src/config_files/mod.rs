@@ -171,7 +171,8 @@ impl ConfigFiles {
         if let Some(set) = state.sets.get(&dir) {
             return set.namespaces.clone();
         }
-        let (end, mut namespaces) = (CancellationToken::new(), Vec::new());
+        let end = CancellationToken::new();
+        let mut namespaces = Vec::new();
         for path in &spec.config {
             let Some(config) = self.follow(state, &spec.org, path).await else { continue };
             let (written, is_written) = watch::channel(false);
@@ -222,15 +223,19 @@ async fn write_updates(
     config: Config,
     is_written: watch::Sender<bool>,
 ) {
-    let (mut written, mut problem) = (None, None);
+    let mut written = None;
+    let mut problem = None;
     loop {
         let is_new = |known: &holdfast_client::Snapshot| {
             let same = written.as_ref().is_some_and(|old| Arc::ptr_eq(old, &known.document));
             known.source != Source::Nothing && !same
         };
         let Some(known) = config.wait_until(is_new).await else { return };
-        let (to, of, document) = (dir.clone(), namespace.clone(), known.document.clone());
-        let (is_live, began) = (known.source == Source::Live, Instant::now());
+        let to = dir.clone();
+        let of = namespace.clone();
+        let document = known.document.clone();
+        let is_live = known.source == Source::Live;
+        let began = Instant::now();
         let done = holdfast_rt::blocking(move || {
             // The files can be newer than the cached document if the agent ended between writing both.
             if !is_live && tree::written_event(&to, &of).is_some_and(|event| event > document.event) {

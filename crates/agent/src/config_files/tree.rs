@@ -213,7 +213,8 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         std::thread::scope(|scope| {
             for name in ["a", "b", "c"] {
-                let (dir, namespace) = (dir.path(), name.parse::<NamespacePath>().expect("a namespace"));
+                let dir = dir.path();
+                let namespace = name.parse::<NamespacePath>().expect("a namespace");
                 scope.spawn(move || {
                     for event in 1..=20 {
                         let values = [("n", ValueKind::String, json!(format!("{name}{event}")))];

@@ -197,7 +197,8 @@ mod tests {
         let query = build_query(name, TYPE::AAAA);
         let question = parse(&query);
         let answer = |turn| question.answer(Lookup::Addresses(many.clone()), turn);
-        let (first, second) = (answer(0), answer(1));
+        let first = answer(0);
+        let second = answer(1);
         assert!(first.len() <= 512, "{}", first.len());
         assert_eq!(read(&first).answers.len(), ADDRESSES);
         assert_ne!(read(&first).answers[0].rdata, read(&second).answers[0].rdata);

@@ -62,7 +62,8 @@ pub(crate) struct Report {
 /// The sockets or the directory cannot be used.
 pub fn run(directory: &Path) -> io::Result<()> {
     let runtime = helper::enter(directory)?;
-    let (udp, tcp) = (io::stdin().as_fd().try_clone_to_owned()?, io::stdout().as_fd().try_clone_to_owned()?);
+    let udp = io::stdin().as_fd().try_clone_to_owned()?;
+    let tcp = io::stdout().as_fd().try_clone_to_owned()?;
     holdfast_rt::block_on(&runtime, async {
         let server = Arc::new(Server::new(udp, tcp, TABLE.into(), "/etc/resolv.conf".into())?);
         tokio::select! {
@@ -134,7 +135,8 @@ pub(super) struct Server {
 impl Server {
     /// Uses these sockets and files, and `hosts` beside `resolv_conf`.
     pub(super) fn new(udp: OwnedFd, tcp: OwnedFd, table: PathBuf, resolv_conf: PathBuf) -> io::Result<Self> {
-        let (udp, tcp) = (UdpSocket::from(udp), TcpListener::from(tcp));
+        let udp = UdpSocket::from(udp);
+        let tcp = TcpListener::from(tcp);
         udp.set_nonblocking(true)?;
         tcp.set_nonblocking(true)?;
         let files = Files {
@@ -173,7 +175,8 @@ impl Server {
         loop {
             // An error means that an earlier answer could not be delivered.
             let Ok((length, from)) = self.udp.recv_from(&mut bytes).await else { continue };
-            let (own, question) = (Arc::clone(&self), bytes[..length].to_vec());
+            let own = Arc::clone(&self);
+            let question = bytes[..length].to_vec();
             tokio::spawn(async move {
                 if let Some(answer) = own.answer(from.ip(), &question, Protocol::Udp).await {
                     let _ = own.udp.send_to(&answer, from).await;

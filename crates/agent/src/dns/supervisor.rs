@@ -128,7 +128,8 @@ impl ResolverSupervisor {
             return Ok(());
         }
         helper.prepare()?;
-        let (file, fresh) = (helper.directory.join(TABLE), helper.directory.join("table.new"));
+        let file = helper.directory.join(TABLE);
+        let fresh = helper.directory.join("table.new");
         std::fs::write(&fresh, serde_json::to_vec(&table)?)?;
         std::fs::set_permissions(&fresh, Permissions::from_mode(0o644))?;
         std::fs::rename(&fresh, &file)?;
@@ -186,7 +187,8 @@ impl ResolverSupervisor {
             *sockets = Some(Sockets::bind(self.gateway)?);
         }
         let own = sockets.as_ref().expect("they were bound");
-        let (udp, tcp) = (own.udp.try_clone().map_err(failed)?, own.tcp.try_clone().map_err(failed)?);
+        let udp = own.udp.try_clone().map_err(failed)?;
+        let tcp = own.tcp.try_clone().map_err(failed)?;
         helper.start(udp.into(), tcp.into()).map_err(failed)
     }
 
@@ -268,7 +270,8 @@ impl Sockets {
             Ok(socket)
         };
         let listen = || -> io::Result<Self> {
-            let (udp, tcp) = (bind(Type::DGRAM, Protocol::UDP)?, bind(Type::STREAM, Protocol::TCP)?);
+            let udp = bind(Type::DGRAM, Protocol::UDP)?;
+            let tcp = bind(Type::STREAM, Protocol::TCP)?;
             tcp.listen(RESOLVER_BACKLOG)?;
             Ok(Self { udp: udp.into(), tcp: tcp.into() })
         };

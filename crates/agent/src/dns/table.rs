@@ -57,7 +57,8 @@ impl Service {
             let found = envs.entry(id).or_insert(EnvServices { org, app, env, names: BTreeMap::new() });
             found.names.insert(process.to_string(), process);
         }
-        let (mut services, mut taken) = (Vec::new(), BTreeSet::new());
+        let mut services = Vec::new();
+        let mut taken = BTreeSet::new();
         for (env_id, EnvServices { org, app, env, names }) in envs {
             let mut processes = BTreeMap::<Name, Vec<String>>::new();
             names.into_iter().for_each(|(name, process)| processes.entry(process).or_default().push(name));
@@ -195,7 +196,8 @@ impl Table {
     /// Looks up a name in lower case for an instance: `NAME` and `NAME.internal` are in its own environment, and
     /// `NAME.APP.internal` in the environment with the same name of another app of its org.
     pub(crate) fn find(&self, client: &Entry, name: &str) -> Lookup {
-        let (name, own) = (name.trim_end_matches('.'), client.app.as_str());
+        let name = name.trim_end_matches('.');
+        let own = client.app.as_str();
         if let Some(addresses) = self.named(client, own, name).or((name == TOP).then(Vec::new)) {
             return Lookup::Addresses(addresses);
         }

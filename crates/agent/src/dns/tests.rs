@@ -40,7 +40,8 @@ impl TestResolver {
         let udp = std::net::UdpSocket::bind((own(1), 0)).expect("a port");
         let address = udp.local_addr().expect("bound");
         let tcp = std::net::TcpListener::bind(address).expect("the same port");
-        let (table, resolv_conf) = (dir.path().join("table.json"), dir.path().join("resolv.conf"));
+        let table = dir.path().join("table.json");
+        let resolv_conf = dir.path().join("resolv.conf");
         let server = Server::new(udp.into(), tcp.into(), table, resolv_conf).expect("sockets");
         let resolver = Self { dir, address, from: own(2), server: Arc::new(server) };
         resolver.write("resolv.conf", "");

@@ -43,7 +43,8 @@ mod tests {
 
     #[test]
     fn cache_and_waiting_for_disks_are_not_usage() {
-        let (mut meter, meminfo) = (Meter::default(), "MemTotal: 8 kB\nMemFree: 1 kB\nMemAvailable: 6 kB\n");
+        let mut meter = Meter::default();
+        let meminfo = "MemTotal: 8 kB\nMemFree: 1 kB\nMemAvailable: 6 kB\n";
         assert_eq!(meter.update(meminfo, "cpu  100 0 0 100 0 0 0 0 0 0\ncpu0\ncpu1\nintr"), None);
         let usage = meter.update(meminfo, "cpu  150 0 50 300 100 0 0 0 50 0\ncpu0\ncpu1\nintr");
         let expected =

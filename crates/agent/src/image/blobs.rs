@@ -57,7 +57,8 @@ impl Blobs {
 
     /// Opens and verifies a cached blob. A damaged one is deleted.
     pub(crate) async fn cached(&self, digest: &Digest) -> Option<File> {
-        let (path, digest) = (self.path(digest), digest.clone());
+        let path = self.path(digest);
+        let digest = digest.clone();
         spawn_blocking(move || {
             let mut file = File::open(&path).ok()?;
             match hash(&mut file) {
@@ -105,7 +106,8 @@ impl Blobs {
 }
 
 fn hash(file: &mut File) -> io::Result<Digest> {
-    let (mut hash, mut piece) = (Sha256::new(), vec![0; PIECE]);
+    let mut hash = Sha256::new();
+    let mut piece = vec![0; PIECE];
     loop {
         match file.read(&mut piece)? {
             0 => return Ok(Digest::from_sha256(hash.finalize().into())),

@@ -34,7 +34,8 @@ pub(super) fn make(image: &UnpackedImage, tmp: &Path) -> Result<(), PullError> {
     if image.disk.exists() {
         tracing::warn!(digest = %image.digest, "the root disk of an image is damaged; making it again");
     }
-    let (paths, new) = (InstancePaths::new(tmp.to_owned()), tmp.join("erofs"));
+    let paths = InstancePaths::new(tmp.to_owned());
+    let new = tmp.join("erofs");
     let make = || {
         fs::create_dir(tmp)?;
         let file = File::create_new(&new)?;

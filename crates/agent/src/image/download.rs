@@ -82,8 +82,10 @@ const BUFFER: usize = 128 << 10;
 impl Download {
     /// Starts to download a blob into a file, as soon as `slots` has a permit.
     pub(crate) fn start(source: Arc<Source>, blob: Descriptor, path: PathBuf, slots: Arc<Semaphore>) -> Self {
-        let (content, (done, ended)) = (Arc::<Content>::default(), watch::channel(false));
-        let (own, file) = (content.clone(), path.clone());
+        let content = Arc::<Content>::default();
+        let (done, ended) = watch::channel(false);
+        let own = content.clone();
+        let file = path.clone();
         let task = tokio::spawn(async move {
             let _slot = slots.acquire().await.expect("the semaphore is never closed");
             let end = match fetch(&source, &blob, &file, &own).await {

@@ -62,7 +62,9 @@ pub(crate) struct Marker {
 
 impl Marker {
     pub(crate) fn new(chain: Digest, budget: &super::decompress::Budget, is_opaque: bool) -> Self {
-        let (unpacked, entries, disk) = (budget.unpacked(), budget.files(), budget.disk());
+        let unpacked = budget.unpacked();
+        let entries = budget.files();
+        let disk = budget.disk();
         let app = budget.room.as_ref().map(|room| room.app.clone());
         Self { version: VERSION, chain, unpacked, entries, disk, app, is_opaque, boot: Some(boot_id()) }
     }

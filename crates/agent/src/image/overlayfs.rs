@@ -99,7 +99,8 @@ fn attach_by_handles(layers: &[PathBuf], upper: Option<Upper<'_>>, target: &Path
     let _held = match upper {
         None => None,
         Some(upper) => {
-            let (dir, work) = (by_handle(upper.dir)?, by_handle(upper.work)?);
+            let dir = by_handle(upper.dir)?;
+            let work = by_handle(upper.work)?;
             options.push_str(&format!(",upperdir={},workdir={},{VOLATILE}", dir.1, work.1));
             for (key, value) in WRITABLE {
                 options.push_str(&format!(",{key}={value}"));
@@ -139,7 +140,8 @@ mod tests {
     fn mounts_maximum_layer_count_with_both_methods() {
         let dir = tempfile::tempdir().expect("a directory");
         let layers = layers(dir.path());
-        let (root, spare) = (dir.path().join("root"), dir.path().join("spare"));
+        let root = dir.path().join("root");
+        let spare = dir.path().join("spare");
         let [dir_, work] = ["upper", "work"].map(|name| dir.path().join(name));
         for each in [&root, &spare, &dir_, &work] {
             fs::create_dir(each).expect("made");

@@ -77,13 +77,15 @@ pub(crate) async fn pull(
     if let Some(room) = room.filter(|_| packed > 0) {
         room.download(packed)?;
     }
-    let (slots, mut missing) = (Arc::new(Semaphore::new(IMAGE_DOWNLOADS)), Vec::new());
+    let slots = Arc::new(Semaphore::new(IMAGE_DOWNLOADS));
+    let mut missing = Vec::new();
     for (number, blob) in manifest.layers.iter().enumerate().skip(layers.len()) {
         let packed = match store.blobs.cached(&blob.digest).await.filter(|_| !access.is_restricted()) {
             Some(file) => Packed::Cached(file),
             None => Packed::Download(store.download(&access.key(&blob.digest), blob, &source, &slots)),
         };
-        let (chain, diff_id) = (chains[number].clone(), config.diff_ids[number].clone());
+        let chain = chains[number].clone();
+        let diff_id = config.diff_ids[number].clone();
         missing.push(MissingLayer { chain, diff_id, blob: blob.clone(), packed, room: room.cloned() });
     }
     let downloads = missing.iter().filter_map(|layer| match &layer.packed {
@@ -170,8 +172,10 @@ async fn unpack_layer(
         Packed::Download(download) => Box::new(download.reader()),
     };
     let dir = store.scratch("layer");
-    let (target, below) = (dir.clone(), below.to_vec());
-    let (chain, diff_id) = (missing.chain.clone(), missing.diff_id.clone());
+    let target = dir.clone();
+    let below = below.to_vec();
+    let chain = missing.chain.clone();
+    let diff_id = missing.diff_id.clone();
     let room = missing.room.clone();
     let unpacked = blocking(move || unpack(&target, packed, &below, chain, &diff_id, room)).await;
     missing.room.iter().for_each(|room| room.unpack(0));
@@ -181,7 +185,8 @@ async fn unpack_layer(
         (Packed::Download(download), Err(_)) => download.failed(),
         (Packed::Cached(_), _) => Ok(()),
     };
-    let (store, digest) = (store.clone(), missing.blob.digest.clone());
+    let store = store.clone();
+    let digest = missing.blob.digest.clone();
     let layer = blocking(move || {
         let installed = downloaded.and(unpacked).and_then(|marker| Ok(store.install(&dir, marker)?));
         match &installed {
@@ -206,7 +211,8 @@ fn unpack(
     diff_id: &Digest,
     room: Option<Arc<Room>>,
 ) -> Result<Marker, PullError> {
-    let (diff, mount_point) = (dir.join("diff"), dir.join("below"));
+    let diff = dir.join("diff");
+    let mount_point = dir.join("below");
     fs::create_dir_all(&diff)?;
     let visible = layer::visible(below);
     let lower = if visible.is_empty() {

@@ -71,7 +71,8 @@ impl UnpackedImage {
     /// A directory of the host that is not in the cache, with its root disk beside it.
     pub(crate) fn of_directory(dir: PathBuf) -> Self {
         let (config, disk_bytes, disk_app, reference, origins, pinned_layers) = <_>::default();
-        let (digest, disk) = (Digest::from_sha256([0; 32]), dir.with_extension("erofs"));
+        let digest = Digest::from_sha256([0; 32]);
+        let disk = dir.with_extension("erofs");
         Self {
             digest,
             layers: vec![dir],
@@ -231,9 +232,11 @@ impl ImageStore {
         if disk::is_intact(&image.disk) {
             return Ok(());
         }
-        let (store, image) = (self.shared.clone(), image.clone());
+        let store = self.shared.clone();
+        let image = image.clone();
         let make = move || {
-            let (_held, room) = ((turn, slot), Arc::new(Room::new(store.clone(), tenant.app())));
+            let _held = (turn, slot);
+            let room = Arc::new(Room::new(store.clone(), tenant.app()));
             store.state.lock().rooms.push(Arc::downgrade(&room));
             room.download(image.pinned_layers.iter().map(|layer| layer.marker.disk.bytes()).sum())?;
             image.disk_app.get_or_init(|| tenant.app().to_owned());
@@ -281,7 +284,8 @@ impl ImageStore {
     }
 
     fn start(&self, key: PullKey, slot: Slot, room: Option<Arc<Room>>) -> Pull {
-        let (store, task_key) = (self.shared.clone(), key.clone());
+        let store = self.shared.clone();
+        let task_key = key.clone();
         let task = tokio::spawn(async move {
             let (image, access, login) = &task_key;
             store.started.fetch_add(1, Ordering::Relaxed);
@@ -393,7 +397,8 @@ impl State {
             ByteSize::from_bytes(disks + layers.map(|layer| layer.marker.disk.bytes()).sum::<u64>())
         };
         let image = |(digest, cached): (&Digest, &CachedImage)| {
-            let (layers, disk) = (&cached.image.pinned_layers, cached.image.disk_bytes());
+            let layers = &cached.image.pinned_layers;
+            let disk = cached.image.disk_bytes();
             let since = cached.last_used.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
             StoredImage {
                 reference: cached.image.reference.clone(),
@@ -582,7 +587,8 @@ impl Inner {
     /// Free and used space, for the error message that the disk is full.
     fn disk_usage(&self) -> String {
         let rounded = |size: ByteSize| ByteSize::from_mib(size.bytes() >> 20);
-        let (dir, used) = (self.dir.display(), rounded(self.state.lock().stored().disk));
+        let dir = self.dir.display();
+        let used = rounded(self.state.lock().stored().disk);
         let free = self.free().map_or_else(|_| "little".to_owned(), |free| rounded(free).to_string());
         format!(", and {dir} has {free} left; images use {used} there (see: holdfast images)")
     }
@@ -640,7 +646,8 @@ fn open(dir: &Path, registries: Registries) -> io::Result<Inner> {
     // Images contain set-user-id programs, which other users of this machine must not reach.
     fs::set_permissions(dir, fs::Permissions::from_mode(0o700))?;
     let dir = dir.canonicalize()?;
-    let (blobs, tmp) = (dir.join("blobs/sha256"), dir.join("tmp"));
+    let blobs = dir.join("blobs/sha256");
+    let tmp = dir.join("tmp");
     remove_tree(&tmp)?;
     for each in ["blobs/sha256", "disks", "empty", "layers", "partial", "records", "roots", "tmp"] {
         fs::create_dir_all(dir.join(each))?;

@@ -237,7 +237,8 @@ impl Extended {
     fn read_pax(&mut self, bytes: &[u8]) -> Result<(), PullError> {
         for record in PaxExtensions::new(bytes) {
             let record = record.map_err(|_| malformed("an extended header cannot be read"))?;
-            let (key, value) = (record.key_bytes(), record.value_bytes());
+            let key = record.key_bytes();
+            let value = record.value_bytes();
             let number = || {
                 let text = std::str::from_utf8(value).ok()?;
                 text.split('.').next()?.parse::<u64>().ok()

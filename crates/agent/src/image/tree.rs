@@ -89,7 +89,8 @@ impl Attributes {
 
     /// Sets the owner of an entry that cannot be opened, such as a symbolic link.
     pub(crate) fn set_owner(self, entry: &Entry) -> Result<(), PullError> {
-        let (uid, gid) = (Uid::from_raw(self.uid), Gid::from_raw(self.gid));
+        let uid = Uid::from_raw(self.uid);
+        let gid = Gid::from_raw(self.gid);
         Ok(fs::chownat(&entry.dir, &entry.name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?)
     }
 
@@ -313,7 +314,8 @@ impl Tree {
                 }
                 _ => {}
             }
-            let (dir, name) = (at.last().expect("the root is never removed"), c_name(&part));
+            let dir = at.last().expect("the root is never removed");
+            let name = c_name(&part);
             let entered = match dir.enter(&name)? {
                 Lookup::Dir(next) if next.own.is_none() && budget.is_some() => Some(next),
                 Lookup::Dir(next) => {
@@ -415,7 +417,8 @@ fn make_dir(dir: &OwnedFd, name: &CString, below: Option<&OwnedFd>) -> Result<Ow
 
 /// Copies a file, link or pipe from a lower layer.
 fn copy(from: &OwnedFd, to: &Entry, budget: &mut Budget) -> Result<(), PullError> {
-    let (dir, name) = (&to.dir, &to.name);
+    let dir = &to.dir;
+    let name = &to.name;
     let stat = fs::statat(from, name, AtFlags::SYMLINK_NOFOLLOW)?;
     budget.file()?;
     match FileType::from_raw_mode(stat.st_mode) {

@@ -49,7 +49,9 @@ impl Fixture {
         let spare = self.dir.path().join("layer-spare");
         fs::create_dir(&spare).expect("made");
         let before = self.outside();
-        let (mut budget, mut done, mut below) = (Budget::default(), Ok(()), Vec::new());
+        let mut budget = Budget::default();
+        let mut done = Ok(());
+        let mut below = Vec::new();
         for (number, layer) in layers.iter().enumerate() {
             let own = self.dir.path().join(format!("layer-{number}"));
             fs::create_dir(&own).expect("made");

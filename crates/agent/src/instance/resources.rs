@@ -53,7 +53,8 @@ impl Shared {
         if let Err(error) = self.dns.add(Entry::of(id, &spec, Some(endpoint.address), false)).await {
             tracing::error!(instance = %id, %error, "names may not resolve for this instance at first");
         }
-        let (logs, logged) = (Arc::clone(&self.logs), Arc::clone(&spec));
+        let logs = Arc::clone(&self.logs);
+        let logged = Arc::clone(&spec);
         let parts = Parts {
             config: config_files::mount_source(&self.paths.config, &spec),
             spec: Arc::clone(&spec),

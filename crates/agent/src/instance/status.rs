@@ -122,7 +122,8 @@ mod tests {
 
     #[test]
     fn cpu_rate_is_between_the_last_two_measurements() {
-        let (mut status, began) = (InstanceStatus::default(), Instant::now());
+        let mut status = InstanceStatus::default();
+        let began = Instant::now();
         let mut rate = |cpu_seconds, at| {
             let usage = Usage { cpu_time: std::time::Duration::from_secs(cpu_seconds), ..Usage::default() };
             status.update_usage(usage, ByteSize::from_mib(1), began + std::time::Duration::from_secs(at));
@@ -133,7 +134,8 @@ mod tests {
 
     #[test]
     fn unclean_stop_is_kept_until_next_timely_stop() {
-        let (stops, spec) = (UncleanStops::default(), crate::fixtures::spec(1));
+        let stops = UncleanStops::default();
+        let spec = crate::fixtures::spec(1);
         stops.note(&spec, Some("was slow".into()));
         assert_eq!(stops.of(&spec).as_deref(), Some("was slow"));
         stops.note(&spec, None);

@@ -43,7 +43,8 @@ impl Server for FakeConfigServer {
     }
 
     async fn stream(&self, query: &WatchQuery) -> Result<News, ClientError> {
-        let (fake_config, at) = (Arc::clone(&self.0), query.after);
+        let fake_config = Arc::clone(&self.0);
+        let at = query.after;
         let later = tokio_stream(self.0.port.subscribe()).flat_map(move |_| {
             let news = fake_config
                 .news(at)
@@ -86,8 +87,10 @@ async fn copy(host: &Host, event: u64) -> (std::path::PathBuf, String) {
 
 #[tokio::test]
 async fn fm_cfg9_config_updates_live_and_survives_power_loss() {
-    let (mut host, app) = (Host::new(), reader());
-    let (id, fake_config) = (app.id, Arc::clone(&host.control.config));
+    let mut host = Host::new();
+    let app = reader();
+    let id = app.id;
+    let fake_config = Arc::clone(&host.control.config);
     host.start_agent().await;
     host.control.declare(&[&app]);
     let why = host.control.wait_blocked(id, Reason::ConfigMissing).await;
@@ -124,7 +127,8 @@ async fn fm_cfg9_config_updates_live_and_survives_power_loss() {
 
 #[tokio::test]
 async fn an_instance_cannot_write_its_configuration() {
-    let (mut host, mut app) = (Host::new(), script("touch /run/config/x || echo refused; exec sleep 1000"));
+    let mut host = Host::new();
+    let mut app = script("touch /run/config/x || echo refused; exec sleep 1000");
     app.spec.config = vec!["shop/prod".parse().expect("a namespace")];
     host.control.config.port.send_replace(1);
     host.start_instances(&[&app]).await;

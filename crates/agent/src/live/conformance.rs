@@ -60,7 +60,8 @@ impl Fixture {
 
     /// The source of all volumes: a directory, or an image with one.
     pub(super) fn volume(&self) -> PathBuf {
-        let (top, image) = (self.host.dir.path().join("volume"), self.host.dir.path().join("volume.img"));
+        let top = self.host.dir.path().join("volume");
+        let image = self.host.dir.path().join("volume.img");
         std::fs::create_dir_all(top.join("data")).expect("a directory");
         if self.microvm.is_some() && !exists(&image) {
             run(
@@ -148,7 +149,8 @@ fn ends_at_signal(last: &str) -> Instance {
 }
 
 async fn runs_from_start_to_exit_and_leaves_nothing(fixture: Fixture) {
-    let (runtime, volume) = (&fixture.runtime, VolumeId::from_u128(1));
+    let runtime = &fixture.runtime;
+    let volume = VolumeId::from_u128(1);
     let app = ends_at_signal("seq 20000; echo last >&2; exit 3");
     fixture.create(&app).await.expect("created");
     assert_eq!(runtime.list().await, Ok([(app.id, false)].into()));
@@ -338,7 +340,8 @@ async fn attached_run_waits_for_its_client(fixture: Fixture) {
 
 async fn ports_are_listed_and_reached_from_inside(fixture: Fixture) {
     let serve = "echo hello > /tmp/index.html; httpd -p 127.0.0.1:81 -h /tmp; exec httpd -f -p 80 -h /tmp";
-    let (runtime, id) = (&fixture.runtime, fixture.start(&app(serve)).await);
+    let runtime = &fixture.runtime;
+    let id = fixture.start(&app(serve)).await;
     let own = InstanceAddresses { ipv6: Ipv6Addr::LOCALHOST, ipv4: None };
     let ports = || runtime.listening(id, own, Transport::Tcp).expect("it runs");
     wait_until("it listens", || ports().address_of(80).is_ok()).await;
@@ -355,7 +358,8 @@ async fn ports_are_listed_and_reached_from_inside(fixture: Fixture) {
 }
 
 async fn usage_is_measured(fixture: Fixture) {
-    let (runtime, id) = (&fixture.runtime, fixture.start(&app("exec sleep 1000")).await);
+    let runtime = &fixture.runtime;
+    let id = fixture.start(&app("exec sleep 1000")).await;
     wait_until("it is measured", || runtime.usage(id).memory.bytes() > 0).await;
     let before = runtime.usage(id);
     fixture

@@ -8,7 +8,8 @@ use std::{fs, io::Write};
 async fn fm_j1_full_disk_blocks_only_new_instances_and_recovers() {
     let mut host = Host::new();
     host.small_disk = Some(SmallDisk::mount(host.data()));
-    let (old, new) = (web(), web());
+    let old = web();
+    let new = web();
     host.start_instances(&[&old]).await;
     let pid = host.pid(old.id);
     let ballast = host.data().join("ballast");
@@ -32,12 +33,14 @@ async fn fm_j1_full_disk_blocks_only_new_instances_and_recovers() {
 #[tokio::test]
 async fn fm_j1_full_disk_prunes_logs_and_keeps_volumes_and_reports() {
     let mut host = Host::new();
-    let (image, data) = (host.dir.path().join("disk.img"), host.data());
+    let image = host.dir.path().join("disk.img");
+    let data = host.data();
     let script = r#"mkdir "$1" && mkfs.ext4 -q -m 0 -b 4096 "$0" 384M && mount -o loop "$0" "$1""#;
     let made = std::process::Command::new("sh").args(["-c", script]).args([&image, &data]).output();
     host.small_disk = Some(SmallDisk(data.clone()));
     assert!(made.as_ref().is_ok_and(|made| made.status.success()), "{made:?}");
-    let (pool, volume) = (holdfast_pool::Pool::open(&host.paths().pool), VolumeId::from_u128(1));
+    let pool = holdfast_pool::Pool::open(&host.paths().pool);
+    let volume = VolumeId::from_u128(1);
     pool.create(volume, ByteSize::from_mib(32)).expect("created");
     let in_volume = pool.mount(volume).expect("mounted").join("file");
     let old_log = host.paths().logs.join("env/instance");
@@ -45,7 +48,8 @@ async fn fm_j1_full_disk_prunes_logs_and_keeps_volumes_and_reports() {
     fs::write(old_log.join("origin.json"), "{}").expect("written");
     fs::write(old_log.join("00000001"), vec![1; 9 << 20]).expect("written");
 
-    let (old, new) = (web(), web());
+    let old = web();
+    let new = web();
     host.start_instances(&[&old]).await;
     let reserve = || fs::metadata(data.join("reserve")).map_or(0, |file| file.len());
     wait_until("room is reserved", || reserve() > 0).await;

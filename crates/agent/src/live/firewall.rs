@@ -115,7 +115,8 @@ impl TestNetwork {
     fn try_all(&self) -> Vec<&'static str> {
         let listener = TcpListener::bind("[::]:0").expect("a service of the host");
         let port = listener.local_addr().expect("bound").port();
-        let (red, blue) = (self.red, self.blue);
+        let red = self.red;
+        let blue = self.blue;
         let gateway = SocketAddrV6::new("fe80::1".parse().expect("an address"), port, 0, eth0(red.0));
         let ways = [
             ("instance to instance", red.0, SocketAddr::from((blue.1, 8080))),
@@ -139,7 +140,8 @@ impl TestNetwork {
         let service = UdpSocket::bind("[::]:0").expect("a service of the host");
         service.set_read_timeout(Some(Duration::from_millis(300))).expect("set");
         let port = service.local_addr().expect("bound").port();
-        let (other, link) = (self.blue.1, eth0(self.red.0));
+        let other = self.blue.1;
+        let link = eth0(self.red.0);
         within(self.red.0, move || {
             let socket = UdpSocket::bind("[::]:0").expect("a socket");
             let all_nodes = SocketAddrV6::new(ALL, port, 0, link);
@@ -214,10 +216,12 @@ async fn fm_h3_isolation_survives_agent_crash_and_rule_flush() {
 #[tokio::test]
 async fn the_firewall_table_is_removed_with_the_last_instance() {
     let machine = own_network().await;
-    let (mut host, mut other) = (Host::new(), Host::new());
+    let mut host = Host::new();
+    let mut other = Host::new();
     other.start_agent().await;
     let (network, _) = two(&mut host, &machine).await;
-    let (own, others) = (host.paths().name, other.paths().name);
+    let own = host.paths().name;
+    let others = other.paths().name;
     assert!(tables().contains(&own) && tables().contains(&others), "{}", tables());
     other.stop_agent().await;
     host.stop_agent().await;
@@ -256,7 +260,9 @@ async fn remote_edges_are_allowed_by_address() {
 #[tokio::test]
 async fn fm_h3_firewall_failure_blocks_only_new_instances() {
     let _machine = own_network().await;
-    let (mut host, app, other) = (Host::new(), web(), web());
+    let mut host = Host::new();
+    let app = web();
+    let other = web();
     host.start_instances(&[&app]).await;
     host.kill_agent().await;
 

@@ -20,7 +20,8 @@ async fn instance_starts_serves_on_own_address_and_reports() {
 
 #[tokio::test]
 async fn instance_over_memory_limit_is_oom_killed_and_reported() {
-    let (mut host, mut app) = (Host::new(), script("sleep 0.2; exec tail -c 400m /dev/zero"));
+    let mut host = Host::new();
+    let mut app = script("sleep 0.2; exec tail -c 400m /dev/zero");
     app.spec.memory = ByteSize::from_mib(16);
     host.start_agent().await;
     host.control.declare(&[&app]);
@@ -30,7 +31,8 @@ async fn instance_over_memory_limit_is_oom_killed_and_reported() {
 
 #[tokio::test]
 async fn crashed_instance_restarts_with_backoff() {
-    let (mut host, app) = (Host::new(), script("echo run; exit 3"));
+    let mut host = Host::new();
+    let app = script("echo run; exit 3");
     host.start_agent().await;
     host.control.declare(&[&app]);
     let is_fourth = |change: &Change| matches!(change, Change::Crashed { restarts: 4, .. });
@@ -48,7 +50,8 @@ async fn crashed_instance_restarts_with_backoff() {
 
 #[tokio::test]
 async fn a_missing_command_is_a_permanent_failure() {
-    let (mut host, app) = (Host::new(), command(&["/no/such/program"]));
+    let mut host = Host::new();
+    let app = command(&["/no/such/program"]);
     host.start_agent().await;
     host.control.declare(&[&app]);
     let failed =
@@ -63,7 +66,8 @@ async fn a_missing_command_is_a_permanent_failure() {
 
 #[tokio::test]
 async fn never_ready_instance_stops_after_grace_period() {
-    let (mut host, mut app) = (Host::new(), web());
+    let mut host = Host::new();
+    let mut app = web();
     app.spec.command = vec!["/bin/sleep".into(), "1000".into()];
     app.spec.health.as_mut().expect("a probe").grace = DurationMs::from_ms(300);
     host.start_agent().await;
@@ -114,10 +118,11 @@ async fn files_of_an_instance_are_inaccessible_to_other_host_users() {
         let found = std::fs::symlink_metadata(path).unwrap_or_else(|error| panic!("{path:?}: {error}"));
         found.permissions().mode() & 0o7777
     };
-    let (mut host, app) =
-        (Host::new(), script("cat /bin/busybox > /tool; chmod 4755 /tool; exec sleep 1000"));
+    let mut host = Host::new();
+    let app = script("cat /bin/busybox > /tool; chmod 4755 /tool; exec sleep 1000");
     // As created by an earlier version.
-    let (instances, runtime) = (&host.paths().instances, &host.paths().runtime);
+    let instances = &host.paths().instances;
+    let runtime = &host.paths().runtime;
     for dir in [&instances, &runtime] {
         std::fs::create_dir_all(dir).expect("made");
         std::fs::set_permissions(dir, std::fs::Permissions::from_mode(0o755)).expect("set");

@@ -22,7 +22,8 @@ impl Host {
 #[tokio::test]
 async fn logs_are_followed_and_outlive_runs_and_instances() {
     let text = "seq 1 3; id nobody-of-this-name; while ! [ -e /more ]; do sleep 0.05; done; seq 6 8; exit 3";
-    let (mut host, app) = (Host::new(), script(text));
+    let mut host = Host::new();
+    let app = script(text);
     let id = app.id;
     host.start_instances(&[&app]).await;
     host.wait_output(id, "F 3\n").await;
@@ -58,8 +59,10 @@ async fn logs_are_followed_and_outlive_runs_and_instances() {
 /// `conmon` 2.1.6 closes the previous file when it starts a new one.
 #[tokio::test]
 async fn latest_output_of_fast_writer_is_always_readable() {
-    let (mut host, app) = (Host::new(), script("cat /big; exec sleep 1000"));
-    let (lines, length) = (60_000, 1000);
+    let mut host = Host::new();
+    let app = script("cat /big; exec sleep 1000");
+    let lines = 60_000;
+    let length = 1000;
     let text: String = (0..lines).map(|line| format!("{line:0width$}\n", width = length - 1)).collect();
     std::fs::write(host.dir.path().join("image/big"), text).expect("written");
     host.start_instances(&[&app]).await;

@@ -54,7 +54,8 @@ async fn guest_that_hangs_panics_or_is_killed_is_named() {
 
 #[tokio::test]
 async fn damaged_root_disk_is_made_again_and_damaged_volume_is_named() {
-    let (fixture, app) = (Fixture::new(MICROVM).await, with_volume(app("echo up")));
+    let fixture = Fixture::new(MICROVM).await;
+    let app = with_volume(app("echo up"));
     let disk = fixture.host.paths().images.join("disks").join(app.spec.image.digest.hex());
     let erase = |path: &Path| {
         let file = fs::File::options().write(true).open(path).expect("it exists");
@@ -100,7 +101,8 @@ async fn guest_has_the_hosts_time_its_scratch_limit_and_each_configuration_whole
     for number in 2..5 {
         publish(number);
         let read = "cd /run/config/shop; cat a b c";
-        let (old, new) = ((number - 1).to_string().repeat(3), number.to_string().repeat(3));
+        let old = (number - 1).to_string().repeat(3);
+        let new = number.to_string().repeat(3);
         eventually!("the guest has it", {
             let found = fixture.output(id, read).await;
             assert!(found == old || found == new, "a part of a version: {found}");
@@ -112,7 +114,8 @@ async fn guest_has_the_hosts_time_its_scratch_limit_and_each_configuration_whole
     assert_eq!(fixture.output(id, "cat /sys/module/page_reporting/parameters/*_order").await, "4\n");
 
     let now = || std::time::SystemTime::UNIX_EPOCH.elapsed().expect("after 1970").as_secs();
-    let (before, time) = (now(), fixture.output(id, "date +%s").await);
+    let before = now();
+    let time = fixture.output(id, "date +%s").await;
     assert!((before - 1..=now() + 1).contains(&time.trim().parse().expect("a number")), "{time} at {before}");
 
     let scratch = holdfast_pool::Scratch::open(&fixture.host.paths().instance(id).disk);
@@ -128,7 +131,8 @@ async fn guest_has_the_hosts_time_its_scratch_limit_and_each_configuration_whole
 
 #[tokio::test]
 async fn only_frames_from_the_guests_own_addresses_reach_the_host() {
-    let (mut host, mut app) = (Host::new(), web());
+    let mut host = Host::new();
+    let mut app = web();
     (app.spec.microvm, app.spec.health) = (MICROVM, None);
     host.start_instances(&[&app]).await;
     eventually!("it answers", fetch(&app, "/").await.is_ok_and(|text| text.ends_with("hello\n")));
@@ -146,7 +150,8 @@ async fn only_frames_from_the_guests_own_addresses_reach_the_host() {
 
 #[tokio::test]
 async fn host_says_why_it_cannot_run_microvms_and_starts_none() {
-    let (mut host, mut app) = (Host::new(), web());
+    let mut host = Host::new();
+    let mut app = web();
     host.microvms.dir = host.dir.path().join("missing");
     app.spec.microvm = MICROVM;
     host.start_agent().await;

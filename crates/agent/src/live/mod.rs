@@ -548,7 +548,8 @@ impl Instance {
 
 /// A new instance with its own address that runs this command.
 fn command(words: &[&str]) -> Instance {
-    let (number, command) = (number(), words.iter().map(|word| (*word).to_owned()).collect());
+    let number = number();
+    let command = words.iter().map(|word| (*word).to_owned()).collect();
     let spec = InstanceSpec { command, ..fixtures::spec(number) };
     Instance { id: InstanceId::from_u128(number), desired: Desired::Running, spec }
 }
@@ -583,7 +584,8 @@ async fn wait_until(what: &str, condition: impl Fn() -> bool) {
 
 /// Starts an agent with one ready web server.
 async fn host_with_web() -> (Host, InstanceId, Instance) {
-    let (mut host, app) = (Host::new(), web());
+    let mut host = Host::new();
+    let app = web();
     host.start_instances(&[&app]).await;
     (host, app.id, app)
 }

@@ -33,7 +33,9 @@ fn serve_peer_address(port: u16) -> SocketAddr {
 }
 
 fn mark(listener: &TcpListener, mark: u32) {
-    let (level, option, size) = (libc::SOL_SOCKET, libc::SO_MARK, size_of::<u32>() as u32);
+    let level = libc::SOL_SOCKET;
+    let option = libc::SO_MARK;
+    let size = size_of::<u32>() as u32;
     // SAFETY: the socket is open, and the option is read from a number of this size.
     let set =
         unsafe { libc::setsockopt(listener.as_raw_fd(), level, option, (&raw const mark).cast(), size) };
@@ -191,7 +193,8 @@ async fn environment_over_its_conntrack_share_is_refused_alone() {
     let [red, blue] = run_in(&mut host, [1, 2]).await;
     host.kill_agent().await;
     // The size of the table is a setting of the whole machine, so load the rules for a small one, without their rate.
-    let (table, file) = (host.paths().name, host.data().join("shares.nft"));
+    let table = host.paths().name;
+    let file = host.data().join("shares.nft");
     let rules = crate::network::conntrack_shares::rules(4096).replace("256/second", "100000000/second");
     let clear = ["chain inet {} share_iif", "chain inet {} share_oif", "set inet {} total"];
     let clear = clear.map(|what| format!("flush {}\n", what.replace("{}", &table))).concat();

@@ -4,7 +4,8 @@ use super::*;
 
 #[tokio::test]
 async fn fm_g_agent_restart_adopts_running_instances() {
-    let (mut host, all) = (Host::new(), [web(), web()]);
+    let mut host = Host::new();
+    let all = [web(), web()];
     host.start_instances(&all.each_ref()).await;
     let pids = all.each_ref().map(|app| host.pid(app.id));
     host.kill_agent().await;
@@ -49,7 +50,8 @@ async fn exit_during_agent_downtime_is_reported_and_restarted() {
 
 #[tokio::test]
 async fn fm_a2_stored_plan_starts_offline_after_power_loss() {
-    let (mut host, all) = (Host::new(), [web(), web()]);
+    let mut host = Host::new();
+    let all = [web(), web()];
     host.start_instances(&all.each_ref()).await;
     host.kill_agent().await;
     all.iter().for_each(|app| host.cut_power(app.id));

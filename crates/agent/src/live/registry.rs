@@ -9,7 +9,8 @@ fn umoci(args: &[&str]) {
 
 /// Builds an image that serves its name as user 1000, pushes it, and pins it.
 fn push(registry: &Registry, dir: &Path, name: &str) -> PinnedImage {
-    let (root, layout) = (dir.join(name), dir.join(format!("{name}-layout")));
+    let root = dir.join(name);
+    let layout = dir.join(format!("{name}-layout"));
     std::fs::create_dir_all(root.join("bin")).expect("the root");
     std::fs::create_dir_all(root.join("www")).expect("the root");
     std::fs::copy("/bin/busybox", root.join("bin/busybox")).expect("busybox-static is installed");

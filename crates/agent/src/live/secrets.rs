@@ -27,7 +27,8 @@ fn reader(version: u32) -> Instance {
 pub(super) fn files_containing(dir: &Path, text: &str) -> Vec<PathBuf> {
     use std::os::unix::fs::MetadataExt;
     let own = std::fs::metadata(dir).expect("a directory").dev();
-    let (mut folders, mut found) = (vec![dir.to_path_buf()], Vec::new());
+    let mut folders = vec![dir.to_path_buf()];
+    let mut found = Vec::new();
     while let Some(folder) = folders.pop() {
         for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
             let path = entry.path();
@@ -47,7 +48,8 @@ pub(super) fn files_containing(dir: &Path, text: &str) -> Vec<PathBuf> {
 
 #[tokio::test]
 async fn secrets_are_in_memory_and_survive_power_loss_offline() {
-    let (mut host, app) = (Host::new(), reader(3));
+    let mut host = Host::new();
+    let app = reader(3);
     let id = app.id;
     host.control.set_secret(3, VALUE);
     host.start_instances(&[&app]).await;
@@ -103,8 +105,10 @@ fn referring() -> Instance {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn references_reach_program_and_check_but_no_disk() {
-    let (mut host, app) = (Host::new(), referring());
-    let (id, own) = (app.id, host.paths().instance(app.id));
+    let mut host = Host::new();
+    let app = referring();
+    let id = app.id;
+    let own = host.paths().instance(app.id);
     host.control.set_secret(3, VALUE);
     let other = ("OTHER".parse().expect("a name"), SecretText::new("of another process"));
     host.control.secrets.lock().get_mut(&3).expect("just set").secrets.extend([other]);
@@ -136,7 +140,9 @@ async fn references_reach_program_and_check_but_no_disk() {
 /// Row I2 of the failure model, on one host.
 #[tokio::test]
 async fn fm_i2_missing_secrets_block_only_the_affected_instance() {
-    let (mut host, app, other) = (Host::new(), reader(7), web());
+    let mut host = Host::new();
+    let app = reader(7);
+    let other = web();
     host.start_agent().await;
     host.control.declare(&[&app, &other]);
     host.control.wait_ready(other.id).await;

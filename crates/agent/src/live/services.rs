@@ -15,7 +15,8 @@ const PORT: u16 = 9000;
 const WAIT: Duration = Duration::from_secs(2);
 
 fn instance(env: u128, app: &str, process: &str) -> Instance {
-    let (mut made, name) = (web_in(env), |text: &str| text.parse().expect("a name"));
+    let mut made = web_in(env);
+    let name = |text: &str| text.parse().expect("a name");
     (made.spec.app, made.spec.process) = (name(app), name(process));
     made.spec.ports.insert(name("test"), PORT);
     made
@@ -42,7 +43,8 @@ fn serve(pid: i32, letter: u8) {
 
 fn call(pid: i32, to: IpAddr) -> Result<(u8, TcpStream), ErrorKind> {
     let connect = || {
-        let (mut stream, mut letter) = (TcpStream::connect_timeout(&(to, PORT).into(), WAIT)?, [0]);
+        let mut stream = TcpStream::connect_timeout(&(to, PORT).into(), WAIT)?;
+        let mut letter = [0];
         stream.set_read_timeout(Some(TIMEOUT))?;
         stream.read_exact(&mut letter).map(|()| (letter[0], stream))
     };
@@ -74,7 +76,8 @@ async fn service_address_leads_to_ready_instances_and_drains() {
     let _machine = own_network().await;
     let mut host = Host::new();
     let [a, b, mut late] = [(); 3].map(|()| instance(1, "shop", "api"));
-    let (client, mut idle) = (instance(1, "shop", "web"), instance(1, "shop", "idle"));
+    let client = instance(1, "shop", "web");
+    let mut idle = instance(1, "shop", "idle");
     for never_ready in [&mut late, &mut idle] {
         let health = never_ready.spec.health.as_mut().expect("a probe");
         (health.path, health.grace) = (Some("/missing".into()), DurationMs::from_secs(600));
@@ -117,7 +120,8 @@ async fn service_address_leads_to_ready_instances_and_drains() {
     let flows = api.map(find);
     let open =
         std::iter::repeat_with(|| call(from, api[1]).expect("open")).find(|(letter, _)| *letter == b'a');
-    let (generation, control) = (Generation::new(host.control.generation() + 1), host.control.clone());
+    let generation = Generation::new(host.control.generation() + 1);
+    let control = host.control.clone();
     host.control.plan.send_modify(|plan| {
         let plan = plan.as_mut().expect("a plan");
         (plan.generation, plan.services.draining) = (generation, [a.id].into());
@@ -143,12 +147,14 @@ async fn service_address_leads_to_ready_instances_and_drains() {
 async fn service_address_is_closed_without_a_grant() {
     let _machine = own_network().await;
     let mut host = Host::new();
-    let (shop, db, mut foreign) =
-        (instance(1, "shop", "web"), instance(2, "orders", "db"), instance(3, "bank", "vault"));
+    let shop = instance(1, "shop", "web");
+    let db = instance(2, "orders", "db");
+    let mut foreign = instance(3, "bank", "vault");
     foreign.spec.org = "other".parse().expect("a name");
     let all = [&shop, &db, &foreign];
     host.start_instances(&all).await;
-    let (from, to) = (host.pid(shop.id), service(&host, "db"));
+    let from = host.pid(shop.id);
+    let to = service(&host, "db");
     serve(host.pid(db.id), b'd');
     assert_eq!(
         to.map(|to| call(from, to).err()),
@@ -204,16 +210,21 @@ fn gunicorn(pid: i32, dir: &Path, addresses: [String; 3]) -> tokio::process::Chi
 #[tokio::test]
 async fn gunicorn_believes_edges_and_no_instance() {
     let _machine = own_network().await;
-    let (mut host, dir) = (Host::new(), tempfile::tempdir().expect("a directory"));
-    let (mut app, neighbour) = (instance(1, "shop", "api"), instance(1, "shop", "web"));
-    let (ipv4_only, dual, unrouted) = (PORT, PORT + 1, PORT + 2);
+    let mut host = Host::new();
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut app = instance(1, "shop", "api");
+    let neighbour = instance(1, "shop", "web");
+    let ipv4_only = PORT;
+    let dual = PORT + 1;
+    let unrouted = PORT + 2;
     fixtures::route_by_http(&mut app.spec, "test", ipv4_only);
     fixtures::route_by_http(&mut app.spec, "dual", dual);
     host.start_instances(&[&app, &neighbour]).await;
     let addresses = [format!("0.0.0.0:{ipv4_only}"), format!("[::]:{dual}"), format!("[::]:{unrouted}")];
     let _server = gunicorn(host.pid(app.id), dir.path(), addresses);
     let seen = |port: u16| {
-        let (to, mut text) = (std::net::SocketAddr::from((app.spec.address, port)), String::new());
+        let to = std::net::SocketAddr::from((app.spec.address, port));
+        let mut text = String::new();
         let _ = TcpStream::connect_timeout(&to, WAIT).and_then(|mut stream| {
             stream.set_read_timeout(Some(TIMEOUT))?;
             stream.write_all(b"GET / HTTP/1.0\r\nHost: shop.test\r\nX-Forwarded-Proto: https\r\n\r\n")?;

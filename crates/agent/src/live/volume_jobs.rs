@@ -198,7 +198,8 @@ async fn only_the_last_snapshots_of_handovers_are_kept() {
 
 #[tokio::test]
 async fn a_backup_is_verified_in_a_container_of_the_app_and_restored() {
-    let (mut host, mut a) = (Host::new(), writer("a", 1));
+    let mut host = Host::new();
+    let mut a = writer("a", 1);
     (a.spec.secrets, a.spec.variables) = (Some(1), [("MODE".into(), "fast".into())].into());
     host.control.set_secret(1, "secret");
     host.start_agent().await;
@@ -268,7 +269,8 @@ async fn corrupt_backup_loses_verification_unreachable_keeps_it() {
     host.set_store("store", "another password");
     assert_failed(&host.task(Task::Verify).await, &["password"]);
     host.set_store("store", PASSWORD);
-    let (store, away) = (host.dir.path().join("store"), host.dir.path().join("away"));
+    let store = host.dir.path().join("store");
+    let away = host.dir.path().join("away");
     std::fs::rename(&store, &away).expect("renamed");
     assert_failed(&host.task(Task::Verify).await, &["store"]);
     assert!(host.newest_is_proven());

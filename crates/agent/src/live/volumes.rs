@@ -89,7 +89,8 @@ impl Host {
 
 /// A host with the running instance `a`.
 pub(super) async fn host_with_writer() -> (Host, Instance) {
-    let (mut host, a) = (Host::new(), writer("a", 1));
+    let mut host = Host::new();
+    let a = writer("a", 1);
     host.start_agent().await;
     host.plan_volume(&[&a], |plan| plan.writer = Some(a.id));
     host.wait_log("+a").await;
@@ -126,7 +127,8 @@ async fn new_release_prepares_early_and_starts_after_old_stops() {
 async fn single_writer_holds_across_plans_and_agent_restart() {
     let (mut host, a) = host_with_writer().await;
     std::fs::write(host.in_volume("hold"), "").expect("written");
-    let (b, pid) = (writer("b", 1), host.pid(a.id));
+    let b = writer("b", 1);
+    let pid = host.pid(a.id);
     host.plan_volume(&[&a, &b], |plan| plan.writer = Some(b.id));
     host.wait_waiting(b.id, Reason::VolumeInUse).await;
     host.control.declare(&[&a.stopped(), &b]);
@@ -148,7 +150,8 @@ async fn single_writer_holds_across_plans_and_agent_restart() {
 
 #[tokio::test]
 async fn waiting_instances_do_not_keep_others_from_starting() {
-    let (mut host, other) = (Host::new(), script("exec sleep 1000"));
+    let mut host = Host::new();
+    let other = script("exec sleep 1000");
     let waiting: Vec<Instance> = (0..AGENT_STARTS).map(|_| writer("w", 1)).collect();
     host.start_agent().await;
     host.plan_volume(&waiting.iter().collect::<Vec<_>>(), |_| ());
@@ -196,7 +199,8 @@ async fn fm_a2_volume_instance_survives_crash_and_power_loss() {
 
 #[tokio::test]
 async fn an_empty_volume_gets_the_content_and_owner_of_the_image() {
-    let (mut host, a) = (Host::new(), writer("a", 1));
+    let mut host = Host::new();
+    let a = writer("a", 1);
     let data = host.dir.path().join("image/data");
     std::fs::create_dir(&data).expect("made");
     std::fs::write(data.join("log"), "image\n").expect("written");
@@ -228,7 +232,8 @@ async fn an_empty_volume_gets_the_content_and_owner_of_the_image() {
 #[tokio::test]
 async fn a_volume_grows_in_use_or_at_the_next_hand_over() {
     let (host, a) = host_with_writer().await;
-    let (size, b) = (ByteSize::from_mib(48), writer("b", 1));
+    let size = ByteSize::from_mib(48);
+    let b = writer("b", 1);
     host.plan_volume(&[&a, &b], |plan| plan.size = size);
     let report = host.wait_report("tried", |report| report.size == size || report.grow_error.is_some()).await;
     assert!(report.grow_error.as_ref().is_none_or(|why| why.contains("at the next deploy")), "{report:?}");
@@ -295,7 +300,8 @@ async fn container_waits_for_trust_in_what_a_guest_has_written() {
 
 #[tokio::test]
 async fn reports_volume_that_does_not_fit() {
-    let (mut host, a) = (Host::new(), writer("a", 1));
+    let mut host = Host::new();
+    let a = writer("a", 1);
     host.small_disk = Some(SmallDisk::mount(host.paths().pool));
     host.start_agent().await;
     host.plan_volume(&[&a], |plan| plan.writer = Some(a.id));
@@ -310,7 +316,8 @@ async fn fm_j2_missing_or_corrupt_volume_is_not_created_or_mounted() {
     let (mut host, a) = host_with_writer().await;
     std::fs::File::open(host.in_volume("log")).and_then(|log| log.sync_all()).expect("synced");
     host.cut_power_with_pool(a.id).await;
-    let (pool, aside) = (host.paths().pool, host.dir.path().join("aside"));
+    let pool = host.paths().pool;
+    let aside = host.dir.path().join("aside");
     std::fs::rename(&pool, &aside).expect("moved");
     host.start_agent().await;
     // The plan still has its origin.

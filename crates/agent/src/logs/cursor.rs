@@ -30,7 +30,8 @@ struct OpenFile {
 
 impl OpenFile {
     fn of(part: &Part) -> io::Result<Self> {
-        let (file, is_compressed) = (File::open(&part.path)?, part.compressed.is_some());
+        let file = File::open(&part.path)?;
+        let is_compressed = part.compressed.is_some();
         Ok(Self { number: part.number, file, is_compressed, decoder: None, is_closed: is_compressed })
     }
 

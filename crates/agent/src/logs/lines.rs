@@ -34,7 +34,10 @@ impl<'a> Record<'a> {
     /// Parses a record; `None` if it is damaged.
     pub(crate) fn parse(raw: &'a [u8]) -> Option<Self> {
         let mut parts = raw.splitn(4, |byte| *byte == b' ');
-        let (time, stream, tag, text) = (parts.next()?, parts.next()?, parts.next()?, parts.next()?);
+        let time = parts.next()?;
+        let stream = parts.next()?;
+        let tag = parts.next()?;
+        let text = parts.next()?;
         let stream = match stream {
             b"stderr" => LogStream::Stderr,
             b"access" => LogStream::Access,
@@ -52,9 +55,12 @@ fn nanoseconds(time: &[u8]) -> Option<u64> {
             .iter()
             .try_fold(0, |all: i64, digit| digit.is_ascii_digit().then(|| all * 10 + i64::from(digit - b'0')))
     };
-    let (year, month, day) = (number(0, 4)?, number(5, 7)?, number(8, 10)?);
+    let year = number(0, 4)?;
+    let month = number(5, 7)?;
+    let day = number(8, 10)?;
     let year = year - i64::from(month <= 2);
-    let (era, of_era) = (year.div_euclid(400), year.rem_euclid(400));
+    let era = year.div_euclid(400);
+    let of_era = year.rem_euclid(400);
     let of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
     let days = era * 146_097 + of_era * 365 + of_era / 4 - of_era / 100 + of_year - 719_468;
     let seconds = days * 86_400 + number(11, 13)? * 3600 + number(14, 16)? * 60 + number(17, 19)?;

@@ -52,7 +52,8 @@ pub(crate) async fn admit(
     readers: &TenantPool,
     request: LogsAsk,
 ) -> (BoxStream<'static, Bytes>, Option<Slot>) {
-    let (own, env) = (Arc::clone(store), request.select.map(|select| select.env));
+    let own = Arc::clone(store);
+    let env = request.select.map(|select| select.env);
     let origin = tokio::task::spawn_blocking(move || store::origin(&own.find(request.instance, env)?.dir));
     let tenant = match origin.await {
         Ok(Some(origin)) => Tenant::new(origin.org, origin.app, origin.env),
@@ -238,7 +239,8 @@ impl LogReader {
         let since = request.select.and_then(|select| select.since);
         let source = LogSource { store, id: request.instance, env };
         let mut cursor = Cursor::open(source, log.of(writer), Position::default(), since)?;
-        let (mut end, mut before) = (cursor.end(), u64::MAX);
+        let mut end = cursor.end();
+        let mut before = u64::MAX;
         let is_previous = request.select.is_some_and(|select| select.previous);
         if let Some(store::Origin { run: Some(run), run_began, .. }) = origin.filter(|_| is_previous) {
             match writer {
@@ -247,7 +249,9 @@ impl LogReader {
             }
         }
         cursor.set_end(Some(end));
-        let (joiner, lines, step) = (LineJoiner::default(), VecDeque::new(), Step::More);
+        let joiner = LineJoiner::default();
+        let lines = VecDeque::new();
+        let step = Step::More;
         let mut reader = Self {
             cursor,
             joiner,
@@ -266,7 +270,9 @@ impl LogReader {
 
     /// Goes back file by file until there are enough lines.
     fn find_tail(&mut self) -> io::Result<()> {
-        let (wanted, mut start, mut back) = (self.request.tail_lines as usize, self.cursor.files(), 1);
+        let wanted = self.request.tail_lines as usize;
+        let mut start = self.cursor.files();
+        let mut back = 1;
         loop {
             start = start.saturating_sub(back);
             back *= 2;
@@ -296,7 +302,8 @@ impl LogReader {
     /// Reads until there is a line, or no more text.
     fn fill(&mut self) {
         while self.lines.is_empty() && self.step == Step::More {
-            let (mut lines, follow) = (Vec::new(), self.request.follow);
+            let mut lines = Vec::new();
+            let follow = self.request.follow;
             let step = self.read(&mut |line| lines.push(line)).unwrap_or_else(|error| {
                 tracing::warn!(%error, "a log cannot be read to its end");
                 Step::Ended

@@ -417,7 +417,8 @@ struct ArchivedLog {
 fn surplus(mut logs: Vec<ArchivedLog>, now: Timestamp, share: u64) -> Vec<PathBuf> {
     logs.sort_by_key(|log| std::cmp::Reverse(log.ended));
     let oldest = now.minus(LOG_RETENTION);
-    let (mut envs, mut surplus) = (BTreeMap::<String, Vec<ArchivedLog>>::new(), Vec::new());
+    let mut envs = BTreeMap::<String, Vec<ArchivedLog>>::new();
+    let mut surplus = Vec::new();
     let mut counts = BTreeMap::<(String, Option<Name>), usize>::new();
     for log in logs {
         let count = counts.entry((log.env.clone(), log.process.clone())).or_default();
@@ -539,14 +540,16 @@ fn name_files(own: &InstancePaths) -> io::Result<()> {
 /// Completes the last lines of the previous run, so that they are not joined with those of the next one.
 fn end_lines(log: &Path) -> io::Result<()> {
     let mut log = OpenOptions::new().read(true).append(true).open(log)?;
-    let (size, tail) = (log.metadata()?.len(), 64 << 10);
+    let size = log.metadata()?.len();
+    let tail = 64 << 10;
     log.seek(SeekFrom::Start(size.saturating_sub(tail)))?;
     let mut last = Vec::new();
     log.read_to_end(&mut last)?;
     if last.last().is_some_and(|byte| *byte != b'\n') {
         log.write_all(b"\n")?;
     }
-    let (mut joiner, mut time) = (LineJoiner::default(), String::new());
+    let mut joiner = LineJoiner::default();
+    let mut time = String::new();
     for raw in last.split(|byte| *byte == b'\n').skip(usize::from(size > tail)) {
         let Some(record) = Record::parse(raw) else { continue };
         joiner.join(record);
@@ -596,7 +599,9 @@ fn compress_file(dir: &Path, part: &Part, found: &Metadata) -> io::Result<u64> {
     let new = dir.join("packing.tmp");
     let mut from = File::open(&part.path)?;
     let mut to = zstd::Encoder::new(File::create(&new)?, 1)?;
-    let (mut size, mut lines, mut chunk) = (0, 0, vec![0; 128 << 10]);
+    let mut size = 0;
+    let mut lines = 0;
+    let mut chunk = vec![0; 128 << 10];
     loop {
         let count = from.read(&mut chunk)?;
         if count == 0 {

@@ -30,7 +30,8 @@ impl Monitor {
 
     pub(super) fn print(&mut self, stream: &str, tag: &str, text: &str) {
         self.seconds += 1;
-        let (minute, second) = (self.seconds / 60 % 60, self.seconds % 60);
+        let minute = self.seconds / 60 % 60;
+        let second = self.seconds % 60;
         writeln!(self.file, "2026-11-20T22:{minute:02}:{second:02}.000000000+00:00 {stream} {tag} {text}")
             .expect("written");
     }
@@ -194,7 +195,8 @@ async fn an_edge_writes_only_to_logs_that_exist() {
     let dir = tempfile::tempdir().expect("a directory");
     let (store, _) = store(dir.path());
     store.begin(ID, &fixtures::spec(1), Timestamp::ZERO).expect("begun");
-    let (network, other) = (u64::from(std::process::id()), InstanceId::from_u128(2));
+    let network = u64::from(std::process::id());
+    let other = InstanceId::from_u128(2);
     let lines = [(ID, "GET /"), (other, "GET /other")];
     tokio::select! {
         biased;
@@ -248,7 +250,8 @@ async fn the_access_log_is_merged_with_the_output_by_time() {
 async fn readers_of_one_environment_leave_room_for_another() {
     let (dir, store, mut monitor) = started();
     monitor.line("hello");
-    let (other, spec) = (InstanceId::from_u128(2), fixtures::spec(1));
+    let other = InstanceId::from_u128(2);
+    let spec = fixtures::spec(1);
     let own = AgentPaths::new(dir.path()).instance(other);
     std::fs::create_dir_all(&own.dir).expect("a directory");
     let hog = holdfast_types::plan::InstanceSpec { app: "hog".parse().expect("a name"), ..spec };

@@ -52,7 +52,8 @@ pub(crate) fn rules(size: u32) -> String {
   }}"
         )
     };
-    let (sent, received) = (direction("iif"), direction("oif"));
+    let sent = direction("iif");
+    let received = direction("oif");
     format!(
         "ct timeout closed_early {{
     protocol tcp; l3proto inet; policy = {{ time_wait: {CLOSED_SECONDS}, close: {CLOSED_SECONDS} }};

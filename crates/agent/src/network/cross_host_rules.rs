@@ -47,7 +47,8 @@ pub(crate) struct RemoteAccess {
 impl RemoteAccess {
     /// The access that a plan gives to the `local` instances.
     pub(crate) fn of(plan: &NodePlan, local: &BTreeMap<InstanceId, (EnvId, Endpoint)>) -> Self {
-        let (remote, allowed) = (&plan.remote, &plan.allowed);
+        let remote = &plan.remote;
+        let allowed = &plan.allowed;
         let groups: BTreeMap<EnvId, u32> =
             local.values().map(|(env, endpoint)| (*env, endpoint.group)).collect();
         let pairs = |local: EnvId, other: EnvId| {
@@ -75,7 +76,8 @@ impl RemoteAccess {
     /// The sets, and the chains that the table of `firewall.rs` jumps to. `direct`: edges that are configured to
     /// connect outside the overlay.
     pub(super) fn rules(&self, direct: &[Ipv6Addr], elements: &mut Elements) -> String {
-        let (sets, from_overlay) = (self.sets(direct, elements), from_overlay());
+        let sets = self.sets(direct, elements);
+        let from_overlay = from_overlay();
         format!(
             "{sets}
   {from_overlay}
@@ -130,7 +132,8 @@ impl RemoteAccess {
             let all = all.iter().filter(|address| address.is_ipv4() == is_ipv4).map(IpAddr::to_string);
             text += &elements.declare(&format!("remote{version}"), &kind, all);
         }
-        let (kind, pairs) = ("ipv4_addr : ipv4_addr", || self.translated.iter());
+        let kind = "ipv4_addr : ipv4_addr";
+        let pairs = || self.translated.iter();
         text +=
             &elements.declare("to_overlay", kind, pairs().map(|(local, outer)| format!("{local} : {outer}")));
         text + &elements.declare("to_local", kind, pairs().map(|(local, outer)| format!("{outer} : {local}")))
@@ -200,7 +203,8 @@ mod tests {
 
     #[test]
     fn edges_get_declared_ports_until_the_plan_names_routed_ones() {
-        let (mut plan, id) = (fixtures::plan(1, &[1]), InstanceId::from_u128(1));
+        let mut plan = fixtures::plan(1, &[1]);
+        let id = InstanceId::from_u128(1);
         let spec = &mut plan.instances.get_mut(&id).expect("planned").spec;
         spec.ports =
             [("http", 80), ("db", 5432)].map(|(name, port)| (name.parse().expect("a name"), port)).into();

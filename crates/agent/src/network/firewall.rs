@@ -172,7 +172,8 @@ impl Firewall {
         access: impl FnOnce() -> Access,
     ) {
         let _update = self.update.lock().await;
-        let (before, rules) = (self.last(), self.rules(access()));
+        let before = self.last();
+        let rules = self.rules(access());
         let intact = match &before {
             Ok(loaded) if is_untouched && self.has_refused_nothing().await => Some(loaded),
             Ok(loaded) => (self.list().await.as_ref() == Ok(&loaded.listed)).then_some(loaded),

@@ -24,8 +24,10 @@ pub(super) fn rules(
     servers: &[SocketAddr],
     elements: &mut Elements,
 ) -> String {
-    let (mut sets, mut routes, mut opened, mut control_plane) =
-        (String::new(), String::new(), String::new(), String::new());
+    let mut sets = String::new();
+    let mut routes = String::new();
+    let mut opened = String::new();
+    let mut control_plane = String::new();
     for (version, ip, is_ipv4) in [(4, "ip", true), (6, "ip6", false)] {
         let of_family = |group: &HostGroup| -> Vec<String> {
             group

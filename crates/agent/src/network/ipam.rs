@@ -622,7 +622,8 @@ mod tests {
     #[test]
     fn instance_addresses_and_environment_groups_are_unique() {
         let all = addresses("10.200.0.0/28");
-        let (id, env) = (InstanceId::from_u128, EnvId::from_u128);
+        let id = InstanceId::from_u128;
+        let env = EnvId::from_u128;
         let given: Vec<Endpoint> =
             (0..13).map(|one| all.assign(id(one), env(one / 2)).expect("there is one")).collect();
         let distinct = |of: fn(&Endpoint) -> u32| given.iter().map(of).collect::<BTreeSet<_>>().len();

@@ -91,7 +91,9 @@ impl Network {
             |id: InstanceId| serde_json::from_slice(&std::fs::read(paths.instance(id).ipv4_only).ok()?).ok();
         let ipv4_only = instances.iter().filter_map(|(id, _)| Some((*id, stored(*id)?))).collect();
         let policy = Mutex::new(Policy { plan, ipv4_only, ..Policy::default() });
-        let (tools, paths, (used, draining, servers)) = (tools.clone(), paths.clone(), Default::default());
+        let tools = tools.clone();
+        let paths = paths.clone();
+        let (used, draining, servers) = Default::default();
         let mut network = Self { addresses, firewall, tools, paths, policy, used, draining, servers };
         // The previous agent may have led connections to any of them.
         let used = network.table().instances.into_iter().flat_map(|entry| entry.addresses).collect();
@@ -169,7 +171,8 @@ impl Network {
 
     fn access(&self) -> Access {
         let servers = self.servers.lock().iter().filter_map(|url| firewall::socket_of(url)).collect();
-        let (mut policy, local) = (self.policy.lock(), self.addresses.assigned());
+        let mut policy = self.policy.lock();
+        let local = self.addresses.assigned();
         policy.ipv4_only.retain(|id, _| local.contains_key(id));
         let Some(plan) = &policy.plan else {
             return Access { pairs: self.addresses.pairs(&AllowedEnvs::new()), servers, ..Access::default() };
@@ -191,13 +194,15 @@ impl Network {
             }
         }
         let remote = RemoteAccess::of(plan, &local);
-        let (pairs, hosts) = (self.addresses.pairs(&plan.allowed), plan.remote.hosts.clone());
+        let pairs = self.addresses.pairs(&plan.allowed);
+        let hosts = plan.remote.hosts.clone();
         Access { pairs, servers, hosts, remote, services }
     }
 
     /// That for other clients, and that for edges.
     fn translations(&self, id: InstanceId, ipv6: Ipv6Addr) -> Option<[Translation; 2]> {
-        let (ipv4, client) = (self.addresses.of(id)?.address, self.addresses.translated_client());
+        let ipv4 = self.addresses.of(id)?.address;
+        let client = self.addresses.translated_client();
         let others = Translation { ipv6, ipv4, client, number: 0 };
         Some([others, Translation { client: EDGE_IPV4, number: 1, ..others }])
     }
@@ -250,7 +255,8 @@ impl Network {
     /// for all instances, if any needs it.
     pub(crate) fn notes(&self, id: InstanceId, table: &OnceCell<Table>) -> Vec<String> {
         let interface = veth::host_end(id);
-        let (denied, mut notes) = (self.firewall.denied(&interface), self.firewall.notes(&interface));
+        let denied = self.firewall.denied(&interface);
+        let mut notes = self.firewall.notes(&interface);
         if !denied.is_empty() {
             notes.extend(self.not_allowed(id, table.get_or_init(|| self.table()), denied));
         }

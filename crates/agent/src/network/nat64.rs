@@ -163,7 +163,8 @@ const ON_STACK: i16 = -40;
 const PASS: [Op; 2] = [op(SET, 0, 0, 0, -1), op(EXIT, 0, 0, 0, 0)];
 
 const fn op(code: u8, to: u8, from: u8, offset: i16, value: i32) -> Op {
-    let ([a, b], [c, d, e, f]) = (offset.to_le_bytes(), value.to_le_bytes());
+    let [a, b] = offset.to_le_bytes();
+    let [c, d, e, f] = value.to_le_bytes();
     [code, from << 4 | to, a, b, c, d, e, f]
 }
 
@@ -197,7 +198,8 @@ fn program(protocol: u16, header: &[u8], fields: &[Op]) -> Vec<Op> {
         ops.push(op(STORE_CONSTANT_16, 10, 0, offset, u16::from_ne_bytes([word[0], word[1]]).into()));
     }
     ops.extend(fields);
-    let (packet, set) = (op(COPY, 1, 6, 0, 0), |register, value| op(SET, register, 0, 0, value));
+    let packet = op(COPY, 1, 6, 0, 0);
+    let set = |register, value| op(SET, register, 0, 0, value);
     ops.extend([packet, set(2, protocol.to_be().into()), set(3, 0), op(CALL, 0, 0, 0, SKB_CHANGE_PROTO)]);
     ops.extend([op(SKIP_IF_EQUAL, 0, 0, 2, 0), PASS[0], PASS[1]]);
     ops.extend([

@@ -51,7 +51,8 @@ pub(super) struct Refusals {
 impl Refusals {
     /// Splits the output of `nft --stateless list table` into the part that neither traffic nor plans change, and the refusals.
     pub(super) fn split(listing: &str) -> (String, Self) {
-        let (mut fixed, mut refusals) = (String::new(), Self::default());
+        let mut fixed = String::new();
+        let mut refusals = Self::default();
         for block in listing.split("\n\n") {
             if !block.contains("flags dynamic") {
                 if !block.lines().any(|line| line.starts_with("\tset ") || line.starts_with("\tmap ")) {
@@ -111,7 +112,8 @@ pub(super) fn not_allowed(table: &Table, client: &Entry, denied: &[SocketAddr]) 
         None => to.to_string(),
     };
     let names: BTreeSet<String> = denied.iter().map(name).collect();
-    let (first, Entry { app, env, .. }) = (names.first()?, client);
+    let first = names.first()?;
+    let Entry { app, env, .. } = client;
     let more = if names.len() > 1 { " and more" } else { "" };
     Some(format!(
         "{CONNECTIONS_NOT_ALLOWED} {first}{more}; an app of this org opens itself with allow_from = [\"{app}/{env}\"] \

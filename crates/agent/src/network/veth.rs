@@ -57,7 +57,8 @@ pub(crate) struct InterfaceConfig {
 impl InterfaceConfig {
     /// The `ip` commands for IPv4 inside. They can be repeated.
     fn inside(&self) -> String {
-        let (Endpoint { address, .. }, gateway) = (self.endpoint, self.gateway);
+        let Endpoint { address, .. } = self.endpoint;
+        let gateway = self.gateway;
         format!(
             "address replace {address}/32 dev eth0\n\
              route replace {gateway}/32 dev eth0\n\
@@ -67,7 +68,8 @@ impl InterfaceConfig {
 
     /// The `ip` commands for IPv4 on the host. The host's end needs an address, or hosts with `arp_ignore` would not answer.
     fn outside(&self, host: &str) -> String {
-        let (Endpoint { address, .. }, gateway) = (self.endpoint, self.gateway);
+        let Endpoint { address, .. } = self.endpoint;
+        let gateway = self.gateway;
         format!("address replace {gateway}/32 dev {host}\nroute replace {address}/32 dev {host}\n")
     }
 }

@@ -201,7 +201,8 @@ mod tests {
             announced: Some(Announcement { key, endpoint, machine: 0 }),
             other_addresses: Vec::new(),
         };
-        let (mut state, answer) = (LinkState::default(), Some(Duration::from_micros(300)));
+        let mut state = LinkState::default();
+        let answer = Some(Duration::from_micros(300));
         let error = |state: &LinkState| state.link(&peer).and_then(|link| link.error).unwrap_or_default();
         state.record(None);
         assert_eq!(state.link(&peer), None);

@@ -89,7 +89,8 @@ impl Overlay {
     /// Follows plans, repairs the tunnel and reports its links until `shutdown`. The tunnel stays up.
     pub async fn run(self, shutdown: CancellationToken) {
         let Self { config, client, plan, tunnel } = self;
-        let (plans, reports) = (watch::Sender::new(plan), watch::Sender::new(OverlayReport::default()));
+        let plans = watch::Sender::new(plan);
+        let reports = watch::Sender::new(OverlayReport::default());
         tokio::select! {
             () = shutdown.cancelled() => {}
             () = follow(&config, &client, &plans) => {}

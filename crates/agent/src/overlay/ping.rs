@@ -49,7 +49,8 @@ impl Pinger {
             // A probe that cannot be sent is lost.
             let _ = tokio::time::timeout_at(deadline, sending).await;
         }
-        let (mut times, mut reply) = (vec![None; probes.len()], [0; 12]);
+        let mut times = vec![None; probes.len()];
+        let mut reply = [0; 12];
         while times.contains(&None) && Instant::now() < deadline + timeout {
             let Ok(received) = tokio::time::timeout_at(deadline, self.0.recv_from(&mut reply)).await else {
                 break;

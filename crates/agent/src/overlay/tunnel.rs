@@ -189,7 +189,9 @@ impl Tunnel {
 
     /// Sets up interface, peers and routes.
     async fn connect(&mut self, plan: &OverlayPlan, has_moved: bool) -> Result<(), ToolError> {
-        let (name, address, port) = (&self.name, plan.own.address, self.config.port);
+        let name = &self.name;
+        let address = plan.own.address;
+        let port = self.config.port;
         if !veth::exists(name) {
             wireguard::create(name, port, &self.config.directory.join("wireguard-go.log")).await?;
         }
@@ -201,7 +203,9 @@ impl Tunnel {
         let mut device = Device::read(name).await?;
         // `wireguard-go` goes on sending from the old address until it has a new socket.
         device.port = device.port.filter(|_| !has_moved);
-        let (mut wanted, mut reset, mut mtus) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
+        let mut wanted = BTreeMap::new();
+        let mut reset = BTreeSet::new();
+        let mut mtus = BTreeMap::new();
         let mut applied = BTreeMap::new();
         for (id, link) in &mut self.links {
             let peer = &plan.peers[id];
@@ -261,7 +265,8 @@ impl Tunnel {
         };
         let mut due = Vec::new();
         for (id, time) in ids.iter().zip(times) {
-            let (link, peer) = (self.links.get_mut(id).expect("it was just listed"), &plan.peers[id]);
+            let link = self.links.get_mut(id).expect("it was just listed");
+            let peer = &plan.peers[id];
             let was_down = link.is_down();
             link.record(time);
             match (was_down, link.is_down()) {

@@ -131,7 +131,8 @@ impl Device {
                 [_private, key, port, _mark] => (device.key, device.port) = (key.into(), port.parse().ok()),
                 [key, _, endpoint, prefixes, handshake, received, ..] => {
                     let prefixes = prefixes.split(',').map(str::to_owned).collect();
-                    let (endpoint, received) = (endpoint.parse().ok(), received.parse().unwrap_or(0));
+                    let endpoint = endpoint.parse().ok();
+                    let received = received.parse().unwrap_or(0);
                     let has_handshake = handshake != "0";
                     device.peers.insert(key.into(), Peer { endpoint, prefixes, received, has_handshake });
                 }
@@ -184,7 +185,8 @@ impl Device {
     fn peer_changes(&self, wanted: &BTreeMap<String, Peer>, reset: &BTreeSet<String>) -> String {
         let mut text = String::new();
         for (key, peer) in wanted {
-            let (known, is_reset) = (self.peers.get(key), reset.contains(key));
+            let known = self.peers.get(key);
+            let is_reset = reset.contains(key);
             if !is_reset && known.is_some_and(|known| known.prefixes == peer.prefixes) {
                 continue;
             }

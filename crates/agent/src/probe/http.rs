@@ -69,7 +69,8 @@ pub(crate) async fn get_http2<S>(stream: S, request: Request<'_>) -> Result<(), 
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let (path, mut headers) = (request.path, request.all_headers());
+    let path = request.path;
+    let mut headers = request.all_headers();
     let host = headers.remove("host").map_or(request.host, |(_, host)| host);
     let head = hyper::Request::get(format!("http://{host}{path}"));
     let head = headers.into_values().fold(head, |head, (name, value)| head.header(name, value));

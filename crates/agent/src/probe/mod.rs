@@ -226,7 +226,8 @@ mod tests {
 
     #[test]
     fn declared_retries_are_an_interval_apart_and_extend_the_start() {
-        let (start, health) = (Instant::now(), Health { retries: Some(6), ..health() });
+        let start = Instant::now();
+        let health = Health { retries: Some(6), ..health() };
         let mut tracker = HealthTracker::new(Some(&health), true, start);
         for _ in 0..5 {
             assert_eq!(

@@ -198,7 +198,9 @@ impl<'a> Prober<'a> {
             return std::future::pending().await;
         }
         let mut tracker = HealthTracker::new(self.spec.health.as_ref(), was_ready, Instant::now());
-        let (mut next, mut translated, mut has_all_ports) = (Instant::now(), None, false);
+        let mut next = Instant::now();
+        let mut translated = None;
+        let mut has_all_ports = false;
         // The address at which the last probe succeeded.
         let mut answered = None;
         loop {
@@ -294,8 +296,8 @@ impl<'a> Prober<'a> {
     /// all declared and routed ports are open.
     async fn translate(&self, translated: &mut Option<BTreeSet<u16>>) -> Result<bool, String> {
         let routed = self.spec.routed.keys().filter_map(|name| self.port(name));
-        let (ports, declared) =
-            (self.ports(Transport::TcpAndUdp)?, self.spec.ports.values().copied().chain(routed));
+        let ports = self.ports(Transport::TcpAndUdp)?;
+        let declared = self.spec.ports.values().copied().chain(routed);
         let others = ports.open().filter(|port| *port < FIRST_EPHEMERAL_PORT).take(UNDECLARED_PORTS_MAX);
         let mut wanted = ports.by_ipv4_only(declared.clone().chain(others));
         // One number may be open for TCP and UDP in different families, and at different times.

@@ -66,7 +66,8 @@ pub(crate) async fn speaks_http(
         }
     };
     // Some apps log an error if they cannot send the rest.
-    let (mut rest, mut stream) = (Vec::new(), stream.take(PROBE_RESPONSE_HEAD_BYTES as u64));
+    let mut rest = Vec::new();
+    let mut stream = stream.take(PROBE_RESPONSE_HEAD_BYTES as u64);
     let _ = tokio::time::timeout(PROBE_DRAIN_TIMEOUT.into(), stream.read_to_end(&mut rest)).await;
     Ok(speaks && !(rest.starts_with(b"400") && super::http::names_tls(&String::from_utf8_lossy(&rest))))
 }

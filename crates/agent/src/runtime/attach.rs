@@ -51,15 +51,17 @@ impl Attachment {
     /// The container has ended.
     pub(super) fn new(container: Arc<Container>, bundle: &Path, size: Option<Size>) -> io::Result<Self> {
         // The path of a bundle may be too long for a socket.
-        let (dir, socket) = (File::open(bundle)?, Socket::new(Domain::UNIX, Type::SEQPACKET, None)?);
+        let dir = File::open(bundle)?;
+        let socket = Socket::new(Domain::UNIX, Type::SEQPACKET, None)?;
         socket.set_nonblocking(true)?;
         socket.connect(&SockAddr::unix(format!("/proc/self/fd/{}/attach", dir.as_raw_fd()))?)?;
         let (packets, input) = UnixStream::from_std(OwnedFd::from(socket).into())?.into_split();
         // Its standard input, which is the terminal if it has one. The monitor spins on a pipe without a reader.
-        let (path, flags) =
-            (format!("/proc/{}/fd/0", container.process.pid()), OFlags::NOCTTY | OFlags::NONBLOCK);
+        let path = format!("/proc/{}/fd/0", container.process.pid());
+        let flags = OFlags::NOCTTY | OFlags::NONBLOCK;
         let stdin = Arc::new(rustix::fs::open(path, flags | OFlags::CLOEXEC, Mode::empty())?);
-        let (terminal, own) = (Arc::downgrade(&stdin), Arc::clone(&container));
+        let terminal = Arc::downgrade(&stdin);
+        let own = Arc::clone(&container);
         tokio::spawn(async move {
             own.process.ended().await;
             drop(stdin);
@@ -70,7 +72,8 @@ impl Attachment {
             Box::new(resize) as _
         });
         let [(to_output, output), (to_errors, errors)] = [queue(), queue()];
-        let (drained, own) = (CancellationToken::new(), Arc::clone(&container));
+        let drained = CancellationToken::new();
+        let own = Arc::clone(&container);
         let guard = drained.clone().drop_guard();
         tokio::spawn(async move {
             let _ended = sort(packets, [to_output, to_errors], &own).await;

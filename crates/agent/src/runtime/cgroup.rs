@@ -300,7 +300,8 @@ mod tests {
 
     #[test]
     fn version_2_counts_usage_and_the_processes_of_sessions() {
-        let (root, id) = (tempfile::tempdir().expect("a directory"), InstanceId::from_u128(1));
+        let root = tempfile::tempdir().expect("a directory");
+        let id = InstanceId::from_u128(1);
         let hierarchy = Hierarchy { root: root.path().to_owned(), controllers: vec!["memory".into()] };
         let cgroups = Cgroups { is_unified: true, hierarchies: vec![hierarchy], parent: "p".into() };
         let (session, argument) = cgroups.subgroup(id, "exec-1").expect("a hierarchy");

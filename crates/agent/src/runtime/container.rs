@@ -221,7 +221,8 @@ impl Containers {
     }
 
     fn insert(&self, id: InstanceId, process: Process) -> Arc<Container> {
-        let (paths, cgroups) = (self.paths.instance(id), self.cgroups.clone());
+        let paths = self.paths.instance(id);
+        let cgroups = self.cgroups.clone();
         let (started, awaits_client, is_abandoned, is_stopped, exit_code) = <_>::default();
         let container = Arc::new(Container {
             process,
@@ -285,8 +286,8 @@ impl Containers {
         wrap: impl Wrap,
     ) -> Result<Created, StartError> {
         self.remove(id).await.map_err(|error| StartError::new(Reason::RuntimeFailed, &error))?;
-        let (own, keeps_files) =
-            (self.clone(), !parts.spec.secret_names.is_empty() || parts.spec.microvm.is_some());
+        let own = self.clone();
+        let keeps_files = !parts.spec.secret_names.is_empty() || parts.spec.microvm.is_some();
         let attached = parts.spec.attached();
         let prepared = tokio::task::spawn_blocking(move || own.write_bundle(id, parts, wrap)).await;
         let is_complete =
@@ -336,7 +337,8 @@ impl Containers {
     /// Writes the files of a run and mounts its root file system. Returns [`Created::is_complete`]. Blocks on the disk.
     fn write_bundle(&self, id: InstanceId, parts: Parts, wrap: impl Wrap) -> Result<bool, StartError> {
         let Parts { spec, image, secrets, config, mut volumes, access, network, on_prepared } = parts;
-        let (spec, image) = (&*spec, &*image);
+        let spec = &*spec;
+        let image = &*image;
         let own = self.paths.instance(id);
         let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&own.dir);
         let mut limited = made
@@ -572,9 +574,11 @@ impl Runtime for Containers {
                 Ok(Box::new(RuncExec::start(runc, pid_file).await?))
             }
             Streams::Session(terminal) => {
-                let (container, bundle) = (self.get(id)?, self.paths.instance(id).bundle);
+                let container = self.get(id)?;
+                let bundle = self.paths.instance(id).bundle;
                 let root = PathBuf::from(format!("/proc/{}/root", container.process.pid()));
-                let (dir, words) = (bundle.clone(), command.to_vec());
+                let dir = bundle.clone();
+                let words = command.to_vec();
                 let process = move || session::process(&dir, &root, &words, terminal.as_ref());
                 let process = tokio::task::spawn_blocking(process).await?;
                 // Right before its group is made, which a later container with this id would lack.

@@ -54,7 +54,8 @@ pub(crate) struct Run<'a> {
 /// Determines the reason. Out-of-memory kills are known from the kernel's counter, not guessed from the signal.
 pub(crate) fn classify(run: Run<'_>) -> Exit {
     let Run { code, oom_kills, survived, survivors, replaced } = run;
-    let (signal, is_success) = (code.and_then(ExitCode::signal), code.is_some_and(ExitCode::is_success));
+    let signal = code.and_then(ExitCode::signal);
+    let is_success = code.is_some_and(ExitCode::is_success);
     // An earlier kill of a worker is not the reason.
     let is_oom = oom_kills > 0 && (oom_kills > survived || signal == Some(9)) && !is_success;
     let (reason, detail) = match (code, signal) {

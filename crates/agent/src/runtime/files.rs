@@ -136,7 +136,8 @@ fn mount_point(root: &Path, spec: &InstanceSpec, file: &File) -> io::Result<Stri
     File::path_problem(&file.path).map_or(Ok(()), |problem| Err(invalid(problem)))?;
     let (parent, name) = file.path.rsplit_once('/').expect("the path is absolute");
     let top = directory(root, "/")?.ok_or(ErrorKind::NotFound)?;
-    let (mut dir, mut declared) = (top.clone(), String::new());
+    let mut dir = top.clone();
+    let mut declared = String::new();
     for part in parent.split('/').skip(1) {
         declared.extend(["/", part]);
         dir = match directory(root, &declared)? {
@@ -178,7 +179,8 @@ mod tests {
     #[test]
     fn mount_point_stays_in_the_image() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (root, host) = (dir.path().join("image"), dir.path().join("host"));
+        let root = dir.path().join("image");
+        let host = dir.path().join("host");
         for made in [root.join("run"), root.join("proc"), host.clone()] {
             fs::create_dir_all(made).expect("made");
         }

@@ -79,7 +79,9 @@ impl OneOffs {
     /// Runs a command in a new instance, and removes that.
     pub(crate) async fn run(&self, one_off: OneOff, cancel: &CancellationToken) -> Result<(), OneOffError> {
         // The image is not evicted while it is held.
-        let (id, name, _image) = (one_off.id, one_off.name, Arc::clone(&one_off.image));
+        let id = one_off.id;
+        let name = one_off.name;
+        let _image = Arc::clone(&one_off.image);
         self.remove(id).await.map_err(|error| OneOffError::NotRun(error.to_string()))?;
         let ended = self.run_to_end(one_off, cancel).await;
         if let Err(error) = self.remove(id).await {

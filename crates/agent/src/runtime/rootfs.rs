@@ -16,7 +16,8 @@ use std::{
 /// Mounts the root file system with an empty scratch layer. `layers`: those of the image, lowest first.
 pub(crate) fn mount(paths: &InstancePaths, layers: &[PathBuf]) -> io::Result<()> {
     unmount(&paths.root)?;
-    let (scratch, work) = (&paths.scratch, &paths.scratch_work);
+    let scratch = &paths.scratch;
+    let work = &paths.scratch_work;
     for dir in [scratch, work, &paths.root] {
         remove_tree(dir)?;
         fs::DirBuilder::new().recursive(true).mode(0o755).create(dir)?;

@@ -92,13 +92,15 @@ impl Session {
         let mut file = File::from(rustix::fs::memfd_create("process", MemfdFlags::CLOEXEC)?);
         file.write_all(process.to_string().as_bytes())?;
         runc.args(["--detach", "--process"]).arg(path_of(&file));
-        let ((errors, stderr), (started, on_start)) = (open_pipe()?, open_pipe()?);
+        let (errors, stderr) = open_pipe()?;
+        let (started, on_start) = open_pipe()?;
         let ends = if process["terminal"] == true {
             let (listener, socket) = listen(bundle)?;
             runc.arg("--console-socket").arg(path_of(&socket)).stdin(Stdio::null()).stdout(Stdio::null());
             Ends::Terminal { listener, _socket: socket }
         } else {
-            let ((stdin, input), (output, stdout)) = (open_pipe()?, open_pipe()?);
+            let (stdin, input) = open_pipe()?;
+            let (output, stdout) = open_pipe()?;
             runc.stdin(stdin).stdout(stdout);
             Ends::Pipes { input, output }
         };

@@ -135,7 +135,8 @@ impl Shares {
 
     /// Deletes the scratch space of a container whose root is unmounted. Continues if the caller is cancelled.
     pub(crate) async fn release(&self, paths: &InstancePaths) -> io::Result<()> {
-        let (holder, disk) = (self.holders.lock().remove(&paths.dir), paths.disk.clone());
+        let holder = self.holders.lock().remove(&paths.dir);
+        let disk = paths.disk.clone();
         let work = tokio::task::spawn_blocking(move || {
             drop(holder);
             Scratch::remove(&disk).map_err(io::Error::other)
@@ -186,7 +187,9 @@ impl Shares {
     }
 
     fn balance_scratch(&self, holders: &mut BTreeMap<PathBuf, Holder>) {
-        let (mut measured, mut usage, mut written) = (Vec::new(), Vec::new(), 0);
+        let mut measured = Vec::new();
+        let mut usage = Vec::new();
+        let mut written = 0;
         for holder in holders.values_mut() {
             if let Some(own) = holder.scratch.as_ref().and_then(|scratch| scratch.usage().ok()) {
                 written += own.written;
@@ -256,7 +259,8 @@ fn balance_pids(group: &Path, holders: &mut BTreeMap<PathBuf, Holder>) {
         .map(|holder| (holder.tenant.clone(), holder.pids_group.as_deref().map_or(0, current)))
         .collect();
     let limits = pids_limits(pool.saturating_sub(current(group)), &usage);
-    let (apps, all) = (by_app(&usage), usage.iter().map(|(_, used)| used).sum::<u64>());
+    let apps = by_app(&usage);
+    let all = usage.iter().map(|(_, used)| used).sum::<u64>();
     for ((holder, &(_, used)), limit) in holders.values_mut().zip(&usage).zip(limits) {
         let limit = limit.min(holder.declared_pids);
         if let Some(own) = holder.pids_group.as_ref().filter(|_| limit != holder.pids) {
@@ -301,10 +305,12 @@ fn more(held: u64, free: u64) -> u64 {
 fn scratch_limits(room: u64, usage: &[(Tenant, u64)]) -> Vec<u64> {
     let apps = by_app(usage);
     let all: u64 = usage.iter().map(|(_, used)| used).sum();
-    let (free, minimum) = ((room / 2).saturating_sub(all), room.saturating_sub(all) / 8);
+    let free = (room / 2).saturating_sub(all);
+    let minimum = room.saturating_sub(all) / 8;
     let limit = |(tenant, used): &(Tenant, u64)| {
         let envs = &apps[tenant.app()];
-        let ((held, count), parts) = (envs[tenant], (apps.len() * envs.len()) as u64);
+        let (held, count) = envs[tenant];
+        let parts = (apps.len() * envs.len()) as u64;
         (used + more(held, free).min(free / parts) / count).max(minimum / parts / count)
     };
     usage.iter().map(limit).collect()
@@ -348,7 +354,8 @@ mod tests {
 
     #[test]
     fn only_a_host_that_never_made_scratch_space_runs_without_it() {
-        let (dir, id) = (tempfile::tempdir().expect("a directory"), InstanceId::from_u128(1));
+        let dir = tempfile::tempdir().expect("a directory");
+        let id = InstanceId::from_u128(1);
         let paths = crate::config::AgentPaths::new(dir.path()).instance(id);
         // An image that is in the way makes the attempt fail.
         fs::create_dir_all(paths.disk.join("image")).expect("made");

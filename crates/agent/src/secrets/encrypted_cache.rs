@@ -151,9 +151,11 @@ mod tests {
 
     #[test]
     fn a_copy_is_decrypted_only_on_its_node_for_its_instance() {
-        let (disk, rng) = (Arc::new(SimDisk::new(1)), SimRandom::new(2));
+        let disk = Arc::new(SimDisk::new(1));
+        let rng = SimRandom::new(2);
         let kept = open(&disk, 1);
-        let (one, two) = (wanted(1), wanted(2));
+        let one = wanted(1);
+        let two = wanted(2);
         assert_eq!(kept.get(one).expect("none yet"), None);
         kept.put(one, "A='hunter2'\n", &rng).expect("kept");
         assert_eq!(open(&disk, 1).get(one).expect("after a restart").as_deref(), Some("A='hunter2'\n"));
@@ -172,7 +174,8 @@ mod tests {
 
     #[test]
     fn a_shared_copy_is_split_among_its_instances() {
-        let (disk, rng) = (Arc::new(SimDisk::new(1)), SimRandom::new(2));
+        let disk = Arc::new(SimDisk::new(1));
+        let rng = SimRandom::new(2);
         let kept = open(&disk, 1);
         let all = BTreeSet::from([wanted(1), wanted(2)]);
         let (path, home) = kept.shared(wanted(1));

@@ -67,7 +67,8 @@ impl Secrets {
         link: Arc<dyn ControlLink>,
     ) -> Result<Self, DiskError> {
         let open = |dir: &Path| SealedStore::open(Arc::clone(disk), dir.to_owned(), node, &OsRandom);
-        let (copies, logins) = (open(&paths.sealed)?, open(&paths.logins)?);
+        let copies = open(&paths.sealed)?;
+        let logins = open(&paths.logins)?;
         copies.split_shared(&plan.map(SecretsId::in_plan).unwrap_or_default(), &OsRandom)?;
         Ok(Self { link, copies: Arc::new(copies), logins: Arc::new(logins) })
     }
@@ -98,7 +99,8 @@ impl Secrets {
         let own = fetched.secrets.into_iter();
         let own = own.filter(|(name, _)| spec.secret_names.is_empty() || spec.secret_names.contains(name));
         let secrets = SecretsFile(own.map(|(name, value)| (name, value.reveal().to_owned())).collect());
-        let (copies, copy) = (Arc::clone(&self.copies), secrets.text());
+        let copies = Arc::clone(&self.copies);
+        let copy = secrets.text();
         let stored = blocking(move || copies.put(id, &copy, &OsRandom)).await?;
         // Without a copy the instance could not restart when no server answers.
         stored.map_err(|error| failed(&format!("the secrets cannot be stored: {error}")))?;
@@ -143,7 +145,8 @@ impl Secrets {
     /// The login for an instance's image, if its org has one. If no server answers, the last one is used.
     pub(crate) async fn login(&self, id: InstanceId, spec: &InstanceSpec) -> Option<Credential> {
         let registry = login_name(&spec.image.reference)?;
-        let (logins, id) = (Arc::clone(&self.logins), SecretsId::of_login(id, spec));
+        let logins = Arc::clone(&self.logins);
+        let id = SecretsId::of_login(id, spec);
         let request = self.link.registry_login(spec.env_id, &registry);
         let answer = tokio::time::timeout(REGISTRY_LOGIN_FETCH_TIMEOUT.into(), request).await;
         let work = move || match answer {

@@ -90,8 +90,8 @@ fn older_agents_reject_plans_with_volumes_or_microvms() {
     let volumes = [(holdfast_types::VolumeId::from_u128(1), fixtures::volume_plan())].into();
     assert_eq!(version(NodePlan { volumes, ..fixtures::plan(5, &[1]) }), Some(2));
     assert_eq!(version(fixtures::plan(6, &[1])), Some(1));
-    let (mut plan, microvm) =
-        (fixtures::plan(7, &[2]), holdfast_types::microvm::MicroVm { allow_emulation: true });
+    let mut plan = fixtures::plan(7, &[2]);
+    let microvm = holdfast_types::microvm::MicroVm { allow_emulation: true };
     plan.instances.values_mut().for_each(|instance| instance.spec.microvm = Some(microvm));
     assert_eq!(version(plan), Some(3));
 }
@@ -136,7 +136,8 @@ fn reports_all_instances_again_after_log_takeover() {
 fn fm_b_agent_switches_log_atomically() {
     let mut adopted_rounds = 0;
     for seed in 0..400 {
-        let (disk, rng) = (SimDisk::new(seed), SimRandom::new(seed ^ 0xB));
+        let disk = SimDisk::new(seed);
+        let rng = SimRandom::new(seed ^ 0xB);
         open(&disk).expect("an empty disk").accept(fixtures::plan(5, &[1, 2])).expect("the first plan");
         let mut acted_on_new = false;
         for _ in 0..3 {

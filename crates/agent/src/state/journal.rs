@@ -387,7 +387,8 @@ mod tests {
     #[test]
     fn flapping_instances_do_not_fill_a_batch() {
         let journal = open(&Arc::new(SimDisk::new(1)));
-        let (at, quiet) = (Timestamp::from_ms(1), InstanceId::from_u128(100));
+        let at = Timestamp::from_ms(1);
+        let quiet = InstanceId::from_u128(100);
         for nth in 0..2 * limits::REPORT_BATCH as u128 {
             journal.note_crash(InstanceId::from_u128(nth % 16), at, Reason::Exited, String::new());
         }
@@ -442,7 +443,8 @@ mod tests {
         ];
         for names in [&["reports"][..], &["reports", "reports.previous"]] {
             for corrupt in corruptions {
-                let (disk, mut server) = (Arc::new(SimDisk::new(1)), Vec::new());
+                let disk = Arc::new(SimDisk::new(1));
+                let mut server = Vec::new();
                 let journal = open(&disk);
                 for round in 0..20 {
                     journal.note(ID, Timestamp::from_ms(round), Change::Booting);

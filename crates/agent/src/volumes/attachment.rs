@@ -254,8 +254,8 @@ impl Attachment {
             });
             let Some(since) = since else { continue };
             let gap = DurationMs::from_ms(u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX));
-            let (volume, handover) =
-                (Arc::clone(volume), Handover { to: self.writer.id, at: SystemClock.now(), gap });
+            let volume = Arc::clone(volume);
+            let handover = Handover { to: self.writer.id, at: SystemClock.now(), gap };
             tracing::info!(volume = %volume.id, instance = %handover.to, %gap, "handed over");
             tokio::task::spawn_blocking(move || {
                 if let Err(error) = volume.update_blocking(|record| record.report.handover = Some(handover)) {

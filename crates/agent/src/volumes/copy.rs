@@ -72,7 +72,9 @@ impl Volumes {
         tokio::spawn(async move {
             let answered = match (running, request.direction) {
                 (Ok(running), Direction::Out) => {
-                    let (ask, tasks, cancel) = (request.clone(), Handle::current(), CancellationToken::new());
+                    let ask = request.clone();
+                    let tasks = Handle::current();
+                    let cancel = CancellationToken::new();
                     let _when_the_client_leaves = cancel.clone().drop_guard();
                     let frames = copy::produce(move |to| copy_out(&running, &tasks, &ask, &cancel, to));
                     client.answer_copy(&request, frames).await
@@ -133,9 +135,11 @@ fn in_guest(
     mut to: impl Write,
 ) -> io::Result<()> {
     let tool = OneOff { piped: Some(piped), ..volume.tool(image, "the copy", &[TOOL, "idle"]) };
-    let (one_offs, cancel) = (volume.context.one_offs.clone(), CancellationToken::new());
+    let one_offs = volume.context.one_offs.clone();
+    let cancel = CancellationToken::new();
     let mut from = Watched(from, Arc::new(Notify::new()));
-    let (until, progress) = (cancel.clone(), Arc::clone(&from.1));
+    let until = cancel.clone();
+    let progress = Arc::clone(&from.1);
     let ended = tasks.spawn(async move {
         let mut run = pin!(one_offs.run(tool, &until));
         let stalled = async { while timeout(GUEST_COPY_STALL.into(), progress.notified()).await.is_ok() {} };
@@ -181,7 +185,8 @@ fn copy_out(
     let packed = dir.map_err(io::Error::other).and_then(|dir| match dir {
         Some(dir) => archive::pack(&open_top(&dir)?, path.as_ref(), to),
         None => {
-            let ((from, stdout), command) = (io::pipe()?, [TOOL, "pack", path].map(String::from).into());
+            let (from, stdout) = io::pipe()?;
+            let command = [TOOL, "pack", path].map(String::from).into();
             let piped = Piped { command, stdin: None, stdout: Some(stdout.into()) };
             in_guest(volume, tasks, Image::Copy(volume.id), piped, from, to)
         }
@@ -202,13 +207,16 @@ async fn copy_in(volume: &Arc<Volume>, client: &NodeClient, request: &CopyAsk) -
         Ok(input) => input,
         Err(error) => return Frame::Refused(error.to_string()),
     };
-    let (dir, path) = (claim.data(), request.path.clone());
+    let dir = claim.data();
+    let path = request.path.clone();
     let owners = if request.keep_owners { Owners::Archive } else { Owners::Directory };
-    let (own, tasks) = (Arc::clone(volume), Handle::current());
+    let own = Arc::clone(volume);
+    let tasks = Handle::current();
     let stored = copy::consume(input.take_until(claim.revoked()), move |from| {
         if own.context.pool.is_marked(own.id) {
             let tool = if owners == Owners::Archive { "unpack-with-owners" } else { "unpack" };
-            let ((stdin, to), command) = (io::pipe()?, [TOOL, tool, &path].map(String::from).into());
+            let (stdin, to) = io::pipe()?;
+            let command = [TOOL, tool, &path].map(String::from).into();
             let piped = Piped { command, stdin: Some(stdin.into()), stdout: None };
             return in_guest(&own, &tasks, own.id.into(), piped, from, to);
         }

@@ -29,7 +29,8 @@ impl Samples {
     /// The average growth in a day. The first sample is left out: a new database fills its volume at once.
     pub(super) fn per_day(&self, now: Timestamp, used: ByteSize) -> Option<ByteSize> {
         let (at, then) = self.0.get(1)?;
-        let (span, grown) = (now.since(*at), used.bytes().saturating_sub(then.bytes()));
+        let span = now.since(*at);
+        let grown = used.bytes().saturating_sub(then.bytes());
         if span < VOLUME_GROWTH_SPAN.0 {
             return None;
         }

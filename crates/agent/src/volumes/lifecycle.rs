@@ -195,7 +195,9 @@ impl Lifecycle<'_> {
 
     /// Grows it to the planned size, or reports why not.
     pub(super) fn grow(&self, load: Load) -> Result<(), StepError> {
-        let (id, size, record) = (self.id, self.plan.size, self.record.get());
+        let id = self.id;
+        let size = self.plan.size;
+        let record = self.record.get();
         let waits = waits_to_grow(size);
         let is_waiting = load == Load::InUse && record.report.grow_error.as_ref() == Some(&waits);
         let is_writable = record.report.condition == Condition::Ready && !record.is_fenced;

@@ -264,7 +264,9 @@ impl Volumes {
 
 /// Looks for errors of a volume, and measures it if it has its room. Blocks.
 fn inspect(volume: &Volume) -> Option<Usage> {
-    let (pool, record, now) = (&volume.context.pool, volume.record(), SystemClock.now());
+    let pool = &volume.context.pool;
+    let record = volume.record();
+    let now = SystemClock.now();
     let activity = volume.activity.lock().clone();
     match record.report.condition {
         Condition::Deleted => return None,

@@ -186,9 +186,11 @@ impl SimHost {
     }
 
     fn step(&mut self, agent: &Agent) {
-        let (index, event) = (self.roll(3) as usize, self.roll(60));
+        let index = self.roll(3) as usize;
+        let event = self.roll(60);
         let load = if self.roll(2) == 0 { Load::Idle } else { Load::InUse };
-        let (known, record) = (&mut self.volumes[index], &agent.records[index]);
+        let known = &mut self.volumes[index];
+        let record = &agent.records[index];
         let is_deleted = known.plan.desired == DesiredVolume::Deleted;
         match event {
             0 => known.plan.desired = DesiredVolume::Deleted,
@@ -226,7 +228,8 @@ impl SimHost {
         let agent = self.start();
         for (known, record) in self.volumes.iter_mut().zip(&agent.records) {
             known.advance(&agent.pool, record, Load::Idle).expect("no fault is injected");
-            let (record, exists) = (record.get(), agent.pool.get(known.id).expect("read").is_some());
+            let record = record.get();
+            let exists = agent.pool.get(known.id).expect("read").is_some();
             let is_right = match (&record.report.condition, known.plan.desired) {
                 (condition, DesiredVolume::Deleted) => *condition == Condition::Deleted && !exists,
                 (_, DesiredVolume::Fenced) if !record.is_fenced => false,
@@ -311,7 +314,8 @@ fn fm_j1_volumes_and_reports_survive_power_loss() {
 fn corrupt_record_is_rebuilt_with_numbers_servers_accept() {
     let mut host = SimHost::new(1);
     let agent = host.start();
-    let (known, disk) = (&mut host.volumes[0], &host.disk);
+    let known = &mut host.volumes[0];
+    let disk = &host.disk;
     known.advance(&agent.pool, &agent.records[0], Load::Idle).expect("created");
     agent.pool.set(known.id, Some(Image { size: known.plan.size, writes: 7 })).expect("written");
     disk.damage(&Path::new("/volumes").join(known.id.to_string()), |bytes| bytes.fill(0));

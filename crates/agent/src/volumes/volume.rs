@@ -174,8 +174,8 @@ impl Volume {
         let sharing =
             (image == Image::Copy(self.id)).then(|| Sharing { read_only: true, ..Sharing::default() });
         let mount = Mount { sharing, ..Mount::new(self.id, "/volume") };
-        let (bind, plan) =
-            (Bind { source: self.context.pool.image_path(image), mount }, self.plan.borrow().clone());
+        let bind = Bind { source: self.context.pool.image_path(image), mount };
+        let plan = self.plan.borrow().clone();
         self.context.one_offs.tool(
             InstanceId::from_u128(id),
             Some((&plan, bind)),
@@ -235,7 +235,8 @@ impl Volume {
 
     /// Why its writer has to stop. A lost record is no reason.
     fn revocation(&self) -> Option<StartError> {
-        let (record, desired) = (self.record(), self.plan.borrow().desired);
+        let record = self.record();
+        let desired = self.plan.borrow().desired;
         let (damage, pool_fault) = {
             let state = self.state.borrow();
             (state.damage.clone(), state.pool_fault.clone())
@@ -286,7 +287,8 @@ impl Volume {
     pub(super) fn operate<T>(&self, step: impl FnOnce(&Lifecycle<'_>) -> T) -> T {
         let _turn = self.operation.lock();
         let plan = self.plan.borrow().clone();
-        let (storage, now) = (&self.context.pool, SystemClock.now());
+        let storage = &self.context.pool;
+        let now = SystemClock.now();
         self.announcing(|| step(&Lifecycle { id: self.id, plan: &plan, storage, record: &self.record, now }))
     }
 

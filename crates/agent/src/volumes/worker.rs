@@ -23,7 +23,8 @@ struct Jobs {
 
 impl Jobs {
     fn start(volume: &Arc<Volume>) -> Self {
-        let (mut task, cancel) = (JoinSet::new(), CancellationToken::new());
+        let mut task = JoinSet::new();
+        let cancel = CancellationToken::new();
         task.spawn(jobs::run(Arc::clone(volume), cancel.clone()));
         Self { task, cancel: cancel.drop_guard() }
     }
@@ -36,8 +37,10 @@ impl Jobs {
 
 /// Runs until the volume is deleted and has left the plan.
 pub(super) async fn run(volume: Arc<Volume>) {
-    let (mut changes, mut plans) = (volume.state.subscribe(), volume.plan.subscribe());
-    let (mut backoff, mut retry_at) = (Backoff::restart(), Instant::now());
+    let mut changes = volume.state.subscribe();
+    let mut plans = volume.plan.subscribe();
+    let mut backoff = Backoff::restart();
+    let mut retry_at = Instant::now();
     let mut running: Option<Jobs> = None;
     loop {
         let is_planned = !changes.borrow_and_update().is_unplanned;

@@ -47,7 +47,8 @@ impl Client {
         path: PathParams<'_>,
         query: &impl Serialize,
     ) -> Result<Vec<T>, ClientError> {
-        let (mut rows, mut cursor) = (Vec::new(), None::<String>);
+        let mut rows = Vec::new();
+        let mut cursor = None::<String>;
         loop {
             let call = self.request(&operation, path).query(query).query(&[("cursor", &cursor)]);
             let page: Page<T> = self.wire.json(call).await?;

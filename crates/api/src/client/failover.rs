@@ -105,8 +105,11 @@ impl Wire {
     /// The first of these servers that is ready within `wait`, or else the first that answers at all. Each begins when the
     /// one before has failed or is late; the first has a fifth of the time to itself.
     pub(crate) async fn first_ready(&self, servers: &[String], wait: Duration) -> Option<Self> {
-        let (mut waiting, mut probes) = (servers.iter(), FuturesUnordered::new());
-        let (mut deadline, mut pause, mut unready) = (Instant::now() + wait, wait / 5, None);
+        let mut waiting = servers.iter();
+        let mut probes = FuturesUnordered::new();
+        let mut deadline = Instant::now() + wait;
+        let mut pause = wait / 5;
+        let mut unready = None;
         while Instant::now() < deadline {
             if let Some(wire) = waiting.find_map(|server| self.at(server).ok()) {
                 probes.push(wire.probe());
@@ -156,7 +159,8 @@ impl Failover {
             request.headers_mut().insert(routes::HOLDFAST_SERVERS, HeaderValue::from_static("?"));
         }
         // A body that is streamed cannot be sent again. Otherwise a server of this machine needs no probe: it fails at once.
-        let (spare, all) = (request.try_clone(), self.all());
+        let spare = request.try_clone();
+        let all = self.all();
         let needs_probe = all.len() > 1 && (spare.is_none() || !first.is_loopback());
         let is_first = !self.is_reachable.initialized();
         let check = async { !needs_probe || self.select(first, &all).await };

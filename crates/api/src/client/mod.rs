@@ -288,7 +288,8 @@ impl Wire {
             }
             (Err(error), _) => return Err(self.failed(&error)),
         };
-        let (status, clocks) = (response.status(), self.note_time(&response));
+        let status = response.status();
+        let clocks = self.note_time(&response);
         if status.is_success() || status == StatusCode::SWITCHING_PROTOCOLS {
             let age = response.headers().get(crate::routes::HOLDFAST_AGE).and_then(|age| age.to_str().ok());
             if let Some((aged, age)) = self.aged.as_ref().zip(age) {
@@ -310,8 +311,10 @@ impl Wire {
     fn note_time(&self, response: &Response) -> Option<String> {
         let date = response.headers().get("date")?.to_str().ok()?;
         let since = httpdate::parse_http_date(date).ok()?.duration_since(UNIX_EPOCH).ok()?;
-        let (server, own) = (Timestamp::from_ms(since.as_secs() * 1000), now());
-        let (ahead, behind) = (server.since(own), own.since(server));
+        let server = Timestamp::from_ms(since.as_secs() * 1000);
+        let own = now();
+        let ahead = server.since(own);
+        let behind = own.since(server);
         let differs = ahead.max(behind) > CLOCK_SKEW_THRESHOLD;
         let noted = if differs { server.as_ms().cast_signed() - own.as_ms().cast_signed() } else { 0 };
         self.ahead.store(noted, Ordering::Relaxed);
@@ -422,7 +425,8 @@ impl Wire {
 
     /// Only a failure to connect or to build the request proves that nothing was sent.
     fn failed(&self, error: &reqwest::Error) -> ClientError {
-        let (server, mut why) = (self.current().server, innermost(error));
+        let server = self.current().server;
+        let mut why = innermost(error);
         if let Some(more) = about_tls(&why, self.pin) {
             why.push_str(more);
         }

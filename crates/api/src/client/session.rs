@@ -33,11 +33,13 @@ impl Client {
         let call = wire.call(Method::POST, routes::LOGIN.path()).json(request);
         let call = device.into_iter().fold(call, |call, device| call.header(header::COOKIE, device));
         let response = wire.send(call).await?;
-        let (status, wire) = (response.status(), wire.current());
+        let status = response.status();
+        let wire = wire.current();
         let cookies = response.headers().get_all(header::SET_COOKIE).iter();
         let mut cookies =
             cookies.filter_map(|value| Some(value.to_str().ok()?.split(';').next()?.to_owned()));
-        let (cookie, device) = (cookies.next(), cookies.next());
+        let cookie = cookies.next();
+        let device = cookies.next();
         let Some(cookie) = cookie else { return Err(wire.bad(status, "missing session cookie".into())) };
         let answer = wire.answer(response).await?;
         Ok(Session { wire, cookie: Cookie(cookie), device, answer })

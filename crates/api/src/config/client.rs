@@ -21,11 +21,14 @@ impl Client {
         path: PathParams<'_>,
         query: &ValuesQuery,
     ) -> Result<Vec<ValueRow>, ClientError> {
-        let (path, mut query, mut rows) = (routes::VALUES.filled(path), query.clone(), Vec::new());
+        let path = routes::VALUES.filled(path);
+        let mut query = query.clone();
+        let mut rows = Vec::new();
         let mut first = None;
         loop {
             let response = self.wire.send(self.wire.call(Method::GET, &path).query(&query)).await?;
-            let (event, tag) = (event_of(&response), response.headers().get(ETAG).cloned());
+            let event = event_of(&response);
+            let tag = response.headers().get(ETAG).cloned();
             let (event, seen) = first.get_or_insert((event, tag.clone()));
             let is_now = query.release.is_none() && query.event.is_none();
             if is_now && event.is_some() && *seen != tag {

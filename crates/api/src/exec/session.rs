@@ -49,7 +49,8 @@ where
     let (outgoing, mut to_send) = mpsc::channel::<Frame>(2 * WINDOW);
     // One more for the last frame of a server.
     let (received, incoming) = mpsc::channel(WINDOW + 1);
-    let (window, has_left) = (Arc::new(Semaphore::new(WINDOW)), Arc::<AtomicBool>::default());
+    let window = Arc::new(Semaphore::new(WINDOW));
+    let has_left = Arc::<AtomicBool>::default();
     let sender =
         Sender { frames: outgoing.clone(), window: Arc::clone(&window), has_left: Arc::clone(&has_left) };
     tokio::spawn(async move {
@@ -149,7 +150,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn paused_reader_stops_the_writer_and_loses_nothing() {
         let (near, far) = sockets();
-        let ((sender, _receiver), (_sender, mut receiver)) = (split(near), split(far));
+        let (sender, _receiver) = split(near);
+        let (_sender, mut receiver) = split(far);
         let bytes: Vec<u8> = (0..2 * WINDOW * CHUNK_BYTES).map(|index| (index % 251) as u8).collect();
         let mut copy = std::pin::pin!(async {
             sender.copy(&bytes[..], Frame::Data).await.expect("it is in memory");

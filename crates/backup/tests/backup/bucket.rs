@@ -56,7 +56,8 @@ async fn backup_and_restore_round_trip_through_bucket() {
     let root = fixture.dir("s3");
     let (at, serving) = serve(&root).await;
     let store = bucket(at, "the-secret");
-    let (key, identity) = (key(), new_identity());
+    let key = key();
+    let identity = new_identity();
     let back_up = || backup(&store, &key, fixture.source(), &SystemClock, Reuse::Objects);
     let first = back_up().await.expect("a backup");
     assert!(first.sent.objects >= 3);

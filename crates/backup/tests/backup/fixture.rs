@@ -77,7 +77,8 @@ impl BackupFixture {
 
     fn of(cluster: &str, node: NodeId) -> Self {
         let tmp = tempfile::tempdir().expect("a directory");
-        let (log, objects) = (tmp.path().join("log"), tmp.path().join("store"));
+        let log = tmp.path().join("log");
+        let objects = tmp.path().join("store");
         Wal::create(&disk(), &log, cluster, node).expect("a log");
         let store = Store::directory(&objects).expect("a store");
         Self { tmp, log, objects, store }

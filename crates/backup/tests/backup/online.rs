@@ -15,7 +15,8 @@ async fn fm_b_backup_under_write_load_has_valid_chain() {
     let log = Arc::new(open_leader(&fixture.log, Failover::Automatic).await);
     let running = Arc::new(AtomicBool::new(true));
     let writer = std::thread::spawn({
-        let (log, running) = (Arc::clone(&log), Arc::clone(&running));
+        let log = Arc::clone(&log);
+        let running = Arc::clone(&running);
         move || {
             let mut expected = log.head().event;
             let mut sealed = expected;
@@ -84,7 +85,8 @@ async fn events_in_older_backup_count_as_committed() {
         append().await;
     }
     let source: Arc<dyn Source> = Arc::new(Live::new(Arc::clone(&log) as Arc<dyn Log>, disk(), &fixture.log));
-    let (key, beside) = (key(), fixture.source());
+    let key = key();
+    let beside = fixture.source();
     let live = fixture.backup_of(Arc::clone(&source), &key).await;
     let live = live.expect("a backup");
     assert!(beside.head().expect("reads").index < live.head.index, "its commit index is behind");

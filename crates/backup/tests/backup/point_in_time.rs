@@ -19,7 +19,9 @@ async fn restored_log_keeps_events_and_chain_under_new_name() {
     let fixture = BackupFixture::new();
     let mut wal = fixture.open();
     append(&mut wal, 60, 700);
-    let (kind, term, leader) = (Kind::Epoch, wal.tail().term, wal.node());
+    let kind = Kind::Epoch;
+    let term = wal.tail().term;
+    let leader = wal.node();
     let payload = epoch_payload(leader, b"a test");
     wal.append(&[RawEntry { kind, term, leader, payload }]).expect("an epoch");
     append(&mut wal, 60, 700);
@@ -196,7 +198,8 @@ async fn drill_replays_every_event_and_cleans_up() {
     // Leftovers of a killed drill.
     fs::create_dir_all(scratch.join("holdfast-drill/archive")).expect("a directory");
     fs::write(scratch.join("holdfast-drill/00000000000000000001.seg"), b"half").expect("a file");
-    let (mut count, mut sum) = (0, 0);
+    let mut count = 0;
+    let mut sum = 0;
     let key = key();
     let drilled = drill(&fixture.store, &key, disk(), &scratch, &SystemClock, |record| {
         count += 1;
@@ -352,7 +355,8 @@ async fn member_log_is_restored_to_commit_point() {
         member.close();
         dir
     };
-    let (one, two) = (make("one", 1), make("two", 2));
+    let one = make("one", 1);
+    let two = make("two", 2);
     let source = |dir| Arc::new(Directory::new(disk(), dir));
     let done = fixture.backup_of(source(&one), &key()).await.expect("a backup");
     assert_eq!(done.head.index, Index::new(30), "what comes after is not committed");

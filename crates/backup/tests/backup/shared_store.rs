@@ -62,7 +62,8 @@ async fn taken(others_key: &Key) -> (BackupFixture, BackupFixture) {
 async fn fm_b2_a_second_cluster_is_refused_and_changes_nothing() {
     let fixture = BackupFixture::new();
     backed_up(&fixture, &key(), 5, 3).await;
-    let (before, other) = (files(&fixture.objects), BackupFixture::other_cluster());
+    let before = files(&fixture.objects);
+    let other = BackupFixture::other_cluster();
     append(&mut other.open(), 9, 100);
     for key in [key(), other_key()] {
         let refused = fixture.backup_of(other.source(), &key).await;
@@ -103,14 +104,17 @@ async fn taken_over_destination_fails_without_further_loss() {
         let restored = fixture.restore("new", To::Last).await.expect_err("they are mixed").to_string();
         assert!(restored.contains(hint), "{restored}");
         // The cluster that took over prunes none of the other's backups.
-        let (one, now) = (NonZeroUsize::MIN, DurationMs::from_ms(0));
+        let one = NonZeroUsize::MIN;
+        let now = DurationMs::from_ms(0);
         let pruned = prune(&fixture.store, &others_key, &SystemClock, one, now).await;
         assert!(matches!(pruned, Err(ObjectError::Mixed { .. })), "{pruned:?}");
         assert!(files(&fixture.objects) == before, "something was changed");
         // A backup can still be restored by id: its manifest names its cluster.
         let all = survey(&fixture.store, &key()).await.expect("reads");
         let last = all.iter().rfind(|one| one.of == Origin::Cluster(CLUSTER.into())).expect("one").id;
-        let (to, new, identity) = (To::Event(last.event()), fixture.dir("new"), new_identity());
+        let to = To::Event(last.event());
+        let new = fixture.dir("new");
+        let identity = new_identity();
         let restored =
             restore(&fixture.store, &key(), Some(last), disk(), &new, to, &identity, time_of).await;
         assert_eq!(restored.expect("restores").of, CLUSTER);
@@ -196,7 +200,8 @@ async fn repair_does_not_reclaim_destination_with_corrupt_backup() {
 /// `cp` and `aws s3 sync` write objects in any order, with new modification times.
 #[tokio::test]
 async fn old_key_backups_belong_to_owner_in_copied_store() {
-    let (fixture, former) = (BackupFixture::new(), other_key());
+    let fixture = BackupFixture::new();
+    let former = other_key();
     for key in [&former, &key()] {
         append(&mut fixture.open(), 5, 300);
         fixture.backup_of(fixture.source(), key).await.expect("a backup");

@@ -52,7 +52,9 @@ struct Item<'a> {
 impl<'a> Item<'a> {
     fn new(tone: Tone, word: &str, subject: &str, reason: &str, (action, url): Step<'_>) -> Self {
         let reason = holdfast_server::truncated(reason, REASON_CHARS);
-        let (word, subject, url) = (word.to_owned(), subject.to_owned(), url.to_owned());
+        let word = word.to_owned();
+        let subject = subject.to_owned();
+        let url = url.to_owned();
         Self { tone, word, subject, subject_url: None, reason, action, url, hint: None, affected: Vec::new() }
     }
 
@@ -97,7 +99,8 @@ impl<'a> Item<'a> {
 pub(super) fn section(overview: &Overview, url: &PageUrl, now: Timestamp) -> Markup {
     let mut items = items(overview, now);
     items.sort_by_key(|item| Reverse(item.tone));
-    let (count, mut alike) = (items.len(), BTreeMap::<&str, usize>::new());
+    let count = items.len();
+    let mut alike = BTreeMap::<&str, usize>::new();
     if url.param("attention") != "all" {
         items.retain(|item| {
             let before = alike.entry(item.action).or_default();
@@ -240,7 +243,8 @@ fn of_host<'a>(host: &NodeRow) -> Option<Item<'a>> {
     ];
     let (word, why) = troubles.into_iter().flatten().next()?;
     let tone = if host.is_offline() { Tone::Bad } else { Tone::Warn };
-    let (subject, url) = (format!("Host {}", host.name), format!("/nodes/{}", host.name));
+    let subject = format!("Host {}", host.name);
+    let url = format!("/nodes/{}", host.name);
     Some(Item::new(tone, word, &subject, &why, ("View host", &url)).with_hint(host.held.as_deref()))
 }
 
@@ -250,7 +254,8 @@ fn url_of(app: &EnvSummary) -> String {
 
 /// The faults of apps, then one item per certificate, which stands for the routes that are closed without it.
 fn of_apps<'a>(apps: &'a [EnvSummary], rows: &[CertificateRow], now: Timestamp) -> Vec<Item<'a>> {
-    let (mut certificates, mut lacking) = (BTreeMap::<&str, Item<'a>>::new(), BTreeMap::<&str, &str>::new());
+    let mut certificates = BTreeMap::<&str, Item<'a>>::new();
+    let mut lacking = BTreeMap::<&str, &str>::new();
     for row in rows {
         let Some(item) = of_certificate(row, now) else { continue };
         let key = row.certificate.as_ref().map_or(row.name.as_str(), |it| it.fingerprint.as_str());
@@ -308,7 +313,8 @@ fn of_fault<'a>(app: &EnvSummary, EnvFault { kind, target, line }: &EnvFault) ->
         FaultKind::Volume if line.why.starts_with("volume ") => line.why.clone(),
         _ => format!("{}: {}", line.subject, line.why),
     };
-    let (subject, url) = (format!("{}/{}", app.app, app.env), url_of(app));
+    let subject = format!("{}/{}", app.app, app.env);
+    let url = url_of(app);
     let has_failed = word.ends_with(" failed") || word == "crashing";
     let tone = if has_failed { Tone::Bad } else { Tone::of(health) };
     let item = Item::new(tone, &word, &subject, &reason, (action, &format!("{url}{below}")));

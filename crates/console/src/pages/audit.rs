@@ -253,7 +253,8 @@ mod tests {
 
     #[test]
     fn renders_escaped_rows_and_age_of_unreadable_journals() {
-        let (one, two) = (holdfast_types::NodeId::from_u128(1), holdfast_types::NodeId::from_u128(2));
+        let one = holdfast_types::NodeId::from_u128(1);
+        let two = holdfast_types::NodeId::from_u128(2);
         let page: AuditPage = serde_json::from_value(json!({ "cursor": "9", "more": true, "rows": [
             { "at": 1000, "type": "refused", "actor": "tok_<i>", "source": "10.0.0.1", "node": two, "seq": 4, "epoch": 1,
               "last_event": 9, "act": "cluster.promote <two>", "code": "stale_confirmation", "outcome": "not_executed",
@@ -268,7 +269,8 @@ mod tests {
                          { "node": two, "name": "two", "unread": "no answer <u>", "as_of": 1000, "last_line": 4 },
                          { "node": holdfast_types::NodeId::from_u128(3), "name": "three", "unread": "gone" }] }))
         .expect("a page");
-        let (url, now) = (PageUrl::new("/audit"), Timestamp::from_ms(61_000));
+        let url = PageUrl::new("/audit");
+        let now = Timestamp::from_ms(61_000);
         let text = render(&page, &url, now).into_string();
         for part in [
             "tok_&lt;i&gt;",

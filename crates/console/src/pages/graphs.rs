@@ -28,7 +28,8 @@ pub(crate) enum Subject<'a> {
 
 /// `GET /apps/{app}/{env}/graphs`
 pub(crate) async fn of_app(app: AppPage) -> Response {
-    let (page, names) = (&app.page, app.names());
+    let page = &app.page;
+    let names = app.names();
     let route = page.url.param("route");
     let params = query(&[("range", &range(page)), ("route", &route)]);
     let mut graphs = page.get(&routes::ENV_GRAPHS, &names, &params).await;
@@ -71,7 +72,8 @@ fn render(
     limit: &str,
     graphs: &ApiResult<GraphSet>,
 ) -> Markup {
-    let (library, open) = (page.include(&assets::PLOTS), range(page));
+    let library = page.include(&assets::PLOTS);
+    let open = range(page);
     let ranges = RANGES.map(|(name, title)| (page.url.with("range", name) + anchor, title, name == open));
     // On the wrapper, whose attributes are not compared when the page is updated.
     let data =

@@ -84,7 +84,8 @@ async fn initial_input(page: &PageContext) -> ApiResult<FormData> {
     if let Some(entered) = page.entered(&ACTIONS[0]) {
         return Ok(input_of(entered));
     }
-    let (app, env) = (page.url.param("app"), page.url.param("env"));
+    let app = page.url.param("app");
+    let env = page.url.param("env");
     let mut fields = Vec::new();
     if status_of(page, &app, &env).await?.is_some_and(|status| status.release.is_some()) {
         let current = page.get(&routes::ENV_MANIFEST, &[&app, &env], "").await?;
@@ -378,7 +379,8 @@ fn image_form(input: &FormData) -> Markup {
 
 fn plan_page(page: &PageContext, input: &FormData, plan: &Plan) -> Markup {
     let Plan { draft, answer, status } = plan;
-    let (app, env) = (draft.request.manifest.app.as_str(), draft.request.env.as_str());
+    let app = draft.request.manifest.app.as_str();
+    let env = draft.request.env.as_str();
     let (removed, changed): (Vec<Difference>, Vec<Difference>) =
         answer.changes.iter().cloned().partition(|change| change.after.is_none());
     let exists = status.as_ref().is_some_and(|status| status.release.is_some());
@@ -434,8 +436,10 @@ fn ports_form(page: &PageContext, input: &FormData, draft: &Draft) -> Markup {
 }
 
 fn deploy_form(page: &PageContext, input: &FormData, plan: &Plan) -> Markup {
-    let (action, request) = (&ACTIONS[0], &plan.draft.request);
-    let (app, env) = (&request.manifest.app, &request.env);
+    let action = &ACTIONS[0];
+    let request = &plan.draft.request;
+    let app = &request.manifest.app;
+    let env = &request.env;
     let own = [
         ("app", app.to_string()),
         (PLANNED, json!(request).to_string()),

@@ -122,7 +122,8 @@ fn treemap(sizes: &[u64], area: Area) -> Vec<Area> {
         return vec![area; sizes.len()];
     }
     let total = sizes.iter().sum::<u64>().max(1);
-    let (mut count, mut weight) = (1, sizes[0]);
+    let mut count = 1;
+    let mut weight = sizes[0];
     while count + 1 < sizes.len() && weight + sizes[count] / 2 < total / 2 {
         weight += sizes[count];
         count += 1;

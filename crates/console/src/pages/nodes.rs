@@ -158,7 +158,9 @@ fn summary(node: &NodeRow) -> String {
 
 /// What is allocated on a host, and its problems.
 fn load(node: &NodeRow, instances: &[PlacedInstance], org: &str, blocks: usize, scale: u64) -> Markup {
-    let (used, all, problems) = (node.used, node.capacity, problems(node));
+    let used = node.used;
+    let all = node.capacity;
+    let problems = problems(node);
     let memory = format!("{} of {}", size(used.memory), size(all.memory));
     let cpu = format!("{} of {} cores", used.cpu, all.cpu);
     html! {
@@ -233,7 +235,8 @@ async fn details(page: &PageContext, name: &str) -> ApiResult<Markup> {
     };
     let placed = page.get(&routes::INSTANCES_BY_NODE, &[], &filter).await;
     let graphs = graphs::section(page, Subject::Host(name)).await;
-    let (instances, (tone, word)) = (instances_of(node, &placed), state(node));
+    let instances = instances_of(node, &placed);
+    let (tone, word) = state(node);
     let forms = Forms::default().hidden("node", name);
     // Missing heartbeats hide whether it is active or draining: then it has both buttons.
     let buttons = ACTIONS[1..3].iter().filter(|action| match action.key {

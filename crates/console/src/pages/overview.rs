@@ -126,8 +126,8 @@ fn render(page: &PageContext, overview: &Overview) -> Markup {
 }
 
 fn first_steps(page: &PageContext, overview: &Overview) -> Markup {
-    let (lacks_host, may_apply) =
-        (overview.hosts.as_ref().is_ok_and(Vec::is_empty), page.may(&routes::APPLY));
+    let lacks_host = overview.hosts.as_ref().is_ok_and(Vec::is_empty);
+    let may_apply = page.may(&routes::APPLY);
     html! {
         section .card aria-label="First steps" {
             h2 { "No apps yet" }
@@ -157,7 +157,8 @@ fn first_steps(page: &PageContext, overview: &Overview) -> Markup {
 /// `?sort=memory` sorts by a column, and `?sort=-memory` the other way. By default the worst apps are first.
 fn table(page: &PageContext, apps: &[EnvSummary]) -> Markup {
     let sort = page.url.param("sort");
-    let (wanted, is_reversed) = (sort.trim_start_matches('-'), sort.starts_with('-'));
+    let wanted = sort.trim_start_matches('-');
+    let is_reversed = sort.starts_with('-');
     let (sorted_by, _, largest_first, compare) =
         *COLUMNS.iter().find(|it| it.0 == wanted).unwrap_or(&COLUMNS[1]);
     let is_descending = largest_first != is_reversed;

@@ -27,7 +27,8 @@ struct Group {
 
 /// `GET /search`
 pub(crate) async fn show(page: PageContext) -> Response {
-    let (text, kind) = (page.url.param("q").trim().to_owned(), page.url.param("type"));
+    let text = page.url.param("q").trim().to_owned();
+    let kind = page.url.param("type");
     let limit = if kind.is_empty() { String::new() } else { limits::PAGE_ROWS.to_string() };
     let query = query(&[("q", &text), ("type", &kind), ("limit", &limit)]);
     let results = page.get(&routes::SEARCH, &[], &query).await;

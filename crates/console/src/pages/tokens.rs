@@ -61,7 +61,8 @@ pub(super) fn tokens_table(
     rows: &[TokenRow],
     revoke: &Action,
 ) -> Markup {
-    let (may_revoke, row) = (may(&page.user.roles, &revoke.operation), page.url.param(ROW));
+    let may_revoke = may(&page.user.roles, &revoke.operation);
+    let row = page.url.param(ROW);
     let link = |token: &TokenRow| {
         html! { @if !token.revoked { (row_link(page, &token.id.to_string(), "", "Revoke")) } }
     };

@@ -130,7 +130,8 @@ async fn render(page: &PageContext) -> ApiResult<Markup> {
 
 /// The users, below the forms of the one that is chosen.
 fn users_table(page: &PageContext, rows: &[PersonRow]) -> Markup {
-    let (may_manage, row) = (page.may(&routes::MEMBER_SET), page.url.param(ROW));
+    let may_manage = page.may(&routes::MEMBER_SET);
+    let row = page.url.param(ROW);
     let links = |user: &PersonRow| {
         html! {
             @for (open, label) in [("set-role", "Change role"), ("remove-member", "Remove"), ("", "More")] {

@@ -124,7 +124,8 @@ pub(crate) async fn show(app: AppPage, Path((_, _, id)): Path<(String, String, S
 }
 
 async fn details(app: &AppPage, id: &str) -> ApiResult<Markup> {
-    let (page, env) = (&app.page, app.names());
+    let page = &app.page;
+    let env = app.names();
     let volume = page.get(&routes::VOLUME, &[env[0], env[1], id], "").await?;
     let graphs = graphs::section(page, Subject::Volume { env, name: &volume.name }).await;
     let history = volume.history();

@@ -15,7 +15,8 @@ pub(super) fn start(platform: &mut Platform) -> Outcome<Postgres> {
     let database = Postgres::primary(None, &std::env::temp_dir())?;
     platform.start_server()?;
     platform.kill_hard(Role::Server);
-    let (data, url) = (platform.data(Role::Server).display().to_string(), database.url());
+    let data = platform.data(Role::Server).display().to_string();
+    let url = database.url();
     let copy = ["log", "copy", "--data-dir", &data, "--to", &url, "--log-standby", "none"];
     println!("{}", indent(&platform.cli(&copy)?.executed()?.stdout));
     Ok(database)
@@ -26,7 +27,8 @@ impl Scenario {
     pub(super) fn lose_database(&mut self) -> Outcome {
         let Some(database) = &mut self.database else { return Ok(()) };
         heading("SIGKILL of the log's database, a write, then the restart of the database");
-        let (before, request) = (self.platform.running(), new_request_id().to_string());
+        let before = self.platform.running();
+        let request = new_request_id().to_string();
         let write = ["config", "namespaces", "create", "outage", "--request-id", &request];
         database.kill();
         let failed = self.platform.cli(&write)?;

@@ -27,7 +27,8 @@ impl Outside {
     pub fn start(dir: &Path) -> Outcome<Self> {
         let name = format!("hfdemo{}", std::process::id());
         let mut outside = Self { name: name.clone(), server: None };
-        let (near, far) = (format!("{name}a"), format!("{name}b"));
+        let near = format!("{name}a");
+        let far = format!("{name}b");
         let ip = |line: &str| image::run(Command::new("ip").args(line.split(' '))).map(drop);
         ip(&format!("netns add {name}"))?;
         ip(&format!("link add {near} type veth peer name {far} netns {name}"))?;

@@ -68,7 +68,8 @@ impl Scenario {
             "the certificate is valid for {} s, and is renewed after two thirds of that",
             lifetime.as_secs()
         ));
-        let (start, old) = (Instant::now(), wait_for("the certificate", TIMEOUT, || self.https.served())?);
+        let start = Instant::now();
+        let old = wait_for("the certificate", TIMEOUT, || self.https.served())?;
         wait_for("a new certificate", lifetime, || self.https.served().filter(|new| *new != old))?;
         println!("   the edge serves a new one after {} s", start.elapsed().as_secs());
         self.show_certificates()?;

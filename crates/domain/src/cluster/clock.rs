@@ -25,7 +25,8 @@ pub(super) fn correct(
     spent: &Spent,
     context: &Context,
 ) -> Result<Decision, Rejection> {
-    let (from, requests) = (state.at, &state.requests);
+    let from = state.at;
+    let requests = &state.requests;
     if context.actor != Actor::System || from <= to.plus(limits::CLOCK_SKEW_MAX) {
         return Ok(Decision::default());
     }
@@ -52,7 +53,9 @@ impl State {
     ) {
         self.cluster_sequence = envelope.sequence;
         self.at = to;
-        let (principal, verdict, event) = (Actor::System, Verdict::Voided, envelope.id);
+        let principal = Actor::System;
+        let verdict = Verdict::Voided;
+        let event = envelope.id;
         for request in spent {
             let decided = Decided { principal, body: [0; 32], verdict: verdict.clone(), event, at: to };
             self.requests.insert(*request, decided);

@@ -62,7 +62,8 @@ impl State {
     pub(crate) fn apply_member(&mut self, envelope: &Envelope, id: NodeId) {
         match envelope.event.clone() {
             Event::MemberAdmitted { name, peer, api, votes, join, .. } => {
-                let (admitted, sequence) = (envelope.id, envelope.sequence);
+                let admitted = envelope.id;
+                let sequence = envelope.sequence;
                 let made = MemberState { name, peer, api, votes, admitted, removed: None, sequence };
                 self.members.insert(id, made);
                 join.into_iter().for_each(|join| self.kill_token(join));

@@ -45,7 +45,8 @@ impl Rules {
     /// parent.
     pub(crate) fn are_looser_than(&self, before: &Self) -> bool {
         let required_approvals = |of: &Self| of.approvals.max(u8::from(of.four_eyes));
-        let (now, then) = (&self.reviewers, &before.reviewers);
+        let now = &self.reviewers;
+        let then = &before.reviewers;
         let has_new = !now.roles.is_subset(&then.roles) || !now.people.is_subset(&then.people);
         self.direct && !before.direct
             || required_approvals(self) < required_approvals(before)

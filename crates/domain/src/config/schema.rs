@@ -476,7 +476,9 @@ fn compared(options: &[serde_json::Value]) -> usize {
 /// `a[ab]{900}c` has 902. None if the flag `x` changes its syntax.
 fn pattern_size(pattern: &str) -> Option<usize> {
     // What is in front of each group that is open; then, of this one, all but its last piece, and that.
-    let (mut outer, mut front, mut last) = (Vec::new(), 0usize, 0usize);
+    let mut outer = Vec::new();
+    let mut front = 0usize;
+    let mut last = 0usize;
     let mut chars = pattern.chars().peekable();
     while let Some(character) = chars.next() {
         match character {

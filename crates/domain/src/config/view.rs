@@ -86,7 +86,8 @@ pub struct Publication {
 
 impl Publication {
     fn new(release: u32, by: Who, note: Arc<str>, envelope: &Envelope) -> Self {
-        let (published, touched) = (Mark::of(envelope), Arc::default());
+        let published = Mark::of(envelope);
+        let touched = Arc::default();
         Self { release, published, by, change: None, note, keys: 0, touched, break_glass: None }
     }
 }
@@ -325,7 +326,9 @@ impl Configs {
         let found = Arc::make_mut(found);
         let mut touched = Vec::new();
         for (key, ProposedRow { base, became, held }) in edits {
-            let (release, published, by) = (row.release, row.published, row.by);
+            let release = row.release;
+            let published = row.published;
+            let by = row.by;
             let version = VersionRow { version: base + 1, release, became, held, published, by };
             touched.push(key.clone());
             found.keys.entry(key).or_default().push_back(version);
@@ -347,7 +350,8 @@ impl Configs {
         let why = break_glass.as_ref().map_or("", |confirmed| confirmed.reason.as_str());
         let row = self.step(*change, envelope, Some(*by), why)?;
         (row.stage, row.release) = (Stage::Published, Some(*release));
-        let (edits, note) = (row.edits.clone(), row.title.clone());
+        let edits = row.edits.clone();
+        let note = row.title.clone();
         let publication = Publication {
             change: Some(*change),
             break_glass: break_glass.as_ref().map(|confirmed| confirmed.reason.as_str().into()),

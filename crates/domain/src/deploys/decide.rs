@@ -95,8 +95,8 @@ fn apply(state: &State, request: ApplyRequest<'_>, context: &Context) -> Result<
     requirements::config(state, org, manifest, context.actor)?;
     requirements::store(state, org, manifest)?;
     microvms::check_deploy(state, org, env_name, manifest)?;
-    let (names, new_env) =
-        ((&manifest.app, env_name), EnvId::from_parts(context.now, context.random_bits(1)));
+    let names = (&manifest.app, env_name);
+    let new_env = EnvId::from_parts(context.now, context.random_bits(1));
     let Target { app, env, mut events } = resolve_target(state, org, names, new_env, context)?;
     requirements::secrets(state, env, env_name, manifest)?;
     let existing = state.envs.get(&env);
@@ -267,7 +267,8 @@ fn rollback(
     };
     if let Some(summary) = as_wanted {
         let mut decision = done(Vec::new(), summary);
-        let (app, deploy) = (Some(env.app), env.rolling);
+        let app = Some(env.app);
+        let deploy = env.rolling;
         decision.done = Done { app, env: Some(id), release: Some(release), deploy, ..decision.done };
         return Ok(decision);
     }

@@ -109,7 +109,8 @@ impl DeployHistory {
         };
         let state = DeployState::Started;
         let steps = vec![DeployStep { state, mark: Mark::of(envelope) }];
-        let (by, timeline) = (envelope.actor, Timeline::default());
+        let by = envelope.actor;
+        let timeline = Timeline::default();
         let made =
             DeployRow { env, release, kind, by, state, deadline, attempts, failure: None, steps, timeline };
         self.deploys.insert(deploy, Arc::new(made));

@@ -98,7 +98,8 @@ fn allocate_replica(
     let instance = InstanceId::from_parts(context.now, context.random_bits(0));
     let replica_slot = ReplicaSlot { env, manifest, process, replica };
     let mut events = handover::allocate(state, replica_slot, Allocation { instance, deploy, node }, context)?;
-    let (process, address) = (process.clone(), address_of(state.nodes[&node].prefix, instance));
+    let process = process.clone();
+    let address = address_of(state.nodes[&node].prefix, instance);
     events.push(Event::InstanceAllocated { instance, env, process, release, deploy, node, address });
     Ok(done(events, "placed"))
 }
@@ -159,7 +160,8 @@ pub(crate) fn place(state: &State, placement: Placement<'_>) -> Result<Vec<Event
         let node_name = node.name.to_string();
         return Err(Rejection::NoMemory { node: node_name, free: node.free(), wanted: memory });
     }
-    let (process, address) = (process.clone(), address_of(node.prefix, instance));
+    let process = process.clone();
+    let address = address_of(node.prefix, instance);
     events.push(Event::InstanceAllocated { instance, env, process, release, deploy, node: node_id, address });
     Ok(events)
 }

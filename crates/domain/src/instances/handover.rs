@@ -143,8 +143,10 @@ pub(crate) fn common_node(
     let Some((_, other)) = volumes.iter().find(|(_, other)| other.node != first.node) else {
         return Ok(Some(first.node));
     };
-    let (here, there) = (state.node_name(first.node), state.node_name(other.node));
-    let (one, volume) = (first.short_name(), other.short_name());
+    let here = state.node_name(first.node);
+    let there = state.node_name(other.node);
+    let one = first.short_name();
+    let volume = other.short_name();
     let is = format!("is on {there}, and {user} also mounts {one}, which is on {here}");
     let instead = format!(
         "bring them to one node: holdfast volumes restore {volume} --to {here}, or restore {one} --to {there}"
@@ -326,16 +328,19 @@ pub(super) fn allocate(
         ));
     }
     let predecessors = replica_slot.predecessors(state, &blockers, node);
-    let (free, wanted) = (state.nodes[&node].free(), replica_slot.charge(state, &predecessors));
+    let free = state.nodes[&node].free();
+    let wanted = replica_slot.charge(state, &predecessors);
     if free < wanted {
         return Err(Rejection::NoMemory { node: state.node_name(node), free, wanted });
     }
-    let (mut events, mut last) = (Vec::new(), None);
+    let mut events = Vec::new();
+    let mut last = None;
     for (declared, nth) in manifest.volumes_of(process).zip(1..) {
         let volume = match state.volumes.named(env, &declared.name, replica) {
             Some((volume, _)) => volume,
             None => {
-                let (name, size) = (declared.name.clone(), declared.size);
+                let name = declared.name.clone();
+                let size = declared.size;
                 volumes::decide::may_create(state, env, size)?;
                 let volume = VolumeId::from_parts(context.now, context.random_bits(nth));
                 events.push(VolumeEvent::Created { volume, env, name, replica, node, size });

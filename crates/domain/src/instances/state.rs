@@ -200,7 +200,8 @@ impl State {
                 self.extend_deadline(envelope, id);
                 if let Some(found) = self.instances.get_mut(&id).map(Arc::make_mut) {
                     (found.released, found.changed) = (true, envelope.id);
-                    let (node, env) = (found.node, found.env);
+                    let node = found.node;
+                    let env = found.env;
                     self.touch_node(envelope, node);
                     self.touch_env(env, envelope);
                 }
@@ -298,7 +299,8 @@ impl State {
                 self.count_failure(envelope, id, *reason, detail);
                 self.note_reason(id, *reason, detail);
                 if let Some(instance) = self.instances.get_mut(&id).map(Arc::make_mut) {
-                    let (at, detail) = (envelope.at, detail.clone());
+                    let at = envelope.at;
+                    let detail = detail.clone();
                     let lasted = match (instance.state, &instance.crash) {
                         (Ready, _) => at.since(instance.since),
                         (_, before) => before.as_ref().map_or_else(Default::default, |before| before.lasted),
@@ -330,7 +332,9 @@ impl State {
             return;
         }
         let was_target = found.state == Ready;
-        let (env, node, routed) = (found.env, found.node, self.is_routed(found.env, &found.process));
+        let env = found.env;
+        let node = found.node;
+        let routed = self.is_routed(found.env, &found.process);
         if was_target != (to == Ready) && routed {
             self.edge_generation = self.generation_of(envelope.id);
         }
@@ -377,7 +381,9 @@ impl State {
         if !found.holds_memory() {
             return;
         }
-        let (node, memory, cpu) = (found.node, self.memory_freed_by(id, found), found.cpu);
+        let node = found.node;
+        let memory = self.memory_freed_by(id, found);
+        let cpu = found.cpu;
         self.step_instance(envelope, id, Draining);
         self.step_instance(envelope, id, Stopped);
         if self.instances.get(&id).is_some_and(|found| !found.holds_memory()) {

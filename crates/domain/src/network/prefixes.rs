@@ -89,7 +89,8 @@ pub(crate) fn assign(
     addressing: &Addressing,
     context: &Context,
 ) -> Result<(Ipv6Addr, Option<Event>), Rejection> {
-    let (configured, recorded) = (addressing.ranges, state.network.ranges);
+    let configured = addressing.ranges;
+    let recorded = state.network.ranges;
     let mut ranges =
         Ranges { ipv4: configured.ipv4.or(recorded.ipv4), ipv6: configured.ipv6.or(recorded.ipv6) };
     let may_record = state.supports(Feature::Prefixes);
@@ -110,7 +111,8 @@ pub(crate) fn assign(
         }
     }
     // A random one, so that clusters on one machine or network do not collide.
-    let (range, random) = (ranges.ipv6.unwrap_or(IPV6_RANGE), context.random_bits(2) >> 72);
+    let range = ranges.ipv6.unwrap_or(IPV6_RANGE);
+    let random = context.random_bits(2) >> 72;
     let Some(IpAddr::V6(prefix)) = free(state, range, NODE_IPV6_BITS, random).next().map(IpPrefix::address)
     else {
         return Err(RangeRefusal::Exhausted { range }.into());
@@ -180,7 +182,8 @@ impl State {
     /// Takes the next free host number of a node's IPv4 prefix. Numbers go round, so each is reused as late as
     /// possible. This is part of the fold: changing it would renumber running instances.
     pub(crate) fn take_host_number(&mut self, id: NodeId) -> Option<u16> {
-        let (first, count) = (self.nodes.get(&id)?.host_numbers, u64::from(HOST_NUMBERS));
+        let first = self.nodes.get(&id)?.host_numbers;
+        let count = u64::from(HOST_NUMBERS);
         let used: BTreeSet<u16> = if first < count {
             BTreeSet::new()
         } else {

@@ -169,9 +169,11 @@ impl State {
 
 /// What a node has to know about other hosts. Adds the grants between its environments and remote ones to `allowed`.
 pub(crate) fn remote(state: &State, id: NodeId, allowed: &mut BTreeMap<EnvId, BTreeSet<EnvId>>) -> Remote {
-    let (mut known, mut grants) = (BTreeSet::new(), Vec::new());
+    let mut known = BTreeSet::new();
+    let mut grants = Vec::new();
     for env in state.envs_on(id) {
-        let (clients, targets) = (state.clients(env), state.targets(env));
+        let clients = state.clients(env);
+        let targets = state.targets(env);
         grants.extend(clients.iter().map(|client| (*client, (env, *client))));
         grants.extend(targets.iter().map(|target| (*target, (*target, env))));
         known.extend(clients.into_iter().chain(targets).chain([env]));

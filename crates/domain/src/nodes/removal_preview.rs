@@ -29,7 +29,8 @@ impl Content {
 
 /// How many, and a fingerprint of which.
 fn counted(ids: impl Iterator<Item = InstanceId>) -> String {
-    let (mut count, mut hash) = (0u64, Sha256::new());
+    let mut count = 0u64;
+    let mut hash = Sha256::new();
     for id in ids {
         count += 1;
         hash.update(id.as_u128().to_be_bytes());

@@ -177,7 +177,8 @@ impl State {
     pub(crate) fn charge(&mut self, id: NodeId, memory: ByteSize, cpu: MilliCpu, charge: Charge) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let node = Arc::make_mut(node);
-        let (used, cpu_used) = (node.used.bytes(), node.cpu_used.get());
+        let used = node.used.bytes();
+        let cpu_used = node.cpu_used.get();
         let (used, cpu_used) = match &charge {
             Charge::Take => (used.saturating_add(memory.bytes()), cpu_used.saturating_add(cpu.get())),
             Charge::Give => (used.saturating_sub(memory.bytes()), cpu_used.saturating_sub(cpu.get())),

@@ -35,7 +35,8 @@ impl Inventory<'_> {
         }
         let drained = self.state.generation_of(instance.changed);
         let late = |caller: &Caller| {
-            let (name, wanted) = (&self.state.nodes.get(&caller.node)?.name, drained.min(caller.newest));
+            let name = &self.state.nodes.get(&caller.node)?.name;
+            let wanted = drained.min(caller.newest);
             let seen = self.observed.agent(caller.node).filter(|seen| fresh(Some(seen), self.now));
             match seen.map(|seen| seen.generation) {
                 None => Some(format!("agent {name} is silent")),

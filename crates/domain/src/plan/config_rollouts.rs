@@ -90,8 +90,9 @@ impl Health {
     }
 
     fn describe(&self) -> String {
-        let (unhealthy, all, example) =
-            (self.unhealthy, self.all, self.example.as_deref().unwrap_or("no details"));
+        let unhealthy = self.unhealthy;
+        let all = self.all;
+        let example = self.example.as_deref().unwrap_or("no details");
         format!("{unhealthy} of {all} clients that have it are unhealthy, for example {example}")
     }
 }
@@ -111,7 +112,9 @@ fn health(
     window: Window,
 ) -> Health {
     let Window { since, now } = window;
-    let (mut reports, mut claims, mut waiting) = (Vec::new(), BTreeMap::new(), vec![id]);
+    let mut reports = Vec::new();
+    let mut claims = BTreeMap::new();
+    let mut waiting = vec![id];
     while let Some(below) = waiting.pop() {
         waiting.extend(state.config.children_of(below));
         for (client, report) in clients.reports.get(&below).into_iter().flatten() {
@@ -169,7 +172,8 @@ fn instance_failure(state: &State, namespace: NamespaceId, by: Actor, since: Tim
 pub fn staging(state: &State, clients: &ClientReports, now: Timestamp) -> Vec<Step> {
     let rollouts = state.config.staged.iter().filter_map(|id| Some((*id, state.config.rollout(*id)?)));
     let step = |(id, rollout): (NamespaceId, &Rollout)| {
-        let (release, cause) = (rollout.release, rollout.changed);
+        let release = rollout.release;
+        let cause = rollout.changed;
         let command = |step| Command::Config(ConfigCommand::Rollout { namespace: id, release, step });
         // After a pause only new reports count.
         let recent = health(state, clients, id, rollout, Window { since: rollout.since, now });

@@ -286,7 +286,8 @@ impl<'a> Inventory<'a> {
     }
 
     fn replica(&mut self, id: InstanceId, instance: &'a Arc<Instance>) {
-        let (release, process) = (self.state.releases.get(&instance.release), &instance.process);
+        let release = self.state.releases.get(&instance.release);
+        let process = &instance.process;
         let node = self.state.nodes.get(&instance.node);
         let stranded = node.is_some_and(|node| is_offline(self.observed, instance.node, node, self.now));
         let available =
@@ -512,7 +513,8 @@ impl<'a> Inventory<'a> {
     /// How long a draining instance may take for the requests that edges have open to it. Zero if its successor waits
     /// for it to stop, and if it was evicted.
     pub(super) fn request_wait(&self, replica: &Replica<'_>) -> DurationMs {
-        let (state, instance) = (self.state, replica.instance);
+        let state = self.state;
+        let instance = replica.instance;
         let waits = self.edges.holds(replica.id)
             && self.strategy == Strategy::Rolling
             && !(state.is_unique(instance) || state.is_awaited(replica.id) || state.is_evicted(instance));

@@ -100,8 +100,11 @@ impl Inventory<'_> {
         states: [&str; 2],
         why: impl Into<String>,
     ) -> Difference {
-        let ([desired, actual], subject, why) = (states.map(str::to_owned), subject.into(), why.into());
-        let (severity, since) = (Severity::Problem, self.env.changed);
+        let [desired, actual] = states.map(str::to_owned);
+        let subject = subject.into();
+        let why = why.into();
+        let severity = Severity::Problem;
+        let since = self.env.changed;
         Difference { health, severity, subject, about: About::Other, desired, actual, why, since, next: None }
     }
 
@@ -143,7 +146,8 @@ pub fn explain(state: &State, env: EnvId, observed: &Observed, now: Timestamp) -
 }
 
 pub(super) fn differences(inventory: &Inventory<'_>, shortfalls: &Shortfalls) -> Vec<Difference> {
-    let (state, env) = (inventory.state, inventory.env_id);
+    let state = inventory.state;
+    let env = inventory.env_id;
     let mut lines = Vec::from_iter(deploy_line(inventory));
     lines.extend(secrets_line(inventory));
     lines.extend(inventory.groups.iter().filter_map(|(name, group)| process_line(inventory, name, group)));
@@ -243,8 +247,8 @@ fn secrets_line(inventory: &Inventory<'_>) -> Option<Difference> {
                  rollback"
             .to_owned(),
     };
-    let (desired, actual) =
-        (format!("version {newest}"), counts.iter().map(text).collect::<Vec<_>>().join(", "));
+    let desired = format!("version {newest}");
+    let actual = counts.iter().map(text).collect::<Vec<_>>().join(", ");
     let health = if rolling.is_some() { Deploying } else { Degraded };
     let line =
         inventory.line(health, "secrets", [desired.as_str(), actual.as_str()], why).about(About::Secrets);
@@ -366,7 +370,8 @@ fn process_line(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Op
     let has_crashed =
         group.keep.iter().chain(&group.old).any(|it| it.instance.recent_crash(inventory.now).is_some());
     let next = has_crashed.then(|| inventory.command(&format!("logs --process {name} --previous")));
-    let (desired, actual) = (format!("{} wanted", group.desired), format!("{ready} ready"));
+    let desired = format!("{} wanted", group.desired);
+    let actual = format!("{ready} ready");
     let line =
         inventory.line(health, name.as_str(), [desired.as_str(), actual.as_str()], problems.join("; "));
     let severity = if is_healthy && !is_looping { Severity::Info } else { Severity::Problem };
@@ -375,7 +380,8 @@ fn process_line(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Op
 
 /// How bad it is that a process is not as wanted. Instances that start, or are replaced as planned, are no fault.
 fn process_health(inventory: &Inventory<'_>, group: &Group<'_>) -> EnvHealth {
-    let (ready, now) = (group.ready().count() as u32, inventory.now);
+    let ready = group.ready().count() as u32;
+    let now = inventory.now;
     let unready = || group.keep.iter().chain(&group.old).filter(|it| !it.ready()).map(|it| it.instance);
     let has_fault = !group.failed.is_empty()
         || !group.stranded.is_empty()
@@ -401,7 +407,9 @@ fn crash_text(replica: &Replica<'_>, crash: &Crash) -> String {
     let times =
         if crash.in_a_row > 1 { format!("{} times in a row", crash.in_a_row) } else { "once".to_owned() };
     let detail = if crash.detail.is_empty() { String::new() } else { format!(": {}", crash.detail) };
-    let (id, at, reason) = (short(replica.id), crash.at, crash.reason);
+    let id = short(replica.id);
+    let at = crash.at;
+    let reason = crash.reason;
     format!("{id} exited unexpectedly {times}, last at {at}, {reason}{detail}, and is ready again")
 }
 
@@ -502,7 +510,8 @@ pub(super) fn replica_text(inventory: &Inventory<'_>, replica: &Replica<'_>) -> 
             let behind = inventory.edges.behind(instance.routed);
             match replica.stable.filter(|at| behind.is_empty() && inventory.now < *at) {
                 Some(at) => {
-                    let (so_far, all) = (inventory.now.since(instance.since), at.since(instance.since));
+                    let so_far = inventory.now.since(instance.since);
+                    let all = at.since(instance.since);
                     text.push_str(&format!(": stable when ready for {all}, so far {}", so_far.roughly()));
                 }
                 None => text.push_str(&format!(": {}", behind.join(", "))),
@@ -565,7 +574,8 @@ fn route_line(inventory: &Inventory<'_>, route: &Route) -> Option<Difference> {
 
 /// Whether a route that is closed still answers some clients: over plain HTTP, or at another edge.
 fn closed_health(inventory: &Inventory<'_>, route: &Route) -> EnvHealth {
-    let (state, observed) = (inventory.state, inventory.observed);
+    let state = inventory.state;
+    let observed = inventory.observed;
     let edges = observed.nodes.values().filter(|seen| seen.edge.is_some()).count();
     match &route.matches {
         matches if server_names::closed(&observed.server_names, matches).is_some() => Down,

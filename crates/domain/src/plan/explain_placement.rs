@@ -35,7 +35,8 @@ pub struct Candidate {
 /// [`limits::EXPLAINED_NODES`] of them.
 pub fn candidates(state: &State, env: EnvId, observed: &Observed, now: Timestamp) -> Vec<Candidate> {
     let Some(inventory) = Inventory::new(state, env, observed, now) else { return Vec::new() };
-    let (fleet, mut rows) = (Fleet::new(state, observed, now), Vec::new());
+    let fleet = Fleet::new(state, observed, now);
+    let mut rows = Vec::new();
     for (name, group) in &inventory.groups {
         let Some(ask) = ask(&inventory, name, 1) else { continue };
         let mut running = BTreeMap::<NodeId, Vec<InstanceId>>::new();
@@ -71,7 +72,8 @@ pub fn candidates(state: &State, env: EnvId, observed: &Observed, now: Timestamp
 
 /// What the labels of a node mean for a process.
 fn matched(state: &State, node: &Node, ask: &Ask) -> Vec<String> {
-    let (rules, mut texts) = (&ask.rules, Vec::new());
+    let rules = &ask.rules;
+    let mut texts = Vec::new();
     if !rules.require.is_empty() && rules.allows(&node.labels) {
         texts.push(format!("has the required {}", labels_text(&rules.require)));
     }

@@ -23,7 +23,8 @@ pub(super) fn placing_text(inventory: &Inventory<'_>, name: &Name, group: &Group
         return Some("old instances of other processes stop first (recreate)".to_owned());
     }
     let mut fleet = Fleet::new(inventory.state, inventory.observed, inventory.now);
-    let (mut placer, mut chosen) = (VolumePlacer::new(inventory.observed), Vec::new());
+    let mut placer = VolumePlacer::new(inventory.observed);
+    let mut chosen = Vec::new();
     for replica in inventory.vacancies(group).into_iter().take(PLAN_STEPS) {
         match placer.take(inventory, &mut fleet, inventory.replica_slot(name, replica)?, &chosen) {
             Ok(node) => chosen.push((replica, node)),
@@ -37,7 +38,8 @@ pub(super) fn placing_text(inventory: &Inventory<'_>, name: &Name, group: &Group
 pub(super) fn hand_over_text(inventory: &Inventory<'_>, group: &Group<'_>) -> Option<String> {
     let next = group.keep.iter().find(|it| inventory.state.awaited(it.id).next().is_some())?;
     let (old, found) = inventory.state.awaited(next.id).max_by_key(|(_, it)| it.is_live())?;
-    let (new, old) = (short(next.id), short(old));
+    let new = short(next.id);
+    let old = short(old);
     Some(match inventory.hand_over_wait(group, next).filter(|_| found.is_live()) {
         Some(why) => format!("{old} keeps running until {new} can take over: {why}"),
         None => format!("{new} starts when {old} has stopped"),
@@ -105,7 +107,8 @@ pub(super) fn volume_lines(inventory: &Inventory<'_>) -> Vec<Difference> {
 }
 
 fn unusable(state: &State, id: VolumeId, volume: &Volume, process: &Name) -> Option<(&'static str, String)> {
-    let (name, node) = (volume.short_name(), state.node_name(volume.node));
+    let name = volume.short_name();
+    let node = state.node_name(volume.node);
     let restore = |to: &str| match (
         state.volumes.replacement(id),
         volume.last_proven(),
@@ -116,11 +119,13 @@ fn unusable(state: &State, id: VolumeId, volume: &Volume, process: &Name) -> Opt
             _ => format!("it is being restored on {}", state.node_name(new.node)),
         },
         (None, Some(backup), _) => {
-            let (at, id) = (backup.at, backup.id.get(..8).unwrap_or(&backup.id));
+            let at = backup.at;
+            let id = backup.id.get(..8).unwrap_or(&backup.id);
             format!("its last proven backup is from {at}: holdfast volumes restore {name} --backup {id}{to}")
         }
         (None, None, Some(backup)) => {
-            let (at, id) = (backup.at, backup.id.get(..8).unwrap_or(&backup.id));
+            let at = backup.at;
+            let id = backup.id.get(..8).unwrap_or(&backup.id);
             format!(
                 "its last backup is from {at}, and is not proven: holdfast volumes restore {name} --backup \
                  {id}{to}"

@@ -77,8 +77,8 @@ impl Pass<'_, '_> {
     pub(super) fn grow_volume(&mut self) {
         let Inventory { state, observed, env, .. } = *self.inventory;
         for (volume, found, size) in self.inventory.undersized() {
-            let (rooms, more) =
-                (Rooms::of(observed), ByteSize::from_bytes(size.bytes() - found.size.bytes()));
+            let rooms = Rooms::of(observed);
+            let more = ByteSize::from_bytes(size.bytes() - found.size.bytes());
             if rooms.fits(state, found.node, more).is_ok() {
                 let command = Command::Volume(VolumeCommand::Grow { volume, size, rooms });
                 return self.push(command, env.changed, format!("the manifest declares {size}"));

@@ -57,9 +57,12 @@ pub fn suspicion(state: &State, observed: &Observed, now: Timestamp) -> Option<S
     });
     // Leases of nodes that fail together end a moment apart, so a node counts as silent after half of its lease.
     let soon = now.plus(DurationMs::from_ms(observed.lease().as_ms() / 2));
-    let (mut all, mut silent, mut is_any_over) = (0u64, 0u64, false);
+    let mut all = 0u64;
+    let mut silent = 0u64;
+    let mut is_any_over = false;
     for (id, node) in counted {
-        let (is_offline, expiry) = (is_offline(observed, *id, node, now), expiry(state, observed, *id, now));
+        let is_offline = is_offline(observed, *id, node, now);
+        let expiry = expiry(state, observed, *id, now);
         all += 1;
         silent += u64::from(is_offline || soon >= expiry);
         is_any_over |= is_offline || now >= expiry;
@@ -74,7 +77,8 @@ pub fn suspicion(state: &State, observed: &Observed, now: Timestamp) -> Option<S
 
 /// Why nothing is replaced though nodes are offline: too much was moved in the last hour.
 pub(super) fn move_limit(state: &State, now: Timestamp) -> Option<String> {
-    let (moves, limit) = (state.scheduler.moves(now), state.move_limit());
+    let moves = state.scheduler.moves(now);
+    let limit = state.move_limit();
     (moves >= limit).then(|| {
         format!(
             "{moves} instances were moved in the last hour (limit {limit}): only nodes that are confirmed as \
@@ -136,7 +140,8 @@ pub fn next_expiry(state: &State, observed: &Observed, now: Timestamp) -> Option
 
 /// Advances the request horizon past old requests, and past the oldest ones if there are too many.
 pub fn garbage(state: &State, now: Timestamp) -> Vec<Step> {
-    let (requests, old) = (&state.requests, now.minus(limits::REQUEST_ID_TTL));
+    let requests = &state.requests;
+    let old = now.minus(limits::REQUEST_ID_TTL);
     // An empty memory has nothing to forget; old ids are refused by the clock meanwhile.
     let is_due = !requests.is_empty() && old >= requests.horizon().plus(HORIZON_STEP);
     // A tenth more than needed, so that the next time is a while away.

@@ -365,7 +365,8 @@ impl Fleet {
         ask: &Ask,
         node: NodeId,
     ) -> (Vec<NodeId>, Option<String>) {
-        let (name, ask) = (state.node_name(node), Ask { rules: Placement::default(), ..ask.clone() });
+        let name = state.node_name(node);
+        let ask = Ask { rules: Placement::default(), ..ask.clone() };
         let Some(slot) = self.any_slot(node) else {
             let why = self.refusals.get(&node).map_or("has no agent", |(_, why)| why.as_str());
             return (Vec::new(), Some(format!("{name} {why}")));

@@ -132,7 +132,8 @@ impl Pass<'_, '_> {
     fn release_drained(&mut self) {
         let inventory = self.inventory;
         for replica in inventory.groups.values().flat_map(|group| &group.draining) {
-            let (id, instance) = (replica.id, replica.instance);
+            let id = replica.id;
+            let instance = replica.instance;
             // An instance that was never ready was in no edge's plan.
             let unrouted = !instance.was_ready || inventory.edges.acknowledged(instance.routed);
             let unused = unrouted && inventory.callers_behind(instance).is_empty();
@@ -367,7 +368,8 @@ impl Pass<'_, '_> {
     fn allocate(&mut self, name: &Name, group: &Group<'_>, target: DeployId) {
         let inventory = self.inventory;
         // What is missing is placed at once. One more than that begins a move.
-        let (mut count, missing) = (inventory.room(group), group.desired.saturating_sub(group.live()));
+        let mut count = inventory.room(group);
+        let missing = group.desired.saturating_sub(group.live());
         if count > missing && self.round.moves.at_limit(inventory, group).is_some() {
             count = missing;
         }

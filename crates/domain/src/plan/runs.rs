@@ -32,7 +32,8 @@ impl<'a> Inventory<'a> {
 
     /// The task that a process waits for. All do, but those that a task of the deploy needs and that do not need it.
     pub(super) fn awaited_task(&self, process: &Name) -> Option<&'a Name> {
-        let (pending, manifest) = (self.migrations(), &self.release?.manifest);
+        let pending = self.migrations();
+        let manifest = &self.release?.manifest;
         let mut pending = pending.iter().map(|(task, _)| *task);
         if pending.clone().any(|task| manifest.dependencies(task).contains(&process)) {
             return pending.find(|task| manifest.dependencies(process).contains(task));
@@ -108,7 +109,8 @@ impl<'a> Inventory<'a> {
     fn silence(&self, run: &Run) -> Option<String> {
         let Self { state, observed, now, .. } = *self;
         let id = run.node?;
-        let (node, agent) = (state.nodes.get(&id)?, observed.agent(id));
+        let node = state.nodes.get(&id)?;
+        let agent = observed.agent(id);
         let grace = state.workload_of(run)?.stop_grace;
         let due = run.started.map(|at| at.plus(run.of.timeout).plus(grace).max(observed.since));
         let what = if is_offline(observed, id, node, now) {

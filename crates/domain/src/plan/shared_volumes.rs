@@ -36,7 +36,8 @@ pub(super) struct Colocation<'a> {
 impl<'a> Colocation<'a> {
     /// The users of a shared volume, and those that they are tied to.
     pub(super) fn of(env: EnvId, manifest: &'a Manifest, volume: &'a manifest::Volume) -> Self {
-        let (mut users, mut pending) = (BTreeSet::new(), vec![volume]);
+        let mut users = BTreeSet::new();
+        let mut pending = vec![volume];
         while let Some(volume) = pending.pop() {
             for (user, _) in volume.users().filter(|(user, _)| users.insert(*user)) {
                 pending.extend(manifest.shared_volumes_of(user));
@@ -51,7 +52,8 @@ impl<'a> Colocation<'a> {
         state: &State,
         replicas: &BTreeMap<Name, u32>,
     ) -> Result<VolumeAffinity, Rejection> {
-        let (mut existing, mut missing) = (Vec::new(), 0);
+        let mut existing = Vec::new();
+        let mut missing = 0;
         for declared in
             self.manifest.volumes.iter().filter(|it| it.users().any(|(user, _)| self.users.contains(user)))
         {
@@ -106,9 +108,11 @@ impl<'a> Inventory<'a> {
         fleet: &mut Fleet,
         placer: &mut VolumePlacer,
     ) -> Result<NodeId, String> {
-        let (state, text) = (self.state, |rejection: Rejection| rejection.to_string());
+        let state = self.state;
+        let text = |rejection: Rejection| rejection.to_string();
         let manifest = &self.release.expect("the target declares the volume").manifest;
-        let (users, replicas) = (Colocation::of(self.env_id, manifest, volume), state.wanted(self.env));
+        let users = Colocation::of(self.env_id, manifest, volume);
+        let replicas = state.wanted(self.env);
         may_create(state, self.env_id, volume.size).map_err(text)?;
         let VolumeAffinity { node, missing } = users.affinity(state, &replicas).map_err(text)?;
         if let Some(node) = node {
@@ -124,8 +128,10 @@ impl<'a> Inventory<'a> {
         });
         let mut reasons = Vec::new();
         for (node, excluded) in verdicts {
-            let (name, needed) = (state.node_name(node), users.memory(state, &replicas, node));
-            let (left, memory) = (ByteSize::from_bytes(free(fleet, node)), ByteSize::from_bytes(needed));
+            let name = state.node_name(node);
+            let needed = users.memory(state, &replicas, node);
+            let left = ByteSize::from_bytes(free(fleet, node));
+            let memory = ByteSize::from_bytes(needed);
             reasons.push(match excluded {
                 Some(why) => format!("{name} {why}"),
                 None if left < memory => {
@@ -183,7 +189,9 @@ impl Pass<'_, '_> {
         let fleet = self.round.fleet.get_or_insert_with(|| Fleet::new(state, observed, now));
         let placer = self.round.placer.get_or_insert_with(|| VolumePlacer::new(observed));
         let Ok(node) = self.inventory.choose_node(volume, fleet, placer) else { return };
-        let (name, size, rooms) = (volume.name.clone(), volume.size, Rooms::of(observed));
+        let name = volume.name.clone();
+        let size = volume.size;
+        let rooms = Rooms::of(observed);
         let create = VolumeCommand::Create { env, name, replica: 0, size, node: Some(node), rooms };
         self.push(Command::Volume(create), self.inventory.env.changed, "the manifest declares it as shared");
     }

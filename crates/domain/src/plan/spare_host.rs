@@ -42,7 +42,8 @@ pub(crate) fn check(state: &State, env: EnvId, demand: Demand<'_>) -> Result<(),
             .as_ref()
             .and_then(|Demand { manifest, counts }| manifest.processes.get(name).zip(counts.get(name)));
         old.is_none_or(|(old, count)| {
-            let (was, is) = (&old.placement, &new.placement);
+            let was = &old.placement;
+            let is = &new.placement;
             let is_stricter = is.require != was.require
                 || (is.one_per_host && !was.one_per_host)
                 || (is.spare_host && !was.spare_host);
@@ -128,10 +129,12 @@ fn worst(fleet: &Fleet, sizes: &[Vec<u64>], ask: &Ask) -> Option<Shortfall> {
     if ask.count > 0 {
         return Some(Shortfall { count: u64::from(ask.count), node: None });
     }
-    let (memory, max) = (ask.memory.bytes().max(1), if ask.rules.one_per_host { 1 } else { u64::MAX });
+    let memory = ask.memory.bytes().max(1);
+    let max = if ask.rules.one_per_host { 1 } else { u64::MAX };
     let mut own = vec![0u32; fleet.slots.len()];
     ask.kept.iter().filter_map(|node| fleet.find(*node)).for_each(|index| own[index] += 1);
-    let (mut vacancies, mut prices) = (vec![0; own.len()], Vec::new());
+    let mut vacancies = vec![0; own.len()];
+    let mut prices = Vec::new();
     for (index, slot) in fleet.slots.iter().enumerate() {
         if slot.obstacle(ask, own[index]).is_none() {
             vacancies[index] = (slot.free / memory).min(max);
@@ -144,7 +147,8 @@ fn worst(fleet: &Fleet, sizes: &[Vec<u64>], ask: &Ask) -> Option<Shortfall> {
     let short = |lost: usize| {
         let count = u64::from(own[lost]);
         let by_size = sizes[lost].iter().map(|size| size.div_ceil(memory).min(max)).sum::<u64>() - count;
-        let (mut bytes, mut by_memory) = (sizes[lost].iter().sum::<u64>() - count * ask.memory.bytes(), 0);
+        let mut bytes = sizes[lost].iter().sum::<u64>() - count * ask.memory.bytes();
+        let mut by_memory = 0;
         for (price, _) in prices.iter().filter(|(_, index)| *index != lost).take(by_size as usize) {
             let Some(left) = bytes.checked_sub(*price) else { break };
             (bytes, by_memory) = (left, by_memory + 1);

@@ -49,7 +49,8 @@ pub(super) fn crowding(
     fn next<K: Ord>(counts: &mut BTreeMap<K, u32>, key: K) -> u32 {
         *counts.entry(key).and_modify(|count| *count += 1).or_default()
     }
-    let (mut hosts, mut zones) = (BTreeMap::new(), BTreeMap::new());
+    let mut hosts = BTreeMap::new();
+    let mut zones = BTreeMap::new();
     let on_host =
         |replica: &Replica<'_>| (next(&mut hosts, replica.instance.node), replica.id, replica.instance.node);
     let mut order: Vec<(u32, InstanceId, NodeId)> = group.keep.iter().map(on_host).collect();

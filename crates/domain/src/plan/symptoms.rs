@@ -159,7 +159,8 @@ impl Network {
         if self.cuts.is_empty() && self.unreported.is_empty() {
             return Vec::new();
         }
-        let (state, env) = (inventory.state, inventory.env_id);
+        let state = inventory.state;
+        let env = inventory.env_id;
         let callers: BTreeSet<NodeId> =
             state.instances_of(env).filter(|(_, it)| it.is_live()).map(|(_, it)| it.node).collect();
         let mut listeners = BTreeSet::new();
@@ -234,7 +235,9 @@ pub(super) fn of_instances(inventory: &Inventory<'_>) -> Vec<Difference> {
 
 /// The alerts of declared volumes, except those that are differences too.
 pub(super) fn of_volumes(inventory: &Inventory<'_>) -> Vec<Difference> {
-    let (state, env, mut lines) = (inventory.state, inventory.env_id, Vec::new());
+    let state = inventory.state;
+    let env = inventory.env_id;
+    let mut lines = Vec::new();
     for (id, volume) in state.volumes.of_env(env) {
         if !volume.is_current() || state.declared_volume(env, &volume.name).is_none() {
             continue;
@@ -243,8 +246,10 @@ pub(super) fn of_volumes(inventory: &Inventory<'_>) -> Vec<Difference> {
             if matches!(alert, Alert::VolumeDamaged | Alert::VolumeNodeLost) {
                 continue;
             }
-            let (name, actual) = (volume.short_name(), alert.name().trim_start_matches("volume."));
-            let (subject, actual) = (format!("volume {name}"), actual.replace('_', " "));
+            let name = volume.short_name();
+            let actual = alert.name().trim_start_matches("volume.");
+            let subject = format!("volume {name}");
+            let actual = actual.replace('_', " ");
             let line = inventory.note(Degraded, subject, ["well", actual.as_str()], raised.text.as_str());
             let next = inventory.command(&format!("volumes show {name}"));
             lines.push(line.about(About::Volume(id)).with_next(next));

@@ -56,7 +56,8 @@ impl VolumePlacer {
         replica_slot: ReplicaSlot<'_>,
         chosen: &[(u32, NodeId)],
     ) -> Result<NodeId, String> {
-        let (state, text) = (inventory.state, |rejection: Rejection| rejection.to_string());
+        let state = inventory.state;
+        let text = |rejection: Rejection| rejection.to_string();
         let affinity = replica_slot.affinity(state).map_err(text)?;
         replica_slot.check_mounts(state).map_err(text)?;
         let volumes = [replica_slot.volumes(state), replica_slot.sharer().volumes(state)].concat();
@@ -111,7 +112,8 @@ impl VolumePlacer {
         node: NodeId,
     ) -> Result<NodeId, String> {
         let PendingReplica { replica_slot, affinity, blockers } = pending;
-        let (slot, found) = (fleet.find(node), &state.nodes[&node]);
+        let slot = fleet.find(node);
+        let found = &state.nodes[&node];
         let memory = replica_slot.charge(state, &replica_slot.predecessors(state, blockers, node));
         let free = slot.map_or(found.free(), |slot| ByteSize::from_bytes(fleet.slots[slot].free));
         if free < memory {
@@ -151,7 +153,8 @@ fn check_agent(
     blockers: &[InstanceId],
     ask: &Ask,
 ) -> Result<(), String> {
-    let (agent, name) = (inventory.observed.agent(node), inventory.state.node_name(node));
+    let agent = inventory.observed.agent(node);
+    let name = inventory.state.node_name(node);
     match agent.and_then(|seen| seen.pressure) {
         _ if !fresh(agent, inventory.now) => Err(format!("{name} has not reported recently")),
         _ if !ask.need.is_met_by(agent.and_then(|seen| seen.old_format)) => {
@@ -227,7 +230,8 @@ impl VolumePlacer {
         let Some(seen) = observed.agent(volume.node).and_then(|agent| agent.volumes.as_ref()) else {
             return Ok(());
         };
-        let (used, wanted) = (seen.usage.get(&id).map(|usage| usage.used), declared.size);
+        let used = seen.usage.get(&id).map(|usage| usage.used);
+        let wanted = declared.size;
         if used.is_some_and(|used| used > wanted) {
             return Err(VolumeRefusal::Smaller {
                 volume: volume.short_name(),

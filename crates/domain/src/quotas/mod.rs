@@ -99,7 +99,9 @@ pub(crate) fn decide(
     command: &QuotaCommand,
     context: &Context,
 ) -> Result<Decision, Rejection> {
-    let (org, app, actor) = (command.org, command.app.as_ref(), context.actor);
+    let org = command.org;
+    let app = command.app.as_ref();
+    let actor = context.actor;
     state.has_org(org)?;
     let is_of_images = command.limits.contains_key(&Resource::ImageSpace);
     state.require(if is_of_images { Feature::PushedImages } else { Feature::Quotas })?;
@@ -110,7 +112,8 @@ pub(crate) fn decide(
     if !is_operator && actor != Actor::System {
         return Err(QuotaRefusal::NotOperator { of }.into());
     }
-    let (holder, old) = (holder_text(state, org, app), state.limits(org, app));
+    let holder = holder_text(state, org, app);
+    let old = state.limits(org, app);
     // An app may get its limits before its first deploy, so the summary has to show a misspelled name.
     let is_unknown = app.is_some_and(|app| !state.app_names.contains_key(&(org, app.clone())));
     let holder = if is_unknown { format!("{holder}, which does not exist yet") } else { holder };
@@ -156,7 +159,8 @@ pub(crate) fn check(before: &State, events: &[Event], context: &Context) -> Resu
             let [was, is] = [before, &after].map(|state| usage::total(state, owner.org, app, resource));
             let grows = is.declared > was.declared;
             if grows && is.counted > limit {
-                let (used, needed) = (was.counted, is.counted);
+                let used = was.counted;
+                let needed = is.counted;
                 return Err(QuotaRefusal::Exceeded { holder, resource, limit, used, needed }.into());
             }
             if grows && after.is_preview(env) {
@@ -194,8 +198,11 @@ fn charged_env(state: &State, event: &Event) -> Option<EnvId> {
 pub(crate) fn applied(state: &State, events: &[Event], context: &Context) -> State {
     let mut after = state.clone();
     for event in events.iter().cloned() {
-        let (id, sequence) = (after.head.next(), after.next_sequence(event.subject()));
-        let (epoch, at, actor) = (Epoch::ZERO, context.now, context.actor);
+        let id = after.head.next();
+        let sequence = after.next_sequence(event.subject());
+        let epoch = Epoch::ZERO;
+        let at = context.now;
+        let actor = context.actor;
         after.apply(&Envelope { id, epoch, at, actor, request: None, cause: None, sequence, event });
     }
     after
@@ -246,7 +253,8 @@ impl State {
             let ceiling = all.iter().filter_map(|limits| u32::try_from(*limits.get(&resource)?).ok()).min();
             ceiling.unwrap_or(default).max(present.unwrap_or(0)).min(default)
         };
-        let (default, mut manifest) = (Process::new(ByteSize::default()), manifest.clone());
+        let default = Process::new(ByteSize::default());
+        let mut manifest = manifest.clone();
         let tasks = manifest.tasks.iter_mut().map(|(name, task)| (name, &mut task.process));
         for (name, process) in manifest.processes.iter_mut().chain(tasks) {
             let present = release.and_then(|release| release.manifest.workload(name));

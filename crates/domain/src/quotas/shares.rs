@@ -38,9 +38,11 @@ impl Tenant {
             Event::RouteRequested { matches, .. } | Event::RedirectRequested { matches, .. } => Some(matches),
             _ => None,
         });
-        let (held, more) = (state.routes_of(self.env).count(), new_routes.clone().count());
+        let held = state.routes_of(self.env).count();
+        let more = new_routes.clone().count();
         if state.is_preview(self.env) && held + more > PREVIEW_ROUTES_MAX {
-            let (held, size) = (held as u64, PREVIEW_ROUTES_MAX as u64);
+            let held = held as u64;
+            let size = PREVIEW_ROUTES_MAX as u64;
             return Err(QuotaRefusal::Share { pool: "routes", holder: "this preview", held, size });
         }
         let routes = state.routes.values().map(|route| route.env);
@@ -71,7 +73,10 @@ impl Tenant {
         if more == 0 {
             return Ok(());
         }
-        let (mut free, mut of_org, mut of_app, mut of_env) = (size, 0, 0, 0);
+        let mut free = size;
+        let mut of_org = 0;
+        let mut of_app = 0;
+        let mut of_env = 0;
         for env in taken {
             free = free.saturating_sub(1);
             of_org += u64::from(state.org_of(env) == Some(self.org));

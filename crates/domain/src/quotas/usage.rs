@@ -78,7 +78,8 @@ fn of_env(state: &State, id: EnvId, env: &Environment, resource: Resource) -> Us
     };
     // One of the two releases stays, and it is not known yet which.
     let declared = state.demands(id).iter().map(sum).max().unwrap_or(0);
-    let (mut left, mut held) = (0, 0);
+    let mut left = 0;
+    let mut held = 0;
     for (instance_id, instance) in state.instances_of(id) {
         // A lost node is not the tenant's doing, and a successor in a hand-over does not run yet.
         let waits = state.predecessors.contains_key(&instance_id);
@@ -114,7 +115,8 @@ fn volume_space(state: &State, env: EnvId) -> Usage {
             }
         }
     }
-    let (mut copies, mut snapshots) = (BTreeMap::<(&Name, u32), Vec<u64>>::new(), 0);
+    let mut copies = BTreeMap::<(&Name, u32), Vec<u64>>::new();
+    let mut snapshots = 0;
     for (_, volume) in state.volumes.of_env(env).filter(|(_, it)| it.desired != DesiredVolume::Deleted) {
         let key = (&volume.name, volume.replica);
         let grows_to = if volume.is_current() { planned.remove(&key) } else { None };

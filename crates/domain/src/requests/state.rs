@@ -103,7 +103,8 @@ impl Requests {
 
     /// Whether `max` verdicts or more are remembered, and `principal` has an equal share of them or more.
     pub fn are_crowded_by(&self, principal: Actor, max: usize) -> bool {
-        let (all, principals) = (self.len() as u64, self.per_principal.len() as u64);
+        let all = self.len() as u64;
+        let principals = self.per_principal.len() as u64;
         all >= max as u64 && self.count(principal) * principals >= all
     }
 
@@ -139,7 +140,8 @@ impl Requests {
 impl State {
     pub(crate) fn apply_request(&mut self, envelope: &Envelope, id: RequestId) {
         if let Event::RequestDecided { principal, body, verdict, .. } = envelope.event.clone() {
-            let (event, at) = (envelope.id, envelope.at);
+            let event = envelope.id;
+            let at = envelope.at;
             self.requests.insert(id, Decided { principal, body, verdict, event, at });
         }
     }
@@ -161,7 +163,8 @@ mod tests {
     }
 
     fn insert(requests: &mut Requests, request: RequestId, principal: Actor) {
-        let (verdict, at) = (Verdict::Voided, request.time());
+        let verdict = Verdict::Voided;
+        let at = request.time();
         requests.insert(request, Decided { principal, body: [7; 32], verdict, event: EventId::new(1), at });
     }
 

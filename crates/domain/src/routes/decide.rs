@@ -37,7 +37,8 @@ pub(crate) fn new_routes(
 ) -> Result<Vec<Event>, Rejection> {
     let RouteRequest { org, env, env_name, manifest, ports, kind } = request;
     let label = EnvLabel { app: manifest.app.clone(), env: env_name.clone() };
-    let (names, mut events) = (Names::of(state, org, &manifest.app, env_name), Vec::new());
+    let names = Names::of(state, org, &manifest.app, env_name);
+    let mut events = Vec::new();
     for (index, declared) in manifest.routes.iter().enumerate() {
         let Some(key) = declared.key() else { continue };
         let own = state.route_keys.get(&key).and_then(|id| Some((*id, state.routes.get(id)?)));

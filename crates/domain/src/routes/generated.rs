@@ -107,7 +107,9 @@ impl<'a> Names<'a> {
     /// repeat an earlier one are left out. A process with only paths, such as `/api`, gets them beside the first site.
     fn fill_hosts(&self, manifest: &mut Manifest, images: &Pins) -> Result<(), Rejection> {
         let completed = manifest.with_image_defaults(images)?;
-        let (mut first_ports, mut keys, mut paths) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
+        let mut first_ports = BTreeMap::new();
+        let mut keys = BTreeSet::new();
+        let mut paths = BTreeSet::new();
         let hostless = || completed.routes.iter().filter(|route| route.needs_host());
         let sites: Vec<&Route> = hostless().filter(|route| route.path.is_root()).collect();
         let has_site = |route: &Route| sites.iter().any(|site| site.process == route.process);
@@ -187,8 +189,8 @@ pub fn taken_warning(state: &State) -> Option<String> {
     let taken: BTreeMap<_, _> = routes.filter(|(host, _)| state.reserved_label(host).is_some()).collect();
     let listed =
         taken.iter().take(LISTED_NAMES).map(|(host, env)| format!("{host} ({})", state.env_label(*env)));
-    let (listed, more) =
-        (listed.collect::<Vec<_>>().join(", "), if taken.len() > LISTED_NAMES { ", …" } else { "" });
+    let listed = listed.collect::<Vec<_>>().join(", ");
+    let more = if taken.len() > LISTED_NAMES { ", …" } else { "" };
     (!taken.is_empty())
         .then(|| format!("these names below the domain stay with their environments: {listed}{more}"))
 }

@@ -165,7 +165,8 @@ pub(crate) fn decide(state: &State, command: &GrantCommand) -> Result<Decision, 
 }
 
 fn give(state: &State, grant: &Grant) -> Result<Decision, Rejection> {
-    let (Grant { owner, host, path, .. }, names) = (grant, &state.host_names);
+    let Grant { owner, host, path, .. } = grant;
+    let names = &state.host_names;
     let app = find_env(state, *owner)?.app;
     if !names.owners_of(host).contains(owner) {
         return Err(NameRefusal::NotOwned { host: host.clone() }.into());
@@ -183,7 +184,8 @@ fn give(state: &State, grant: &Grant) -> Result<Decision, Rejection> {
 }
 
 fn withdraw(state: &State, owner: EnvId, host: &HostPattern, to: &EnvLabel) -> Result<Decision, Rejection> {
-    let (app, names) = (find_env(state, owner)?.app, &state.host_names);
+    let app = find_env(state, owner)?.app;
+    let names = &state.host_names;
     if !names.grants_of(owner).any(|grant| grant.is_for(host, to)) {
         return Err(missing(format!("a grant of {host} to {to}")));
     }

@@ -170,7 +170,8 @@ impl Ports {
         key: &RouteMatch,
     ) -> Result<(), PortRefusal> {
         let Some(port) = key.listen() else { return Ok(()) };
-        let (range, is_privileged) = (self.range, is_privileged(state, actor));
+        let range = self.range;
+        let is_privileged = is_privileged(state, actor);
         if HOLDFAST_PORTS.contains(&port) || self.reserved.contains(&port) || is_own_udp(state, key) {
             return Err(PortRefusal::Reserved { index, port, range });
         }
@@ -250,7 +251,8 @@ fn port_of_url(url: &str) -> Option<u16> {
 /// The ports that the edge of a node must not open, besides Holdfast's usual ones and those that it knows itself. None
 /// while a role of the node has not been heard of: what that uses is not known yet.
 pub fn reserved_on(state: &State, observed: &Observed, id: NodeId) -> Option<BTreeSet<u16>> {
-    let (node, seen) = (state.nodes.get(&id)?, observed.nodes.get(&id)?);
+    let node = state.nodes.get(&id)?;
+    let seen = observed.nodes.get(&id)?;
     let has_reported = |role: &NodeRole| match role {
         NodeRole::Agent => seen.agent.is_some(),
         NodeRole::Edge => seen.edge.is_some(),
@@ -268,7 +270,8 @@ fn http_error(state: &State, observed: &Observed, host: &holdfast_types::HostPat
         None => Some("cannot store certificates; see its log".to_owned()),
     };
     observed.nodes.iter().find_map(|(id, seen)| {
-        let (name, edge) = (&state.nodes.get(id)?.name, seen.edge.as_ref()?);
+        let name = &state.nodes.get(id)?.name;
+        let edge = seen.edge.as_ref()?;
         let error = match &edge.ports.http {
             None => "too old for HTTP routes; upgrade it".to_owned(),
             Some(http) => {

@@ -133,7 +133,8 @@ fn first<'a>(
     let task = manifest.tasks.get(name);
     let timeout = task.map_or(Task::TIMEOUT, Task::timeout);
     let start_within = task.map_or(Task::START_WITHIN, Task::start_within);
-    let (name, command) = (name.clone(), Vec::new());
+    let name = name.clone();
+    let command = Vec::new();
     Ok((
         NewRun { env, name, release, cause, attempt: 1, command, attached: None, timeout, start_within },
         task,
@@ -197,7 +198,8 @@ fn stop(state: &State, id: InstanceId, why: &str) -> Result<Decision, Rejection>
 }
 
 fn confirm(state: &State, id: InstanceId, outcome: Outcome) -> Result<Decision, Rejection> {
-    let (run, why) = (find(state, id)?, "confirmed by a user");
+    let run = find(state, id)?;
+    let why = "confirmed by a user";
     if run.outcome() != Some(Outcome::Unknown) {
         return Err(conflict(format!("run {id}"), "not unknown", "be confirmed"));
     }
@@ -271,7 +273,8 @@ fn place_run(state: &State, id: InstanceId, node: NodeId) -> Result<Vec<Event>, 
 }
 
 fn alert(state: &State, env: EnvId, task: &Name) -> Vec<Event> {
-    let (raised, task) = (state.runs.alert(env, task), task.clone());
+    let raised = state.runs.alert(env, task);
+    let task = task.clone();
     let event = match state.finding(env, &task) {
         Some((alert, text, _)) if raised != Some(alert) => RunEvent::AlertRaised { env, task, alert, text },
         None if raised.is_some() => RunEvent::AlertCleared { env, task },

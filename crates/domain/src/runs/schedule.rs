@@ -100,7 +100,8 @@ impl State {
         let (task, schedule, cursor) = self.cursor(env, task)?;
         let first = cursor.instants(&schedule, cursor.through).next().filter(|first| *first <= now)?;
         // The search is bounded by `start_within`, however long the pause was.
-        let (mut through, mut instant) = (cursor.through.max(now.minus(task.start_within())), None);
+        let mut through = cursor.through.max(now.minus(task.start_within()));
+        let mut instant = None;
         for next in cursor.instants(&schedule, through).take_while(|next| *next <= now) {
             through = instant.replace(next).unwrap_or(through);
         }

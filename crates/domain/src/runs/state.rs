@@ -299,7 +299,9 @@ impl State {
 
     /// Forgets the oldest runs to make room for a new one. An unknown migration stays until it is confirmed.
     fn prune_runs(&mut self, new: &NewRun) {
-        let (mut alike, mut all, mut gone) = (1, 1, Vec::new());
+        let mut alike = 1;
+        let mut all = 1;
+        let mut gone = Vec::new();
         for (id, run) in self.runs.of(new.env).rev() {
             if run.end.is_none() || run.is_unconfirmed() || self.instances.contains_key(&id) {
                 continue;

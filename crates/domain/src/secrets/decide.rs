@@ -91,7 +91,8 @@ fn next_version(
         .map(|key| secrets_event(SecretEvent::KeyMade { env: Some(env), key: key.clone() }))
         .into_iter()
         .collect();
-    let (set, unset) = (set.clone(), unset.clone());
+    let set = set.clone();
+    let unset = unset.clone();
     events.push(secrets_event(SecretEvent::VersionMade { env, version, set, unset, back_to: None }));
     Ok((names, events))
 }
@@ -122,7 +123,8 @@ fn prepare(state: &State, preparation: &Preparation, context: &Context) -> Resul
 
 /// Rolls the newest version out to instances that lack it. Usually there are none.
 fn carry(state: &State, env: EnvId, base: u32, context: &Context) -> Result<Decision, Rejection> {
-    let (found, label) = (find_env(state, env)?, state.env_label(env));
+    let found = find_env(state, env)?;
+    let label = state.env_label(env);
     let bundle = state.secrets.bundles.get(&env);
     let newest = bundle.map_or(0, |bundle| bundle.newest());
     let current = bundle.and_then(|bundle| bundle.current()).filter(|_| newest == base);
@@ -237,7 +239,8 @@ fn roll_back(state: &State, env: EnvId, to: Option<u32>, context: &Context) -> R
     let names: BTreeSet<SecretKey> = earlier.keys().cloned().collect();
     check_required(state, env, &names)?;
     let version = bundle.newest() + 1;
-    let (set, unset) = (BTreeMap::new(), BTreeSet::new());
+    let set = BTreeMap::new();
+    let unset = BTreeSet::new();
     let made = SecretEvent::VersionMade { env, version, set, unset, back_to: Some(to) };
     Ok(carried(state, env, version, &names, vec![secrets_event(made)], context))
 }

@@ -224,7 +224,8 @@ impl State {
         };
         let mut values = before.map(|version| version.values.clone()).unwrap_or_default();
         values.retain(|name, _| !unset.contains(name));
-        let (by, at) = (envelope.actor, envelope.at);
+        let by = envelope.actor;
+        let at = envelope.at;
         values.extend(set.iter().map(|(name, sealed)| {
             (name.clone(), SecretValue { since: number, sealed: sealed.clone(), by, at })
         }));

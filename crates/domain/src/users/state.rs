@@ -157,8 +157,11 @@ impl State {
     pub(crate) fn apply_person(&mut self, envelope: &Envelope, id: PersonId) {
         if let Event::PersonAdded { org, name, role, hash, .. } = envelope.event.clone() {
             self.person_names.insert(name.clone(), id);
-            let (password, changed, sequence) = (envelope.id, envelope.id, envelope.sequence);
-            let (link, removed) = (None, None);
+            let password = envelope.id;
+            let changed = envelope.id;
+            let sequence = envelope.sequence;
+            let link = None;
+            let removed = None;
             let granted = Granted::new(self.default_roles(org, role), envelope.id);
             let made = Person { org, name, role, granted, hash, password, link, changed, removed, sequence };
             self.people.insert(id, made);

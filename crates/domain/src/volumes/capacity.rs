@@ -105,7 +105,8 @@ impl Rooms {
         replica: u32,
         wanted: ByteSize,
     ) -> Result<NodeId, Rejection> {
-        let (mut fitting, mut refusals) = (Vec::new(), Vec::new());
+        let mut fitting = Vec::new();
+        let mut refusals = Vec::new();
         for (id, _) in state.nodes.iter().filter(|(_, node)| node.roles.contains(&NodeRole::Agent)) {
             let has = |is_same: bool| {
                 let mut own = state.volumes.of_env(env).filter(|(_, it)| it.is_current() && it.node == *id);

@@ -74,7 +74,8 @@ pub(crate) fn decide(
             recovery::recover(state, *volume, *node, (found.as_slice(), failed), confirmed, context)
         }
         VolumeCommand::Alert { volume, alert, text } => {
-            let (volume, alert) = (*volume, *alert);
+            let volume = *volume;
+            let alert = *alert;
             let event = match (text, find(state, volume)?.alerts.contains_key(&alert)) {
                 (Some(text), false) => VolumeEvent::AlertRaised { volume, alert, text: text.clone() },
                 (None, true) => VolumeEvent::AlertCleared { volume, alert },
@@ -156,7 +157,8 @@ fn create(
     let node = node.map_or_else(|| rooms.choose(state, env, replica, size), Ok)?;
     rooms.takes(state, node, size)?;
     let volume = VolumeId::from_parts(context.now, context.random_bits(0));
-    let (short, on) = (replica_name(name, replica), state.node_name(node));
+    let short = replica_name(name, replica);
+    let on = state.node_name(node);
     let created = VolumeEvent::Created { volume, env, name: name.clone(), replica, node, size };
     Ok(decided(state, env, vec![created], format!("created volume {short} of {size} on {on}"))
         .with_node(node))
@@ -217,7 +219,8 @@ fn request(state: &State, id: VolumeId, task: Task) -> Result<Decision, Rejectio
     }
     at_most("tasks that wait for one volume", volume.tasks.len() + 1, limits::VOLUME_TASKS)?;
     let waiting = |kind: Task| volume.tasks.values().filter(|task| **task == kind).count();
-    let (name, report) = (volume.short_name(), &volume.report);
+    let name = volume.short_name();
+    let report = &volume.report;
     let what = match task {
         Task::Snapshot => {
             let taken = report.snapshots.iter().filter(|snapshot| snapshot.before_release.is_none()).count();
@@ -320,7 +323,8 @@ fn delete(
     let volume = find(state, id)?;
     Content::of_volume(state, id).unchanged_since(shown)?;
     deletion(state, id, forced)?;
-    let (name, node) = (volume.short_name(), state.node_name(volume.node));
+    let name = volume.short_name();
+    let node = state.node_name(volume.node);
     let summary = match (volume.is_pending, volume.offline) {
         (true, _) => format!("abandoned the restore of volume {name}"),
         (false, Some(_)) => format!("deleted volume {name}; node {node} removes it when it is back"),

@@ -142,7 +142,8 @@ pub fn check_policy(
     node: NodeId,
     declared: &manifest::Volume,
 ) -> Result<(), Rejection> {
-    let (need, format) = (declared.policy_need(), observed.agent(node).and_then(|agent| agent.old_format));
+    let need = declared.policy_need();
+    let format = observed.agent(node).and_then(|agent| agent.old_format);
     let Some(node) = state.nodes.get(&node).filter(|_| !need.is_met_by(format)) else { return Ok(()) };
     let why = format!("its agent is too old for {}; upgrade it", need.path);
     Err(VolumeRefusal::Node { node: node.name.clone(), why }.into())

@@ -75,7 +75,8 @@ fn bounded(report: &VolumeReport) -> Result<VolumeReport, Rejection> {
     let mut ids = BTreeSet::new();
     report.backups.retain(|backup| ids.insert(backup.id.clone()));
     let proven = report.backups.iter().rposition(|backup| backup.proof.is_some());
-    let (oldest, mut indexes) = (report.backups.len().saturating_sub(max), 0..);
+    let oldest = report.backups.len().saturating_sub(max);
+    let mut indexes = 0..;
     report.backups.retain(|_| indexes.next().is_some_and(|index| index >= oldest || Some(index) == proven));
     for Backup { id, repository, .. } in &report.backups {
         at_most("bytes of a backup's id", id.len(), 64)?;
@@ -133,7 +134,8 @@ fn differences(volume: &Volume, new: &VolumeReport) -> Vec<VolumeChange> {
     let differs = |old: &Option<Failure>, new: &Option<Failure>| {
         old.as_ref().map(|it| &it.error) != new.as_ref().map(|it| &it.error)
     };
-    let (backup, verify) = (new.backup_failure.clone(), new.verify_failure.clone());
+    let backup = new.backup_failure.clone();
+    let verify = new.verify_failure.clone();
     add(differs(&old.backup_failure, &backup), VolumeChange::BackupFailure(backup));
     add(differs(&old.verify_failure, &verify), VolumeChange::VerifyFailure(verify));
     // Results above the last task are of tasks that a restored log has forgotten: their numbers are not used again.

@@ -104,7 +104,8 @@ struct ResolvedSource {
 
 impl From<&Backup> for ResolvedSource {
     fn from(backup: &Backup) -> Self {
-        let (repository, id) = (backup.repository.clone(), backup.id.clone());
+        let repository = backup.repository.clone();
+        let id = backup.id.clone();
         Self {
             origin: Origin::Backup { repository, id, cluster: None },
             as_of: Some(backup.at),
@@ -157,7 +158,10 @@ impl Restore {
         };
         content.add("source", source);
         let ResolvedSource { origin, as_of, source, .. } = resolved;
-        let (env, name, replica, replaces) = (self.env, self.name.clone(), self.replica, old.map(|it| it.0));
+        let env = self.env;
+        let name = self.name.clone();
+        let replica = self.replica;
+        let replaces = old.map(|it| it.0);
         Ok(Restoration {
             new: Restored { env, name, replica, node, size, origin, as_of, source, replaces },
             loss: old.map(|(_, old)| Loss::of(old, as_of)),
@@ -183,7 +187,8 @@ impl Restore {
             let cannot = "be replaced until you confirm that the node is off";
             return Err(conflict(format!("volume {name}"), "on an offline node", cannot));
         }
-        let (node, volume) = (new.node, VolumeId::from_parts(context.now, context.random_bits(0)));
+        let node = new.node;
+        let volume = VolumeId::from_parts(context.now, context.random_bits(0));
         let deleted = |volume| VolumeEvent::Deleted { volume, forced: false, confirmed: confirmed.clone() };
         let started =
             VolumeEvent::RestoreStarted { volume, restore: Box::new(new), confirmed: confirmed.clone() };

@@ -295,7 +295,8 @@ impl State {
         self.change_volume(envelope, id, event);
         let Some(volume) = self.volumes.edit(id) else { return };
         volume.sequence = envelope.sequence;
-        let (env, node) = (volume.env, volume.node);
+        let env = volume.env;
+        let node = volume.node;
         if volume.is_gone() {
             self.volumes.by_node.remove(&(node, id));
         }
@@ -309,7 +310,10 @@ impl State {
     fn change_volume(&mut self, envelope: &Envelope, id: VolumeId, event: &VolumeEvent) {
         match (event.clone(), self.volumes.edit(id)) {
             (VolumeEvent::Created { env, name, replica, node, size, .. }, None) => {
-                let (origin, as_of, source, replaces) = (Origin::Empty, None, None, None);
+                let origin = Origin::Empty;
+                let as_of = None;
+                let source = None;
+                let replaces = None;
                 let new = Restored { env, name, replica, node, size, origin, as_of, source, replaces };
                 self.add_volume(envelope, id, new, false);
             }
@@ -446,7 +450,8 @@ impl State {
     /// agent stops the instances first when it is back.
     fn discard_volume(&mut self, envelope: &Envelope, id: VolumeId) {
         let Some(volume) = self.volumes.get(id).filter(|it| it.is_of_preview) else { return };
-        let (node, is_free) = (volume.node, volume.instances.is_empty() || volume.offline.is_some());
+        let node = volume.node;
+        let is_free = volume.instances.is_empty() || volume.offline.is_some();
         if is_free && volume.desired != DesiredVolume::Deleted && self.is_deleted(volume.env) {
             self.end_volume(envelope, id, DesiredVolume::Deleted);
             self.choose_writers(id);

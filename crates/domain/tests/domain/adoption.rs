@@ -15,7 +15,8 @@ const OLD: &str = "old";
 const NEW: &str = "new";
 
 fn held(cluster: &str, epoch: u64, generation: u64) -> Held {
-    let (epoch, generation) = (Epoch::new(epoch), Generation::new(generation));
+    let epoch = Epoch::new(epoch);
+    let generation = Generation::new(generation);
     Held { cluster: cluster.into(), epoch, event: EventId::new(generation.get()), generation }
 }
 
@@ -75,7 +76,8 @@ fn adoption_raises_plan_generations_above_nodes() {
     assert!(follows(&later, &before, sim.state.adoption().as_ref()).is_err());
     let events = sim.ok(adopt(vec![taken(OLD, later.generation)], Vec::new()));
     assert!(matches!(&events[..], [Event::ClusterAdopted { cluster, .. }] if cluster == NEW));
-    let (state, since) = (&sim.state, sim.state.adopted_since());
+    let state = &sim.state;
+    let since = sim.state.adopted_since();
     assert!(since > later.generation, "{since} and {later}");
     for generation in [state.nodes[&node].generation, state.edge_generation] {
         assert_eq!(generation, since);
@@ -94,7 +96,8 @@ fn adoption_raises_plan_generations_above_nodes() {
     assert_eq!(state.event_of(between.generation), None);
     // Generations continue from there, and still map back to their events.
     sim.ok(Command::Node(NodeCommand::Drain { node }));
-    let (state, head) = (&sim.state, sim.state.head);
+    let state = &sim.state;
+    let head = sim.state.head;
     assert_eq!(state.event_of(state.generation_of(head)), Some(head));
     assert_eq!(state.generation_of(head), since.next());
     assert_eq!(state.event_of(before.generation), Some(before.event), "of before the adoption");
@@ -104,7 +107,8 @@ fn adoption_raises_plan_generations_above_nodes() {
 fn second_adoption_raises_again_and_repeat_is_noop() {
     let (mut sim, node, later) = restored();
     sim.ok(adopt(vec![taken(OLD, later.generation)], Vec::new()));
-    let (head, first) = (sim.state.head, sim.state.adopted_since());
+    let head = sim.state.head;
+    let first = sim.state.adopted_since();
     assert_eq!(sim.ok(adopt(vec![taken(OLD, later.generation)], Vec::new())), []);
     assert_eq!(sim.state.head, head);
     let far = Generation::new(10_000);

@@ -72,7 +72,8 @@ fn run(sim: &mut SimCluster, command: CertificateCommand) -> Result<Vec<&'static
 }
 
 pub fn upload(sim: &mut SimCluster, number: u8, names: &[&str], lifetime: u64) {
-    let (org, certificate) = (sim.org, certificate(number, names, sim.now, lifetime));
+    let org = sim.org;
+    let certificate = certificate(number, names, sim.now, lifetime);
     run(sim, CertificateCommand::Upload { org, certificate }).expect("uploaded");
 }
 
@@ -81,7 +82,8 @@ fn record(sim: &mut SimCluster, event: CertificateEvent) -> Vec<&'static str> {
 }
 
 fn issue(sim: &mut SimCluster, number: u8, lifetime: u64) {
-    let (org, certificate) = (sim.org, certificate(number, &[SHOP], sim.now, lifetime));
+    let org = sim.org;
+    let certificate = certificate(number, &[SHOP], sim.now, lifetime);
     record(sim, CertificateEvent::Issued { org, host: host(SHOP), certificate, renewal: Arc::default() });
 }
 
@@ -136,7 +138,8 @@ fn upload_replaces_per_name_and_is_deleted_whole() {
     assert_eq!(served(&sim, "blog.acme.example"), Some(fingerprint(1)));
     let delete =
         |org| CertificateCommand::Delete { org, fingerprint: fingerprint(1), confirmed: confirmed("") };
-    let (foreign, own) = (delete(OrgId::from_u128(99)), delete(sim.org));
+    let foreign = delete(OrgId::from_u128(99));
+    let own = delete(sim.org);
     assert!(matches!(run(&mut sim, foreign), Err(Rejection::NotFound { .. })));
     assert_eq!(run(&mut sim, own).expect("deleted"), ["act.confirmed", "certificate.deleted"]);
     assert_eq!(served(&sim, "blog.acme.example"), Some(fingerprint(3)));
@@ -147,7 +150,8 @@ fn upload_replaces_per_name_and_is_deleted_whole() {
 #[test]
 fn a_certificate_outlives_its_route_until_it_expires() {
     let mut sim = shop();
-    let (org, sealed) = (sim.org, Some(vec![1].into()));
+    let org = sim.org;
+    let sealed = Some(vec![1].into());
     issue(&mut sim, 1, 6);
     record(&mut sim, CertificateEvent::OrderStored { org, host: host(SHOP), sealed });
     sim.delete_env(sim.env("shop", "prod")).expect("deleted");
@@ -166,7 +170,8 @@ fn a_certificate_outlives_its_route_until_it_expires() {
 #[test]
 fn unwithdrawn_challenge_expires() {
     let mut sim = shop();
-    let (org, key_authorization) = (sim.org, Some("token.thumbprint".to_owned()));
+    let org = sim.org;
+    let key_authorization = Some("token.thumbprint".to_owned());
     record(&mut sim, CertificateEvent::Challenged { org, host: host(SHOP), key_authorization });
     assert!(after(&mut sim, DurationMs::from_secs(1)).is_empty());
     assert_eq!(edge_plan(&sim.state, "log").challenges[0].key_authorization, "token.thumbprint");
@@ -177,8 +182,10 @@ fn unwithdrawn_challenge_expires() {
 #[test]
 fn route_explains_missing_certificate_and_alerts_early() {
     let mut sim = shop();
-    let (org, channel) = (sim.org, Channel { kind: ChannelKind::Slack, target: vec![1].into() });
-    let (url, alerts) = ("https://chat.example/…".into(), vec!["certificate.expiring".into()]);
+    let org = sim.org;
+    let channel = Channel { kind: ChannelKind::Slack, target: vec![1].into() };
+    let url = "https://chat.example/…".into();
+    let alerts = vec!["certificate.expiring".into()];
     sim.ok(Command::Webhook(WebhookCommand::CreateChannel { org, name: name("ops"), url, alerts, channel }));
     let alerts = |sim: &SimCluster| sim.state.webhooks.all.values().map(|it| it.waiting.len()).sum::<usize>();
     assert!(why(&sim).expect("none yet").contains("being ordered"));
@@ -237,8 +244,11 @@ fn decodes_format_6_console() {
 /// One of each kind.
 pub fn events() -> Vec<Event> {
     use CertificateEvent as E;
-    let (org, host, at) = (OrgId::from_u128(2), || host(SHOP), Timestamp::from_ms(1_800_000_000_000));
-    let (certificate, sealed) = (|| certificate(1, &[SHOP], at, 90), || Some(vec![4, 5].into()));
+    let org = OrgId::from_u128(2);
+    let host = || host(SHOP);
+    let at = Timestamp::from_ms(1_800_000_000_000);
+    let certificate = || certificate(1, &[SHOP], at, 90);
+    let sealed = || Some(vec![4, 5].into());
     let aged = |age| E::Aged { org, fingerprint: fingerprint(1), not_after: at, age, serves: Some(host()) };
     let all = [
         E::Uploaded { org, certificate: certificate() },

@@ -21,7 +21,8 @@ fn token(sim: &mut SimCluster, hash: u8, life: DurationMs) -> TokenId {
 fn clock_correction_resets_deadlines_from_wrong_clock() {
     let mut sim = SimCluster::new();
     sim.add_agent("n1", 512);
-    let (before, ended) = (token(&mut sim, 8, HOURS), token(&mut sim, 7, DurationMs::from_secs(1)));
+    let before = token(&mut sim, 8, HOURS);
+    let ended = token(&mut sim, 7, DurationMs::from_secs(1));
     sim.wait(DurationMs::from_secs(60));
     let right = sim.now;
     sim.now = right.plus(DAY).plus(DAY);
@@ -110,9 +111,12 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     #[test]
     fn request_runs_once_across_clock_rollbacks(all in prop::collection::vec(step(), 1..120)) {
-        let (mut sim, actor) = (SimCluster::new(), Actor::Token(TokenId::from_u128(1)));
-        let (first, second) = (sim.now, DurationMs::from_secs(1));
-        let (mut right, mut over) = (first, BTreeSet::new());
+        let mut sim = SimCluster::new();
+        let actor = Actor::Token(TokenId::from_u128(1));
+        let first = sim.now;
+        let second = DurationMs::from_secs(1);
+        let mut right = first;
+        let mut over = BTreeSet::new();
         let id = |nth: u8| RequestId::from_parts(first.plus(DurationMs::from_secs(u64::from(nth))), 1);
         for step in all {
             (sim.now, right) = (sim.now.plus(second), right.plus(second));

@@ -35,7 +35,8 @@ fn confirmation(actor: Actor, kind: Confirmation, acknowledged: &[&str], reason:
 }
 
 fn changes() -> Vec<Change> {
-    let (reason, detail) = (Reason::OomKilled, "killed at 64Mi".to_owned());
+    let reason = Reason::OomKilled;
+    let detail = "killed at 64Mi".to_owned();
     vec![
         Change::Preparing,
         Change::Waiting { reason: Reason::ImageUnavailable, detail: "registry does not answer".into() },
@@ -59,15 +60,18 @@ fn verdicts() -> Vec<Verdict> {
 const LATER_ROLES: [Role; 4] = [Role::Admin, Role::Operator, Role::Developer, Role::Auditor];
 
 fn token_created(role: Role) -> Event {
-    let (token, joins) = (TokenId::from_u128(10), matches!(role, Role::Join | Role::MemberJoin));
-    let (org, expires) = ((role == Role::Owner).then_some(OrgId::from_u128(2)), joins.then_some(AT));
+    let token = TokenId::from_u128(10);
+    let joins = matches!(role, Role::Join | Role::MemberJoin);
+    let org = (role == Role::Owner).then_some(OrgId::from_u128(2));
+    let expires = joins.then_some(AT);
     let node = (role == Role::Node).then_some(NodeId::from_u128(9));
     Event::TokenCreated { token, org, name: name("t"), role, node, hash: [7; 32], expires }
 }
 
 /// The events added to format 1 for cluster members.
 fn of_members() -> Vec<Event> {
-    let (node, join) = (NodeId::from_u128(12), TokenId::from_u128(13));
+    let node = NodeId::from_u128(12);
+    let join = TokenId::from_u128(13);
     let admitted = |api: &str, votes, join| Event::MemberAdmitted {
         node,
         name: name("m1"),
@@ -93,8 +97,8 @@ fn of_members() -> Vec<Event> {
 
 /// The events added to format 1 for automatic server backups.
 fn of_backups() -> Vec<Event> {
-    let (id, event) =
-        ("0000000000000042-0000000000000041-000001800000000-0000abcd".to_owned(), EventId::new(41));
+    let id = "0000000000000042-0000000000000041-000001800000000-0000abcd".to_owned();
+    let event = EventId::new(41);
     let mut notes = vec![
         BackupNote::Made { id: id.clone(), place: "s3://bucket/log".into(), event },
         BackupNote::Drilled { id, event, fingerprint: "ab".repeat(32) },
@@ -119,12 +123,15 @@ fn adoption() -> Event {
 
 /// The events added to format 1 for secrets.
 fn of_secrets() -> Vec<Event> {
-    let (env, version, deploy) = (EnvId::from_u128(4), 2, DeployId::from_u128(6));
+    let env = EnvId::from_u128(4);
+    let version = 2;
+    let deploy = DeployId::from_u128(6);
     let key = Wrapped { by: KeyName([7; 8]), key: vec![1, 2, 255].into() };
     let secret = |text: &str| text.parse::<SecretKey>().expect("a name");
     let set = [(secret("A"), vec![0, 159, 146].into()), (secret("B_2"), Vec::new().into())].into();
     let unset = [secret("C")].into();
-    let (release, kind) = (ReleaseId::from_u128(5), DeployKind::Secrets);
+    let release = ReleaseId::from_u128(5);
+    let kind = DeployKind::Secrets;
     let started = Event::DeployStarted { deploy, env, release, kind, deadline: AT, attempts: 3 };
     let events = [
         SecretEvent::KeyMade { env: None, key: key.clone() },
@@ -145,7 +152,8 @@ fn of_secrets() -> Vec<Event> {
 
 /// The events added to format 1 for users.
 fn of_people() -> Vec<Event> {
-    let (person, org) = (PersonId::from_u128(14), OrgId::from_u128(2));
+    let person = PersonId::from_u128(14);
+    let org = OrgId::from_u128(2);
     let hash = "$argon2id$v=19$m=19456,t=2,p=1$c2FsdHNhbHRzYWx0c2E$aGFzaA".to_owned();
     let scopes = ["confirm:cluster.promote".parse().expect("a scope")];
     let issued = |holder| Event::TokenIssued {
@@ -171,8 +179,10 @@ fn of_people() -> Vec<Event> {
 
 /// The events added to format 1 for deletions and node removal.
 fn of_deletions() -> Vec<Event> {
-    let (org, app, env, node) =
-        (OrgId::from_u128(2), AppId::from_u128(3), EnvId::from_u128(4), NodeId::from_u128(9));
+    let org = OrgId::from_u128(2);
+    let app = AppId::from_u128(3);
+    let env = EnvId::from_u128(4);
+    let node = NodeId::from_u128(9);
     let confirmed = confirmation(TOKEN, Confirmation::Script, &["partial_view_removes_nothing"], "größer");
     vec![
         Event::DeployFailed { deploy: DeployId::from_u128(6), failure: DeployFailure::Deleted },
@@ -219,7 +229,9 @@ fn edits() -> Vec<Based> {
 }
 
 fn of_namespaces() -> Vec<Config> {
-    let (namespace, org, person) = (NAMESPACE, OrgId::from_u128(2), PersonId::from_u128(12));
+    let namespace = NAMESPACE;
+    let org = OrgId::from_u128(2);
+    let person = PersonId::from_u128(12);
     let roles = [Role::Owner, Role::Developer].into();
     let settings = Settings {
         direct: Some(false),
@@ -253,7 +265,9 @@ fn of_namespaces() -> Vec<Config> {
 }
 
 fn of_changes() -> Vec<Config> {
-    let (change, namespace, by) = (CHANGE, NAMESPACE, Who::Person(PersonId::from_u128(12)));
+    let change = CHANGE;
+    let namespace = NAMESPACE;
+    let by = Who::Person(PersonId::from_u128(12));
     vec![
         Config::Drafted { change, namespace, by: Who::Platform, title: text("t"), edits: edits() },
         Config::Edited {
@@ -280,7 +294,9 @@ fn of_changes() -> Vec<Config> {
 
 /// The events added to format 1 for staged rollouts.
 fn of_stages() -> Vec<Event> {
-    let (namespace, by, why) = (NAMESPACE, Who::Person(PersonId::from_u128(12)), text("größer"));
+    let namespace = NAMESPACE;
+    let by = Who::Person(PersonId::from_u128(12));
+    let why = text("größer");
     let stages: Stages = "canary-1;10%:10m".parse().expect("stages");
     let events = [
         Config::StagesSet { namespace, stages: Some(stages.clone()) },
@@ -305,7 +321,8 @@ fn of_writers() -> Vec<Event> {
 
 /// The events added to format 1 for webhooks.
 fn of_webhooks() -> Vec<Event> {
-    let (webhook, by) = (WebhookId::from_u128(30), Who::Person(PersonId::from_u128(12)));
+    let webhook = WebhookId::from_u128(30);
+    let by = Who::Person(PersonId::from_u128(12));
     let given_up = GivenUp { event: EventId::new(8), tries: 8, why: text("größer") };
     let events = [
         WebhookEvent::Created {
@@ -336,16 +353,22 @@ fn of_identities() -> Vec<Event> {
 
 /// The platform events that need only one sample each.
 fn of_platform() -> Vec<Event> {
-    let (org, app, env) = (OrgId::from_u128(2), AppId::from_u128(3), EnvId::from_u128(4));
-    let (release, deploy) = (ReleaseId::from_u128(5), DeployId::from_u128(6));
-    let (instance, route, node) = (InstanceId::from_u128(7), RouteId::from_u128(8), NodeId::from_u128(9));
+    let org = OrgId::from_u128(2);
+    let app = AppId::from_u128(3);
+    let env = EnvId::from_u128(4);
+    let release = ReleaseId::from_u128(5);
+    let deploy = DeployId::from_u128(6);
+    let instance = InstanceId::from_u128(7);
+    let route = RouteId::from_u128(8);
+    let node = NodeId::from_u128(9);
     let token = TokenId::from_u128(10);
     let mut declared = manifest("shop", "1.4", &[("web", 2, 64), ("worker", 1, 32)], Some("shop.example"));
     declared.deploy.stable = holdfast_types::limits::DEPLOY_MIN_HEALTHY_TIME;
     let capacity = Capacity { memory: ByteSize::from_mib(512), cpu: MilliCpu::new(1500) };
     let address: Ipv6Addr = "fd00::7".parse().expect("an address");
     let roles = BTreeSet::from([NodeRole::Agent, NodeRole::Edge]);
-    let (process, port) = (name("web"), name("http"));
+    let process = name("web");
+    let port = name("http");
     vec![
         Event::ClusterCreated { cluster: "c1".into() },
         Event::OrgCreated { org, name: name("acme") },
@@ -397,11 +420,17 @@ fn correction() -> Event {
 
 /// At least one of every variant, including nested ones.
 fn every_event() -> Vec<Event> {
-    let (env, release, deploy) = (EnvId::from_u128(4), ReleaseId::from_u128(5), DeployId::from_u128(6));
-    let (instance, route, node) = (InstanceId::from_u128(7), RouteId::from_u128(8), NodeId::from_u128(9));
-    let (token, request) = (TokenId::from_u128(10), RequestId::from_u128(11));
+    let env = EnvId::from_u128(4);
+    let release = ReleaseId::from_u128(5);
+    let deploy = DeployId::from_u128(6);
+    let instance = InstanceId::from_u128(7);
+    let route = RouteId::from_u128(8);
+    let node = NodeId::from_u128(9);
+    let token = TokenId::from_u128(10);
+    let request = RequestId::from_u128(11);
     let host = RouteMatch::Tls { host: "shop.example".parse().expect("a host") };
-    let (process, port) = (name("web"), name("http"));
+    let process = name("web");
+    let port = name("http");
     let mut events = of_platform();
     events.extend(of_members().into_iter().chain(of_backups()).chain(of_deletions()).chain(of_people()));
     events.push(adoption());
@@ -417,7 +446,9 @@ fn every_event() -> Vec<Event> {
     let started = |kind| Event::DeployStarted { deploy, env, release, kind, deadline: AT, attempts: 3 };
     events.extend([DeployKind::Apply, DeployKind::Rollback, DeployKind::Restart].map(started));
     events.extend([host, RouteMatch::Tcp { listen: 5432 }].map(|matches| {
-        let (process, port, proxy_protocol) = (process.clone(), port.clone(), ProxyProtocol::Off);
+        let process = process.clone();
+        let port = port.clone();
+        let proxy_protocol = ProxyProtocol::Off;
         Event::RouteRequested { route, env, matches, process, port, proxy_protocol }
     }));
     events.extend(
@@ -543,7 +574,8 @@ pub fn decode_golden(file: &str, events: &[Event]) -> BTreeSet<usize> {
     let mut began = envelopes();
     began.retain(|envelope| events.contains(&envelope.event));
     assert_eq!(began.len(), events.len(), "each event is in `every_event` once");
-    let (stored, twin) = (compat(&format!("{file}.bin")), compat(&format!("{file}.json")));
+    let stored = compat(&format!("{file}.bin"));
+    let twin = compat(&format!("{file}.json"));
     if std::env::var_os("BEGIN_COMPAT").is_some() && !stored.exists() {
         let mut bytes = Vec::new();
         for encoded in began.iter().map(codec::encode) {

@@ -25,7 +25,8 @@ fn serving() -> (SimCluster, EnvId) {
 fn nonempty_delete_needs_confirmation_of_current_content() {
     let (mut sim, env) = serving();
     let app = sim.state.envs[&env].app;
-    let (of_env, of_app) = (Content::of_env(&sim.state, env), Content::of_app(&sim.state, app));
+    let of_env = Content::of_env(&sim.state, env);
+    let of_app = Content::of_app(&sim.state, app);
     let delete_env =
         |confirmed| Command::App(AppCommand::DeleteEnvironment { env, shown: of_env.clone(), confirmed });
     let delete_app = |confirmed| Command::App(AppCommand::Delete { app, shown: of_app.clone(), confirmed });

@@ -87,7 +87,8 @@ fn failing_dependency_leaves_dependents_and_is_named() {
     let before = ["web", "api"].map(|process| instances(&sim, process));
     sim.apply(release("2")).expect("accepted");
     sim.run_with(10, db_crashes);
-    let (env, words) = (sim.env("shop", "prod"), "waits until db is deployed and ready (depends_on)");
+    let env = sim.env("shop", "prod");
+    let words = "waits until db is deployed and ready (depends_on)";
     let lines = sim.explain(env);
     assert!(lines.iter().any(|line| line.subject == "web" && line.why.contains(words)), "{lines:?}");
     sim.run_with(60, db_crashes);

@@ -18,10 +18,13 @@ pub fn events() -> Vec<Event> {
     let web = declared.processes.get_mut(&name("web")).expect("it is there");
     web.stop_signal = Some("SIGRTMIN+3".parse().expect("a signal"));
     web.health = Some(Health { command: vec!["/bin/check".into()], ..Health::new(HealthKind::Exec, None) });
-    let (release, env) = (ReleaseId::from_u128(5), EnvId::from_u128(4));
+    let release = ReleaseId::from_u128(5);
+    let env = EnvId::from_u128(4);
     let image = image("registry.test/shop:1.5");
-    let (org, registry): (_, std::sync::Arc<str>) = (OrgId::from_u128(2), "registry.test".into());
-    let (username, sealed) = ("ci".into(), vec![1, 2, 3].into());
+    let org = OrgId::from_u128(2);
+    let registry: std::sync::Arc<str> = "registry.test".into();
+    let username = "ci".into();
+    let sealed = vec![1, 2, 3].into();
     vec![
         Event::Registry(RegistryEvent::LoggedIn { org, registry: registry.clone(), username, sealed }),
         Event::Registry(RegistryEvent::LoggedOut { org, registry }),

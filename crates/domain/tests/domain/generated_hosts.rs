@@ -88,7 +88,8 @@ fn generated_names_are_readable_and_never_change() {
 #[test]
 fn generated_names_are_distinct_single_labels() {
     let (sim, other) = cluster();
-    let (long, longer) = ("x".repeat(62), "x".repeat(63));
+    let long = "x".repeat(62);
+    let longer = "x".repeat(63);
     let names = ["a", "xn", "a-a", "a--a", "a---80", "web", "prod", long.as_str(), longer.as_str()];
     let mut seen = BTreeSet::new();
     for (app, process) in names.into_iter().flat_map(|app| names.map(|process| (app, process))) {
@@ -130,7 +131,8 @@ fn no_other_environment_claims_a_generated_name() {
     let (mut sim, other) = cluster();
     set_domain(&mut sim, "apps.test").expect("set");
     let developer = Actor::Token(sim.create_token(2, Role::Developer, None));
-    let (org, now) = (sim.org, sim.now);
+    let org = sim.org;
+    let now = sim.now;
     let upload = |org: OrgId, host: &str| {
         Command::Certificate(CertificateCommand::Upload {
             org,

@@ -76,7 +76,8 @@ fn open(sim: &SimCluster, node: NodeId, address: IpAddr) -> Option<Vec<u16>> {
 /// An agent at `.1`, and an edge at `.2` that shares its machine with a server, which has `.3` through NAT.
 fn cluster() -> (SimCluster, NodeId, BTreeMap<NodeId, Host>) {
     let mut sim = SimCluster::new();
-    let (agent, edge) = (sim.add_agent("agent", 1024), sim.add_edge("edge"));
+    let agent = sim.add_agent("agent", 1024);
+    let edge = sim.add_edge("edge");
     sim.agent_status(agent).ports = listening(1);
     sim.edge_status(edge).ports = listening(2);
     let server = Host { own: [ip(2)].into(), public: [ip(3)].into(), ..Host::default() };

@@ -58,7 +58,8 @@ pub fn grant(sim: &mut SimCluster, owner: &str, route: &str, to: &str) -> Outcom
 }
 
 fn withdraw(sim: &mut SimCluster, owner: &str, pattern: &str, to: &str) -> Vec<&'static str> {
-    let (owner, to) = (sim.env(owner, "prod"), EnvLabel { app: name(to), env: name("prod") });
+    let owner = sim.env(owner, "prod");
+    let to = EnvLabel { app: name(to), env: name("prod") };
     kinds(&sim.ok(Command::Grant(GrantCommand::Withdraw { owner, host: host(pattern), to })))
 }
 
@@ -191,7 +192,8 @@ fn routes_from_before_grants_keep_a_shared_name() {
 }
 
 fn upload(sim: &mut SimCluster, actor: Actor, names: &[&str]) -> Outcome {
-    let (org, certificate) = (sim.org, certificate(sim.log.len() as u8, names, sim.now, 90));
+    let org = sim.org;
+    let certificate = certificate(sim.log.len() as u8, names, sim.now, 90);
     outcome(sim.submit_by(actor, Command::Certificate(CertificateCommand::Upload { org, certificate })))
 }
 
@@ -203,7 +205,8 @@ fn token(sim: &mut SimCluster, hash: u8, role: Role) -> Actor {
 fn developer_of(sim: &mut SimCluster, hash: u8, app: &str) -> Actor {
     let scope = RoleScope::App(sim.state.orgs[&sim.org].name.clone(), name(app));
     let create = TokenCommand::Create { org: sim.org, role: Role::Developer, token: new_token(hash) };
-    let (create, roles) = (Box::new(Command::Token(create)), [(scope, Role::Developer)].into());
+    let create = Box::new(Command::Token(create));
+    let roles = [(scope, Role::Developer)].into();
     let events = sim.ok(Command::Access(AccessCommand::Scoped { create, roles }));
     let Event::RolesSet { holder, .. } = events[1] else { panic!("{events:?}") };
     holder
@@ -214,7 +217,8 @@ fn certificate_is_replaced_by_uploader_or_operator() {
     let mut sim = sim();
     let ann = sim.add_user("ann", Role::Developer);
     let anns_token = Actor::Token(sim.issue_token(10, Role::Developer, Holder::Person(ann)));
-    let (other, operator) = (token(&mut sim, 11, Role::Developer), token(&mut sim, 12, Role::Operator));
+    let other = token(&mut sim, 11, Role::Developer);
+    let operator = token(&mut sim, 12, Role::Operator);
     upload(&mut sim, anns_token, &["a.bank.test", "*.shop.test"]).expect("the first");
     for names in [&["a.bank.test"][..], &["*.bank.test"], &["a.shop.test"], &["own.test", "a.bank.test"]] {
         assert_eq!(upload(&mut sim, other, names), FORBIDDEN, "{names:?}");
@@ -241,9 +245,11 @@ fn developer_cannot_use_up_uploaded_names() {
 fn acme_certificate_is_replaced_by_who_routed_it() {
     let mut sim = sim();
     let [own, other] = [10, 11].map(|hash| token(&mut sim, hash, Role::Developer));
-    let (org, manifest) = (sim.org, app("bank", RouteMode::Http, "a.bank.test"));
+    let org = sim.org;
+    let manifest = app("bank", RouteMode::Http, "a.bank.test");
     sim.submit_by(own, crate::sim_cluster::apply_command(org, manifest, Ports::default())).expect("free");
-    let (host, certificate) = (host("a.bank.test"), certificate(1, &["a.bank.test"], sim.now, 90));
+    let host = host("a.bank.test");
+    let certificate = certificate(1, &["a.bank.test"], sim.now, 90);
     let issued = CertificateEvent::Issued { org, host, certificate, renewal: Arc::default() };
     sim.ok(Command::Certificate(CertificateCommand::Record(issued)));
     for name in ["a.bank.test", "*.bank.test"] {
@@ -255,7 +261,8 @@ fn acme_certificate_is_replaced_by_who_routed_it() {
 #[test]
 fn only_an_operators_route_approves_a_name() {
     let mut sim = sim();
-    let (org, developer) = (sim.org, token(&mut sim, 10, Role::Developer));
+    let org = sim.org;
+    let developer = token(&mut sim, 10, Role::Developer);
     let operator = token(&mut sim, 11, Role::Operator);
     for (actor, to, name) in [(developer, "blog", "a.bank.test"), (operator, "bank", "b.bank.test")] {
         let command =
@@ -271,7 +278,8 @@ fn only_an_operators_route_approves_a_name() {
 fn certificates_need_a_deployer_of_the_owner() {
     let mut sim = sim();
     route(&mut sim, "bank", "a.bank.test").expect("free");
-    let (stranger, developer) = (developer_of(&mut sim, 10, "blog"), developer_of(&mut sim, 11, "bank"));
+    let stranger = developer_of(&mut sim, 10, "blog");
+    let developer = developer_of(&mut sim, 11, "bank");
     for name in ["a.bank.test", "*.bank.test", "unrouted.test"] {
         assert_eq!(upload(&mut sim, stranger, &[name]), FORBIDDEN, "{name}");
     }
@@ -286,7 +294,8 @@ fn certificates_need_a_deployer_of_the_owner() {
 fn upload_for_one_environment_ends_with_its_name() {
     let mut sim = sim();
     route(&mut sim, "early", "bank.test").expect("free");
-    let (actor, org) = (developer_of(&mut sim, 10, "early"), sim.org);
+    let actor = developer_of(&mut sim, 10, "early");
+    let org = sim.org;
     let uploaded =
         CertificateEvent::Uploaded { org, certificate: certificate(1, &["bank.test"], sim.now, 90) };
     let (route, _) = sim.state.routes.iter().next().expect("a route");

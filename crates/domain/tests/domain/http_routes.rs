@@ -19,9 +19,13 @@ use std::collections::BTreeSet;
 
 /// The events of HTTP routes.
 pub fn events() -> Vec<Event> {
-    let (route, env) = (RouteId::from_u128(8), EnvId::from_u128(4));
-    let (host, path) = ("*.shop.example".parse().expect("a host"), "/api".parse().expect("a prefix"));
-    let (process, port, proxy_protocol) = (name("web"), name("http"), ProxyProtocol::Off);
+    let route = RouteId::from_u128(8);
+    let env = EnvId::from_u128(4);
+    let host = "*.shop.example".parse().expect("a host");
+    let path = "/api".parse().expect("a prefix");
+    let process = name("web");
+    let port = name("http");
+    let proxy_protocol = ProxyProtocol::Off;
     let http =
         HttpOptions { hsts: Some(DurationMs::from_secs(60)), access_log: true, ..HttpOptions::default() };
     let matches = RouteMatch::Http { host, path };
@@ -33,7 +37,8 @@ pub fn events() -> Vec<Event> {
 
 /// The events of redirects and allowed ranges.
 pub fn events_of_rules() -> Vec<Event> {
-    let (route, env) = (RouteId::from_u128(8), EnvId::from_u128(4));
+    let route = RouteId::from_u128(8);
+    let env = EnvId::from_u128(4);
     let redirect =
         Route { allow_from: only_from("192.0.2.0/24"), ..redirect("www.shop.example", "shop.example") };
     vec![
@@ -90,7 +95,8 @@ fn settle(sim: &mut SimCluster, mut each: impl FnMut(&SimCluster, Vec<EdgeRoute>
 fn hosts_are_shared_within_org_but_not_across_orgs() {
     use RouteMode::{Http, Tls};
     let mut sim = sim();
-    let (ours, theirs) = (sim.org, OrgId::from_u128(99));
+    let ours = sim.org;
+    let theirs = OrgId::from_u128(99);
     sim.state.orgs.insert(theirs, Org { name: name("other"), sequence: 1 });
     let cases = [
         (ours, Http, "shop.example", true),
@@ -151,7 +157,8 @@ fn drain_waits_for_requests_beyond_the_deploy_deadline() {
     sim.run(10);
     sim.apply(shop("2")).expect("applied");
     let deploy = sim.latest_deploy(sim.env("shop", "prod"));
-    let (deadline, timeout) = (sim.state.deploys[&deploy].deadline, HttpOptions::default().timeout);
+    let deadline = sim.state.deploys[&deploy].deadline;
+    let timeout = HttpOptions::default().timeout;
     let mut waits = Vec::new();
     for _ in 0..300 {
         sim.wait(DurationMs::from_secs(1));
@@ -229,7 +236,8 @@ fn host_mode_change_never_routes_to_old_mode_instances() {
 #[test]
 fn http_routes_wait_until_servers_and_edges_are_upgraded() {
     let mut sim = sim();
-    let (org, manifest) = (sim.org, app("shop", RouteMode::Http, "shop.example"));
+    let org = sim.org;
+    let manifest = app("shop", RouteMode::Http, "shop.example");
     let old_edge = Ports { without_http: Some(name("two")), ..Ports::default() };
     let refused = apply(&mut sim, org, manifest.clone(), old_edge);
     assert_eq!(refused, Err(Rejection::EdgeNotUpgraded { node: name("two") }));
@@ -283,7 +291,8 @@ fn ranges_close_before_a_deploy_and_open_after_it() {
     };
     sim.apply(open.clone()).expect("applied");
     settle(&mut sim, |_, _| ());
-    let (org, old_edge) = (sim.org, Ports { old_edge: Some(name("two")), ..Ports::default() });
+    let org = sim.org;
+    let old_edge = Ports { old_edge: Some(name("two")), ..Ports::default() };
     let refused = apply(&mut sim, org, closed.clone(), old_edge);
     assert_eq!(refused, Err(Rejection::EdgeNotUpgraded { node: name("two") }));
     sim.apply(closed).expect("applied");
@@ -301,7 +310,8 @@ fn closed_path_is_closed_at_once_and_after_a_failed_deploy() {
     let open = app("shop", RouteMode::Http, "shop.example");
     // No old instance has the port of the new route.
     let mut closed = crate::sim_cluster::with_port(open.clone(), "next", 9090, ProxyProtocol::Off);
-    let (path, allow_from) = ("/admin".parse().expect("a prefix"), only_from("192.0.2.0/24"));
+    let path = "/admin".parse().expect("a prefix");
+    let allow_from = only_from("192.0.2.0/24");
     closed.routes.push(Route { path, allow_from, ..closed.routes[0].clone() });
     let is_closed = |sim: &SimCluster| {
         edge_plan(&sim.state, "test").routes.values().any(|route| route.rules.allow_from.is_some())

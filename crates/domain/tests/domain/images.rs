@@ -39,7 +39,8 @@ fn pins_with(manifest: &Manifest, defaults: &ImageDefaults) -> Pins {
 }
 
 fn apply_with(sim: &SimCluster, manifest: &Manifest, defaults: &ImageDefaults) -> Command {
-    let (images, manifest) = (pins_with(manifest, defaults), Box::new(manifest.clone()));
+    let images = pins_with(manifest, defaults);
+    let manifest = Box::new(manifest.clone());
     Command::Deploy(DeployCommand::Apply {
         org: sim.org,
         env: name("prod"),
@@ -67,7 +68,9 @@ fn cluster() -> (SimCluster, NodeId) {
 }
 
 pub fn events() -> Vec<Event> {
-    let (release, env, manifest) = (ReleaseId::from_u128(5), EnvId::from_u128(4), Box::new(stack("1")));
+    let release = ReleaseId::from_u128(5);
+    let env = EnvId::from_u128(4);
+    let manifest = Box::new(stack("1"));
     let images = pins_with(&manifest, &defaults(&[80]));
     vec![Event::ReleasePinned { release, env, number: 3, manifest, images, content: [9; 32] }]
 }
@@ -81,7 +84,8 @@ fn decodes_release_with_several_images() {
 fn new_image_replaces_only_its_processes() {
     let (mut sim, node) = cluster();
     deploy(&mut sim, &stack("1"), &ImageDefaults::default());
-    let (web, db) = (running(&sim, node, "web"), running(&sim, node, "db"));
+    let web = running(&sim, node, "web");
+    let db = running(&sim, node, "db");
     assert_eq!((&web.1.image, &db.1.image), (&image("registry.test/shop:1"), &image(DB)));
 
     deploy(&mut sim, &stack("2"), &ImageDefaults::default());
@@ -104,8 +108,8 @@ fn new_image_replaces_only_its_processes() {
 fn moved_tag_of_one_process_is_a_new_release() {
     let (mut sim, node) = cluster();
     deploy(&mut sim, &stack("1"), &ImageDefaults::default());
-    let (mut command, moved) =
-        (apply_with(&sim, &stack("1"), &ImageDefaults::default()), image("moved").digest);
+    let mut command = apply_with(&sim, &stack("1"), &ImageDefaults::default());
+    let moved = image("moved").digest;
     let Command::Deploy(DeployCommand::Apply { manifest, images, .. }) = &mut command else {
         panic!("an apply")
     };

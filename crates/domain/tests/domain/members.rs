@@ -62,7 +62,8 @@ fn a_member_is_admitted_once_for_each_secret() {
 fn join_token_kinds_are_not_interchangeable() {
     let mut sim = sim();
     sim.ok(Command::Node(NodeCommand::CreateJoin { token: new_token(6) }));
-    let (of_member, of_node) = (sim.state.token_hashes[&SECRET], sim.state.token_hashes[&[6; 32]]);
+    let of_member = sim.state.token_hashes[&SECRET];
+    let of_node = sim.state.token_hashes[&[6; 32]];
     assert_eq!(sim.state.tokens[&of_member].role, Role::MemberJoin);
     let crossed = admit(&mut sim, [6; 32], member("two", "10.0.0.2:7071"));
     assert_eq!(crossed, Err(Rejection::TokenDead));
@@ -189,7 +190,8 @@ fn only_platform_bootstraps_cluster_and_only_once() {
 fn guarded_action_writes_bounded_audit_record() {
     let mut sim = sim();
     let record = |act: &str, reason: &str| {
-        let (act, target) = (act.into(), "one".into());
+        let act = act.into();
+        let target = "one".into();
         Command::Cluster(ClusterCommand::ConfirmAct { act, target, confirmed: confirmed(reason) })
     };
     let before = sim.state.cluster_sequence;

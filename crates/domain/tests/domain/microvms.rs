@@ -28,7 +28,8 @@ const MEMORY: ByteSize = ByteSize::from_mib(128);
 
 /// The events of format 8.
 pub fn events() -> Vec<Event> {
-    let (org, env) = (OrgId::from_u128(2), Some("shop/prod".parse().expect("a label")));
+    let org = OrgId::from_u128(2);
+    let env = Some("shop/prod".parse().expect("a label"));
     vec![
         Event::MicrovmsSet { org, env, required: KVM },
         Event::MicrovmsSet { org, env: None, required: None },
@@ -130,7 +131,8 @@ fn runtime_replaces_only_its_process_and_counts_overhead() {
 fn containers_serve_on_while_no_node_runs_microvms() {
     for strategy in [Strategy::Rolling, Strategy::Recreate] {
         let (mut sim, env, one) = serving(no_kvm());
-        let (before, two) = (specs(&sim, one), host(&mut sim, "two", None));
+        let before = specs(&sim, one);
+        let two = host(&mut sim, "two", None);
         let mut next = in_microvm(shop(), "web");
         next.deploy.strategy = strategy;
         sim.apply(next.clone()).expect("accepted");

@@ -67,7 +67,8 @@ fn remove(sim: &mut SimCluster, text: &str) {
 
 #[test]
 fn prefixes_come_from_the_recorded_ranges_and_are_never_reused() {
-    let (mut sim, unset) = (upgraded(), Ranges::default());
+    let mut sim = upgraded();
+    let unset = Ranges::default();
     let ranges = Ranges { ipv4: Some(net("10.9.0.0/20")), ipv6: Some(net("fd12::/62")) };
     let mut all = join(&mut sim, "a", ranges, &[]).expect("enrolled");
     assert_eq!(all.len(), 1, "one host needs no IPv4 prefix");
@@ -95,7 +96,8 @@ fn prefixes_come_from_the_recorded_ranges_and_are_never_reused() {
 
 #[test]
 fn a_host_whose_network_overlaps_is_refused_with_the_cause() {
-    let (mut sim, unset) = (upgraded(), Ranges::default());
+    let mut sim = upgraded();
+    let unset = Ranges::default();
     join(&mut sim, "a", unset, &["10.0.0.0/8"]).expect("the first host is not affected by a default");
     let prefixes = join(&mut sim, "b", unset, &["10.0.0.0/8"]).expect("another default is taken");
     assert_eq!(prefixes[1], net("172.24.4.0/22"));
@@ -132,11 +134,12 @@ pub fn assert_generations_follow_content(sim: &SimCluster) {
         let before = state.clone();
         state.apply(envelope);
         for (id, node) in state.nodes.iter().filter(|(id, _)| before.nodes.contains_key(*id)) {
-            let (old, new) = (plan(&before, *id), plan(&state, *id));
+            let old = plan(&before, *id);
+            let new = plan(&state, *id);
             assert!(new.generation >= old.generation, "{envelope:?}");
             let is_newer = new.generation > old.generation;
-            let (differs, is_own) =
-                (content(old) != content(new), node.generation != before.nodes[id].generation);
+            let differs = content(old) != content(new);
+            let is_own = node.generation != before.nodes[id].generation;
             // New prefixes and tunnels concern all nodes.
             let is_global = matches!(envelope.event, Event::PrefixesAssigned { .. } | Event::Overlay(_));
             assert!(is_newer || !differs, "{}: no new generation after {envelope:?}", node.name);
@@ -178,7 +181,8 @@ fn plan_lists_related_instances_and_changes_only_with_them() {
     };
     assert_eq!(known(&sim, a), [(shop, 1), (db, 1)].into());
     assert_eq!([known(&sim, c), known(&sim, d)], [[(shop, 2)].into(), [].into()]);
-    let (of_b, of_c) = (plan(&sim.state, b), plan(&sim.state, c));
+    let of_b = plan(&sim.state, b);
+    let of_c = plan(&sim.state, c);
     assert!([&of_b, &of_c].iter().all(|plan| plan.allowed == [(db, [shop].into())].into()));
     assert_eq!(of_c.remote.edges, [sim.state.nodes[&edge].overlay_address()].into());
     let ipv4 = of_b.remote.envs[&db].instances[0].ipv4.expect("an address");

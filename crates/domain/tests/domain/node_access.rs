@@ -141,7 +141,8 @@ fn foreign_plan_of_unrelated_agent_is_no_problem_of_an_app() {
     let (mut sim, _, edge) = two_hosts();
     sim.apply(manifest("shop", "1", &[("web", 1, 64)], None)).expect("accepted");
     sim.run(10);
-    let (env, stranger) = (sim.env("shop", "prod"), sim.add_agent("stranger", 64));
+    let env = sim.env("shop", "prod");
+    let stranger = sim.add_agent("stranger", 64);
     for (node, is_problem) in [(stranger, false), (edge, true)] {
         sim.observed.nodes.get_mut(&node).expect("a lease").apart = Some("another log".to_owned());
         let lines = sim.explain(env);

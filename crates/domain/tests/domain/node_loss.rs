@@ -14,7 +14,8 @@ use holdfast_types::{
 
 /// One event of each kind, for the codec tests.
 pub fn events() -> Vec<Event> {
-    let (alert, confirmed) = (Alert::Suspicion, SimCluster::new().confirmed(&[PARTIAL_VIEW_REMOVES_NOTHING]));
+    let alert = Alert::Suspicion;
+    let confirmed = SimCluster::new().confirmed(&[PARTIAL_VIEW_REMOVES_NOTHING]);
     let all = [
         SchedulerEvent::LossConfirmed { node: NodeId::from_u128(9), confirmed },
         SchedulerEvent::AlertRaised { alert, text: "2 of 3".into() },
@@ -73,7 +74,8 @@ fn explained(sim: &SimCluster) -> String {
 }
 
 fn confirm(sim: &mut SimCluster, node: NodeId, acknowledged: &[&str]) -> Result<Vec<Event>, Rejection> {
-    let (shown, confirmed) = (Content::of_removal(&sim.state, node), sim.confirmed(acknowledged));
+    let shown = Content::of_removal(&sim.state, node);
+    let confirmed = sim.confirmed(acknowledged);
     sim.submit(Command::Scheduler(SchedulerCommand::ConfirmLost { node, shown, confirmed }))
 }
 
@@ -220,7 +222,8 @@ fn unique_process_stops_first_in_deploys_and_drains() {
     seconds(&mut sim, 15);
     assert_eq!((routed(&sim).len(), placed(&sim)), (1, 3));
     let (_, node) = only(&sim);
-    let (process, deploy) = (name("web"), sim.state.envs[&env].target().expect("it serves"));
+    let process = name("web");
+    let deploy = sim.state.envs[&env].target().expect("it serves");
     let more = DeployCommand::Scale { env, process: process.clone(), replicas: 2 };
     let late = InstanceCommand::Allocate { env, process, deploy, node };
     for command in [Command::Deploy(more), Command::Instance(late)] {
@@ -245,7 +248,8 @@ fn unique_process_moves_only_after_confirmed_host_loss() {
 
 /// Cuts off the host of an instance until it is replaced; returns how many seconds that took.
 fn flap(sim: &mut SimCluster) -> u32 {
-    let (node, before) = (routed(sim)[0], placed(sim));
+    let node = routed(sim)[0];
+    let before = placed(sim);
     sim.machine(node).up = false;
     let took = (1..=400).find(|_| {
         seconds(sim, 1);

@@ -131,7 +131,8 @@ fn labels_are_set_removed_and_bounded() {
 #[test]
 fn old_agents_get_only_instances_that_they_can_run() {
     let mut sim = cluster(&[("a", 512, ""), ("b", 512, "")]);
-    let (a, b) = (sim.node_named("a"), sim.node_named("b"));
+    let a = sim.node_named("a");
+    let b = sim.node_named("b");
     let mut manifest = manifest("shop", "1", &[("web", 2, 64), ("db", 2, 64)], None);
     manifest.processes.get_mut("web").expect("declared").user = Some("app".into());
     let format = std::mem::replace(&mut sim.state.format, 6);
@@ -302,7 +303,8 @@ fn round(sim: &mut SimCluster) {
     sim.wait(holdfast_types::DurationMs::from_secs(1));
     sim.lease_all();
     sim.agents(&mut |_, _| holdfast_types::plan::Change::Ready);
-    let (mut round, state) = (Round::default(), sim.state.clone());
+    let mut round = Round::default();
+    let state = sim.state.clone();
     let steps: Vec<_> =
         state.envs.keys().flat_map(|env| round.rollout(&state, *env, &sim.observed, sim.now)).collect();
     steps.into_iter().for_each(|step| drop(sim.step(step)));
@@ -331,7 +333,8 @@ fn drain_respects_concurrency_limit() {
         join(&mut sim, "b", 1024, "");
         sim.ok(configure(a, "", &[], Some(parallel)));
         sim.ok(Command::Node(NodeCommand::Drain { node: a }));
-        let (mut most, mut was_explained) = (0, false);
+        let mut most = 0;
+        let mut was_explained = false;
         for _ in 0..80 {
             round(&mut sim);
             let is_moving = |env: &&EnvId| match order {
@@ -355,7 +358,8 @@ fn stuck_drain_reports_reason_and_blocks_no_other_process() {
     let mut sim = cluster(&[("a", 512, "disk=ssd")]);
     let pinned = deploy(&mut sim, app("db", "1", 1, 64, &requiring("disk=ssd")));
     let free = deploy(&mut sim, app("shop", "1", 1, 64, &Placement::default()));
-    let (a, b) = (sim.node_named("a"), join(&mut sim, "b", 512, ""));
+    let a = sim.node_named("a");
+    let b = join(&mut sim, "b", 512, "");
     sim.ok(configure(a, "", &[], Some(1)));
     sim.ok(Command::Node(NodeCommand::Drain { node: a }));
     settle(&mut sim);
@@ -429,7 +433,8 @@ proptest! {
         deploy(&mut sim, app("shop", "2", counts[0], 64, &Placement::default()));
         sim.ok(scale(env, "web", counts[1]));
         settle(&mut sim);
-        let (mut zones, used) = (BTreeMap::<u8, Vec<usize>>::new(), hosts(&sim, env));
+        let mut zones = BTreeMap::<u8, Vec<usize>>::new();
+        let used = hosts(&sim, env);
         for (nth, (_, zone, _)) in machines.iter().enumerate() {
             zones.entry(*zone).or_default().push(used.iter().filter(|host| **host == format!("n{nth}")).count());
         }
@@ -443,7 +448,8 @@ proptest! {
         machines in any_cluster(),
         apps in prop::collection::vec((any_rules(), any::<bool>(), 1..4u32, 16..130u64), 1..6),
     ) {
-        let (mut sim, mut protected) = (built(&machines), Vec::new());
+        let mut sim = built(&machines);
+        let mut protected = Vec::new();
         for (nth, (rules, spare_host, replicas, mib)) in apps.into_iter().enumerate() {
             let app_name = format!("app{nth}");
             if sim.apply(app(&app_name, "1", replicas, mib, &Placement { spare_host, ..rules })).is_ok() {

@@ -191,7 +191,8 @@ fn open_connections_drain_for_process_stop_timeout() {
         sim.run(20);
         sim.ok(scale(env, "web", 1));
         sim.plan();
-        let (edge, drained) = (sim.node_named("edge"), sim.now);
+        let edge = sim.node_named("edge");
+        let drained = sim.now;
         let is_draining = |state: InstanceState| state == InstanceState::Draining;
         let found = sim.state.instances.iter().find(|(_, found)| is_draining(found.state));
         let id = *found.expect("one too many").0;
@@ -229,7 +230,8 @@ fn open_connections_are_cut_after_maximum_wait() {
 #[test]
 fn lost_node_instances_are_replaced_unless_most_are_lost() {
     let (mut sim, env) = serving();
-    let (a, b) = (sim.node_named("a"), sim.node_named("b"));
+    let a = sim.node_named("a");
+    let b = sim.node_named("b");
     sim.machine(a).up = false;
     let count = |sim: &SimCluster, node: NodeId| {
         sim.state.instances_on(node).filter(|(_, found)| found.is_live()).count()
@@ -361,7 +363,8 @@ fn placement_spreads_evenly_within_memory() {
 fn memory_limit_is_also_enforced_on_decide() {
     let (sim, env) = serving();
     let deploy = sim.state.envs[&env].target().expect("it serves");
-    let (process, node) = (name("web"), sim.node_named("edge"));
+    let process = name("web");
+    let node = sim.node_named("edge");
     let refused =
         decision(&sim, &Command::Instance(InstanceCommand::Allocate { env, process, deploy, node }));
     assert!(matches!(refused, Err(Rejection::LifeCycle { .. } | Rejection::NoMemory { .. })), "{refused:?}");

@@ -55,7 +55,9 @@ fn refused(outcome: Result<Done, Rejection>, port: u16) -> &'static str {
 /// A node with an edge that reports these ports.
 fn edge(sim: &mut SimCluster, own: u16, others: &[u16]) -> NodeId {
     let node = sim.node("eu-1", &[NodeRole::Edge], ByteSize::from_mib(64));
-    let (own, others, http) = ([own].into(), others.iter().copied().collect(), Some(Default::default()));
+    let own = [own].into();
+    let others = others.iter().copied().collect();
+    let http = Some(Default::default());
     sim.edge_status(node).ports = Arc::new(Listening { own, others, http, ..Listening::default() });
     node
 }
@@ -64,7 +66,8 @@ fn edge(sim: &mut SimCluster, own: u16, others: &[u16]) -> NodeId {
 fn rejects_route_on_server_name() {
     let mut sim = SimCluster::new();
     edge(&mut sim, 12_443, &[]);
-    let (operator, developer) = (token(&mut sim, Role::Operator), token(&mut sim, Role::Developer));
+    let operator = token(&mut sim, Role::Operator);
+    let developer = token(&mut sim, Role::Developer);
     let at = |app: &str, mode, host: &str| {
         let mut manifest = manifest(app, "1", &[("web", 1, 64)], Some(host));
         manifest.routes[0].mode = Some(mode);
@@ -193,7 +196,8 @@ fn route_on_port_now_used_by_holdfast_shows_closed() {
 #[test]
 fn an_operators_rollback_is_not_refused_for_a_port() {
     let mut sim = SimCluster::new();
-    let (operator, developer) = (token(&mut sim, Role::Operator), token(&mut sim, Role::Developer));
+    let operator = token(&mut sim, Role::Operator);
+    let developer = token(&mut sim, Role::Developer);
     let served = |sim: &mut SimCluster, manifest: Manifest| {
         let done = apply(sim, operator, manifest, &[]).expect("applied");
         let deploy = done.deploy.expect("a deploy");
@@ -216,7 +220,8 @@ fn udp_ports_follow_the_rules_of_tcp() {
     let mut sim = SimCluster::new();
     let node = edge(&mut sim, 12_443, &[15_000]);
     Arc::make_mut(&mut sim.edge_status(node).ports).others_udp.insert(15_001);
-    let (operator, developer) = (token(&mut sim, Role::Operator), token(&mut sim, Role::Developer));
+    let operator = token(&mut sim, Role::Operator);
+    let developer = token(&mut sim, Role::Developer);
     let udp = |port: u16| {
         let mut manifest = on(&format!("app{port}"), port);
         manifest.routes[0].mode = Some(RouteMode::Udp);

@@ -32,7 +32,10 @@ fn shop(host: Option<&str>) -> Manifest {
 }
 
 fn apply(sim: &SimCluster, env: &str, manifest: Manifest) -> Command {
-    let (org, env, images, ports) = (sim.org, name(env), pins(&manifest), Ports::default());
+    let org = sim.org;
+    let env = name(env);
+    let images = pins(&manifest);
+    let ports = Ports::default();
     Command::Deploy(DeployCommand::Apply { org, env, manifest: Box::new(manifest), images, ports })
 }
 
@@ -111,7 +114,8 @@ fn only_previews_expire() {
 fn renewal_restarts_the_lifetime_of_a_preview() {
     let mut fixture = Fixture::new();
     assert!(fixture.survives(179));
-    let (now, steady) = (fixture.sim.now.plus(MINUTE), fixture.steady.plus(MINUTE));
+    let now = fixture.sim.now.plus(MINUTE);
+    let steady = fixture.steady.plus(MINUTE);
     let due = fixture.countdown.steps(&fixture.sim.state, now, steady).pop().expect("its deletion");
     let renewed = fixture.sim.ok(preview(&fixture.sim, "pr-1", shop(None)));
     assert_eq!(kinds(&renewed), ["environment.expiry_set"]);
@@ -177,7 +181,8 @@ fn previews_leave_half_of_a_quota() {
 #[test]
 fn role_on_previews_takes_nothing_else() {
     let mut sim = SimCluster::new();
-    let (org, role) = (sim.org, Role::Developer);
+    let org = sim.org;
+    let role = Role::Developer;
     let create = Box::new(Command::Token(TokenCommand::Create { org, role, token: new_token(9) }));
     let roles = [("previews:acme/shop".parse().expect("a scope"), role)].into();
     let created = sim.ok(Command::Access(AccessCommand::Scoped { create, roles }));

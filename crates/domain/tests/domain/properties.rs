@@ -321,7 +321,8 @@ proptest! {
     /// Equal inputs give equal logs, and replaying a stored log gives the same state and views.
     #[test]
     fn a_log_folds_to_the_same_state_and_views(acts in prop::collection::vec(act(), 1..25)) {
-        let (first, second) = (sim(&acts), sim(&acts));
+        let first = sim(&acts);
+        let second = sim(&acts);
         prop_assert_eq!(&first.log, &second.log);
         let mut state = State::default();
         let mut views = view::Views::new();

@@ -16,7 +16,8 @@ const PREVIEWS: &str = "previews:acme/shop";
 
 /// The events of pushed images.
 pub fn events() -> Vec<Event> {
-    let (org, app) = (OrgId::from_u128(2), name("shop"));
+    let org = OrgId::from_u128(2);
+    let app = name("shop");
     let push = Push { children: vec![digest(2)], ..image(1, Some(("1.4", APP))) };
     let pushed = ImageEvent::Pushed { org, app: app.clone(), push };
     vec![Event::Image(pushed), Event::Image(ImageEvent::Removed { org, app, digests: vec![digest(1)] })]

@@ -50,7 +50,8 @@ fn web(app: &str, tag: &str, replicas: u32, mib: u64) -> Manifest {
 }
 
 fn apply_in(org: OrgId, env: &str, manifest: Manifest, ports: Ports) -> Command {
-    let (env, images) = (name(env), pins(&manifest));
+    let env = name(env);
+    let images = pins(&manifest);
     Command::Deploy(DeployCommand::Apply { org, env, manifest: Box::new(manifest), images, ports })
 }
 
@@ -104,7 +105,8 @@ fn deploys_and_moves_work_at_the_quota() {
     settle(&mut sim, env);
     sim.apply(manifest("shop", "3", &[("api", 2, 64)], None)).expect("another process in its place");
     settle(&mut sim, env);
-    let (one, two) = (sim.node_named("one"), sim.add_host("two", 4096));
+    let one = sim.node_named("one");
+    let two = sim.add_host("two", 4096);
     sim.ok(Command::Node(NodeCommand::Drain { node: one }));
     settle(&mut sim, env);
     assert_eq!(sim.state.instances_on(two).filter(|(_, instance)| instance.is_live()).count(), 2);
@@ -207,7 +209,8 @@ fn app_quota_needs_an_operator_and_outlives_the_app() {
 #[test]
 fn no_env_app_or_org_takes_all_ports() {
     let mut sim = SimCluster::new();
-    let (ours, theirs) = (sim.org, OrgId::from_u128(99));
+    let ours = sim.org;
+    let theirs = OrgId::from_u128(99);
     sim.state.orgs.insert(theirs, Org { name: name("other"), sequence: 1 });
     let ports = Ports { range: "10000-10017".parse().expect("a range"), ..Ports::default() };
     let developer = Actor::Token(sim.create_token(100, Role::Developer, None));

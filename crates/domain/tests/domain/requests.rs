@@ -82,7 +82,8 @@ fn rejects_reused_id_with_different_body_or_actor() {
 #[test]
 fn a_voided_request_stays_voided() {
     let (mut sim, env) = sim();
-    let (id, voiding) = (RequestId::from_parts(sim.now, 1), RequestId::from_parts(sim.now, 2));
+    let id = RequestId::from_parts(sim.now, 1);
+    let voiding = RequestId::from_parts(sim.now, 2);
     executed(&send(&mut sim, voiding, 9, &Command::Request(RequestCommand::Void { request: id })));
     for body in [1, 2] {
         let late = send(&mut sim, id, body, &scale(env, "web", 3));
@@ -135,14 +136,17 @@ fn horizon_is_monotonic_and_eviction_never_reexecutes() {
 #[test]
 fn sustained_writes_are_accepted_and_never_reexecuted() {
     let (mut sim, env) = sim();
-    let (first, spacing) = (sim.now, 5);
+    let first = sim.now;
+    let spacing = 5;
     let id = |nth: u64| RequestId::from_parts(first.plus(DurationMs::from_ms(nth * spacing)), 1);
     let last = holdfast_domain::VERDICTS as u64;
     for nth in 0..=last {
-        let (principal, body) = (CALLER, [1; 32]);
+        let principal = CALLER;
+        let body = [1; 32];
         let verdict = Verdict::Executed(Done { summary: "written".into(), ..Done::default() });
         let event = Event::RequestDecided { request: id(nth), principal, body, verdict };
-        let (at, request) = (id(nth).time(), Some(id(nth)));
+        let at = id(nth).time();
+        let request = Some(id(nth));
         let envelope = Envelope { at, actor: CALLER, request, ..sim.envelope(event) };
         sim.state.apply(&envelope);
     }
@@ -239,7 +243,8 @@ fn rejects_queued_command_of_revoked_token() {
     let head = sim.state.head;
     let outcome = sim.submit_as(caller, &scale(env, "web", 3), Some((before, [1; 32])), None);
     assert!(matches!(outcome, Handled::Repeated(_)), "the stored outcome is still returned: {outcome:?}");
-    let (late, voiding) = (id(&sim, 2), id(&sim, 3));
+    let late = id(&sim, 2);
+    let voiding = id(&sim, 3);
     let void = Command::Request(RequestCommand::Void { request: late });
     for (command, request) in [
         (&scale(env, "web", 5), Some((late, [2; 32]))),

@@ -33,7 +33,8 @@ fn admin_of_an_app_has_a_share_of_the_orgs_tokens() {
         Command::Access(AccessCommand::Scoped { create, roles: [(shop.clone(), role)].into() })
     };
     let Event::RolesSet { holder: admin, .. } = sim.ok(create(0, Role::Admin, None))[1] else { panic!() };
-    let (soon, hour) = (Some(sim.now.plus(DurationMs::from_secs(60))), DurationMs::from_secs(3600));
+    let soon = Some(sim.now.plus(DurationMs::from_secs(60)));
+    let hour = DurationMs::from_secs(3600);
     for nth in 1..1000 {
         sim.submit_by(admin, create(nth, Role::Viewer, soon)).expect("within its share");
     }

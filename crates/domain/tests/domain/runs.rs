@@ -164,7 +164,8 @@ fn failed_migration_fails_the_deploy_until_an_apply_repeats_it() {
     it.exit(it.last(), 3);
     assert!(it.deploy().1.starts_with("task job failed: exit status 3"), "{:?}", it.deploy());
     assert_eq!(it.replicas(), ["web 1", "web 1"]);
-    let (env, release) = (it.env, it.sim.state.envs[&it.env].releases.last().copied());
+    let env = it.env;
+    let release = it.sim.state.envs[&it.env].releases.last().copied();
     let rollback =
         |release| Command::Deploy(DeployCommand::Rollback { env, release, ports: Ports::default() });
     assert_refused(it.sim.submit(rollback(release)), "task job has not succeeded for release 2");
@@ -213,7 +214,8 @@ fn superseded_migration_ends_before_the_next_starts() {
 fn unknown_migration_repeats_only_after_a_confirmation() {
     let mut it = Fixture::new(task());
     it.apply(migrating("2"));
-    let (run, node) = (it.last(), it.lose_first_node());
+    let run = it.last();
+    let node = it.lose_first_node();
     assert_eq!((it.deploy().0, it.outcomes()), (DeployState::Rolling, vec![Some(Outcome::Unknown)]));
     it.sim.run(60);
     assert!(it.deploy().1.contains("is unknown: node one is offline"), "{:?}", it.deploy());
@@ -250,7 +252,8 @@ fn serving_release_replaces_a_lost_host_during_a_migration() {
 fn migration_is_not_repeated_once_its_host_reports_success() {
     let mut it = Fixture::new(task());
     it.apply(migrating("2"));
-    let (run, node) = (it.last(), it.lose_first_node());
+    let run = it.last();
+    let node = it.lose_first_node();
     it.sim.run(60);
     it.sim.ok(Command::Run(RunCommand::Confirm { run, outcome: Outcome::Failed }));
     it.apply(migrating("2"));
@@ -280,7 +283,8 @@ fn scheduled_failure_alerts_after_its_retries_and_resolves() {
     let channel = Channel { kind: ChannelKind::Slack, target: vec![1].into() };
     // The channel is older than tasks.
     let format = std::mem::replace(&mut it.sim.state.format, 6);
-    let (org, alerts) = (it.sim.org, vec!["deploy.failed".into()]);
+    let org = it.sim.org;
+    let alerts = vec!["deploy.failed".into()];
     let create = WebhookCommand::CreateChannel { org, name: name("ops"), url: "u".into(), alerts, channel };
     it.sim.ok(Command::Webhook(create));
     it.sim.ok(Command::Cluster(ClusterCommand::RaiseFormat { format }));
@@ -300,7 +304,8 @@ fn scheduled_failure_alerts_after_its_retries_and_resolves() {
 
 #[test]
 fn app_may_have_tasks_and_no_process() {
-    let (mut it, mut next) = (Fixture::new(task()), shop("2", scheduled("0 * * * *")));
+    let mut it = Fixture::new(task());
+    let mut next = shop("2", scheduled("0 * * * *"));
     next.processes.clear();
     it.apply(next);
     it.pause(3600);
@@ -356,7 +361,8 @@ fn instant_that_ran_under_a_wrong_clock_does_not_run_again() {
 fn year_in_three_time_zones_runs_each_instant_once() {
     for zone in ["Europe/Berlin", "America/New_York", "Australia/Lord_Howe"] {
         let mut it = Fixture::new(Task { timezone: Some(zone.to_owned()), ..scheduled("15 1,2 * * *") });
-        let (end, mut instants) = (it.sim.now.plus(DurationMs::from_secs(365 * 86_400)), Vec::new());
+        let end = it.sim.now.plus(DurationMs::from_secs(365 * 86_400));
+        let mut instants = Vec::new();
         while let Some(next) = it.sim.state.next_instant(it.env, &name("job")).filter(|next| *next < end) {
             for now in [next.minus(DurationMs::from_secs(1200)).max(it.sim.now), next] {
                 it.sim.now = now;
@@ -382,7 +388,8 @@ fn year_in_three_time_zones_runs_each_instant_once() {
 fn scopes_of_old_scheduled_runs_are_forgotten() {
     let mut it = Fixture::new(scheduled("0 * * * *"));
     it.pause(3600);
-    let (mut view, (first, run)) = (it.sim.views.deploys().clone(), it.runs()[0]);
+    let mut view = it.sim.views.deploys().clone();
+    let (first, run) = it.runs()[0];
     let later = |nth: usize| InstanceId::from_u128(first.as_u128() + nth as u128);
     for nth in 1..=SCHEDULED_SCOPES_KEPT {
         let created = Event::Run(RunEvent::Created { run: later(nth), new: run.of.clone() });
@@ -398,7 +405,8 @@ fn run_of_a_process_is_no_replica_and_is_not_moved() {
     assert_refused(it.sim.submit(it.start("none", &[])), "there are: web, job");
     it.sim.ok(it.start("web", &["date"]));
     it.sim.run(5);
-    let (run, node) = (it.last(), it.sim.node_named("one"));
+    let run = it.last();
+    let node = it.sim.node_named("one");
     let plan = node_plans::node_plan(&it.sim.state, "test", node).expect("a plan");
     let spec = &plan.instances[&run].spec;
     assert_eq!((spec.args.join(" "), spec.ports.len()), ("date".to_owned(), 0));
@@ -455,7 +463,9 @@ fn invalid_schedules_are_refused() {
 
 /// One event of each kind.
 pub fn events() -> Vec<Event> {
-    let (run, env, at) = (InstanceId::from_u128(7), EnvId::from_u128(4), Timestamp::from_ms(60_000));
+    let run = InstanceId::from_u128(7);
+    let env = EnvId::from_u128(4);
+    let at = Timestamp::from_ms(60_000);
     let new = NewRun {
         env,
         name: name("job"),
@@ -467,7 +477,8 @@ pub fn events() -> Vec<Event> {
         timeout: MINUTE,
         start_within: MINUTE,
     };
-    let (end, why) = (RunEnd { outcome: Outcome::Failed, code: Some(3), detail: "3".to_owned() }, "why");
+    let end = RunEnd { outcome: Outcome::Failed, code: Some(3), detail: "3".to_owned() };
+    let why = "why";
     let of_runs = [
         RunEvent::Created { run, new: new.clone() },
         RunEvent::Missed { run, new, through: at, why: why.to_owned() },

@@ -321,7 +321,9 @@ fn preparation(sim: &SimCluster, env: EnvId, names: &[&str], apply: Option<Manif
         Command::Deploy(apply) => apply,
         other => unreachable!("{other:?}"),
     });
-    let (org, app, name) = (sim.org, name("shop"), name("prod"));
+    let org = sim.org;
+    let app = name("shop");
+    let name = name("prod");
     Command::Secrets(SecretsCommand::Prepare(Box::new(Preparation {
         org,
         app,
@@ -336,11 +338,13 @@ fn preparation(sim: &SimCluster, env: EnvId, names: &[&str], apply: Option<Manif
 
 #[test]
 fn process_gets_and_follows_only_the_secrets_it_names() {
-    let (mut sim, env) = (machines(), EnvId::from_u128(7));
+    let mut sim = machines();
+    let env = EnvId::from_u128(7);
     sim.ok(preparation(&sim, env, &["A", "B", "C"], None));
     assert_eq!(replaced_by(&mut sim, |sim| drop(sim.apply(referring()))), ["cache", "db", "web"]);
     let all = planned(&sim);
-    let (web, cache) = (&all["web"].1, &all["cache"].1);
+    let web = &all["web"].1;
+    let cache = &all["cache"].1;
     assert_eq!((web.secrets, &web.secret_names), (Some(1), &[key("A")].into()));
     assert_eq!(web.variables["URL"], "db://${secrets.A|url}@db");
     assert_eq!((cache.secrets, cache.variables["URL"].as_str()), (None, "${secrets.A}"));
@@ -359,7 +363,8 @@ fn process_gets_and_follows_only_the_secrets_it_names() {
 
 #[test]
 fn first_reference_takes_the_other_secrets_away() {
-    let (mut sim, env) = (machines(), EnvId::from_u128(7));
+    let mut sim = machines();
+    let env = EnvId::from_u128(7);
     sim.ok(preparation(&sim, env, &["A", "B"], None));
     let mut plain = referring();
     plain.escape_references();
@@ -382,7 +387,8 @@ fn unknown_secret_is_refused_with_the_command_to_set_it() {
 
 #[test]
 fn generated_secrets_and_their_apply_are_one_decision() {
-    let (mut sim, env) = (machines(), EnvId::from_u128(7));
+    let mut sim = machines();
+    let env = EnvId::from_u128(7);
     let mut generating = referring();
     generating.secrets.generate = [key("A")].into();
     assert_refused(sim.submit(preparation(&sim, env, &["A"], Some(generating.clone()))), "B is not set");

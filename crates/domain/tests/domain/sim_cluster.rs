@@ -147,7 +147,8 @@ impl SimCluster {
 
     pub fn node(&mut self, text: &str, roles: &[NodeRole], memory: ByteSize) -> NodeId {
         let random = self.next_random().to_be_bytes();
-        let (mut hash, mut credential) = ([2; 32], [3; 32]);
+        let mut hash = [2; 32];
+        let mut credential = [3; 32];
         hash[..16].copy_from_slice(&random);
         credential[..16].copy_from_slice(&random);
         let events = self.ok(Command::Node(NodeCommand::CreateJoin {
@@ -233,7 +234,8 @@ impl SimCluster {
                 let Some((change, next)) = step else { continue };
                 *sequence += 1;
                 *life = next;
-                let (sequence, at) = (*sequence, self.now);
+                let sequence = *sequence;
+                let at = self.now;
                 transitions.push(Transition { instance: *instance, sequence, at, change });
             }
             if !transitions.is_empty() {
@@ -299,25 +301,29 @@ impl SimCluster {
 
     /// Deletes an environment, confirming its current content.
     pub fn delete_env(&mut self, env: EnvId) -> Result<Vec<Event>, Rejection> {
-        let (shown, confirmed) = (Content::of_env(&self.state, env), Some(self.confirmed(&[])));
+        let shown = Content::of_env(&self.state, env);
+        let confirmed = Some(self.confirmed(&[]));
         self.submit(Command::App(AppCommand::DeleteEnvironment { env, shown, confirmed }))
     }
 
     /// Deletes an app, confirming its current content.
     pub fn delete_app(&mut self, app: AppId) -> Result<Vec<Event>, Rejection> {
-        let (shown, confirmed) = (Content::of_app(&self.state, app), Some(self.confirmed(&[])));
+        let shown = Content::of_app(&self.state, app);
+        let confirmed = Some(self.confirmed(&[]));
         self.submit(Command::App(AppCommand::Delete { app, shown, confirmed }))
     }
 
     /// Disables a node, confirming its current state.
     pub fn disable(&mut self, node: NodeId) -> Result<Vec<Event>, Rejection> {
-        let (shown, confirmed) = (Content::of_node(&self.state, node), self.confirmed(&[]));
+        let shown = Content::of_node(&self.state, node);
+        let confirmed = self.confirmed(&[]);
         self.submit(Command::Node(NodeCommand::Disable { node, shown, confirmed }))
     }
 
     /// Removes a node and its machine, confirming its current state.
     pub fn remove(&mut self, node: NodeId, acknowledged: &[&str]) -> Result<Vec<Event>, Rejection> {
-        let (shown, confirmed) = (Content::of_removal(&self.state, node), self.confirmed(acknowledged));
+        let shown = Content::of_removal(&self.state, node);
+        let confirmed = self.confirmed(acknowledged);
         let events = self.submit(Command::Node(NodeCommand::Remove { node, shown, confirmed }))?;
         self.machines.remove(&node);
         self.observed.nodes.remove(&node);

@@ -369,7 +369,9 @@ impl Runner {
     fn report_again(&mut self, alias: &str, change: &Change) {
         let instance = self.instance(alias);
         let found = &self.sim.state.instances[&instance];
-        let (node, sequence, at) = (found.node, found.report, self.sim.now);
+        let node = found.node;
+        let sequence = found.report;
+        let at = self.sim.now;
         let transitions =
             vec![holdfast_types::plan::Transition { instance, sequence, at, change: change.clone() }];
         if self.sim.ok(Command::Instance(InstanceCommand::Report { node, transitions })).is_empty() {

@@ -52,7 +52,8 @@ fn removing_user_revokes_tokens_and_frees_name() {
     let mut sim = SimCluster::new();
     let ann = sim.add_user("ann", Role::Developer);
     let own = sim.issue_token(9, Role::Developer, Holder::Person(ann));
-    let (org, role) = (sim.org, Role::Viewer);
+    let org = sim.org;
+    let role = Role::Viewer;
     let again = Command::User(UserCommand::Add { org, name: name("ann"), role, hash: "h".into() });
     assert!(matches!(sim.submit(again.clone()), Err(Rejection::NameTaken { .. })));
     sim.ok(remove(ann));
@@ -83,7 +84,8 @@ fn identity(subject: &str) -> Identity {
 #[test]
 fn identity_is_unique_and_ends_on_unlink_or_user_removal() {
     let mut sim = SimCluster::new();
-    let (ann, bea) = (sim.add_user("ann", Role::Viewer), sim.add_user("bea", Role::Viewer));
+    let ann = sim.add_user("ann", Role::Viewer);
+    let bea = sim.add_user("bea", Role::Viewer);
     let link = |person, subject| Command::User(UserCommand::Link { person, identity: identity(subject) });
     sim.ok(link(ann, "1"));
     let linked = sim.state.people[&ann].link.clone().expect("linked").event;
@@ -163,7 +165,8 @@ fn machines_cannot_have_user_roles() {
         let command =
             Command::User(UserCommand::Add { org: sim.org, name: name("m"), role, hash: "h".into() });
         assert!(matches!(sim.submit(command), Err(Rejection::Invalid { .. })));
-        let (holder, token) = (Holder::Service([].into()), new_token(9));
+        let holder = Holder::Service([].into());
+        let token = new_token(9);
         let command = Command::Token(TokenCommand::Issue { org: sim.org, role, holder, token });
         assert!(matches!(sim.submit(command), Err(Rejection::Invalid { .. })));
     }
@@ -207,7 +210,8 @@ proptest! {
     #[test]
     fn at_least_one_owner_always_remains(steps in steps()) {
         let mut sim = SimCluster::new();
-        let (org, mut nth) = (sim.org, 10u8);
+        let org = sim.org;
+        let mut nth = 10u8;
         for step in steps {
             let user_name = |who: u8| name(["ann", "bea", "cid", "dan"][usize::from(who)]);
             let of = |sim: &SimCluster, who| sim.state.person_names.get(&user_name(who)).copied();

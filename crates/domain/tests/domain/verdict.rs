@@ -34,7 +34,8 @@ fn shop(tag: &str) -> Manifest {
 impl Fixture {
     fn new() -> Self {
         let mut sim = SimCluster::new();
-        let (host, edges) = (sim.add_agent("a", 1024), ["e", "f"].map(|edge| sim.add_edge(edge)));
+        let host = sim.add_agent("a", 1024);
+        let edges = ["e", "f"].map(|edge| sim.add_edge(edge));
         sim.apply(shop("1")).expect("accepted");
         let env = sim.env("shop", "prod");
         sim.run(1);
@@ -80,7 +81,8 @@ fn rolling_deploy_is_deploying_from_start_to_end() {
 #[test]
 fn dead_link_counts_only_where_it_is_needed() {
     let mut it = Fixture::new();
-    let ([e, f], idle) = (it.edges, it.sim.add_agent("idle", 1024));
+    let [e, f] = it.edges;
+    let idle = it.sim.add_agent("idle", 1024);
     let cut = |peers: &[NodeId]| it.with_links(Some(&[(it.host, peers.iter().copied().collect())].into()));
     check(&cut(&[idle]), Healthy, "release 1");
     check(&cut(&[e]), Degraded, "link a to e");
@@ -185,7 +187,9 @@ fn full_volume_degrades_it() {
     let size = ByteSize::from_mib(100);
     let room = NodeVolumes { room: ByteSize::from_mib(1000), ..NodeVolumes::default() };
     it.sim.agent_status(it.host).volumes = Some(Arc::new(room));
-    let (env, node, rooms) = (it.env, it.host, Rooms::of(&it.sim.observed));
+    let env = it.env;
+    let node = it.host;
+    let rooms = Rooms::of(&it.sim.observed);
     let create = VolumeCommand::Create { env, name: name("data"), replica: 0, size, node: Some(node), rooms };
     it.sim.ok(Command::Volume(create));
     let (volume, found) = it.sim.state.volumes.named(env, &name("data"), 0).expect("created");

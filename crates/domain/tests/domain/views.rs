@@ -75,7 +75,8 @@ impl serde::Serialize for Panicking {
 
 #[test]
 fn panicked_view_keeps_no_half_applied_event() {
-    let (log, event) = (log(), EventId::new(5));
+    let log = log();
+    let event = EventId::new(5);
     let expected = Some(view::Quarantine { event, fault: Fault::Panic { event } });
     for batch in [1, 3, log.len()] {
         let mut held = Checkpointed::<Panicking>::default();
@@ -126,7 +127,8 @@ fn a_gap_quarantines_every_view_instead_of_being_skipped() {
 
 #[test]
 fn only_the_newest_deploys_keep_their_timelines() {
-    let (log, mut history) = (log(), view::DeployHistory::default());
+    let log = log();
+    let mut history = view::DeployHistory::default();
     log.iter().for_each(|envelope| history.apply(envelope).expect("it fits"));
     let first = *history.deploys.keys().next().expect("a deploy");
     let mut again =

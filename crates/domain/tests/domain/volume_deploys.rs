@@ -116,7 +116,8 @@ impl Fixture {
 
     fn report(&mut self, volume: VolumeId, change: impl FnOnce(&mut VolumeReport)) {
         let found = &self.sim.state.volumes.all[&volume];
-        let (node, mut report) = (found.node, Box::new(found.report.clone()));
+        let node = found.node;
+        let mut report = Box::new(found.report.clone());
         report.sequence += 1;
         change(&mut report);
         self.sim.ok(Command::Volume(VolumeCommand::Report { node, volume, report }));
@@ -133,7 +134,8 @@ impl Fixture {
         let (stopped, wanted): (Vec<_>, Vec<_>) =
             plan.instances.iter().partition(|(_, it)| it.desired == Desired::Stopped);
         for (id, wanted) in wanted {
-            let (found, image) = (&self.sim.state.instances[id], &wanted.spec.image.reference);
+            let found = &self.sim.state.instances[id];
+            let image = &wanted.spec.image.reference;
             let is_held =
                 |mount| self.running.values().flat_map(|(_, it)| &it.volumes).any(|it| it.excludes(mount));
             let waits =
@@ -166,7 +168,8 @@ impl Fixture {
         let at = self.sim.now;
         for mount in spec.volumes.iter().filter(|_| spec.release > Some(1)) {
             self.report(mount.volume, |report| {
-                let (number, pause) = (report.snapshots.len() as u32 + 1, DurationMs::from_ms(1));
+                let number = report.snapshots.len() as u32 + 1;
+                let pause = DurationMs::from_ms(1);
                 let before_release = spec.release;
                 report.snapshots.push(Snapshot { number, at, before_release, size: mib(1), pause });
             });
@@ -225,17 +228,23 @@ impl Fixture {
 
     /// Gives `data` a verified backup.
     fn back_up(&mut self) {
-        let (org, at, sealed) = (self.sim.org, self.sim.now, vec![1].into());
+        let org = self.sim.org;
+        let at = self.sim.now;
+        let sealed = vec![1].into();
         self.sim.ok(Command::Volume(VolumeCommand::SetStore { org, url: "/store".into(), sealed }));
-        let (took, content) = (DurationMs::from_secs(1), Digest::from_sha256([1; 32]));
-        let (id, repository) = ("ab".repeat(32), "/store/a".to_owned());
+        let took = DurationMs::from_secs(1);
+        let content = Digest::from_sha256([1; 32]);
+        let id = "ab".repeat(32);
+        let repository = "/store/a".to_owned();
         let proof = Some(Proof { at, restored_in: took, with_command: false });
         let backup = Backup { id, repository, at, size: mib(100), added: mib(1), took, content, proof };
         self.report(self.data(0).0, |report| report.backups.push(backup));
     }
 
     fn restore(&mut self, to: NodeId) {
-        let (env, from, rooms) = (self.env(), Source::LastProven, Rooms::of(&self.sim.observed));
+        let env = self.env();
+        let from = Source::LastProven;
+        let rooms = Rooms::of(&self.sim.observed);
         let restore =
             Restore { env, name: name("data"), replica: 0, of: None, from, to: Some(to), size: None };
         let shown = restore.plan(&self.sim.state, &rooms).expect("possible").content;
@@ -265,7 +274,8 @@ fn database_filling_its_node_is_replaced_with_any_manifest() {
             app
         };
         let mut fixture = Fixture::with(1, release("1"));
-        let ((data, node), old) = (fixture.data(0), fixture.ready()[0].1);
+        let (data, node) = fixture.data(0);
+        let old = fixture.ready()[0].1;
         fixture.sim.apply(release("2")).expect("accepted");
         fixture.seconds(2);
         let new = *fixture.sim.state.instances.keys().find(|id| **id != old).expect("placed");
@@ -288,7 +298,8 @@ fn database_filling_its_node_is_replaced_with_any_manifest() {
 #[test]
 fn every_deploy_kind_replaces_replicas_one_at_a_time() {
     let mut fixture = Fixture::with(3, db("1", 3));
-    let (env, volumes) = (fixture.env(), [0, 1, 2].map(|replica| fixture.data(replica).0));
+    let env = fixture.env();
+    let volumes = [0, 1, 2].map(|replica| fixture.data(replica).0);
     let ports = Ports::known(&fixture.sim.state, &fixture.sim.observed);
     let key = Some(Wrapped { by: KeyName([1; 8]), key: vec![1].into() });
     let set = [("TOKEN".parse().expect("a key"), vec![1].into())].into_iter().collect();
@@ -313,7 +324,8 @@ fn every_deploy_kind_replaces_replicas_one_at_a_time() {
 #[test]
 fn scale_down_detaches_highest_and_scale_up_reattaches() {
     let mut fixture = Fixture::with(3, db("1", 3));
-    let (before, first) = (fixture.writers(), fixture.ready()[0]);
+    let before = fixture.writers();
+    let first = fixture.ready()[0];
     fixture.scale(1);
     assert_eq!(fixture.ready(), [first]);
     fixture.scale(3);
@@ -401,8 +413,11 @@ fn volumes_that_exist_decide_the_node() {
     let mut fixture = Fixture::with(3, manifest("shop", "1", &[("web", 1, 64)], None));
     let [_, b, c] = fixture.nodes[..] else { panic!("three hosts") };
     for (text, node) in [("data", c), ("wal", b)] {
-        let (env, rooms) = (fixture.env(), Rooms::of(&fixture.sim.observed));
-        let (name, size, node) = (name(text), mib(100), Some(node));
+        let env = fixture.env();
+        let rooms = Rooms::of(&fixture.sim.observed);
+        let name = name(text);
+        let size = mib(100);
+        let node = Some(node);
         let create = VolumeCommand::Create { env, name, replica: 0, size, node, rooms };
         fixture.sim.ok(Command::Volume(create));
     }
@@ -453,7 +468,8 @@ fn larger_size_grows_volume_and_invalid_change_is_refused() {
 fn waits_for_lost_node_until_volume_is_restored_elsewhere() {
     let mut fixture = Fixture::with(3, db("1", 1));
     fixture.back_up();
-    let ((_, node), before) = (fixture.data(0), fixture.ready());
+    let (_, node) = fixture.data(0);
+    let before = fixture.ready();
     fixture.sim.machine(node).up = false;
     fixture.seconds(60);
     let shown = Content::of_removal(&fixture.sim.state, node);
@@ -484,7 +500,8 @@ fn waits_for_lost_node_until_volume_is_restored_elsewhere() {
 fn a_restored_volume_gets_no_writer_while_the_old_one_may_run() {
     let mut fixture = Fixture::with(3, db("1", 1));
     fixture.back_up();
-    let (before, node) = (fixture.writers(), fixture.data(0).1);
+    let before = fixture.writers();
+    let node = fixture.data(0).1;
     fixture.restore(fixture.other_than(node));
     fixture.sim.machine(node).up = false;
     fixture.seconds(6);
@@ -501,7 +518,8 @@ fn a_restored_volume_gets_no_writer_while_the_old_one_may_run() {
 #[test]
 fn a_drain_leaves_instances_with_volumes_and_says_why() {
     let mut fixture = Fixture::with(2, db("1", 1));
-    let ((data, node), before) = (fixture.data(0), fixture.ready());
+    let (data, node) = fixture.data(0);
+    let before = fixture.ready();
     fixture.sim.ok(Command::Node(NodeCommand::Drain { node }));
     fixture.seconds(30);
     assert_eq!(fixture.ready(), before);

@@ -86,7 +86,8 @@ impl Fixture {
         let mut sim = SimCluster::new();
         let [home, other, _] = ["home", "other", "third"].map(|it| sim.add_agent(it, 512));
         sim.apply(bare()).expect("accepted");
-        let (org, env) = (sim.org, sim.env("shop", "prod"));
+        let org = sim.org;
+        let env = sim.env("shop", "prod");
         let mut fixture = Self {
             sim,
             env,
@@ -170,7 +171,10 @@ impl Fixture {
     }
 
     fn create(&mut self, volume_name: &str, size: u64, node: Option<NodeId>) -> Result<VolumeId, Rejection> {
-        let (env, name, size, rooms) = (self.env, name(volume_name), mib(size), self.rooms());
+        let env = self.env;
+        let name = name(volume_name);
+        let size = mib(size);
+        let rooms = self.rooms();
         match self.send(VolumeCommand::Create { env, name, replica: 0, size, node, rooms })?[0] {
             Event::Volume(VolumeEvent::Created { volume, .. }) => Ok(volume),
             ref other => panic!("{other:?}"),
@@ -209,7 +213,8 @@ impl Fixture {
     }
 
     fn delete(&mut self, volume: VolumeId, force: bool) -> Outcome {
-        let (shown, confirmed) = (Content::of_volume(&self.sim.state, volume), self.sim.confirmed(&[]));
+        let shown = Content::of_volume(&self.sim.state, volume);
+        let confirmed = self.sim.confirmed(&[]);
         self.send(VolumeCommand::Delete { volume, force, shown, confirmed })
     }
 
@@ -229,8 +234,8 @@ impl Fixture {
 fn the_plan_has_the_volume_its_policy_and_its_writer() {
     let fixture = Fixture::new();
     let plan = fixture.plan(fixture.home);
-    let (volume, (id, instance)) =
-        (&plan.volumes[&fixture.data], plan.instances.first_key_value().expect("one"));
+    let volume = &plan.volumes[&fixture.data];
+    let (id, instance) = plan.instances.first_key_value().expect("one");
     assert_eq!((&*volume.label, volume.writer, &volume.origin), ("acme/shop/prod/data", Some(*id), &None));
     assert_eq!(volume.backup, database().volumes[0].backup);
     assert_eq!((instance.spec.volumes[0].volume, &*instance.spec.volumes[0].path), (fixture.data, "/data"));
@@ -239,7 +244,8 @@ fn the_plan_has_the_volume_its_policy_and_its_writer() {
 #[test]
 fn path_change_restarts_process_but_size_or_policy_do_not() {
     let mut fixture = Fixture::new();
-    let (writer, mut next) = (fixture.sim.state.writer(fixture.data), database());
+    let writer = fixture.sim.state.writer(fixture.data);
+    let mut next = database();
     (next.volumes[0].size, next.volumes[0].backup) = (mib(128), None);
     fixture.deploy(next.clone());
     let planned = fixture.plan(fixture.home).volumes[&fixture.data].clone();
@@ -267,7 +273,8 @@ fn a_deploy_that_fails_changes_no_retention() {
 #[test]
 fn reserved_space_is_not_allocated_twice() {
     let mut fixture = Fixture::new();
-    let (home, other) = (fixture.home, fixture.other);
+    let home = fixture.home;
+    let other = fixture.other;
     let big = fixture.create("big", 900, None).expect("fits");
     assert_eq!(fixture.volume(big).node, home, "beside the other volume of its replica");
     assert_refused(fixture.create("more", 100, Some(home)), "room for 60Mi of volumes, and 100Mi");
@@ -313,7 +320,9 @@ fn tasks_are_bounded_and_end_with_their_results() {
 #[test]
 fn delete_needs_detached_verified_volume_and_keeps_backups() {
     let mut fixture = Fixture::new();
-    let (data, env, home) = (fixture.data, fixture.env, fixture.home);
+    let data = fixture.data;
+    let env = fixture.env;
+    let home = fixture.home;
     assert_refused(fixture.delete(data, true), "attached to process db");
     fixture.deploy(bare());
     assert_eq!(fixture.plan(home).volumes[&data].desired, DesiredVolume::Active, "detaching deletes nothing");
@@ -359,7 +368,8 @@ fn volume_events_wait_until_all_members_support_them() {
 #[test]
 fn alerts_begin_and_end_with_their_conditions() {
     let mut fixture = Fixture::new();
-    let (data, failure) = (fixture.data, Some(Failure { at: fixture.sim.now, error: "no bucket".into() }));
+    let data = fixture.data;
+    let failure = Some(Failure { at: fixture.sim.now, error: "no bucket".into() });
     assert_eq!(fixture.alerts(), []);
     fixture.report(data, |report| report.backup_failure = failure.clone());
     assert_eq!(fixture.alerts(), [Alert::VolumeBackupFailed]);
@@ -409,7 +419,8 @@ fn the_alert_of_one_volume_does_not_hide_that_of_another() {
 
 #[test]
 fn new_policy_is_refused_on_an_agent_that_cannot_read_it() {
-    let (mut fixture, mut next) = (Fixture::new(), database());
+    let mut fixture = Fixture::new();
+    let mut next = database();
     fixture.sim.agent_status(fixture.home).old_format = Some(9);
     let SimCluster { state, observed, org, .. } = &fixture.sim;
     assert_eq!(plan::check_volumes(state, observed, *org, &name("prod"), &next), Ok(()));

@@ -52,7 +52,8 @@ impl Drop for EndOnDrop<'_> {
 #[test]
 fn acked_means_unused() {
     const GENERATIONS: u64 = 3000;
-    let (active, over) = (ActiveTable::new(), AtomicBool::new(false));
+    let active = ActiveTable::new();
+    let over = AtomicBool::new(false);
     active.change(&plan(1, vec![route(1, vec![backend(1)])]), &Reserved::default());
     std::thread::scope(|scope| {
         let _end = EndOnDrop(&over);

@@ -39,7 +39,8 @@ impl Files {
     /// All certificates that can be read. The others are fetched again.
     fn read(&self) -> Result<HashMap<HostPattern, Loaded>, DiskError> {
         let Some(names) = if_exists(self.disk.list(&self.dir))? else { return Ok(HashMap::new()) };
-        let (key, mut all) = (self.key()?, HashMap::new());
+        let key = self.key()?;
+        let mut all = HashMap::new();
         for name in names.iter().filter(|name| *name != KEY && !name.ends_with(".new")) {
             let load = || {
                 let plain = key.unseal(CONTEXT, &self.disk.read(&self.dir.join(name)).ok()?)?;
@@ -107,7 +108,8 @@ impl Store {
 
     /// Follows the plan until dropped.
     pub async fn run(mut self, link: Arc<dyn ControlLink>) {
-        let (mut plans, mut backoff) = (self.certificates.wanted.subscribe(), Backoff::link());
+        let mut plans = self.certificates.wanted.subscribe();
+        let mut backoff = Backoff::link();
         loop {
             let wanted = plans.borrow_and_update().clone();
             let error = match wanted {
@@ -160,7 +162,8 @@ impl Store {
     async fn put(&mut self, host: HostPattern, certified: CertifiedKey) -> Result<(), String> {
         let loaded = Loaded::new(&certified)
             .map_err(|why| format!("the certificate of {host} cannot be used: {why}"))?;
-        let (fingerprint, name) = (certified.fingerprint.clone(), host.clone());
+        let fingerprint = certified.fingerprint.clone();
+        let name = host.clone();
         self.stored.remove(&host);
         let written = self.files.run(move |files| files.write(&name, &certified)).await;
         self.certificates.served.write().insert(host.clone(), loaded);

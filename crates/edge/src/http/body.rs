@@ -125,9 +125,11 @@ impl Upload {
     /// A body of at most `limit` bytes.
     pub fn new(body: Source, head: &Parts, client: &Arc<Client>, limit: u64) -> Self {
         Self((!body.is_end_stream()).then(|| {
-            let (since, buffer) = (Instant::now(), Buffer::default());
+            let since = Instant::now();
+            let buffer = Buffer::default();
             let progress = Progress { since, waits_for_client: false, failure: None, sender: None, buffer };
-            let (client, progress) = (Arc::clone(client), Arc::new(Mutex::new(progress)));
+            let client = Arc::clone(client);
+            let progress = Arc::new(Mutex::new(progress));
             let is_coming = head.version == Version::HTTP_2 || !head.headers.contains_key(EXPECT);
             Box::new(Uploading {
                 body,
@@ -182,7 +184,8 @@ impl Drop for Upload {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         let request = upload.client.begin_request();
         runtime.spawn(timeout(HTTP_LINGER.into(), async move {
-            let (_request, body) = (request, &mut upload.body);
+            let _request = request;
+            let body = &mut upload.body;
             let pause = HTTP_LINGER_IDLE_TIMEOUT.into();
             while let Ok(Some(Ok(_))) = timeout(pause, poll_fn(|context| body.poll(context))).await {}
         }));
@@ -216,9 +219,10 @@ impl Uploading {
     /// Reads to the end. If the room ends first, the rest of a body with a length is streamed. One without is refused:
     /// many apps would take it for empty.
     async fn fill_buffer(&mut self, exchange: &Exchange, holders: Holders) -> Result<(), Refusal> {
-        let (room, pause) =
-            (&exchange.request.client.shared.bodies, Duration::from(exchange.options.client_timeout));
-        let (mut buffer, mut deadline) = (Buffer::default(), Instant::now() + pause);
+        let room = &exchange.request.client.shared.bodies;
+        let pause = Duration::from(exchange.options.client_timeout);
+        let mut buffer = Buffer::default();
+        let mut deadline = Instant::now() + pause;
         loop {
             let next = timeout_at(deadline, poll_fn(|context| self.poll(context))).await;
             let Some(frame) = next.map_err(|_| Refusal::SlowClient)? else { break };

@@ -147,7 +147,8 @@ impl Buffer {
             return Ok(());
         }
         let turn = Arc::clone(&room.writes).acquire_owned().await.expect("it is never closed");
-        let (mut buffer, room) = (std::mem::take(self), Arc::clone(room));
+        let mut buffer = std::mem::take(self);
+        let room = Arc::clone(room);
         let write = spawn_blocking(move || {
             let _turn = turn;
             (buffer.write(&room, holders), buffer)
@@ -160,10 +161,12 @@ impl Buffer {
     /// Moves what is in memory to the file. Blocks.
     fn write(&mut self, room: &Arc<Room>, holders: Holders) -> io::Result<()> {
         if self.spill.is_none() {
-            let (file, room) = (tempfile::tempfile_in(&room.dir)?, Arc::clone(room));
+            let file = tempfile::tempfile_in(&room.dir)?;
+            let room = Arc::clone(room);
             self.spill = Some(Arc::new(Spill { file, room, holders, taken: AtomicU64::new(0) }));
         }
-        let (spill, bytes) = (self.spill.as_ref().expect("it was just made"), self.memory.len() as u64);
+        let spill = self.spill.as_ref().expect("it was just made");
+        let bytes = self.memory.len() as u64;
         room.take(holders, bytes, RealDisk.spare_space(&room.dir)?.bytes)?;
         spill.taken.fetch_add(bytes, Relaxed);
         spill.file.write_all_at(&self.memory, self.in_file.end)?;
@@ -185,7 +188,8 @@ impl Buffer {
             Some(spill) => {
                 let Range { start, end } = *in_file;
                 let task = reading.get_or_insert_with(|| {
-                    let (spill, length) = (Arc::clone(spill), (end - start).min(BUFFER_MEMORY_BYTES as u64));
+                    let spill = Arc::clone(spill);
+                    let length = (end - start).min(BUFFER_MEMORY_BYTES as u64);
                     spawn_blocking(move || {
                         let mut bytes = vec![0; length as usize];
                         spill.file.read_exact_at(&mut bytes, start).map(|()| bytes)

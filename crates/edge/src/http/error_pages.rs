@@ -80,7 +80,8 @@ impl Form {
 
 /// The page of a refusal. The id has only characters that are safe in HTML.
 pub fn refusal(refusal: Refusal, id: &HeaderValue, form: Form) -> Response<Download> {
-    let (status, shown) = (refusal.status(), id.to_str().unwrap_or_default());
+    let status = refusal.status();
+    let shown = id.to_str().unwrap_or_default();
     let mut response = match form {
         Form::Html => page(
             "text/html; charset=utf-8",

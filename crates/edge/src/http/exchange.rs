@@ -79,7 +79,8 @@ impl Exchange {
             let target = head.uri.path_and_query().map_or("/", |target| target.as_str());
             let [referer, agent] = [REFERER, USER_AGENT]
                 .map(|name| escaped(head.headers.get(name).map_or(&b"-"[..], HeaderValue::as_bytes)));
-            let (method, target) = (escaped(head.method.as_str().as_bytes()), escaped(target.as_bytes()));
+            let method = escaped(head.method.as_str().as_bytes());
+            let target = escaped(target.as_bytes());
             Box::new(LogLine {
                 target: Arc::clone(&backend.target),
                 request: format!("{} \"{method} {target} {:?}\"", origin.authority, head.version),
@@ -163,8 +164,8 @@ impl Exchange {
     pub fn report(&self, error: &dyn Display) {
         let shared = &self.request.client.shared;
         if shared.meter.may_report(self.route, shared.active.now_ms()) {
-            let (request_id, instance) =
-                (self.id.to_str().ok(), self.open.as_ref().map(OpenConnection::instance));
+            let request_id = self.id.to_str().ok();
+            let instance = self.open.as_ref().map(OpenConnection::instance);
             let instance = instance.map(tracing::field::display);
             tracing::warn!(request_id, route = %self.route, instance, %error, "request failed");
         }
@@ -178,9 +179,10 @@ impl Drop for Exchange {
             self.counters.count_response(CLIENT_LEFT);
         }
         let Some(log) = &self.log else { return };
-        let (client, status) =
-            (&self.request.client, self.status.map_or(CLIENT_LEFT, |status| status.as_u16()));
-        let (seconds, id) = (self.started.elapsed().as_secs_f64(), self.id.to_str().unwrap_or_default());
+        let client = &self.request.client;
+        let status = self.status.map_or(CLIENT_LEFT, |status| status.as_u16());
+        let seconds = self.started.elapsed().as_secs_f64();
+        let id = self.id.to_str().unwrap_or_default();
         let LogLine { target, request, sender } = &**log;
         let line =
             format!("{} {request} {status} {} {sender} {seconds:.3}s {id}", client.address, self.bytes);

@@ -28,7 +28,8 @@ pub fn visitor(
     trusts: impl Fn(IpAddr) -> bool,
 ) -> (IpAddr, Scheme) {
     let from_right = |name: &'static str| elements(headers, HeaderName::from_static(name)).rev();
-    let (mut address, mut hops) = (proxy, 0_usize);
+    let mut address = proxy;
+    let mut hops = 0_usize;
     for hop in from_right("x-forwarded-for").take(HOPS_MAX) {
         let Some(next) = parse_hop(hop).filter(|next| may_name(address, *next)) else { break };
         (address, hops) = (next, hops + 1);

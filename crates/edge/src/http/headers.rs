@@ -163,7 +163,8 @@ pub fn prepare_request(
     let absolute = (version == HttpVersion::Http2).then(|| (Scheme::HTTP, origin.authority.clone()));
     (uri.scheme, uri.authority) = absolute.unzip();
     *request.uri_mut() = Uri::from_parts(uri).unwrap_or_default();
-    let (has_body, method) = (!request.body().is_end_stream(), request.method());
+    let has_body = !request.body().is_end_stream();
+    let method = request.method();
     let needs_length = has_body || [Method::POST, Method::PUT, Method::PATCH].contains(method);
     if version == HttpVersion::Http2 {
         *request.version_mut() = Version::HTTP_2;

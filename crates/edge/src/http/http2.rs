@@ -75,7 +75,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Future for Connection<S> {
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let Self { streams, client } = self.get_mut();
         while let Some(Ok((mut request, reply))) = ready!(streams.poll_accept(context)) {
-            let (interim, headers) = (Interim::of(&mut request), request.headers());
+            let interim = Interim::of(&mut request);
+            let headers = request.headers();
             let left = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
             let expects = |value: &&HeaderValue| value.as_bytes().eq_ignore_ascii_case(b"100-continue");
             let waiting = headers.get(EXPECT).filter(expects).map(|_| interim.clone());

@@ -68,7 +68,8 @@ impl Interim {
 
 /// Appends one in the form of HTTP/1.1, in which hyper sends none but `100 Continue`.
 pub fn encode(response: &Response<()>, bytes: &mut Vec<u8>) {
-    let (status, reason) = (response.status(), response.status().canonical_reason().unwrap_or_default());
+    let status = response.status();
+    let reason = response.status().canonical_reason().unwrap_or_default();
     bytes.extend_from_slice(format!("HTTP/1.1 {} {reason}\r\n", status.as_str()).as_bytes());
     for (name, value) in response.headers() {
         for part in [name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"] {

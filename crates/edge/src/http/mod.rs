@@ -138,7 +138,8 @@ fn respond(
     client: &Arc<Client>,
     mut request: hyper::Request<Incoming>,
 ) -> impl Future<Output = Result<hyper::Response<body::Download>, Infallible>> + use<> {
-    let (client, interim) = (Arc::clone(client), Interim::of(&mut request));
+    let client = Arc::clone(client);
+    let interim = Interim::of(&mut request);
     let mut response = handle(&client, request.map(body::Source::Http1));
     poll_fn(move |context| {
         let polled = response.as_mut().poll(context);
@@ -174,12 +175,15 @@ async fn drive<C: Future>(
     version: HttpVersion,
     shut_down: impl Fn(Pin<&mut C>),
 ) {
-    let (shared, is_http2) = (&client.shared, version == HttpVersion::Http2);
+    let shared = &client.shared;
+    let is_http2 = version == HttpVersion::Http2;
     let address = client.usage.address();
     let mut stop = pin!(shared.stopping.raised());
-    let (mut since, mut activity) = (Instant::now(), 0);
+    let mut since = Instant::now();
+    let mut activity = 0;
     let mut timer = pin!(sleep_until(since + shared.config.head_wait));
-    let (mut is_stopping, mut is_closing) = (false, false);
+    let mut is_stopping = false;
+    let mut is_closing = false;
     poll_fn(|context| {
         loop {
             // An error is the client's: it has left, or has not spoken HTTP and got hyper's answer to that.
@@ -191,7 +195,8 @@ async fn drive<C: Future>(
                 if client.activity() != activity {
                     (since, activity) = (Instant::now(), client.activity());
                 }
-                let (is_busy, is_due) = (client.usage.is_busy(), is_closing || client.is_due());
+                let is_busy = client.usage.is_busy();
+                let is_due = is_closing || client.is_due();
                 let wait = match (is_busy, is_due) {
                     (false, true) => shared.config.head_wait,
                     (false, false) if is_stopping || shared.slots.is_crowded_for(address) => SHORT_IDLE,

@@ -225,7 +225,8 @@ fn keep(target: &Arc<Target>, sender: Sender) {
 async fn sweep(target: Arc<Target>) {
     loop {
         tokio::time::sleep(Duration::from(HTTP_POOL_IDLE) / 4).await;
-        let (mut pool, now) = (target.pool.0.lock(), Instant::now());
+        let mut pool = target.pool.0.lock();
+        let now = Instant::now();
         pool.all.retain(|(_, used)| is_fresh(*used, now));
         if pool.all.is_empty() {
             pool.is_swept = false;

@@ -62,8 +62,11 @@ const ATTEMPTS: usize = 3;
 
 /// Answers a request. The future is boxed, because hyper keeps room for one in each idle connection.
 pub fn handle(request: InProgress, incoming: Request<Source>) -> BoxFuture<'static, Response<Download>> {
-    let (client, (head, body)) = (Arc::clone(&request.client), incoming.into_parts());
-    let (id, form, version) = (request_id(&client.shared, &head), Form::of(&head), head.version);
+    let client = Arc::clone(&request.client);
+    let (head, body) = incoming.into_parts();
+    let id = request_id(&client.shared, &head);
+    let form = Form::of(&head);
+    let version = head.version;
     let (response, is_last) = match admit(request, &id, &head) {
         Ok(Admitted::Routed(exchange, origin)) => return forward(exchange, origin, head, body, form),
         Ok(Admitted::Answered(response)) => (response, false),
@@ -100,7 +103,8 @@ fn request_id(shared: &Shared, head: &Parts) -> HeaderValue {
             && id.as_bytes().iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(byte))
     };
     head.headers.get(REQUEST_ID).filter(is_plain).cloned().unwrap_or_else(|| {
-        let (number, mut digits) = (shared.request_ids.u64(), [0; 16]);
+        let number = shared.request_ids.u64();
+        let mut digits = [0; 16];
         for (index, digit) in digits.iter_mut().enumerate() {
             *digit = b"0123456789abcdef"[(number >> (4 * index)) as usize & 15];
         }
@@ -126,7 +130,8 @@ fn admit(mut request: InProgress, id: &HeaderValue, head: &Parts) -> Result<Admi
     if target_bytes + headers::size(&head.headers) > HTTP_HEAD_BYTES {
         return Err(Refusal::HeadTooLarge);
     }
-    let (client, path) = (&request.client, head.uri.path());
+    let client = &request.client;
+    let path = head.uri.path();
     if path == HEALTH && !head.headers.contains_key(hyper::header::TRANSFER_ENCODING) {
         return health(&client.shared, head);
     }
@@ -216,7 +221,8 @@ fn forward(
     body: Source,
     form: Form,
 ) -> BoxFuture<'static, Response<Download>> {
-    let (client, version) = (Arc::clone(&exchange.request.client), head.version);
+    let client = Arc::clone(&exchange.request.client);
+    let version = head.version;
     let limit = exchange.options.max_body.bytes();
     let upgrade =
         head.extensions.remove::<OnUpgrade>().and_then(|on| Some((on, headers::upgrade(&head.headers)?)));
@@ -273,7 +279,8 @@ fn respond(
         (Ok((mut response, connection)), Some((client, _)))
             if response.status() == StatusCode::SWITCHING_PROTOCOLS =>
         {
-            let (backend, owner) = (hyper::upgrade::on(&mut response), Arc::clone(&exchange.request.client));
+            let backend = hyper::upgrade::on(&mut response);
+            let owner = Arc::clone(&exchange.request.client);
             let lost = connection.target.host.lost(connection.chosen);
             owner.set_tunnel(Tunnel { client, backend, exchange, lost });
             response.map(|_| Download::Page(None))
@@ -333,7 +340,8 @@ async fn send(
     let upload = exchange.upload.as_ref().map(|upload| Arc::clone(&upload.0));
     // HTTP/2 cannot switch protocols. Most apps that speak it speak HTTP/1 too.
     let version = request.headers().contains_key(UPGRADE).then_some(HttpVersion::Http1);
-    let (mut choice, mut may_repeat) = (Choice::Any, upload.is_none() && request.method().is_safe());
+    let mut choice = Choice::Any;
+    let mut may_repeat = upload.is_none() && request.method().is_safe();
     for _ in 0..ATTEMPTS {
         let mut connection = borrow(exchange, &choice, version).await?;
         let is_http2 = connection.version() == HttpVersion::Http2;
@@ -341,7 +349,8 @@ async fn send(
         // What stays here is sent if the request is repeated. It is copied before it grows.
         let copy = if may_repeat { copy_of(request) } else { Request::default() };
         headers::prepare_request(request, origin, &exchange.id, connection.version());
-        let (target, chosen) = (Arc::clone(&connection.target), connection.chosen);
+        let target = Arc::clone(&connection.target);
+        let chosen = connection.chosen;
         let sent = tokio::select! {
             biased;
             sent = connection.send(std::mem::replace(request, copy)) => Some(sent),
@@ -487,7 +496,8 @@ async fn connection_of(
         candidates.avoid(target);
     }
     for backend in candidates {
-        let (target, version) = (&backend.target, version.unwrap_or(backend.version));
+        let target = &backend.target;
+        let version = version.unwrap_or(backend.version);
         let pooled = match choice {
             Choice::Only(only) if !Arc::ptr_eq(only, target) => continue,
             // An ejected target is admitted again by a new connection.

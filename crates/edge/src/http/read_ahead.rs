@@ -68,12 +68,15 @@ async fn pass_on(
     client: Sender<Option<Frame<Bytes>>>,
 ) -> Option<()> {
     let room = Arc::clone(&app.exchange.request.client.shared.bodies);
-    let (mut buffer, mut has_room, begin) = (Buffer::default(), true, Instant::now() + READ_AHEAD_DELAY);
+    let mut buffer = Buffer::default();
+    let mut has_room = true;
+    let begin = Instant::now() + READ_AHEAD_DELAY;
     let mut end: End = None;
     while end.is_none() || buffer.size() > 0 {
         // One without a length may have no end, and then needs the client's pace.
         let is_within_limit = app.exchange.bytes <= app.exchange.options.max_body.bytes();
-        let (may_read_ahead, is_buffered) = (has_room && is_within_limit && end.is_none(), buffer.size() > 0);
+        let may_read_ahead = has_room && is_within_limit && end.is_none();
+        let is_buffered = buffer.size() > 0;
         let permit = tokio::select! {
             biased;
             permit = client.reserve() => permit.ok()?,

@@ -91,7 +91,8 @@ pub fn normalized(path: &str) -> Cow<'_, str> {
     if !path.contains(['%', '\\', ';']) && !path.contains("/.") && !path.contains("//") {
         return Cow::Borrowed(path);
     }
-    let (decoded, mut kept) = (decode(path), Vec::new());
+    let decoded = decode(path);
+    let mut kept = Vec::new();
     for segment in segments(&decoded) {
         match segment {
             "" | "." => {}
@@ -108,7 +109,8 @@ pub fn has_parent_segment(path: &str) -> bool {
 }
 
 fn decode(path: &str) -> String {
-    let (mut decoded, mut rest) = (Vec::with_capacity(path.len()), path.as_bytes());
+    let mut decoded = Vec::with_capacity(path.len());
+    let mut rest = path.as_bytes();
     while let Some((first, after)) = rest.split_first() {
         let digit = |index: usize| char::from(*after.get(index)?).to_digit(16);
         let escaped = digit(0).zip(digit(1)).filter(|_| *first == b'%');

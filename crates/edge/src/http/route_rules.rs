@@ -107,7 +107,8 @@ pub struct Rewrite {
 impl Rewrite {
     /// `None` for other routes.
     pub fn of(client: &Client, route: &Route, head: &Parts) -> Option<Self> {
-        let (is_sticky, is_stripped) = (route.options.sticky, route.options.strip_path);
+        let is_sticky = route.options.sticky;
+        let is_stripped = route.options.strip_path;
         let RouteMatch::Http { path, .. } = &route.matches else { return None };
         (is_sticky || is_stripped).then(|| Self {
             prefix: path.clone(),

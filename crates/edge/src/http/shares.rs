@@ -59,7 +59,8 @@ impl Streams {
 
 /// Takes the shares of a request whose route has `others` in progress.
 pub fn take(request: &InProgress, route: &Route, others: u32) -> Result<Shares, OverShare> {
-    let (client, address) = (&request.client, ClientAddress::from(request.client.address));
+    let client = &request.client;
+    let address = ClientAddress::from(request.client.address);
     let is_upper = others >= route.options.max_connections / 2;
     let of_route = is_upper.then(|| route.requests.try_take(address)).transpose()?;
     let stream = request.is_parallel.then(|| client.shared.streams.take(route.env, address)).transpose()?;

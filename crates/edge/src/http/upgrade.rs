@@ -22,7 +22,8 @@ impl Tunnel {
     /// host is lost.
     pub async fn run(mut self: Box<Self>, client: &Client) {
         let (Ok(front), Ok(back)) = (self.client.await, self.backend.await) else { return };
-        let (mut front, mut back) = (TokioIo::new(front), TokioIo::new(back));
+        let mut front = TokioIo::new(front);
+        let mut back = TokioIo::new(back);
         let step = Duration::from(self.exchange.options.idle_timeout) / CHECKS;
         let idle = async {
             let mut quiet = 0;

@@ -129,7 +129,8 @@ fn fm_a2_edge_plan_survives_power_loss_on_faulty_disk() {
     const ROUNDS: u64 = 2000;
     let mut crashed_with_a_plan = 0;
     for seed in 0..ROUNDS {
-        let (disk, rng) = (SimDisk::new(seed), SimRandom::new(seed));
+        let disk = SimDisk::new(seed);
+        let rng = SimRandom::new(seed);
         let mut acted_on = 0;
         let mut offered = 0;
         for _ in 0..4 {
@@ -171,7 +172,8 @@ fn fm_a2_edge_plan_survives_power_loss_on_faulty_disk() {
 /// A plan of another log that has adopted the edge's plans up to a generation.
 fn adopting(generation: u64, upto: u64) -> EdgePlan {
     let of = BTreeMap::from([("here".to_owned(), Generation::new(upto))]);
-    let (event, since) = (holdfast_types::EventId::new(3), Generation::new(upto + 1));
+    let event = holdfast_types::EventId::new(3);
+    let since = Generation::new(upto + 1);
     let adoption = Some(holdfast_types::plan_lineage::Adoption { event, since, of });
     EdgePlan { cluster: "there".into(), adoption, ..plan(generation) }
 }
@@ -201,7 +203,8 @@ fn follows_new_log_after_it_adopts_current_plan() {
 fn fm_b_edge_switches_log_atomically() {
     let mut adopted_rounds = 0;
     for seed in 0..1000 {
-        let (disk, rng) = (SimDisk::new(seed), SimRandom::new(seed));
+        let disk = SimDisk::new(seed);
+        let rng = SimRandom::new(seed);
         let mut store = open(&disk).expect("an empty disk");
         store.accept(plan(5)).expect("the first plan");
         drop(store);

@@ -69,7 +69,8 @@ fn of_route(edge: &TestEdge, name: &str) -> u64 {
 
 #[tokio::test]
 async fn refusing_backend_is_ejected_then_restored() {
-    let (alive, dead) = (Server::plain(1, env(1)).await, dead_backend(2));
+    let alive = Server::plain(1, env(1)).await;
+    let dead = dead_backend(2);
     let edge = TestEdge::start();
     let port = serve(&edge, vec![dead.clone(), alive.backend.clone()]).await;
     for _ in 0..20 {
@@ -93,7 +94,8 @@ async fn refusing_backend_is_ejected_then_restored() {
 
 #[tokio::test]
 async fn a_silent_backend_costs_one_connect_timeout() {
-    let (alive, silent) = (Server::plain(1, env(1)).await, Silent::new(2));
+    let alive = Server::plain(1, env(1)).await;
+    let silent = Silent::new(2);
     let edge = TestEdge::start_with(|config| config.connect_wait = Duration::from_millis(300));
     let port = serve(&edge, vec![silent.backend.clone(), alive.backend.clone()]).await;
     let begin = Instant::now();
@@ -131,11 +133,13 @@ async fn ejected_backends_are_used_when_no_other_is_left() {
 
 #[tokio::test]
 async fn a_killed_backend_ends_its_connections_and_is_counted() {
-    let (one, other) = (Server::tls(1, env(1)).await, Server::tls(2, env(1)).await);
+    let one = Server::tls(1, env(1)).await;
+    let other = Server::tls(2, env(1)).await;
     let edge = TestEdge::start();
     let backends = vec![one.backend.clone(), other.backend.clone()];
     edge.apply(1, vec![tls_route(env(1), "shop.test", backends)]).await;
-    let (mut on_one, mut on_other) = (Vec::new(), Vec::new());
+    let mut on_one = Vec::new();
+    let mut on_other = Vec::new();
     for _ in 0..10 {
         let (stream, reached) = edge.connect("shop.test").await;
         if reached == greeting(&one.backend) { on_one.push(stream) } else { on_other.push(stream) }
@@ -279,7 +283,8 @@ async fn connections_over_the_limit_are_accepted_and_closed() {
 #[tokio::test]
 async fn silent_connections_of_one_address_make_room_for_others() {
     const SLOTS: usize = 8;
-    let (chat, shop) = (Server::plain(1, env(1)).await, Server::tls(2, env(2)).await);
+    let chat = Server::plain(1, env(1)).await;
+    let shop = Server::tls(2, env(2)).await;
     let edge = TestEdge::start_with(|config| {
         (config.max_connections, config.hello_wait) = (SLOTS, TIMEOUT);
         config.listen_tcp_address = [127, 0, 0, 1].into();
@@ -291,7 +296,8 @@ async fn silent_connections_of_one_address_make_room_for_others() {
     route.proxy_protocol = holdfast_types::manifest::ProxyProtocol::V2;
     edge.apply(1, vec![route, shop.tls_route("shop.test")]).await;
     for flooded in [([127, 0, 0, 1], port).into(), edge.tls()] {
-        let (refused, evicted) = (edge.result("over_bound"), edge.result("evicted"));
+        let refused = edge.result("over_bound");
+        let evicted = edge.result("evicted");
         let mut visitors = Vec::new();
         // More than half of the slots: silent connections count for more.
         for _ in 0..SLOTS - 3 {

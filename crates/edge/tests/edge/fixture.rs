@@ -258,7 +258,8 @@ pub fn config(dir: &Path) -> Config {
 pub fn start(config: Config, control: Option<&Arc<Control>>) -> TestEdge {
     let link = control.map(|control| Arc::new(ToControl(Arc::clone(control))) as Arc<dyn ControlLink>);
     let edge = Edge::start(config, Arc::new(RealDisk), link).expect("it starts");
-    let (handle, shutdown) = (edge.handle(), CancellationToken::new());
+    let handle = edge.handle();
+    let shutdown = CancellationToken::new();
     let task = tokio::spawn(edge.run(shutdown.clone()));
     TestEdge { handle, shutdown, task, control: control.map_or_else(Control::new, Arc::clone), _dir: None }
 }
@@ -348,13 +349,15 @@ impl Server {
         let listener = TcpListener::bind(address).await.expect("the address is free");
         let address = listener.local_addr().expect("bound");
         let backend = Backend::new(instance(number), env, address);
-        let (stop, greeting) = (CancellationToken::new(), greeting(&backend));
+        let stop = CancellationToken::new();
+        let greeting = greeting(&backend);
         let stopped = stop.clone();
         tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
             loop {
                 let (stream, _) = listener.accept().await.expect("it listens");
                 stream.set_nodelay(true).expect("an open socket");
-                let (tls, greeting) = (tls.clone(), greeting.clone());
+                let tls = tls.clone();
+                let greeting = greeting.clone();
                 tokio::spawn(stopped.clone().run_until_cancelled_owned(async move {
                     // Clients of these tests may disconnect at any time.
                     let _ = match tls {

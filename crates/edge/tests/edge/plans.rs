@@ -14,14 +14,19 @@ use tokio::net::TcpStream;
 #[tokio::test(flavor = "multi_thread")]
 async fn thousands_of_changes_under_load_drop_and_misroute_nothing() {
     const CHANGES: u64 = 2000;
-    let (mut shop, mut blog, mut raw) = (Vec::new(), Vec::new(), Vec::new());
+    let mut shop = Vec::new();
+    let mut blog = Vec::new();
+    let mut raw = Vec::new();
     for number in 0..3 {
         shop.push(Server::tls(10 + number, env(1)).await);
         blog.push(Server::tls(20 + number, env(2)).await);
         raw.push(Server::plain(30 + number, env(3)).await);
     }
-    let (edge, port, coming) = (TestEdge::start(), free_port(), free_port());
-    let (tls, raw_address) = (edge.tls(), loopback(port));
+    let edge = TestEdge::start();
+    let port = free_port();
+    let coming = free_port();
+    let tls = edge.tls();
+    let raw_address = loopback(port);
     let change = |generation: u64| {
         let some = |servers: &[Server]| {
             let out = (generation % 4) as usize;
@@ -47,10 +52,12 @@ async fn thousands_of_changes_under_load_drop_and_misroute_nothing() {
     })
     .await;
 
-    let (over, visits) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let over = Arc::new(AtomicBool::new(false));
+    let visits = Arc::new(AtomicU64::new(0));
     let mut workers = Vec::new();
     for worker in 0..3 {
-        let (over, visits) = (Arc::clone(&over), Arc::clone(&visits));
+        let over = Arc::clone(&over);
+        let visits = Arc::clone(&visits);
         workers.push(tokio::spawn(async move {
             while !over.load(SeqCst) {
                 let (reached, owner) = match worker % 3 {
@@ -113,7 +120,8 @@ async fn connect_attempt_from_older_plan_delays_ack() {
 
 #[tokio::test]
 async fn an_instance_drains_until_its_last_connection_ends() {
-    let (old, new) = (Server::tls(1, env(1)).await, Server::tls(2, env(1)).await);
+    let old = Server::tls(1, env(1)).await;
+    let new = Server::tls(2, env(1)).await;
     let edge = TestEdge::start();
     edge.apply_acked(1, vec![old.tls_route("shop.test")]).await;
     let (mut stream, reached) = edge.connect("shop.test").await;
@@ -149,8 +157,10 @@ async fn a_moved_name_is_served_by_its_new_owner_only() {
 
 #[tokio::test]
 async fn generation_never_falls() {
-    let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
-    let (newer, older) = (Server::tls(1, env(1)).await, Server::tls(2, env(1)).await);
+    let dir = tempfile::tempdir().expect("a directory");
+    let control = Control::new();
+    let newer = Server::tls(1, env(1)).await;
+    let older = Server::tls(2, env(1)).await;
     let edge = start(config(dir.path()), Some(&control));
     edge.apply_acked(5, vec![newer.tls_route("shop.test")]).await;
     control.publish(plan(4, vec![older.tls_route("shop.test")]));
@@ -171,8 +181,10 @@ async fn generation_never_falls() {
 
 #[tokio::test]
 async fn fm_e2_edge_serves_from_disk_without_control() {
-    let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
-    let (shop, raw) = (Server::tls(1, env(1)).await, Server::plain(2, env(2)).await);
+    let dir = tempfile::tempdir().expect("a directory");
+    let control = Control::new();
+    let shop = Server::tls(1, env(1)).await;
+    let raw = Server::plain(2, env(2)).await;
     let port = free_port();
     let machine = tokio::runtime::Runtime::new().expect("a runtime of its own");
     let edge = {
@@ -223,7 +235,9 @@ async fn fm_a_edge_serves_while_control_is_down() {
 #[tokio::test]
 async fn only_removed_ports_are_closed() {
     let raw = Server::plain(1, env(1)).await;
-    let (edge, stays, goes) = (TestEdge::start(), free_port(), free_port());
+    let edge = TestEdge::start();
+    let stays = free_port();
+    let goes = free_port();
     let route = |port| raw.tcp_route(port);
     edge.apply(1, vec![route(stays), route(goes)]).await;
     let mut on_gone = TcpStream::connect(loopback(goes)).await.expect("open");
@@ -241,7 +255,8 @@ async fn only_removed_ports_are_closed() {
 
 #[tokio::test]
 async fn replaces_hung_plan_stream_after_lease_succeeds() {
-    let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
+    let dir = tempfile::tempdir().expect("a directory");
+    let control = Control::new();
     control.set_up(false);
     control.hangs.store(true, SeqCst);
     control.publish(plan(1, Vec::new()));

@@ -8,9 +8,11 @@ use std::{collections::BTreeSet, net::TcpListener};
 /// server.
 #[tokio::test]
 async fn routes_cannot_bind_server_ports() {
-    let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
+    let dir = tempfile::tempdir().expect("a directory");
+    let control = Control::new();
     let backend = Server::plain(1, env(1)).await;
-    let (api, own) = (free_port(), free_port());
+    let api = free_port();
+    let own = free_port();
     let config = || Config { servers: [api].into(), ..config(dir.path()) };
     let edge = start(config(), Some(&control));
     let routes = [api, own, 7070].map(|port| backend.tcp_route(port));
@@ -29,10 +31,12 @@ async fn routes_cannot_bind_server_ports() {
 
 #[tokio::test]
 async fn a_reserved_port_stays_closed_without_servers() {
-    let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
+    let dir = tempfile::tempdir().expect("a directory");
+    let control = Control::new();
     let backend = Server::plain(1, env(1)).await;
     let reserve = |ports: Option<BTreeSet<u16>>| *control.reserved.lock().expect("not poisoned") = ports;
-    let (peers, own) = (free_port(), free_port());
+    let peers = free_port();
+    let own = free_port();
     let edge = start(config(dir.path()), Some(&control));
     let routes = [peers, own].map(|port| backend.tcp_route(port));
     control.publish(plan(1, routes.into()));
@@ -61,7 +65,8 @@ async fn a_reserved_port_stays_closed_without_servers() {
 #[tokio::test]
 async fn lease_reports_ports_in_use() {
     let other = TcpListener::bind(loopback(0)).expect("a port");
-    let (taken, own) = (other.local_addr().expect("bound").port(), free_port());
+    let taken = other.local_addr().expect("bound").port();
+    let own = free_port();
     let edge = TestEdge::start();
     edge.control.publish(plan(1, vec![tcp_route(env(1), taken, vec![]), tcp_route(env(1), own, vec![])]));
     until("the free port is open", || is_open(own)).await;

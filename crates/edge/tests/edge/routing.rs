@@ -12,7 +12,8 @@ use tokio::{
 
 #[tokio::test]
 async fn names_reach_the_environment_that_owns_them() {
-    let (shop, blog) = (Server::tls(1, env(1)).await, Server::tls(2, env(2)).await);
+    let shop = Server::tls(1, env(1)).await;
+    let blog = Server::tls(2, env(2)).await;
     let edge = TestEdge::start();
     let routes = vec![shop.tls_route("shop.test"), blog.tls_route("blog.test")];
     edge.apply(1, routes).await;
@@ -52,7 +53,8 @@ async fn a_hello_may_come_byte_by_byte() {
         let (client, _) = slow.accept().await.expect("a client");
         let edge = TcpStream::connect(to).await.expect("the edge accepts");
         edge.set_nodelay(true).expect("an open socket");
-        let ((mut from, mut back), (mut down, mut up)) = (client.into_split(), edge.into_split());
+        let (mut from, mut back) = client.into_split();
+        let (mut down, mut up) = edge.into_split();
         let back = tokio::spawn(async move { tokio::io::copy(&mut down, &mut back).await });
         let mut count = 0;
         while let Ok(byte) = from.read_u8().await {
@@ -70,7 +72,8 @@ async fn a_hello_may_come_byte_by_byte() {
 
 #[tokio::test]
 async fn no_cross_env_route() {
-    let (own, foreign) = (Server::tls(1, env(1)).await, Server::tls(2, env(2)).await);
+    let own = Server::tls(1, env(1)).await;
+    let foreign = Server::tls(2, env(2)).await;
     let edge = TestEdge::start();
     let backends = vec![foreign.backend.clone(), own.backend.clone()];
     let routes = vec![
@@ -92,7 +95,8 @@ async fn no_cross_env_route() {
 async fn balances_connections_round_robin() {
     let servers =
         [Server::plain(1, env(1)).await, Server::plain(2, env(1)).await, Server::plain(3, env(1)).await];
-    let (edge, port) = (TestEdge::start(), free_port());
+    let edge = TestEdge::start();
+    let port = free_port();
     let backends: Vec<Backend> = servers.iter().map(|server| server.backend.clone()).collect();
     edge.apply(1, vec![tcp_route(env(1), port, backends)]).await;
     for _ in 0..30 {
@@ -108,7 +112,8 @@ async fn balances_connections_round_robin() {
 #[tokio::test]
 async fn each_direction_closes_independently() {
     let (listener, backend) = raw_backend(1).await;
-    let (edge, port) = (TestEdge::start(), free_port());
+    let edge = TestEdge::start();
+    let port = free_port();
     edge.apply(1, vec![tcp_route(env(1), port, vec![backend])]).await;
 
     // The client closes first and still gets the complete response, which is larger than any buffer.
@@ -158,7 +163,8 @@ async fn each_direction_closes_independently() {
 #[tokio::test]
 async fn each_backend_gets_the_protocol_it_declares() {
     const HEADER: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
-    let (edge, port) = (TestEdge::start(), free_port());
+    let edge = TestEdge::start();
+    let port = free_port();
     let cases = [
         (ProxyProtocol::Off, Some(ProxyProtocol::V2), true),
         (ProxyProtocol::V2, Some(ProxyProtocol::Off), false),
@@ -192,7 +198,8 @@ async fn each_backend_gets_the_protocol_it_declares() {
 async fn postgresql_clients_are_routed_by_server_name() {
     const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
     const GSS_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 48];
-    let (secure, (front, database)) = (Server::tls(1, env(1)).await, raw_backend(2).await);
+    let secure = Server::tls(1, env(1)).await;
+    let (front, database) = raw_backend(2).await;
     let edge = TestEdge::start();
     edge.apply_acked(1, vec![tls_route(env(1), "db.test", vec![database])]).await;
     let inner = secure.backend.address;

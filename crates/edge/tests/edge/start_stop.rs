@@ -32,7 +32,8 @@ async fn a_drain_ends_at_its_limit() {
     let edge = TestEdge::start_with(|config| config.drain_wait = Duration::from_millis(300));
     edge.apply(1, vec![server.tls_route("shop.test")]).await;
     let (mut stream, _) = edge.connect("shop.test").await;
-    let (begin, handle) = (Instant::now(), edge.handle.clone());
+    let begin = Instant::now();
+    let handle = edge.handle.clone();
     edge.stop().await;
     assert!(begin.elapsed() >= Duration::from_millis(300));
     assert!(handle.metrics().contains("connections_total{result=\"stopped\"} 1"));
@@ -54,7 +55,8 @@ async fn busy_main_port_fails_startup_with_port_in_error() {
 #[tokio::test]
 async fn busy_route_port_does_not_block_other_routes() {
     let server = Server::plain(1, env(1)).await;
-    let (edge, port) = (TestEdge::start(), free_port());
+    let edge = TestEdge::start();
+    let port = free_port();
     let taken = std::net::TcpListener::bind(loopback(0)).expect("a port");
     let taken_port = taken.local_addr().expect("bound").port();
     let routes = vec![server.tcp_route(taken_port), server.tcp_route(port)];
@@ -114,8 +116,10 @@ async fn an_unspecified_address_listens_on_ipv4_and_ipv6() {
 /// backlog at the stop.
 #[tokio::test]
 async fn clients_in_the_backlog_are_served_after_a_stop() {
-    let (secure, plain) = (Server::tls(1, env(1)).await, Server::plain(2, env(1)).await);
-    let (edge, port) = (TestEdge::start(), free_port());
+    let secure = Server::tls(1, env(1)).await;
+    let plain = Server::plain(2, env(1)).await;
+    let edge = TestEdge::start();
+    let port = free_port();
     let routes = vec![secure.tls_route("shop.test"), plain.tcp_route(port)];
     edge.apply(1, routes).await;
     // More than a task of the runtime accepts at once.

@@ -46,8 +46,11 @@ async fn ask(client: &UdpSocket, datagram: &[u8]) -> u8 {
 #[tokio::test]
 async fn datagrams_are_answered_from_the_asked_address_and_follow_the_plan() {
     for address in [Ipv6Addr::UNSPECIFIED.into(), Ipv4Addr::UNSPECIFIED.into()] {
-        let (edge, port) = (TestEdge::start_with(|config| config.listen_tcp_address = address), free_port());
-        let (old, new, tcp) = (echo(1).await, echo(2).await, Server::plain(3, env(1)).await);
+        let edge = TestEdge::start_with(|config| config.listen_tcp_address = address);
+        let port = free_port();
+        let old = echo(1).await;
+        let new = echo(2).await;
+        let tcp = Server::plain(3, env(1)).await;
         edge.apply_acked(1, vec![route(port, &old), tcp.tcp_route(port), route(53, &old)]).await;
         assert_eq!(edge.metric("holdfast_edge_plan_left_out"), 1);
         let client = client(2, port).await;
@@ -67,7 +70,8 @@ async fn flood_of_udp_sessions_leaves_other_clients_theirs() {
     let edge = TestEdge::start_with(|config| {
         (config.listen_tcp_address, config.max_connections) = (Ipv6Addr::UNSPECIFIED.into(), 16);
     });
-    let (port, backend) = (free_port(), echo(1).await);
+    let port = free_port();
+    let backend = echo(1).await;
     edge.apply_acked(1, vec![route(port, &backend)]).await;
     let player = client(2, port).await;
     for _ in 0..2 {
@@ -96,8 +100,10 @@ async fn ranges_close_tls_tcp_and_udp_routes() {
         config.listen_tls = Some((Ipv4Addr::LOCALHOST, 0).into());
         config.listen_tcp_address = Ipv6Addr::UNSPECIFIED.into();
     });
-    let (port, udp) = (free_port(), echo(1).await);
-    let (tls, tcp) = (Server::tls(2, env(1)).await, Server::plain(3, env(1)).await);
+    let port = free_port();
+    let udp = echo(1).await;
+    let tls = Server::tls(2, env(1)).await;
+    let tcp = Server::plain(3, env(1)).await;
     let mut routes = vec![route(port, &udp), tls.tls_route("a.test"), tcp.tcp_route(port)];
     for route in &mut routes {
         route.rules.allow_from = Some(["127.0.0.2".parse().expect("a range")].into());

@@ -56,14 +56,16 @@ impl Group {
 
 /// Starts a command from a thread that is in the app's namespaces. The app's own becomes process 1 of a new one.
 pub(super) fn start(app: &'static App, command: &Command, group: Group) -> io::Result<Running> {
-    let (Process { user, env, cwd, .. }, is_app) = (&app.process, command.args.is_empty());
+    let Process { user, env, cwd, .. } = &app.process;
+    let is_app = command.args.is_empty();
     let args = if is_app { &app.process.args } else { &command.args };
     let mut child = std::process::Command::new(&args[0]);
     child.args(&args[1..]).current_dir(cwd).env_clear().env("HOME", home(user.uid));
     child.envs(env.iter().filter_map(|pair| pair.split_once('=')));
     child.envs(command.term.iter().map(|term| ("TERM", term)));
     let (input, outputs) = open_streams(&mut child, command, user.uid)?;
-    let (has_terminal, is_session) = (command.terminal.is_some(), command.is_session);
+    let has_terminal = command.terminal.is_some();
+    let is_session = command.is_session;
     let Group { procs, session } = group;
     let prepare = move || {
         (&procs).write_all(b"0")?;
@@ -90,7 +92,8 @@ pub(super) fn start(app: &'static App, command: &Command, group: Group) -> io::R
 }
 
 fn home(uid: u32) -> String {
-    let (passwd, uid) = (fs::read_to_string("/etc/passwd").unwrap_or_default(), uid.to_string());
+    let passwd = fs::read_to_string("/etc/passwd").unwrap_or_default();
+    let uid = uid.to_string();
     let row = passwd.lines().find(|row| row.split(':').nth(2) == Some(&uid));
     row.and_then(|row| row.split(':').nth(5)).unwrap_or("/").to_owned()
 }
@@ -116,7 +119,9 @@ fn open_streams(
         rustix::fs::fchmod(&reader, Mode::from_raw_mode(0o666))?;
         Ok([OwnedFd::from(reader).into(), OwnedFd::from(writer).into()])
     };
-    let ([stdin, input], [output, stdout], [errors, stderr]) = (pipe()?, pipe()?, pipe()?);
+    let [stdin, input] = pipe()?;
+    let [output, stdout] = pipe()?;
+    let [errors, stderr] = pipe()?;
     child.stdin(if command.has_input { stdin.into() } else { Stdio::null() }).stdout(stdout).stderr(stderr);
     Ok((command.has_input.then_some(input), [Some(output), Some(errors)]))
 }
@@ -157,7 +162,9 @@ impl Running {
         stream: &TcpStream,
         wait: impl FnOnce(Pid) -> u8 + Send,
     ) -> io::Result<u8> {
-        let ((ended, on_end), pid, session) = (io::pipe()?, self.pid, self.session.clone());
+        let (ended, on_end) = io::pipe()?;
+        let pid = self.pid;
+        let session = self.session.clone();
         let kill_session = || session.iter().for_each(|group| _ = fs::write(group.join("cgroup.kill"), "1"));
         std::thread::scope(|scope| {
             let waiter = scope.spawn(|| {

@@ -143,7 +143,8 @@ pub(crate) fn open_data(disk: &Disk) -> io::Result<File> {
 
 /// Mounts a volume of the app, gives it its owner, and fills it from the image if it is empty.
 pub(super) fn prepare_volume((index, volume): (usize, &Volume)) -> Result<Disk, Failure> {
-    let (at, path) = (Volume::mount_point(index), &volume.path);
+    let at = Volume::mount_point(index);
+    let path = &volume.path;
     let disk = mount_volume(index, &at).and_then(|disk| open_data(&disk).map(|_| disk)).map_err(|error| {
         let text =
             format!("the volume at {path} is damaged ({error}); `holdfast volumes restore` replaces it");

@@ -198,7 +198,8 @@ impl Guest {
             app.volumes.iter().enumerate().map(disks::prepare_volume).collect::<Result<Vec<_>, _>>()?;
         let volumes = app.volumes.iter().map(|volume| volume.id.clone()).zip(volumes).collect();
         let (mut running, tables) = start_app(app, command)?;
-        let (pid, at) = (running.pid, Instant::now());
+        let pid = running.pid;
+        let at = Instant::now();
         let process = rustix::process::pidfd_open(pid, PidfdFlags::empty()).map_err(io::Error::from)?;
         let started = self.started.get_or_init(|| Started { app, pid, process, at, volumes });
         self.register(stream, command, &mut running)?;
@@ -212,8 +213,8 @@ impl Guest {
         let last = Sample { survivors, ..self.sample() };
         // QEMU is killed next. A volume that the host has frozen is on its disk already.
         started.volumes.values().for_each(|disk| _ = disks::freeze(&disk.top));
-        let (ended, own) =
-            (Instant::now(), 1 + usize::from(lock(&self.commands).values().flatten().count() > 0));
+        let ended = Instant::now();
+        let own = 1 + usize::from(lock(&self.commands).values().flatten().count() > 0);
         let is_busy = || self.connections.load(Relaxed) > own || tables.iter().any(network::is_sending);
         while is_busy() && ended.elapsed() < LINGER {
             thread::sleep(LINGER / 100);
@@ -241,7 +242,8 @@ impl Guest {
                 | ThreadNameSpaceType::CONTROL_GROUP
                 | ThreadNameSpaceType::PROCESS_ID;
             rustix::thread::move_into_thread_name_spaces(started.process.as_fd(), namespaces)?;
-            let (process, program) = (&started.app.process, command.args.first().map_or("", String::as_str));
+            let process = &started.app.process;
+            let program = command.args.first().map_or("", String::as_str);
             let path = process.env.iter().find_map(|pair| pair.strip_prefix("PATH=")).unwrap_or_default();
             program_check::check("/".as_ref(), program, &process.cwd, path).map_err(io::Error::other)?;
             command::start(started.app, command, group)
@@ -259,7 +261,8 @@ impl Guest {
                 None => Err(error),
             },
         };
-        let (group, ended) = (Path::new(APP_GROUP).join(&command.name), Instant::now());
+        let group = Path::new(APP_GROUP).join(&command.name);
+        let ended = Instant::now();
         let is_busy = |error: io::Error| error.kind() == io::ErrorKind::ResourceBusy;
         while command.is_session
             && fs::remove_dir(&group).is_err_and(is_busy)
@@ -312,8 +315,10 @@ fn put(stream: &TcpStream, dir: &Path) -> io::Result<()> {
 
 /// As the agent does for a container: see `config_files/tree.rs` there.
 fn link(name: &str, target: &str) -> io::Result<()> {
-    let (dir, prefix) = (Path::new(protocol::CONFIG), format!(".{name}@"));
-    let (new, last) = (dir.join(format!("{prefix}new")), fs::read_link(dir.join(name)).unwrap_or_default());
+    let dir = Path::new(protocol::CONFIG);
+    let prefix = format!(".{name}@");
+    let new = dir.join(format!("{prefix}new"));
+    let last = fs::read_link(dir.join(name)).unwrap_or_default();
     let _it_is_usually_missing = fs::remove_file(&new);
     std::os::unix::fs::symlink(target, &new)?;
     fs::rename(new, dir.join(name))?;
@@ -327,7 +332,8 @@ fn link(name: &str, target: &str) -> io::Result<()> {
 }
 
 fn freeze(mut stream: &TcpStream, disk: &Disk) -> io::Result<()> {
-    let (dir, _turn) = (&disk.top, lock(&disk.freezes));
+    let dir = &disk.top;
+    let _turn = lock(&disk.freezes);
     // What is written out now is not written while writers wait.
     rustix::fs::syncfs(dir)?;
     context("freezing the volume", disks::freeze(dir))?;

@@ -53,7 +53,8 @@ pub(super) fn enter(mounts: &[Mount]) -> io::Result<()> {
         context(format!("mounting {}", mount.destination.display()), make(mount, source))?;
     }
     for (name, major, minor) in DEVICES {
-        let (path, number) = (Path::new("/dev").join(name), rustix::fs::makedev(major, minor));
+        let path = Path::new("/dev").join(name);
+        let number = rustix::fs::makedev(major, minor);
         match rustix::fs::mknodat(CWD, &path, FileType::CharacterDevice, Mode::empty(), number) {
             Ok(()) | Err(Errno::EXIST) => fs::set_permissions(path, Permissions::from_mode(0o666))?,
             Err(error) => return context(path.display(), Err(error)),
@@ -64,7 +65,9 @@ pub(super) fn enter(mounts: &[Mount]) -> io::Result<()> {
 }
 
 fn make(mount: &Mount, source: Option<(OwnedFd, bool)>) -> io::Result<()> {
-    let (at, mut flags, mut data) = (&mount.destination, MountFlags::empty(), Vec::new());
+    let at = &mount.destination;
+    let mut flags = MountFlags::empty();
+    let mut data = Vec::new();
     for option in &mount.options {
         match option.as_str() {
             "ro" => flags |= MountFlags::RDONLY,

@@ -29,8 +29,8 @@ impl Guest {
     pub(super) fn sample(&self) -> Sample {
         let Some(started) = self.started.get() else { return Sample::default() };
         let read = |file| fs::read_to_string(Path::new(APP_GROUP).join(file)).unwrap_or_default();
-        let (pid, memory) =
-            (started.pid.as_raw_pid(), read("memory.current").trim().parse().unwrap_or(0_u64));
+        let pid = started.pid.as_raw_pid();
+        let memory = read("memory.current").trim().parse().unwrap_or(0_u64);
         Sample {
             memory: memory.saturating_sub(counter(&read("memory.stat"), "inactive_file")),
             oom_kills: counter(&read("memory.events"), "oom_kill"),
@@ -119,8 +119,10 @@ fn listeners(pid: i32, table: &str, state: &str) -> Vec<String> {
 
 /// Keeps the clock at the host's, as NTP does: that had this time at some moment of the last round trip.
 fn set_clock(host: Duration, round_trip: Duration) -> io::Result<()> {
-    let (host, own) = (host + round_trip / 2, SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default());
-    let (offset, doubt) = (host.as_secs_f64() - own.as_secs_f64(), round_trip.as_secs_f64() / 2.0);
+    let host = host + round_trip / 2;
+    let own = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    let offset = host.as_secs_f64() - own.as_secs_f64();
+    let doubt = round_trip.as_secs_f64() / 2.0;
     if offset.abs() > doubt + STEP_SECONDS {
         let time = Timespec::try_from(host).map_err(io::Error::other)?;
         Ok(rustix::time::clock_settime(ClockId::Realtime, time)?)

@@ -41,8 +41,8 @@ pub fn request(
     mut each: impl FnMut(&[u8]),
 ) -> io::Result<()> {
     let socket = socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, protocol)?;
-    let (length, flags) =
-        ((HEADER + body.len()) as u32, (flags | libc::NLM_F_REQUEST | libc::NLM_F_ACK) as u16);
+    let length = (HEADER + body.len()) as u32;
+    let flags = (flags | libc::NLM_F_REQUEST | libc::NLM_F_ACK) as u16;
     let message = [&length.to_ne_bytes()[..], &kind.to_ne_bytes(), &flags.to_ne_bytes(), &[0; 8], body];
     send(&socket, &message.concat(), SendFlags::empty())?;
     let mut buffer = vec![0; DATAGRAM];

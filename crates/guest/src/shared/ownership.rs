@@ -86,7 +86,8 @@ impl Ownership {
 
     /// An entry point that runs as root may have chosen an owner itself. That one stays until the manifest names another.
     fn is_due(&self) -> io::Result<bool> {
-        let (last, current) = (self.read(LAST), self.current()?);
+        let last = self.read(LAST);
+        let current = self.current()?;
         // Earlier versions kept no record, and gave a volume the owner that it has in the image, root too. The app works so.
         if self.role == Role::Only && last.is_none() && self.of_image == Some(current) {
             return Ok(false);

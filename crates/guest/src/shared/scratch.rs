@@ -15,7 +15,9 @@ const TEMPORARY: [&str; 7] = ["tmp", "run", "dev", "var/tmp", "var/run", "var/ca
 /// limited number of files.
 pub fn written(scratch: &Path) -> (u64, String) {
     let mut folders = VecDeque::from([PathBuf::new()]);
-    let (mut count, mut sum, mut largest) = (0, 0, (0, PathBuf::new()));
+    let mut count = 0;
+    let mut sum = 0;
+    let mut largest = (0, PathBuf::new());
     while let Some(folder) = folders.pop_front() {
         let mut size = 0;
         for entry in std::fs::read_dir(scratch.join(&folder)).into_iter().flatten().flatten() {

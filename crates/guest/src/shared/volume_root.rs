@@ -110,7 +110,8 @@ impl VolumeRoot<'_> {
         if !found.is_dir() {
             return Err(io::ErrorKind::NotADirectory.into());
         }
-        let (current, usual) = ((found.uid(), found.gid()), self.usual_owner()?);
+        let current = (found.uid(), found.gid());
+        let usual = self.usual_owner()?;
         let is_empty = fs::read_dir(self.dir)?.next().is_none();
         let owner =
             self.owners.declared.unwrap_or(if is_empty || current == (0, 0) { usual } else { current });
@@ -148,7 +149,8 @@ pub fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
         for entry in fs::read_dir(&from)? {
             let entry = entry?;
             // This does not follow links.
-            let (found, target) = (entry.metadata()?, to.join(entry.file_name()));
+            let found = entry.metadata()?;
+            let target = to.join(entry.file_name());
             if found.is_dir() {
                 fs::create_dir(&target)?;
                 pending.push((entry.path(), target));

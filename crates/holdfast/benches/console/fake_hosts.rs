@@ -50,7 +50,8 @@ pub struct FakeHosts {
 impl FakeHosts {
     /// Enrols the hosts, and uploads a certificate for the apps.
     pub fn start(platform: &Platform) -> Self {
-        let (url, runtime) = (platform.url(), Runtime::new().expect("a runtime"));
+        let url = platform.url();
+        let runtime = Runtime::new().expect("a runtime");
         let token = platform.create_token("ci", "owner", &["--expires-in", "2h"]);
         let client = Client::new(&url, Some(token)).expect("a client");
         runtime.block_on(async {
@@ -59,7 +60,8 @@ impl FakeHosts {
             }
             let signed =
                 rcgen::generate_simple_self_signed(["*.apps.example.com".to_owned()]).expect("a certificate");
-            let (chain, key) = (signed.cert.pem(), signed.signing_key.serialize_pem());
+            let chain = signed.cert.pem();
+            let key = signed.signing_key.serialize_pem();
             let request = CertificateRequest { chain: SecretText::new(chain), key: SecretText::new(key) };
             client
                 .write(routes::CERTIFICATE_UPLOAD, &[&"main"], request_id(), &request)
@@ -139,7 +141,8 @@ async fn renew(client: &NodeClient, lease: &Lease) -> Duration {
 }
 
 async fn agent(client: NodeClient) {
-    let (mut lease, mut ready) = (lease(NodeRole::Agent), BTreeSet::new());
+    let mut lease = lease(NodeRole::Agent);
+    let mut ready = BTreeSet::new();
     renew(&client, &lease).await;
     let mut messages = Box::pin(client.agent_stream(Held::default()).await.expect("a stream"));
     loop {

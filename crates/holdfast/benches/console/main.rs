@@ -67,7 +67,8 @@ impl Session {
         every: Duration,
         length: Duration,
     ) {
-        let (began, mut due) = (Instant::now(), first);
+        let began = Instant::now();
+        let mut due = first;
         while began.elapsed() < length {
             let is_due = match timeout(due.min(length).saturating_sub(began.elapsed()), stream.chunk()).await
             {
@@ -126,7 +127,8 @@ async fn loads(server: Stamp, sessions: &[Session]) -> Value {
 
 /// The server's CPU time during `work`, in percent of a core.
 async fn percent_of_a_core(server: Stamp, work: impl Future) -> f64 {
-    let (began, before) = (Instant::now(), server.cpu_time());
+    let began = Instant::now();
+    let before = server.cpu_time();
     work.await;
     rounded((server.cpu_time() - before).as_secs_f64() / began.elapsed().as_secs_f64() * 100.0)
 }
@@ -150,13 +152,15 @@ fn measure(program: &Path, sizes: &[usize]) -> Value {
     let mut platform = Platform::new(program, dir.path()).expect("a platform");
     platform.start_server().expect("a server");
     let server = Stamp::of(platform.process(Role::Server).expect("a server").pid()).expect("it runs");
-    let (hosts, runtime) = (FakeHosts::start(&platform), tokio::runtime::Runtime::new().expect("a runtime"));
+    let hosts = FakeHosts::start(&platform);
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let log_in = |index| {
         let token = platform.create_token(&format!("user-{index}"), "owner", &["--expires-in", "1h"]);
         runtime.block_on(Session::log_in(&platform.url(), &token))
     };
     let sessions: Vec<Session> = (0..USERS).map(log_in).collect();
-    let (mut results, mut deployed) = (serde_json::Map::new(), 0);
+    let mut results = serde_json::Map::new();
+    let mut deployed = 0;
     for &size in sizes {
         hosts.deploy(deployed..size);
         deployed = size;

@@ -107,7 +107,8 @@ pub fn p99_in_turns(targets: &[Target], rate: f64) -> Vec<f64> {
         let turn = nth as f64..nth as f64 + 0.75;
         let is_turn = |at: &Duration| turn.contains(&(at.div_duration_f64(TURN) % targets.len() as f64));
         let client = async |number: u64| {
-            let (mut connection, mut times) = (target.connect().await.expect("a connection"), Vec::new());
+            let mut connection = target.connect().await.expect("a connection");
+            let mut times = Vec::new();
             let all = (number..(seconds * rate) as u64).step_by(CONNECTIONS as usize);
             // When the last response would have arrived with an exact timer. Queueing behind it counts as
             // latency; timer delay does not.

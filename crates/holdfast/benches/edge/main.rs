@@ -67,8 +67,8 @@ const CASES: [Case; 6] = [
 impl Case {
     /// One round. For each proxy: its CPU time for a request in microseconds, and its requests per second.
     fn measure(&self, proxies: &[Proxy]) -> Vec<[f64; 2]> {
-        let (before, opened): (Vec<_>, _) =
-            (proxies.iter().map(Proxy::cpu_micros).collect(), connections_opened());
+        let before: Vec<_> = proxies.iter().map(Proxy::cpu_micros).collect();
+        let opened = connections_opened();
         let done = loads::in_turns(proxies.iter().map(self.load));
         let requests: f64 = done.iter().map(|(requests, _)| requests).sum();
         assert_eq!(connections_opened() - opened >= requests, self.connects, "{}", self.name);
@@ -151,8 +151,8 @@ fn latency(proxies: &[Proxy], backend: &Backend, authority: &Authority) -> Map<S
 /// request.
 fn memory(kind: Kind, dir: &Path, backend: &Backend, authority: &Authority) -> [f64; 2] {
     let proxy = Proxy::start(kind, &dir.join("idle"), backend, authority);
-    let (at_rest, target) =
-        (proxy.megabytes(), Target::tls(proxy.https, proxies::SITE, authority.der()).expect("a client"));
+    let at_rest = proxy.megabytes();
+    let target = Target::tls(proxy.https, proxies::SITE, authority.der()).expect("a client");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let mut connections = Vec::new();
     runtime.block_on(async {
@@ -182,8 +182,10 @@ fn main() {
     }
     let is_asked = |name: &str| arguments.iter().all(|part| part == "--bench" || name.contains(part));
     holdfast_rt::open_files(IDLE + 1000);
-    let (folder, authority) = (tempfile::tempdir().expect("a directory"), Authority::new().expect("a CA"));
-    let (dir, mut report) = (folder.path(), Map::new());
+    let folder = tempfile::tempdir().expect("a directory");
+    let authority = Authority::new().expect("a CA");
+    let dir = folder.path();
+    let mut report = Map::new();
     let backend = Backend::start(dir, &authority);
     let kinds = match proxies::before() {
         Some(_) => vec![Kind::Holdfast, Kind::Before],

@@ -69,7 +69,8 @@ pub struct Backend {
 
 impl Backend {
     pub fn start(dir: &Path, authority: &Authority) -> Self {
-        let (dir, [plain, tls]) = (folder(dir, "backend", authority), free_ports().expect("ports"));
+        let dir = folder(dir, "backend", authority);
+        let [plain, tls] = free_ports().expect("ports");
         fs::write(dir.join("megabyte"), vec![b'x'; 1_000_000]).expect("a file");
         let server = format!(
             "server {{ listen 127.0.0.1:{plain}; listen 127.0.0.1:{tls} ssl; root .; location = / {{ return 200 ok; }} }}"
@@ -113,8 +114,8 @@ pub struct Proxy {
 
 impl Proxy {
     pub fn start(kind: Kind, dir: &Path, backend: &Backend, authority: &Authority) -> Self {
-        let (dir, [mut by_name, tcp, https]) =
-            (folder(dir, kind.name(), authority), free_ports().expect("ports"));
+        let dir = folder(dir, kind.name(), authority);
+        let [mut by_name, tcp, https] = free_ports().expect("ports");
         let mut command = match kind {
             Kind::Holdfast | Kind::Before | Kind::Small => {
                 by_name = https;
@@ -269,7 +270,8 @@ fn store(data: &Path, link: Fixed) {
     tokio::runtime::Runtime::new().expect("a runtime").block_on(async {
         let edge = holdfast_edge::Edge::start(config, Arc::new(holdfast_rt::RealDisk), Some(Arc::new(link)))
             .expect("an edge");
-        let (handle, stop) = (edge.handle(), CancellationToken::new());
+        let handle = edge.handle();
+        let stop = CancellationToken::new();
         let running = tokio::spawn(edge.run(stop.clone()));
         let has_it = || handle.metrics().contains("\nholdfast_edge_certificates 1\n").then_some(());
         holdfast_testkit::wait_for("the certificate", START, has_it).expect("stored");

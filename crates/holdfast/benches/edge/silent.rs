@@ -31,7 +31,8 @@ pub fn row(edge: &Proxy, port: u16, authority: &Authority) -> Map<String, Value>
     let target = Target::tls(edge.https, SITE, authority.der()).expect("a client");
     let (quiet, lost_before) = runtime().block_on(visit(&target));
     assert_eq!(lost_before, 0, "requests fail without a flood");
-    let (opened, is_over) = (AtomicUsize::new(0), AtomicBool::new(false));
+    let opened = AtomicUsize::new(0);
+    let is_over = AtomicBool::new(false);
     let (flooded, lost) = std::thread::scope(|scope| {
         let attack = scope.spawn(|| runtime().block_on(flood(port, &opened, &is_over)));
         while opened.load(Relaxed) < HELD && !attack.is_finished() {
@@ -57,7 +58,8 @@ fn runtime() -> Runtime {
 
 /// Sends requests, each on a new connection. Returns their median time in microseconds, and how many failed.
 async fn visit(target: &Target) -> (f64, usize) {
-    let (mut times, mut lost) = (Vec::new(), 0);
+    let mut times = Vec::new();
+    let mut lost = 0;
     for _ in 0..REQUESTS {
         let began = Instant::now();
         let answer = timeout(TIMEOUT, async { target.connect().await?.get("/").await }).await;

@@ -78,7 +78,8 @@ impl Fixture {
     /// Call it on the client.
     fn new(mut hosts: Hosts) -> Self {
         hosts.separate_disks().expect("directories");
-        let (machine, dir) = (hosts.host(REGISTRY), hosts.data(REGISTRY));
+        let machine = hosts.host(REGISTRY);
+        let dir = hosts.data(REGISTRY);
         let registry = machine.inside(|| Registry::start_at(&dir, machine.address())).expect("a registry");
         registry.add_debian(&PACKAGES).expect("the base image");
         for image in ["nginx:stable", "postgres:17", "redis:7"] {
@@ -125,7 +126,8 @@ impl Fixture {
 
     /// Runs commands one after the other, and meanwhile waits for the page.
     fn measure<const N: usize>(&self, commands: [Command; N], page: &Page<'_>) -> Measurement {
-        let (host, bytes_before) = (self.hosts.host(page.host), link_bytes(self.hosts.client()));
+        let host = self.hosts.host(page.host);
+        let bytes_before = link_bytes(self.hosts.client());
         let start = Instant::now();
         let poll = || {
             while !page.is_served().unwrap_or(false) {
@@ -151,7 +153,8 @@ impl Fixture {
 
     /// Builds a release, and deploys it with Holdfast and with Podman.
     fn release(&self, release: usize) -> [Measurement; 2] {
-        let (image, remote) = (format!("shop:{release}"), self.reference(release));
+        let image = format!("shop:{release}");
+        let remote = self.reference(release);
         let app = format!(
             "def application(environ, start_response):\n    start_response('200 OK', [])\n    \
              return [b'release {release}.']\n"
@@ -217,8 +220,8 @@ impl Fixture {
 
         let size = run(&mut self.podman(&["image", "inspect", "--format", "{{.Size}}", "shop:0"]));
         let size: u64 = size.expect("an image").trim().parse().expect("a number");
-        let (layer, [bytes, podman_bytes]) =
-            (self.layer_bytes(2 * rounds), medians(&slow, |it| it.link_bytes));
+        let layer = self.layer_bytes(2 * rounds);
+        let [bytes, podman_bytes] = medians(&slow, |it| it.link_bytes);
         let mut report = json!({
             "what": "from the client's command to the first answer, in milliseconds, beside Podman",
             "image_mb": size / 1_000_000,

@@ -121,7 +121,8 @@ pub fn check(line: &[OsString]) -> Result<(), Failure> {
     let cli = Cli::command();
     let globals = global_flags(&cli);
     let Ok(matches) = cli.try_get_matches_from(line) else { return Ok(()) };
-    let (mut words, mut own) = (Vec::new(), &matches);
+    let mut words = Vec::new();
+    let mut own = &matches;
     while let Some((word, below)) = own.subcommand() {
         words.push(word);
         own = below;
@@ -202,7 +203,8 @@ mod tests {
     #[test]
     fn every_command_declares_its_global_flags() {
         let cli = Cli::command();
-        let (all, globals) = (runnable(&cli, ""), global_flags(&cli));
+        let all = runnable(&cli, "");
+        let globals = global_flags(&cli);
         let count = |command: &str| declared().filter(|(name, _)| *name == command).count();
         let missing: Vec<&String> = all.iter().filter(|command| count(command) != 1).collect();
         assert!(missing.is_empty(), "not exactly once in `USES`: {missing:?}");

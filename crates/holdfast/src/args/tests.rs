@@ -299,7 +299,8 @@ fn scale_takes_a_process_and_a_number() {
 
 /// The commands in a text: what stands in code and begins with the program's name.
 fn commands(text: &str) -> Vec<String> {
-    let (mut found, mut fenced) = (Vec::new(), false);
+    let mut found = Vec::new();
+    let mut fenced = false;
     for line in text.lines() {
         if line.trim_start().starts_with("```") {
             fenced = !fenced;
@@ -316,7 +317,8 @@ fn commands(text: &str) -> Vec<String> {
 /// What is wrong with a command of the documentation, if anything: a subcommand or an option that the
 /// program does not have, or a global flag that the command does not use. Values are not looked at.
 fn wrong(mut at: &clap::Command, command: &str) -> Option<String> {
-    let (mut path, mut globals) = (Vec::new(), Vec::new());
+    let mut path = Vec::new();
+    let mut globals = Vec::new();
     for word in command.split_whitespace().skip(1) {
         // Behind -- is the command line of another program.
         if ["|", "#", "&&", ";", ">", "--"].contains(&word) {
@@ -360,7 +362,8 @@ fn every_command_in_the_documents_exists() {
     let mut cli = Cli::command();
     cli.build();
     let wrong = |command: &str| wrong(&cli, command);
-    let (mut count, mut faults) = (0, Vec::new());
+    let mut count = 0;
+    let mut faults = Vec::new();
     for page in pages {
         for command in commands(&std::fs::read_to_string(&page).expect("is read")) {
             count += 1;

@@ -92,7 +92,8 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
     }
     images::send_all(context, &mut manifest, &builds, &home, args.yes).await?;
     let mode = if args.plan { ApplyMode::PlanOnly } else { ApplyMode::Apply(args.yes) };
-    let (take_ports, expires) = (args.take_port.into_iter().collect(), args.expires);
+    let take_ports = args.take_port.into_iter().collect();
+    let expires = args.expires;
     let request =
         ApplyRequest { take_ports, expires, secrets, ..ApplyRequest::new(context.env.clone(), manifest) };
     apply_manifest(context, request, mode).await
@@ -117,7 +118,8 @@ async fn apply_manifest(
     };
     let plan = context.client.plan(&env.org, &request).await;
     let plan = plan.map_err(|error| {
-        let (failure, manifest) = (Failure::of_read(error), &request.manifest);
+        let failure = Failure::of_read(error);
+        let manifest = &request.manifest;
         let failed =
             manifest.images().find(|(name, _)| failure.problem.path == Some(manifest.image_path(*name)));
         with_import(failure, failed.map_or(&manifest.image.reference, |(_, reference)| reference))

@@ -196,7 +196,8 @@ pub fn line(row: &AuditRow) -> String {
         Some(node) => format!("{node} line {}", row.seq),
         None => format!("event {}", row.seq),
     };
-    let (actor, kind) = (&row.actor, row.kind.as_str());
+    let actor = &row.actor;
+    let kind = row.kind.as_str();
     let line = format!(
         "{:<20}  {kind:<9}  {:<12}  {actor:<30}  {:<44}  {code}{}{confirmed}  [{location}]",
         output::time(row.at),

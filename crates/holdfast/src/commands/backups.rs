@@ -64,7 +64,8 @@ async fn enable(context: &Context, args: EnableArgs) -> Result<(), Failure> {
     let request = BackupStoreRequest { node, skip_check, ..store::request(&url, key_file.as_deref())? };
     if replace {
         let file = key_file.map(|file| format!(" --key-file {}", quoted(&file.to_string_lossy())));
-        let (file, skip) = (file.unwrap_or_default(), if skip_check { " --skip-check" } else { "" });
+        let file = file.unwrap_or_default();
+        let skip = if skip_check { " --skip-check" } else { "" };
         let command = format!("backups enable {}{file}{skip} --replace", quoted(&url));
         let path = routes::BACKUPS_REPLACE.path().to_owned();
         let mut action = Action::new(&command, path, Resolve::Request, None, &why.reason);

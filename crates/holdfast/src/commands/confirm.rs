@@ -73,7 +73,8 @@ pub struct Action {
 impl Action {
     /// An action on a server (`node`), or on what `path` and `command` name.
     pub fn new(command: &str, path: String, resolve: Resolve, node: Option<&str>, reason: &str) -> Self {
-        let (mut command, mut body) = (command.to_owned(), json!({ "reason": reason }));
+        let mut command = command.to_owned();
+        let mut body = json!({ "reason": reason });
         if let Some(node) = node {
             command.push_str(&format!(" {}", quoted(node)));
             body["node"] = node.into();

@@ -34,7 +34,8 @@ pub async fn run(context: &Context) -> Result<(), Failure> {
 }
 
 fn records(status: &DnsStatus) -> Vec<Record<'_>> {
-    let (ttl, mut records) = (DNS_TTL.as_ms() / 1000, Vec::new());
+    let ttl = DNS_TTL.as_ms() / 1000;
+    let mut records = Vec::new();
     for name in &status.names {
         let record = |address: IpAddr| Record { name: &name.name, ttl, kind: record_type(address), address };
         records.extend(status.wanted(name).into_iter().map(record));
@@ -54,8 +55,8 @@ fn notes(status: &DnsStatus) -> Vec<String> {
     }
     let mut notes = Vec::new();
     for edge in &status.edges {
-        let (node, private) =
-            (&edge.node, edge.addresses.iter().find(|address| holdfast_egress::is_inside(**address)));
+        let node = &edge.node;
+        let private = edge.addresses.iter().find(|address| holdfast_egress::is_inside(**address));
         notes.extend(match private {
             _ if !edge.online => Some(format!("edge {node} is offline, and is left out")),
             Some(address) => Some(format!(

@@ -19,7 +19,8 @@ pub enum EnvsVerb {
 }
 
 pub async fn run(context: &Context, verb: Option<EnvsVerb>) -> Result<(), Failure> {
-    let (org, app) = (&context.org, &context.app()?);
+    let org = &context.org;
+    let app = &context.app()?;
     match verb.unwrap_or(EnvsVerb::List) {
         EnvsVerb::List => context.list(routes::ENVS, &[org, app]).await,
         EnvsVerb::Delete(DeleteArgs { name, why }) => {
@@ -43,7 +44,8 @@ fn print_status(status: &EnvStatus, now: Timestamp) {
         output::line(&format!("preview, expires {} (in {})", output::time(at), at.since(now).roughly()));
     }
     if let Some(release) = &status.release {
-        let (number, main) = (release.number, &release.image);
+        let number = release.number;
+        let main = &release.image;
         if release.images.is_empty() {
             output::line(&format!("release {number}  {}  {}", main.reference, main.digest));
         } else {

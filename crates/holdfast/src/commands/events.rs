@@ -62,11 +62,13 @@ pub async fn run(context: &Context, args: EventsArgs) -> Result<(), Failure> {
 async fn before_last(context: &Context, count: usize) -> Result<EventId, Failure> {
     let query = EventsQuery { limit: Some(1), ..EventsQuery::default() };
     let head = context.read_with(routes::EVENTS, &[], &query).await?.head.get();
-    let (mut start, mut left) = (head, count);
+    let mut start = head;
+    let mut left = count;
     while left > 0 && start > 0 && head - start < LOOK_BACK.max(count as u64) {
         let end = start;
         start = end.saturating_sub((4 * (head - end)).max(count as u64));
-        let (mut after, mut shown) = (EventId::new(start), Vec::new());
+        let mut after = EventId::new(start);
+        let mut shown = Vec::new();
         while after.get() < end {
             let query = EventsQuery { after, limit: Some(count.min(limits::PAGE_ROWS)), wait: false };
             let events = context.read_with(routes::EVENTS, &[], &query).await?.events;

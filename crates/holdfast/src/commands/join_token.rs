@@ -43,7 +43,8 @@ pub struct JoinTokenArgs {
 /// Creates a token, and prints its receipt; for people, with the command to run on the new machine.
 pub async fn run(context: &Context, args: JoinTokenArgs) -> Result<(), Failure> {
     let JoinTokenArgs { expires_in, roles: given, labels, no_labels, advertise } = args;
-    let (server, roles) = (given.contains(&MachineRole::Server), node_roles(&given));
+    let server = given.contains(&MachineRole::Server);
+    let roles = node_roles(&given);
     let has_edge = given.is_empty() || roles.contains(&NodeRole::Edge);
     let expires_in = expires_in.unwrap_or(if server { SERVER_TOKEN_TTL } else { NODE_TOKEN_TTL });
     let labels = (no_labels || !labels.is_empty()).then(|| labels.into_iter().collect());
@@ -96,7 +97,8 @@ async fn leader_url(context: &Context) -> Option<String> {
 /// it is in the token.
 fn url_for_others(server: &str, own: Option<IpAddr>) -> Option<String> {
     let address = server.parse::<ServerAddress>().ok()?;
-    let (authority, port) = (address.url.strip_prefix("https://")?, address.port()?);
+    let authority = address.url.strip_prefix("https://")?;
+    let port = address.port()?;
     let is_loopback = authority.parse::<SocketAddr>().is_ok_and(|authority| authority.ip().is_loopback());
     Some(match (is_loopback || authority.split(':').next() == Some("localhost"), own) {
         (false, _) => address.url.clone(),

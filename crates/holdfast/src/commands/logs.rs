@@ -136,14 +136,17 @@ pub async fn run(context: &Context, args: LogsArgs) -> Result<(), Failure> {
 
 /// Prints new lines, also of new instances, until interrupted.
 async fn follow(context: &Context, args: &LogsArgs, begun: Vec<Source>) -> Result<(), Failure> {
-    let (mut log, mut known, mut new) = (output::Log::new(), Vec::<Source>::new(), begun);
+    let mut log = output::Log::new();
+    let mut known = Vec::<Source>::new();
+    let mut new = begun;
     let mut all = SelectAll::new();
     let mut discovery = tokio::time::interval(DISCOVERY_INTERVAL);
     loop {
         for mut source in std::mem::take(&mut new) {
             source.query.lines = true;
             let bytes = context.client.logs(&context.org, source.instance, source.query).await;
-            let (of, bytes) = (known.len(), bytes.map_err(Failure::of_read)?);
+            let of = known.len();
+            let bytes = bytes.map_err(Failure::of_read)?;
             all.push(log_lines(bytes.boxed()).map(move |line| (of, line)).boxed());
             known.push(source);
         }
@@ -297,7 +300,8 @@ fn source(args: &LogsArgs, since: Option<Timestamp>, instance: InstanceId, row: 
         node: row.and_then(|row| row.node),
         ..LogsQuery::default()
     };
-    let (process, release) = (row.map(|row| row.process.clone()), row.and_then(|row| row.release));
+    let process = row.map(|row| row.process.clone());
+    let release = row.and_then(|row| row.release);
     Source { instance, process, release, query }
 }
 
@@ -380,7 +384,9 @@ fn by_time(logs: Vec<Lines>) -> BoxStream<'static, (usize, Result<LogLine, Clien
 }
 
 fn print_json(source: &Source, line: &LogLine) {
-    let (instance, process, release) = (source.instance, &source.process, source.release);
+    let instance = source.instance;
+    let process = &source.process;
+    let release = source.release;
     // Agents of earlier versions send neither.
     let (time, stream) = (line.at > 0).then(|| (time(line.at), line.stream)).unzip();
     let text = line.text.trim_end_matches('\r');

@@ -33,7 +33,8 @@ pub fn settings(changes: Vec<LabelChange>) -> NodeSettings {
 pub async fn drain_and_wait(context: &Context, node: &str) -> Result<(), Failure> {
     let done = context.write(routes::NODE_DRAIN, &[&node], &()).await?;
     write_progress::print_receipt(context, done).await?;
-    let (deadline, mut progress) = (context.deadline(WAIT_DEFAULT), Progress::new(context.form));
+    let deadline = context.deadline(WAIT_DEFAULT);
+    let mut progress = Progress::new(context.form);
     loop {
         let status = match context.rows_with(routes::NODES, &[], &[("consistency", "leader")]).await {
             Ok(rows) => {

@@ -95,7 +95,8 @@ pub async fn run(context: &Context, verb: Option<NodesVerb>) -> Result<(), Failu
 
 /// Revokes a node, and then prints what its host knew: that may be more than the explanation had.
 async fn revoke(context: &Context, NodeArgs { node, why }: NodeArgs) -> Result<(), Failure> {
-    let (command, path) = (format!("nodes revoke {}", quoted(&node)), routes::NODE_REVOKE.filled(&[&node]));
+    let command = format!("nodes revoke {}", quoted(&node));
+    let path = routes::NODE_REVOKE.filled(&[&node]);
     let action = Action::new(&command, path.clone(), Resolve::Request, None, &why.reason);
     if confirm::act(context, action, why.confirm).await?.is_none() || !context.form.is_text() {
         return Ok(());

@@ -64,8 +64,8 @@ pub async fn run(context: &Context, verb: Option<RegistriesVerb>) -> Result<(), 
 
 /// All of standard input: some passwords are files of several lines.
 fn piped() -> Result<String, Failure> {
-    let (mut text, usage) =
-        (String::new(), "holdfast registries login REGISTRY --username NAME < password.txt");
+    let mut text = String::new();
+    let usage = "holdfast registries login REGISTRY --username NAME < password.txt";
     let read = std::io::stdin().take(limits::REGISTRY_SECRET_BYTES as u64 + 2).read_to_string(&mut text);
     read.map_err(|error| Failure::usage(format!("the password cannot be read: {error}"), usage))?;
     text.truncate(without_line_end(text.as_bytes()).len());

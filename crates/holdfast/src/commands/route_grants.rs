@@ -46,11 +46,13 @@ pub async fn run(context: &Context, verb: Option<RoutesVerb>) -> Result<(), Fail
             return context.list(routes::ROUTE_GRANTS, &owner.names()).await;
         }
         RoutesVerb::Grant { route: (host, path), to: EnvLabel { app, env } } => {
-            let (owner, request) = (context.environment()?, RouteGrant { host, path, app, env });
+            let owner = context.environment()?;
+            let request = RouteGrant { host, path, app, env };
             context.write(routes::ROUTE_GRANT, &owner.names(), &request).await?
         }
         RoutesVerb::Withdraw { host, from: EnvLabel { app, env } } => {
-            let (owner, request) = (context.environment()?, RouteGrantWithdrawal { host, app, env });
+            let owner = context.environment()?;
+            let request = RouteGrantWithdrawal { host, app, env };
             context.write(routes::ROUTE_GRANT_WITHDRAW, &owner.names(), &request).await?
         }
     };

@@ -292,7 +292,9 @@ async fn rotate(context: &Context) -> Result<(), Failure> {
                 lacking.join(" and ")
             ),
         };
-        let (key, all, anew) = (&done.master_key, done.keys, done.anew);
+        let key = &done.master_key;
+        let all = done.keys;
+        let anew = done.anew;
         output::line(&format!("master key {key} wraps all {all} data keys, {anew} of them newly; {next}"));
     });
     Ok(())
@@ -336,7 +338,8 @@ mod tests {
         };
         let old = ["ready", "draining", "failed"].map(|state| instance(state, Some(1)));
         let instances = [&old[..], &[instance("ready", Some(2)), instance("booting", None)]].concat();
-        let (secrets, missing) = (Vec::new(), Vec::new());
+        let secrets = Vec::new();
+        let missing = Vec::new();
         let status = SecretsStatus { version: 2, secrets, missing, deploy: None, instances };
         assert_eq!(behind(&status), 2);
     }

@@ -150,7 +150,8 @@ pub async fn until(
     at_least: EventId,
     is_reached: impl Fn(&RunRow) -> bool,
 ) -> Result<RunRow, Failure> {
-    let (deadline, client) = (context.deadline(WAIT_DEFAULT), context.client.clone().at_least(at_least));
+    let deadline = context.deadline(WAIT_DEFAULT);
+    let client = context.client.clone().at_least(at_least);
     let mut progress = Progress::new(context.form);
     let poll = async || client.read(routes::RUN, &[&env.org, &env.app, &env.env, &id]).await;
     let why = loop {

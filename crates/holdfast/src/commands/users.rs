@@ -167,7 +167,8 @@ pub async fn login(context: &Context, global: &Global, args: LoginArgs) -> Resul
     let password = password::ask(&format!("password of {}: ", args.name))?;
     let request = LoginRequest { name: args.name.to_string(), password };
     // Identifies this client, so that failed logins of others do not lock it out.
-    let (known, servers) = (path.with_extension("device"), context.servers());
+    let known = path.with_extension("device");
+    let servers = context.servers();
     let device = std::fs::read_to_string(&known).unwrap_or_default();
     let device = device.split_once('\n').filter(|(of, _)| *of == servers).map(|(_, device)| device);
     let session = context.client.login(&request, device).await.map_err(Failure::of_read)?;
@@ -179,7 +180,8 @@ pub async fn login(context: &Context, global: &Global, args: LoginArgs) -> Resul
     let token = OwnTokenRequest { name: args.token_name, role: args.role, expires_in: args.expires_in };
     let id = context.intent();
     let made = session.create_token(id, &token).await;
-    let (who, ended) = (session.answer.clone(), session.logout().await);
+    let who = session.answer.clone();
+    let ended = session.logout().await;
     if let Err(error) = ended {
         output::note(&format!("the session is still open until it expires: {error}"));
     }
@@ -226,7 +228,8 @@ pub async fn logout(context: &Context, global: &Global) -> Result<(), Failure> {
     let done = context.write(routes::OWN_TOKEN_REVOKE, &[&token], &()).await?;
     if let Some(path) = saved_path() {
         let mut saved = Saved::load(Some(&path))?;
-        let (before, _) = (saved.name(), saved.choose(global)?);
+        let before = saved.name();
+        let _ = saved.choose(global)?;
         saved.token = None;
         saved.select(&before)?;
         saved.save(&path).map_err(|error| {

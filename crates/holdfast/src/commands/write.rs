@@ -42,7 +42,8 @@ impl Context {
         path: PathParams<'_>,
         body: &I,
     ) -> Result<Executed, Failure> {
-        let (id, since) = (self.intent(), Instant::now());
+        let id = self.intent();
+        let since = Instant::now();
         let call = async |client: &Client| client.write(operation, path, id, body).await;
         let executed = match once(self, id, &self.resolves(id), call).await? {
             WriteResult::Answered(receipt) => Executed { receipt, unread: None, is_recovered: false, since },
@@ -114,7 +115,8 @@ fn earlier(context: &Context, mut problem: Box<Problem>) -> Box<Problem> {
 
 /// Rebuilds the receipt of a request from its events, after its answer was lost.
 async fn recovered(by: &Client, state: RequestState, since: Instant) -> Executed {
-    let (id, last) = (state.request_id, state.event.unwrap_or(EventId::ZERO));
+    let id = state.request_id;
+    let last = state.event.unwrap_or(EventId::ZERO);
     let client = by.clone().with_timeout(OUTCOME_POLL_TIMEOUT.into());
     let deadline = Instant::now() + OUTCOME_POLL_TIMEOUT.into();
     let first = EventId::new(last.get().saturating_sub(limits::COMMAND_EVENTS as u64));

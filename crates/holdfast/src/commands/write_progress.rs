@@ -129,7 +129,8 @@ pub async fn print_receipt(context: &Context, done: Executed) -> Result<(), Fail
 /// Waits for the deploy that a write started, unless `--no-wait` was given, and prints the receipt.
 pub async fn finish(context: &Context, env: Option<&EnvironmentName>, done: Executed) -> Result<(), Failure> {
     let Executed { receipt, unread, since, .. } = done;
-    let (mut deploy, mut failure) = (None, None);
+    let mut deploy = None;
+    let mut failure = None;
     if let Some(env) = env.filter(|_| context.wait) {
         match (&unread, receipt.result.deploy) {
             (Some(why), _) => {
@@ -254,7 +255,8 @@ pub async fn deploy_to_end(
     let deadline = context.deadline(WAIT_DEFAULT);
     let client = context.client.clone().at_least(at_least);
     let mut progress = Progress::new(context.form);
-    let (mut printed, mut table) = (Vec::new(), context.is_live.then(Table::default));
+    let mut printed = Vec::new();
+    let mut table = context.is_live.then(Table::default);
     let started = Instant::now();
     let ended = |why| Ended { whether: format!("deploy {deploy} has succeeded"), why };
     loop {
@@ -310,7 +312,8 @@ pub async fn until(
         }
         progress.show(&format!("waiting: {}", status.why.first().unwrap_or(&status.verdict.summary)));
         if Instant::now() + limits::WAIT_POLL.into() > deadline {
-            let (summary, why) = (&status.verdict.summary, status.why.join("; "));
+            let summary = &status.verdict.summary;
+            let why = status.why.join("; ");
             let why = format!("timed out waiting for {env} to be {goal}; {summary}: {why}");
             return Err(ended(Cause::NotYet(why)));
         }
@@ -389,7 +392,8 @@ mod tests {
         let text = |started, unread, deploy| {
             let result =
                 ResultBody { deploy: started, warnings: vec!["slow".into()], ..ResultBody::default() };
-            let (request_id, event) = (fresh_request_id(), EventId::ZERO);
+            let request_id = fresh_request_id();
+            let event = EventId::ZERO;
             let receipt =
                 Receipt { request_id, outcome: Outcome::Executed, event, events: Vec::new(), result };
             brief_text(&Done::new(&receipt, unread, deploy, 4200))
@@ -410,7 +414,9 @@ mod tests {
             "certificate.requested",
             "node.draining",
         ] {
-            let (request_id, event, result) = (fresh_request_id(), EventId::ZERO, ResultBody::default());
+            let request_id = fresh_request_id();
+            let event = EventId::ZERO;
+            let result = ResultBody::default();
             let events =
                 vec![holdfast_api::EventSummary { id: event, kind: kind.to_owned(), subject: String::new() }];
             let receipt = Receipt { request_id, outcome: Outcome::Executed, event, events, result };

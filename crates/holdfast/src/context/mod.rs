@@ -485,7 +485,8 @@ mod tests {
 
     #[test]
     fn saved_fingerprint_stays_with_its_server() {
-        let (one, two) = (format!("sha256={}", "ab".repeat(32)), format!("sha256={}", "cd".repeat(32)));
+        let one = format!("sha256={}", "ab".repeat(32));
+        let two = format!("sha256={}", "cd".repeat(32));
         let known = format!("https://10.0.0.1:7070#{one}");
         let composed = |given: Option<&str>| {
             let saved = Saved { server: Some(known.clone()), ..saved() };

@@ -14,7 +14,8 @@ impl SudoUser {
     pub fn current() -> Option<Self> {
         let var = |name: &str| std::env::var(name).ok();
         let id = |name: &str| var(name)?.parse::<u32>().ok();
-        let (uid, gid) = (id("SUDO_UID")?, id("SUDO_GID")?);
+        let uid = id("SUDO_UID")?;
+        let gid = id("SUDO_GID")?;
         let is_root = rustix::process::geteuid().is_root();
         let is_meant = is_root && uid != 0 && std::env::var_os("HOLDFAST_CONFIG").is_none();
         is_meant.then(|| Self { name: var("SUDO_USER").unwrap_or_else(|| uid.to_string()), uid, gid })

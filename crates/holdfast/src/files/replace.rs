@@ -179,7 +179,8 @@ mod tests {
     #[test]
     fn replaces_atomically_keeps_mode_and_skips_unchanged() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (path, link) = (dir.path().join("real"), dir.path().join("link"));
+        let path = dir.path().join("real");
+        let link = dir.path().join("link");
         assert!(replace(&path, b"1").expect("written"));
         fs::set_permissions(&path, Permissions::from_mode(0o640)).expect("set");
         std::os::unix::fs::symlink(&path, &link).expect("linked");

@@ -102,7 +102,8 @@ impl Engine {
 
     /// Builds an image for the hosts, and returns its name in the engine.
     pub(super) fn build(self, target: &Target<'_>, build: &Build, home: &Path) -> Result<String, Failure> {
-        let (context, form) = (inside(&home.join(&build.context), home)?, target.context.form);
+        let context = inside(&home.join(&build.context), home)?;
+        let form = target.context.form;
         // One name for each build, so that builds do not take each other's, and the engine keeps their cache.
         let key = holdfast_oci::digest_of(format!("{context:?} {build:?}").as_bytes());
         let name = format!("localhost/holdfast/{}:{}", target.repository.app, &key.hex()[..12]);

@@ -67,7 +67,8 @@ pub(super) async fn send(target: &Target<'_>, engine: Engine, name: &str) -> Res
         let known = known(target, &diff_ids).await?;
         (config, paths.into_iter().zip(diff_ids).collect(), known)
     };
-    let (mut layers, mut blobs) = (Vec::new(), Vec::new());
+    let mut layers = Vec::new();
+    let mut blobs = Vec::new();
     for (path, diff_id) in files {
         let descriptor = match known.get(&diff_id) {
             Some(descriptor) => descriptor.clone(),
@@ -80,8 +81,8 @@ pub(super) async fn send(target: &Target<'_>, engine: Engine, name: &str) -> Res
         remember(&diff_id, &descriptor);
         layers.push(descriptor);
     }
-    let (descriptor, path) =
-        (Descriptor::new(CONFIG, digest_of(&config), config.len() as u64), dir.join("config"));
+    let descriptor = Descriptor::new(CONFIG, digest_of(&config), config.len() as u64);
+    let path = dir.join("config");
     fs::write(&path, config).map_err(broken)?;
     blobs.push(Blob { descriptor: descriptor.clone(), path });
     target.push(&blobs, ImageManifest { config: descriptor, layers }.to_json()).await
@@ -128,7 +129,8 @@ struct Saved {
 
 /// Unpacks that archive, and returns the configuration and the files of the layers.
 fn unpack(dir: &Path) -> io::Result<(Vec<u8>, Vec<PathBuf>)> {
-    let (archive, files) = (dir.join("image.tar"), dir.join("image"));
+    let archive = dir.join("image.tar");
+    let files = dir.join("image");
     tar::Archive::new(File::open(&archive)?).unpack(&files)?;
     fs::remove_file(archive)?;
     let saved: Vec<Saved> = serde_json::from_slice(&fs::read(files.join("manifest.json"))?)?;

@@ -64,7 +64,8 @@ pub async fn send(
     build: Option<&Build>,
     home: &Path,
 ) -> Result<String, Failure> {
-    let (absolute, local) = (absolute_reference(reference, home), reference.strip_prefix(LOCAL));
+    let absolute = absolute_reference(reference, home);
+    let local = reference.strip_prefix(LOCAL);
     let layout = match absolute.parse() {
         // An absolute path may mean the disks of the server and the hosts.
         Ok(Reference::Layout(layout)) if absolute != reference => Some(layout.path),

@@ -72,7 +72,8 @@ impl Target<'_> {
             .map(|blob| (blob, Arc::default()))
             .collect();
         let total: u64 = uploads.iter().map(|(blob, _)| blob.descriptor.size).sum();
-        let (digest, mut progress) = (digest_of(&manifest), Progress::new(self.context.form));
+        let digest = digest_of(&manifest);
+        let mut progress = Progress::new(self.context.form);
         let work = async {
             let all = stream::iter(uploads.iter().map(|(blob, sent)| self.upload(blob, sent)));
             all.buffer_unordered(UPLOADS).try_collect::<()>().await?;
@@ -96,10 +97,12 @@ impl Target<'_> {
 
     /// `sent`: the bytes that are under way, or have arrived.
     async fn upload(&self, blob: &Blob, sent: &Arc<AtomicU64>) -> Result<(), Failure> {
-        let (Descriptor { digest, size, .. }, client) = (&blob.descriptor, &self.context.client);
+        let Descriptor { digest, size, .. } = &blob.descriptor;
+        let client = &self.context.client;
         let unreadable =
             |error: io::Error| Failure::local(format!("cannot read {}: {error}", blob.path.display()));
-        let (mut failures, mut furthest) = (0, 0);
+        let mut failures = 0;
+        let mut furthest = 0;
         loop {
             let error = match client.start_upload(&self.repository, digest, *size).await {
                 Ok((path, offset)) => {

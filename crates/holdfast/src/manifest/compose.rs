@@ -59,12 +59,13 @@ impl Project {
         let home = home.unwrap_or(first);
         let files = named.iter().map(|path| named_file(path)).collect::<Result<_, _>>()?;
         let failed = |error: io::Error| format!("{}: {error}", home.display());
-        let (real, real_home) = (first.canonicalize().map_err(failed)?, home.canonicalize().map_err(failed)?);
+        let real = first.canonicalize().map_err(failed)?;
+        let real_home = home.canonicalize().map_err(failed)?;
         let below =
             real.strip_prefix(real_home).map_err(|_| format!("{} is not in --folder", first.display()))?;
         let name = real.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let (directory, folder) =
-            ((below.display().to_string(), name), Directory::open(home).map_err(failed)?);
+        let directory = (below.display().to_string(), name);
+        let folder = Directory::open(home).map_err(failed)?;
         let mut project = Self { home: home.to_owned(), folder, files, directory };
         if named.is_empty() {
             project.find_files()?;

@@ -58,7 +58,8 @@ services:
     );
     fs::write(path.with_file_name("app.ini"), "debug = no").expect("written");
     let (translation, manifest) = translate(&path, "DB_PASSWORD=sw0rdf1sh\n").expect("valid");
-    let (web, db) = (&manifest.processes["web"], &manifest.processes["my-db"]);
+    let web = &manifest.processes["web"];
+    let db = &manifest.processes["my-db"];
     assert_eq!(
         [&*web.env["A"], &web.env["B"], &web.env["C"]],
         ["it's \"a\"", "one\ntwo'''", "$${secrets.C}"]
@@ -128,8 +129,8 @@ fn differences(config: &Value, translation: &Translation, manifest: &Manifest) -
         let name = name.to_lowercase().replace(['_', '.'], "-").parse().expect("a name");
         let process = manifest.workload(&name).expect("each service is translated");
         let list = |key: &str| service[key].as_array().cloned().unwrap_or_default();
-        let (theirs, ours) =
-            ([list("entrypoint"), list("command")].concat(), [&process.command[..], &process.args].concat());
+        let theirs = [list("entrypoint"), list("command")].concat();
+        let ours = [&process.command[..], &process.args].concat();
         let is_same =
             theirs.len() == ours.len() && theirs.iter().zip(&ours).all(|(one, other)| is_equal(one, other));
         if !is_same
@@ -169,9 +170,14 @@ fn differences(config: &Value, translation: &Translation, manifest: &Manifest) -
 fn compose_corpus_is_translated_as_compose_reads_it() {
     let [list, program] =
         ["HOLDFAST_COMPOSE_FILES", "HOLDFAST_COMPOSE"].map(|name| std::env::var(name).expect(name));
-    let (mut valid, mut refused, mut powerful, mut compared, mut different) = (0, 0, 0, 0, Vec::new());
+    let mut valid = 0;
+    let mut refused = 0;
+    let mut powerful = 0;
+    let mut compared = 0;
+    let mut different = Vec::new();
     for path in fs::read_to_string(list).expect("a list").lines().map(Path::new) {
-        let (mut variables, mut result) = (BTreeMap::new(), translate(path, ""));
+        let mut variables = BTreeMap::new();
+        let mut result = translate(path, "");
         for _ in 0..3 {
             let Err(errors) = &result else { break };
             supply(path, errors, &mut variables);

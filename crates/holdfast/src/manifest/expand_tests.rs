@@ -248,7 +248,8 @@ processes.web.memroy = '1Gi'
 #[test]
 fn sources_stay_in_the_directory_of_the_manifest() {
     let outside = tempfile::tempdir().expect("a directory");
-    let (home, private) = (outside.path().join("repo"), outside.path().join("private"));
+    let home = outside.path().join("repo");
+    let private = outside.path().join("private");
     std::fs::create_dir_all(home.join(".git")).expect("created");
     let large = vec![b'x'; limits::MANIFEST_BYTES + 1];
     let files = [

@@ -186,7 +186,8 @@ mod tests {
         let bytes = [text.as_bytes(), b"\xf0\x9f", "日本".as_bytes(), b"\xe2\x82"].concat();
         let whole = Sanitizer::text(Colours::Keep, &bytes);
         for size in 1..70 {
-            let (mut sanitizer, mut pieces) = (Sanitizer::new(Colours::Keep), Vec::new());
+            let mut sanitizer = Sanitizer::new(Colours::Keep);
+            let mut pieces = Vec::new();
             for piece in bytes.chunks(size) {
                 pieces.append(&mut sanitizer.push(piece));
                 assert!(sanitizer.buffer.len() < COLOUR + 2, "{}", sanitizer.buffer.len());

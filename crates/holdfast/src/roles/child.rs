@@ -57,7 +57,8 @@ impl Supervised {
     /// # Errors
     /// A required child cannot be started.
     pub fn start(spec: Spec, first_start: FirstStart) -> Result<Self, Failure> {
-        let (started, delay) = (Instant::now(), limits::RESTART_BACKOFF_MIN.into());
+        let started = Instant::now();
+        let delay = limits::RESTART_BACKOFF_MIN.into();
         let mut supervised = Self { spec, child: None, started, delay, restart_at: None, first_start };
         supervised.spawn()?;
         Ok(supervised)

@@ -39,7 +39,8 @@ pub fn extend(mut line: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
 
 /// The other way round: the given flags of a role as keys of a file. Global ones, such as the token, are not among them.
 pub fn table(role: &str, given: &ArgMatches) -> toml::Table {
-    let (command, mut table) = (Cli::command(), toml::Table::new());
+    let command = Cli::command();
+    let mut table = toml::Table::new();
     for arg in command.find_subcommand(role).expect("a role").get_arguments() {
         let (id, Some(long)) = (arg.get_id().as_str(), arg.get_long()) else { continue };
         if given.value_source(id).is_none_or(|by| by == ValueSource::DefaultValue) {

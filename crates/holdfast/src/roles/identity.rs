@@ -180,7 +180,8 @@ impl Identity {
         })?;
         let path = data_dir.join(SERVERS_FILE);
         // Without this file a node starts with the servers that it was configured with.
-        let (text, node) = (std::fs::read_to_string(&path).unwrap_or_default(), self.node.to_string());
+        let text = std::fs::read_to_string(&path).unwrap_or_default();
+        let node = self.node.to_string();
         let stored = text.split_once('\n').filter(|(of, _)| *of == node).map_or("", |(_, servers)| servers);
         let client = client.with_learned(&stored.lines().map(str::to_owned).collect::<Vec<_>>());
         holdfast_rt::spawn(store_servers(client.clone(), client.learned(), path, node));
@@ -230,7 +231,8 @@ pub fn pinned_servers(join_token: &str, named: &str) -> (String, Vec<String>) {
 /// request that was not sent can be repeated.
 async fn send_enrolment(servers: &[String], request: &EnrolRequest) -> Result<Enrolled, Failure> {
     let deadline = Instant::now() + ENROL_WAIT.into();
-    let (mut request, mut is_logged) = (request.clone(), false);
+    let mut request = request.clone();
+    let mut is_logged = false;
     for server in servers.iter().cycle() {
         match NodeClient::enrol(server, fresh_request_id(), &request).await {
             Ok(enrolled) => return Ok(enrolled),
@@ -294,7 +296,8 @@ mod tests {
 
     #[test]
     fn pins_listed_servers_to_join_token_fingerprint() {
-        let (own, other) = (format!("sha256={}", "ab".repeat(32)), format!("sha256={}", "cd".repeat(32)));
+        let own = format!("sha256={}", "ab".repeat(32));
+        let other = format!("sha256={}", "cd".repeat(32));
         let named = format!("https://10.0.0.1:7070, https://10.0.0.2:7070#{other},http://127.0.0.1:7070");
         let (secret, servers) = pinned_servers(&format!("hf_secret.{own}"), &named);
         assert_eq!(secret, "hf_secret");
@@ -309,7 +312,8 @@ mod tests {
     #[tokio::test]
     async fn server_addresses_persist_across_restart() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (first, other) = (identity().client(dir.path()).expect("a client"), "http://127.0.0.1:7170");
+        let first = identity().client(dir.path()).expect("a client");
+        let other = "http://127.0.0.1:7170";
         assert!(first.learned().borrow().is_empty());
         let _same_client = first.with_learned(&[other.to_owned(), "http://127.0.0.1:7270".to_owned()]);
         let stored = async {

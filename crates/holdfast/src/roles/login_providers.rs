@@ -105,7 +105,8 @@ client_secret_file = "corp.secret"
 
     fn loaded_at(text: &str, mode: u32, listen: &str) -> Result<Settings, Failure> {
         let dir = tempfile::tempdir().expect("a directory");
-        let (file, secret) = (dir.path().join("providers.toml"), dir.path().join("corp.secret"));
+        let file = dir.path().join("providers.toml");
+        let secret = dir.path().join("corp.secret");
         fs::write(&file, text).expect("written");
         fs::write(&secret, "s3cret\n").expect("written");
         fs::set_permissions(&secret, fs::Permissions::from_mode(mode)).expect("set");

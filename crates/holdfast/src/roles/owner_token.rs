@@ -95,7 +95,8 @@ mod tests {
     fn updates_context_url_only_for_own_token() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("context.toml");
-        let (there, is_ours) = ("https://10.0.0.1:7070#sha256=ab", |token: &str| token == "hf_ours");
+        let there = "https://10.0.0.1:7070#sha256=ab";
+        let is_ours = |token: &str| token == "hf_ours";
         let after = |server: &str, token: &str| {
             let saved = Saved { server: Some(server.into()), token: Some(token.into()), ..Saved::default() };
             saved.save(&path).expect("saved");

@@ -45,7 +45,9 @@ fn listening(table: &str, port: u16) -> Vec<String> {
     let suffix = format!(":{port:04X}");
     let socket = |line: &str| {
         let fields: Vec<&str> = line.split_ascii_whitespace().collect();
-        let (local, state, inode) = (fields.get(1)?, fields.get(3)?, fields.get(9)?);
+        let local = fields.get(1)?;
+        let state = fields.get(3)?;
+        let inode = fields.get(9)?;
         (local.ends_with(&suffix) && *state == LISTENING).then(|| format!("socket:[{inode}]"))
     };
     table.lines().skip(1).filter_map(socket).collect()

@@ -177,7 +177,9 @@ impl Up {
 
     /// Keeps everything running, and reports when it runs for the first time.
     async fn watch(&self, children: &mut [Supervised]) -> Result<(), Failure> {
-        let (mut is_up, mut is_notified, started) = (false, false, Instant::now());
+        let mut is_up = false;
+        let mut is_notified = false;
+        let started = Instant::now();
         loop {
             for child in children.iter_mut() {
                 child.poll()?;

@@ -106,7 +106,8 @@ fn run_lifecycle(platform: &Platform, recipe: &Recipe, layout: &Path, runtime: R
         let line = events.lines().rfind(|line| line.contains(kind) && line.contains(&instance))?;
         serde_json::from_str::<serde_json::Value>(line).ok()?["at"].as_u64()
     };
-    let (released, gone) = (at("instance.released"), at("instance.stopped"));
+    let released = at("instance.released");
+    let gone = at("instance.stopped");
     let took =
         gone.zip(released).map(|(gone, released)| Duration::from_millis(gone.saturating_sub(released)));
     println!("{app}: stopped {took:?} after its release, {:?} after the command", stopped.elapsed());

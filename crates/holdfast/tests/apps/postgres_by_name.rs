@@ -57,7 +57,8 @@ fn dump_is_restored_through_exec(platform: &Platform) -> Outcome {
         command
     };
     let sql = |app: &str, query: &str| run(&mut exec(app, &format!("psql -XAtc \"{query}\"")));
-    let ([from, to], rows) = (APPS, megabytes * 32);
+    let [from, to] = APPS;
+    let rows = megabytes * 32;
     sql(
         from,
         &format!(

@@ -141,8 +141,8 @@ impl Fixture {
     }
 
     fn wait_served(&self, app: &str, path: &str, text: &str) {
-        let (edge, host) =
-            ((Ipv4Addr::LOCALHOST, self.console.platform.http_port()), format!("{app}.localhost"));
+        let edge = (Ipv4Addr::LOCALHOST, self.console.platform.http_port());
+        let host = format!("{app}.localhost");
         let is_served = || http_get(edge, &host, path).is_some_and(|response| response.contains(text));
         self.browser.wait_until(&format!("{text} at {host}{path}"), is_served);
     }
@@ -314,7 +314,8 @@ impl Fixture {
         browser.click("#instances tbody th a");
         browser.wait_in("#log-lines", "listening");
         self.inspect("an instance");
-        let (file, page) = (browser.download("#log-download"), browser.url());
+        let file = browser.download("#log-download");
+        let page = browser.url();
         assert!(page.ends_with(&format!("/instances/{}", file.trim_end_matches(".log"))), "{file} at {page}");
     }
 

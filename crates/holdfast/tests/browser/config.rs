@@ -25,7 +25,8 @@ fn create_namespaces(console: &Console) {
 #[test]
 fn two_users_release_change_and_third_reads_history() {
     let console = Console::start();
-    let (ann, bob) = (console.admin("ann"), console.admin("bob"));
+    let ann = console.admin("ann");
+    let bob = console.admin("bob");
     create_namespaces(&console);
     let url = console.platform.url();
     ann.go(&format!("{url}/config/shop%2Fprod/rules"));

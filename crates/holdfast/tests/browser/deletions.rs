@@ -131,7 +131,8 @@ enum Closes {
 
 /// The browser exits after the confirmation reached the server: the deletion still runs exactly once.
 fn closed(console: &Console, env: &str, closes: Closes) {
-    let (before, browser) = (console.deletions(), console.owner());
+    let before = console.deletions();
+    let browser = console.owner();
     let request = console.explain(&browser, env);
     browser.type_in("#typed", &format!("demo/{env}"));
     if closes == Closes::Answered {

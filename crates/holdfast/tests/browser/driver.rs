@@ -81,7 +81,8 @@ impl Launcher {
 
     /// In the network namespace of a host.
     pub fn on(host: &Host) -> Self {
-        let (host, other) = (host.clone(), host.clone());
+        let other = host.clone();
+        let host = host.clone();
         Self {
             configure: Box::new(move |command| host.run_here(command)),
             connect: Arc::new(move |port| other.inside(|| TcpStream::connect(("127.0.0.1", port)))),

@@ -67,7 +67,8 @@ impl Console {
 
 /// The whole response of an edge to a plain `GET`.
 pub fn http_get(edge: (Ipv4Addr, u16), host: &str, path: &str) -> Option<String> {
-    let (mut stream, mut response) = (TcpStream::connect(edge).ok()?, String::new());
+    let mut stream = TcpStream::connect(edge).ok()?;
+    let mut response = String::new();
     stream.set_read_timeout(Some(TIMEOUT)).ok()?;
     let request = format!("GET {path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).ok()?;

@@ -31,7 +31,8 @@ pub const PAGES: [&str; 17] = [
 #[test]
 fn a_person_logs_in_and_reads_every_page() {
     let console = Console::start();
-    let (url, browser) = (console.platform.url(), Browser::start(&Launcher::local()));
+    let url = console.platform.url();
+    let browser = Browser::start(&Launcher::local());
     browser.go(&format!("{url}/nodes"));
     browser.wait_text("Log in to see this page.");
     browser.assert_accessible("the login");
@@ -105,7 +106,8 @@ fn without_script(browser: &Browser, url: &str, token: &str) {
 #[test]
 fn shows_server_outage_and_session_expiry() {
     let mut console = Console::start();
-    let (url, browser) = (console.platform.url(), console.owner());
+    let url = console.platform.url();
+    let browser = console.owner();
     browser.go(&format!("{url}/events"));
     browser.script(RECORD_FETCHES);
     console.token("seen-live", "viewer", "1h");
@@ -143,7 +145,8 @@ fn shows_server_outage_and_session_expiry() {
 #[test]
 fn form_input_survives_server_outage_and_session_expiry() {
     let mut console = Console::start();
-    let (url, browser) = (console.platform.url(), console.owner());
+    let url = console.platform.url();
+    let browser = console.owner();
     browser.go(&format!("{url}/config"));
     browser.unfold("create-namespace");
     browser.type_in("#create-namespace-path", "typed-before");
@@ -204,7 +207,8 @@ const RECORD_FETCHES: &str = "const sent = window.fetch; window.read = []; windo
 #[test]
 fn session_ends_with_token_and_viewer_is_read_only() {
     let console = Console::start();
-    let (url, browser) = (console.platform.url(), Browser::start(&Launcher::local()));
+    let url = console.platform.url();
+    let browser = Browser::start(&Launcher::local());
     browser.log_in(&url, &console.token("looks", "viewer", "1h"));
     browser.wait_text("viewer in main");
     browser.go(&format!("{url}/nodes"));
@@ -229,7 +233,8 @@ fn filters_audit_log_and_creates_users_who_log_in() {
     let args = ["tokens", "create", "for-ever", "--role", "viewer", "--expires-in", "36500d"];
     let output = console.platform.cli(&args).expect("holdfast starts");
     assert_ne!(output.code, 0, "{output:?}");
-    let (url, browser) = (console.platform.url(), console.owner());
+    let url = console.platform.url();
+    let browser = console.owner();
     browser.go(&format!("{url}/audit"));
     browser.wait_text("invalid_request");
     browser.choose("#type", "refused");

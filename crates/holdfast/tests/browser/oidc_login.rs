@@ -12,7 +12,8 @@ const SECRET: &str = "the secret of this client";
 
 /// Starts a server with this provider.
 fn start_server(console: &mut Console, issuer: &str) {
-    let (file, secret) = (console.dir.path().join("providers.toml"), console.dir.path().join("corp.secret"));
+    let file = console.dir.path().join("providers.toml");
+    let secret = console.dir.path().join("corp.secret");
     fs::write(&secret, SECRET).expect("written");
     fs::set_permissions(&secret, fs::Permissions::from_mode(0o600)).expect("set");
     let text = format!(
@@ -54,7 +55,8 @@ fn log_in_at_provider(browser: &Browser) {
 fn user_logs_in_through_linked_real_provider() {
     let mut console = Console::new();
     let [port] = free_ports().expect("a port");
-    let (url, issuer) = (console.platform.url(), format!("http://localhost:{port}"));
+    let url = console.platform.url();
+    let issuer = format!("http://localhost:{port}");
     let provider = start_provider(console.dir.path(), port, &issuer, &url);
     start_server(&mut console, &issuer);
     let browser = Browser::start(&Launcher::local());

@@ -106,7 +106,8 @@ fn with_three_apps() {
     for (user, app, tag) in [("ann", "shop", "1.4.0"), ("ann", "blog", "5.2"), ("bob", "api", "2.7.3")] {
         site.apply(user, app, tag).success();
     }
-    let (_traffic, began) = (site.start_traffic(), Instant::now());
+    let _traffic = site.start_traffic();
+    let began = Instant::now();
     let browser = Browser::start_with(&Launcher::on(site.hosts.client()), &["--ignore-certificate-errors"]);
     browser.go(&format!("{}/login", site.hosts.url()));
     browser.enter_password("ann", PASSWORD);
@@ -213,7 +214,8 @@ impl Album {
 
     /// Saves the page that `open` leads to, if it is wanted.
     fn take(&self, name: &str, open: impl FnOnce(&Browser)) {
-        let (browser, dir) = (&self.browser, pictures_dir());
+        let browser = &self.browser;
+        let dir = pictures_dir();
         let documents: Vec<_> =
             DOCUMENTS.into_iter().filter(|(page, ..)| self.stage == 3 && *page == name).collect();
         if dir.is_none() && documents.is_empty() {
@@ -239,7 +241,8 @@ impl Album {
     }
 
     fn save_all(&self, dir: &Path, name: &str) {
-        let (browser, file) = (&self.browser, format!("{}-{name}", self.stage));
+        let browser = &self.browser;
+        let file = format!("{}-{name}", self.stage);
         for (size, width) in [("wide", WIDE), ("narrow", NARROW)] {
             for scheme in ["light", "dark"] {
                 self.emulate(width, scheme);
@@ -268,7 +271,8 @@ impl Album {
             // The stages run side by side.
             let lock = fs::File::open(&dir).expect("the directory");
             lock.lock().expect("locked");
-            let (path, own) = (dir.join("axe.txt"), format!("{}-", self.stage));
+            let path = dir.join("axe.txt");
+            let own = format!("{}-", self.stage);
             let before = fs::read_to_string(&path).unwrap_or_default();
             let others: String =
                 before.split_inclusive('\n').filter(|line| !line.starts_with(&own)).collect();

@@ -24,7 +24,8 @@ fn first_block<'a>(readme: &'a str, language: &str) -> &'a str {
 
 #[test]
 fn first_app_of_the_readme_opens_in_a_browser() {
-    let (machine, root) = (Machine(temp_dir()), Path::new(ROOT));
+    let machine = Machine(temp_dir());
+    let root = Path::new(ROOT);
     let dir = machine.0.path();
     let readme = fs::read_to_string(root.join("README.md")).expect("the README");
     let dockerfile = fs::read_to_string(root.join("examples/hello/Dockerfile")).expect("the example");
@@ -35,8 +36,8 @@ fn first_app_of_the_readme_opens_in_a_browser() {
     // What the package's service runs; `scripts/package-test.sh` installs the package itself.
     let mut up = Process::start(dir, "up", isolated(PROGRAM, dir).arg("up")).expect("it starts");
     copy_dir(&root.join("examples"), dir);
-    let (registry, builder) =
-        (Registry::start(dir).expect("a mirror"), Builder::new(dir).expect("a builder"));
+    let registry = Registry::start(dir).expect("a mirror");
+    let builder = Builder::new(dir).expect("a builder");
     registry.add_stand_in("busybox:stable").expect("the base image");
     builder.use_mirror(&registry).expect("written");
     let log = up.log().to_owned();

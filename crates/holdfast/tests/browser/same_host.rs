@@ -73,7 +73,8 @@ impl Fixture {
 
     /// Applies the app with an `http`, a `tls` and a `tcp` route, as the owner, who may use any port.
     fn apply(&self, http: &str, tls: &str) -> Cli {
-        let (image, tcp) = (self.console.dir.path().join("image"), self.console.platform.tcp_port());
+        let image = self.console.dir.path().join("image");
+        let tcp = self.console.platform.tcp_port();
         let manifest = format!(
             r#"schema = 1
             app = "echo"
@@ -217,7 +218,8 @@ impl Fixture {
 #[test]
 fn app_on_console_host_gains_no_access() {
     let mut fixture = Fixture::new();
-    let (edge, tcp) = (fixture.console.platform.tls_port(), fixture.console.platform.tcp_port());
+    let edge = fixture.console.platform.tls_port();
+    let tcp = fixture.console.platform.tcp_port();
     let flags = [
         "--ignore-certificate-errors",
         "--no-proxy-server",

@@ -49,7 +49,11 @@ fn reads_all(cluster: &Cluster, at: usize) {
 
 /// Makes one attempt of every kind, and returns the id and audit type of each. Restarts members 1 and 2.
 fn attempts(cluster: &mut Cluster) -> Vec<(String, &'static str)> {
-    let (executed, refused, denied, failed, abandoned) = (id(), id(), id(), id(), id());
+    let executed = id();
+    let refused = id();
+    let denied = id();
+    let failed = id();
+    let abandoned = id();
     assert_eq!(send(cluster, 1, "/v1/tokens", &executed, &ledger::token()).status, 200);
     let scale = json!({ "process": "web", "replicas": 1, "password": "hunter2" });
     let path = "/v1/orgs/main/apps/none/envs/prod/scale";
@@ -147,7 +151,8 @@ fn assert_tampering_is_detected(cluster: &mut Cluster) {
     let by_hand = by_hand(cluster.data(0));
     assert!(sound.stdout.contains(&by_hand), "{by_hand} is not in {sound:?}");
     // The leader's journal has the most entries.
-    let (data, path) = (cluster.data(0).display().to_string(), cluster.data(0).join("audit/journal"));
+    let data = cluster.data(0).display().to_string();
+    let path = cluster.data(0).join("audit/journal");
     let offline = |cluster: &Cluster| cluster.cli(0, &["audit", "verify", "--data-dir", &data]);
     offline(cluster).executed().expect("an intact journal");
     cluster.kill(0);

@@ -168,7 +168,8 @@ fn fm_cfg1_losing_two_of_five_does_not_affect_writes() {
 fn write_waits_for_a_short_stall_of_the_majority() {
     let mut cluster = Cluster::of_three();
     let leader = cluster.wait_leader(&ALL);
-    let (dead, follower) = (others(leader)[0], others(leader)[1]);
+    let dead = others(leader)[0];
+    let follower = others(leader)[1];
     cluster.kill(dead);
     wait_writable(&cluster, &[leader]);
     cluster.signal(follower, libc::SIGSTOP);
@@ -232,7 +233,8 @@ fn cut_off(direction: Direction) {
     let leader = cluster.wait_leader(&ALL);
     let rest = others(leader);
     let review = Review::begin(&cluster, leader, "shop");
-    let (inside, outside) = (Writers::start(&cluster, &[leader]), Writers::start(&cluster, &rest));
+    let inside = Writers::start(&cluster, &[leader]);
+    let outside = Writers::start(&cluster, &rest);
     let mut followed = Followed::begin(&cluster, &ALL);
     inside.wait_executed(10);
     outside.wait_executed(10);
@@ -257,7 +259,8 @@ fn cut_off(direction: Direction) {
     wait_writable(&cluster, &[leader]);
     followed.finish(&cluster, &ALL);
     outside.wait_executed(5);
-    let (inside, outside) = (inside.stop(), outside.stop());
+    let inside = inside.stop();
+    let outside = outside.stop();
     review.finish(&cluster, &ALL);
     assert!(outside.count(|record| record.sent > cut) > 0, "writes continued");
     let count = inside.verify(&cluster, &ALL);

@@ -177,8 +177,10 @@ pub fn write_much(cluster: &Cluster, at: usize) {
 
 /// Watches at one member until `stop` is set, resuming from the last id after each disconnect.
 fn follow(cluster: &Cluster, at: usize, stop: &Arc<AtomicBool>) -> Seen {
-    let (host, token) = (cluster.host(at).clone(), cluster.token().to_owned());
-    let (seen, stop) = (Seen::default(), Arc::clone(stop));
+    let host = cluster.host(at).clone();
+    let token = cluster.token().to_owned();
+    let seen = Seen::default();
+    let stop = Arc::clone(stop);
     let releases = Arc::clone(&seen);
     std::thread::spawn(move || {
         let mut last = None::<String>;

@@ -187,7 +187,8 @@ impl Trial {
 
     /// Confirms an action in a background thread.
     fn confirm(&self, request: Confirmation) -> JoinHandle<Result<Answer, TransportError>> {
-        let (host, token) = (self.cluster.host(request.at).clone(), self.cluster.token().to_owned());
+        let host = self.cluster.host(request.at).clone();
+        let token = self.cluster.token().to_owned();
         std::thread::spawn(move || {
             let headers = [("holdfast-confirm", request.token.as_str())];
             let call = Call::post(&request.path, &headers, &request.body);
@@ -199,7 +200,9 @@ impl Trial {
 
     /// Promotes the next member while the primary is partitioned, and kills a member at the failpoint.
     fn promotion(&mut self, (who, boundary, times, expected): Row) {
-        let (old, target, third) = (self.primary, (self.primary + 1) % 3, (self.primary + 2) % 3);
+        let old = self.primary;
+        let target = (self.primary + 1) % 3;
+        let third = (self.primary + 2) % 3;
         let victim = if who == Victim::Target { target } else { third };
         let why = format!("{} of {}, {}", boundary.name(), NAMES[victim], self.acts.len());
         eprintln!("{} is promoted: {why}", NAMES[target]);
@@ -234,7 +237,9 @@ impl Trial {
 
     /// Hands over to the next member under load, and kills a member at the failpoint.
     fn handover(&mut self, (who, boundary, times, expected): Row) {
-        let (old, target, third) = (self.primary, (self.primary + 1) % 3, (self.primary + 2) % 3);
+        let old = self.primary;
+        let target = (self.primary + 1) % 3;
+        let third = (self.primary + 2) % 3;
         let victim = match who {
             Victim::Target => target,
             Victim::Primary => old,
@@ -260,7 +265,9 @@ impl Trial {
 
     /// Pauses the primary during a handover, and resumes it after another member is elected.
     fn handover_with_paused_primary(&mut self) {
-        let (old, target, third) = (self.primary, (self.primary + 1) % 3, (self.primary + 2) % 3);
+        let old = self.primary;
+        let target = (self.primary + 1) % 3;
+        let third = (self.primary + 2) % 3;
         let why = format!("{} stands still, {}", NAMES[old], self.acts.len());
         self.cluster.wait_replicated();
         let before = self.authority(old);

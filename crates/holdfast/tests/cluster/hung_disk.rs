@@ -39,7 +39,8 @@ fn fm_cfg10_leader_with_hung_disk_steps_down_without_loss() {
         frozen.iter().map(|frozen| ledger.first_after(*frozen).expect("a later write") - *frozen).collect();
     gaps.sort();
     let count = ledger.verify(&cluster, &ALL);
-    let (median, longest) = (gaps[gaps.len() / 2], gaps[gaps.len() - 1]);
+    let median = gaps[gaps.len() / 2];
+    let longest = gaps[gaps.len() - 1];
     println!(
         "{rounds} rounds: writes went on after {median:?} in the median, {longest:?} at most; {count:?}"
     );

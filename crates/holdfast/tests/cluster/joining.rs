@@ -191,7 +191,8 @@ fn join_with_lost_response_is_unknown_and_retry_completes() {
 #[test]
 fn follower_name_is_reserved_until_renamed() {
     let mut cluster = Cluster::with_manual_failover();
-    let (image, manifest) = (cluster.dir().join("image"), cluster.dir().join("app.toml"));
+    let image = cluster.dir().join("image");
+    let manifest = cluster.dir().join("app.toml");
     holdfast_testkit::Programs { programs: &["/bin/true"], ..Default::default() }
         .build(&image, "1")
         .expect("an image");
@@ -204,7 +205,8 @@ fn follower_name_is_reserved_until_renamed() {
         image.display()
     );
     std::fs::write(&manifest, text).expect("written");
-    let (file, manifest) = (cluster.data(1).join("member.toml"), manifest.display().to_string());
+    let file = cluster.data(1).join("member.toml");
+    let manifest = manifest.display().to_string();
     let settings = std::fs::read_to_string(&file).expect("settings");
     for (api, is_reserved) in [("https://Two.corp.test:7070", true), ("https://other.corp.test:7070", false)]
     {

@@ -129,7 +129,8 @@ fn an_instance_is_given_its_secrets(cluster: &Cluster, at: usize) {
         let plan = call("GET", &stream, &own, None)?;
         Some(plan["instances"].as_object()?.values().next()?["spec"].clone())
     });
-    let (env, version) = (spec["env_id"].as_str().expect("an id"), &spec["secrets"]);
+    let env = spec["env_id"].as_str().expect("an id");
+    let version = &spec["secrets"];
     let given = call("GET", &format!("/v1/node/secrets?env={env}&version={version}"), &own, None);
     assert_eq!(given, Some(json!({ "secrets": { "API_KEY": SECRET } })));
 }

@@ -53,7 +53,8 @@ fn pause_and_read(cluster: &Cluster, at: usize, reads: &mut Vec<Read>) {
     cluster.signal(at, libc::SIGSTOP);
     std::thread::sleep(PAUSE);
     let spawn_read = |_| {
-        let (host, token) = (cluster.host(at).clone(), cluster.token().to_owned());
+        let host = cluster.host(at).clone();
+        let token = cluster.token().to_owned();
         std::thread::spawn(move || read(&host, &token))
     };
     let waiting: Vec<JoinHandle<_>> = (0..WAITING).map(spawn_read).collect();

@@ -51,13 +51,15 @@ impl Review {
 
     /// Sends a request of the reviewer until it is executed. Returns its event.
     fn send(&self, cluster: &Cluster, at: usize, verb: &str, id: &str, body: &Value) -> u64 {
-        let (path, headers) = (self.path(verb), [("idempotency-key", id)]);
+        let path = self.path(verb);
+        let headers = [("idempotency-key", id)];
         execute_as(cluster, at, &self.reviewer, &Call::post(&path, &headers, body)).0
     }
 
     /// Sends the approval of the reviewed revision through one member, without retrying.
     pub fn approve(&self, cluster: &Cluster, at: usize) -> Reported {
-        let (path, headers) = (self.path("approve"), [("idempotency-key", self.approval.as_str())]);
+        let path = self.path("approve");
+        let headers = [("idempotency-key", self.approval.as_str())];
         let call = Call::post(&path, &headers, &self.seen);
         classify(&http_client::call_as(cluster.host(at), &self.reviewer, &call, REQUEST_TIMEOUT)).0
     }

@@ -46,7 +46,8 @@ fn requests_forwarding_and_redirects_use_tls() {
         command.stdout(Stdio::piped()).stderr(Stdio::piped()).output().expect("curl: make setup installs it")
     };
     let bearer = format!("authorization: Bearer {}", cluster.token());
-    let (key, body) = (format!("idempotency-key: {id}"), body.to_string());
+    let key = format!("idempotency-key: {id}");
+    let body = body.to_string();
     let args = ["-H", &bearer, "-H", &key, "-H", "content-type: application/json", "-d", &body];
     let redirect = ["-H", "holdfast-forward: redirect", "-L", "--location-trusted"];
     let report = ["-w", " %{http_code} %{url_effective}"];

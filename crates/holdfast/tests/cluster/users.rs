@@ -37,7 +37,8 @@ fn login(cluster: &Cluster, at: usize) -> (String, String) {
 fn session_writes_via_leader_and_ends_with_its_member() {
     let mut cluster = Cluster::of_three();
     let leader = cluster.wait_leader(&ALL);
-    let (at, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let at = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
     let as_owner = |method: &str, path: &str, body: Option<&Value>| {
         let id = new_request_id().to_string();
         let headers = [("idempotency-key", id.as_str())];
@@ -93,7 +94,8 @@ fn by_token(cluster: &Cluster, at: usize, leader: usize) {
         let csrf = entered.header("location").and_then(|page| page.split('/').nth(2));
         [cookie, csrf].map(|secret| secret.unwrap_or_else(|| panic!("{entered:?}")).to_owned())
     };
-    let ([cookie, csrf], id) = (log_in(&[own]), new_request_id().to_string());
+    let [cookie, csrf] = log_in(&[own]);
+    let id = new_request_id().to_string();
     let first = [("cookie", &*cookie), own, ("holdfast-csrf", &*csrf)];
     let early = post(cluster, at, "/v1/tokens", &first, &Value::Null);
     assert_eq!(early.body["code"], "login_required", "it is not forwarded: {early:?}");

@@ -50,7 +50,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// Starts writers that run until the namespace has enough releases.
 fn write_all(cluster: &Cluster, newest: &Arc<AtomicU32>) -> Vec<JoinHandle<()>> {
     let writer = |nth: usize| {
-        let (host, token) = (cluster.host(nth % ALL.len()).clone(), cluster.token().to_owned());
+        let host = cluster.host(nth % ALL.len()).clone();
+        let token = cluster.token().to_owned();
         let newest = Arc::clone(newest);
         std::thread::spawn(move || {
             for count in 0_u64.. {
@@ -156,7 +157,8 @@ impl Watch {
     /// Starts a watch at a member, and returns once it has the current values.
     fn begin(cluster: &Cluster, first: usize, course: Course) -> Self {
         let hosts: Vec<Host> = ALL.iter().map(|at| cluster.host(*at).clone()).collect();
-        let (token, seen) = (cluster.token().to_owned(), Arc::new(Mutex::new(Seen::default())));
+        let token = cluster.token().to_owned();
+        let seen = Arc::new(Mutex::new(Seen::default()));
         let own = Arc::clone(&seen);
         let thread = std::thread::spawn(move || {
             for nth in 0.. {
@@ -185,7 +187,8 @@ impl Watch {
     fn finish(self) -> Vec<String> {
         wait_for("a watch to see everything", PHASE_TIMEOUT, || self.thread.is_finished().then_some(()))
             .unwrap_or_else(|error| panic!("{error}: {:?} is at {}", self.course, lock(&self.seen).newest()));
-        let (course, mut seen) = (self.course, lock(&self.seen));
+        let course = self.course;
+        let mut seen = lock(&self.seen);
         let wanted: Vec<u32> = (0..=*CHANGES).collect();
         let differs = seen.releases.iter().zip(&wanted).position(|(one, other)| one != other);
         let around = differs.map(|at| seen.releases.iter().skip(at.saturating_sub(2)).take(5));
@@ -375,8 +378,10 @@ impl Proxy {
     fn open(host: &Host) -> Self {
         let port = TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = port.local_addr().expect("bound");
-        let (url, listener) = (format!("http://{address}"), local_socket::listen(address).expect("root"));
-        let (host, callers) = (host.clone(), Arc::new(AtomicU32::new(0)));
+        let url = format!("http://{address}");
+        let listener = local_socket::listen(address).expect("root");
+        let host = host.clone();
+        let callers = Arc::new(AtomicU32::new(0));
         let proxy = Self { url, callers: Arc::clone(&callers) };
         std::thread::spawn(move || {
             let _held = port;
@@ -396,7 +401,8 @@ fn fm_cfg4_client_of_isolated_member_receives_new_releases() {
     let cluster = Cluster::of_three();
     let mut followed = Followed::begin(&cluster, &ALL);
     let proxies = ALL.map(|at| Proxy::open(cluster.host(at)));
-    let (org, namespace) = ("main".parse().expect("a name"), "followed".parse().expect("a namespace"));
+    let org = "main".parse().expect("a name");
+    let namespace = "followed".parse().expect("a namespace");
     let connect = |proxy: &Proxy| holdfast_api::Client::new(&proxy.url, Some(cluster.token().to_owned()));
     let servers = Remote::each(proxies.iter().map(|proxy| connect(proxy).expect("a URL")), &org, &namespace);
     let opened = Client::open(Settings::new(org, namespace), servers, Platform::default());

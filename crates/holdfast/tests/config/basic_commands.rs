@@ -190,7 +190,8 @@ fn watcher_immediately_reports_why_stream_ended() {
         let is_logged = || std::fs::read_to_string(&log).ok()?.contains(text).then_some(());
         watch.wait_until(text, TIMEOUT, is_logged).expect("it is logged");
     };
-    let (mut hers, mut own) = (watch("ann"), watch(OWNER));
+    let mut hers = watch("ann");
+    let mut own = watch(OWNER);
     wait_for_log(&mut hers, "port = 80");
     wait_for_log(&mut own, "port = 80");
     server.owner("users delete ann").success();

@@ -95,7 +95,8 @@ impl ConfigServer {
 
     /// A command of the owner, for a shell.
     pub fn shell_line(&self, line: &str) -> String {
-        let (context, url) = (self.platform.context(), self.platform.url());
+        let context = self.platform.context();
+        let url = self.platform.url();
         format!("HOLDFAST_CONFIG={} {PROGRAM} {line} --server {url}", context.display())
     }
 

@@ -20,7 +20,8 @@ impl Etcd {
 
     fn start_with(server: &ConfigServer, scheme: &str, flags: &[&str], curl_flags: &[&str]) -> Self {
         let [client, peer] = free_ports().expect("ports");
-        let (url, peers) = (format!("{scheme}://127.0.0.1:{client}"), format!("http://127.0.0.1:{peer}"));
+        let url = format!("{scheme}://127.0.0.1:{client}");
+        let peers = format!("http://127.0.0.1:{peer}");
         let mut command = Command::new("etcd");
         command.arg("--data-dir").arg(server.path("etcd"));
         command.args(["--listen-client-urls", &url, "--advertise-client-urls", &url]);
@@ -46,7 +47,8 @@ impl Etcd {
     /// Writes values in batches of 128, etcd's limit per transaction.
     fn put_all<'v>(&self, values: impl IntoIterator<Item = (Vec<u8>, &'v [u8])>) {
         let put = |(key, value): (Vec<u8>, &[u8])| {
-            let (key, value) = (STANDARD.encode(key), STANDARD.encode(value));
+            let key = STANDARD.encode(key);
+            let value = STANDARD.encode(value);
             format!(r#"{{"requestPut":{{"key":"{key}","value":"{value}"}}}}"#)
         };
         let all: Vec<String> = values.into_iter().map(put).collect();
@@ -129,7 +131,9 @@ fn uses_etcdctl_client_certificate() {
     authority.write_leaf(&["127.0.0.1"], &server.path("")).expect("a certificate");
     let known = server.file("known.pem", authority.pem());
     let [certificate, key] = ["cert.pem", "key.pem"].map(|name| server.path(name).display().to_string());
-    let (known, certificate, key) = (known.as_str(), certificate.as_str(), key.as_str());
+    let known = known.as_str();
+    let certificate = certificate.as_str();
+    let key = key.as_str();
     let own =
         ["--cert-file", certificate, "--key-file", key, "--client-cert-auth", "--trusted-ca-file", known];
     let curl_flags = ["--cacert", known, "--cert", certificate, "--key", key];

@@ -224,7 +224,8 @@ fn import_submits_only_own_drafts() {
         server.add_user(name, "admin");
     }
     let import = |name: &str, text: &str| format!("config import three {} --yes", server.file(name, text));
-    let (first, second) = (import("a.yaml", "a: 1\n"), import("b.yaml", "b: 1\n"));
+    let first = import("a.yaml", "a: 1\n");
+    let second = import("b.yaml", "b: 1\n");
     server.run_as("ann", &first).success();
     let submitted = server.run_as("bob", &format!("{first} --submit")).success();
     submitted.stdout_has(&["three: drafted; 1 keys differ"]);

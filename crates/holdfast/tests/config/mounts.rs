@@ -33,7 +33,9 @@ fn fm_cfg13_unreplaceable_file_is_written_in_place_safely() {
 
 /// A host file that is bind-mounted over a container's file.
 fn mounted(server: &ConfigServer) {
-    let (host, app, marker) = (server.path("host.json"), server.path("app.json"), server.path("notified"));
+    let host = server.path("host.json");
+    let app = server.path("app.json");
+    let marker = server.path("notified");
     fs::write(&host, "what was there before, and is longer than all values").expect("written");
     fs::set_permissions(&host, fs::Permissions::from_mode(0o640)).expect("set");
     fs::write(&app, "").expect("written");
@@ -65,10 +67,12 @@ fn mounted(server: &ConfigServer) {
 
 /// A `--read-only` container with one writable file.
 fn in_read_only_directory(server: &ConfigServer) {
-    let (dir, file) = (server.path("etc"), server.path("etc/app.json"));
+    let dir = server.path("etc");
+    let file = server.path("etc/app.json");
     fs::create_dir(&dir).expect("made");
     fs::write(&file, "old").expect("written");
-    let (at, to) = (dir.display(), file.display());
+    let at = dir.display();
+    let to = file.display();
     let mount = format!("mount --bind {at} {at} && mount --bind {to} {to} && mount -o remount,bind,ro {at}");
     let (code, output) =
         unshare(&format!("{mount} && {}", render(server, &file, "--command 'echo reloaded-ok'")));
@@ -80,11 +84,17 @@ fn in_read_only_directory(server: &ConfigServer) {
 }
 
 fn on_a_full_disk(server: &ConfigServer) {
-    let (disk, app, copy) = (server.path("disk"), server.path("app.json"), server.path("copy"));
+    let disk = server.path("disk");
+    let app = server.path("app.json");
+    let copy = server.path("copy");
     fs::create_dir(&disk).expect("made");
     server.owner(&format!("config set shop/prod b={}", "x".repeat(90_000))).success();
-    let (disk, full, render) = (disk.display(), disk.join("app.json"), render(server, &app, ""));
-    let (full, app, copy_to) = (full.display(), app.display(), copy.display());
+    let full = disk.join("app.json");
+    let disk = disk.display();
+    let render = render(server, &app, "");
+    let full = full.display();
+    let app = app.display();
+    let copy_to = copy.display();
     let (code, output) = unshare(&format!(
         "mount -t tmpfs -o size=64k none {disk} && echo old > {full} && mount --bind {full} {app} && \
          {{ {render}; code=$?; cp {full} {copy_to}; exit $code; }}"

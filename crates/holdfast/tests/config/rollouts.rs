@@ -24,7 +24,8 @@ fn staged_release_halts_on_unhealthy_canary() {
     let server = ConfigServer::with_namespaces(&["shop"]);
     server.owner("config set shop port=80 host=one").success();
     let template = server.file("template", "listen {{ values.host }}:{{ values.port }}\n");
-    let (file, cache) = (server.path("file"), server.path("cache").display().to_string());
+    let file = server.path("file");
+    let cache = server.path("cache").display().to_string();
     let to = file.display().to_string();
     let render = format!("config render shop --template {template} --to {to} --cache-dir {cache}");
     let _canary = server.spawn(OWNER, "canary", &format!("{render} --client-id canary"));

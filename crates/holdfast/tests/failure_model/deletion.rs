@@ -24,7 +24,8 @@ impl DeployedApp {
     fn wait_running(&self, count: usize) -> Vec<Running> {
         let running = || Some(self.platform.running()).filter(|all| all.len() == count);
         wait_for(&format!("{count} instances"), TIMEOUT, running).unwrap_or_else(|error| {
-            let (instances, events) = (self.cli(&["ps", "--all"]), self.cli(&["events", "--limit", "500"]));
+            let instances = self.cli(&["ps", "--all"]);
+            let events = self.cli(&["events", "--limit", "500"]);
             panic!("{error}\n{}\n{}", instances.stdout, events.stdout)
         })
     }

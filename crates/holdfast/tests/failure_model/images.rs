@@ -46,7 +46,8 @@ fn failed_healthcheck_of_one_image_leaves_the_rest_serving() {
 
     let mut platform = Platform::new(&program(), &dir.path().join("run")).expect("a platform");
     platform.start().expect("it starts");
-    let (port, layout) = (platform.tcp_port(), layout.display());
+    let port = platform.tcp_port();
+    let layout = layout.display();
     let manifest = format!(
         r#"schema = 1
         app = "stack"

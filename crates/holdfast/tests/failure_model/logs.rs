@@ -25,7 +25,8 @@ fn top_logs_and_metrics_name_each_instance() {
         let rows = app.platform.json(&["top", "--app", "demo"]).as_array()?.clone();
         (rows.len() == 2 && rows.iter().all(|row| row["usage"].is_object())).then_some(rows)
     });
-    let (id, usage) = (rows[0]["id"].as_str().expect("an id"), &rows[0]["usage"]);
+    let id = rows[0]["id"].as_str().expect("an id");
+    let usage = &rows[0]["usage"];
     let [memory, limit] = ["memory_bytes", "memory_limit_bytes"].map(|key| usage[key].as_u64().expect(key));
     assert!((64 << 10..limit).contains(&memory), "{usage}");
     let table = app.platform.run(&["top", "--app", "demo"]).stdout;

@@ -66,7 +66,8 @@ impl DeployedApp {
     fn wait_references(&self, value: &str) -> String {
         let salt = |running: &Running| {
             let read = |file: &str| fs::read_to_string(format!("/proc/{}/{file}", running.main().pid)).ok();
-            let (variables, file) = (read("environ")?, read("root/etc/demo/key")?);
+            let variables = read("environ")?;
+            let file = read("root/etc/demo/key")?;
             let variable = |name: &str| variables.split('\0').find_map(|pair| pair.strip_prefix(name));
             let has_value = file == value && variable("URL=")? == format!("db://{value}@db");
             variable("SALT=").filter(|_| has_value).map(str::to_owned)
@@ -206,7 +207,9 @@ fn contains_any(bytes: &[u8], forms: &[Vec<u8>]) -> bool {
 /// searched, and those that match.
 fn leaks(dir: &Path, forms: &[Vec<u8>]) -> (usize, Vec<PathBuf>) {
     let own = fs::metadata(dir).expect("a directory").dev();
-    let (mut folders, mut count, mut found) = (vec![dir.to_path_buf()], 0, Vec::new());
+    let mut folders = vec![dir.to_path_buf()];
+    let mut count = 0;
+    let mut found = Vec::new();
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(&folder).into_iter().flatten().flatten() {
             let path = entry.path();
@@ -258,7 +261,8 @@ fn assert_outputs_are_clean(app: &DeployedApp, forms: &[Vec<u8>]) {
 /// Exports all events of a log as JSON, because its files may be compressed.
 fn export_log(app: &DeployedApp, data: &Path) -> Vec<u8> {
     let to = app.dir.path().join("events.jsonl");
-    let (data, text) = (data.display().to_string(), to.display().to_string());
+    let data = data.display().to_string();
+    let text = to.display().to_string();
     app.platform.run(&["log", "export", "--data-dir", &data, "-o", &text]);
     let events = fs::read(&to).expect("events");
     fs::remove_file(&to).expect("it is there");
@@ -272,7 +276,8 @@ impl DeployedApp {
         let mut app = Self::empty();
         let key = app.dir.path().join("backup.key");
         write_key(&key, OTHER_KEY);
-        let (backups, key) = (app.backups().display().to_string(), key.display().to_string());
+        let backups = app.backups().display().to_string();
+        let key = key.display().to_string();
         fs::create_dir(app.backups()).expect("a directory");
         let flags = ["--backup-to", &backups, "--backup-key-file", &key, "--webhook-allow", "127.0.0.0/8"];
         app.platform.serve_with(&flags);
@@ -299,7 +304,8 @@ impl DeployedApp {
     /// Restores the backup into a directory that the leak search covers, and returns its events.
     fn restore_log(&self) -> Vec<u8> {
         let into = self.platform.dir().join("restored");
-        let (from, to) = (self.backups().display().to_string(), into.display().to_string());
+        let from = self.backups().display().to_string();
+        let to = into.display().to_string();
         let key = self.dir.path().join("backup.key").display().to_string();
         let restore = ["cluster", "restore", "--from", &from, "--key-file", &key, "--into", &to];
         self.platform.run(&restore);

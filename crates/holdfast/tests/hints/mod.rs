@@ -96,7 +96,8 @@ impl HintFixture {
         let dir = temp_dir();
         let mut platform = new_platform(dir.path());
         platform.start_server().expect("a server");
-        let (work, programs) = (dir.path().join("work"), dir.path().join("programs"));
+        let work = dir.path().join("work");
+        let programs = dir.path().join("programs");
         for made in [&work, &programs] {
             std::fs::create_dir(made).expect("made");
         }
@@ -132,8 +133,11 @@ impl HintFixture {
 
     /// Runs the scenario of one error code.
     fn try_out(&self, code: &str, lines: &[(&str, &str)]) -> Result<(), String> {
-        let (mut user, mut typed, mut fill) = ("owner", String::new(), BTreeMap::new());
-        let (mut failed, mut step) = (("", ""), Step::Again(String::new()));
+        let mut user = "owner";
+        let mut typed = String::new();
+        let mut fill = BTreeMap::new();
+        let mut failed = ("", "");
+        let mut step = Step::Again(String::new());
         for &(word, rest) in lines {
             match word {
                 "as" => user = rest,

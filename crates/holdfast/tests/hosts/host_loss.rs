@@ -78,7 +78,8 @@ fn lose_a_host(page: &mut Page) -> Outcome {
 fn fm_a2_hosts_reconnect_after_power_cut_without_server() -> Outcome {
     let mut fixture = MultiHostCluster::serving("10s")?;
     fixture.deploy_unique(2)?;
-    let (all, without_server) = (fixture.ready_on(&[0, 1, 2])?, fixture.ready_on(&[1, 2])?);
+    let all = fixture.ready_on(&[0, 1, 2])?;
+    let without_server = fixture.ready_on(&[1, 2])?;
     fixture.hosts.kill_all()?;
     assert!((0..3).all(|index| fixture.hosts.running(index).is_empty()));
 

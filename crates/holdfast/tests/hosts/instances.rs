@@ -80,8 +80,8 @@ impl Instance {
             query.extend(label.as_bytes());
         }
         query.extend([0, 0, kind, 0, 1]);
-        let (mut answer, socket) =
-            ([0; 512], self.inside(|| UdpSocket::bind("0.0.0.0:0")).expect("a socket"));
+        let mut answer = [0; 512];
+        let socket = self.inside(|| UdpSocket::bind("0.0.0.0:0")).expect("a socket");
         socket.set_read_timeout(Some(Hosts::TIMEOUT)).expect("set");
         socket.send_to(&query, (resolver, 53)).expect("sent");
         let length = socket.recv(&mut answer).expect("an answer");
@@ -220,7 +220,8 @@ fn assert_hosts_are_closed(hosts: &Hosts, blog: Instance, db: Instance) -> Outco
 /// Deletes the tunnel of host 0, and asserts that no overlay traffic, from an instance or from the host,
 /// leaks through the default route.
 fn assert_nothing_leaves_without_the_tunnel(hosts: &Hosts, from: Instance, to: [SocketAddr; 2]) -> Outcome {
-    let (host, timeout) = (hosts.host(0), Duration::from_millis(500));
+    let host = hosts.host(0);
+    let timeout = Duration::from_millis(500);
     host.shell("ip link del $(ip -brief link | grep -o '^hfw[0-9a-f]*'); ip -6 route add default dev eth0")?;
     host.nft("add chain inet cut leaks { type filter hook postrouting priority 500; }");
     for to in to {
@@ -251,7 +252,8 @@ fn cross_host_instances_connect_and_stay_isolated() -> Outcome {
     let grant = "aliases = [\"my_db\"]\nplacement = { require = { disk = \"ssd\" } }\n[network]\nallow_from = [\"shop/prod\"]";
     deploy(hosts, "db", &format!("{grant}\n{}", udp_route(UDP_ROUTES[1])))?;
     assert_overlap_is_refused(hosts)?;
-    let (blog, shop) = (Instance::find(hosts, "blog", 0)?, Instance::find(hosts, "shop", 0)?);
+    let blog = Instance::find(hosts, "blog", 0)?;
+    let shop = Instance::find(hosts, "shop", 0)?;
     let far_shop = Instance::find(hosts, "shop", 1)?;
     assert_deploy_fails_no_request(hosts, [shop, far_shop])?;
     let db = Instance::find(hosts, "db", 1)?;

@@ -60,7 +60,8 @@ fn printed_join_command_works_and_reports_bad_input() -> Outcome {
     // The wait for the server has outlasted the short token.
     assert_refused(&hosts, &[], &[url, "--token", short], "the join token expired at");
     assert_refused(&hosts, &[], &with(&["--name", "h0"]), "the name h0 is taken by another node");
-    let (pending, identity) = (hosts.data(1).join("joining.toml"), hosts.data(1).join("node.toml"));
+    let pending = hosts.data(1).join("joining.toml");
+    let identity = hosts.data(1).join("node.toml");
     let begun = fs::read(&pending).expect("the credential is stored before it is sent");
 
     // None of these has spent the token.
@@ -72,7 +73,8 @@ fn printed_join_command_works_and_reports_bad_input() -> Outcome {
         &[&format!("attention  overlay   h1 has no overlay: {outside}"), "with --advertise IP"],
     )?;
     assert!(hosts.cli(&["nodes"])?.stderr.contains(&format!("h1: {outside}")));
-    let (node, other) = (hosts.node(1)?, hosts.node(0)?);
+    let node = hosts.node(1)?;
+    let other = hosts.node(0)?;
     assert_eq!(node["labels"], serde_json::json!({ "disk": "ssd", "zone": "north" }));
     let memory = |node: &serde_json::Value| {
         serde_json::from_value::<holdfast_types::ByteSize>(node["capacity"]["memory"].clone())
@@ -174,15 +176,18 @@ fn wait_zone(hosts: &Hosts, zone: &str) -> Outcome {
 #[test]
 fn fm_l1_doctor_reports_unreachable_address_family() -> Outcome {
     let fixture = dual_stack()?;
-    let (hosts, [own, client]) = (&fixture.hosts, SIX);
-    let (four, six) = (format!("{HOST}. 60 IN A 10.77.0.1\n"), format!("{HOST}. 60 IN AAAA {own}\n"));
+    let hosts = &fixture.hosts;
+    let [own, client] = SIX;
+    let four = format!("{HOST}. 60 IN A 10.77.0.1\n");
+    let six = format!("{HOST}. 60 IN AAAA {own}\n");
     wait_zone(hosts, &format!("{four}{six}"))?;
     let record = serde_json::json!({ "name": HOST, "ttl": 60, "type": "AAAA", "address": own });
     assert_eq!(hosts.json(&["dns"])?[1], record);
     let dns = name_server(hosts, &format!("{four}{six}"))?;
     let reached =
         |address: &str| format!("edge h0 at {address}:443 is reachable from here and from the server");
-    let (by_four, by_six) = (reached("10.77.0.1"), reached(&format!("[{own}]")));
+    let by_four = reached("10.77.0.1");
+    let by_six = reached(&format!("[{own}]"));
     let output = wait_doctor(
         hosts,
         &[&by_four, &by_six, &format!("ok         dns       {HOST} resolves to 10.77.0.1, {own}")],

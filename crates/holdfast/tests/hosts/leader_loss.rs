@@ -86,7 +86,8 @@ impl Machines {
     /// Waits until all servers vote and answer, and the leader has heard all roles. Returns the leader and the last event.
     fn wait_whole(&self) -> Outcome<(usize, u64)> {
         self.hosts.wait("all machines to be back", || {
-            let (status, nodes) = (self.json(0, "cluster status")?, self.json(0, "nodes")?);
+            let status = self.json(0, "cluster status")?;
+            let nodes = self.json(0, "nodes")?;
             let is_ready = |row: &Value| {
                 row["state"] == "active" && row["acknowledged"].is_u64() && row["edge_acknowledged"].is_u64()
             };
@@ -125,8 +126,9 @@ impl Machines {
             self.hosts.wait("a deploy", || self.hosts.deploy(&manifest).ok())?;
         }
         let (leader, head) = self.wait_whole()?;
-        let (lost, other, name) =
-            (self.hosts.node(leader)?["id"].clone(), (leader + 1) % 3, Hosts::name(leader));
+        let lost = self.hosts.node(leader)?["id"].clone();
+        let other = (leader + 1) % 3;
+        let name = Hosts::name(leader);
         assert!(self.hosts.instances(app)?.iter().any(|row| row["node"] == name.as_str()), "none on {name}");
         let began = Instant::now();
         self.hosts.kill(leader)?;
@@ -161,7 +163,9 @@ fn measure(program: &Path, losses: usize, image: &Path) -> Outcome<Vec<Duration>
 /// Prints the times, and returns their median.
 fn report(what: &str, mut times: Vec<Duration>) -> Duration {
     times.sort_unstable();
-    let (min, median, max) = (times[0], times[times.len() / 2], times[times.len() - 1]);
+    let min = times[0];
+    let median = times[times.len() / 2];
+    let max = times[times.len() - 1];
     eprintln!("{what}: {} losses, median {median:.1?}, {min:.1?} to {max:.1?}", times.len());
     median
 }
@@ -171,10 +175,11 @@ fn report(what: &str, mut times: Vec<Duration>) -> Duration {
 fn full_strength_after_losing_the_leaders_machine() -> Outcome {
     let number =
         |name: &str, default: usize| env::var(name).map_or(default, |text| text.parse().expect("a number"));
-    let (losses, clusters) = (number("HOLDFAST_LOSSES", 50), number("HOLDFAST_CLUSTERS", 2));
+    let losses = number("HOLDFAST_LOSSES", 50);
+    let clusters = number("HOLDFAST_CLUSTERS", 2);
     let dir = large_tempdir();
-    let (image, old_program) =
-        (dir.path().join("image"), env::var_os("HOLDFAST_OLD_PROGRAM").map(PathBuf::from));
+    let image = dir.path().join("image");
+    let old_program = env::var_os("HOLDFAST_OLD_PROGRAM").map(PathBuf::from);
     build_healthy(&image, "demo.example")?;
     let image = image.as_path();
     std::thread::scope(|scope| {

@@ -124,7 +124,8 @@ fn connection_survives_rekey_tunnel_loss_and_new_address() -> Outcome {
     assert!(peers(&hosts).contains(&new) && !peers(&hosts).contains(&old));
 
     // With the edge paused, nothing repairs the tunnel: its traffic must not take the default route.
-    let (host, peer) = (hosts.host(2), address(&hosts, 1));
+    let host = hosts.host(2);
+    let peer = address(&hosts, 1);
     host.shell("ip -6 route add default dev eth0")?;
     let paused = host.processes();
     paused.iter().for_each(|process| process.kill(libc::SIGSTOP));
@@ -216,7 +217,8 @@ fn host_behind_nat_serves_without_agent() -> Outcome {
     let router = format!("{}:", fixture.hosts.client().address());
     assert!(wg(&fixture.hosts, 1, "endpoints")?.contains(&router), "it is reached through the router");
 
-    let (behind, running) = (fixture.ready_on(&[2])?, fixture.hosts.running(2));
+    let behind = fixture.ready_on(&[2])?;
+    let running = fixture.hosts.running(2);
     let connection = Connection::open(&fixture.hosts, 1, 2)?;
     let is_agent = |process: &holdfast_testkit::Stamp| {
         let line = std::fs::read(format!("/proc/{}/cmdline", process.pid)).unwrap_or_default();

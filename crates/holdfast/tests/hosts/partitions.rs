@@ -15,7 +15,8 @@ fn fm_d_partitioned_scheduler_reschedules_nothing() -> Outcome {
     for direction in [Direction::In, Direction::Out, Direction::Both] {
         fixture.hosts.cut(0, Traffic::Control, direction);
         [1, 2].into_iter().try_for_each(|index| fixture.wait_state(index, "offline"))?;
-        let (hosts, note) = (&fixture.hosts, "2 of 3 nodes are silent at once");
+        let hosts = &fixture.hosts;
+        let note = "2 of 3 nodes are silent at once";
         hosts.wait(note, || hosts.cli(&["nodes"]).ok()?.stderr.contains(note).then_some(()))?;
         fixture.wait_full_strength(&[0, 1, 2])?;
         fixture.hosts.heal();
@@ -48,7 +49,8 @@ fn fm_h1_host_serves_during_control_plane_partition() -> Outcome {
     // Without capacity elsewhere, the instance stays in the routes of all edges.
     fixture.hosts.deploy(&fixture.manifest("v2", "placement.one_per_host = true\n"))?;
     fixture.wait_spread()?;
-    let (own, running) = (fixture.ready_on(&[1])?, fixture.hosts.running(1));
+    let own = fixture.ready_on(&[1])?;
+    let running = fixture.hosts.running(1);
     for direction in [Direction::In, Direction::Out] {
         fixture.hosts.cut(1, Traffic::Control, direction);
         fixture.wait_state(1, "offline")?;
@@ -71,7 +73,8 @@ fn cut_the_overlay(page: &mut Page) -> Outcome {
     // The lease never expires, so the edges must avoid the host on their own.
     let fixture = MultiHostCluster::serving("1h")?;
     let vars = [("NODE", "h2")];
-    let (all, reachable) = (fixture.ready_on(&[0, 1, 2])?, fixture.ready_on(&[0, 1])?);
+    let all = fixture.ready_on(&[0, 1, 2])?;
+    let reachable = fixture.ready_on(&[0, 1])?;
     let behind = fixture.ready_on(&[2])?.pop_first().expect("each host has an instance");
     let instances =
         (0..3).map(|index| Instance::find(&fixture.hosts, "demo", index)).collect::<Outcome<Vec<_>>>()?;

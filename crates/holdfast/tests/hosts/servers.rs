@@ -15,7 +15,8 @@ pub(super) fn as_owner(hosts: &Hosts, program: &Path, index: usize, pin: &str, l
 }
 
 fn role(hosts: &Hosts, index: usize, line: &str) -> Command {
-    let (mut command, name) = (hosts.program(index, PROGRAM), Hosts::name(index));
+    let mut command = hosts.program(index, PROGRAM);
+    let name = Hosts::name(index);
     command.args(line.split(' ')).args(["--name", name.as_str(), "--data-dir", name.as_str()]);
     command
 }

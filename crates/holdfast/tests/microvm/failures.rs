@@ -83,7 +83,8 @@ fn runs_without_agent_and_is_adopted(fixture: &mut Fixture) {
 }
 
 fn restarts_without_server(fixture: &mut Fixture, key: &str) {
-    let (qemu, id) = (fixture.qemu(), fixture.platform.running().remove(0).instance);
+    let qemu = fixture.qemu();
+    let id = fixture.platform.running().remove(0).instance;
     let address = fixture.row("shop", "web")["address"].as_str().expect("an address").to_owned();
     fixture.platform.kill_hard(Role::Server);
     fixture.wait_file("/index.html", "hello\n");
@@ -110,7 +111,8 @@ fn restarts_without_server(fixture: &mut Fixture, key: &str) {
 /// Sends packets while the guest's container is set up. With the container's MAC address in the host's cache, the guest
 /// would get no packet until that entry expires.
 fn assert_host_learns_no_other_mac(fixture: &Fixture, address: &str) {
-    let (socket, (running, stopped)) = (UdpSocket::bind("[::]:0").expect("a socket"), sync_channel::<()>(0));
+    let socket = UdpSocket::bind("[::]:0").expect("a socket");
+    let (running, stopped) = sync_channel::<()>(0);
     std::thread::scope(|scope| {
         scope.spawn(move || {
             while stopped.recv_timeout(Duration::from_millis(2)) == Err(RecvTimeoutError::Timeout) {

@@ -39,7 +39,8 @@ mod servers {
 #[test]
 #[ignore = "a long run"]
 fn postgres_loses_nothing_in_kills_and_a_power_cut() -> Outcome {
-    let (database, mut cluster) = (Database::Postgres, VolumeCluster::with_microvms()?);
+    let database = Database::Postgres;
+    let mut cluster = VolumeCluster::with_microvms()?;
     let numbers = cluster.deploy(database)?;
     cluster.hosts.deploy(&in_microvm(&cluster.manifest(database, "1")))?;
     let check = || numbers.wait_written(10).and_then(|()| numbers.check());
@@ -68,7 +69,8 @@ fn postgres_loses_nothing_in_kills_and_a_power_cut() -> Outcome {
 fn boots_on_a_busy_host_all_end() {
     let fixture = Fixture::start(Platform::allow_microvms);
     fixture.apply("shop", &in_microvm("[tasks.boot]\nmemory = '32Mi'\ncommand = ['true']")).success();
-    let (boots, begun) = (count("HOLDFAST_BOOTS", 8), AtomicU64::new(0));
+    let boots = count("HOLDFAST_BOOTS", 8);
+    let begun = AtomicU64::new(0);
     let boot = || {
         let began = Instant::now();
         assert_eq!(fixture.platform.run(&["run", "boot", "--", "echo", "booted"]).stdout, "booted\n");
@@ -92,10 +94,13 @@ fn clock_stays_right_on_a_busy_host() -> Outcome {
         Process::start(fixture.platform.dir(), "load", Command::new("sh").args(["-c", "while :; do :; done"]))
     };
     let _load = (0..2 * cores()).map(spin).collect::<Outcome<Vec<_>>>()?;
-    let (began, duration) = (Instant::now(), Duration::from_secs(count("HOLDFAST_CLOCK_SECONDS", 30)));
+    let began = Instant::now();
+    let duration = Duration::from_secs(count("HOLDFAST_CLOCK_SECONDS", 30));
     while began.elapsed() < duration {
         thread::sleep(CLOCK_READ_INTERVAL);
-        let (before, output, after) = (now_ms(), fixture.sh("date +%s").exits(0), now_ms());
+        let before = now_ms();
+        let output = fixture.sh("date +%s").exits(0);
+        let after = now_ms();
         let seconds: u64 = output.stdout.trim().parse().expect("a number");
         let allowed = (before - CLOCK_ERROR_MAX_MS) / 1000..=(after + CLOCK_ERROR_MAX_MS) / 1000;
         assert!(allowed.contains(&seconds), "{seconds} is not in {allowed:?} after {:?}", began.elapsed());

@@ -15,7 +15,8 @@ const HEALTH: &str =
 #[test]
 fn guest_serves_and_is_isolated_like_a_container() -> Outcome {
     let net = Net::new(2)?;
-    let (host, outside) = (net.host(0), net.host(1));
+    let host = net.host(0);
+    let outside = net.host(1);
     host.shell(&format!("ip route add default via {}", outside.address()))?;
     host.inside(|| {
         let fixture = Fixture::start(Platform::allow_microvms);
@@ -34,7 +35,9 @@ fn guest_serves_and_is_isolated_like_a_container() -> Outcome {
 
 /// The task needs names and the network from its first instant.
 fn deploy_with_task(fixture: &Fixture) {
-    let (web, peer, is_guest) = (in_microvm(&fixture.web()), httpd("peer", "[::]"), is_guest());
+    let web = in_microvm(&fixture.web());
+    let peer = httpd("peer", "[::]");
+    let is_guest = is_guest();
     let manifest = format!(
         "{web}{HEALTH}
         {peer}

@@ -28,7 +28,8 @@ const LOG: &str = "container\nguest\n";
 
 /// Deploys a container that writes a line to its volume, and returns its manifest.
 fn deploy_container(cluster: &VolumeCluster) -> Outcome<String> {
-    let (image, is_guest) = (build_busybox(&cluster.layout())?, is_guest());
+    let image = build_busybox(&cluster.layout())?;
+    let is_guest = is_guest();
     let manifest = format!(
         "app = '{APP}'
 image = '{image}'
@@ -84,7 +85,8 @@ fn qemu(cluster: &VolumeCluster) -> Option<Stamp> {
 /// The host's mounts and loop devices of volumes, their snapshots and their copies.
 fn host_uses(cluster: &VolumeCluster) -> Vec<String> {
     let pool = cluster.hosts.data(0).join("agent/pool").display().to_string();
-    let (images, mount_points) = (format!("{pool}/mnt/"), format!("{pool}/volumes/"));
+    let images = format!("{pool}/mnt/");
+    let mount_points = format!("{pool}/volumes/");
     let devices = fs::read_dir("/sys/block").expect("Linux").flatten();
     let files = devices.filter_map(|device| fs::read_to_string(device.path().join("loop/backing_file")).ok());
     let table = fs::read_to_string("/proc/self/mountinfo").expect("Linux");

@@ -42,7 +42,8 @@ fn examples() -> PathBuf {
 /// A cluster with the namespace and its parent.
 fn cluster_with_namespace(size: usize) -> LoopbackCluster {
     let cluster = LoopbackCluster::of(size);
-    let (client, (org, _)) = (cluster.client(0), namespace());
+    let client = cluster.client(0);
+    let (org, _) = namespace();
     for path in ["shop", "shop/prod"] {
         let request = NamespaceRequest {
             path: path.parse().expect("a path"),
@@ -92,8 +93,8 @@ fn write(cluster: &LoopbackCluster, key: &str, value: Value) {
     let (org, namespace) = namespace();
     let body = ValueBody { kind: None, value, description: None, tags: None };
     let edit = EditBody { key: key.parse().expect("a key"), put: PutBody::Set(body), expect: None };
-    let (id, request) =
-        (new_request_id(), WriteRequest { edits: vec![edit], note: String::new(), only_if: Vec::new() });
+    let id = new_request_id();
+    let request = WriteRequest { edits: vec![edit], note: String::new(), only_if: Vec::new() };
     let is_written = |at: usize| {
         let client = cluster.client(at).with_timeout(Duration::from_secs(3));
         cluster.block(client.write(routes::VALUES_WRITE, &[&org, &namespace], id, &request)).is_ok()
@@ -115,7 +116,8 @@ impl Reader {
         let settings = Settings { cache: Some(cache.to_owned()), ..Settings::new(org, namespace) };
         let (client, config) = Client::open(settings, servers, Platform::default()).expect("opened");
         let received = Arc::new(Mutex::new(Vec::new()));
-        let (sink, end) = (received.clone(), CancellationToken::new());
+        let sink = received.clone();
+        let end = CancellationToken::new();
         let client = client.on_change(move |change| {
             let found = change.keys.iter().find(|each| each.key.as_str() == "n");
             let value = found.and_then(|each| each.after.as_ref()?.value.as_u64());
@@ -271,7 +273,8 @@ fn clients_report_their_release() {
 
 /// Asserts that `render` and `exec` work from the cache.
 fn without_servers(cluster: &LoopbackCluster) {
-    let (urls, file) = (cluster.urls(0), path(cluster, "values.env"));
+    let urls = cluster.urls(0);
+    let file = path(cluster, "values.env");
     let output = run(cluster, "render", &["--server", &urls, "--format", "env", "--to", &file, "--once"]);
     assert!(output.code == 0 && output.stderr.contains("values are cached since"), "{output:?}");
     assert_eq!(std::fs::read_to_string(&file).expect("a file"), "N=12\n");
@@ -489,7 +492,8 @@ fn code_loading_variables_require_explicit_allow() {
 fn lagging(cluster: &LoopbackCluster) -> String {
     let port = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = port.local_addr().expect("bound");
-    let (url, listener) = (format!("http://{address}"), local_socket::listen(address).expect("root"));
+    let url = format!("http://{address}");
+    let listener = local_socket::listen(address).expect("root");
     let server = local_socket::path(cluster.address(0));
     thread::spawn(move || {
         let _held = port;
@@ -515,7 +519,8 @@ fn respond_not_found(caller: &UnixStream) {
 #[test]
 fn uncached_exec_starts_despite_lagging_member_refusal() {
     let cluster = fixture();
-    let (url, cache) = (lagging(&cluster), path(&cluster, CACHE));
+    let url = lagging(&cluster);
+    let cache = path(&cluster, CACHE);
     let more = ["--server", &url, "--cache-dir", &cache, "--", "/bin/sh", "-c", "echo n is $N"];
     let output = cluster.cli(0, &[&["config", "exec", "shop/prod"], &more[..]].concat());
     assert_eq!((output.code, output.stdout.as_str()), (0, "n is 1\n"), "{output:?}");

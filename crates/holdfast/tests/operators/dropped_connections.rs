@@ -160,7 +160,8 @@ struct Report {
 /// The trial with this number. A full run pairs every verb with every cut; a sample covers every position.
 fn trial(number: usize) -> Trial {
     let cuts = POSITIONS.len() * HOWS.len() * WHICH.len();
-    let (round, verb) = (number / VERBS.len(), number % VERBS.len());
+    let round = number / VERBS.len();
+    let verb = number % VERBS.len();
     // Both strides are coprime to the number of cuts.
     let at = (round * 41 + verb * 13) % cuts;
     let cut = Cut {
@@ -222,8 +223,10 @@ async fn prepared(direct: &Client, trial: Trial, image: &str) -> String {
         direct.explain_act(path, id, &ClusterActRequest::default()).await.expect("explained").token
     };
     if trial.verb == Verb::RemoveNode {
-        let (path, id) = (routes::NODE_DISABLE.filled(&[&doomed(trial)]), new_request_id());
-        let (token, act) = (explain(&path, id).await, ClusterActRequest::default());
+        let path = routes::NODE_DISABLE.filled(&[&doomed(trial)]);
+        let id = new_request_id();
+        let token = explain(&path, id).await;
+        let act = ClusterActRequest::default();
         let done = direct.run_act::<ActDone>(&path, id, Some((&token, ConfirmedBy::Script)), &act).await;
         done.expect("disabled");
     }
@@ -272,8 +275,11 @@ fn token(scopes: Option<Vec<String>>) -> TokenRequest {
 
 /// Sends the trial's request. `prepared` is the result of [`prepared`].
 async fn call(client: &Client, trial: Trial, image: &str, prepared: &str) -> Result<(), ClientError> {
-    let (org, app, env) = (name("main"), name("shop"), name("prod"));
-    let (params, id): (PathParams<'_>, _) = (&[&org, &app, &env], trial.id);
+    let org = name("main");
+    let app = name("shop");
+    let env = name("prod");
+    let params: PathParams<'_> = &[&org, &app, &env];
+    let id = trial.id;
     let number = u32::try_from(id.as_u128() % 5).expect("small") + 1;
     let hour = DurationMs::from_secs(3600);
     let gone = |receipt: Receipt| assert_eq!((receipt.request_id, receipt.outcome), (id, Outcome::Executed));
@@ -323,7 +329,8 @@ async fn call(client: &Client, trial: Trial, image: &str, prepared: &str) -> Res
             client.order(routes::MEMBER_REMOVE, &[&name(&newcomer(trial))], id).await.map(gone)
         }
         Verb::DeleteApp | Verb::DeleteEnv | Verb::DisableNode | Verb::RemoveNode => {
-            let (path, confirm) = (trial.guarded().expect("a path"), (prepared, ConfirmedBy::Script));
+            let path = trial.guarded().expect("a path");
+            let confirm = (prepared, ConfirmedBy::Script);
             let done =
                 client.run_act::<ActDone>(&path, id, Some(confirm), &ClusterActRequest::default()).await;
             done.map(|done| assert_eq!(done.outcome, Outcome::Executed))
@@ -334,7 +341,8 @@ async fn call(client: &Client, trial: Trial, image: &str, prepared: &str) -> Res
 
 /// The CLI arguments equivalent to [`call`].
 fn line(trial: Trial, image: &str, prepared: &str) -> Vec<String> {
-    let (id, app) = (trial.id.to_string(), doomed(trial));
+    let id = trial.id.to_string();
+    let app = doomed(trial);
     let words: &[&str] = match trial.verb {
         Verb::Scale => &["scale", "web=3", "--app", "shop"],
         Verb::Restart => &["restart", "--app", "shop"],
@@ -454,10 +462,14 @@ async fn all_of(cluster: &LoopbackCluster, image: &str, count: usize) -> Vec<Rep
     cluster.client(0).write(routes::MEMBER_ADD, &[], new_request_id(), &stays).await.expect("added");
     add_node(&cluster.client(0), NODE).await;
     let begun = (0..count).map(|number| {
-        let (slots, programs) = (Arc::clone(&slots), Arc::clone(&programs));
+        let slots = Arc::clone(&slots);
+        let programs = Arc::clone(&programs);
         let confirmations = Arc::clone(&confirmations);
-        let (image, secret) = (Arc::clone(&image), cluster.token().to_owned());
-        let (trial, direct, mut command) = (trial(number), cluster.client(0), cluster.command(0, &[]));
+        let image = Arc::clone(&image);
+        let secret = cluster.token().to_owned();
+        let trial = trial(number);
+        let direct = cluster.client(0);
+        let mut command = cluster.command(0, &[]);
         command.stdin(std::fs::File::open(&password).expect("a password"));
         tokio::spawn(async move {
             let semaphore = if trial.on_the_program { programs } else { slots };
@@ -518,7 +530,8 @@ fn fm_o5_dropped_connection_never_yields_wrong_verdict() {
     let mut counts: BTreeMap<(i32, String, RequestVerdict), usize> = BTreeMap::new();
     let mut mistakes = Vec::new();
     for report in &reports {
-        let (id, mut state) = (report.trial.id, cluster.state(0, report.trial.id));
+        let id = report.trial.id;
+        let mut state = cluster.state(0, report.trial.id);
         let before = state.state;
         if report.outcome == "unknown" && !state.is_final {
             // Void it, as the hint suggests, to make the outcome final.
@@ -564,7 +577,8 @@ fn fm_o5_failed_connect_reports_not_executed() {
     // Connection refused: nothing listens. Connect timeout: the listener's backlog is full.
     let [port] = free_ports().expect("a port").map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
     let silent = Full::new();
-    let (secret, nothing) = (cluster.token().to_owned(), TokenId::from_u128(5).to_string());
+    let secret = cluster.token().to_owned();
+    let nothing = TokenId::from_u128(5).to_string();
     for (number, to) in [(0, port), (1, port), (2, port), (3, silent.address), (4, silent.address)] {
         let trial = trial(number);
         let client = Client::new(&format!("http://{to}"), Some(secret.clone())).expect("a client");
@@ -578,7 +592,8 @@ fn fm_o5_failed_connect_reports_not_executed() {
     let output = cluster.cli(0, &["tokens", "create", "ci", "--role", "viewer", "--server", &to]);
     assert_eq!(output.code, 6, "{output:?}");
     // An explicit request id may have been sent before, so the error points to `requests show`.
-    let (id, to) = (new_request_id().to_string(), format!("http://{port}"));
+    let id = new_request_id().to_string();
+    let to = format!("http://{port}");
     let output =
         cluster.cli(0, &["tokens", "revoke", "tok_0", "--server", &to, "--request-id", &id, "--json"]);
     assert_eq!(output.code, 2, "{output:?}");

@@ -139,7 +139,8 @@ fn cluster_with_ghost() -> LoopbackCluster {
 fn fm_o1_client_death_before_send_has_no_effect() {
     let cluster = cluster_with_ghost();
     let proxy = cluster.proxy();
-    let (write, act) = (new_request_id(), new_request_id());
+    let write = new_request_id();
+    let act = new_request_id();
     let create = create_token("ci", write, &proxy.url);
     let token = explained(&cluster, &remove("ghost", act, &cluster.api(0)));
     let remove = confirm_removal("ghost", act, &proxy.url, &token);
@@ -201,7 +202,8 @@ fn fm_o2_unconfirmed_action_is_discarded_on_crash() {
 fn fm_o3_log_records_outcome_of_confirmed_action() {
     let mut cluster = LoopbackCluster::of(1);
     for (round, (boundary, truth)) in ACT.into_iter().enumerate() {
-        let (name, id) = (format!("ghost-{round}"), new_request_id());
+        let name = format!("ghost-{round}");
+        let id = new_request_id();
         cluster.add_offline_member(&name);
         let proxy = cluster.proxy();
         let token = explained(&cluster, &remove(&name, id, &cluster.api(0)));
@@ -219,7 +221,8 @@ fn fm_o3_log_records_outcome_of_confirmed_action() {
 fn fm_o3_request_completes_when_waiting_client_dies() {
     let cluster = cluster_with_ghost();
     let proxy = cluster.proxy();
-    let (write, act) = (new_request_id(), new_request_id());
+    let write = new_request_id();
+    let act = new_request_id();
     let token = explained(&cluster, &remove("ghost", act, &cluster.api(0)));
     let lines = [
         (write, create_token("ci", write, &proxy.url)),
@@ -276,7 +279,8 @@ fn fm_o4_server_crash_around_dispatch_is_atomic() {
     let mut cluster = LoopbackCluster::of(1);
     let mut done = Vec::new();
     for (boundary, truth) in WRITE {
-        let (id, proxy) = (new_request_id(), cluster.proxy());
+        let id = new_request_id();
+        let proxy = cluster.proxy();
         let output = run_with_crash(&mut cluster, &create_token("ci", id, &proxy.url), boundary);
         eprintln!("killed at {}: {truth:?}, exit code {}", boundary.name(), output.code);
         assert_eq!(proxy.writes().len(), 1, "sent once: {:?}", proxy.requests());
@@ -297,7 +301,8 @@ fn fm_o4_server_crash_around_dispatch_is_atomic() {
 fn fm_o4_peer_reports_outcome_of_leader_crash_at_dispatch() {
     let mut cluster = LoopbackCluster::of(3);
     for (boundary, truth) in WRITE {
-        let (id, leader) = (new_request_id(), cluster.leader());
+        let id = new_request_id();
+        let leader = cluster.leader();
         let line = create_token("ci", id, &cluster.urls(leader));
         let (output, next) = run_with_failover(&mut cluster, leader, &line, boundary);
         let code = if truth == Truth::Executed { 0 } else { 7 };

@@ -24,8 +24,10 @@ fn event(output: &Cli) -> u64 {
 fn fm_o3_every_server_reports_request_outcome_from_log() {
     let mut cluster = LoopbackCluster::of(3);
     let url = cluster.api(1);
-    let (executed, refused, voided, not_seen) =
-        (new_request_id(), new_request_id(), new_request_id(), new_request_id());
+    let executed = new_request_id();
+    let refused = new_request_id();
+    let voided = new_request_id();
+    let not_seen = new_request_id();
     let expired = RequestId::from_parts(holdfast_types::Timestamp::from_ms(5), 1);
     event(&wait_output(create(&cluster, 1, "ci", executed)));
     shop::apply(&cluster);

@@ -13,7 +13,8 @@ fn logs_are_readable_through_any_server() {
     let cluster = LoopbackCluster::of(2);
     FakeAgent::start(&cluster, "somewhere").serve_logs(&cluster, LOG);
     shop::apply(&cluster);
-    let (org, instance) = (name("main"), shop::instance(&cluster));
+    let org = name("main");
+    let instance = shop::instance(&cluster);
     let read = |at: usize, follow: bool| {
         cluster.block(async {
             let query = LogsQuery { follow, ..LogsQuery::default() };

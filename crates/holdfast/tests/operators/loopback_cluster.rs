@@ -76,8 +76,10 @@ impl LoopbackCluster {
     /// Adds a member that is never started, for tests that remove one.
     pub fn add_offline_member(&self, name: &str) {
         let [port] = free_ports().expect("a port");
-        let (peer, data) = (format!("127.0.0.1:{port}"), self.dir().join(name).display().to_string());
-        let (seed, secret) = (self.peer(0), self.join_token(0));
+        let peer = format!("127.0.0.1:{port}");
+        let data = self.dir().join(name).display().to_string();
+        let seed = self.peer(0);
+        let secret = self.join_token(0);
         let join = ["cluster", "join", &seed, "--secret", &secret, "--read-only"];
         self.run(0, &[join, ["--data-dir", &data, "--name", name, "--peer", &peer]].concat());
     }
@@ -146,7 +148,8 @@ impl LoopbackCluster {
             }
         }
         let whole = caused.into_iter().map(|(id, events)| {
-            let (first, last) = (events[0].0, events[events.len() - 1].0);
+            let first = events[0].0;
+            let last = events[events.len() - 1].0;
             assert_eq!(last - first + 1, events.len() as u64, "{id} is written in parts: {events:?}");
             let kinds: Vec<String> = events.into_iter().map(|(_, kind)| kind).collect();
             let verdicts = kinds.iter().filter(|kind| *kind == DECIDED).count();

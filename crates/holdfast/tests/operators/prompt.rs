@@ -30,7 +30,8 @@ pub struct Terminal {
 
 /// Opens a pseudo-terminal and returns its master and slave.
 fn open_pty() -> (OwnedFd, OwnedFd) {
-    let (mut near, mut far) = (0, 0);
+    let mut near = 0;
+    let mut far = 0;
     let none = std::ptr::null_mut();
     // SAFETY: both pointers refer to local integers, and the other arguments may be null.
     let opened = unsafe { libc::openpty(&mut near, &mut far, none, none.cast(), none.cast()) };
@@ -57,7 +58,8 @@ impl Terminal {
         drop(command);
         drop(far);
         let keys = File::from(near);
-        let (mut screen, shown) = (keys.try_clone().expect("a descriptor"), Arc::<Mutex<String>>::default());
+        let mut screen = keys.try_clone().expect("a descriptor");
+        let shown = Arc::<Mutex<String>>::default();
         let to = Arc::clone(&shown);
         let screen = std::thread::spawn(move || {
             let mut piece = [0; 1024];

@@ -99,7 +99,8 @@ impl Proxy {
         let kept = Arc::clone(&recorded);
         let accepting = tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
-                let (tls, kept) = (tls.clone(), Arc::clone(&kept));
+                let tls = tls.clone();
+                let kept = Arc::clone(&kept);
                 // Ignore I/O errors: either peer may disconnect at any time.
                 tokio::spawn(async move { pass(&tls, client, to, cut, &kept).await.ok() });
             }
@@ -127,7 +128,8 @@ impl Drop for Proxy {
 /// A TLS acceptor with a self-signed certificate, and the certificate's fingerprint.
 fn certificate() -> (TlsAcceptor, Fingerprint) {
     let made = rcgen::generate_simple_self_signed(vec!["127.0.0.1".into()]).expect("a certificate");
-    let (certificate, key) = (made.cert.der().clone(), made.signing_key.serialize_der());
+    let certificate = made.cert.der().clone();
+    let key = made.signing_key.serialize_der();
     let pin = Fingerprint::of(&certificate);
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = rustls::ServerConfig::builder_with_provider(provider)

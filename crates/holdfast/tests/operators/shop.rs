@@ -35,7 +35,9 @@ pub fn apply(cluster: &LoopbackCluster) -> String {
 
 /// Waits until its instance is placed.
 pub fn instance(cluster: &LoopbackCluster) -> InstanceId {
-    let (org, app, env) = (name("main"), name("shop"), name("prod"));
+    let org = name("main");
+    let app = name("shop");
+    let env = name("prod");
     wait_some("an instance to be placed", || {
         let rows = cluster.block(cluster.client(0).rows(routes::INSTANCES, &[&org, &app, &env])).ok()?;
         Some(rows.first()?.id)

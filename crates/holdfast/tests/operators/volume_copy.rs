@@ -24,8 +24,9 @@ async fn copies(agent: NodeClient) {
                 Direction::Out => copy::produce(move |to| to.write_all(path.as_bytes())).boxed(),
                 Direction::In => {
                     // The server forwards the input once the response has started.
-                    let ((outcome, frames), agent, request) =
-                        (mpsc::channel(1), agent.clone(), request.clone());
+                    let (outcome, frames) = mpsc::channel(1);
+                    let agent = agent.clone();
+                    let request = request.clone();
                     tokio::spawn(async move {
                         let input = agent.copy_input(&request).await.expect("the client waits");
                         let stored = copy::consume(input, move |from| expect(from, &path)).await;

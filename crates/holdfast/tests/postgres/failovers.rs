@@ -72,7 +72,8 @@ fn kill_leader(fixture: &mut Fixture, writers: &Writers) {
 fn cut_leader_from_primary(fixture: &mut Fixture, writers: &Writers) {
     writers.wait_executed(5);
     let cluster = &fixture.cluster;
-    let (old, primary) = (cluster.wait_leader(&SERVERS), cluster.host(fixture.machine_of(&fixture.primary)));
+    let old = cluster.wait_leader(&SERVERS);
+    let primary = cluster.host(fixture.machine_of(&fixture.primary));
     primary.cut_from(cluster.host(old), Direction::Both);
     cluster.wait_leader(&[other(old)]);
     writers.wait_executed(5);

@@ -15,8 +15,9 @@ const PASSWORD: &str = Postgres::PASSWORD;
 #[test]
 fn rejects_unusable_databases_and_hides_the_password() {
     let mut fixture = Fixture::new();
-    let (primary, standby, owner) =
-        (fixture.primary.address(), fixture.standby.address(), fixture.primary.url());
+    let primary = fixture.primary.address();
+    let standby = fixture.standby.address();
+    let owner = fixture.primary.url();
     let authority = Authority::new().expect("an authority");
     enable_tls(&fixture.primary, &authority);
     enable_tls(&fixture.standby, &authority);
@@ -66,9 +67,11 @@ fn rejects_unusable_databases_and_hides_the_password() {
 
 /// Gives a database a certificate for its address.
 fn enable_tls(database: &Postgres, authority: &Authority) {
-    let (data, address) = (database.data(), database.address().ip().to_string());
+    let data = database.data();
+    let address = database.address().ip().to_string();
     authority.write_leaf(&[&address], &data).expect("a certificate");
-    let (key, user) = (data.join("key.pem"), fs::metadata(&data).expect("it exists").uid());
+    let key = data.join("key.pem");
+    let user = fs::metadata(&data).expect("it exists").uid();
     chown(&key, Some(user), None).expect("owned by the database");
     fs::set_permissions(key, fs::Permissions::from_mode(0o600)).expect("private");
     for (name, value) in [("ssl_cert_file", "cert.pem"), ("ssl_key_file", "key.pem"), ("ssl", "on")] {
@@ -122,7 +125,8 @@ fn assert_init_refused(fixture: &Fixture, url: &str, reason: &str) {
 /// The first server does not start, and leaves the database as it was.
 #[track_caller]
 fn assert_start_refused(fixture: &Fixture, reason: &str) {
-    let (cluster, before) = (&fixture.cluster, contents(fixture));
+    let cluster = &fixture.cluster;
+    let before = contents(fixture);
     let mut command = cluster.command(0, &["server", "--data-dir"]);
     let name = reason.replace(' ', "-");
     let mut server = Process::start(cluster.dir(), &name, command.arg(cluster.data(0))).expect("it runs");
@@ -158,7 +162,8 @@ fn assert_servers_hide_password(fixture: &Fixture) {
 
 /// `up` keeps running, so a password in its URL must leave its command line.
 fn assert_up_hides_password(fixture: &Fixture, url: &str) {
-    let (cluster, machine) = (&fixture.cluster, DATABASES[1]);
+    let cluster = &fixture.cluster;
+    let machine = DATABASES[1];
     let mut command = cluster
         .command(machine, &["up", "--without-agent", "--data-dir", "up", "--name", "up", "--log", url]);
     let mut up = Process::start(cluster.dir(), "up", command.env_remove("HOLDFAST_TOKEN")).expect("it runs");

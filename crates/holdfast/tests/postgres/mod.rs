@@ -40,7 +40,8 @@ struct Fixture {
 impl Fixture {
     /// Starts a primary and an asynchronous standby, and no server.
     fn new() -> Self {
-        let (cluster, dir) = (Cluster::machines(SERVERS.len() + DATABASES.len()), temp_dir());
+        let cluster = Cluster::machines(SERVERS.len() + DATABASES.len());
+        let dir = temp_dir();
         let disks = DATABASES.map(|machine| Tmpfs::mount(dir.path().join(machine.to_string()), DISK_MIB));
         let [first, second] = DATABASES.map(|machine| Some(cluster.host(machine)));
         let primary = Postgres::primary(first, &disks[0].0).expect("a primary");

@@ -65,7 +65,8 @@ impl Drop for Patroni {
 }
 
 fn settings(name: &str, database: &Postgres, etcd: SocketAddr, bin_dir: &str) -> Value {
-    let (address, superuser) = (database.address(), json!({ "username": "postgres" }));
+    let address = database.address();
+    let superuser = json!({ "username": "postgres" });
     json!({
         "scope": "holdfast",
         "name": name,

@@ -35,7 +35,8 @@ struct RestoreFixture {
 
 impl RestoreFixture {
     fn new() -> Self {
-        let (dir, [listen]) = (temp_dir(), free_addresses());
+        let dir = temp_dir();
+        let [listen] = free_addresses();
         write_key(&dir.path().join("key"), 0);
         write_key(&dir.path().join("other"), 1);
         Self { dir, listen, server: None, environment: BTreeMap::new() }
@@ -131,7 +132,8 @@ fn seal(fixture: &RestoreFixture) -> String {
 
 /// Writes until the file `stop` exists, or a write fails.
 fn writer(fixture: &RestoreFixture) -> Process {
-    let (dir, write) = (fixture.dir.path(), format!("{PROGRAM} tokens create w$n --role viewer"));
+    let dir = fixture.dir.path();
+    let write = format!("{PROGRAM} tokens create w$n --role viewer");
     let script = format!("n=0; while [ ! -e stop ] && {write}; do n=$((n+1)); done");
     Process::start(dir, "writer", isolated("sh", dir).args(["-c", &script])).expect("a shell")
 }
@@ -243,7 +245,8 @@ fn rfc3339(ms: u64) -> String {
 
 /// A single-member cluster with some events and a change in review, whose server was killed.
 fn killed_member() -> RestoreFixture {
-    let (mut fixture, [peer]) = (RestoreFixture::new(), free_addresses());
+    let mut fixture = RestoreFixture::new();
+    let [peer] = free_addresses();
     let output = fixture.run(&format!("cluster init --data-dir data --name one --peer {peer}")).success();
     let token = find_word(&output.combined(), "hf_");
     let context = format!("server = \"http://{}\"\ntoken = \"{token}\"\n", fixture.listen);
@@ -326,7 +329,8 @@ fn fm_cfg3_killed_recover_resumes_on_rerun_or_restart() {
     let before = fixture.events("data");
     let token = confirmation_token(&fixture, "data");
     // Kill the recovery later in each round, until it finishes in time.
-    let (mut round, mut finished) = (0_u64, false);
+    let mut round = 0_u64;
+    let mut finished = false;
     while !finished {
         let data = format!("left{round}");
         copy_dir(&fixture.path("data"), &fixture.path(&data));

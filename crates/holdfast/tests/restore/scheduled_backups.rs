@@ -131,11 +131,13 @@ fn fm_b_acknowledged_writes_are_archived_within_interval() {
         fixture.write(&format!("w{round}"));
     }
     // Wait until the status reports all acknowledged events as archived, then delete the data.
-    let (acknowledged, since) = (fixture.events("data").len() as u64, Instant::now());
+    let acknowledged = fixture.events("data").len() as u64;
+    let since = Instant::now();
     let status = fixture.until("archived writes", |status| event(status, "archive") >= acknowledged);
     assert!(since.elapsed() < Duration::from_secs(10), "the interval is a second: {:?}", since.elapsed());
     assert!(event(&status, "last") < acknowledged, "only the archive has the writes: {status}");
-    let (views, before) = (fixture.views(), fixture.events("data"));
+    let views = fixture.views();
+    let before = fixture.events("data");
     fixture.kill();
     fs::remove_dir_all(fixture.path("data")).expect("the disk is lost");
 

@@ -36,7 +36,8 @@ fn bucket(fixture: &mut RestoreFixture) -> Process {
 
 /// All files of the S3 server, by path.
 fn objects(fixture: &RestoreFixture) -> BTreeMap<String, Vec<u8>> {
-    let (root, mut all) = (fixture.path("s3"), BTreeMap::new());
+    let root = fixture.path("s3");
+    let mut all = BTreeMap::new();
     let mut dirs = vec![root.clone()];
     while let Some(dir) = dirs.pop() {
         for entry in fs::read_dir(dir).expect("lists") {

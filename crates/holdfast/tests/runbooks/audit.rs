@@ -46,7 +46,8 @@ fn fm_m2_rotated_audit_log_is_rewritten_or_gap_reported() {
     let output = page.output("missing", &At(&cluster, 0), &[]);
     let name = output.split("audit/").find(|rest| rest.starts_with("journal.0")).expect("a file name");
     let name = name.split(|letter: char| letter != '.' && !letter.is_ascii_alphanumeric()).next();
-    let (data, aside) = (data.display().to_string(), cluster.dir().join("aside").display().to_string());
+    let data = data.display().to_string();
+    let aside = cluster.dir().join("aside").display().to_string();
     let words = [("DATA", &*data), ("NAME", name.expect("a name")), ("ASIDE", &*aside)];
     cluster.cli(0, &["doctor"]).stdout_has(&["lines of the audit journal are missing"]);
     let back = page.output("back", &At(&cluster, 0), &words);
@@ -72,7 +73,8 @@ struct Rotation {
 
 impl Rotation {
     fn run(&self, how: &str) {
-        let (settings, state) = (self.dir.join("rotation"), self.dir.join("rotated"));
+        let settings = self.dir.join("rotation");
+        let state = self.dir.join("rotated");
         let text = format!(
             "\"{}\" {{\n  rotate 7\n  size 1\n  missingok\n  compress\n  {how}\n}}\n",
             self.file.display()

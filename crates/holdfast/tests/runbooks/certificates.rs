@@ -54,7 +54,8 @@ impl Site {
     }
 
     fn write_manifest(&self) {
-        let (dir, process) = (self.platform.dir(), "memory = '64Mi', ports = [{ name = 'http', port = 80 }]");
+        let dir = self.platform.dir();
+        let process = "memory = '64Mi', ports = [{ name = 'http', port = 80 }]";
         let route = format!("host = '{HOST}', mode = 'http', process = 'web', port = 'http'");
         let image = format!("image.ref = 'oci:{}/image:v1'", dir.display());
         let text = format!(
@@ -95,7 +96,8 @@ impl Site {
     /// client flags for the first, which leads.
     fn serve_in_a_cluster(&mut self) -> ([Process; 2], String) {
         let [api_one, api_two, peer_one, peer_two, peer_three] = free_addresses();
-        let (dir, flags) = (self.platform.dir(), self.pebble.flags().join(" "));
+        let dir = self.platform.dir();
+        let flags = self.pebble.flags().join(" ");
         let steady = holdfast_testkit::cluster::STABLE_LEADER.join(" ");
         let made = self.output(&format!(
             "cluster init --data-dir one --name one --peer {peer_one} --api http://{api_one} {steady}"
@@ -144,7 +146,8 @@ impl Site {
 
 #[test]
 fn runbook_failing_certificate() {
-    let (mut site, mut page) = (Site::new(), Page::read("certificate-failing"));
+    let mut site = Site::new();
+    let mut page = Page::read("certificate-failing");
     // The default CA, which is never contacted for `.example` names.
     site.serve(&["--acme-directory".into(), holdfast_server::acme::LETS_ENCRYPT.into()]);
     site.platform.start_edge().expect("an edge");
@@ -166,7 +169,8 @@ fn runbook_failing_certificate() {
     site.pebble.set_addresses(HOST, &[]).expect("this machine");
     page.run("renew", &site, &[("NAME", HOST)]);
     site.serves(&site.pebble.root);
-    let (issued, over) = (site.fingerprint(), page.output("over", &site, &[]));
+    let issued = site.fingerprint();
+    let over = page.output("over", &site, &[]);
     assert!(over.contains("valid") && over.contains("Pebble") && over.contains("90d"), "{over}");
 
     let own = Authority::new().expect("an authority");
@@ -225,8 +229,10 @@ fn new_leader_completes_acme_order_with_one_edge_down() {
     site.confirmed("cluster fence three --reason test");
     site.platform.start_edge().expect("an edge");
     let made = site.cli("nodes join-token --json").expect_json();
-    let (secret, url) = (made["result"]["secret"].as_str().expect("a secret"), site.platform.url());
-    let (tls, http) = (site.platform.tls_port(), site.platform.http_port());
+    let secret = made["result"]["secret"].as_str().expect("a secret");
+    let url = site.platform.url();
+    let tls = site.platform.tls_port();
+    let http = site.platform.http_port();
     let listen =
         format!("--tls-listen 127.0.0.2:{tls} --http-listen 127.0.0.2:{http} --edge-metrics 127.0.0.2:0");
     let second =
@@ -255,7 +261,8 @@ fn console_host_gets_a_certificate_that_stays_on_the_server() {
     let mut site = Site::new();
     site.serve(&[site.pebble.flags(), vec!["--console-host".into(), HOST.into()]].concat());
     site.platform.start_edge().expect("an edge");
-    let (edge, url) = (site.platform.tls_port(), site.platform.url());
+    let edge = site.platform.tls_port();
+    let url = site.platform.url();
     let own: u16 = url.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port");
     for port in [edge, own] {
         let target = Target::tls(port, HOST, &site.pebble.root).expect("a client");

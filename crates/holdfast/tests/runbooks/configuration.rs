@@ -86,7 +86,8 @@ fn runbooks_release_rejected_by_clients() {
         let call = Call { method: "POST", path, headers: &[], body: Some(&report) };
         assert_eq!(cluster.call(0, &call, REQUEST_TIMEOUT).expect("a response").status, 200);
     }
-    let (mut old, mut paused) = (Page::read("old-configuration"), Page::read("rollout-paused"));
+    let mut old = Page::read("old-configuration");
+    let mut paused = Page::read("rollout-paused");
     let words = [("NAMESPACE", "shop"), ("KEY", "limit")];
     assert!(old.output("value", &At(&cluster, 0), &words).contains("release 1"), "the stable release");
     assert!(old.output("look", &At(&cluster, 0), &words).contains("unhealthy: orders fail"));

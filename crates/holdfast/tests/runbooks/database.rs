@@ -30,7 +30,8 @@ fn wait_error(cluster: &Cluster, index: usize, text: &str) {
 
 #[test]
 fn fm_b_lost_tail_is_restored_from_a_copy() {
-    let (mut cluster, mut page) = (Cluster::machines(3), Page::read("database-failover"));
+    let mut cluster = Cluster::machines(3);
+    let mut page = Page::read("database-failover");
     let mut primary = Postgres::primary(Some(cluster.host(2)), &Postgres::memory_dir()).expect("a primary");
     let mut standby = primary.standby(Some(cluster.host(2)), &Postgres::memory_dir()).expect("a standby");
     cluster.form(2, &["--log", &Postgres::url_of(&[primary.address(), standby.address()])]);
@@ -151,7 +152,8 @@ fn stop_all(cluster: &mut Cluster) -> [usize; 3] {
 fn fm_b_restored_database_is_accepted_and_adopted() {
     let mut database = Postgres::primary(None, &Postgres::memory_dir()).expect("a database");
     database.back_up().expect("a base backup");
-    let (mut site, mut page) = (Site::new(), Page::read("database-went-back"));
+    let mut site = Site::new();
+    let mut page = Page::read("database-went-back");
     site.serve();
     let first = instances(&site);
     let load = start_load(&site);
@@ -167,7 +169,8 @@ fn fm_b_restored_database_is_accepted_and_adopted() {
     site.deploy("v2");
     let second = wait_settled(&site);
     let load = start_load(&site);
-    let ((url, file), data) = (url_and_password_file(&database, site.dir.path()), site.data(Role::Server));
+    let (url, file) = url_and_password_file(&database, site.dir.path());
+    let data = site.data(Role::Server);
     let node = restores::status(&site).expect("a status")["own"].as_str().expect("an id").to_owned();
     let words =
         [("NODE", &*node), ("DATA", &data), ("URL", &url), ("FILE", &file), ("MASTER", "lost/master.key")];

@@ -105,7 +105,8 @@ fn runbooks_corrupt_record_and_stale_data_dir() {
         write_through(&cluster, at);
     }
     let leader = cluster.wait_leader(&ALL);
-    let (victim, old) = ((leader + 1) % 3, (leader + 2) % 3);
+    let victim = (leader + 1) % 3;
+    let old = (leader + 2) % 3;
     damaged(&mut cluster, victim);
     rolled_back(&mut cluster, old, victim);
     cluster.assert_consistent(&ALL);
@@ -124,7 +125,8 @@ fn damaged(cluster: &mut Cluster, victim: usize) {
     flip(cluster.data(victim));
     cluster.start(victim);
     cluster.wait_voters(3);
-    let (data, aside) = (cluster.data(victim).display().to_string(), cluster.dir().join("kept"));
+    let data = cluster.data(victim).display().to_string();
+    let aside = cluster.dir().join("kept");
     let aside = aside.display().to_string();
     let words = [("DATA", data.as_str()), ("ASIDE", &aside)];
     let looked = page.output("look", &At(cluster, victim), &words);
@@ -137,7 +139,8 @@ fn damaged(cluster: &mut Cluster, victim: usize) {
 fn rolled_back(cluster: &mut Cluster, old: usize, works: usize) {
     let mut page = Page::read("older-copy");
     cluster.stop(old);
-    let (data, before) = (cluster.data(old).to_owned(), cluster.dir().join("before"));
+    let data = cluster.data(old).to_owned();
+    let before = cluster.dir().join("before");
     copy_dir(&data, &before);
     cluster.start(old);
     cluster.wait_voters(3);
@@ -152,7 +155,9 @@ fn rolled_back(cluster: &mut Cluster, old: usize, works: usize) {
     wait_for("the copy to be refused", TIMEOUT, || data.join("log/refused").exists().then_some(()))
         .unwrap_or_else(|error| panic!("{error}: {}", cluster.log_tail(old)));
     wait_until("the member to exit", || !cluster.runs(old));
-    let (text, peer, member) = (data.display().to_string(), cluster.peer(old), cluster.peer(works));
+    let text = data.display().to_string();
+    let peer = cluster.peer(old);
+    let member = cluster.peer(works);
     let node = [("NODE", NAMES[old])];
     page.run("remove", &At(cluster, works), &node);
     page.run("aside", &At(cluster, old), &[("DATA", &text)]);
@@ -179,7 +184,8 @@ fn runbook_unwritable_audit_log() {
     cluster.set_data_dir(0, disk.data());
     cluster.bootstrap(&[]);
     let mut page = Page::read("audit-unwritable");
-    let (data, aside) = (disk.data().display().to_string(), cluster.dir().join("kept").display().to_string());
+    let data = disk.data().display().to_string();
+    let aside = cluster.dir().join("kept").display().to_string();
     let words = [("DATA", data.as_str()), ("ASIDE", &aside)];
     send_denied(&cluster, 1);
     disk.fill();

@@ -46,7 +46,8 @@ struct Bucket {
 
 impl Bucket {
     fn start(dir: &Path) -> Self {
-        let ([address], root) = (free_addresses::<1>(), dir.join("s3"));
+        let [address] = free_addresses::<1>();
+        let root = dir.join("s3");
         fs::create_dir_all(root.join("backups")).expect("a bucket");
         let runtime = tokio::runtime::Runtime::new().expect("a runtime");
         let mut bucket = Self { address, root, runtime, _rclone: None };
@@ -81,7 +82,8 @@ impl Bucket {
         let listener = self.runtime.block_on(tokio::net::TcpListener::bind(&self.address)).expect("its port");
         self.runtime.spawn(async move {
             while let Ok((socket, _)) = listener.accept().await {
-                let (service, served) = (service.clone(), auto::Builder::new(TokioExecutor::new()));
+                let service = service.clone();
+                let served = auto::Builder::new(TokioExecutor::new());
                 tokio::spawn(
                     async move { served.serve_connection(TokioIo::new(socket), service).await.is_ok() },
                 );
@@ -145,7 +147,9 @@ struct App<'a> {
 
 /// Deploys the app in `dir/shop`, destroys both, and walks the runbook. `check` gets the new machine and the old rows.
 fn lose_and_recover(dir: &Path, builder: &Builder, app: &App<'_>, check: impl FnOnce(&Host<'_>, &str)) {
-    let (bucket, mut page, key) = (Bucket::start(dir), Page::read("machine-lost"), dir.join("recovery.key"));
+    let bucket = Bucket::start(dir);
+    let mut page = Page::read("machine-lost");
+    let key = dir.join("recovery.key");
     let mut old = Host { up: UpFixture::new(Roles::All), bucket: &bucket };
     // Without the archive, the last backup of the volume is newer than the log in the store.
     old.start(&[app.flags, &["--backup-archive", "off"][..]].concat());
@@ -171,7 +175,8 @@ fn lose_and_recover(dir: &Path, builder: &Builder, app: &App<'_>, check: impl Fn
     let before = bucket.folders();
 
     let mut new = Host { up: UpFixture::new(Roles::All), bucket: &bucket };
-    let (data, key) = (new.up.dir.path().join("data").display().to_string(), key.display().to_string());
+    let data = new.up.dir.path().join("data").display().to_string();
+    let key = key.display().to_string();
     let words = [("STORE", STORE), ("KEY", key.as_str()), ("DATA", data.as_str()), ("APP", "shop")];
     let outputs = page.run("recover", &new, &words);
     outputs[0].stdout_has(&["main/shop/prod/data"]);

@@ -13,7 +13,8 @@ fn runbook_lost_quorum() {
     let Reported::Executed(event) = line.reported else { panic!("{line:?}") };
     cluster.caught_up(&ALL);
     let leader = cluster.wait_leader(&ALL);
-    let (left, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let left = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
     cluster.kill(leader);
     cluster.kill(other);
     wait_until("the loss to be noticed", || {

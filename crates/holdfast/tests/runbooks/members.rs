@@ -93,7 +93,8 @@ fn master_key_is_missing(cluster: &mut Cluster) {
     ] {
         cluster.cli(2, line).success();
     }
-    let (data, carried) = (cluster.data(1).to_path_buf(), cluster.dir().join("carried"));
+    let data = cluster.data(1).to_path_buf();
+    let carried = cluster.dir().join("carried");
     fs::rename(data.join("master.key"), &carried).expect("it had one");
     cluster.kill(1);
     cluster.start(1);
@@ -104,7 +105,8 @@ fn master_key_is_missing(cluster: &mut Cluster) {
         ready.body["reason"].as_str()?.contains("no secret opens here").then_some(())
     });
     assert!(page.output("look", &At(cluster, 1), &[]).contains("no secret opens here"));
-    let (data, carried) = (data.display().to_string(), carried.display().to_string());
+    let data = data.display().to_string();
+    let carried = carried.display().to_string();
     page.run("key", &At(cluster, 1), &[("KEY", &carried), ("DATA", &data)]);
     wait_until("the key to be read", || page.output("over", &At(cluster, 1), &[]).contains("accepts writes"));
 }
@@ -147,7 +149,8 @@ fn snapshots_and_views(cluster: &Cluster) {
 
 fn outcomes(cluster: &Cluster) {
     let mut page = Page::read("unknown-outcome");
-    let (seen, never) = (write_through(cluster, 0), new_request_id().to_string());
+    let seen = write_through(cluster, 0);
+    let never = new_request_id().to_string();
     let words = [("REQUEST", seen.as_str()), ("OTHER", never.as_str())];
     cluster.caught_up(&ALL);
     assert!(page.output("show", &At(cluster, 1), &words).contains("executed"));
@@ -160,7 +163,9 @@ fn a_member_joins(cluster: &mut Cluster) {
     let mut page = Page::read("cannot-join");
     page.run("look", &At(cluster, 0), &[]);
     let secret = page.run("secret", &At(cluster, 2), &[]).remove(0).stdout;
-    let (data, peer, member) = (cluster.data(3).display().to_string(), cluster.peer(3), cluster.peer(2));
+    let data = cluster.data(3).display().to_string();
+    let peer = cluster.peer(3);
+    let member = cluster.peer(2);
     let words = [
         ("MEMBER", member.as_str()),
         ("SECRET", secret.trim()),

@@ -40,10 +40,12 @@ pub fn wait_until_adopted(site: &Site) {
 #[test]
 fn runbooks_backups_and_restores() {
     let mut site = Site::new();
-    let (mut page, mut failing) = (Page::read("restore"), Page::read("backup-failing"));
+    let mut page = Page::read("restore");
+    let mut failing = Page::read("backup-failing");
     let store = site.platform.dir().join("backups");
     fs::create_dir(&store).expect("made");
-    let (store, data) = (store.display().to_string(), site.data(Role::Server));
+    let store = store.display().to_string();
+    let data = site.data(Role::Server);
     let words = [("PLACE", store.as_str()), ("DATA", &data), ("KEY", "backup.key"), ("OTHER", "elsewhere")];
     page.run("prepare", &site, &words);
     let flags = ["--backup-to", &store, "--backup-key-file", "backup.key", "--backup-archive", "1s"];

@@ -57,8 +57,8 @@ impl FakeServer {
     fn start(mut react: impl FnMut(&Request) -> Reaction + Send + 'static) -> Self {
         let port = TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = port.local_addr().expect("bound");
-        let (url, listener) =
-            (format!("http://{address}"), holdfast_api::local_socket::listen(address).expect("root"));
+        let url = format!("http://{address}");
+        let listener = holdfast_api::local_socket::listen(address).expect("root");
         let requests = Arc::new(Mutex::new(Vec::new()));
         let list = Arc::clone(&requests);
         thread::spawn(move || {
@@ -116,7 +116,8 @@ impl FakeServer {
 }
 
 fn read_request(stream: &mut UnixStream) -> Option<Request> {
-    let (mut bytes, mut piece) = (Vec::new(), [0; 4096]);
+    let mut bytes = Vec::new();
+    let mut piece = [0; 4096];
     loop {
         let text = String::from_utf8_lossy(&bytes).into_owned();
         if let Some((head, body)) = text.split_once("\r\n\r\n") {

@@ -32,7 +32,8 @@ fn tar(cluster: &VolumeCluster, arguments: &[&str]) -> Vec<u8> {
 #[test]
 fn copy_out_allows_writer_and_copy_in_requires_none() -> Outcome {
     let cluster = VolumeCluster::new(1)?;
-    let (numbers, dir) = (cluster.deploy(Database::Sqlite)?, cluster.hosts.dir());
+    let numbers = cluster.deploy(Database::Sqlite)?;
+    let dir = cluster.hosts.dir();
     let noise: Vec<u8> = (0..5_000_000_u32).map(|index| (index % 251) as u8).collect();
     fs::create_dir_all(dir.join("in/deep")).expect("a directory");
     fs::write(dir.join("in/deep/noise"), &noise).expect("a file");

@@ -29,7 +29,8 @@ fn restore_has_all_writes_acknowledged_before_freeze() -> Outcome {
 fn kill_often(cluster: &VolumeCluster, app: &str, numbers: &Numbers, rounds: usize) -> Outcome {
     let mut spans = [Duration::from_millis(200); 2];
     for round in 0..rounds {
-        let (kind, span) = (["snapshot", "backup"][round % 2], &mut spans[round % 2]);
+        let kind = ["snapshot", "backup"][round % 2];
+        let span = &mut spans[round % 2];
         // The freeze is at the beginning, so early moments are more likely.
         let share = (RandomState::new().hash_one(round) % 1000) as f64 / 1000.0;
         let delay = span.mul_f64(share * share);

@@ -130,7 +130,8 @@ fn lose_the_store(page: &mut Page) -> Outcome {
     let cluster = VolumeCluster::new(1)?;
     let vars = [("VOLUME", "data"), ("APP", APP)];
     let numbers = cluster.deploy(Database::Sqlite)?;
-    let (store, away) = (cluster.store().display().to_string(), cluster.store().with_extension("away"));
+    let store = cluster.store().display().to_string();
+    let away = cluster.store().with_extension("away");
     fs::rename(&store, &away).expect("moved");
     assert_refused(&cluster.volumes(APP, &["backup", "data"])?, &[&store]);
     assert_contains(&page.output("look", &cluster.hosts, &vars), &["backup failed", &store]);

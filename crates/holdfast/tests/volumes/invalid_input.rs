@@ -10,7 +10,8 @@ fn rejects_invalid_manifests_sizes_and_deletions() -> Outcome {
     let cluster = VolumeCluster::new(1)?;
     let numbers = cluster.deploy(Database::Sqlite)?;
     numbers.query("select writefile('/data/ballast', randomblob(17 << 20))")?;
-    let (before, manifest) = (cluster.row(APP, "data")?, cluster.manifest(Database::Sqlite, "1"));
+    let before = cluster.row(APP, "data")?;
+    let manifest = cluster.manifest(Database::Sqlite, "1");
     numbers.take();
     let with = |name: &str, process: &str, path: &str| {
         let volume =

@@ -109,7 +109,8 @@ fn manifest(recipe: &Recipe, app: &str, layout: &Path, script: &str) -> String {
         section.split("```toml\n").nth(1).and_then(|rest| rest.split("```").next()).expect("its block");
     let process = volume.lines().find_map(|line| line.strip_prefix("process = ")).expect("its process");
     let smaller = |line| if str::starts_with(line, "size = ") { "size = \"192Mi\"" } else { line };
-    let (layout, volume) = (layout.display(), volume.lines().map(smaller).collect::<Vec<_>>().join("\n"));
+    let layout = layout.display();
+    let volume = volume.lines().map(smaller).collect::<Vec<_>>().join("\n");
     format!(
         r#"schema = 1
 app = "{app}"
@@ -128,7 +129,8 @@ health = {{ type = "exec", command = ["cat", "/tmp/ready"], grace = "120s" }}
 }
 
 fn proves_good_data_only(cluster: &VolumeCluster, recipe: &Recipe) -> Outcome {
-    let (app, layout) = (recipe.title.to_lowercase(), cluster.layout());
+    let app = recipe.title.to_lowercase();
+    let layout = cluster.layout();
     let files = [
         (
             "/etc/passwd",

@@ -137,7 +137,8 @@ async fn receive_append(
     sender: NodeId,
     body: &[u8],
 ) -> Result<Bytes, TransportError> {
-    let (at, log) = (Instant::now(), &member.0.log);
+    let at = Instant::now();
+    let log = &member.0.log;
     let request: AppendEntriesRequest<TypeConfig> = transport::content(body)?;
     request.entries.iter().try_for_each(LogEntry::check).map_err(TransportError::Refused)?;
     let committed = request.leader_commit.map_or(Index::ZERO, |id| from_raft_index(id.index));

@@ -170,12 +170,14 @@ impl Start {
     /// `one_authority`.
     async fn follow_authority(self, raft: Raft<TypeConfig, StateMachine>) {
         let mut metrics = raft.server_metrics();
-        let (mut epochs, mut fence) = (self.epochs.clone(), self.fence.clone());
+        let mut epochs = self.epochs.clone();
+        let mut fence = self.fence.clone();
         // The term for which this run has proposed an epoch; entries of earlier runs do not count.
         let mut probed_leader = None;
         // The term whose epoch entry is proposed but not committed yet.
         let mut proposed = None;
-        let (mut stood, pause) = (None::<Instant>, self.pause());
+        let mut stood = None::<Instant>;
+        let pause = self.pause();
         loop {
             let Some((leads, alone)) = leading(&metrics.borrow_watched()) else {
                 return self.set_authority(None);
@@ -260,12 +262,13 @@ impl Start {
     /// committed elsewhere, and another node may have sequenced in it.
     fn is_named(&self, opened: Option<EpochEntry>) -> bool {
         let mut named = opened.map(|opened| opened.node);
-        let (known, head) =
-            (opened.map_or(Index::ZERO, |opened| from_raft_index(opened.id.index)), self.log.head().index);
+        let known = opened.map_or(Index::ZERO, |opened| from_raft_index(opened.id.index));
+        let head = self.log.head().index;
         // An epoch is reported before the entry after it is committed. So at most the last
         // committed entry can be an unreported epoch, and few entries are read here, however old
         // the epoch is.
-        let (mut from, until) = (known.next().max(head), self.log.newest().next());
+        let mut from = known.next().max(head);
+        let until = self.log.newest().next();
         while from < until {
             let found = self.log.entries(from, until, EPOCH_SCAN_BYTES);
             let Ok(found) = found.inspect_err(|error| self.log.note_damage(error)) else { return false };
@@ -435,7 +438,8 @@ struct FitnessMonitor {
 impl FitnessMonitor {
     /// Transfers leadership as soon as this leader is unfit and another voter is fit. Never returns.
     async fn run(self, own: Arc<OnceLock<Weak<Inner>>>) {
-        let (mut reported, mut tried) = (Unfit::default(), Instant::now());
+        let mut reported = Unfit::default();
+        let mut tried = Instant::now();
         loop {
             tokio::time::sleep(FITNESS_CHECK_INTERVAL).await;
             if tried.elapsed() > DISK_PROBE_INTERVAL.into() && !is_alone(&self.metrics) {

@@ -150,7 +150,8 @@ impl Monitor {
         let mut all: BTreeMap<_, _> =
             self.checked.iter().map(|(id, checked)| (*id, carried(checked))).collect();
         all.insert(node, Reading { reached: own, uncertainty: DurationMs::default() });
-        let (before, is_mixed) = (&self.off, !self.unsupported.is_empty());
+        let before = &self.off;
+        let is_mixed = !self.unsupported.is_empty();
         let mut clocks = Clocks::of(&Known { node, all, voters, before, is_mixed });
         self.off.clone_from(&clocks.off);
         if is_mixed || !voters.contains(&node) {
@@ -181,7 +182,8 @@ impl ClusterLog {
 
     /// Why this member should not lead: what the log detects itself, and what the server reported.
     pub fn unfit(&self) -> Unfit {
-        let (reported, log) = (lock(&self.0.monitor).unfit, &self.0.log);
+        let reported = lock(&self.0.monitor).unfit;
+        let log = &self.0.log;
         let hangs = log.busy().is_some_and(|busy| busy > limits::DISK_STALL_THRESHOLD.into());
         reported
             .set(Unfit::SPACE, log.is_short_of_space())
@@ -194,7 +196,8 @@ impl ClusterLog {
         // Not cached: a change of the voters takes effect as soon as it is appended.
         let voters = self.0.backend.metrics().borrow_watched().membership_config.voter_ids().collect();
         let clock = &self.0.clock;
-        let (own, steady) = (clock.now(), clock.steady());
+        let own = clock.now();
+        let steady = clock.steady();
         lock(&self.0.monitor).clocks(self.node(), &voters, own, steady)
     }
 
@@ -260,7 +263,8 @@ impl ClusterLog {
 
     /// Sends a health check to another member. A leader gets more time to answer.
     async fn check(&self, node: NodeId, member: &Member, leads: bool) {
-        let (requested_at, begun) = (Instant::now(), self.0.clock.steady());
+        let requested_at = Instant::now();
+        let begun = self.0.clock.steady();
         let more = if leads { LEADER_RESPONSE_TIMEOUT } else { Duration::ZERO };
         let timeout = self.0.rpc_timeout + more;
         let answer: Result<Health, TransportError> =
@@ -312,7 +316,8 @@ pub(super) async fn check_others<M: Send + Sync>(
     own: Arc<OnceLock<Weak<Inner>>>,
 ) {
     let mut leader = None;
-    let (mut in_flight, mut answers) = (BTreeSet::new(), FuturesUnordered::new());
+    let mut in_flight = BTreeSet::new();
+    let mut answers = FuturesUnordered::new();
     loop {
         let changed = async {
             while leader_in(&metrics.borrow_watched()) == leader {

@@ -241,8 +241,11 @@ impl ClusterLog {
         let reason = Arc::default();
         let own = Arc::new(OnceLock::new());
         let (fence_sender, fence) = watch::channel(log.fenced());
-        let (rpc_timeout, failover) = (options.election.1, options.failover);
-        let (catch_up, log_, clock) = (options.catch_up, Arc::clone(&log), Arc::clone(&options.clock));
+        let rpc_timeout = options.election.1;
+        let failover = options.failover;
+        let catch_up = options.catch_up;
+        let log_ = Arc::clone(&log);
+        let clock = Arc::clone(&options.clock);
         let monitor = Monitor::new(options.wal.mistake);
         let network = Network { transport: Arc::clone(&transport), log: log_, catch_up };
         let gate = Arc::new(Mutex::new(ProposalQueue::default()));
@@ -374,7 +377,8 @@ impl ClusterLog {
         if !is_open || self.postgres().is_some() {
             return is_open;
         }
-        let (metrics, lease) = (self.0.backend.metrics(), leader_lease(self.0.rpc_timeout));
+        let metrics = self.0.backend.metrics();
+        let lease = leader_lease(self.0.rpc_timeout);
         let metrics = metrics.borrow_watched();
         let is_alone = metrics.membership_config.voter_ids().all(|node| node == metrics.id);
         is_alone || metrics.last_quorum_acked.is_some_and(|at| openraft::Instant::elapsed(&*at) < lease)
@@ -565,7 +569,8 @@ fn open_log(
 ) -> Result<(String, Arc<MemberLog>, Recovered), OpenError> {
     let (cluster, node) =
         crate::wal::owner(&*disk, dir)?.ok_or_else(|| OpenError::NotCreated { dir: dir.into() })?;
-    let (founding, nonce) = (encode_members(&alone(node, options.own.clone())), options.random.u128());
+    let founding = encode_members(&alone(node, options.own.clone()));
+    let nonce = options.random.u128();
     let (log, recovered) = MemberLog::open(disk, dir, options.wal, founding, nonce, spawner, on_fatal)?;
     if options.postgres.is_some() {
         // The copy of a database has proven entries only.

@@ -328,7 +328,8 @@ fn judge(
     let index = |id: Option<LogId<Leader>>| id.map_or(Index::ZERO, |id| from_raft_index(id.index));
     let would = |id: &NodeId| *id == node || matches!(answers.get(id), Some(PreVote::Would(_)));
     for voters in configs {
-        let (promised, needed) = (voters.iter().filter(|id| would(id)).count(), voters.len() / 2 + 1);
+        let promised = voters.iter().filter(|id| would(id)).count();
+        let needed = voters.len() / 2 + 1;
         if promised >= needed {
             continue;
         }

@@ -184,7 +184,8 @@ impl ProposalQueue {
         if self.entries >= ENTRIES_IN_FLIGHT || self.queue.is_empty() || !has_company {
             return None;
         }
-        let (mut events, mut parts) = (Vec::new(), Vec::new());
+        let mut events = Vec::new();
+        let mut parts = Vec::new();
         let mut bytes = PROPOSAL + FRAME;
         while let Some(waiting) = self.queue.front() {
             bytes += entry::payload_size(&waiting.events);

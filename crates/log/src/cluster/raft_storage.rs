@@ -96,7 +96,8 @@ impl RaftStorage {
     /// Waits until an entry is durable or leadership changes. A disk that hangs or is full ends the wait too: a
     /// handover needs the entry at its target.
     async fn wait_until_durable(&self, index: Index) {
-        let (mut durable, vote) = (self.log.durable(), self.log.vote());
+        let mut durable = self.log.durable();
+        let vote = self.log.vote();
         while self.log.vote() == vote && !self.log.hangs() && !self.log.is_short_of_space() {
             if tokio::time::timeout(DISK_CHECK, durable.wait_for(|at| *at >= index)).await.is_ok() {
                 return;
@@ -195,7 +196,8 @@ impl RaftLogReader<TypeConfig> for RaftStorage {
         &mut self,
         range: RangeInclusive<LogId<Leader>>,
     ) -> Result<Vec<LogId<Leader>>, io::Error> {
-        let (first, last) = (from_raft_index(range.start().index), from_raft_index(range.end().index));
+        let first = from_raft_index(range.start().index);
+        let last = from_raft_index(range.end().index);
         let log = Arc::clone(&self.log);
         let found = holdfast_rt::blocking(move || log.leaders(first, last)).await.map_err(broken)?;
         let firsts = found.map_err(broken)?;

@@ -154,7 +154,8 @@ mod tests {
 
     #[test]
     fn read_age_is_measured_from_request_time() {
-        let (mut contacts, begun) = (LeaderContacts::default(), Instant::now());
+        let mut contacts = LeaderContacts::default();
+        let begun = Instant::now();
         assert_eq!(contacts.current(event(100)), None, "no contact yet");
         contacts.record(begun, event(7));
         assert_eq!(contacts.current(event(6)), None, "event 7 cannot be read yet");
@@ -174,7 +175,8 @@ mod tests {
 
     #[test]
     fn lagging_member_keeps_oldest_awaited_commit() {
-        let (mut contacts, begun) = (LeaderContacts::default(), Instant::now());
+        let mut contacts = LeaderContacts::default();
+        let begun = Instant::now();
         for step in 0..1000 {
             contacts.record(begun + ms(step), event(10 + step));
         }
@@ -185,8 +187,9 @@ mod tests {
 
     #[test]
     fn suspend_invalidates_read_age() {
-        let (mut contacts, begun, steady) =
-            (LeaderContacts::default(), Instant::now(), Timestamp::from_ms(1_000_000));
+        let mut contacts = LeaderContacts::default();
+        let begun = Instant::now();
+        let steady = Timestamp::from_ms(1_000_000);
         contacts.compare(steady, begun);
         contacts.record(begun, event(7));
         contacts.compare(Timestamp::from_ms(1_000_260), begun + ms(200));
@@ -201,7 +204,8 @@ mod tests {
 
     #[test]
     fn read_age_uses_appends_without_health_checks() {
-        let (mut contacts, begun) = (LeaderContacts::default(), Instant::now());
+        let mut contacts = LeaderContacts::default();
+        let begun = Instant::now();
         let log = crate::MemoryLog::new();
         let head =
             |index, last| Head { index: Index::new(index), event: event(last), ..crate::Log::head(&log) };

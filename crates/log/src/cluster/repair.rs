@@ -340,7 +340,8 @@ impl RepairRun<'_> {
             work.start_over()?;
         }
         loop {
-            let (at, begun) = (work.head(), work.has_begun());
+            let at = work.head();
+            let begun = work.has_begun();
             if at.index >= target.index {
                 return match (at == *target, begun) {
                     (true, _) => Ok(Fetched::All),
@@ -397,7 +398,8 @@ impl ClusterLog {
             Question::Entries { after, until } => {
                 let after: [u8; Head::BYTES] =
                     after.try_into().map_err(|_| "invalid log head length".to_owned())?;
-                let (log, after) = (self.clone(), Head::from_bytes(&after));
+                let log = self.clone();
+                let after = Head::from_bytes(&after);
                 let read = holdfast_rt::blocking(move || {
                     let log = &log.0.log;
                     let read = log.export(&after, until, REPAIR_CHUNK_BYTES);

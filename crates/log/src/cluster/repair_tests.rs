@@ -42,7 +42,8 @@ fn members() -> Bytes {
 
 /// Entries as a leader of this term makes them, decided on the end of this log.
 fn random_entries(random: &SimRandom, log: &MemberLog, term: u64, count: u64) -> Vec<RawEntry> {
-    let (mut event, mut epoch) = (log.tail().event, log.tail().epoch);
+    let mut event = log.tail().event;
+    let mut epoch = log.tail().epoch;
     let leader = id(2);
     let entry = |kind, payload| RawEntry { kind, term: Term::new(term), leader, payload };
     let made = (0..count).map(|_| match random.below(8) {
@@ -237,7 +238,8 @@ impl Fixture {
     /// The log as it is now is whole: nothing that was promised is missing.
     fn assert_complete(&self, disk: &SimDisk, what: &str) {
         let log = open(disk);
-        let (has, leads) = (everything(&log), everything(&self.others[0]));
+        let has = everything(&log);
+        let leads = everything(&self.others[0]);
         assert_eq!(has[..self.committed.get() as usize], self.had[..self.committed.get() as usize], "{what}");
         let is_own = has == self.had;
         let is_leaders = has == leads;
@@ -263,7 +265,8 @@ impl Fixture {
         } else {
             assert_eq!(log.vote(), self.vote, "{what}: the vote is as it was")
         }
-        let (incarnations, old) = (log.incarnations(), self.others[1].incarnations());
+        let incarnations = log.incarnations();
+        let old = self.others[1].incarnations();
         let acknowledged = DurableState { vote: Term::new(LOST), entry: Index::new(self.had.len() as u64) };
         old.promised(id(1), acknowledged.max(DurableState { vote: self.vote.term, entry: Index::ZERO }));
         // Of each copy of the disk this is another life.
@@ -285,7 +288,9 @@ fn is_damaged(disk: &SimDisk) -> bool {
 
 #[test]
 fn fm_cfg6_repair_restores_acked_entries_after_byte_flip() {
-    let (mut repaired, mut archived, mut proven) = (0, 0, 0);
+    let mut repaired = 0;
+    let mut archived = 0;
+    let mut proven = 0;
     for seed in 0..ROUNDS {
         let fixture = Fixture::new(seed);
         let random = SimRandom::new(seed ^ 0xdead);
@@ -411,7 +416,8 @@ fn fm_cfg6_repair_resumes_with_fetched_entries() {
 
 #[test]
 fn failed_repair_reports_reason_and_changes_nothing() {
-    let (fixture, other) = (Fixture::new(4), Fixture::new(5));
+    let fixture = Fixture::new(4);
+    let other = Fixture::new(5);
     fixture.disk.damage(&files(&fixture.disk).pop().expect("a segment"), |bytes| bytes[130] ^= 1);
     // No peer is reachable.
     let peers = fixture.peers(Some(2));

@@ -100,7 +100,8 @@ mod tests {
 
     impl FakeTransport {
         fn new(reasons: &[&'static str]) -> Arc<Self> {
-            let (reasons, calls) = (Mutex::new(reasons.to_vec()), Mutex::new(0));
+            let reasons = Mutex::new(reasons.to_vec());
+            let calls = Mutex::new(0);
             Arc::new(Self { other: open(2), reasons, calls })
         }
     }
@@ -151,7 +152,8 @@ mod tests {
     #[tokio::test]
     async fn notice_is_retried_until_peer_accepts() {
         let reasons = ["3 requests are under way", "its log is being repaired", "it cannot be noted"];
-        let (log, fake) = (open(1), FakeTransport::new(&reasons));
+        let log = open(1);
+        let fake = FakeTransport::new(&reasons);
         let notice = rounds(&log, &fake, 6).await;
         assert_eq!(notice.done, BTreeSet::from([id(2)]));
         assert_eq!(*fake.calls.lock().expect("no panics"), 4, "and no more once it has answered");
@@ -161,7 +163,8 @@ mod tests {
 
     #[tokio::test]
     async fn notice_is_not_retried_after_stale_rejection() {
-        let (log, fake) = (open(1), FakeTransport::new(&[]));
+        let log = open(1);
+        let fake = FakeTransport::new(&[]);
         let later = Incarnation { count: 9, nonce: 9 };
         assert_eq!(fake.other.incarnations().admit(id(1), later, DurableState::default()), Ok(()));
         let notice = rounds(&log, &fake, 3).await;

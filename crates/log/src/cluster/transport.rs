@@ -128,7 +128,8 @@ impl Message {
 
 /// Encodes a message: the header with this member's start, then the content.
 fn sealed(log: &MemberLog, code: u8, content: &impl Serialize) -> Bytes {
-    let (incarnation, has) = (log.incarnations().own(), log.incarnations().began());
+    let incarnation = log.incarnations().own();
+    let has = log.incarnations().began();
     let mut start = vec![VERSION, code];
     start.extend_from_slice(&log.node().as_u128().to_le_bytes());
     start.extend_from_slice(&incarnation.count.to_le_bytes());
@@ -222,7 +223,8 @@ async fn handle_refusal(log: &Arc<MemberLog>, by: NodeId, body: &[u8]) -> Receiv
         return TransportError::Refused(why).into();
     }
     tracing::error!(%by, why, "rejected by another member");
-    let (log, reason) = (Arc::clone(log), why.clone());
+    let log = Arc::clone(log);
+    let reason = why.clone();
     let _ends_anyway = holdfast_rt::blocking(move || log.refused(&reason)).await;
     ReceiveError::Refused(why)
 }

@@ -295,7 +295,8 @@ impl Wal {
         let mut view = self.store.change();
         let view = &mut *view;
         let segment = view.segments.last_mut().expect("a log has a segment");
-        let (base, mut offset) = (segment.used, segment.used);
+        let base = segment.used;
+        let mut offset = segment.used;
         for (waiting, end) in written {
             segment.note(offset, base + end, waiting.end);
             offset = base + end;

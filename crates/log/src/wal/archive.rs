@@ -130,7 +130,8 @@ pub(super) fn packed(
     end: Head,
     plain: &[u8],
 ) -> Result<Vec<u8>, std::io::Error> {
-    let (plain_bytes, plain_checksum) = (plain.len() as u64, crc32c::crc32c(plain));
+    let plain_bytes = plain.len() as u64;
+    let plain_checksum = crc32c::crc32c(plain);
     let path = PathBuf::new();
     let archived = Archived { log_id, before, end, path, plain_bytes, plain_checksum };
     let body = zstd::bulk::compress(plain, LEVEL)?;

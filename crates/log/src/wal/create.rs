@@ -160,7 +160,8 @@ impl NewLog {
     /// # Errors
     /// The disk failed.
     pub fn open_epoch(&mut self, reason: &str) -> Result<(), NewLogError> {
-        let (before, node) = (self.head, self.format.node);
+        let before = self.head;
+        let node = self.format.node;
         let payload = epoch_payload(node, reason.as_bytes());
         self.push(
             &RawEntry { kind: Kind::Epoch, term: before.term.plus(1), leader: node, payload }.after(&before),
@@ -219,7 +220,8 @@ impl NewLog {
             self.rotate()?;
         }
         self.sync()?;
-        let (disk, dir) = (Arc::clone(&self.disk), self.dir.clone());
+        let disk = Arc::clone(&self.disk);
+        let dir = self.dir.clone();
         let Format { version, cluster, node, .. } = self.format.clone();
         let identity = Identity { cluster, node, version };
         let mut written = Entries::of(Arc::clone(&disk), &dir, self.format.log_id(), identity);

@@ -87,7 +87,8 @@ pub(super) fn first_stretch(
 fn join(seen: &mut [CheckedFile]) {
     for position in 1..seen.len() {
         let (left, right) = seen.split_at_mut(position);
-        let (one, next) = (&mut left[position - 1], &right[0]);
+        let one = &mut left[position - 1];
+        let next = &right[0];
         if let (None, None, Some(before)) = (&one.problem, &next.problem, next.before)
             && one.end.index < before.index
         {

@@ -128,7 +128,8 @@ impl Store {
         if after.index >= until || until > self.tail().index {
             return Ok(Export::Short);
         }
-        let (mut entries, mut differs) = (Vec::new(), false);
+        let mut entries = Vec::new();
+        let mut differs = false;
         self.walk(after.index, |head, frame| {
             if head.index <= after.index {
                 differs = head.chain != after.chain;

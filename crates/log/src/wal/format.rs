@@ -511,7 +511,8 @@ mod tests {
 
     #[test]
     fn corrupt_vote_is_not_treated_as_missing() {
-        let (disk, dir) = (empty_disk(1), Path::new(DIR));
+        let disk = empty_disk(1);
+        let dir = Path::new(DIR);
         assert_eq!(Vote::load(&disk, dir).expect("none yet"), Vote::default());
         let vote = Vote { term: Term::new(9), voted_for: Some(NodeId::from_u128(3)) };
         vote.save(&disk, dir).expect("saves");
@@ -525,7 +526,8 @@ mod tests {
 
     #[test]
     fn legacy_vote_is_read_and_migrated() {
-        let (disk, dir) = (empty_disk(1), Path::new(DIR));
+        let disk = empty_disk(1);
+        let dir = Path::new(DIR);
         let vote = Vote { term: Term::new(9), voted_for: Some(NodeId::from_u128(3)) };
         let body = [&9_u64.to_le_bytes()[..], &[1], &3_u128.to_le_bytes()].concat();
         let old = checked(VOTE_MAGIC_1, &body);

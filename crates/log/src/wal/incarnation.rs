@@ -172,7 +172,8 @@ impl Incarnations {
             Content::Other(bytes) => decode_1(&bytes),
         };
         let (own, others) = found.ok_or_else(|| OpenError::FormatDamaged { path: file.path().into() })?;
-        let (others, file) = (Mutex::new(others), Mutex::new(file));
+        let others = Mutex::new(others);
+        let file = Mutex::new(file);
         Ok(Self { disk, own, began: DurableState::default(), others, file })
     }
 
@@ -335,7 +336,8 @@ mod tests {
 
     #[test]
     fn stale_member_stays_rejected_across_restarts() {
-        let (disk, node) = (empty_disk(1), id(2));
+        let disk = empty_disk(1);
+        let node = id(2);
         let incarnations = begun(&disk, 7);
         let admit =
             |incarnations: &Incarnations, incarnation| incarnations.admit(node, incarnation, has(1, 1));
@@ -356,7 +358,8 @@ mod tests {
 
     #[test]
     fn rejects_member_that_lost_state_at_any_incarnation() {
-        let (disk, node) = (empty_disk(1), id(2));
+        let disk = empty_disk(1);
+        let node = id(2);
         let incarnations = begun(&disk, 7);
         assert_eq!(incarnations.admit(node, incarnation(5, 1), has(3, 10)), Ok(()));
         incarnations.promised(node, has(4, 20));
@@ -385,7 +388,8 @@ mod tests {
 
     #[test]
     fn peer_progress_is_persisted_on_shutdown() {
-        let (disk, node) = (empty_disk(1), id(2));
+        let disk = empty_disk(1);
+        let node = id(2);
         let incarnations = begun(&disk, 7);
         incarnations.promised(node, has(4, 20));
         incarnations.note().expect("noted");
@@ -409,7 +413,8 @@ mod tests {
 
     #[test]
     fn reads_legacy_incarnations() {
-        let (disk, node) = (empty_disk(1), id(2));
+        let disk = empty_disk(1);
+        let node = id(2);
         let put = |incarnation: Incarnation| {
             [&incarnation.count.to_le_bytes()[..], &incarnation.nonce.to_le_bytes()].concat()
         };

@@ -189,7 +189,9 @@ pub(super) struct CheckedFile {
 
 impl CheckedFile {
     fn new(part: LogFile, before: Head) -> Self {
-        let (entries, events, torn_tail) = (0, 0, None);
+        let entries = 0;
+        let events = 0;
+        let torn_tail = None;
         Self {
             part,
             before: Some(before),

@@ -300,7 +300,8 @@ fn witnessed(segment: &Segment) -> Result<Head, EntriesError> {
     let source = Source::File(Arc::clone(&segment.file));
     let mut reader = Reader::new(source, SEGMENT_HEADER as u64, u64::MAX, Check::Full);
     // A segment begins when everything before it is durable.
-    let (mut durable, mut head) = (segment.before, segment.before);
+    let mut durable = segment.before;
+    let mut head = segment.before;
     let mut waiting = std::collections::VecDeque::new();
     while let Step::Frame(offset, frame) = reader.next()? {
         frame.follows(&head, Check::Full).map_err(|why| problem(&segment.path, offset, why))?;

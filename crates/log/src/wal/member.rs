@@ -132,7 +132,9 @@ impl MemberLog {
                 .map_err(OpenError::Thread)?,
         };
         let writer = Mutex::new(Some(handle));
-        let (vote, fence, marker) = (vote.into(), fence.into(), marker.into());
+        let vote = vote.into();
+        let fence = fence.into();
+        let marker = marker.into();
         let log =
             Self { store, shared, writer, durable, promised, node, vote, short, incarnations, fence, marker };
         Ok((log, recovered))
@@ -286,7 +288,8 @@ impl MemberLog {
     /// # Errors
     /// It is not known to be.
     pub async fn promised(&self) -> Result<(), LogStopped> {
-        let (term, mut promised) = (self.vote().term, self.promised.clone());
+        let term = self.vote().term;
+        let mut promised = self.promised.clone();
         promised.wait_for(|durable| durable.term >= term).await.map(drop).map_err(|_| LogStopped)
     }
 

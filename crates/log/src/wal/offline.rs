@@ -62,7 +62,9 @@ fn read_position(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Position, OpenError
         recover::inspect_dir(disk, dir, &Options::default())?;
     let tail = segments.all.last().expect("a log has a segment").end;
     let log_id = format.log_id();
-    let (segments, recent, replica) = (segments.all, Recent::new(0), Replica::default());
+    let segments = segments.all;
+    let recent = Recent::new(0);
+    let replica = Replica::default();
     let view = View { head: tail, segments, archived, recent, replica };
     let store = Store::new(Arc::clone(disk), dir, log_id, check, view);
     let committed = store.known_committed(format.version == PLAIN)?.committed;
@@ -196,7 +198,8 @@ impl Wal {
     /// Completes a recovery. Steps that were done before are skipped.
     pub(super) fn finish_recovery(&mut self) -> Result<(), OpenError> {
         let store = Arc::clone(&self.store);
-        let (disk, dir) = (&*store.disk, &store.dir);
+        let disk = &*store.disk;
+        let dir = &store.dir;
         let format = read_format(disk, dir)?;
         let Some(Recovering { last, members, why }) = &format.recovering else { return Ok(()) };
         let node = format.node;

@@ -230,7 +230,8 @@ pub(super) fn inspect_dir(
     let log_id = format.log_id();
     let check = if options.mistake == Some(Mistake::ChecksumIgnored) { Check::Ignored } else { Check::Full };
     // Read the notes first: a running writer may advance them during the check.
-    let (mark, noted) = (load_mark(&**disk, dir)?, CommittedNote::load(&**disk, dir)?);
+    let mark = load_mark(&**disk, dir)?;
+    let noted = CommittedNote::load(&**disk, dir)?;
     let found = Inventory::take(&**disk, dir)?;
     let archived = open_archive(&**disk, dir, log_id, &found.archived)?;
     let history = archived.last().map_or(NOTHING, |archived| archived.end);
@@ -430,7 +431,8 @@ fn open_segments(
 ) -> Result<Segments, OpenError> {
     let mut segments = Vec::with_capacity(found.len());
     let mut head = history;
-    let (mut tail, mut last_group) = ((None, 0), 0);
+    let mut tail = (None, 0);
+    let mut last_group = 0;
     for (position, first) in found.iter().enumerate() {
         let path = segment_path(dir, *first);
         if *first != head.index.next() {
@@ -509,7 +511,8 @@ pub(super) struct Walked {
 /// Reads and checks every record of a segment, and indexes them.
 pub(super) fn scan_segment(segment: &mut Segment, check: Check) -> Result<Walked, OpenError> {
     let source = Source::File(Arc::clone(&segment.file));
-    let (mut synced, mut last_group) = (None, SEGMENT_HEADER as u64);
+    let mut synced = None;
+    let mut last_group = SEGMENT_HEADER as u64;
     let stop = segment_reader::walk(source, segment.before, check, |offset, frame, next| {
         segment.note(offset, next, frame.head());
         if synced.replace(frame.synced) != Some(frame.synced) {
@@ -563,7 +566,9 @@ fn find_witness(bytes: &Bytes, lost: Index) -> Option<usize> {
 
 /// The error for a log that is shorter than a witness shows.
 fn shortened(last: &Segment, durable: EventId, witness: String) -> OpenError {
-    let (segment, offset, found) = (last.path.clone(), last.used, last.end.event);
+    let segment = last.path.clone();
+    let offset = last.used;
+    let found = last.end.event;
     OpenError::Shortened { segment, offset, found, durable, witness }
 }
 

@@ -340,7 +340,8 @@ impl Repair {
             }
             let path = segment_path(&repair_dir, *first);
             let file: Arc<dyn DiskFile> = self.disk.open(&path)?.into();
-            let (mut end, mut used) = (self.head, SEGMENT_HEADER as u64);
+            let mut end = self.head;
+            let mut used = SEGMENT_HEADER as u64;
             segment_reader::walk(
                 Source::File(Arc::clone(&file)),
                 self.head,

@@ -221,7 +221,9 @@ impl Store {
     pub(super) fn known_committed(&self, is_plain: bool) -> Result<KnownCommitted, ReadError> {
         let noted = CommittedNote::load(&*self.disk, &self.dir).map_err(ReadError::Disk)?;
         let noted = noted.unwrap_or(CommittedNote { head: NOTHING, members: None });
-        let (mut committed, mut members, mut waiting) = (noted.head, noted.members, VecDeque::new());
+        let mut committed = noted.head;
+        let mut members = noted.members;
+        let mut waiting = VecDeque::new();
         if is_plain {
             committed = self.view().tail();
             self.walk(committed.index, |_, frame| {
@@ -447,7 +449,9 @@ impl Store {
             let mut found = None;
             self.walk(before.index.next(), |head, frame| {
                 if head.index <= committed && frame.header.kind == Kind::Epoch {
-                    let (kind, term, leader) = (frame.header.kind, frame.header.term, frame.header.leader);
+                    let kind = frame.header.kind;
+                    let term = frame.header.term;
+                    let leader = frame.header.leader;
                     found =
                         Some((head.index, RawEntry { kind, term, leader, payload: frame.payload.clone() }));
                 }
@@ -539,12 +543,14 @@ impl Wal {
     /// entries have a term with a leader, so the first election is in a later term.
     pub(super) fn found(&mut self, members: Bytes) -> Result<(), OpenError> {
         let store = Arc::clone(&self.store);
-        let (disk, dir) = (&*store.disk, &store.dir);
+        let disk = &*store.disk;
+        let dir = &store.dir;
         let format = read_format(disk, dir)?;
         if format.version != PLAIN {
             return Ok(());
         }
-        let (term, node) = (store.tail().term, format.node);
+        let term = store.tail().term;
+        let node = format.node;
         if store.members().is_none() {
             let entry = [RawEntry { kind: Kind::Membership, term, leader: node, payload: members }];
             store.hand_over(&entry);

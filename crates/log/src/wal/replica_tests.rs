@@ -109,10 +109,13 @@ fn check(wal: &Wal, model: &mut Model) {
 
 #[test]
 fn acked_and_committed_entries_survive_power_cuts() {
-    let (mut cuts, mut void) = (0, 0);
+    let mut cuts = 0;
+    let mut void = 0;
     for seed in 0..ROUNDS {
-        let (disk, random) = (create_member(seed, id(1)), SimRandom::new(seed));
-        let (mut model, mut term) = (Model::default(), Term::new(1));
+        let disk = create_member(seed, id(1));
+        let random = SimRandom::new(seed);
+        let mut model = Model::default();
+        let mut term = Term::new(1);
         for _life in 0..3 {
             let mut wal = open(&disk);
             check(&wal, &mut model);
@@ -147,7 +150,8 @@ fn acked_and_committed_entries_survive_power_cuts() {
 /// Found by the fuzz target `log_reader`.
 #[test]
 fn rejects_empty_event_entry_before_write() {
-    let (term, leader) = (Term::new(1), id(1));
+    let term = Term::new(1);
+    let leader = id(1);
     let checked = |kind, payload: Bytes| super::replica::check(&RawEntry { kind, term, leader, payload });
     for (kind, head) in [(Kind::Batch, 0), (Kind::Proposal, entry::PROPOSAL)] {
         assert_eq!(checked(kind, vec![0; head].into()), Err("it has no event".to_owned()), "{kind:?}");

@@ -37,7 +37,9 @@ impl TruncatedEntries {
     fn named(dir: &Path, name: &str) -> Option<Self> {
         let mut parts = name.strip_suffix(SUFFIX)?.split('-').map(str::parse);
         let mut next = || parts.next()?.ok();
-        let (first, last, number) = (next()?, next()?, next()?);
+        let first = next()?;
+        let last = next()?;
+        let number = next()?;
         let path = dir.join(ASIDE).join(name);
         Some(Self { path, first: Index::new(first), last: Index::new(last), number })
     }
@@ -65,7 +67,9 @@ pub(super) enum TruncatedError {
 /// Saves the entries after `last` durably, if any of them contains events. Entries of consensus itself are
 /// not saved.
 pub(super) fn keep(store: &Store, last: Index) -> Result<(), TruncatedError> {
-    let (tail, mut before, mut found_later) = (store.view().tail().index, None, false);
+    let tail = store.view().tail().index;
+    let mut before = None;
+    let mut found_later = false;
     store
         .walk(last.max(Index::new(1)), |head, frame| {
             if head.index == last {
@@ -120,7 +124,9 @@ fn fill(store: &Store, new: &Path, before: Head) -> Result<(), TruncatedError> {
     let file = disk.create(new).map_err(TruncatedError::Disk)?;
     let header = SegmentHeader { log_id: store.log_id, before };
     file.write_at(0, &header.encode()).map_err(TruncatedError::Disk)?;
-    let (mut piece, mut offset, mut chain) = (Vec::with_capacity(PIECE), SEGMENT_HEADER as u64, before.chain);
+    let mut piece = Vec::with_capacity(PIECE);
+    let mut offset = SEGMENT_HEADER as u64;
+    let mut chain = before.chain;
     let mut failed = None;
     let mut flush = |piece: &mut Vec<u8>| {
         let written = file.write_at(offset, piece);

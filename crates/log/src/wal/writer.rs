@@ -308,7 +308,9 @@ impl Writer {
             queue = shared.lock();
         }
         queue.busy = Some(Instant::now());
-        let (mut all, mut callbacks, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut all = Vec::new();
+        let mut callbacks = Vec::new();
+        let mut bytes = 0;
         loop {
             match queue.jobs.pop_front() {
                 Some(Job::Append { entries, done }) => {

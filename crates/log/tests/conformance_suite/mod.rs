@@ -160,7 +160,9 @@ pub fn takes_pipelined_appends(log: &dyn Log) {
 
 /// A full queue rejects an append instead of blocking, and rejected appends are not written.
 pub fn bounds_its_queue(log: &dyn Log) {
-    let (mut head, mut taken, mut busy) = (0, Vec::new(), 0);
+    let mut head = 0;
+    let mut taken = Vec::new();
+    let mut busy = 0;
     for _ in 0..20 * limits::BATCHES_IN_FLIGHT {
         let mut future = std::pin::pin!(log.append(id(head), batch(["e", "f"])));
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
@@ -228,7 +230,8 @@ pub fn reads_large_histories(log: &dyn Log) {
 
 /// A read is limited to `READ_BYTES`, but always returns the next event, however large.
 pub fn bounds_what_one_read_gives(log: &dyn Log) {
-    let (small, large) = (holdfast_log::READ_BYTES / 4, holdfast_log::READ_BYTES + 1);
+    let small = holdfast_log::READ_BYTES / 4;
+    let large = holdfast_log::READ_BYTES + 1;
     let sizes = [small, small, small, small, small, large, small];
     for (index, size) in sizes.iter().enumerate() {
         append(log, index as u64, Batch::new(vec![Bytes::from(vec![index as u8; *size])]));
@@ -259,7 +262,8 @@ pub fn keeps_order_under_many_writers(log: Arc<dyn Log>) {
     let next = Mutex::new(0);
     std::thread::scope(|scope| {
         for writer in 0..WRITERS {
-            let (log, next) = (&log, &next);
+            let log = &log;
+            let next = &next;
             scope.spawn(move || {
                 for number in 0..EACH {
                     let event = format!("{writer}/{number}");
@@ -343,7 +347,8 @@ pub fn next_authority_settles_unknown_outcomes(subject: &dyn Subject) {
     for outcome in [Outcome::Written, Outcome::Lost] {
         let old = subject.leader();
         append(&*old, old.head().event.get(), batch(["before"]));
-        let (before, history) = (old.head(), everything(&*old));
+        let before = old.head();
+        let history = everything(&*old);
         drop(old);
         let answer = subject.append_in_fault(batch(["one", "two"]), outcome);
         assert_eq!(answer, Err(AppendError::Unknown), "{outcome:?}");
@@ -378,7 +383,8 @@ pub fn authority_ends_before_the_next_one_writes(subject: &dyn Subject) {
     let last = append(&*old, old.head().event.get(), batch(["old"])).last;
     subject.replace_leader();
     let new = subject.leader();
-    let (after, head) = (new.authority().borrow().expect("it leads"), new.head());
+    let after = new.authority().borrow().expect("it leads");
+    let head = new.head();
     assert!(after.epoch > before.epoch);
     assert_eq!((head.event, head.epoch, head.term), (last, after.epoch, after.term));
     wait_until("the old authority to end", || {
@@ -394,8 +400,10 @@ pub fn authority_ends_before_the_next_one_writes(subject: &dyn Subject) {
 
 /// A second handle has no authority, is notified of the leader's events, and has the same history and hash chain.
 pub fn follower_reads_the_same_and_cannot_append(subject: &dyn Subject) {
-    let (leader, follower) = (subject.leader(), subject.follower());
-    let (subscription, head) = (follower.subscribe(), leader.head().event);
+    let leader = subject.leader();
+    let follower = subject.follower();
+    let subscription = follower.subscribe();
+    let head = leader.head().event;
     assert_eq!(*follower.authority().borrow(), None);
     let refused = follower.append(head, batch(["refused"])).wait();
     assert!(matches!(refused, Err(AppendError::NoAuthority { .. })), "{refused:?}");

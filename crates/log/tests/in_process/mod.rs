@@ -100,8 +100,9 @@ impl TestCluster {
 
     pub fn disk(&self, node: NodeId) -> Arc<dyn Disk> {
         let Some(disk) = self.disks.get(&node) else { return Arc::new(RealDisk) };
-        let (blocked, kill_before, own) =
-            (Arc::clone(&self.blocked), Arc::clone(&self.kill_before), disk.clone());
+        let blocked = Arc::clone(&self.blocked);
+        let kill_before = Arc::clone(&self.kill_before);
+        let own = disk.clone();
         Arc::new(HookedDisk::new(disk.clone(), move |operation, path| {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
             let is_due = |next: &mut Operation| *next == operation && name.ends_with(".seg");
@@ -151,14 +152,16 @@ impl TestCluster {
     }
 
     pub fn try_start(&self, node: NodeId) -> Result<(), OpenClusterError> {
-        let (errors, is_simulated) = (Arc::clone(&self.fatal_errors), self.disks.contains_key(&node));
+        let errors = Arc::clone(&self.fatal_errors);
+        let is_simulated = self.disks.contains_key(&node);
         let fatal = Box::new(move |error: &DiskError| {
             // On the real disk, only a stale copy has a reason to exit.
             assert!(is_simulated || error.to_string().contains("copy of its directory"), "{error}");
             errors.lock().expect("no panics").push((node, error.to_string()));
         });
         let transport = Arc::new(Link { network: Arc::clone(&self.network), from: node });
-        let (disk, options) = (self.disk(node), self.options.clone());
+        let disk = self.disk(node);
+        let options = self.options.clone();
         let (log, _) = ClusterLog::open(disk, &self.path(node), options, &ThreadSpawner, transport, fatal)?;
         self.network.members.lock().expect("no panics").insert(node, log);
         Ok(())
@@ -315,7 +318,8 @@ impl Transport for Link {
         message: Bytes,
         _timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
-        let (network, from) = (Arc::clone(&self.network), self.from);
+        let network = Arc::clone(&self.network);
+        let from = self.from;
         let paused = self.network.paused.lock().expect("no panics");
         drop(self.network.resumed.wait_while(paused, |node| *node == Some(from)).expect("no panics"));
         async move {

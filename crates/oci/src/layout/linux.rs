@@ -49,7 +49,8 @@ fn is_open_to_all(dir: &OwnedFd) -> bool {
     let check = || -> Result<bool, Error> {
         let mut at = dir.try_clone()?;
         for _ in 0..DEPTH {
-            let (stat, parent) = (fstat(&at)?, openat(&at, "..", DIR, Mode::empty())?);
+            let stat = fstat(&at)?;
+            let parent = openat(&at, "..", DIR, Mode::empty())?;
             if stat.st_mode & ENTER == 0 {
                 return Ok(false);
             }

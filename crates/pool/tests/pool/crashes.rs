@@ -20,7 +20,8 @@ fn synced_writes_reach_the_disk_through_all_layers() {
     // The first needs a new block, the second goes in place. Each must flush the host's device.
     let flushes = || host.run("awk '{print $16}' /sys/dev/block/$(mountpoint -d disk)/stat");
     for text in ["BEfore", "BEFORE"] {
-        let (file, before) = (File::options().write(true).open(data.join("old")).unwrap(), flushes());
+        let file = File::options().write(true).open(data.join("old")).unwrap();
+        let before = flushes();
         file.write_all_at(text.as_bytes(), 0).and_then(|()| file.sync_data()).unwrap();
         assert_ne!(flushes(), before);
     }

@@ -136,7 +136,8 @@ fn reservations_stay_correct_when_volume_grows_by_copy() {
 fn fm_j1_pool_creation_fails_until_disk_has_space() {
     let host = Host::with_disk(320);
     host.run("fallocate -l 100M disk/ballast");
-    let (pool, free) = (host.open(), host_free(&host));
+    let pool = host.open();
+    let free = host_free(&host);
     assert_eq!(pool.room().unwrap().bytes(), 0);
     let refusal = pool.create(A, SMALL).unwrap_err();
     assert!(matches!(refusal, Error::NoRoom { needed: SMALL, .. }), "{refusal}");

@@ -136,8 +136,8 @@ fn restore_blocks_no_other_volume_and_cleans_up_on_failure() {
     let host = Host::new();
     let pool = &host.open();
     std::thread::scope(|scope| {
-        let ((started, has_started), (go_on, may_go_on)) =
-            (mpsc::sync_channel(1), mpsc::sync_channel::<()>(1));
+        let (started, has_started) = mpsc::sync_channel(1);
+        let (go_on, may_go_on) = mpsc::sync_channel::<()>(1);
         let restore = scope.spawn(move || {
             pool.create_filled(A, SMALL, move |_| {
                 started.send(()).ok().and(may_go_on.recv().ok()).ok_or("failed")

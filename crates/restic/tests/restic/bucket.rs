@@ -59,8 +59,8 @@ impl S3Access for Allowance {
 
 /// Makes a bucket the store of the fixture.
 fn serve(fixture: &mut RepositoryFixture) -> Allowance {
-    let (root, allowance) =
-        (fixture.dir.path().join("s3"), Allowance(Arc::new(i64::MAX.into()), Arc::default(), Arc::default()));
+    let root = fixture.dir.path().join("s3");
+    let allowance = Allowance(Arc::new(i64::MAX.into()), Arc::default(), Arc::default());
     fs::create_dir_all(root.join("backups")).unwrap();
     let mut builder = S3ServiceBuilder::new(s3s_fs::FileSystem::new(root).unwrap());
     builder.set_auth(SimpleAuth::from_single("the-user", "the-secret"));
@@ -70,7 +70,8 @@ fn serve(fixture: &mut RepositoryFixture) -> Allowance {
     let endpoint = format!("http://{}", listener.local_addr().unwrap());
     fixture.runtime.spawn(async move {
         while let Ok((socket, _)) = listener.accept().await {
-            let (service, served) = (service.clone(), auto::Builder::new(TokioExecutor::new()));
+            let service = service.clone();
+            let served = auto::Builder::new(TokioExecutor::new());
             tokio::spawn(async move { served.serve_connection(TokioIo::new(socket), service).await.is_ok() });
         }
     });

@@ -91,7 +91,8 @@ fn content_mismatch_is_reported_as_corruption() {
 fn corrupt_latest_backup_does_not_fall_back_to_older() {
     let fixture = RepositoryFixture::new(MIB);
     let repository = fixture.init().unwrap();
-    let (first, second) = (fixture.back_up(&repository), fixture.back_up(&repository));
+    let first = fixture.back_up(&repository);
+    let second = fixture.back_up(&repository);
     zero_a_block(&Path::new(&fixture.url()).join("snapshots").join(second.id), 20);
     assert!(repository.find("latest", None).unwrap_err().is_damage());
     assert_eq!(repository.find(&first.id, None).unwrap(), first);
@@ -101,7 +102,8 @@ fn corrupt_latest_backup_does_not_fall_back_to_older() {
 #[test]
 fn an_image_that_cannot_be_read_leaves_no_snapshot() {
     let fixture = RepositoryFixture::filled(16 * MIB);
-    let (repository, image) = (fixture.init().unwrap(), open_for_writing(&fixture.image));
+    let repository = fixture.init().unwrap();
+    let image = open_for_writing(&fixture.image);
     let made = repository.back_up(&fixture.source(), &|_, _| image.set_len(0).unwrap());
     assert!(matches!(made, Err(Error::Image { .. })), "{made:?}");
     assert!(fixture.files("snapshots").is_empty());

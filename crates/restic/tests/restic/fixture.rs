@@ -33,7 +33,8 @@ impl RepositoryFixture {
     /// An empty image of this size, and a directory as the store.
     pub fn new(size: u64) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let (store, image) = (dir.path().join("store"), dir.path().join("image"));
+        let store = dir.path().join("store");
+        let image = dir.path().join("image");
         fs::create_dir(&store).unwrap();
         File::create(&image).unwrap().set_len(size).unwrap();
         let url = store.to_str().unwrap().into();

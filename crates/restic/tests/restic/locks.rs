@@ -13,7 +13,8 @@ use std::{
 #[test]
 fn running_backup_blocks_prune() {
     let fixture = RepositoryFixture::filled(MIB);
-    let (repository, once) = (fixture.init().unwrap(), Once::new());
+    let repository = fixture.init().unwrap();
+    let once = Once::new();
     let restic = Mutex::new(fixture.restic_command(&["prune"]));
     let meanwhile = || {
         let ran = restic.lock().unwrap().output().unwrap();

@@ -49,7 +49,8 @@ fn restic_and_rustic_read_our_repository() {
     let rustic = rustic.open(&Credentials::password(&fixture.store.password)).unwrap();
     let found = rustic.check(CheckOptions::default().read_data(true)).unwrap();
     assert!(found.0.is_empty(), "{found:?}");
-    let (rustic, dumped) = (rustic.to_indexed().unwrap(), fixture.dir.path().join("dumped"));
+    let rustic = rustic.to_indexed().unwrap();
+    let dumped = fixture.dir.path().join("dumped");
     let node = rustic.node_from_snapshot_path("latest:volume.img", |_| true).unwrap();
     rustic.dump(&node, &mut File::create(&dumped).unwrap()).unwrap();
     fixture.assert_is_image(&dumped);
@@ -100,7 +101,8 @@ fn backup_keeps_the_mark_of_guests() {
 fn holes_are_neither_read_nor_written() {
     let fixture = RepositoryFixture::new(100 << 30);
     fixture.write(50 << 30, MIB, 1);
-    let (repository, read) = (fixture.init().unwrap(), AtomicU64::new(0));
+    let repository = fixture.init().unwrap();
+    let read = AtomicU64::new(0);
     let backup = repository.back_up(&fixture.source(), &|_, all| read.store(all, Ordering::Relaxed)).unwrap();
     assert!((MIB..=4 * MIB).contains(&read.into_inner()) && backup.added.bytes() < 2 * MIB, "{backup:?}");
     let restored = fixture.restore(&repository, &backup).unwrap();
@@ -122,7 +124,8 @@ fn a_large_image_has_large_chunks() {
     for (at, length, seed) in [(MIB, 100, 1), (7 * MIB, 2 * MIB, 2), (1 << 40, 4096, 3)] {
         fixture.write(at, length, seed);
     }
-    let (repository, read) = (fixture.init().unwrap(), AtomicU64::new(0));
+    let repository = fixture.init().unwrap();
+    let read = AtomicU64::new(0);
     let backup = repository.back_up(&fixture.source(), &|_, all| read.store(all, Ordering::Relaxed)).unwrap();
     assert_eq!(read.into_inner(), 3 * 4 * MIB + 4096);
     let restored = fixture.restore(&repository, &backup).unwrap();
@@ -179,7 +182,8 @@ fn uploads_are_rate_limited_and_cancellable() {
     let fixture = RepositoryFixture::filled(MIB);
     let cancel = CancellationToken::new();
     let repository = fixture.init_with(cancel.clone()).unwrap();
-    let (rate, begun) = (Some(ByteSize::from_mib(4)), Instant::now());
+    let rate = Some(ByteSize::from_mib(4));
+    let begun = Instant::now();
     repository.back_up(&Source { rate, ..fixture.source() }, &|_, _| ()).unwrap();
     assert!(begun.elapsed() >= Duration::from_millis(250));
 

@@ -213,7 +213,8 @@ impl Open {
     fn log(&mut self, pool: &Pool, (address, env): Holders) {
         if self.logged.is_none_or(|logged| logged.elapsed() >= LOG_INTERVAL) {
             self.logged = Some(Instant::now());
-            let (env, size) = (env.map(tracing::field::display), pool.size);
+            let env = env.map(tracing::field::display);
+            let size = pool.size;
             tracing::warn!(pool = pool.name, size, %address, env, "a pool is full; its largest holder loses connections");
         }
     }
@@ -222,9 +223,12 @@ impl Open {
 /// Finds the next `count` connections to close.
 fn rank(open: &BTreeMap<u64, Arc<ConnectionUsage>>, count: usize) -> Ranking {
     let both = |(address, env): Holders| [Holder::Address(address), Holder::Env(env)];
-    let (mut all, mut totals, mut total) = (Vec::new(), HashMap::<Holder, u64>::new(), 0);
+    let mut all = Vec::new();
+    let mut totals = HashMap::<Holder, u64>::new();
+    let mut total = 0;
     for (number, usage) in open {
-        let (holders, stage) = (usage.holders(), usage.stage());
+        let holders = usage.holders();
+        let stage = usage.stage();
         // A client that only holds slots is the largest holder long before one that uses them.
         let weight = if stage == Stage::Silent { SHARE_FACTOR } else { 1 };
         for holder in both(holders) {
@@ -269,7 +273,8 @@ impl ConnectionPermit {
     /// Waits until the connection has lost its slot, and must be closed. The future must stay in one task: it is polled
     /// with every event of the connection, and takes a lock only the first time.
     pub async fn evicted(&self) {
-        let (mut notified, mut is_registered) = (pin!(self.usage.eviction.notified()), false);
+        let mut notified = pin!(self.usage.eviction.notified());
+        let mut is_registered = false;
         poll_fn(|context| {
             if !std::mem::replace(&mut is_registered, true) {
                 // Only registers the waker. The flag has the result.

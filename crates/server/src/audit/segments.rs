@@ -227,7 +227,8 @@ impl ChainReader {
         mut each: impl FnMut(Entry),
     ) -> Result<(), JournalError> {
         self.verified.length = 0;
-        let (mut rest, is_last) = (content, until.is_none());
+        let mut rest = content;
+        let is_last = until.is_none();
         while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
             let (line, after) = rest.split_at(end + 1);
             let seq = self.verified.entries + 1;

@@ -75,7 +75,8 @@ pub(crate) async fn logs(store: &Store) -> Result<Vec<(String, String)>, String>
 
 /// The repositories in a store of volumes with their URLs, oldest first.
 pub(crate) async fn repositories(store: &Store) -> Result<Vec<(RepositoryName, String)>, String> {
-    let (location, mut urls) = (open(store).await?, Vec::new());
+    let location = open(store).await?;
+    let mut urls = Vec::new();
     for folder in folders(store, &location, "").await? {
         if folder.parse::<NodeId>().is_ok() {
             let below = folders(store, &location, &folder).await?;
@@ -92,15 +93,18 @@ pub(crate) async fn repositories(store: &Store) -> Result<Vec<(RepositoryName, S
 
 /// Reads a repository with the password of the store, or one of its former ones.
 pub(crate) async fn contents(store: &Store, url: &str) -> Result<Contents, Error> {
-    let (cancel, runtime) = (CancellationToken::new(), Handle::current());
+    let cancel = CancellationToken::new();
+    let runtime = Handle::current();
     let _when_the_caller_leaves = cancel.clone().drop_guard();
     let turn = OPENING.acquire().await.expect("it is never closed");
-    let (store, url) = (store.clone(), url.to_owned());
+    let store = store.clone();
+    let url = url.to_owned();
     let work = move || {
         let _turn = turn;
         let former = store.former_passwords.iter().chain(&store.shared_password);
         for password in std::iter::once(&store.password).chain(former) {
-            let (password, variables) = (password.clone(), store.variables.clone());
+            let password = password.clone();
+            let variables = store.variables.clone();
             let access = BackupStore { url: url.clone(), password, variables };
             match Repository::open(&url, &access, runtime.clone(), cancel.clone()) {
                 Err(Error::WrongPassword { .. }) => {}

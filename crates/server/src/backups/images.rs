@@ -77,8 +77,11 @@ impl Worker {
 
     async fn try_save_images(&self) -> Result<Option<(Files, BTreeSet<String>)>, StepError> {
         let mut files = Files::open(self.store()?, self.key.clone()).await?;
-        let (images, mut needed, mut saved) = (all(&self.core.state()), BTreeSet::new(), BTreeSet::new());
-        let (count, mut failure) = (images.len(), None);
+        let images = all(&self.core.state());
+        let mut needed = BTreeSet::new();
+        let mut saved = BTreeSet::new();
+        let count = images.len();
+        let mut failure = None;
         for (repository, digest) in images {
             // This server has not copied it from another yet, or has lost it.
             let Ok(blobs) = blobs_of(&self.images, &repository, &digest).await else { continue };
@@ -100,7 +103,8 @@ async fn blobs_of(
     repository: &Repository,
     digest: &Digest,
 ) -> Result<Vec<(Digest, u64)>, FetchError> {
-    let ((_, references), mut blobs) = (images.manifest(repository, digest).await?, Vec::new());
+    let (_, references) = images.manifest(repository, digest).await?;
+    let mut blobs = Vec::new();
     for blob in references.blobs.into_iter().map(|blob| blob.digest).chain([digest.clone()]) {
         let size = images.ensure(repository, &blob).await?;
         blobs.push((blob, size));
@@ -121,7 +125,8 @@ async fn upload(
         }
         // The stream checks the digest before it gives its last bytes, so a damaged blob never gets its last chunk.
         let mut content = images.read(repository.clone(), digest.clone(), 0).await?;
-        let (mut buffer, mut chunk) = (Vec::<u8>::new(), 0);
+        let mut buffer = Vec::<u8>::new();
+        let mut chunk = 0;
         while let Some(bytes) = content.try_next().await? {
             buffer.extend_from_slice(&bytes);
             if buffer.len() >= FILE_CHUNK {
@@ -167,7 +172,8 @@ async fn download(
     if images.ensure(repository, digest).await.is_ok() {
         return Ok(true);
     }
-    let (file, lock) = (file_of(repository, digest), images.store.lock(repository, digest.hex()).await);
+    let file = file_of(repository, digest);
+    let lock = images.store.lock(repository, digest.hex()).await;
     let mut upload = blocking(move || lock.start(None, 0)).await.map_err(|error| error.to_string())?;
     loop {
         let bytes = match files.get(&file, upload.length / FILE_CHUNK as u64).await {

@@ -169,7 +169,8 @@ impl Backups {
 
     /// The number of pushed images that are not known to be in the store.
     pub(crate) fn unsaved_images(&self, state: &State) -> usize {
-        let (all, now) = (images::all(state), self.0.now.lock());
+        let all = images::all(state);
+        let now = self.0.now.lock();
         all.iter().filter(|image| !now.saved_images.contains(*image)).count()
     }
 

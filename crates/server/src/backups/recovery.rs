@@ -121,7 +121,8 @@ impl Recovery {
     /// # Errors
     /// The store fails.
     pub async fn volumes(&self) -> std::result::Result<Vec<StoredVolume>, Box<Problem>> {
-        let (store, mut rows) = (self.store.of_volumes(), Vec::new());
+        let store = self.store.of_volumes();
+        let mut rows = Vec::new();
         for (_, url) in catalog::repositories(&store).await.map_err(|why| failed(why).problem)? {
             rows.push(catalog::describe(&store, url).await);
         }
@@ -152,7 +153,8 @@ impl Recovery {
     }
 
     async fn find_clusters(&self) -> Result<Vec<StoredCluster>> {
-        let (logs, key) = (catalog::logs(&self.store).await.map_err(failed)?, self.key.id().to_string());
+        let logs = catalog::logs(&self.store).await.map_err(failed)?;
+        let key = self.key.id().to_string();
         let mut clusters = Vec::new();
         for (cluster, _) in logs.iter().filter(|(_, id)| *id == key) {
             let listed = holdfast_backup::list(&self.log_of(cluster)?).await;
@@ -194,7 +196,8 @@ impl Recovery {
             cluster: format!("{:032x}", OsRandom.u128()),
             node: NodeId::from_parts(SystemClock.now(), OsRandom.u128()),
         };
-        let (disk, into) = (Arc::new(RealDisk), dir.join("log"));
+        let disk = Arc::new(RealDisk);
+        let into = dir.join("log");
         let restored =
             holdfast_backup::restore(&log, &self.key, None, disk, &into, To::Last, &identity, |_| None);
         let event = restored.await.map_err(|error| self.failure(&error))?.head.event;
@@ -270,7 +273,9 @@ async fn find_backups(
     host: &Host,
     warnings: &mut Vec<String>,
 ) -> Result<Vec<(VolumeId, Contents)>> {
-    let (state, mut restorable, mut lost) = (core.state(), Vec::new(), Vec::new());
+    let state = core.state();
+    let mut restorable = Vec::new();
+    let mut lost = Vec::new();
     for org in state.orgs.keys() {
         let all = state.volumes.all.iter();
         let own: Vec<_> = all.filter(|(_, it)| it.org == *org && it.is_current()).collect();
@@ -312,7 +317,8 @@ async fn backups_of(
         let own = [format!("{}/{name}", store.url), format!("{}/{}/{name}", store.url, volume.node)];
         name.volume == id && own.contains(url)
     };
-    let (mut found, mut generation) = (Contents::default(), None);
+    let mut found = Contents::default();
+    let mut generation = None;
     for (name, url) in listed.iter().rev().filter(|(name, url)| is_own(name, url)) {
         if !found.backups.is_empty() && generation != Some(name.generation) {
             break;
@@ -350,7 +356,9 @@ async fn backups_of(
 /// Warns of the volumes that `cluster` created or restored after the end of its log. They are not restored unasked: only
 /// their snapshots say whose they are, and any node can write those.
 async fn later_volumes(core: &Core, cluster: &str) -> Result<Vec<String>> {
-    let (state, mut listed, mut warnings) = (core.state(), BTreeSet::new(), Vec::new());
+    let state = core.state();
+    let mut listed = BTreeSet::new();
+    let mut warnings = Vec::new();
     for org in state.orgs.keys() {
         let store = backup_store::decrypt(core, &state, Some(*org)).await?;
         let Some(store) = store.filter(|it| listed.insert(it.url.clone())) else { continue };

@@ -51,8 +51,10 @@ fn due(
 impl Worker {
     /// Makes backups and drills when they are due.
     pub(super) async fn schedule(&self) {
-        let (mut backup_retry, mut drill_retry) = (Retry::default(), Retry::default());
-        let (mut reuse, mut requested) = (Reuse::Objects, false);
+        let mut backup_retry = Retry::default();
+        let mut drill_retry = Retry::default();
+        let mut reuse = Reuse::Objects;
+        let mut requested = false;
         loop {
             let settings = self.settings();
             let (backup, drill) =
@@ -124,7 +126,8 @@ impl Worker {
         let state = self.core.state();
         let before = state.backups.made.as_ref().filter(|made| made.place == self.place);
         if let (None, Some(before)) = (newest, before) {
-            let (place, id) = (&self.place, &before.id);
+            let place = &self.place;
+            let id = &before.id;
             return Err(StepError::new(&format!(
                 "{place} had the backup {id} and is empty now: is it mounted? To start over, make the first backup by hand: holdfast cluster backup --to {place}"
             )));
@@ -141,7 +144,8 @@ impl Worker {
         // Before the note, so that a backup that was waited for has its images. They fail as a step of their own.
         let _turn = self.image_turn.lock().await;
         self.save_images().await;
-        let (id, place) = (done.id.to_string(), self.place.clone());
+        let id = done.id.to_string();
+        let place = self.place.clone();
         Ok(Some(BackupNote::Made { id, place, event: done.head.event }))
     }
 
@@ -149,7 +153,8 @@ impl Worker {
         if self.setting.as_ref().is_some_and(|setting| setting.keeps_everything) {
             return Ok(None);
         }
-        let (store, keep) = (self.store()?, self.settings().keep);
+        let store = self.store()?;
+        let keep = self.settings().keep;
         holdfast_backup::prune(&store, &self.key, &SystemClock, keep, limits::BACKUP_GRACE).await?;
         self.prune_images().await?;
         Ok(None)
@@ -158,7 +163,9 @@ impl Worker {
     /// Restores the newest backup to the scratch directory and verifies it. Replaying uses its own thread, so that
     /// archiving continues.
     async fn drill(&self) -> Result<Option<BackupNote>, StepError> {
-        let (worker, runtime, stop) = (self.clone(), Handle::current(), CancellationToken::new());
+        let worker = self.clone();
+        let runtime = Handle::current();
+        let stop = CancellationToken::new();
         let _cancel_on_drop = stop.clone().drop_guard();
         let work = move || runtime.block_on(stop.run_until_cancelled(worker.restore_to_scratch()));
         match tokio::task::spawn_blocking(work).await? {
@@ -168,7 +175,8 @@ impl Worker {
     }
 
     async fn restore_to_scratch(&self) -> Result<BackupNote, StepError> {
-        let (store, settings) = (self.store()?, self.settings());
+        let store = self.store()?;
+        let settings = self.settings();
         let mut verification = Verification::default();
         let drilled = holdfast_backup::drill(
             &store,
@@ -183,7 +191,8 @@ impl Worker {
         self.source.entries()?.seek(&drilled.head)?;
         verification.compare(&self.core)?;
         tracing::info!(from = %drilled.from, event = %drilled.event, took = %drilled.took, "drilled");
-        let (id, fingerprint) = (drilled.from.to_string(), drilled.fingerprint.to_string());
+        let id = drilled.from.to_string();
+        let fingerprint = drilled.fingerprint.to_string();
         Ok(BackupNote::Drilled { id, event: drilled.event, fingerprint })
     }
 }
@@ -197,7 +206,8 @@ mod tests {
 
     #[test]
     fn due_times_follow_from_log_and_destination() {
-        let (hour, day) = (DurationMs::from_secs(3600), DurationMs::from_secs(24 * 3600));
+        let hour = DurationMs::from_secs(3600);
+        let day = DurationMs::from_secs(24 * 3600);
         let at = Timestamp::from_ms(5_000_000);
         let mut backups = Backups::default();
         assert_eq!(due(&backups, "a", hour, Some(day)), (Timestamp::ZERO, None), "there is nothing to drill");
@@ -214,7 +224,8 @@ mod tests {
 
     #[test]
     fn failing_step_backs_off() {
-        let (mut retry, now) = (Retry::default(), Timestamp::from_ms(1000));
+        let mut retry = Retry::default();
+        let now = Timestamp::from_ms(1000);
         retry.after(false, now);
         assert_eq!(retry.until, now.plus(BACKUP_BACKOFF_MIN));
         retry.after(false, now);

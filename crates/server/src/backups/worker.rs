@@ -108,7 +108,8 @@ impl Worker {
         };
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let source = Arc::new(Live::new(log, Arc::clone(&disk), dir));
-        let (setting, images) = (setting.map(Arc::new), PushedImages { store: images, cluster: None });
+        let setting = setting.map(Arc::new);
+        let images = PushedImages { store: images, cluster: None };
         Ok(Some(Self {
             backups,
             core,
@@ -179,7 +180,9 @@ impl Worker {
     /// Archives the log continuously.
     async fn archiving(&self) {
         let Some(every) = self.settings().archive else { return std::future::pending().await };
-        let (mut archiver, mut saved_keys, mut tries) = (None, String::new(), 0);
+        let mut archiver = None;
+        let mut saved_keys = String::new();
+        let mut tries = 0;
         loop {
             let began = self.core.now();
             let wait = match self.archive(&mut archiver, &mut saved_keys).await {
@@ -210,7 +213,8 @@ impl Worker {
         saved_keys: &mut String,
     ) -> Result<Option<EventId>, StepError> {
         if archiver.is_none() {
-            let (store, key) = (self.store()?, &self.key);
+            let store = self.store()?;
+            let key = &self.key;
             match Archiver::start(store, key.clone(), Arc::clone(&self.source)).await {
                 Err(ArchiveError::Backup(VerifyError::None { .. })) => return Ok(None),
                 started => *archiver = Some(started?),

@@ -83,7 +83,8 @@ impl Cluster {
 
     /// The addresses of this machine. Its public ones are those of the node with the same interfaces.
     fn machine(&self, core: &Core) -> Host {
-        let (own, state) = (holdfast_rt::host_addresses(), core.state());
+        let own = holdfast_rt::host_addresses();
+        let state = core.state();
         let here = state.nodes.keys().filter_map(|id| state.host(*id)).filter(|host| host.own == own);
         let public = here.flat_map(|host| host.public.iter().chain(&host.endpoint)).copied();
         let peer = host_of(&self.settings().peer).parse::<IpAddr>().ok();
@@ -91,7 +92,8 @@ impl Cluster {
     }
 
     async fn ask_for_api_addresses(&self) {
-        let (members, own) = (self.log().status().members, self.node_id());
+        let members = self.log().status().members;
+        let own = self.node_id();
         self.0.api_addresses.lock().retain(|node, _| *node == own || members.contains_key(node));
         let mut requests = Vec::new();
         for (node, member) in members.iter().filter(|(node, _)| **node != own) {

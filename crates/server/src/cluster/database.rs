@@ -17,7 +17,8 @@ use std::{io, path::Path, sync::Arc};
 /// The database cannot be used or has another log, or the directory has an embedded log. Nothing is changed then.
 pub async fn use_database(data_dir: &Path, settings: &Settings) -> Result<(), OpenError> {
     let Some(target) = &settings.postgres else { return Ok(()) };
-    let (disk, dir): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), data_dir.join("log"));
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    let dir = data_dir.join("log");
     let cluster = wal::owner(&*disk, &dir).map_err(CopyError::from)?.map(|(cluster, _)| cluster);
     let refused = |why: String| Err(CopyError::Refused(why).into());
     if let Some(stored) = Settings::load(data_dir)?.and_then(|stored| stored.postgres) {
@@ -62,7 +63,8 @@ fn identity(target: &Target) -> (&str, Option<String>) {
 /// # Errors
 /// See [`CopyError`]; the same call can be repeated.
 pub async fn copy_log(data_dir: &Path, to: Option<Target>) -> Result<(Head, Vec<String>), OpenError> {
-    let (before, dir) = (Settings::load(data_dir)?.unwrap_or_default(), data_dir.join("log"));
+    let before = Settings::load(data_dir)?.unwrap_or_default();
+    let dir = data_dir.join("log");
     let after = Settings { postgres: to, ..before.clone() };
     let switch = || after.save(data_dir).map_err(io::Error::other);
     Ok(match (&before.postgres, &after.postgres) {

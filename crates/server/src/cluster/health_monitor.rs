@@ -132,7 +132,8 @@ mod tests {
 
     #[test]
     fn quorum_loss_and_recovery_are_each_reported_once() {
-        let (now, long_ago) = (Duration::ZERO, Duration::from(MEMBER_LIST_TTL));
+        let now = Duration::ZERO;
+        let long_ago = Duration::from(MEMBER_LIST_TTL);
         let mut monitor = Monitor::default();
         assert_eq!(monitor.check(&leads(now)), [HealthChange::Leads(Some(id(1)))]);
         assert_eq!(monitor.check(&leads(now)), []);

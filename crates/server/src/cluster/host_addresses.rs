@@ -45,7 +45,8 @@ impl Cluster {
         if let Some(database) = self.log().database() {
             servers.insert(DATABASE, Host { public: database.addresses, ..Host::default() });
         }
-        let (state, now) = (core.state(), core.heartbeat_time());
+        let state = core.state();
+        let now = core.heartbeat_time();
         let mut changed =
             core.heartbeats().with_leases(|leases| hosts::changes(&state, leases, &servers, now));
         // A log that has not adopted a node does not write for it.

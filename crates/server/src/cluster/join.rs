@@ -372,7 +372,8 @@ fn pending(
     if let Some(kept) = id.filter(|id: &RequestId| same && taken.contains(&id.time())).zip(nonce) {
         return Ok(kept);
     }
-    let (id, nonce) = (RequestId::from_parts(now, OsRandom.u128()), OsRandom.u128());
+    let id = RequestId::from_parts(now, OsRandom.u128());
+    let nonce = OsRandom.u128();
     let text = format!("asked = \"{payload}\"\nrequest = \"{id}\"\nnonce = \"{nonce}\"\n");
     holdfast_rt::replace_file(&RealDisk, &path, text.as_bytes())?;
     Ok((id, nonce))
@@ -382,7 +383,8 @@ impl Cluster {
     /// Admits a member; only on the leader. An admission is an event of the log, and a refusal a line of the journal.
     pub(super) async fn admit(&self, join: &[u8]) -> Result<Vec<u8>, AdmissionError> {
         let services = self.services().map_err(refused)?;
-        let (core, answer) = (&services.core, self.answer_join(&services.core, join).await);
+        let core = &services.core;
+        let answer = self.answer_join(&services.core, join).await;
         if let Err(AdmissionError::Refused(why)) = &answer {
             let request = AuditRequest { path: "cluster join".to_owned(), ..AuditRequest::default() };
             let note = Note {
@@ -431,7 +433,8 @@ impl Cluster {
         if member.as_ref().is_some_and(|member| !member.is_present()) {
             return Err(refused("the member that joined with this token was removed"));
         }
-        let (votes, settings) = (member.is_some_and(|member| member.votes), self.settings());
+        let votes = member.is_some_and(|member| member.votes);
+        let settings = self.settings();
         // It is a member from here on: if something fails now, the same request can be repeated.
         let unclear =
             |error: CaError| AdmissionError::Unclear(format!("no certificate can be issued: {error}"));
@@ -461,7 +464,8 @@ fn refused(why: &str) -> AdmissionError {
 /// The token of a request. A used one is found by the request that used it, so that a repeated request gets the same
 /// answer.
 fn join_token(core: &crate::Core, params: &Join) -> Result<TokenId, AdmissionError> {
-    let (hash, state) = (Secret::from_text(&params.secret).hash(), core.state());
+    let hash = Secret::from_text(&params.secret).hash();
+    let state = core.state();
     let used = || match state.requests.get(params.request)?.principal {
         Actor::Token(token) => Some(token),
         Actor::System | Actor::Node(_) | Actor::Person(_) => None,
@@ -531,7 +535,8 @@ mod tests {
     fn request_id_is_reused_only_for_identical_join() {
         let dir = tempfile::tempdir().expect("a directory");
         let invitation = || Invitation { secret: Secret::make(&OsRandom), authority: [0; 32] };
-        let (one, other) = (invitation(), invitation());
+        let one = invitation();
+        let other = invitation();
         let named = |name: &str| Settings { name: name.to_owned(), ..Settings::default() };
         let request_id = |settings: &Settings, invitation: &Invitation| {
             pending(dir.path(), settings, true, invitation).expect("kept")

@@ -37,7 +37,8 @@ impl Cluster {
 
     /// The current leader if its disk hangs; it may be this member.
     pub fn hanging_leader(&self) -> Option<Leader> {
-        let (status, log) = (self.0.log.status(), &self.0.log);
+        let status = self.0.log.status();
+        let log = &self.0.log;
         let node = status.leader?;
         let hangs = if node == status.own {
             log.unfit().has(Unfit::DISK)
@@ -61,7 +62,8 @@ impl Cluster {
         to: NodeId,
         why: Vec<u8>,
     ) -> Result<HandedOver, TransportError> {
-        let (request, timeout) = (RpcRequest::HandOver { to, why }, Duration::from(LEADER_TRANSFER_TIMEOUT));
+        let request = RpcRequest::HandOver { to, why };
+        let timeout = Duration::from(LEADER_TRANSFER_TIMEOUT);
         match self.call(leader.node, &leader.member, &request, timeout + timeout / 2).await? {
             RpcResponse::HandedOver { epoch, gap_ms } => {
                 Ok(HandedOver { epoch, gap: Duration::from_millis(gap_ms) })

@@ -94,7 +94,8 @@ impl Cluster {
         let mut changes = core.relevant_changes();
         while !shutdown.is_cancelled() {
             self.reserve_names(&core, &configured);
-            let (mut progressed, mut tick) = (false, TICK);
+            let mut progressed = false;
+            let mut tick = TICK;
             if core.leads() {
                 let reconcile = async {
                     let input = self.membership_input(self.held_learners(&core).await);
@@ -133,7 +134,8 @@ impl Cluster {
 
     /// Asks the members that are to get a vote whether they can have it now.
     async fn held_learners(&self, core: &Core) -> BTreeMap<NodeId, Hold> {
-        let (status, mut requests) = (self.log().status(), Vec::new());
+        let status = self.log().status();
+        let mut requests = Vec::new();
         for (node, member) in declared(core, self.settings().recovered_at) {
             if !member.is_present() || !member.votes || status.voters.contains(&node) {
                 continue;
@@ -158,7 +160,8 @@ impl Cluster {
         let settings = self.settings();
         let founds = settings.listen.is_some() && !settings.joined;
         let named = settings.name.parse().ok().filter(|_| founds);
-        let (peer, api) = (settings.peer.clone(), settings.api.clone());
+        let peer = settings.peer.clone();
+        let api = settings.api.clone();
         MembershipInput {
             founder: named.map(|name| NewMember { name, peer, api, votes: true }),
             recovered_at: settings.recovered_at,
@@ -182,7 +185,8 @@ async fn record_founder(node: NodeId, core: &Core, input: &MembershipInput) {
         }
     }
     // Members may have been admitted meanwhile.
-    let (state, recovered) = (core.state(), input.recovered_at.is_some());
+    let state = core.state();
+    let recovered = input.recovered_at.is_some();
     let is_founded = !recovered && state.members.values().any(Declared::is_present);
     if let Some(member) = input.founder.clone().filter(|_| !is_founded && !state.members.contains_key(&node))
     {
@@ -300,8 +304,10 @@ async fn apply(log: &ClusterLog, change: &Change, status: &Status) -> bool {
 /// Sends this member's new address to all members until consensus has it: a leader cannot reach a member at its old
 /// address. Forwards the new addresses of others to the leader.
 async fn announce_address(cluster: &Cluster) {
-    let (own, timeout) = (cluster.node_id(), Duration::from(PEER_HEALTH_REPORT_TIMEOUT));
-    let (status, leader) = (cluster.log().status(), cluster.leader());
+    let own = cluster.node_id();
+    let timeout = Duration::from(PEER_HEALTH_REPORT_TIMEOUT);
+    let status = cluster.log().status();
+    let leader = cluster.leader();
     let mut messages = Vec::new();
     for (node, member) in cluster.new_addresses() {
         let (to, request): (Vec<NodeId>, RpcRequest) = if node == own {
@@ -408,7 +414,8 @@ pub(super) mod tests {
             let input = MembershipInput { held, ..MembershipInput::default() };
             next_change(&log(&members), &status(voters, &learners, &matched), &input)
         };
-        let (standby, silent) = (Hold::Standby, Hold::Silent);
+        let standby = Hold::Standby;
+        let silent = Hold::Silent;
         assert_eq!(promoted(&[1], &[(2, standby)]), None, "two voters fail with either of them");
         assert_eq!(promoted(&[1], &[(2, silent), (3, standby)]), None, "the second has died since");
         let pair = Some(Change::Vote(vec![id(3), id(4)]));

@@ -111,13 +111,18 @@ impl Cluster {
                 tracing::error!(%error, "the log's disk failed; this process stops now");
                 std::process::abort();
             });
-            let (disk, reason) = (Arc::clone(&disk), Arc::new(transport.clone()));
+            let disk = Arc::clone(&disk);
+            let reason = Arc::new(transport.clone());
             ClusterLog::open(disk, &dir, options.clone(), &ThreadSpawner, reason, fatal)
         };
         let opened = match (open(), repairing) {
             (Err(error), Some(repairing)) if error.is_damage() => {
-                let (disk, dir, settings, options) = (&disk, &*dir, &settings, &options.wal);
-                let (clock, transport) = (&clock, &transport);
+                let disk = &disk;
+                let dir = &*dir;
+                let settings = &settings;
+                let options = &options.wal;
+                let clock = &clock;
+                let transport = &transport;
                 let damaged = DamagedMember { disk, dir, node, settings, options, tls, clock, transport };
                 match runtime.block_on(damaged.repair(repairing)) {
                     Ok(()) => open(),

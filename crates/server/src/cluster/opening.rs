@@ -90,7 +90,8 @@ impl Cluster {
                 let bound = TcpListener::bind(address).await.map(drop);
                 bound.map_err(|error| format!("cannot listen on {address}: {error}"))?;
             }
-            let (stored, dir) = (Arc::clone(&after), self.data_dir().to_owned());
+            let stored = Arc::clone(&after);
+            let dir = self.data_dir().to_owned();
             let saved = tokio::task::spawn_blocking(move || stored.save(&dir)).await;
             saved.expect("saving does not panic").map_err(|error| holdfast_egress::error_chain(&error))?;
             if let Some(address) = after.listen {
@@ -152,8 +153,9 @@ impl Cluster {
         let mut settings = self.0.settings.subscribe();
         while !shutdown.is_cancelled() {
             let address = settings.borrow_and_update().api_listen;
-            let (stop, transport, router) =
-                (shutdown.child_token(), Transport::Tls(certificates.clone()), router.clone());
+            let stop = shutdown.child_token();
+            let transport = Transport::Tls(certificates.clone());
+            let router = router.clone();
             let serve = async {
                 let Some(address) = address else { return };
                 if let Some(port) = stop.run_until_cancelled(bind(address)).await {
@@ -192,7 +194,8 @@ fn opened(
     advertise: Option<IpAddr>,
     own: &Addresses,
 ) -> Result<Settings, String> {
-    let (listen, mut after) = (local.listen, before.clone());
+    let listen = local.listen;
+    let mut after = before.clone();
     let is_loopback = listen.ip().is_loopback();
     if advertise.is_none() && !before.peer.is_empty() && !(is_loopback && before.api.is_empty()) {
         return Ok(after);
@@ -246,7 +249,8 @@ mod tests {
     fn open(before: &Settings, listen: &str, advertise: Option<&str>) -> Result<Settings, String> {
         let ip = |text: &str| text.parse::<IpAddr>().expect("an address");
         let own = Addresses { routed: vec![ip("192.0.2.1")], all: [ip("192.0.2.1"), ip("10.0.0.1")].into() };
-        let (name, listen) = ("one".parse().expect("a name"), listen.parse().expect("an address"));
+        let name = "one".parse().expect("a name");
+        let listen = listen.parse().expect("an address");
         let local = Local { name, listen, options: String::new(), change: tokio::sync::Mutex::new(()) };
         opened(before, &local, advertise.map(ip), &own)
     }

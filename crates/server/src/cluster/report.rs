@@ -57,7 +57,8 @@ impl Cluster {
     /// The status of this member.
     pub fn report(&self) -> MemberReport {
         let log = self.log();
-        let (status, head) = (log.status(), log.head());
+        let status = log.status();
+        let head = log.head();
         let core = self.0.services.get().map(|services| &services.core);
         let applied = core.map_or(EventId::ZERO, |core| core.state().head.min(*core.viewed().borrow()));
         let dir = self.0.data_dir.join("log");

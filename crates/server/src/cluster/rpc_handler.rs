@@ -262,13 +262,16 @@ mod tests {
     #[tokio::test]
     async fn shutdown_drains_in_flight_requests_and_rejects_new_ones() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (path, runtime) = (dir.path().to_owned(), Handle::current());
+        let path = dir.path().to_owned();
+        let runtime = Handle::current();
         let opened = tokio::task::spawn_blocking(move || Cluster::open(&path, runtime, None)).await;
         let cluster = opened.expect("no panic").expect("a new cluster");
         let (core, _never_run) =
             Core::open(Arc::new(MemoryLog::new()), Arc::new(SystemClock), Arc::new(OsRandom)).expect("a log");
-        let (started, go) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
-        let (reply, wait) = (started.clone(), go.clone());
+        let started = Arc::new(Notify::new());
+        let go = Arc::new(Notify::new());
+        let reply = started.clone();
+        let wait = go.clone();
         let slow = move || async move {
             reply.notify_one();
             wait.notified().await;
@@ -276,10 +279,13 @@ mod tests {
         };
         let router = Router::new().route("/", get(slow));
         let images = crate::ImageStore::open(dir.path().join("registry"));
-        let (audit, graphs) = (Audit::default(), graphs::Graphs::default());
+        let audit = Audit::default();
+        let graphs = graphs::Graphs::default();
         cluster.start_services(Services { core, router, audit, backups: None, images, graphs });
         let send = || {
-            let (method, uri, by) = ("GET".to_owned(), "/".to_owned(), NodeId::from_u128(7));
+            let method = "GET".to_owned();
+            let uri = "/".to_owned();
+            let by = NodeId::from_u128(7);
             let request = HttpRequest { method, uri, headers: Vec::new(), body: Bytes::new(), by };
             let cluster = cluster.clone();
             async move { cluster.answer_http(request).await }

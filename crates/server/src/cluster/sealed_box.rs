@@ -29,7 +29,8 @@ impl KeyPair {
     /// Reads a message; none if it was sealed to another key, or changed.
     pub(super) fn open(self, sealed: &[u8]) -> Option<Vec<u8>> {
         let (sender, body) = sealed.split_first_chunk::<32>()?;
-        let (recipient, mut body) = (self.public, body.to_vec());
+        let recipient = self.public;
+        let mut body = body.to_vec();
         let key = self.agree(sender, &[sender.as_slice(), recipient.as_slice()])?;
         Some(key.open_in_place(nonce(), Aad::empty(), &mut body).ok()?.to_vec())
     }

@@ -136,7 +136,8 @@ impl Settings {
         self.check().map_err(|why| SettingsError::Content { path: path.clone(), why })?;
         let file = |source| SettingsError::File { path: path.clone(), source };
         RealDisk.create_dir(data_dir).map_err(|error| file(error.source))?;
-        let (mut stored, password_file) = (self.clone(), data_dir.join(PASSWORD_FILE));
+        let mut stored = self.clone();
+        let password_file = data_dir.join(PASSWORD_FILE);
         if let Some(target) = &mut stored.postgres {
             if let Some(password) = &target.password {
                 let written = holdfast_rt::replace_file(&RealDisk, &password_file, password.as_bytes());

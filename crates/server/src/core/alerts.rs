@@ -98,7 +98,9 @@ mod tests {
 
     #[test]
     fn link_down_is_partition_unless_peer_is_silent() {
-        let (state, heartbeats, pending) = (enrolled(), Heartbeats::new(START), Pending::default());
+        let state = enrolled();
+        let heartbeats = Heartbeats::new(START);
+        let pending = Pending::default();
         let peer = "b".parse().expect("a name");
         let links = vec![Link { peer, round_trip_us: None, loss_percent: 100, mtu: None, error: None }];
         heartbeats.record_tunnel(NODES[0].0, OverlayReport { links, ..OverlayReport::default() });

@@ -76,7 +76,8 @@ impl Core {
         let _turn = keyring.lock().await;
         let keys = keyring.reload().await?;
         let newest = keys.newest();
-        let (state, mut rewrapped) = (self.state(), 0);
+        let state = self.state();
+        let mut rewrapped = 0;
         for (env, wrapped) in state.secrets.keys().filter(|(_, wrapped)| wrapped.by != newest.name()) {
             let old = keys.of(wrapped.by);
             let old = old.ok_or_else(|| KeyError::OtherKey { wanted: wrapped.by, here: keys.names() })?;

@@ -265,7 +265,8 @@ impl Core {
     /// # Errors
     /// The timeout passed.
     pub async fn wait_for(&self, event: EventId) -> Result<(), NotVisible> {
-        let (mut applied, mut viewed) = (self.applied(), self.viewed());
+        let mut applied = self.applied();
+        let mut viewed = self.viewed();
         let both = async {
             applied.wait_for(|at| *at >= event).await.is_ok()
                 && viewed.wait_for(|at| *at >= event).await.is_ok()
@@ -347,7 +348,8 @@ impl Core {
         if !self.leads() {
             return None;
         }
-        let (state, identity) = (self.state(), self.cluster_id());
+        let state = self.state();
+        let identity = self.cluster_id();
         let log_ref = crate::heartbeats::LogRef { state: &state, identity: &identity };
         let foreign = self.heartbeats().foreign_plan(node, log_ref)?;
         Some(format!("node {node}: {foreign}; {}", crate::heartbeats::HINT))
@@ -440,7 +442,8 @@ impl Core {
     }
 
     fn publish(&self, state: State) {
-        let (head, state) = (state.head, Arc::new(state));
+        let head = state.head;
+        let state = Arc::new(state);
         let before = {
             let mut current = self.0.state.write();
             std::mem::replace(&mut *current, state.clone())
@@ -534,7 +537,8 @@ impl Driver {
         }
         let mut sequencer = Sequencer::new(self.core.state().as_ref().clone(), current.epoch);
         let mut in_flight = FuturesOrdered::new();
-        let (mut stopping, mut failed) = (false, false);
+        let mut stopping = false;
+        let mut failed = false;
         let mut constant = false;
         let mut drained = std::pin::pin!(drain_timeout(shutdown));
         let mut group_commit = GroupCommit::new();
@@ -653,7 +657,8 @@ impl Driver {
             .then(|| self.core.0.log.append(decided.expected, decided.batch));
         let waiting = decided.answers.into_iter().zip(responders).collect();
         let batch = InFlight { state: decided.state, envelopes: decided.envelopes, waiting };
-        let (started, metrics) = (Instant::now(), self.core.0.metrics.clone());
+        let started = Instant::now();
+        let metrics = self.core.0.metrics.clone();
         async move {
             let result = match appended {
                 Some(appended) => {
@@ -713,7 +718,8 @@ impl Driver {
     /// Starts a snapshot in the background when enough events were written since the last.
     fn snapshot(&mut self) {
         let state = self.core.state();
-        let (head, between) = (state.head, SNAPSHOT_EVERY.max(state.requests.len() as u64));
+        let head = state.head;
+        let between = SNAPSHOT_EVERY.max(state.requests.len() as u64);
         if head.get() < self.snapshot_at.get() + between {
             return;
         }

@@ -64,7 +64,9 @@ struct Cursor {
 pub(crate) fn spawn_all(parts: &mut JoinSet<()>, core: &Core, shutdown: &CancellationToken) {
     parts.spawn(rollout(core.clone(), shutdown.clone()));
     parts.spawn(liveness(core.clone(), shutdown.clone()));
-    let (reports, links, drains) = (core.clone(), Pending::default(), Pending::default());
+    let reports = core.clone();
+    let links = Pending::default();
+    let drains = Pending::default();
     parts.spawn(run_periodically("alerts", core.clone(), shutdown.clone(), move |state, now| {
         let observed = &reports.heartbeats().snapshot();
         let down = alerts::links_down(reports.heartbeats(), state, observed, now);
@@ -77,10 +79,12 @@ pub(crate) fn spawn_all(parts: &mut JoinSet<()>, core: &Core, shutdown: &Cancell
     }));
     parts.spawn(run_periodically("requests", core.clone(), shutdown.clone(), plan::garbage));
     parts.spawn(run_periodically("certificates", core.clone(), shutdown.clone(), |state, now| {
-        let (command, why) = (Command::Certificate(CertificateCommand::Tidy), "time has passed".to_owned());
+        let command = Command::Certificate(CertificateCommand::Tidy);
+        let why = "time has passed".to_owned();
         needs_cleanup(state, now).then_some(Step { command, cause: state.head, why }).into_iter().collect()
     }));
-    let (clock, countdown) = (core.clone(), parking_lot::Mutex::new(Countdown::default()));
+    let clock = core.clone();
+    let countdown = parking_lot::Mutex::new(Countdown::default());
     let expiry = move |state: &State, now| countdown.lock().steps(state, now, clock.steady());
     parts.spawn(run_periodically("previews", core.clone(), shutdown.clone(), expiry));
     let observed = core.clone();
@@ -97,7 +101,8 @@ async fn rollout(core: Core, shutdown: CancellationToken) {
     let mut heartbeats = core.heartbeats().changed();
     let mut cursor = Cursor::default();
     let mut tick = timer(TICK);
-    let (mut has_heartbeats, mut before) = (true, core.state());
+    let mut has_heartbeats = true;
+    let mut before = core.state();
     while wait_for_leadership(&core, &shutdown).await {
         let state = core.state();
         if state.is_set_back_from(&before) {
@@ -128,7 +133,8 @@ async fn rollout(core: Core, shutdown: CancellationToken) {
 async fn reconcile(core: &Core, state: &Arc<State>, cursor: &mut Cursor, has_heartbeats: bool) {
     let Cursor { passes, failing } = cursor;
     // Heartbeats are copied for the first environment that is due; at rest none is.
-    let (mut observed, now) = (None, core.heartbeat_time());
+    let mut observed = None;
+    let now = core.heartbeat_time();
     failing.retain(|id, _| state.envs.contains_key(id));
     let nodes = state.nodes.values().map(|node| node.changed).max().unwrap_or(EventId::ZERO);
     // Drops deleted environments.
@@ -146,7 +152,9 @@ async fn reconcile(core: &Core, state: &Arc<State>, cursor: &mut Cursor, has_hea
         }
         let mut watchdog = failing.remove(id).unwrap_or_default();
         let observed = observed.get_or_insert_with(|| Arc::new(core.heartbeats().snapshot()));
-        let (id, seen, heard) = (*id, Arc::clone(state), Arc::clone(observed));
+        let id = *id;
+        let seen = Arc::clone(state);
+        let heard = Arc::clone(observed);
         // A planner that fails takes the round with it, and the next environment begins a new one.
         let mut moved_round = std::mem::take(&mut round);
         let planner = move || (plan_environment(&mut moved_round, &seen, id, &heard, now), moved_round);
@@ -188,7 +196,8 @@ fn plan_environment(
 
 /// Records which nodes are offline, as soon as their leases end, and raises and clears alerts.
 async fn liveness(core: Core, shutdown: CancellationToken) {
-    let (mut watchdog, mut term) = (Watchdog::default(), None);
+    let mut watchdog = Watchdog::default();
+    let mut term = None;
     while wait_for_leadership(&core, &shutdown).await {
         let authority = *core.authority().borrow();
         // The writer may not have forgotten the leases of an earlier term yet.
@@ -196,7 +205,8 @@ async fn liveness(core: Core, shutdown: CancellationToken) {
             core.heartbeats().resume(core.heartbeat_time());
         }
         core.heartbeats().forget_revoked(&core.state());
-        let (state, (observed, now)) = (core.state(), core.observed());
+        let state = core.state();
+        let (observed, now) = core.observed();
         let planner = move || {
             let steps = [plan::alerts(&state, &observed, now), plan::liveness(&state, &observed, now)];
             (steps.concat(), plan::next_expiry(&state, &observed, now))
@@ -275,10 +285,12 @@ fn is_in_progress(state: &State, id: EnvId) -> bool {
 /// Publishes scheduled changes when they are due. Sleeps until then, and wakes when an event may have changed the
 /// schedule.
 async fn publish_scheduled(core: Core, shutdown: CancellationToken) {
-    let (mut changes, mut watchdog) = (core.relevant_changes(), Watchdog::default());
+    let mut changes = core.relevant_changes();
+    let mut watchdog = Watchdog::default();
     while wait_for_leadership(&core, &shutdown).await {
         changes.mark_unchanged();
-        let (state, now) = (core.state(), core.now());
+        let state = core.state();
+        let now = core.now();
         let seen = Arc::clone(&state);
         let planning =
             watchdog.run(&core, || "scheduled changes".to_owned(), move || plan::publishing(&seen, now));
@@ -315,12 +327,16 @@ async fn run_periodically(
     shutdown: CancellationToken,
     planner: impl Fn(&State, Timestamp) -> Vec<Step> + Send + Sync + 'static,
 ) {
-    let (mut tick, mut watchdog, planner) = (timer(INTERVAL), Watchdog::default(), Arc::new(planner));
+    let mut tick = timer(INTERVAL);
+    let mut watchdog = Watchdog::default();
+    let planner = Arc::new(planner);
     while shutdown.run_until_cancelled(tick.tick()).await.is_some()
         && wait_for_leadership(&core, &shutdown).await
     {
         // The state first: with a time from before a clock correction, the corrected state would seem days old.
-        let (state, now, planner) = (core.state(), core.heartbeat_time(), Arc::clone(&planner));
+        let state = core.state();
+        let now = core.heartbeat_time();
+        let planner = Arc::clone(&planner);
         let pass = async {
             let steps = watchdog.run(&core, || name.to_owned(), move || planner(&state, now)).await;
             propose(&core, steps.unwrap_or_default()).await;
@@ -373,7 +389,8 @@ mod tests {
     #[tokio::test]
     async fn reconciler_stops_on_shutdown_while_awaiting_response() {
         let (core, _never_run) = open_core(Arc::new(MemoryLog::new()), clock());
-        let (shutdown, submissions) = (CancellationToken::new(), Arc::new(Notify::new()));
+        let shutdown = CancellationToken::new();
+        let submissions = Arc::new(Notify::new());
         let notify = Arc::clone(&submissions);
         let plan = move |state: &State, now| {
             notify.notify_one();
@@ -419,9 +436,11 @@ mod tests {
     /// Tokio's time advances automatically when idle; the wall clock only when the test advances it.
     #[tokio::test(start_paused = true)]
     async fn scheduled_change_is_published_once_and_not_early() {
-        let (clock, log) = (clock(), Arc::new(MemoryLog::new()));
+        let clock = clock();
+        let log = Arc::new(MemoryLog::new());
         let (core, change) = approved(&clock, &log).await;
-        let (hour, shutdown) = (DurationMs::from_secs(3600), CancellationToken::new());
+        let hour = DurationMs::from_secs(3600);
+        let shutdown = CancellationToken::new();
         let running = tokio::spawn(publish_scheduled(core.clone(), shutdown.clone()));
         let at = Some(clock.now().plus(hour));
         step(&core, change, ChangeStep::Schedule { at }).await;
@@ -442,7 +461,8 @@ mod tests {
     /// No server was running when it became due.
     #[tokio::test(start_paused = true)]
     async fn change_due_during_downtime_is_published_after_restart() {
-        let (clock, log) = (clock(), Arc::new(MemoryLog::new()));
+        let clock = clock();
+        let log = Arc::new(MemoryLog::new());
         let (core, change) = approved(&clock, &log).await;
         let at = Some(clock.now().plus(DurationMs::from_secs(60)));
         step(&core, change, ChangeStep::Schedule { at }).await;

@@ -82,7 +82,8 @@ impl Sequencer {
         now: Timestamp,
         random: impl Fn() -> u128,
     ) -> Decided {
-        let (expected, before) = (self.overlay.head, self.overlay.clone());
+        let expected = self.overlay.head;
+        let before = self.overlay.clone();
         let proposals = proposals.into_iter().take(BATCH_COMMANDS);
         let count = proposals.size_hint().0;
         let mut envelopes: Vec<Envelope> = Vec::with_capacity(count);
@@ -96,7 +97,10 @@ impl Sequencer {
                 break;
             }
             let Proposal { command, actor, judged, request, cause } = proposal;
-            let (actor, judged, request, cause) = (*actor, *judged, *request, *cause);
+            let actor = *actor;
+            let judged = *judged;
+            let request = *request;
+            let cause = *cause;
             let context = Context { now, actor, judged, request, cause, random: random() };
             let outcome = match handle(&self.overlay, command, &context) {
                 Handled::Repeated(decided) => repeated(decided.verdict, decided.event),

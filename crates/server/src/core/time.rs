@@ -144,7 +144,8 @@ struct Logged {
 
 /// Watches the clocks and corrects the log's time when it is ahead of them.
 pub(crate) async fn watch(core: Core) {
-    let (mut steady, mut logged) = (Stability::default(), Logged::default());
+    let mut steady = Stability::default();
+    let mut logged = Logged::default();
     loop {
         let clocks = core.clocks();
         log_changes(&clocks, &mut logged);
@@ -163,7 +164,9 @@ pub(crate) async fn watch(core: Core) {
 
 fn log_changes(clocks: &Clocks, logged: &mut Logged) {
     let now = Logged { is_off: clocks.all.is_off, is_ahead: clocks.log_ahead().is_some() };
-    let (own, cluster, log) = (clocks.all.own, clocks.time(), clocks.log);
+    let own = clocks.all.own;
+    let cluster = clocks.time();
+    let log = clocks.log;
     match (logged.is_off, now.is_off) {
         (false, true) => {
             tracing::error!(%own, %cluster, "this machine's clock differs from the other members'; this member cannot lead until it is corrected")
@@ -182,7 +185,8 @@ fn log_changes(clocks: &Clocks, logged: &mut Logged) {
 }
 
 async fn correct_log_time(core: &Core) {
-    let (from, to) = (core.state().at, core.clocks().time());
+    let from = core.state().at;
+    let to = core.clocks().time();
     let reader = core.clone();
     let spent = match holdfast_rt::blocking(move || forgotten_requests(&reader, to)).await {
         Ok(Ok(spent)) => spent,
@@ -203,7 +207,8 @@ async fn correct_log_time(core: &Core) {
 /// The newest forgotten requests that were created after `since`. There are none unless a clock was wrong for more
 /// than a day; only then the whole log is read.
 fn forgotten_requests(core: &Core, mut since: Timestamp) -> Result<Spent, StartError> {
-    let (state, mut ids) = (core.state(), BTreeSet::new());
+    let state = core.state();
+    let mut ids = BTreeSet::new();
     if state.requests.forgotten() < since {
         return Ok(Spent::default());
     }
@@ -236,7 +241,8 @@ mod tests {
 
     /// Times after noon that a pace tells: at each (milliseconds passed, what clocks say, the newest event).
     fn log_times(samples: &[(u64, u64, u64)]) -> Vec<u64> {
-        let (mut log_clock, started) = (LogClock::default(), Instant::now());
+        let mut log_clock = LogClock::default();
+        let started = Instant::now();
         let check = |(passed, clock, newest): &(u64, u64, u64)| {
             let now = started + Duration::from_millis(*passed);
             log_clock.now(after(*clock), after(*newest), now).since(NOON).as_ms()

@@ -71,7 +71,8 @@ impl Core {
 
     /// Rebuilds and compares all views, and replaces the one named. One call at a time: each reads the whole log.
     async fn rebuild_all(&self, replace: Option<&'static str>) -> Result<Vec<RebuildResult>, StartError> {
-        let (core, turn) = (self.clone(), self.0.rebuilding.clone().lock_owned().await);
+        let core = self.clone();
+        let turn = self.0.rebuilding.clone().lock_owned().await;
         let folding = tokio::task::spawn_blocking(move || {
             let _turn = turn;
             core.rebuild_now(replace)
@@ -80,7 +81,9 @@ impl Core {
     }
 
     fn rebuild_now(&self, replace: Option<&str>) -> Result<Vec<RebuildResult>, StartError> {
-        let (log, mut rebuilt, mut at) = (self.0.log.as_ref(), Views::new(), EventId::ZERO);
+        let log = self.0.log.as_ref();
+        let mut rebuilt = Views::new();
+        let mut at = EventId::ZERO;
         let mut live = loop {
             // Most events are replayed while the live views stay in use.
             let target = *self.0.viewed.borrow();

@@ -27,12 +27,15 @@ impl AssociatedData<'_> {
         let id = u128::to_be_bytes;
         match *self {
             Self::Secret { org, env, version, name } => {
-                let (org, env, version) = (id(org.as_u128()), id(env.as_u128()), version.to_be_bytes());
+                let org = id(org.as_u128());
+                let env = id(env.as_u128());
+                let version = version.to_be_bytes();
                 [b"holdfast secret 1\0", &org[..], &env, &version, b"platform\0", name.as_str().as_bytes()]
                     .concat()
             }
             Self::Config { org, namespace, key } => {
-                let (org, namespace) = (id(org.as_u128()), id(namespace.as_u128()));
+                let org = id(org.as_u128());
+                let namespace = id(namespace.as_u128());
                 [b"holdfast configuration 1\0", &org[..], &namespace, key.as_str().as_bytes()].concat()
             }
             Self::Registry { org, registry } => {
@@ -194,7 +197,8 @@ mod tests {
         let key = DataKey::fresh(&random);
         let name: SecretKey = "DATABASE_URL".parse().expect("a name");
         let other: SecretKey = "DATABASE_URI".parse().expect("a name");
-        let (org, env) = (OrgId::from_u128(1), EnvId::from_u128(2));
+        let org = OrgId::from_u128(1);
+        let env = EnvId::from_u128(2);
         let aad = AssociatedData::Secret { org, env, version: 3, name: &name };
         let sealed = key.seal(&random, &aad, "größer");
         assert_eq!(key.open(&aad, &sealed).expect("at home"), "größer");
@@ -220,8 +224,10 @@ mod tests {
     #[test]
     fn data_key_is_bound_to_master_key_and_environment() {
         let random = SimRandom::new(2);
-        let (one, other) = (MasterKey::new(&[7; 32]), MasterKey::new(&[8; 32]));
-        let (env, key) = (Some(EnvId::from_u128(2)), DataKey::fresh(&random));
+        let one = MasterKey::new(&[7; 32]);
+        let other = MasterKey::new(&[8; 32]);
+        let env = Some(EnvId::from_u128(2));
+        let key = DataKey::fresh(&random);
         let wrapped = one.wrap(&random, env, &key);
         assert_eq!(one.unwrap(env, &wrapped).expect("opens").bytes, key.bytes);
         assert!(other.unwrap(env, &wrapped).is_err());

@@ -45,7 +45,8 @@ mod tests {
     #[tokio::test]
     async fn key_is_sent_only_from_a_file_to_a_server_without_one() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (file, path) = (Source::of(dir.path()), dir.path().join("master.key"));
+        let file = Source::of(dir.path());
+        let path = dir.path().join("master.key");
         assert_eq!(file.names().await, Ok(None));
         file.create_if_first(&SimRandom::new(1), &State::default()).expect("made");
         let names = file.names().await.expect("readable");

@@ -120,7 +120,9 @@ mod tests {
     #[tokio::test]
     async fn key_is_generated_once_and_never_for_existing_ciphertext() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (source, random, mut state) = (Source::of(dir.path()), SimRandom::new(1), State::default());
+        let source = Source::of(dir.path());
+        let random = SimRandom::new(1);
+        let mut state = State::default();
         state.secrets.own = Some(Wrapped { by: KeyName([1; 8]), key: vec![1].into() });
         source.create_if_first(&random, &state).expect("nothing to do");
         assert!(names(&source).await.is_err(), "the right one is elsewhere");

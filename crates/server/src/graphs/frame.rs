@@ -86,7 +86,8 @@ pub(super) fn limit(frame: &mut Frame) {
     let mut share = ROWS_MAX;
     while frame.len() > ROWS_MAX && share > SHARE_MIN {
         share = (share * 3 / 4).max(SHARE_MIN);
-        let (mut owner, mut count) = (0, 0);
+        let mut owner = 0;
+        let mut count = 0;
         frame.retain(|key, _| {
             count = if std::mem::replace(&mut owner, key.owner) == key.owner { count + 1 } else { 1 };
             count <= share

@@ -83,7 +83,9 @@ impl Graphs {
     /// Stores the samples so far as the step that has ended last.
     pub async fn flush(&self, core: &Core) {
         let recorder = std::mem::take(&mut *self.0.recorder.lock());
-        let (own, state, now) = (self.clone(), core.state(), core.now());
+        let own = self.clone();
+        let state = core.state();
+        let now = core.now();
         let stored = spawn_blocking(move || own.0.store.append(recorder.into_frame(&state), now)).await;
         let error = stored.unwrap_or_else(|error| Err(error.into())).err().map(|error| error.to_string());
         let before = std::mem::replace(&mut *self.0.error.lock(), error.clone());
@@ -101,7 +103,8 @@ impl Graphs {
         lease: &Lease,
         measurements: &Measurements,
     ) {
-        let (samples, now) = (Samples::of(state, node, lease, measurements), core.steady());
+        let samples = Samples::of(state, node, lease, measurements);
+        let now = core.steady();
         self.0.recorder.lock().record(node, samples, now);
     }
 
@@ -115,7 +118,8 @@ impl Graphs {
         &self,
         work: impl FnOnce(&Store) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let (own, turn) = (self.clone(), timeout(TIMEOUT, THREADS.acquire()).await?);
+        let own = self.clone();
+        let turn = timeout(TIMEOUT, THREADS.acquire()).await?;
         let working = spawn_blocking(move || {
             let _turn = turn;
             work(&own.0.store)

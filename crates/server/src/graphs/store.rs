@@ -159,17 +159,21 @@ impl Store {
     /// # Errors
     /// The directory or a file cannot be opened.
     pub fn read(&self, selection: &Selection, range: GraphRange, now: Timestamp) -> io::Result<Table> {
-        let (step, points) = (range.step_ms(), range.points());
+        let step = range.step_ms();
+        let points = range.points();
         let start = last_step(range, now).saturating_sub((points - 1) * step);
-        let (index, end) = (self.list()?.0, start + points * step);
-        let (mut frames, mut covered) = (Vec::new(), start);
+        let index = self.list()?.0;
+        let end = start + points * step;
+        let mut frames = Vec::new();
+        let mut covered = start;
         for tier in GraphRange::ALL.into_iter().rev().filter(|tier| *tier <= range) {
             for (_, id) in index.range((tier, covered)..).take_while(|(at, _)| **at < (tier, end)) {
                 covered = id.start_ms + tier.step_ms();
                 frames.push(*id);
             }
         }
-        let (mut series, bucket) = (BTreeMap::<Series, Vec<Option<Row>>>::new(), selection.bucket());
+        let mut series = BTreeMap::<Series, Vec<Option<Row>>>::new();
+        let bucket = selection.bucket();
         for id in frames.iter().rev() {
             let rows = skip_lost(self.rows(id, bucket..bucket + 1))?.unwrap_or_default();
             for (key, row) in rows.into_iter().filter(|(key, _)| selection.contains(key)) {
@@ -214,7 +218,8 @@ impl Store {
 
     /// The best frame of each step, and all other files.
     fn list(&self) -> io::Result<(Index, Vec<PathBuf>)> {
-        let (mut index, mut others) = (Index::new(), Vec::new());
+        let mut index = Index::new();
+        let mut others = Vec::new();
         for entry in skip_lost(fs::read_dir(&self.dir))?.into_iter().flatten() {
             let entry = entry?;
             let Some(id) = entry.file_name().to_str().and_then(FrameId::parse) else {
@@ -237,7 +242,8 @@ impl Store {
         coarse: GraphRange,
         now: Timestamp,
     ) -> io::Result<()> {
-        let (step, mut steps) = (coarse.step_ms(), BTreeMap::<u64, Vec<FrameId>>::new());
+        let step = coarse.step_ms();
+        let mut steps = BTreeMap::<u64, Vec<FrameId>>::new();
         // A coarse frame that has made room is not made again.
         let oldest_ms = index.values().find(|id| id.tier == coarse).map_or(0, |id| id.start_ms);
         let ended = index.values().filter(|id| id.tier == fine && id.start_ms / step < now.as_ms() / step);
@@ -268,7 +274,8 @@ impl Store {
         samples: u32,
         frame: &Frame,
     ) -> io::Result<()> {
-        let (content, (tier, start_ms)) = (encode(frame), step);
+        let content = encode(frame);
+        let (tier, start_ms) = step;
         let bytes = u32::try_from(content.len()).unwrap_or(u32::MAX);
         let id = FrameId { tier, start_ms, samples, bytes, checksum: crc32c::crc32c(&content) };
         self.put(&id, &content)?;
@@ -291,7 +298,8 @@ impl Store {
     }
 
     fn rows(&self, id: &FrameId, buckets: Range<usize>) -> io::Result<Vec<(Key, Row)>> {
-        let (file, mut rows) = (File::open(self.path(id))?, Vec::new());
+        let file = File::open(self.path(id))?;
+        let mut rows = Vec::new();
         for bucket in buckets {
             rows.extend(decode(&file, id, bucket).ok_or_else(|| self.discard(id))?);
         }
@@ -330,7 +338,8 @@ fn encode(frame: &Frame) -> Vec<u8> {
     for (key, row) in frame {
         buckets[bucket_of(key)].push((key, row));
     }
-    let (mut header, mut body) = (Vec::<u8>::new(), Vec::<u8>::new());
+    let mut header = Vec::<u8>::new();
+    let mut body = Vec::<u8>::new();
     for rows in &buckets {
         let bytes = postcard::to_stdvec(rows).expect("rows are plain data");
         let entry = [(BUCKETS * ENTRY_BYTES + body.len()) as u32, bytes.len() as u32, crc32c::crc32c(&bytes)];

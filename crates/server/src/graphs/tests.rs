@@ -64,7 +64,8 @@ fn wrong_clock_deletes_only_what_new_frames_replace() {
 
 #[tokio::test]
 async fn damaged_files_are_gaps_until_they_are_copied() {
-    let ((dir, damaged), (_dir, other)) = (server(), server());
+    let (dir, damaged) = server();
+    let (_dir, other) = server();
     feed(&damaged, 0..5);
     feed(&other, 0..5);
     for (index, entry) in fs::read_dir(dir.path()).expect("listed").flatten().take(3).enumerate() {
@@ -83,7 +84,9 @@ async fn damaged_files_are_gaps_until_they_are_copied() {
 
 #[tokio::test]
 async fn servers_agree_after_a_change_of_leader() {
-    let ((_old, old), (_new, new), now) = (server(), server(), end_of(34));
+    let (_old, old) = server();
+    let (_new, new) = server();
+    let now = end_of(34);
     // Both have a frame of step 19, and each downsamples its part of the same five minutes.
     feed(&old, 0..20);
     feed(&new, 19..35);

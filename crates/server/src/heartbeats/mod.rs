@@ -96,7 +96,8 @@ impl ClockJump {
     const MIN: DurationMs = DurationMs::from_secs(1);
 
     fn between(before: ClockReading, after: ClockReading) -> Option<Self> {
-        let (now, expected) = (after.wall, before.wall.plus(after.steady.since(before.steady)));
+        let now = after.wall;
+        let expected = before.wall.plus(after.steady.since(before.steady));
         let jump =
             if now > expected { Self::Ahead(now.since(expected)) } else { Self::Back(expected.since(now)) };
         let (Self::Ahead(span) | Self::Back(span)) = jump;
@@ -151,7 +152,8 @@ impl Known {
     /// Records the plan that a role of a node holds.
     fn record_plan(&mut self, node: NodeId, role: NodeRole, held: &Held, log_ref: LogRef<'_>) {
         self.reported.insert((node, role));
-        let (LogRef { state, identity }, was) = (log_ref, self.foreign.get(&(node, role)).cloned());
+        let LogRef { state, identity } = log_ref;
+        let was = self.foreign.get(&(node, role)).cloned();
         let origin = state.plan_origin(identity, held);
         match origin {
             PlanOrigin::Adopted => self.adopting.insert((node, role)),
@@ -427,7 +429,8 @@ impl Heartbeats {
     /// Whether an agent still runs a plan of another log that this one has adopted: its reports are about that log. A
     /// node that was apart counts until its next heartbeat.
     pub fn is_switching(&self, node: NodeId) -> bool {
-        let (known, agent) = (self.known.lock(), (node, NodeRole::Agent));
+        let known = self.known.lock();
+        let agent = (node, NodeRole::Agent);
         known.adopting.contains(&agent) || known.foreign.contains_key(&agent)
     }
 

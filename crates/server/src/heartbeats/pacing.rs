@@ -16,8 +16,8 @@ pub(super) fn renew_in(
     role: NodeRole,
     now: Timestamp,
 ) -> Option<DurationMs> {
-    let (slot, longest) =
-        (limits::LEASE_BATCH_INTERVAL.as_ms(), limits::LEASE_RENEW_MAX.as_ms().min(lease.as_ms() / 2));
+    let slot = limits::LEASE_BATCH_INTERVAL.as_ms();
+    let longest = limits::LEASE_RENEW_MAX.as_ms().min(lease.as_ms() / 2);
     let slots = (LEASE_RENEW_PER_NODE.as_ms() * nodes as u64).min(longest) / slot;
     let interval = Some(slots * slot).filter(|interval| *interval > limits::LEASE_RENEW.as_ms())?;
     // The roles of a node take turns, so the node is heard twice as often as each of them.

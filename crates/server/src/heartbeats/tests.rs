@@ -10,7 +10,8 @@ const NODE: NodeId = NodeId::from_u128(7);
 const IDENTITY: &str = "new";
 
 fn adopted(upto: u64) -> Event {
-    let (generation, epoch) = (Generation::new(upto), Epoch::new(1));
+    let generation = Generation::new(upto);
+    let epoch = Epoch::new(1);
     let confirmed = Confirmed {
         actor: Actor::Token(TokenId::from_u128(1)),
         kind: Confirmation::Person,
@@ -89,11 +90,13 @@ async fn only_leader_acts_on_recorded_foreign_plans() {
 fn heartbeat_age_ignores_wall_clock_changes() {
     let state = adopting(9);
     let log_ref = LogRef { state: &state, identity: IDENTITY };
-    let (clock, heartbeats) = (SimClock::new(START), Heartbeats::new(START));
+    let clock = SimClock::new(START);
+    let heartbeats = Heartbeats::new(START);
     let tick = || heartbeats.keep_ages(clock.now(), clock.steady());
     tick();
     heartbeats.record_lease(NODE, &empty_lease(NodeRole::Edge), clock.now(), log_ref);
-    let (second, day) = (DurationMs::from_secs(1), DurationMs::from_secs(24 * 3600));
+    let second = DurationMs::from_secs(1);
+    let day = DurationMs::from_secs(24 * 3600);
     for to in [clock.now().plus(day), START.minus(day), Timestamp::ZERO.plus(day), START] {
         let age = || {
             let seen = heartbeats.snapshot();

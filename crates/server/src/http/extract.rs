@@ -53,7 +53,8 @@ async fn within(max: ByteSize, headers: &HeaderMap, mut body: Body) -> Result<By
 
 /// The whole body, or none if it is too large. A body in one piece is not copied.
 async fn take(max: ByteSize, body: &mut Body) -> Result<Option<Bytes>> {
-    let (mut first, mut whole) = (Bytes::new(), BytesMut::new());
+    let mut first = Bytes::new();
+    let mut whole = BytesMut::new();
     let mut chunks = std::mem::take(body).into_data_stream();
     while let Some(chunk) = chunks.next().await {
         let chunk =

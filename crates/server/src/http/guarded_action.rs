@@ -127,7 +127,8 @@ async fn decide(
 
 fn without_token(act: String, explained: ActionPreview) -> Explained {
     let ActionPreview { will, touches, irreversible, invariants, overrides, facts, .. } = explained;
-    let (token, expires_ms) = (String::new(), 0);
+    let token = String::new();
+    let expires_ms = 0;
     Explained { act, will, touches, irreversible, invariants, overrides, facts, token, expires_ms }
 }
 

@@ -103,7 +103,8 @@ impl Listener {
     pub fn with_socket(port: TcpListener) -> io::Result<Self> {
         let address = port.local_addr()?;
         let bind = || {
-            let (socket, next_check) = (Some(Local::bind(address)?), Instant::now());
+            let socket = Some(Local::bind(address)?);
+            let next_check = Instant::now();
             Ok::<_, io::Error>(Mutex::new(Local { address, socket, next_check }))
         };
         Ok(Self { local: can_have_socket(address).then(bind).transpose()?, port })

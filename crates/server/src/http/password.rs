@@ -101,7 +101,8 @@ impl QueueSlot {
     /// Compares a password with a hash. Without a hash it fails after the same time.
     pub(crate) async fn check(self, password: &Password, hash: Option<String>) -> Result<bool> {
         let is_known = hash.is_some();
-        let (password, hash) = (password.clone(), hash.unwrap_or_else(dummy_hash));
+        let password = password.clone();
+        let hash = hash.unwrap_or_else(dummy_hash);
         let fits = self.run(move || {
             let short = password.reveal().len() <= limits::PASSWORD_MAX_BYTES;
             short && fits(password.reveal(), &hash)
@@ -128,7 +129,8 @@ fn fits(password: &str, hash: &str) -> bool {
 
 /// The dummy hash for unknown names, which costs as much as a real one and has no known password.
 fn dummy_hash() -> String {
-    let (memory, passes) = (ARGON2_KIB, ARGON2_PASSES);
+    let memory = ARGON2_KIB;
+    let passes = ARGON2_PASSES;
     format!("$argon2id$v=19$m={memory},t={passes},p=1${}${}", "A".repeat(22), "A".repeat(43))
 }
 
@@ -163,7 +165,8 @@ pub(crate) async fn new_hash(
 
 /// The hash of a new password.
 pub(crate) async fn hash(http: &Http, by: Actor, password: &Password) -> Result<String> {
-    let (password, salt) = (password.clone(), http.core.random().u128().to_le_bytes());
+    let password = password.clone();
+    let salt = http.core.random().u128().to_le_bytes();
     http.hashers.reserve_for(by)?.run(move || hashed(password.reveal(), salt)).await
 }
 
@@ -179,7 +182,8 @@ mod tests {
         assert!(fits("correct horse battery", &hash));
         assert!(!fits("correct horse batterz", &hash));
         assert!(!fits("correct horse battery", "") && !fits("", &dummy_hash()));
-        let (real, dummy_hash) = (PasswordHash::new(&hash).expect("a hash"), dummy_hash());
+        let real = PasswordHash::new(&hash).expect("a hash");
+        let dummy_hash = dummy_hash();
         let dummy_hash = PasswordHash::new(&dummy_hash).expect("a hash");
         assert_eq!((real.algorithm, real.params.clone()), (dummy_hash.algorithm, dummy_hash.params.clone()));
         let length = |hash: &PasswordHash<'_>| hash.hash.expect("bytes").len();

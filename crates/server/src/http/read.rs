@@ -45,7 +45,8 @@ where
                              Query(query): Query<Q>| {
         let state = fresh(&http, at_least).await?;
         let resource = R::find(&state, &caller, &path)?;
-        let (event, tag) = (state.head, resource.version());
+        let event = state.head;
+        let tag = resource.version();
         let body = handler(Read { http, caller, state, path, query }, resource).await?;
         Ok::<_, ApiError>(Versioned { event, tag, body })
     };
@@ -132,7 +133,8 @@ mod tests {
 
     #[test]
     fn concatenated_pages_equal_full_list() {
-        let (ascending, descending) = (["a", "b", "c", "d", "e"], ["e", "d", "c", "b", "a"]);
+        let ascending = ["a", "b", "c", "d", "e"];
+        let descending = ["e", "d", "c", "b", "a"];
         for limit in 1..7 {
             assert_eq!(walk(Order::Ascending, &descending, limit), ascending);
             assert_eq!(walk(Order::Descending, &ascending, limit), descending);

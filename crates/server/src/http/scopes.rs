@@ -117,7 +117,8 @@ impl Caller {
 
     /// Fails if it may not call an operation with this URL path. An org in which it has no role does not exist for it.
     pub(crate) fn must_call(&self, state: &State, operation: &Declared, path: &str) -> Result<()> {
-        let (named, permission) = (of_path(path), self.permission);
+        let named = of_path(path);
+        let permission = self.permission;
         let scope = if operation.reach == Reach::Cluster { &RoleScope::Cluster } else { &named };
         let has_anywhere = || state.roles_of(self.actor()).any(|(_, role)| permission.is_of(role));
         let is_allowed = match (operation.reach, scope) {
@@ -147,7 +148,8 @@ impl Caller {
         if let Principal::Node(_) = self.who {
             return refused(Code::Forbidden, "a node credential is valid only for that node's own paths");
         }
-        let (held, needed) = (state.roles_on(self.actor(), scope).next(), permission.holders());
+        let held = state.roles_on(self.actor(), scope).next();
+        let needed = permission.holders();
         let detail = match held {
             Some(role) => format!("the role {role} may not do this; it requires {needed}"),
             None => format!("this requires the role {needed} on {scope}; holdfast whoami lists yours"),

@@ -105,7 +105,8 @@ pub async fn serve_with(
     shutdown: CancellationToken,
 ) {
     let slots = holdfast_rt::ConnectionPool::new("API connections", connection_limit());
-    let (connections, cut) = (TaskTracker::new(), CancellationToken::new());
+    let connections = TaskTracker::new();
+    let cut = CancellationToken::new();
     loop {
         slots.let_evicted_close().await;
         let stream = tokio::select! {
@@ -116,8 +117,10 @@ pub async fn serve_with(
             Ok(stream) => {
                 let Some(from) = stream.address() else { continue };
                 let Some(permit) = slots.admit(from.into(), None, || true) else { continue };
-                let (transport, router) = (transport.clone(), router.clone());
-                let (cut, stopping) = (cut.clone(), Stopping(shutdown.clone()));
+                let transport = transport.clone();
+                let router = router.clone();
+                let cut = cut.clone();
+                let stopping = Stopping(shutdown.clone());
                 let usage = Arc::clone(permit.usage());
                 let connection = Connection { transport, router, stopping, usage };
                 drop(connections.spawn(async move {
@@ -210,7 +213,8 @@ impl Connection {
         peer: Option<Peer>,
         encrypted: Option<Encrypted>,
     ) {
-        let (stopping, usage) = (self.stopping.clone(), self.usage);
+        let stopping = self.stopping.clone();
+        let usage = self.usage;
         let service = self.router.map_request(move |mut request: hyper::Request<hyper::body::Incoming>| {
             usage.set_spoken();
             request.extensions_mut().insert(stopping.clone());

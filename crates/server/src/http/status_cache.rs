@@ -59,13 +59,15 @@ impl StatusCache {
         freshness: Freshness,
         make: fn(&Read, OrgId) -> OrgStatus,
     ) -> Result<Arc<OrgStatus>> {
-        let (core, head) = (&read.http.core, read.state.head);
+        let core = &read.http.core;
+        let head = read.state.head;
         // A view knows who deployed. If it is stuck, the rest is shown all the same.
         let _late = core.wait_for(head).await;
         // While a tenant writes, each of its reads can need a new status.
         let _turn = if freshness == Freshness::Current { Some(self.turns.take(read).await?) } else { None };
         let mut all = self.orgs.lock().await;
-        let (now, leads) = (core.steady(), core.leads());
+        let now = core.steady();
+        let leads = core.leads();
         let heartbeats = *core.heartbeats().changed().borrow();
         all.retain(|_, cached| now.since(cached.made) < STATUS_TTL && cached.leads == leads);
         let is_current = |cached: &Cached| cached.head >= head && cached.heartbeats == heartbeats;

@@ -85,7 +85,8 @@ impl Submission {
             let problem = Problem::new(Code::InvalidRequestId, error.to_string());
             problem.with_hint("use a fresh ULID or UUIDv7 for each write")
         })?;
-        let (hash, copy) = (fingerprint(request)?, Arc::new(http.in_flight.enter(id)));
+        let hash = fingerprint(request)?;
+        let copy = Arc::new(http.in_flight.enter(id));
         Ok(Self { id, precondition: Precondition::of(headers)?, copy, actor, judged, hash })
     }
 
@@ -102,7 +103,8 @@ impl Submission {
         }
         match &decided.verdict {
             Verdict::Executed(done) => {
-                let (done, caused) = (done.clone(), Vec::new());
+                let done = done.clone();
+                let caused = Vec::new();
                 Ok(Some(Executed { done, event: decided.event, replayed: true, caused }))
             }
             Verdict::Refused { code, text } => Err(refusal(known(code), text.clone(), Some(decided.event))),
@@ -114,7 +116,9 @@ impl Submission {
     pub(crate) async fn submit(&self, http: &Http, command: Command) -> Result<Executed> {
         Failpoint::WriteReceived.reached();
         let command = http.core.encrypt_values(command).await.map_err(Problem::from)?;
-        let (actor, judged, request) = (self.actor, self.judged, Some((self.id, self.hash)));
+        let actor = self.actor;
+        let judged = self.judged;
+        let request = Some((self.id, self.hash));
         let decided = self.decide(http, Proposal { command, actor, judged, request, cause: None });
         let Ok(answer) = tokio::time::timeout(VERDICT_WAIT.into(), decided).await else {
             return Err(self.unknown(no_answer()));
@@ -156,7 +160,9 @@ impl Submission {
             if !waits || started.elapsed() >= Duration::from(CONFIG_SCHEMA_COMPILE_TIMEOUT) {
                 return answer;
             }
-            let (state, proposal, now) = (http.core.state(), proposal.clone(), http.core.now());
+            let state = http.core.state();
+            let proposal = proposal.clone();
+            let now = http.core.now();
             let parse = move || parse_schemas(&state, &proposal, now, started);
             // If this fails, the next answer is a refusal.
             let _parsed = tokio::task::spawn_blocking(parse).await;

@@ -38,12 +38,15 @@ impl<I> Write<I> {
         submission: &Submission,
         body: impl FnOnce() -> Result<I>,
     ) -> Result<(Self, R)> {
-        let (state, precondition) = (http.core.state(), submission.precondition.clone());
+        let state = http.core.state();
+        let precondition = submission.precondition.clone();
         let resource = R::find(&state, caller, &path)?;
         if let Some(version) = resource.version() {
             precondition.check(Some(version))?;
         }
-        let (http, caller, body) = (http.clone(), *caller, body()?);
+        let http = http.clone();
+        let caller = *caller;
+        let body = body()?;
         Ok((Self { http, caller, state, path, body, precondition }, resource))
     }
 }

@@ -82,7 +82,9 @@ impl PushedImages {
         digest: &Digest,
         work: impl FnOnce(&Store, &Repository, &Digest) -> T + Send + 'static,
     ) -> T {
-        let (store, repository, digest) = (self.store.clone(), repository.clone(), digest.clone());
+        let store = self.store.clone();
+        let repository = repository.clone();
+        let digest = digest.clone();
         blocking(move || work(&store, &repository, &digest)).await
     }
 
@@ -92,7 +94,9 @@ impl PushedImages {
         if let Some((_, size)) = self.with_store(repository, digest, Store::blob).await {
             return Ok(size);
         }
-        let (own, repository, digest) = (self.clone(), repository.clone(), digest.clone());
+        let own = self.clone();
+        let repository = repository.clone();
+        let digest = digest.clone();
         let copying = tokio::spawn(async move {
             let mut error = FetchError::not_in_cluster(&digest);
             for peer in own.peers() {
@@ -134,10 +138,12 @@ impl PushedImages {
     /// Has a second server copy an image, if there is another that votes.
     pub(crate) async fn replicate(&self, repository: &Repository, digest: &Digest) -> Result<(), String> {
         let Some(cluster) = &self.cluster else { return Ok(()) };
-        let (voters, mut errors) = (cluster.log().status().voters, Vec::new());
+        let voters = cluster.log().status().voters;
+        let mut errors = Vec::new();
         for peer in self.peers().into_iter().filter(|peer| voters.contains(peer)) {
             let request = PeerRequest::Copy(repository.clone(), digest.clone());
-            let (cluster, turn) = (cluster.clone(), COPIES.acquire().await);
+            let cluster = cluster.clone();
+            let turn = COPIES.acquire().await;
             // The other server goes on if the client leaves, so the turn lasts too.
             let asking = tokio::spawn(async move {
                 let _turn = turn;
@@ -223,8 +229,11 @@ impl PushedImages {
     /// Copies the images of the log that this server lacks, and deletes those that have expired, until shutdown.
     pub(crate) async fn run(self, core: Core, shutdown: CancellationToken) {
         let work = async {
-            let (mut seen, mut complete, mut known) = (None, BTreeSet::new(), 0);
-            let (mut copy_at, mut sweep_at) = (Instant::now(), Instant::now());
+            let mut seen = None;
+            let mut complete = BTreeSet::new();
+            let mut known = 0;
+            let mut copy_at = Instant::now();
+            let mut sweep_at = Instant::now();
             loop {
                 tokio::time::sleep(COPY_INTERVAL).await;
                 let count: usize = core.state().images.values().map(|pushed| pushed.images.len()).sum();
@@ -275,7 +284,8 @@ impl PushedImages {
                     .await;
             }
         }
-        let (store, state) = (self.store.clone(), core.state());
+        let store = self.store.clone();
+        let state = core.state();
         blocking(move || {
             for repository in store.repositories() {
                 let mut needed = BTreeSet::new();
@@ -303,7 +313,8 @@ impl PushedImages {
     /// The other servers: first the leader, then those that are connected.
     fn peers(&self) -> Vec<NodeId> {
         let Some(cluster) = &self.cluster else { return Vec::new() };
-        let (status, health) = (cluster.log().status(), cluster.transport().health());
+        let status = cluster.log().status();
+        let health = cluster.transport().health();
         let mut peers: Vec<NodeId> =
             status.members.keys().copied().filter(|node| *node != status.own).collect();
         peers.sort_by_key(|node| {
@@ -355,7 +366,9 @@ impl ClusterImages for PushedImages {
             self.ensure(&repository, &digest).await?;
             let found = self.with_store(&repository, &digest, Store::blob).await;
             let (file, size) = found.ok_or_else(|| FetchError::not_in_cluster(&digest))?;
-            let (store, mut offset, mut hash) = (self.store.clone(), from, Sha256::new());
+            let store = self.store.clone();
+            let mut offset = from;
+            let mut hash = Sha256::new();
             let next = move || {
                 let chunk = chunk(&file, offset, size).map_err(FetchError::of_cluster)?;
                 offset += chunk.len() as u64;

@@ -241,7 +241,8 @@ impl Lock {
 
     /// The upload, which is started unless it exists. Fails at once if `size` bytes would not fit.
     pub(crate) fn start(self, quota: Option<Quota>, size: u64) -> Result<Upload, StoreError> {
-        let (store, repository) = (&self.store, &self.repository);
+        let store = &self.store;
+        let repository = &self.repository;
         let mut used = store.0.used.lock();
         let known = fs::metadata(&self.path).ok().map(|found| found.len());
         let more = size.saturating_sub(known.unwrap_or(0)).saturating_add(FILE_BYTES);
@@ -257,7 +258,8 @@ impl Lock {
 impl Upload {
     /// Adds bytes. If that fails, the upload is deleted.
     pub(crate) fn append(mut self, bytes: &[u8]) -> Result<Self, StoreError> {
-        let (Lock { store, repository, .. }, count) = (&self.lock, bytes.len() as u64);
+        let Lock { store, repository, .. } = &self.lock;
+        let count = bytes.len() as u64;
         let charged = {
             let mut used = store.0.used.lock();
             let fits = store.check(&used, repository, count, self.quota);
@@ -295,7 +297,8 @@ impl Upload {
         self.file.sync_all()?;
         let dir = store.dir(repository);
         {
-            let (mut used, blob) = (store.0.used.lock(), dir.join(wanted.hex()));
+            let mut used = store.0.used.lock();
+            let blob = dir.join(wanted.hex());
             let replaced = fs::metadata(&blob).map_or(0, |found| found.len() + FILE_BYTES);
             fs::rename(path, blob)?;
             used.entry(repository.clone()).and_modify(|used| *used = used.saturating_sub(replaced));

@@ -195,7 +195,8 @@ mod tests {
         let first = to("10.0.0.5");
         assert!(Arc::ptr_eq(&first, &to("10.0.0.5")), "it is made once");
         assert!(!Arc::ptr_eq(&first, &to("10.0.0.6")));
-        let (ttl, renew_window) = (API_CERTIFICATE_TTL.as_ms(), API_CERTIFICATE_RENEW_WINDOW.as_ms());
+        let ttl = API_CERTIFICATE_TTL.as_ms();
+        let renew_window = API_CERTIFICATE_RENEW_WINDOW.as_ms();
         clock.advance(DurationMs::from_ms(ttl - renew_window - 1));
         assert!(Arc::ptr_eq(&first, &to("10.0.0.5")));
         clock.advance(DurationMs::from_ms(1));

@@ -312,7 +312,8 @@ impl Identity {
             let missing = || CaError::Missing { path: dir.join(name), hint: REISSUE_HINT };
             read(name).and_then(|text| text.ok_or_else(missing))
         };
-        let (authority, key) = (needed(CA)?, needed(MEMBER_KEY)?);
+        let authority = needed(CA)?;
+        let key = needed(MEMBER_KEY)?;
         let identity = Self { cluster: cluster.to_owned(), node, authority, certificate, key };
         identity.verify().map_err(|(name, why)| unusable(&dir.join(name), why))?;
         Ok(Some(identity))
@@ -367,7 +368,9 @@ impl Identity {
     /// Builds the TLS configuration and so checks that the parts match. An error names the file that is wrong.
     fn verify(&self) -> Result<Tls, (&'static str, String)> {
         let error_in = |name| move |error: &dyn fmt::Display| (name, error.to_string());
-        let (ca, member, key) = (error_in(CA), error_in(MEMBER), error_in(MEMBER_KEY));
+        let ca = error_in(CA);
+        let member = error_in(MEMBER);
+        let key = error_in(MEMBER_KEY);
         let root = CertificateDer::from_pem_slice(self.authority.as_bytes()).map_err(|error| ca(&error))?;
         // The CA's certificate is sent too, for clients that know only its fingerprint.
         let chain = vec![member_der(&self.certificate).map_err(|error| member(&error))?, root.clone()];
@@ -376,7 +379,8 @@ impl Identity {
         let private = PrivateKeyDer::from_pem_slice(self.key.as_bytes()).map_err(|error| key(&error))?;
         let mut roots = RootCertStore::empty();
         roots.add(root).map_err(|error| ca(&error))?;
-        let (roots, provider) = (Arc::new(roots), provider());
+        let roots = Arc::new(roots);
+        let provider = provider();
         let servers = WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
             .build()
             .map_err(|error| ca(&error))?;
@@ -405,7 +409,9 @@ impl Identity {
         // Every connection verifies both names again.
         client.resumption = rustls::client::Resumption::disabled();
         server.send_tls13_tickets = 0;
-        let (cluster, node, mode) = (self.cluster.clone(), self.node, String::new());
+        let cluster = self.cluster.clone();
+        let node = self.node;
+        let mode = String::new();
         Ok(Tls { cluster, node, mode, server: Arc::new(server), client: Arc::new(client) })
     }
 
@@ -423,7 +429,8 @@ impl Identity {
 /// The TLS configuration of the API. Any client may connect, so TLS 1.2 is supported too.
 fn api_config(chain: [&str; 2], key: &str) -> Result<ServerConfig, CaError> {
     let error_in = |name| move |error: &dyn fmt::Display| unusable(Path::new(name), error.to_string());
-    let (member, key_error) = (error_in(MEMBER), error_in(MEMBER_KEY));
+    let member = error_in(MEMBER);
+    let key_error = error_in(MEMBER_KEY);
     let certificates: Result<Vec<_>, _> = chain.into_iter().map(member_der).collect();
     let private = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| key_error(&error))?;
     https_config(certificates.map_err(|error| member(&error))?, private).map_err(|error| key_error(&error))

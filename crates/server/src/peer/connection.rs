@@ -166,7 +166,8 @@ impl PeerConnection {
     fn explain(&self, error: &io::Error) -> TransportError {
         use CertificateError::{NotValidForName, NotValidForNameContext};
         let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
-        let (to, address) = (self.to, &self.address);
+        let to = self.to;
+        let address = &self.address;
         TransportError::Refused(match inner {
             None => return TransportError::Unreachable(format!("{address}: {error}")),
             Some(rustls::Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. })) => {
@@ -362,7 +363,8 @@ struct RetryPause {
 
 impl RetryPause {
     fn begin(&mut self, why: String) {
-        let (min, max) = (limits::PEER_RETRY_MIN.into(), limits::PEER_RETRY_MAX.into());
+        let min = limits::PEER_RETRY_MIN.into();
+        let max = limits::PEER_RETRY_MAX.into();
         let length = self.length.map_or(min, |length| (length * 2).min(max));
         self.length = Some(length);
         self.until = Some(Instant::now() + length);

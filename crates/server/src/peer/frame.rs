@@ -163,7 +163,9 @@ impl Reader {
     ) -> Result<Option<Frame>, FrameError> {
         let (length, rest) = header.split_first_chunk::<4>().expect("a header is longer");
         let (id, rest) = rest.split_first_chunk::<8>().expect("a header is longer");
-        let (length, id, code) = (u32::from_le_bytes(*length) as usize, u64::from_le_bytes(*id), rest[0]);
+        let length = u32::from_le_bytes(*length) as usize;
+        let id = u64::from_le_bytes(*id);
+        let code = rest[0];
         let max = PEER_CHUNK_BYTES.min(self.max_bytes);
         if length > max {
             return Err(FrameError::FrameTooLarge { length, max });

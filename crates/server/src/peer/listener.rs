@@ -448,7 +448,8 @@ impl PeerServer {
             let _sent = outbox.try_send(Frame::new(request.id, Kind::Refusal, why.into_bytes()));
             return;
         }
-        let (log, outbox) = (Arc::clone(&self.log), outbox.clone());
+        let log = Arc::clone(&self.log);
+        let outbox = outbox.clone();
         in_flight.spawn(async move {
             let answer = match log.receive(request.bytes).await {
                 Ok(bytes) if bytes.len() <= PEER_MESSAGE => Frame::new(request.id, Kind::Answer, bytes),
@@ -508,7 +509,8 @@ mod tests {
         let lost = Membership { leads: false, ..leader.clone() };
         let unknown_leader = Membership { leader: Some(id(3)), ..follower.clone() };
         let newcomer = Membership::default();
-        let (heard, silent) = (|_| true, |_| false);
+        let heard = |_| true;
+        let silent = |_| false;
         assert!(leader.excludes(id(3), silent), "one that leads knows");
         assert!(follower.excludes(id(3), heard), "one that has just heard the leader knows");
         assert!(!follower.excludes(id(3), silent), "one that was away may be behind");

@@ -65,7 +65,9 @@ type HealthMap = Arc<Mutex<BTreeMap<NodeId, Health>>>;
 impl PeerTransport {
     /// Connections run on `runtime`, which must not be that of consensus: encryption would delay it.
     pub fn new(tls: Tls, runtime: Handle, clock: Arc<dyn Clock>) -> Self {
-        let (queues, addresses, health) = (Mutex::default(), Mutex::default(), Arc::default());
+        let queues = Mutex::default();
+        let addresses = Mutex::default();
+        let health = Arc::default();
         Self(Arc::new(Inner { tls, runtime, clock, queues, addresses, health }))
     }
 
@@ -96,7 +98,8 @@ impl Inner {
             let (sender, receiver) = mpsc::channel(PEER_REQUESTS);
             let record =
                 HealthRecorder { member: to, clock: Arc::clone(&self.clock), all: Arc::clone(&self.health) };
-            let (tls, peer_connected) = (self.tls.clone(), Arc::<AtomicBool>::default());
+            let tls = self.tls.clone();
+            let peer_connected = Arc::<AtomicBool>::default();
             let connection = PeerConnection {
                 to,
                 address: address.clone(),
@@ -124,10 +127,12 @@ impl Transport for PeerTransport {
         message: Bytes,
         time_limit: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
-        let (inner, member) = (Arc::clone(&self.0), member.clone());
+        let inner = Arc::clone(&self.0);
+        let member = member.clone();
         async move {
             if message.len() > PEER_MESSAGE {
-                let (length, max) = (message.len(), PEER_MESSAGE);
+                let length = message.len();
+                let max = PEER_MESSAGE;
                 let why = format!("message too large: {length} bytes (maximum {max})");
                 return Err(TransportError::Refused(why));
             }

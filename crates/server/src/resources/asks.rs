@@ -29,7 +29,8 @@ pub(super) async fn broadcast(
 ) -> Result<(), &'static str> {
     let cluster = http.cluster.as_ref().ok_or(why)?;
     parts.headers.insert(ASK, ask.into());
-    let (request, status) = (RawRequest { parts, body: Bytes::new() }, cluster.log().status());
+    let request = RawRequest { parts, body: Bytes::new() };
+    let status = cluster.log().status();
     let others = status.members.keys().filter(|node| **node != status.own);
     let mut requests: FuturesUnordered<_> =
         others.map(|node| forwarding::to_member(cluster, *node, &request, false)).collect();

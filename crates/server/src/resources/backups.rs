@@ -11,7 +11,9 @@ pub(crate) fn status<'a>(
     core: &Core,
     mut reports: impl Iterator<Item = &'a MemberReport>,
 ) -> Option<BackupStatus> {
-    let (state, head, now) = (core.state(), core.head().event, core.now());
+    let state = core.state();
+    let head = core.head().event;
+    let now = core.now();
     let known = &state.backups;
     let live = reports.find(|report| report.sequences).and_then(|report| report.backup.clone());
     if live.is_none() && known.made.is_none() && known.failed.is_empty() {
@@ -31,7 +33,9 @@ pub(crate) fn status<'a>(
         .map(|(step, why, at)| BackupFailure { step: step.as_str().to_owned(), why, at, goes_on: true })
         .collect();
     for (step, failed) in &known.failed {
-        let (step, why, at) = (step.as_str().to_owned(), failed.why.clone(), failed.at);
+        let step = step.as_str().to_owned();
+        let why = failed.why.clone();
+        let at = failed.at;
         if !failures.iter().any(|other| other.step == step) {
             failures.push(BackupFailure { step, why, at, goes_on: failed.over.is_none() });
         }
@@ -56,7 +60,8 @@ pub(crate) async fn ask(State(http): State<Http>) -> Result<Versioned<BackupAske
         let hint = "holdfast backups enable URL, or back it up from outside with --to";
         return Err(problem.with_hint(hint).into());
     };
-    let (event, at) = (http.core.head().event, http.core.now());
+    let event = http.core.head().event;
+    let at = http.core.now();
     let receipt = BackupAsked { outcome: Outcome::Executed, event, at };
     backups.request();
     Ok(Versioned::new(receipt.event, receipt))

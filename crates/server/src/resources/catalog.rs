@@ -115,7 +115,8 @@ impl Catalog {
             Some(RoleScope::Namespace(_, path)) => (None, None, Some(path)),
             _ => (None, None, None),
         };
-        let (name, deleted) = (self.name(subject), self.is_deleted(subject));
+        let name = self.name(subject);
+        let deleted = self.is_deleted(subject);
         ResourceRef { kind: kind.to_owned(), id, name, app, env, namespace, deleted }
     }
 }

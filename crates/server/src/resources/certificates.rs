@@ -33,7 +33,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// `GET …/certificates`
 pub(crate) async fn list(read: Read<CertificatesQuery>, org: OrgId) -> Result<Page<CertificateRow>> {
-    let (state, acme, now) = (&read.state, &read.http.acme, read.http.core.now());
+    let state = &read.state;
+    let acme = &read.http.acme;
+    let now = read.http.core.now();
     let stored = &state.certificates;
     let names = state.http_hosts().chain(stored.all().map(|((of, name), _)| (*of, name)));
     let sees_all = read.caller.reaches(state, state.org_scope(org));
@@ -116,7 +118,8 @@ fn details(stored: &Stored) -> CertificateDetails {
 
 /// `POST …/certificates`
 pub(crate) async fn upload(write: Write<CertificateRequest>, org: OrgId) -> Result<Command> {
-    let (core, CertificateRequest { chain, key }) = (&write.http.core, &write.body);
+    let core = &write.http.core;
+    let CertificateRequest { chain, key } = &write.body;
     let read = holdfast_acme::check_upload(chain.reveal(), key.reveal(), core.now());
     let read = read.map_err(|error| refused(Code::InvalidValue, error.to_string()))?;
     let certificate = seal(core, org, read).await.map_err(Problem::from)?;
@@ -136,7 +139,8 @@ pub(crate) async fn renew(write: Write, org: OrgId) -> Result<Command> {
 
 /// `POST …/certificates/{host}/delete`
 pub(crate) async fn delete(write: Write<ActRequest>, org: OrgId) -> Result<GuardedAction> {
-    let (state, host) = (&write.state, host_of(&write.path)?);
+    let state = &write.state;
+    let host = host_of(&write.path)?;
     let stored = state.certificates.chosen(org, &host);
     let facts = stored.ok_or_else(|| missing(format_args!("a certificate for {host}")))?.facts();
     let fingerprint = facts.fingerprint.clone();
@@ -186,7 +190,8 @@ pub(crate) async fn of_node(
     Query(query): Query<NodeCertificatesQuery>,
     request: RawRequest,
 ) -> Result<Response> {
-    let (node, state) = (caller.node()?, http.core.state());
+    let node = caller.node()?;
+    let state = http.core.state();
     check_role(&state, node, NodeRole::Edge)?;
     let requested: BTreeSet<&str> = query.fingerprints.split_terminator(',').collect();
     if requested.len() > limits::CERTIFICATE_FETCH_BATCH_MAX {

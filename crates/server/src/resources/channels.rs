@@ -15,7 +15,8 @@ pub(crate) struct ChannelRef(WebhookId);
 
 impl FromPath for ChannelRef {
     fn find(state: &State, caller: &Caller, path: &PathParams) -> Result<Self> {
-        let (org, name) = (caller.org(state, &path["org"])?, &path["channel"]);
+        let org = caller.org(state, &path["org"])?;
+        let name = &path["channel"];
         let id =
             name.parse::<Name>().ok().and_then(|name| state.webhooks.channels.get(&(org, name)).copied());
         id.map(Self).ok_or_else(|| missing(format_args!("notification channel {name}")))
@@ -46,7 +47,8 @@ fn row(webhook: &Webhook) -> Option<ChannelRow> {
 
 /// `POST …/channels`
 pub(crate) async fn create(write: Write<ChannelRequest>, org: OrgId) -> Result<Command> {
-    let (http, ChannelRequest { name, kind, secret_url, alerts }) = (&write.http, write.body);
+    let http = &write.http;
+    let ChannelRequest { name, kind, secret_url, alerts } = write.body;
     // Alerts about nodes and servers name environments of every org.
     let is_of_org = |alert: &str| {
         ["deploy.", "certificate.", "volume.", "task."].iter().any(|kind| alert.starts_with(kind))
@@ -86,7 +88,8 @@ pub(crate) async fn delete(
     ChannelRef(webhook): ChannelRef,
 ) -> Result<GuardedAction> {
     let channel = &write.state.webhooks.all[&webhook];
-    let (name, alerts) = (&channel.name, channel.kinds.join(", "));
+    let name = &channel.name;
+    let alerts = channel.kinds.join(", ");
     let mut will = vec![format!("{name}: no more notifications about {alerts}")];
     if !channel.waiting.is_empty() {
         will.push(format!(

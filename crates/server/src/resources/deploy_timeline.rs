@@ -15,7 +15,8 @@ pub(crate) async fn show(read: Read, env: EnvironmentRef) -> Result<DeployTimeli
     fresh(&read.http, Some(read.state.head)).await?;
     let history = read.http.core.with_views(|views| views.deploys().clone());
     // Taken after the view, so that it has every release and node that the view names.
-    let (state, text) = (read.http.core.state(), &read.path["deploy"]);
+    let state = read.http.core.state();
+    let text = &read.path["deploy"];
     let find = |id: DeployId| Some((id, history.deploys.get(&id).filter(|deploy| deploy.env == env.id)?));
     let (id, deploy) =
         text.parse().ok().and_then(find).ok_or_else(|| missing(format_args!("deploy {text}")))?;

@@ -50,7 +50,8 @@ pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<Page<DeployR
 
 /// `GET …/deploys/{deploy}`
 pub(crate) async fn show(read: Read, env: EnvironmentRef) -> Result<DeployRow> {
-    let (text, snapshot) = (&read.path["deploy"], Snapshot::of(&read));
+    let text = &read.path["deploy"];
+    let snapshot = Snapshot::of(&read);
     let find = |id: DeployId| {
         let owner = snapshot.state.deploys.get(&id).map(|deploy| deploy.env);
         let owner = owner.or_else(|| Some(snapshot.history.deploys.get(&id)?.env));

@@ -14,7 +14,8 @@ pub(crate) async fn show(read: Read, org: OrgId) -> Result<DnsStatus> {
 
 /// `GET …/dns/check`. Tenants choose the names, so the server connects only to addresses that edges have reported.
 pub(crate) async fn check(read: Read<DnsQuery>, org: OrgId) -> Result<DnsStatus> {
-    let (mut edges, mut names) = (edges(&read), names(&read, org, read.query.env));
+    let mut edges = edges(&read);
+    let mut names = names(&read, org, read.query.env);
     edges.truncate(limits::DNS_CHECKS);
     names.truncate(limits::DNS_CHECKS);
     let resolver = read.http.acme.resolver();

@@ -78,7 +78,8 @@ impl Reader {
         let state = &visible.state;
         // Events that are not yet in the state have to wait, since their scope is unknown.
         while self.ready.is_empty() && self.after < state.head {
-            let (core, after) = (self.http.core.clone(), self.after);
+            let core = self.http.core.clone();
+            let after = self.after;
             let wanted = (state.head.get() - after.get()).min(limits::PAGE_ROWS as u64) as usize;
             let read = tokio::task::spawn_blocking(move || core.events(after, wanted)).await;
             let envelopes = read.map_err(|error| unreadable(&error))?.map_err(|error| unreadable(&error))?;
@@ -284,7 +285,8 @@ fn changed(verdict: &Verdict) -> Option<Subject> {
 fn row(visible: &Visibility, envelope: &Envelope) -> EventRow {
     let (kind, id) = subject(envelope.event.subject(), &visible.state.cluster);
     let mut data = data(&envelope.event);
-    let (has_verdict, scope) = (visible.has_verdict(envelope), visible.scope_of(envelope.event.subject()));
+    let has_verdict = visible.has_verdict(envelope);
+    let scope = visible.scope_of(envelope.event.subject());
     if !has_verdict && let Some(fields) = data.as_object_mut() {
         fields.remove("verdict");
     }

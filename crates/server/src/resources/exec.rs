@@ -134,7 +134,8 @@ impl Session {
             refused(Code::UnknownOutcome, detail).with_hint("holdfast nodes")
         };
         agent.send(first.encode()).await.map_err(|_| lost())?;
-        let ((to_client, from_client), (to_agent, from_agent)) = (client.split(), (&mut agent).split());
+        let (to_client, from_client) = client.split();
+        let (to_agent, from_agent) = (&mut agent).split();
         let ended = tokio::select! {
             why = revoked(&self.http, &self.caller) => Err(why),
             () = relay(from_client, to_agent) => Ok(()),
@@ -190,14 +191,15 @@ impl Session {
             let release = state.releases.get(&instance.release).ok_or_else(|| missing("its release"))?;
             check_files(&self.http, &self.caller, self.env.org, release).await?;
         }
-        let (process, user) = (instance.process.clone(), self.caller.share_holder(&state).to_string());
+        let process = instance.process.clone();
+        let user = self.caller.share_holder(&state).to_string();
         Ok((Grant { instance: id, process, user, action, terminal }, instance.node))
     }
 
     /// Waits until the instance of a run is prepared. The planner ends a run that takes too long for that.
     async fn await_run(&self, id: InstanceId) -> Result<()> {
-        let (mut applied, deadline) =
-            (self.http.core.applied(), Instant::now() + AGENT_REQUEST_TIMEOUT.into());
+        let mut applied = self.http.core.applied();
+        let deadline = Instant::now() + AGENT_REQUEST_TIMEOUT.into();
         loop {
             let run = self.http.core.state().runs.get(id).filter(|run| run.of.env == self.env.id).cloned();
             match &run {
@@ -266,8 +268,8 @@ fn choose<'a>(
     request: &Request,
 ) -> Result<(InstanceId, &'a Arc<Instance>)> {
     use InstanceState::{Booting, Draining, Ready};
-    let (label, runs) =
-        (state.env_label(env.id), |it: &Instance| matches!(it.state, Booting | Ready | Draining));
+    let label = state.env_label(env.id);
+    let runs = |it: &Instance| matches!(it.state, Booting | Ready | Draining);
     let mut all = state.instances_of(env.id);
     if let Some(id) = request.instance {
         let is_it = |it: &Instance| request.process.as_ref().is_none_or(|process| *process == it.process);
@@ -294,7 +296,8 @@ pub(super) fn process_of(state: &Decided, env: &EnvironmentRef, name: Option<&Na
         releases.flat_map(|it| it.manifest.processes.keys()).collect();
     let is_it = |other: &Name| name.map_or(all.len() == 1 || other.as_str() == "web", |name| name == other);
     all.iter().copied().find(|other| is_it(other)).cloned().ok_or_else(|| {
-        let (label, names) = (state.env_label(env.id), all.iter().map(|it| it.as_str()).collect::<Vec<_>>());
+        let label = state.env_label(env.id);
+        let names = all.iter().map(|it| it.as_str()).collect::<Vec<_>>();
         let error = match name {
             _ if all.is_empty() => return refused(Code::Conflict, format!("nothing is deployed in {label}")),
             Some(name) => refused(Code::NoSuchProcess, format!("{label} has no process {name}")),

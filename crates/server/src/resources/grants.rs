@@ -34,7 +34,9 @@ pub(super) fn scoped(
 
 /// Changes the roles of a user or a token that belongs to `org`.
 pub(super) fn change(write: &Write<GrantRequest>, holder: Actor, org: OrgId) -> Result<Command> {
-    let (state, caller, GrantRequest { role, on }) = (&write.state, &write.caller, &write.body);
+    let state = &write.state;
+    let caller = &write.caller;
+    let GrantRequest { role, on } = &write.body;
     if on.is_empty() {
         return Err(refused(Code::InvalidRequest, "name at least one scope").with_path("on"));
     }

@@ -73,7 +73,8 @@ fn routes(read: &Read<GraphQuery>, env: EnvId) -> Vec<NamedRoute> {
 
 async fn load(read: &Read<GraphQuery>, selection: Selection) -> Result<Table> {
     let _turn = read.http.graph_turns.take(read).await?;
-    let (range, now) = (read.query.range, read.http.core.now());
+    let range = read.query.range;
+    let now = read.http.core.now();
     let table = read.http.graphs.with_store(move |store| store.read(&selection, range, now)).await;
     table.map_err(|error| refused(Code::Unavailable, format!("the server cannot read its graphs: {error}")))
 }
@@ -107,7 +108,8 @@ fn deploys(read: &Read<GraphQuery>, env: EnvId, since: Timestamp) -> Vec<DeployM
 
 /// Memory and CPU, with a line for each process, or for the one instance or host.
 fn usage(table: &Table) -> Vec<Graph> {
-    let (mut memory, mut cpu) = (Vec::new(), Vec::new());
+    let mut memory = Vec::new();
+    let mut cpu = Vec::new();
     for (series, rows) in &table.series {
         let name = match series {
             Series::Process(name) => name.as_str(),

@@ -11,10 +11,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// `GET /v1/images`: of the nodes that have reported theirs.
 pub(crate) async fn list(read: Read, (): ()) -> Result<Page<NodeImages>> {
-    let (state, core) = (&read.state, &read.http.core);
-    let (reported, identity) = (core.heartbeats().images(), core.cluster_id());
+    let state = &read.state;
+    let core = &read.http.core;
+    let reported = core.heartbeats().images();
+    let identity = core.cluster_id();
     Ok(read.page(reported.iter().filter_map(|(id, stored)| {
-        let (name, plan) = (&state.nodes.get(id)?.name, node_plan(state, &identity, *id)?);
+        let name = &state.nodes.get(id)?.name;
+        let plan = node_plan(state, &identity, *id)?;
         Some((name.to_string(), row(name.clone(), stored, &plan)))
     })))
 }

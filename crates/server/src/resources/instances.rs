@@ -25,13 +25,15 @@ pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<Page<Instanc
 
 /// `GET /v1/instances`. A role on the cluster does not open apps: of others it learns only the counts in `GET /v1/nodes`.
 pub(crate) async fn by_node(read: Read, (): ()) -> Result<Page<NodeInstances>> {
-    let (state, observed) = (&read.state, read.http.core.heartbeats().snapshot());
+    let state = &read.state;
+    let observed = read.http.core.heartbeats().snapshot();
     let placed = |(id, instance): (InstanceId, &Arc<Instance>)| {
         let scope = state.env_scope(instance.env)?;
         if !instance.holds_memory() || !read.caller.may(state, Permission::Read, &scope) {
             return None;
         }
-        let (org, memory) = (scope.org()?.clone(), instance.memory);
+        let org = scope.org()?.clone();
+        let memory = instance.memory;
         Some(PlacedInstance { org, memory, instance: row(&read, &observed, id, instance)? })
     };
     let nodes =
@@ -62,7 +64,8 @@ pub(crate) fn notes<'a>(observed: &'a Observed, id: InstanceId, instance: &Insta
 }
 
 fn row(read: &Read, observed: &Observed, id: InstanceId, instance: &Instance) -> Option<InstanceRow> {
-    let (state, heartbeats) = (&read.state, read.http.core.heartbeats());
+    let state = &read.state;
+    let heartbeats = read.http.core.heartbeats();
     let node = state.nodes.get(&instance.node)?;
     let env = state.envs.get(&instance.env)?;
     let app = state.apps.get(&env.app)?;

@@ -64,7 +64,8 @@ pub(crate) async fn logs(
     let form = if query.follow && streams::wants_events(&parts.headers) { Form::Events } else { Form::Text };
     let LogsQuery { lines, previous, since, until, stream, .. } = query;
     let select = LogSelect { env, list: false, lines, previous, since, until, stream };
-    let (tail_lines, follow) = (query.tail.unwrap_or(TAIL), query.follow);
+    let tail_lines = query.tail.unwrap_or(TAIL);
+    let follow = query.follow;
     let request = LogsAsk { ask: 0, instance, tail_lines, follow, select: Some(select) };
     let forwarded = parts.extensions.get::<Forwarded>().copied();
     if let Some(Forwarded { by }) = forwarded.filter(|_| parts.headers.contains_key(asks::ASK)) {
@@ -193,7 +194,8 @@ async fn lists_of_other_members(http: &Http, parts: Parts) -> Vec<LogList> {
     else {
         return Vec::new();
     };
-    let (request, status) = (RawRequest { parts, body: Bytes::new() }, cluster.log().status());
+    let request = RawRequest { parts, body: Bytes::new() };
+    let status = cluster.log().status();
     let others = status.members.keys().filter(|node| **node != status.own);
     let requests = others.map(|node| async {
         let answer = forwarding::to_member(cluster, *node, &request, false).await.ok()?;
@@ -211,7 +213,8 @@ async fn lists_of_other_members(http: &Http, parts: Parts) -> Vec<LogList> {
 async fn from_other_members(http: &Http, mut parts: Parts) -> Option<Response> {
     let cluster = http.cluster.as_ref()?;
     parts.headers.remove(asks::ASK);
-    let (request, status) = (RawRequest { parts, body: Bytes::new() }, cluster.log().status());
+    let request = RawRequest { parts, body: Bytes::new() };
+    let status = cluster.log().status();
     let others = status.members.keys().filter(|node| **node != status.own);
     let mut requests: FuturesUnordered<_> =
         others.map(|node| forwarding::to_member(cluster, *node, &request, false)).collect();

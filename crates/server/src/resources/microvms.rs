@@ -52,14 +52,16 @@ pub(crate) fn warnings(
     let required =
         state.required_microvm_in(org, EnvLabel { app: manifest.app.clone(), env: env_name.clone() });
     let env = id.and_then(|id| state.envs.get(&id)).map(Arc::as_ref);
-    let (now, counts) = (env.and_then(|env| diff::target(state, env)), state.replicas(env, manifest));
+    let now = env.and_then(|env| diff::target(state, env));
+    let counts = state.replicas(env, manifest);
     let mut warnings = Vec::new();
     if required.is_some() && manifest.workloads().any(|(_, it)| it.runtime == Runtime::Container) {
         warnings.push("an operator requires microVMs here, so every new instance runs in one".to_owned());
     }
     for (name, process) in manifest.workloads() {
         let Some(microvm) = process.microvm(required) else { continue };
-        let (memory, all) = (process.memory, process.host_memory(required));
+        let memory = process.memory;
+        let all = process.host_memory(required);
         if now.and_then(|now| now.manifest.workload(name)).is_none_or(|old| old.host_memory(required) != all)
         {
             warnings.push(format!(
@@ -70,7 +72,8 @@ pub(crate) fn warnings(
         }
         let mut bound = Vec::<NodeId>::new();
         for declared in manifest.volumes_of(name) {
-            let (volume, wanted) = (&declared.name, declared.count(&counts));
+            let volume = &declared.name;
+            let wanted = declared.count(&counts);
             let existing =
                 (0..wanted).filter_map(|replica| Some(state.volumes.named(id?, volume, replica)?.1));
             bound.extend(existing.clone().map(|it| it.node));

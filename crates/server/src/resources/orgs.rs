@@ -7,7 +7,8 @@ use holdfast_types::RoleScope;
 
 /// `GET /v1/orgs`: those in which the caller has a role; all of them for those who read the cluster.
 pub(crate) async fn list(read: Read, (): ()) -> Result<Page<OrgRow>> {
-    let (state, caller) = (&read.state, &read.caller);
+    let state = &read.state;
+    let caller = &read.caller;
     let sees_all = caller.may(state, Permission::ReadServer, &RoleScope::Cluster);
     let seen = state
         .org_names

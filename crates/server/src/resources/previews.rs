@@ -32,6 +32,7 @@ pub(crate) fn plan(
     let Some(lifetime) = expires else {
         return (None, before.map(|at| format!("this is a preview: it is deleted with its volumes at {at}")));
     };
-    let (before, after) = (before.map(|at| at.to_string()), Some(format!("in {lifetime}")));
+    let before = before.map(|at| at.to_string());
+    let after = Some(format!("in {lifetime}"));
     (Some(Difference { path: "expires".to_owned(), before, after }), None)
 }

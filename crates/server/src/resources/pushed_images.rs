@@ -113,10 +113,11 @@ fn quota(state: &State, repository: &Repository) -> Quota {
 
 /// `GET …/apps/{app}/images`
 pub(crate) async fn list(read: Read, repository: Repository) -> Result<holdfast_api::PushedImages> {
-    let (state, Repository { org, app }) = (&read.state, &repository);
+    let state = &read.state;
+    let Repository { org, app } = &repository;
     state.require(Feature::PushedImages).map_err(|old| submission::would_be_refused(&old))?;
-    let (known, released) =
-        (state.images.get(&repository).cloned().unwrap_or_default(), state.released_images(&repository));
+    let known = state.images.get(&repository).cloned().unwrap_or_default();
+    let released = state.released_images(&repository);
     let org = read.caller.org(state, org.as_str())?;
     let is_visible = |env: &&&Name| read.caller.reaches(state, state.named_env_scope(org, app, env));
     let rows = known.images.iter().map(|(digest, image)| PushedImageRow {
@@ -168,7 +169,8 @@ pub(crate) async fn tags(call: Call) -> Response {
 
 /// `GET /v2/…/blobs/{digest}`. `HEAD` is about this server: its client is about to push here.
 pub(crate) async fn blob(method: Method, call: Call) -> Result<Response> {
-    let (Call { images, repository, .. }, digest) = (&call, parsed::<Digest>(&call.path["digest"])?);
+    let Call { images, repository, .. } = &call;
+    let digest = parsed::<Digest>(&call.path["digest"])?;
     let (size, body) = if method == Method::HEAD {
         (images.with_store(repository, &digest, Store::keep).await, Body::empty())
     } else {
@@ -182,7 +184,8 @@ pub(crate) async fn blob(method: Method, call: Call) -> Result<Response> {
 
 /// `GET /v2/…/manifests/{reference}`
 pub(crate) async fn manifest(call: Call) -> Result<Response> {
-    let (state, reference) = (call.http.core.state(), &call.path["reference"]);
+    let state = call.http.core.state();
+    let reference = &call.path["reference"];
     let digest = state.images.get(&call.repository).and_then(|known| known.find(reference));
     let digest = digest.ok_or_else(|| call.unknown("manifest", reference))?;
     // Clients push a manifest only if it is not found.
@@ -217,7 +220,8 @@ pub(crate) async fn start(call: Call, Query(query): Query<UploadQuery>) -> Resul
     let key =
         query.resume.map_or_else(|| call.http.core.random().u128().to_string(), |blob| blob.to_string());
     let id = digest_of(key.as_bytes()).hex().to_owned();
-    let (lock, quota) = (call.images.store.lock(&call.repository, &call.own(&id)).await, call.quota());
+    let lock = call.images.store.lock(&call.repository, &call.own(&id)).await;
+    let quota = call.quota();
     let upload = blocking(move || lock.start(quota, query.size.unwrap_or(0))).await?;
     Ok(call.progress(StatusCode::ACCEPTED, &id, upload.length))
 }
@@ -230,7 +234,8 @@ pub(crate) async fn upload(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response> {
-    let (id, quota) = (&call.path["upload"], call.quota());
+    let id = &call.path["upload"];
+    let quota = call.quota();
     let lock = call.images.store.lock(&call.repository, &call.own(id)).await;
     let upload = blocking(move || lock.resume(quota)).await.ok_or_else(|| call.unknown("upload", id))?;
     match (method, query.digest) {
@@ -238,7 +243,8 @@ pub(crate) async fn upload(
             Ok(call.progress(StatusCode::ACCEPTED, id, receive(upload, &headers, body).await?.length))
         }
         (Method::PUT, Some(digest)) => {
-            let (upload, location) = (receive(upload, &headers, body).await?, call.created("blobs", &digest));
+            let upload = receive(upload, &headers, body).await?;
+            let location = call.created("blobs", &digest);
             blocking(move || upload.finish(&digest)).await?;
             Ok(location)
         }
@@ -262,7 +268,8 @@ async fn receive(mut upload: Upload, headers: &HeaderMap, body: Body) -> Result<
         error.problem.status = StatusCode::RANGE_NOT_SATISFIABLE.as_u16();
         return Err(error);
     }
-    let (mut chunks, mut buffer) = (body.into_data_stream(), Vec::new());
+    let mut chunks = body.into_data_stream();
+    let mut buffer = Vec::new();
     loop {
         let end = match tokio::time::timeout(UPLOAD_STALL.into(), chunks.next()).await {
             Ok(Some(Ok(chunk))) => {
@@ -295,7 +302,8 @@ async fn receive(mut upload: Upload, headers: &HeaderMap, body: Body) -> Result<
 
 /// `PUT /v2/…/manifests/{reference}`
 pub(crate) async fn push(call: Call, RawRequest { parts, body }: RawRequest) -> Result<Response> {
-    let (Call { http, caller, repository, .. }, digest) = (&call, digest_of(&body));
+    let Call { http, caller, repository, .. } = &call;
+    let digest = digest_of(&body);
     let references = References::parse(&body).map_err(|why| refused(Code::ImageInvalid, why))?;
     let tag = match (&call.path["reference"], call.path["reference"].parse::<Digest>()) {
         (_, Ok(wanted)) if wanted == digest => None,
@@ -321,7 +329,8 @@ pub(crate) async fn push(call: Call, RawRequest { parts, body }: RawRequest) -> 
             return Ok(*answer);
         }
     }
-    let (state, app) = (http.core.state(), repository.scope());
+    let state = http.core.state();
+    let app = repository.scope();
     let deploying = state
         .roles_of(caller.actor())
         .filter(|(held, role)| held.overlaps(&app) && Permission::Deploy.is_of(*role));
@@ -352,7 +361,9 @@ pub(crate) async fn of_node(
     path: PathParams,
     Query(PullQuery { from }): Query<PullQuery>,
 ) -> Result<Response> {
-    let (node, state, images) = (caller.node()?, http.core.state(), http.pushed_images()?);
+    let node = caller.node()?;
+    let state = http.core.state();
+    let images = http.pushed_images()?;
     let repository = Repository { org: parsed(&path["org"])?, app: parsed(&path["app"])? };
     let digest: Digest = parsed(&path["digest"])?;
     let mut refusal = refused(Code::Forbidden, format!("no image in the plan of this node has {digest}"));
@@ -372,8 +383,8 @@ pub(crate) async fn of_node(
 impl Call {
     fn quota(&self) -> Option<Quota> {
         let state = self.http.core.state();
-        let (Quota { app, org }, part) =
-            (quota(&state, &self.repository), state.image_share(self.caller.actor(), &self.repository));
+        let Quota { app, org } = quota(&state, &self.repository);
+        let part = state.image_share(self.caller.actor(), &self.repository);
         Some(Quota { app: app / part, org: org / part })
     }
 
@@ -421,7 +432,8 @@ impl Call {
             }
         }
         if images.with_store(repository, digest, Store::keep).await.is_none() {
-            let (lock, quota) = (images.store.lock(repository, digest.hex()).await, self.quota());
+            let lock = images.store.lock(repository, digest.hex()).await;
+            let quota = self.quota();
             let digest = digest.clone();
             blocking(move || {
                 let upload = lock.start(quota, 0)?;

@@ -27,7 +27,8 @@ pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<QuotaRow>> {
 
 /// `GET …/apps/{app}/quota`
 pub(crate) async fn of_app(read: Read, app: AppRef) -> Result<QuotaRow> {
-    let (org, app) = (app.org, Some(app.name));
+    let org = app.org;
+    let app = Some(app.name);
     let used = usage(&read.state, org).remove(&app).unwrap_or_default();
     Ok(row(&read.state, org, app, used))
 }

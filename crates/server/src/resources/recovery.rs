@@ -11,7 +11,9 @@ const ENABLE: &str = "holdfast backups enable s3://BUCKET/PREFIX";
 
 /// `GET /v1/backups`
 pub(crate) async fn show(read: Read, (): ()) -> Result<RecoveryStatus> {
-    let (http, state, now) = (&read.http, &*read.state, read.http.core.now());
+    let http = &read.http;
+    let state = &*read.state;
+    let now = read.http.core.now();
     let store = state.volumes.cluster_store.as_ref().map(|store| store.url.clone());
     let mut status = RecoveryStatus { store, ..RecoveryStatus::default() };
     if state.volumes.is_rehearsal {

@@ -32,8 +32,10 @@ pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<RegistryRow>> {
 
 /// `POST …/registries`
 pub(crate) async fn log_in(write: Write<RegistryLoginRequest>, org: OrgId) -> Result<Command> {
-    let (http, RegistryLoginRequest { registry, username, password }) = (&write.http, write.body);
-    let (registry, secret) = (registry_name(&registry), password.reveal().to_owned());
+    let http = &write.http;
+    let RegistryLoginRequest { registry, username, password } = write.body;
+    let registry = registry_name(&registry);
+    let secret = password.reveal().to_owned();
     let is_invalid = |text: &str| text.is_empty() || text.contains(['\0', '\r', '\n']);
     let max = limits::REGISTRY_SECRET_BYTES;
     if is_invalid(&username) || username.contains(':') || secret.is_empty() || secret.len() > max {
@@ -46,7 +48,9 @@ pub(crate) async fn log_in(write: Write<RegistryLoginRequest>, org: OrgId) -> Re
     let checked = http.registries.check(&registry, credential, trust).await;
     checked.map_err(|error| image_resolver::problem(&error))?;
     let sealed = http.core.encrypt_password(org, &registry, password.reveal()).await;
-    let (sealed, registry, username) = (sealed.map_err(Problem::from)?, registry.into(), username.into());
+    let sealed = sealed.map_err(Problem::from)?;
+    let registry = registry.into();
+    let username = username.into();
     Ok(Command::Registry(RegistryCommand::LogIn { org, registry, username, sealed }))
 }
 
@@ -63,7 +67,8 @@ pub(crate) async fn of_node(
     Query(NodeRegistryQuery { env, registry }): Query<NodeRegistryQuery>,
     request: RawRequest,
 ) -> Result<Response> {
-    let (node, state) = (caller.node()?, http.core.state());
+    let node = caller.node()?;
+    let state = http.core.state();
     let is_from_there = |instance: &holdfast_domain::state::Instance| {
         let release = state.releases.get(&instance.release);
         let name = release.and_then(|release| login_name(&release.image_of(&instance.process).reference));

@@ -12,8 +12,11 @@ use holdfast_types::{RequestId, Timestamp, limits};
 
 /// `GET /v1/requests/{id}`
 pub(crate) async fn show(read: Read, (): ()) -> Result<RequestState> {
-    let (http, caller, id) = (&read.http, &read.caller, parse(&read.path["id"])?);
-    let (mut attempts, mut unread) = (Vec::new(), Vec::new());
+    let http = &read.http;
+    let caller = &read.caller;
+    let id = parse(&read.path["id"])?;
+    let mut attempts = Vec::new();
+    let mut unread = Vec::new();
     if read.state.roles_of(caller.actor()).any(|(_, role)| Permission::ReadAccess.is_of(role)) {
         (attempts, unread) = audit::of_request(http, caller, id).await;
     }

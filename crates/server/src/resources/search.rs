@@ -51,7 +51,8 @@ pub(crate) async fn find(read: Read<OrgSearchQuery>, org: OrgId) -> Result<Searc
 
 /// Blocks.
 fn search(read: &Read<OrgSearchQuery>, catalog: &Catalog, org: OrgId) -> Result<SearchResults> {
-    let (state, text) = (&catalog.visible.state, read.query.q.trim());
+    let state = &catalog.visible.state;
+    let text = read.query.q.trim();
     let text = text.char_indices().nth(QUERY_CHARS_MAX).map_or(text, |(end, _)| &text[..end]);
     if text.is_empty() {
         return Ok(SearchResults::default());
@@ -97,7 +98,8 @@ impl Search<'_> {
         }
         let mut matches: Vec<_> = matches.collect();
         matches.sort_by_key(|(rank, _)| *rank);
-        let ((best, _), total) = (matches.first()?.0, matches.len() as u64);
+        let (best, _) = matches.first()?.0;
+        let total = matches.len() as u64;
         let limit = query.limit.unwrap_or(DEFAULT_ROWS).clamp(1, limits::PAGE_ROWS);
         let rows = matches.into_iter().take(limit).map(|(_, found)| resource(found)).collect();
         Some((best, SearchGroup { kind: kind.to_owned(), total, rows }))
@@ -148,7 +150,8 @@ impl Search<'_> {
     }
 
     fn is_shown(&self, subject: Subject) -> bool {
-        let (state, caller) = (&self.catalog.visible.state, &self.read.caller);
+        let state = &self.catalog.visible.state;
+        let caller = &self.read.caller;
         let is_allowed = match subject {
             Subject::Token(id) => !grants::visible(state, caller, Actor::Token(id)).is_empty(),
             Subject::Person(id) => !grants::visible(state, caller, Actor::Person(id)).is_empty(),

@@ -34,7 +34,8 @@ type Values = BTreeMap<SecretKey, SecretText>;
 
 /// `GET …/secrets`, without values.
 pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<SecretsStatus> {
-    let (state, env) = (&read.state, env.id);
+    let state = &read.state;
+    let env = env.id;
     let bundle = state.secrets.bundles.get(&env);
     let found = state.envs.get(&env);
     let rolling = found.and_then(|found| state.deploys.get(&found.rolling?));
@@ -112,11 +113,13 @@ pub(crate) async fn versions(read: Read, env: EnvironmentRef) -> Result<Page<Sec
 /// `POST …/secrets`: the values are encrypted for the next version. Values that do not change are left out, so that
 /// setting all secrets again starts no rollout. App and environment are created if they are new.
 pub(crate) async fn set(write: Write<SecretsRequest>, org: OrgId) -> Result<Prepared> {
-    let (http, SecretsRequest { mut secrets, unset }) = (write.http, write.body);
+    let http = write.http;
+    let SecretsRequest { mut secrets, unset } = write.body;
     secrets.iter().try_for_each(|(name, value)| check(name, value))?;
     // One at a time: of two writes that encrypt for the same version, one would be refused.
     let lock = http.core.keyring().map_err(Problem::from)?.lock().await;
-    let (state, has_values) = (http.core.state(), !secrets.is_empty());
+    let state = http.core.state();
+    let has_values = !secrets.is_empty();
     let found = EnvironmentRef::find(&state, &write.caller, &write.path);
     let names = write.path["app"].parse().ok().zip(write.path["env"].parse().ok());
     if let (Err(_), Some((app, name))) = (&found, names.filter(|_| has_values && unset.is_empty())) {
@@ -137,7 +140,8 @@ pub(crate) async fn set(write: Write<SecretsRequest>, org: OrgId) -> Result<Prep
             unset.contains(name) || text.as_ref() != Some(value)
         });
     }
-    let (set, base) = (next.encrypt(&http, secrets), next.base);
+    let set = next.encrypt(&http, secrets);
+    let base = next.base;
     let command = if has_values && set.is_empty() && unset.is_empty() {
         SecretsCommand::Carry { env, base }
     } else {
@@ -223,7 +227,8 @@ pub(crate) async fn plan_given(
     given: &Values,
     manifest: &mut Manifest,
 ) -> Result<Vec<Difference>> {
-    let (state, mut changes) = (http.core.state(), Vec::new());
+    let state = http.core.state();
+    let mut changes = Vec::new();
     let values = changed(http, &state, org, env, given).await?;
     for name in values.into_keys() {
         let before = state.has_secret(env, &name).then(|| "(hidden)".to_owned());
@@ -362,9 +367,12 @@ pub(crate) async fn rollback(write: Write<SecretsRollbackRequest>, env: Environm
 
 /// `POST …/secrets/reveal`: the log has an event of it before the value is shown.
 pub(crate) async fn reveal(write: Write<RevealRequest>, env: EnvironmentRef) -> Result<Prepared> {
-    let (http, state, RevealRequest { name }) = (&write.http, &write.state, write.body);
+    let http = &write.http;
+    let state = &write.state;
+    let RevealRequest { name } = write.body;
     write.caller.must_reveal(state)?;
-    let (env, org) = (env.id, env.org);
+    let org = env.org;
+    let env = env.id;
     let not_found = || missing(format_args!("secret {name} of {}", state.env_label(env)));
     let bundle = state.secrets.bundles.get(&env).ok_or_else(not_found)?;
     let value = bundle.current().and_then(|current| current.values.get(&name)).ok_or_else(not_found)?;
@@ -379,9 +387,12 @@ pub(crate) async fn reveal(write: Write<RevealRequest>, env: EnvironmentRef) -> 
 
 /// `POST …/config/{namespace}/values/{key}/reveal`: the same for a value of configuration.
 pub(crate) async fn reveal_value(write: Write, namespace_ref: NamespaceRef) -> Result<Prepared> {
-    let (caller, state, path) = (&write.caller, &write.state, &write.path);
+    let caller = &write.caller;
+    let state = &write.state;
+    let path = &write.path;
     caller.must_reveal(state)?;
-    let (namespace, text) = (&namespace_ref.record.path, &path["key"]);
+    let namespace = &namespace_ref.record.path;
+    let text = &path["key"];
     let not_found = || missing(format_args!("secret {text} of {namespace}"));
     let key: ConfigKey = text.parse().map_err(|_| not_found())?;
     let (from, entry) = state.config.effective(namespace_ref.id, &key).ok_or_else(not_found)?;
@@ -396,7 +407,8 @@ pub(crate) async fn reveal_value(write: Write, namespace_ref: NamespaceRef) -> R
 /// `POST /v1/master-key/rotate`
 pub(crate) async fn rotate_key(State(http): State<Http>) -> Result<Json<KeyRotated>> {
     let done = http.core.rewrap_keys().await.map_err(Problem::from)?;
-    let (keys, anew) = (done.keys as u64, done.rewrapped as u64);
+    let keys = done.keys as u64;
+    let anew = done.rewrapped as u64;
     let lacking = cluster::without_key(&http).await;
     Ok(Json(KeyRotated { master_key: done.by.to_string(), keys, anew, lacking }))
 }
@@ -409,7 +421,8 @@ pub(crate) async fn of_node(
     Query(NodeSecretsQuery { env, version }): Query<NodeSecretsQuery>,
     request: RawRequest,
 ) -> Result<Response> {
-    let (node, state) = (caller.node()?, http.core.state());
+    let node = caller.node()?;
+    let state = http.core.state();
     let not_found = || missing(format_args!("version {version} of the secrets of {env}, on this node,"));
     let here = state.instances_on(node).map(|(_, instance)| instance);
     let here = here.filter(|it| it.env == env && it.secrets == Some(version) && it.holds_memory());

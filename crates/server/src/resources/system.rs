@@ -203,7 +203,8 @@ pub(crate) async fn version(State(http): State<Http>) -> Json<Version> {
 
 /// `GET /v1/whoami`
 pub(crate) async fn whoami(read: Read, org: OrgId) -> Result<Whoami> {
-    let (caller, state) = (&read.caller, &read.state);
+    let caller = &read.caller;
+    let state = &read.state;
     let role = match caller.who {
         Principal::Person { role, .. } => permissions::to_api(role),
         Principal::Node(_) => None,
@@ -231,7 +232,8 @@ mod tests {
 
     #[test]
     fn view_is_equal_only_with_two_equal_fingerprints() {
-        let (one, other) = (Some([1; 32]), Some([2; 32]));
+        let one = Some([1; 32]);
+        let other = Some([2; 32]);
         for (before, after, fault, verdict) in [
             (one, one, None, ViewVerdict::Equal),
             (one, other, None, ViewVerdict::Different),

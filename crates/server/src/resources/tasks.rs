@@ -21,7 +21,8 @@ pub(crate) struct RunRef {
 
 impl FromPath for RunRef {
     fn find(state: &State, caller: &Caller, path: &PathParams) -> Result<Self> {
-        let (env, text) = (EnvironmentRef::find(state, caller, path)?, &path["run"]);
+        let env = EnvironmentRef::find(state, caller, path)?;
+        let text = &path["run"];
         let found = state.runs.of(env.id).find(|(id, _)| text.parse() == Ok(*id));
         let (id, run) =
             found.ok_or_else(|| missing(format_args!("run {text}")).with_hint("holdfast tasks runs"))?;
@@ -65,7 +66,8 @@ pub(crate) async fn show(read: Read, run: RunRef) -> Result<RunRow> {
 
 /// `POST …/runs`
 pub(crate) async fn start(write: Write<RunRequest>, env: EnvironmentRef) -> Result<Command> {
-    let (state, RunRequest { name, command, timeout, attached, terminal }) = (&write.state, write.body);
+    let state = &write.state;
+    let RunRequest { name, command, timeout, attached, terminal } = write.body;
     let name = name.map_or_else(|| exec::process_of(state, &env, None), Ok)?;
     if attached || !command.is_empty() {
         let caller = Caller { permission: Permission::Exec, ..write.caller };
@@ -109,7 +111,8 @@ pub(crate) fn state_of(run: &Run) -> RunState {
 }
 
 fn row(read: &Read, id: InstanceId, run: &Run) -> RunRow {
-    let (state, NewRun { name, release, cause, attempt, command, .. }) = (&read.state, &run.of);
+    let state = &read.state;
+    let NewRun { name, release, cause, attempt, command, .. } = &run.of;
     let (cause, instant) = match cause {
         Cause::Deploy => ("deploy", None),
         Cause::Schedule(instant) => ("schedule", Some(*instant)),

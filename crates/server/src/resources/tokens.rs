@@ -68,7 +68,9 @@ fn row(state: &State, caller: &Caller, id: TokenId, token: &Token) -> Option<Tok
 
 /// `POST /v1/tokens`: the secret is in this answer only.
 pub(crate) async fn create(write: Write<TokenRequest>, (): ()) -> Result<(Command, String)> {
-    let (http, caller, state) = (&write.http, &write.caller, &write.state);
+    let http = &write.http;
+    let caller = &write.caller;
+    let state = &write.state;
     let TokenRequest { name, role, mut on, org, expires_in, scopes } = write.body;
     on.extend(org.map(RoleScope::Org));
     let role = permissions::from_api(role);
@@ -106,7 +108,9 @@ pub(crate) fn lifetime(duration: DurationMs) -> Result<DurationMs> {
 
 /// `DELETE /v1/tokens/{id}`
 pub(crate) async fn revoke(write: Write, token: TokenId) -> Result<Command> {
-    let (state, caller, holder) = (&write.state, &write.caller, Actor::Token(token));
+    let state = &write.state;
+    let caller = &write.caller;
+    let holder = Actor::Token(token);
     match state.tokens[&token].org {
         // Join tokens and credentials of nodes.
         None => caller.must_reach(state, Some(RoleScope::Cluster))?,
@@ -122,7 +126,8 @@ pub(crate) async fn revoke(write: Write, token: TokenId) -> Result<Command> {
 
 /// `POST /v1/tokens/{id}/roles`
 pub(crate) async fn grant(write: Write<GrantRequest>, token: TokenId) -> Result<Command> {
-    let (state, holder) = (&write.state, Actor::Token(token));
+    let state = &write.state;
+    let holder = Actor::Token(token);
     write.caller.must_be_no_service(state)?;
     let org = state.tokens[&token].org.filter(|org| grants::is_known(state, &write.caller, holder, *org));
     grants::change(&write, holder, org.ok_or_else(|| not_found(&write.path))?)

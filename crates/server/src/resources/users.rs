@@ -49,7 +49,8 @@ impl FromPath for UserRef {
 
 /// `GET /v1/members`
 pub(crate) async fn list(read: Read, (): ()) -> Result<Page<PersonRow>> {
-    let (state, now) = (&read.state, read.http.core.now());
+    let state = &read.state;
+    let now = read.http.core.now();
     let people = state.person_names.iter().filter_map(|(name, id)| Some((name, *id, state.people.get(id)?)));
     let rows = people.filter_map(|(name, id, person)| Some((name.to_string(), row(&read, id, person, now)?)));
     Ok(read.page(rows))
@@ -136,7 +137,8 @@ fn own(state: &State, caller: &Caller) -> Result<(PersonId, Person)> {
 /// `POST /v1/whoami/password`: requires the current password, so that an unattended session is not enough to lock the
 /// user out.
 pub(crate) async fn own_password(write: Write<PasswordChange>, (): ()) -> Result<Command> {
-    let (http, PasswordChange { current, password }) = (&write.http, write.body);
+    let http = &write.http;
+    let PasswordChange { current, password } = write.body;
     let (id, person) = own(&write.state, &write.caller)?;
     password::acceptable(&password, person.name.as_str())?;
     let slot = http.hashers.reserve_for(Actor::Person(id))?;
@@ -163,7 +165,8 @@ pub(crate) async fn own_tokens(read: Read, (): ()) -> Result<Page<TokenRow>> {
 
 /// `POST /v1/whoami/tokens`: requires a session, so that a token cannot renew itself.
 pub(crate) async fn own_token(write: Write<OwnTokenRequest>, (): ()) -> Result<(Command, String)> {
-    let (http, caller) = (&write.http, &write.caller);
+    let http = &write.http;
+    let caller = &write.caller;
     let (id, person) = own(&write.state, caller)?;
     if !matches!(caller.by, Credential::Session { .. }) {
         return Err(refused(Code::Forbidden, "creating a token of your own requires a login")

@@ -13,7 +13,8 @@ use std::sync::Arc;
 /// `{webhook}` of `{org}`.
 impl FromPath for WebhookId {
     fn find(state: &Decided, caller: &Caller, path: &PathParams) -> Result<Self> {
-        let (org, name) = (caller.org(state, &path["org"])?, &path["webhook"]);
+        let org = caller.org(state, &path["org"])?;
+        let name = &path["webhook"];
         let id = name.parse::<Name>().ok().and_then(|name| state.webhooks.names.get(&(org, name)).copied());
         let id = id.filter(|id| state.webhooks.all.contains_key(id));
         id.ok_or_else(|| missing(format_args!("webhook {name}")))

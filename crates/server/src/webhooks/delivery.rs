@@ -87,7 +87,8 @@ mod tests {
     #[tokio::test]
     async fn blocks_delivery_to_private_network_unless_allowed() {
         let some = Policy::new(vec!["127.0.0.1".parse().expect("a network")]);
-        let (open, some) = (Sender::new(Policy::default()), Sender::new(some));
+        let open = Sender::new(Policy::default());
+        let some = Sender::new(some);
         for url in ["http://127.0.0.1:80/", "http://localhost/", "http://2130706433/", "http://127.1/"] {
             let why = open.check(url).await.expect_err(url);
             assert!(why.contains("--egress-allow"), "{url}: {why}");

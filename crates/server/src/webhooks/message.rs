@@ -29,7 +29,8 @@ pub(crate) async fn prepare(
 ) -> Result<Prepared, String> {
     // The view knows the subject of the event, and may be slightly behind.
     core.wait_for(event).await.map_err(|late| late.to_string())?;
-    let (log, before) = (core.clone(), EventId::new(event.get().saturating_sub(1)));
+    let log = core.clone();
+    let before = EventId::new(event.get().saturating_sub(1));
     let read = tokio::task::spawn_blocking(move || log.events(before, 1)).await;
     let read = read.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
     let envelope = read.first().ok_or("the event is not in the log")?;

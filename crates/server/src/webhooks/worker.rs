@@ -73,13 +73,15 @@ impl Worker {
     /// Runs a task for each webhook with waiting events; returns if one panics.
     async fn run_tasks(&self) {
         let mut changes = self.core.relevant_changes();
-        let (mut tasks, mut busy) = (JoinSet::new(), BTreeSet::new());
+        let mut tasks = JoinSet::new();
+        let mut busy = BTreeSet::new();
         loop {
             changes.borrow_and_update();
             let is_rehearsal = self.core.state().volumes.is_rehearsal;
             for (id, webhook) in self.core.state().webhooks.all.iter().filter(|_| !is_rehearsal) {
                 if (has_waiting(webhook) || webhook.suspended.is_some()) && busy.insert(*id) {
-                    let (worker, webhook) = (self.clone(), *id);
+                    let worker = self.clone();
+                    let webhook = *id;
                     tasks.spawn(async move {
                         worker.serve(webhook).await;
                         webhook
@@ -127,7 +129,8 @@ impl Worker {
     /// Retries the oldest missed event of a suspended webhook at intervals. If it arrives, the webhook resumes,
     /// unless a user has resumed or deleted it before.
     async fn probe_suspended(&self, id: WebhookId, served: &mut Deliveries) {
-        let (mut changes, mut probes) = (self.core.relevant_changes(), 0);
+        let mut changes = self.core.relevant_changes();
+        let mut probes = 0;
         loop {
             let is_over = changes.wait_for(|_| !self.is_suspended(id));
             if tokio::time::timeout(self.wait(WEBHOOK_ATTEMPTS_MAX), is_over).await.is_ok() {
@@ -153,7 +156,8 @@ impl Worker {
 
     /// Sends an event until it is delivered or given up.
     async fn deliver(&self, id: WebhookId, event: EventId, served: &mut Deliveries) -> DeliveryResult {
-        let (mut tries, mut internal_failures) = (0, 0);
+        let mut tries = 0;
+        let mut internal_failures = 0;
         loop {
             // The webhook may have been deleted, suspended or given another key meanwhile.
             let state = self.core.state();

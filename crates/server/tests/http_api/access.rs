@@ -154,7 +154,8 @@ async fn node_credentials_and_user_tokens_have_disjoint_paths() {
 async fn other_orgs_resources_return_not_found() {
     let api = TestServer::with_shop().await;
     let mut seen = BTreeSet::new();
-    let (foreign, nowhere) = (everything("main"), everything("nowhere"));
+    let foreign = everything("main");
+    let nowhere = everything("nowhere");
     for ((method, path, theirs), (_, _, none)) in foreign.into_iter().zip(nowhere) {
         // Node routes are closed to users of any org.
         if !path.contains("{org}") || path.starts_with("/v1/node/") {

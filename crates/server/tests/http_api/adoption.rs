@@ -17,7 +17,8 @@ use std::time::Duration;
 const STRANGER: InstanceId = InstanceId::from_u128(4711);
 
 fn old(generation: u64) -> Held {
-    let (epoch, generation) = (Epoch::new(7), Generation::new(generation));
+    let epoch = Epoch::new(7);
+    let generation = Generation::new(generation);
     Held { cluster: "old".into(), epoch, event: EventId::new(generation.get()), generation }
 }
 
@@ -112,7 +113,8 @@ async fn nothing_to_adopt_without_foreign_node() {
 async fn adopted_node_gets_newer_plans_and_agent_waits_for_edge() {
     let api = TestServer::with_shop().await;
     let instance = api.place(ONE).await;
-    let (one, held) = (api.node(NODE_ONE), old(100_000));
+    let one = api.node(NODE_ONE);
+    let held = old(100_000);
     one.renew(&lease_holding(NodeRole::Agent, &held, &[STRANGER])).await.expect("noted");
     one.agent_stream(held.clone()).await.map(drop).expect_err("apart");
     adopt(&api, held.generation.get(), Vec::new()).await;

@@ -48,7 +48,9 @@ async fn hang_up(api: &TestServer, id: RequestId) {
 async fn every_attempt_is_recorded_once_with_outcome() {
     let api = TestServer::audited().await;
     let executed = api.apply(IMAGE).await.request_id;
-    let (refused, failed, abandoned) = (api.id(), api.id(), api.id());
+    let refused = api.id();
+    let failed = api.id();
+    let abandoned = api.id();
     let unknown = ScaleRequest { process: name("nothing"), replicas: 2 };
     api.owner().write(routes::SCALE, SHOP_PROD, refused, &unknown).await.expect_err("no such process");
     scale(&api.client(VIEWER), api.id(), 2).await.expect_err("a viewer");
@@ -209,7 +211,8 @@ async fn removed_members_journal_is_reported_without_failing() {
 #[tokio::test]
 async fn follow_has_no_gaps_or_duplicates() {
     let api = TestServer::audited().await;
-    let (owner, query) = (api.owner(), AuditQuery { last: Some(10), ..AuditQuery::default() });
+    let owner = api.owner();
+    let query = AuditQuery { last: Some(10), ..AuditQuery::default() };
     assert_eq!(problem(api.bare("POST", routes::TOKENS.path())).await.0, 401);
     let mut stream = Box::pin(owner.audit_stream(&query).await.expect("a stream"));
     let (_, first) = soon("the journals", stream.next()).await.expect("open").expect("valid");
@@ -289,7 +292,9 @@ async fn executed_request_stays_one_row_when_its_id_is_reused() {
     api.add_user("ann", TokenRole::Viewer).await;
     let answer = login(&api).request_id(executed).fetch().await;
     assert_eq!(answer.status(), 200);
-    let (path, id, body) = ("/v1/orgs/main/apps/shop/envs/prod/delete", api.id(), ActRequest::default());
+    let path = "/v1/orgs/main/apps/shop/envs/prod/delete";
+    let id = api.id();
+    let body = ActRequest::default();
     let token = api.owner().explain_act(path, id, &body).await.expect("explained").token;
     let confirm = (token.as_str(), ConfirmedBy::Script);
     api.owner().run_act::<ActDone>(path, id, Some(confirm), &body).await.expect("deleted");
@@ -361,14 +366,18 @@ async fn rate_limited_requests_do_not_flood_journal() {
 #[tokio::test]
 async fn obsolete_action_is_refused_in_journal_and_response() {
     let api = TestServer::audited().await;
-    let (path, body) = ("/v1/nodes/one/disable", ActRequest::default());
-    let (first, second) = (api.id(), api.id());
+    let path = "/v1/nodes/one/disable";
+    let body = ActRequest::default();
+    let first = api.id();
+    let second = api.id();
     let mut tokens = Vec::new();
     for id in [first, second] {
         tokens.push(api.owner().explain_act(path, id, &body).await.expect("explained").token);
     }
     let confirm = |id, token: &str| {
-        let (owner, token, body) = (api.owner(), token.to_owned(), body.clone());
+        let owner = api.owner();
+        let token = token.to_owned();
+        let body = body.clone();
         async move { owner.run_act::<ActDone>(path, id, Some((&token, ConfirmedBy::Script)), &body).await }
     };
     confirm(first, &tokens[0]).await.expect("disabled");

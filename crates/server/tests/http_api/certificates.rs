@@ -84,8 +84,9 @@ async fn only_edge_gets_keys_and_only_those_in_its_plan() {
         (0..=limits::CERTIFICATE_FETCH_BATCH_MAX).map(|n| Digest::from_sha256([n as u8; 32])).collect();
     assert!(api.node(NODE_ONE).certificates(&many[1..]).await.expect("as many as allowed").is_empty());
     api.node(NODE_ONE).certificates(&many).await.expect_err("too many");
-    let (path, id, body) =
-        (routes::NODE_DISABLE.filled(&["one"]), api.id(), serde_json::json!({ "reason": "test" }));
+    let path = routes::NODE_DISABLE.filled(&["one"]);
+    let id = api.id();
+    let body = serde_json::json!({ "reason": "test" });
     let explanation = api.owner().explain_act(&path, id, &body).await.expect("explained");
     let confirmed = Some((explanation.token.as_str(), ConfirmedBy::Script));
     api.owner().run_act::<ActDone>(&path, id, confirmed, &body).await.expect("disabled");
@@ -145,7 +146,8 @@ async fn delete_explains_impact_and_is_bound_to_shown_certificate() {
     let (_, confirmation_page) =
         visitor.send("/certificates", "delete-certificate", &[("host", SHOP), ("reason", "")]).await;
     assert!(confirmation_page.contains("edges stop serving it for shop.example"), "{confirmation_page}");
-    let (owner, nothing) = (api.owner(), serde_json::json!({}));
+    let owner = api.owner();
+    let nothing = serde_json::json!({});
     let path = routes::CERTIFICATE_DELETE.filled(&["main", SHOP]);
     for is_replaced in [true, false] {
         let id = api.id();
@@ -177,7 +179,8 @@ async fn host_name_is_shared_by_a_grant_and_listed() {
     blog.manifest.app = name("blog");
     blog.manifest.routes = vec![serde_json::from_value(route).expect("a route")];
     assert_eq!(code(api.write(routes::APPLY, MAIN_ORG, &blog).await), Code::RouteTaken);
-    let (host, path) = (SHOP.parse().expect("a host"), "/blog".parse().expect("a path"));
+    let host = SHOP.parse().expect("a host");
+    let path = "/blog".parse().expect("a path");
     let grant = RouteGrant { host, path, app: name("blog"), env: name("prod") };
     api.write(routes::ROUTE_GRANT, SHOP_PROD, &grant).await.expect("granted");
     api.write(routes::APPLY, MAIN_ORG, &blog).await.expect("applied");

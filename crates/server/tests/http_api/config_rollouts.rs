@@ -40,7 +40,8 @@ async fn server_with_instance() -> TestServer {
 }
 
 fn word(client: &str, event: EventId, release: u32, trouble: Option<&str>) -> ClientWord {
-    let (client, trouble) = (client.parse().expect("an id"), trouble.map(str::to_owned));
+    let client = client.parse().expect("an id");
+    let trouble = trouble.map(str::to_owned);
     ClientWord { client, event, release, trouble, stays: false }
 }
 
@@ -107,7 +108,8 @@ async fn explain_shows_client_view_during_rollout() {
 #[tokio::test]
 async fn clients_report_current_release_and_receive_target() {
     let api = server_with(&["shop", "shop/eu"]).await;
-    let (owner, viewer) = (api.owner(), api.client(VIEWER));
+    let owner = api.owner();
+    let viewer = api.client(VIEWER);
     roll_out(&api, "old", "").await.expect("written");
     let receipt = roll_out(&api, "new", "canary").await.expect("written");
     // Any reader may report its release.
@@ -133,7 +135,8 @@ async fn clients_report_current_release_and_receive_target() {
 #[tokio::test]
 async fn reader_cannot_report_for_other_client_or_node() {
     let api = server_with_instance().await;
-    let (owner, viewer) = (api.owner(), api.client(VIEWER));
+    let owner = api.owner();
+    let viewer = api.client(VIEWER);
     let node = api.core.state().nodes[&ONE].name.clone();
     let stages = format!("canary,{node}");
     let receipt = roll_out(&api, "new", &stages).await.expect("written");

@@ -97,7 +97,8 @@ impl<'a> Visitor<'a> {
 
     pub async fn page(&self, path: &str) -> String {
         let answer = self.get(path).await;
-        let (status, text) = (answer.status(), self.text(answer).await);
+        let status = answer.status();
+        let text = self.text(answer).await;
         assert_eq!(status, StatusCode::OK, "{path}: {text}");
         text
     }
@@ -312,7 +313,8 @@ async fn form_with_unknown_outcome_retries_as_same_request() {
 #[tokio::test]
 async fn rejects_form_from_other_origin_or_session() {
     let api = TestServer::with_shop().await;
-    let (visitor, other) = (Visitor::new(&api, OWNER).await, Visitor::new(&api, OWNER).await);
+    let visitor = Visitor::new(&api, OWNER).await;
+    let other = Visitor::new(&api, OWNER).await;
     let page = visitor.page(PROD).await;
     let id = hidden(&page, "scale", "request_id");
     let fields = [&SHOP[..], &[("process", "web"), ("replicas", "7"), ("request_id", &id)]].concat();
@@ -348,7 +350,8 @@ async fn viewer_is_read_only() {
     for path in ["/nodes", "/nodes/one", "/tokens"] {
         assert_eq!(viewer.get(path).await.status(), StatusCode::FORBIDDEN, "{path}");
     }
-    let (head, id) = (api.head(), api.id().to_string());
+    let head = api.head();
+    let id = api.id().to_string();
     for act in ["scale", "restart", "rollback", "deploy", "drain", "token", "revoke", "promote", "adopt"] {
         let fields =
             [&SHOP[..], &[("process", "web"), ("replicas", "1"), ("node", "one"), ("id", "x")]].concat();
@@ -453,12 +456,15 @@ async fn form_visibility_matches_api_permissions() {
     for role in TokenRole::ALL {
         let secret = api.create_token(role).await.secret;
         let visitor = Visitor::new(&api, &secret).await.again(&secret).await;
-        let (mut offered, mut menus, mut opened) = (BTreeSet::new(), String::new(), BTreeSet::new());
+        let mut offered = BTreeSet::new();
+        let mut menus = String::new();
+        let mut opened = BTreeSet::new();
         let others =
             [PROD, SETTINGS, "/apps/shop/pr-1/settings", "/nodes/one", "/nodes/two", unseen.as_str()];
         for path in PAGES.into_iter().chain(others) {
             let answer = visitor.get(path).await;
-            let (status, text) = (answer.status(), visitor.text(answer).await);
+            let status = answer.status();
+            let text = visitor.text(answer).await;
             if status != StatusCode::FORBIDDEN {
                 opened.insert(path);
                 menus.extend(text.split("<nav ").skip(1).filter_map(|rest| rest.split("</nav>").next()));
@@ -523,7 +529,8 @@ async fn audit_page_lists_and_filters_attempts() {
 async fn user_management_and_self_service_forms_work() {
     let api = TestServer::start().await;
     let owner = Visitor::new(&api, OWNER).await.again(OWNER).await;
-    let (long, longer) = (" a long password ", "a much longer password");
+    let long = " a long password ";
+    let longer = "a much longer password";
     let ann = [("name", "ann"), ("role", "viewer"), ("password", long)];
     let text = owner.submit("/members", "add-member", &ann).await;
     assert!(text.contains("holdfast users create ann --role viewer") && !text.contains(long), "{text}");
@@ -606,7 +613,8 @@ async fn open_page_does_not_prevent_idle_timeout() {
     let api = TestServer::start().await;
     api.add_user("ann", TokenRole::Developer).await;
     let entered = enter(&api, None, &[("name", "ann"), ("password", PASSWORD)]).await;
-    let (ann, bearer) = (Visitor::of(&api, &entered), Visitor::new(&api, VIEWER).await);
+    let ann = Visitor::of(&api, &entered);
+    let bearer = Visitor::new(&api, VIEWER).await;
     let step = DurationMs::from_secs(300);
     let open_for = async |half_hours: u64| {
         for _ in 0..half_hours * (holdfast_server::SESSION_IDLE.as_ms() / step.as_ms()) - 1 {
@@ -717,7 +725,8 @@ async fn web_only_responses_are_audited_like_api_responses() {
         .map(|row| (row.kind.as_str(), row.actor.as_str(), row.request.path.as_str(), row.code.as_deref()))
         .collect();
     let token = |id| TokenId::from_u128(id).to_string();
-    let (bearer, expired) = (token(21), token(24));
+    let bearer = token(21);
+    let expired = token(24);
     let ann = api.core.state().person_names[&name("ann")].to_string();
     let stranger = (Some("unauthenticated"), Some("forbidden"));
     assert_eq!(

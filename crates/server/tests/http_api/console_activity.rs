@@ -13,7 +13,8 @@ use serde_json::json;
 
 /// All entries, read in pages of two.
 async fn sentences(client: &Client) -> Vec<String> {
-    let (mut query, mut all) = (ActivityQuery { limit: Some(2), ..ActivityQuery::default() }, Vec::new());
+    let mut query = ActivityQuery { limit: Some(2), ..ActivityQuery::default() };
+    let mut all = Vec::new();
     loop {
         let page = client.read_with(routes::ACTIVITY, MAIN_ORG, &query).await.expect("a page");
         for row in page.rows {
@@ -118,8 +119,10 @@ async fn search_finds_names_urls_and_ids_within_scope() {
 #[tokio::test]
 async fn request_is_looked_up_and_voided() {
     let api = TestServer::with_shop().await;
-    let (owner, request) = (Visitor::new(&api, OWNER).await, api.id());
-    let (id, path) = (request.to_string(), format!("/requests?id={request}"));
+    let owner = Visitor::new(&api, OWNER).await;
+    let request = api.id();
+    let id = request.to_string();
+    let path = format!("/requests?id={request}");
     assert!(owner.page(&path).await.contains(">not seen so far<"));
     let page = owner.submit(&path, "void", &[("id", id.as_str()), ("from_page", path.as_str())]).await;
     assert!(page.contains("It will never run.") && !page.contains("/do/void"), "{page}");

@@ -52,7 +52,8 @@ async fn timeline_outlives_instances_and_newer_deploys() {
     succeed(&api).await;
     api.apply("registry.test/shop:2").await;
     let deploy = latest(&api);
-    let (reason, detail) = (Reason::Exited, "<i>exit status 3".to_owned());
+    let reason = Reason::Exited;
+    let detail = "<i>exit status 3".to_owned();
     let crash = Change::Crashed { reason, detail: detail.clone(), restarts: 1 };
     let crashed = run(&api, vec![Change::Preparing, Change::Booting, crash]).await;
     let well = run(&api, vec![Change::Booting, Change::Ready]).await;
@@ -97,7 +98,8 @@ async fn rollback_pins_its_release_and_names_who_asked() {
     let api = TestServer::with_shop().await;
     succeed(&api).await;
     let token = api.create_token(TokenRole::Developer).await;
-    let (developer, page) = (Visitor::new(&api, &token.secret).await, format!("{PROD}/rollback"));
+    let developer = Visitor::new(&api, &token.secret).await;
+    let page = format!("{PROD}/rollback");
     let text = developer.page(&page).await;
     assert!(text.contains("Nothing to roll back to") && !text.contains("/do/rollback"), "{text}");
     api.apply("registry.test/shop:2").await;
@@ -133,7 +135,8 @@ async fn deploys_of_another_environment_stay_hidden() {
     let deploy = latest(&api);
     api.apply_to("staging", "registry.test/shop:staging", None).await;
     let secret = secret_on(&api, TokenRole::Developer, &["env:main/shop/staging"]).await;
-    let (visitor, client) = (Visitor::new(&api, &secret).await, api.client(&secret));
+    let visitor = Visitor::new(&api, &secret).await;
+    let client = api.client(&secret);
     assert!(visitor.page("/apps/shop/staging/deploys").await.contains("shop:staging"));
     let foreign = ["", "/deploys", "/rollback"].map(|below| format!("{PROD}{below}"));
     for path in foreign.into_iter().chain([format!("/apps/shop/staging/deploys/{deploy}")]) {

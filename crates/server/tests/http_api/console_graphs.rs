@@ -54,7 +54,8 @@ fn points(set: &GraphSet) -> Vec<(&str, &str, f64)> {
 async fn leases_become_graphs_of_what_is_on_each_node() {
     let dir = tempfile::tempdir().expect("a directory");
     let (api, graphs) = server(dir.path()).await;
-    let (one, two) = (api.place(ONE).await, api.place(TWO).await);
+    let one = api.place(ONE).await;
+    let two = api.place(TWO).await;
     report_usage(&api, NODE_ONE, &[(one, 30)]).await;
     report_usage(&api, NODE_ONE, &[(one, 10)]).await;
     report_usage(&api, NODE_TWO, &[(two, 20), (one, 999)]).await;
@@ -103,8 +104,8 @@ async fn user_of_another_environment_sees_no_graphs() {
     api.apply_to("staging", IMAGE, None).await;
     let secret = secret_on(&api, TokenRole::Viewer, &["env:main/shop/staging"]).await;
 
-    let (other, query) =
-        (api.client(&secret), GraphQuery { instance: Some(instance), ..GraphQuery::default() });
+    let other = api.client(&secret);
+    let query = GraphQuery { instance: Some(instance), ..GraphQuery::default() };
     let own = api.owner().read_with(routes::ENV_GRAPHS, SHOP_PROD, &query).await.expect("graphs");
     assert_eq!(points(&own).len(), 2);
     for query in [query, GraphQuery::default()] {

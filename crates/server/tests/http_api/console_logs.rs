@@ -23,7 +23,8 @@ const REMOVED: InstanceId = InstanceId::from_u128(77);
 
 /// Plays the agent of the first node, which also has the log of [`REMOVED`]. Returns the number of its requests.
 async fn agent(api: &TestServer) -> Arc<AtomicUsize> {
-    let (mut messages, node) = (agent_messages(api).await, Arc::new(api.node(NODE_ONE)));
+    let mut messages = agent_messages(api).await;
+    let node = Arc::new(api.node(NODE_ONE));
     let requests = Arc::new(AtomicUsize::new(0));
     let count = Arc::clone(&requests);
     tokio::spawn(async move {
@@ -51,7 +52,8 @@ async fn agent(api: &TestServer) -> Arc<AtomicUsize> {
                 text = json!([removed(select.env)]).to_string();
             }
             let idle = stream::pending::<Bytes>().take(usize::from(request.follow));
-            let (node, body) = (Arc::clone(&node), stream::iter([Bytes::from(text)]).chain(idle));
+            let node = Arc::clone(&node);
+            let body = stream::iter([Bytes::from(text)]).chain(idle);
             tokio::spawn(async move { node.answer_logs(request.ask, body).await });
         }
     });
@@ -84,7 +86,8 @@ async fn logs_are_merged_filtered_and_linked_to_a_moment() {
     let api = TestServer::with_shop().await;
     api.place(ONE).await;
     api.place(TWO).await;
-    let (requests, visitor) = (agent(&api).await, Visitor::new(&api, VIEWER).await);
+    let requests = agent(&api).await;
+    let visitor = Visitor::new(&api, VIEWER).await;
     let page = visitor.page(LOGS).await;
     assert_eq!(lines(&page), ["&lt;b&gt;first", "second", "third"]);
     assert!(page.contains("node two is not connected") && page.contains("title=\"stderr\""), "{page}");
@@ -110,8 +113,8 @@ async fn log_stream_repeats_nothing_and_ends_with_its_token() {
     agent(&api).await;
     let token = api.create_token(TokenRole::Viewer).await;
     let visitor = Visitor::new(&api, &token.secret).await;
-    let (mut stream, mut text) =
-        (visitor.get_unattended(&format!("{LOGS}?follow=true")).await, String::new());
+    let mut stream = visitor.get_unattended(&format!("{LOGS}?follow=true")).await;
+    let mut text = String::new();
     while !text.contains("fourth</span>") {
         let chunk = soon("a line", stream.chunk()).await.expect("bytes").expect("an open stream");
         text.push_str(&String::from_utf8_lossy(&chunk));
@@ -125,7 +128,8 @@ async fn log_stream_repeats_nothing_and_ends_with_its_token() {
 #[tokio::test]
 async fn task_is_run_and_stopped_and_hidden_from_other_envs() {
     let api = TestServer::with_shop().await;
-    let (instance, visitor) = (api.place(ONE).await, Visitor::new(&api, OWNER).await);
+    let instance = api.place(ONE).await;
+    let visitor = Visitor::new(&api, OWNER).await;
     assert!(visitor.page(TASKS).await.contains("[tasks.report]"), "how to declare one");
     let mut request = shop(IMAGE);
     let task = serde_json::from_value(json!({ "command": ["report"], "memory": "64Mi" })).expect("a task");

@@ -51,7 +51,8 @@ impl Fixture {
     async fn with_apps(count: usize) -> Self {
         let mut fixture = Self { api: TestServer::audited().await, last: EnvId::from_u128(0) };
         fixture.renew(|_| {}).await;
-        let (api, owner) = (&fixture.api, fixture.api.owner());
+        let api = &fixture.api;
+        let owner = fixture.api.owner();
         for app in (1..count).map(|index| format!("app-{index}")).chain(["last".to_owned()]) {
             owner.write(routes::APPLY, MAIN_ORG, api.id(), &request(&app, IMAGE)).await.expect("applied");
         }
@@ -82,8 +83,10 @@ impl Fixture {
     }
 
     async fn report(&self, instance: InstanceId, changes: Vec<Change>) {
-        let (state, at) = (self.api.core.state(), self.api.clock.now());
-        let (node, reported) = (state.instances[&instance].node, state.instances[&instance].report);
+        let state = self.api.core.state();
+        let at = self.api.clock.now();
+        let node = state.instances[&instance].node;
+        let reported = state.instances[&instance].report;
         let numbered = changes.into_iter().zip(reported + 1..);
         let transitions =
             numbered.map(|(change, sequence)| Transition { instance, sequence, at, change }).collect();
@@ -96,7 +99,8 @@ impl Fixture {
         let core = &self.api.core;
         for _ in 0..100 {
             self.renew(|_| {}).await;
-            let (before, (observed, now)) = (core.state(), core.observed());
+            let before = core.state();
+            let (observed, now) = core.observed();
             for env in envs {
                 for step in plan::rollout(&core.state(), *env, &observed, now) {
                     core.submit(step.command, Actor::System, None).await;
@@ -123,7 +127,8 @@ impl Fixture {
                 size: found.size,
                 ..Default::default()
             };
-            let (node, report) = (found.node, Box::new(report));
+            let node = found.node;
+            let report = Box::new(report);
             self.api.submit(Command::Volume(VolumeCommand::Report { node, volume, report })).await;
         }
         for (id, instance) in state.instances_of(env) {
@@ -167,7 +172,8 @@ impl Fixture {
 
     async fn alert_of_volume(&self, text: Option<&str>) {
         let volume = self.api.core.state().volumes.of_env(self.last).next().expect("a volume").0;
-        let (alert, text) = (Alert::VolumeUnproven, text.map(str::to_owned));
+        let alert = Alert::VolumeUnproven;
+        let text = text.map(str::to_owned);
         self.api.submit(Command::Volume(VolumeCommand::Alert { volume, alert, text })).await;
     }
 
@@ -200,7 +206,8 @@ fn rows(page: &str) -> Vec<&str> {
 #[tokio::test]
 async fn overview_shows_eight_faults_of_the_last_of_300_apps() {
     let fixture = Fixture::with_apps(300).await;
-    let (api, last) = (&fixture.api, fixture.last);
+    let api = &fixture.api;
+    let last = fixture.last;
     let visitor = &Visitor::new(api, &secret_on(api, TokenRole::Viewer, &["org:main"]).await).await;
     let whole = visitor.get("/?sort=memory").await.text().await.expect("a page");
     assert!(
@@ -296,7 +303,8 @@ async fn user_of_one_environment_sees_no_other_on_the_overview() {
 #[tokio::test]
 async fn open_page_learns_of_a_verdict_that_has_no_event() {
     let fixture = Fixture::with_apps(1).await;
-    let (visitor, head) = (Visitor::new(&fixture.api, OWNER).await, fixture.api.head());
+    let visitor = Visitor::new(&fixture.api, OWNER).await;
+    let head = fixture.api.head();
     let mut stream = visitor.get(&format!("/live?after={head}&status=true")).await;
     // The stream may take its first digest after the first note.
     for round in 0..40 {
@@ -321,7 +329,9 @@ async fn overview_lists_hosts_certificates_and_reviews() {
     // A week before it ends.
     api.clock.advance(DurationMs::from_secs(34 * 86_400));
     api.set_health(TWO, holdfast_domain::NodeHealth::Offline).await;
-    let (direct, approvals, reviewers) = (Some(false), Some(1), Some(Reviewers::by_role()));
+    let direct = Some(false);
+    let approvals = Some(1);
+    let reviewers = Some(Reviewers::by_role());
     let settings = Settings { direct, approvals, reviewers, four_eyes: Some(false), ..Settings::default() };
     api.submit(config::namespace_command(ORG, "shop", settings)).await;
     let draft = DraftRequest { title: "<b>larger pool".into(), edits: vec![config::set("pool", 40)] };

@@ -54,7 +54,8 @@ async fn deploy(visitor: &Visitor<'_>, plan: &str) -> (StatusCode, String) {
 #[tokio::test]
 async fn pasted_compose_file_asks_for_variables_and_deploys() {
     let api = TestServer::with_master_key().await;
-    let (visitor, head) = (Visitor::new(&api, OWNER).await, api.head());
+    let visitor = Visitor::new(&api, OWNER).await;
+    let head = api.head();
     let pasted = [("text", COMPOSE), ("env", "prod")];
     let (status, page) = post_new(&visitor, "same-origin", &pasted).await;
     assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY, "{page}");

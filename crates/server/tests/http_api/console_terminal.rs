@@ -66,7 +66,8 @@ async fn next_frame(socket: &mut Socket) -> Option<Frame> {
 #[tokio::test]
 async fn shell_is_audited_as_exec_and_ends_with_the_logout() {
     let (api, instance) = running().await;
-    let (visitor, mut messages) = (Visitor::new(&api, OWNER).await, agent_messages(&api).await);
+    let visitor = Visitor::new(&api, OWNER).await;
+    let mut messages = agent_messages(&api).await;
     let secret = grant(&api, &visitor).await;
     let mut socket = request(connect(&api, &visitor, &secret).await, Some(instance), Action::Shell).await;
     let mut agent = api.node(NODE_ONE).answer_exec(&next_ask(&mut messages).await).await.expect("fetched");
@@ -103,7 +104,8 @@ async fn shell_is_audited_as_exec_and_ends_with_the_logout() {
 #[tokio::test]
 async fn grant_opens_one_shell_for_its_session_and_origin() {
     let (api, instance) = running().await;
-    let (visitor, other) = (Visitor::new(&api, OWNER).await, Visitor::new(&api, OWNER).await);
+    let visitor = Visitor::new(&api, OWNER).await;
+    let other = Visitor::new(&api, OWNER).await;
     let secret = grant(&api, &visitor).await;
     assert_eq!(connect(&api, &visitor, "hf_guessed").await.status(), 403);
     assert_eq!(connect(&api, &other, &secret).await.status(), 403, "another session of the same user");
@@ -156,7 +158,8 @@ async fn form_needs_the_origin_and_exec_in_the_environment() {
     let rows = api.audit_rows().await;
     assert!(rows.iter().any(|row| row.kind == AuditType::Denied && row.request.path == SHELL), "{rows:?}");
 
-    let (visitor, path) = (Visitor::new(&api, &neighbour).await, "/apps/shop/staging/shell");
+    let visitor = Visitor::new(&api, &neighbour).await;
+    let path = "/apps/shop/staging/shell";
     let foreign = post(&api, &visitor, &format!("{path}?instance={instance}"), "same-origin").await;
     assert_eq!(foreign.status(), 409, "an instance of another environment");
 }

@@ -39,7 +39,9 @@ async fn stream_resumes_from_last_event_id() {
     let request = request.header("accept", "text/event-stream").header("last-event-id", last.to_string());
     let response = request.fetch().await;
     assert_eq!(response.headers()["content-type"], "text/event-stream");
-    let (mut parser, mut bytes, mut ids) = (SseParser::default(), response.bytes_stream(), Vec::new());
+    let mut parser = SseParser::default();
+    let mut bytes = response.bytes_stream();
+    let mut ids = Vec::new();
     while ids.len() < 2 {
         let piece = soon("bytes", bytes.next()).await.expect("an open stream").expect("bytes");
         let messages = parser.push(&piece).expect("a stream of events");

@@ -57,7 +57,8 @@ async fn session(api: &TestServer, client: &Client, request: Request) -> (Sessio
 #[tokio::test]
 async fn grant_is_audited_and_fetched_once_by_its_node() {
     let (api, instance) = running().await;
-    let (mut messages, developer) = (agent_messages(&api).await, api.client_with(TokenRole::Developer).await);
+    let mut messages = agent_messages(&api).await;
+    let developer = api.client_with(TokenRole::Developer).await;
     let agent = async {
         let ask = next_ask(&mut messages).await;
         assert_eq!(code(api.node(NODE_TWO).answer_exec(&ask).await), Code::NotFound);
@@ -140,7 +141,8 @@ async fn revoked_token_ends_its_session() {
 async fn prefers_a_ready_instance_and_names_what_is_wrong() {
     let (api, ready) = running().await;
     report(&api, ready, 3, Change::Ready).await;
-    let (owner, dry_run) = (api.owner(), Request { dry_run: true, ..request(&["id"]) });
+    let owner = api.owner();
+    let dry_run = Request { dry_run: true, ..request(&["id"]) };
     assert_eq!(owner.exec(SHOP_PROD, dry_run.clone()).await.expect("granted").grant.instance, ready);
     for (request, expected) in [
         (Request { process: Some(name("db")), ..dry_run.clone() }, Code::NoSuchProcess),

@@ -11,7 +11,8 @@ use holdfast_types::{
 #[tokio::test]
 async fn route_without_host_gets_a_url_below_the_domain() {
     let api = TestServer::start().await;
-    let (plain, tls) = ("0.0.0.0:8080".parse().ok(), "0.0.0.0:443".parse().ok());
+    let plain = "0.0.0.0:8080".parse().ok();
+    let tls = "0.0.0.0:443".parse().ok();
     let ports =
         Listening { http: Some(HttpListeners { plain, tls, ..Default::default() }), ..Default::default() };
     let lease = Lease { ports, ..lease(NodeRole::Edge, Generation::ZERO) };

@@ -172,7 +172,8 @@ async fn empty_resource_is_deleted_without_confirmation() {
 }
 
 async fn stopped(api: &TestServer, secret: &str) {
-    let (state, node) = (api.core.state(), if secret == NODE_ONE { ONE } else { TWO });
+    let state = api.core.state();
+    let node = if secret == NODE_ONE { ONE } else { TWO };
     let changes = state.instances_on(node).flat_map(|(instance, found)| {
         let at = |nth, change| Transition {
             instance,

@@ -122,7 +122,8 @@ async fn log_error_names_unresponsive_node() {
     assert!(problem.detail.contains("node one"), "{problem:?}");
     // An agent that just disconnected is either known to be gone or times out; neither case hangs.
     drop(agent_messages(&api).await);
-    let (reader, org) = (api.owner(), name("main"));
+    let reader = api.owner();
+    let org = name("main");
     let request = reader.logs(&org, instance, LogsQuery::default());
     let error = tokio::time::timeout(Duration::from_secs(15), request).await.expect("bounded").map(drop);
     assert_eq!(error.expect_err("no agent").code(), Some(Code::Unavailable));

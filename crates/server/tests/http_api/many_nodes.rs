@@ -29,7 +29,8 @@ async fn event_wakes_only_affected_streams() {
     ];
     let mut woken = || signals.each_mut().map(|signal| signal.borrow_and_update().has_changed());
 
-    let (one, instance) = (api.node(NODE_ONE), api.place(ONE).await);
+    let one = api.node(NODE_ONE);
+    let instance = api.place(ONE).await;
     assert_eq!(woken(), [true, false, false, false], "a placement concerns its agent");
     api.renew(NODE_ONE, NodeRole::Agent, Generation::ZERO).await;
     let reach = |sequence, change| vec![Transition { instance, sequence, at: START, change }];
@@ -46,7 +47,8 @@ async fn event_wakes_only_affected_streams() {
 
 #[tokio::test]
 async fn flapping_endpoint_is_rate_limited_and_last_one_kept() {
-    let (api, burst) = (TestServer::start().await, holdfast_server::OVERLAY_ANNOUNCE_BURST as u16);
+    let api = TestServer::start().await;
+    let burst = holdfast_server::OVERLAY_ANNOUNCE_BURST as u16;
     let one = api.node(NODE_ONE);
     let recorded = || api.core.state().overlay.announced(ONE).map(|announced| announced.endpoint.port());
     let error = || api.core.heartbeats().tunnel(ONE).expect("it has reported").error;

@@ -37,7 +37,8 @@ async fn shop_on_one() -> (TestServer, InstanceId) {
     let secrets = serde_json::from_value(json!({ "secrets": { "API_KEY": "first" } })).expect("a request");
     api.write(routes::SECRETS_SET, SHOP_PROD, &secrets).await.expect("set");
     // Not through the API, which would try the login.
-    let (org, registry) = (api.core.state().org_names[&name("main")], "registry.test");
+    let org = api.core.state().org_names[&name("main")];
+    let registry = "registry.test";
     let sealed = api.core.encrypt_password(org, registry, "first").await.expect("encrypted");
     let login = RegistryCommand::LogIn { org, registry: registry.into(), username: "ci".into(), sealed };
     api.submit(Command::Registry(login)).await;
@@ -144,18 +145,21 @@ async fn agent_token_enrols_no_edge() {
 #[tokio::test]
 async fn node_that_floods_the_log_is_refused_and_named() {
     let api = TestServer::with_shop().await;
-    let (instance, other) = (api.place(ONE).await, api.place(TWO).await);
+    let instance = api.place(ONE).await;
+    let other = api.place(TWO).await;
     for node in [NODE_ONE, NODE_TWO] {
         api.renew(node, NodeRole::Agent, Generation::ZERO).await;
     }
     let batch = |instance, round: u64| -> Vec<Transition> {
-        let (size, detail) = (limits::REPORT_BATCH as u64, "x".repeat(limits::DETAIL_CHARS));
+        let size = limits::REPORT_BATCH as u64;
+        let detail = "x".repeat(limits::DETAIL_CHARS);
         let change = Change::Unready { detail };
         let unready =
             |nth| Transition { instance, sequence: round * size + nth, at: START, change: change.clone() };
         (1..=size).map(unready).collect()
     };
-    let (one, mut round) = (api.node(NODE_ONE), 0);
+    let one = api.node(NODE_ONE);
+    let mut round = 0;
     let refused = loop {
         match one.report(batch(instance, round)).await {
             Ok(_) => round += 1,

@@ -49,7 +49,8 @@ async fn grow_log_past(api: &TestServer, generation: Generation) {
 #[tokio::test]
 async fn node_receives_own_plan_and_updates() {
     let api = TestServer::with_shop().await;
-    let (one, two) = (api.node(NODE_ONE), api.node(NODE_TWO));
+    let one = api.node(NODE_ONE);
+    let two = api.node(NODE_TWO);
     let first = plan_of(&one, Generation::ZERO).await;
     assert_eq!((first.node, first.instances.len()), (ONE, 0));
     let mut stream = Box::pin(one.agent_stream(first.generation).await.expect("a stream"));
@@ -69,7 +70,8 @@ async fn edge_gets_same_routes_by_poll_and_stream() {
     let plan: EdgePlan = one.edge_poll(Generation::ZERO).await.expect("an answer").expect("a plan");
     assert_eq!(plan.routes.len(), 1);
     let waiting = tokio::spawn({
-        let (one, held) = (one.clone(), plan.generation);
+        let one = one.clone();
+        let held = plan.generation;
         async move { one.edge_poll(held).await }
     });
     let instance = api.place(ONE).await;
@@ -208,7 +210,8 @@ async fn node_stays_ahead_when_log_passes_its_generation() {
 async fn reports_are_rejected_until_node_declares_its_plan() {
     let api = TestServer::with_shop().await;
     let instance = api.place(ONE).await;
-    let (one, head) = (api.node(NODE_ONE), api.head());
+    let one = api.node(NODE_ONE);
+    let head = api.head();
     let error = one.report(vec![ready(instance, 1)]).await.expect_err("it may be of another log");
     assert_eq!(error.code(), Some(Code::Unavailable));
     api.renew(NODE_ONE, NodeRole::Edge, Generation::ZERO).await;
@@ -252,7 +255,8 @@ async fn a_nodes_long_poll_ends_with_its_credential() {
 #[tokio::test]
 async fn join_token_enrolls_one_node() {
     let api = TestServer::start().await;
-    let (join, id) = (join_token(&api).await, api.id());
+    let join = join_token(&api).await;
+    let id = api.id();
     let enrolled = enrol(&api, id, &join, "three").await.expect("enrolled");
     assert_eq!(enrolled.cluster, "test-cluster");
     let node: NodeId = enrolled.node;

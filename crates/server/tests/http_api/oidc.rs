@@ -231,7 +231,8 @@ async fn rotated_provider_keys_are_fetched_once() {
 #[tokio::test]
 async fn callback_is_single_use_and_bound_to_browser() {
     let fixture = OidcFixture::new().await;
-    let (one, other) = (fixture.begin().await, fixture.begin().await);
+    let one = fixture.begin().await;
+    let other = fixture.begin().await;
     let query = fixture.issuer.logs_in(&one.location, SUBJECT);
     fixture.back(&other.cookie, &query).await.assert_refused(Code::LoginExpired);
     assert!(
@@ -324,8 +325,10 @@ async fn session_ends_on_unlink_or_removal_and_password_fails() {
 #[tokio::test]
 async fn browser_has_one_session_across_login_methods() {
     let fixture = OidcFixture::new().await;
-    let (first, elsewhere) = (fixture.log_in(SUBJECT).await, fixture.log_in(SUBJECT).await);
-    let (first, elsewhere) = (first.session.expect("a session"), elsewhere.session.expect("a session"));
+    let first = fixture.log_in(SUBJECT).await;
+    let elsewhere = fixture.log_in(SUBJECT).await;
+    let first = first.session.expect("a session");
+    let elsewhere = elsewhere.session.expect("a session");
     // On the cross-site redirect back, a browser sends the login cookie but not the session cookie.
     let sent = fixture.begin_with(&first).await;
     fixture.back(&sent.cookie, "error=access_denied").await.assert_refused(Code::LoginExpired);
@@ -367,7 +370,8 @@ async fn login_outcomes_are_audited_without_secrets() {
             assert!(!line.contains(secret), "{secret} in {line}");
         }
     };
-    let (callback, begun) = ("/login/corp/callback", "/login/corp");
+    let callback = "/login/corp/callback";
+    let begun = "/login/corp";
     fixture.log_in("stranger").await.assert_refused(Code::LoginUnlinked);
     let row = row_of(Some(Code::LoginUnlinked)).await;
     is(&row, AuditType::Denied, callback);
@@ -452,7 +456,8 @@ async fn provider_failure_does_not_block_other_logins() {
 
 #[tokio::test]
 async fn hung_provider_times_out_and_pending_logins_are_capped() {
-    let (fixture, other) = (OidcFixture::new().await, OidcFixture::new().await);
+    let fixture = OidcFixture::new().await;
+    let other = OidcFixture::new().await;
     let (cookie, query) = other.authorize(SUBJECT).await;
     other.issuer.makes(Mistake::SlowToken);
     fixture.issuer.makes(Mistake::SlowDiscovery);

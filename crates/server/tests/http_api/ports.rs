@@ -38,7 +38,8 @@ async fn unavailable_port_is_rejected_with_hint_in_apply_and_plan() {
     let api = TestServer::start().await;
     let request = TokenRequest { org: Some(name("main")), ..token_request(TokenRole::Developer) };
     let made = api.write(routes::TOKEN_CREATE, &[], &request).await.expect("made");
-    let (developer, owner) = (api.client(&made.result.secret.expect("a secret")), api.owner());
+    let developer = api.client(&made.result.secret.expect("a secret"));
+    let owner = api.owner();
     api.core.heartbeats().set_ports([17_070].into(), Default::default());
     assert_eq!(listens(&api, &[443], &[5432]).await, None, "the agent beside it may use others");
     api.renew(NODE_ONE, NodeRole::Agent, Generation::ZERO).await;

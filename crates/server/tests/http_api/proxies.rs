@@ -25,7 +25,8 @@ struct Proxy {
 impl Proxy {
     async fn start(api: &TestServer) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
-        let (at, to) = (dir.path().display(), api.address);
+        let at = dir.path().display();
+        let to = api.address;
         let free =
             TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a port");
         let conf = format!(
@@ -91,10 +92,15 @@ async fn fm_cfg12_streams_pass_nginx_unbuffered_and_stay_open() {
     let api = TestServer::with_shop().await;
     let instance = api.place(ONE).await;
     create_namespace(&api, "shop").await;
-    let (proxy, visitor) = (Proxy::start(&api).await, Visitor::new(&api, OWNER).await);
-    let (bearer, cookie) = (|secret: &str| format!("Bearer {secret}"), ("cookie", visitor.cookie.as_str()));
-    let (owner, node, foreign) = (bearer(OWNER), bearer(NODE_ONE), bearer(FOREIGN));
-    let (owner, node) = (("authorization", owner.as_str()), ("authorization", node.as_str()));
+    let proxy = Proxy::start(&api).await;
+    let visitor = Visitor::new(&api, OWNER).await;
+    let bearer = |secret: &str| format!("Bearer {secret}");
+    let cookie = ("cookie", visitor.cookie.as_str());
+    let owner = bearer(OWNER);
+    let node = bearer(NODE_ONE);
+    let foreign = bearer(FOREIGN);
+    let owner = ("authorization", owner.as_str());
+    let node = ("authorization", node.as_str());
     let head = api.head();
     let mut events = Reader::open(&proxy, "events", &format!("/v1/events?after={head}"), owner).await;
     let mut audit = Reader::open(&proxy, "audit", "/v1/audit", owner).await;
@@ -117,7 +123,8 @@ async fn fm_cfg12_streams_pass_nginx_unbuffered_and_stay_open() {
     let path = format!("/v1/orgs/main/instances/{instance}/logs?follow=true");
     let quiet = futures_util::stream::iter([Bytes::from("line\n")]).chain(futures_util::stream::pending());
     let answering = async {
-        let (request, agent) = (log_request(&mut messages).await, api.node(NODE_ONE));
+        let request = log_request(&mut messages).await;
+        let agent = api.node(NODE_ONE);
         tokio::spawn(async move { agent.answer_logs(request.ask, quiet).await });
     };
     let (mut log, ()) = tokio::join!(Reader::open(&proxy, "a log", &path, owner), answering);

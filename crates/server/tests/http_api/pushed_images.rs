@@ -13,7 +13,8 @@ fn repository(app: &str) -> Repository {
 }
 
 async fn upload(api: &TestServer, app: &str, digest: &Digest, content: &[u8]) -> Result<(), Code> {
-    let (owner, size) = (api.owner(), content.len() as u64);
+    let owner = api.owner();
+    let size = content.len() as u64;
     let (path, offset) =
         owner.start_upload(&repository(app), digest, size).await.map_err(|it| into_problem(it).code)?;
     let rest = stream::iter([Ok(content[offset as usize..].to_vec().into())]);
@@ -85,7 +86,9 @@ async fn node_pulls_only_the_images_of_its_plan() {
 async fn layer_is_present_only_for_the_app_that_pushed_it() {
     let api = TestServer::start().await;
     push(&api, "1", "private").await;
-    let (owner, layer, blog) = (api.owner(), digest_of(b"private"), repository("blog"));
+    let owner = api.owner();
+    let layer = digest_of(b"private");
+    let blog = repository("blog");
     assert!(owner.has_blob(&repository("shop"), &layer).await.expect("an answer"));
     assert!(!owner.has_blob(&blog, &layer).await.expect("an answer"));
     let mount = api.bare("POST", &format!("/v2/main/blog/blobs/uploads/?mount={layer}&from=main/shop"));
@@ -101,7 +104,9 @@ async fn layer_is_present_only_for_the_app_that_pushed_it() {
 #[tokio::test]
 async fn upload_goes_on_where_it_ended_and_only_right_content_is_stored() {
     let api = TestServer::start().await;
-    let (owner, shop, digest) = (api.owner(), repository("shop"), digest_of(b"0123456789"));
+    let owner = api.owner();
+    let shop = repository("shop");
+    let digest = digest_of(b"0123456789");
     let (path, _) = owner.start_upload(&shop, &digest, 10).await.expect("started");
     let patch = async |range: &str| {
         let request = api.bare("PATCH", &path).bearer_auth(OWNER).header("content-range", range);

@@ -36,7 +36,8 @@ async fn quotas_are_listed_and_refuse_plan_and_scale() {
 #[tokio::test]
 async fn owner_of_another_org_sets_no_quota() {
     let api = TestServer::start().await;
-    let (foreign, request) = (api.client(FOREIGN), request("main", Instances, Some(0)));
+    let foreign = api.client(FOREIGN);
+    let request = request("main", Instances, Some(0));
     foreign.write(routes::ORG_QUOTA_SET, &[], api.id(), &request).await.expect_err("not its org");
     assert!(api.core.state().quotas.is_empty());
 }

@@ -54,8 +54,10 @@ struct Tenant {
 
 impl Tenant {
     async fn create(api: &TestServer) -> Self {
-        let (org, env) = ("/v1/orgs/main", "/v1/orgs/main/apps/shop/envs/prod");
-        let (id, mut body) = (api.id(), manifest("shop", "prod", "marker"));
+        let org = "/v1/orgs/main";
+        let env = "/v1/orgs/main/apps/shop/envs/prod";
+        let id = api.id();
+        let mut body = manifest("shop", "prod", "marker");
         post(api, &format!("{org}/config"), json!({ "path": "prod", "description": "marker" })).await;
         let edits = json!([{ "key": "url", "put": { "set": { "kind": "string", "value": "marker" } } }]);
         post(api, &format!("{org}/config/prod/values"), json!({ "edits": edits })).await;
@@ -150,7 +152,8 @@ fn intrusion(operation: &Declared) -> Value {
 
 /// Calls every read or every write. Returns those that show the tenant, or that are not refused for their scope.
 async fn leaks(api: &TestServer, tenant: &Tenant, secret: &str, is_read: bool) -> Vec<String> {
-    let (mut found, own) = (Vec::new(), api.client(secret).read(routes::WHOAMI, &[]).await);
+    let mut found = Vec::new();
+    let own = api.client(secret).read(routes::WHOAMI, &[]).await;
     // Images belong to the whole app.
     let shares_images =
         own.is_ok_and(|own| own.roles.iter().any(|role| scopes(&["app:main/shop"])[0].contains(&role.on)));
@@ -373,10 +376,8 @@ async fn inheritance_gives_no_power_over_another_namespace() {
             TokenRequest { on: scopes(on), ..service_request(TokenRole::Operator, &["secrets:reveal"]) };
         api.write(routes::TOKEN_CREATE, &[], &request).await.expect("created").result
     };
-    let (child, parent) = (
-        create(&["namespace:main/mine", "namespace:main/own"]).await,
-        create(&["namespace:main/shared"]).await,
-    );
+    let child = create(&["namespace:main/mine", "namespace:main/own"]).await;
+    let parent = create(&["namespace:main/shared"]).await;
     let grant = GrantRequest { role: Some(TokenRole::Viewer), on: scopes(&["namespace:main/shared"]) };
     api.write(routes::TOKEN_GRANT, &[&child.token.expect("a token")], &grant).await.expect("granted");
     let schema = json!({ "schema": { "required": [] } });

@@ -159,7 +159,8 @@ async fn password(api: &TestServer, reader: &Client) -> String {
 
 #[tokio::test]
 async fn secret_is_generated_once_and_reaches_only_its_node() {
-    let (api, request) = (TestServer::with_master_key().await, generating());
+    let api = TestServer::with_master_key().await;
+    let request = generating();
     let is_planned = async || {
         let plan = api.owner().plan(&name("main"), &request).await.expect("a plan");
         plan.changes
@@ -191,7 +192,8 @@ async fn secret_is_generated_once_and_reaches_only_its_node() {
 
 #[tokio::test]
 async fn apply_sets_the_secrets_of_its_request() {
-    let (api, mut request) = (TestServer::with_master_key().await, generating());
+    let api = TestServer::with_master_key().await;
+    let mut request = generating();
     request.manifest.secrets.generate.clear();
     let reader = service(&api, &["secrets:reveal"]).await;
     for (value, is_new, version) in
@@ -210,7 +212,8 @@ async fn apply_sets_the_secrets_of_its_request() {
 
 #[tokio::test]
 async fn secret_is_generated_in_its_format() {
-    let (api, mut request) = (TestServer::with_master_key().await, generating());
+    let api = TestServer::with_master_key().await;
+    let mut request = generating();
     request.manifest.secrets.formats = [(key("PASSWORD"), SecretFormat::Base64_32)].into();
     api.write(routes::APPLY, MAIN_ORG, &request).await.expect("applied");
     let value = password(&api, &service(&api, &["secrets:reveal"]).await).await;
@@ -225,7 +228,8 @@ async fn secrets_are_set_before_the_app_exists() {
     let on = vec!["env:main/shop/prod".parse().expect("a scope")];
     let request = TokenRequest { on, ..service_request(TokenRole::Developer, &["secrets:reveal"]) };
     let made = api.write(routes::TOKEN_CREATE, &[], &request).await.expect("made");
-    let (scoped, values) = (api.client(&made.result.secret.expect("shown")), setting(&[("PASSWORD", VALUE)]));
+    let scoped = api.client(&made.result.secret.expect("shown"));
+    let values = setting(&[("PASSWORD", VALUE)]);
     let outside = scoped.write(routes::SECRETS_SET, &[&"main", &"shop", &"test"], api.id(), &values).await;
     assert_eq!((code(outside), api.core.state().apps.len()), (Code::Forbidden, 0));
 
@@ -315,7 +319,8 @@ async fn log_and_audit_never_contain_secret_values() {
 #[tokio::test]
 async fn secret_request_is_idempotent_and_leaks_no_values() {
     let api = start().await;
-    let (id, owner) = (api.id(), api.owner());
+    let id = api.id();
+    let owner = api.owner();
     let first = owner.write(routes::SECRETS_SET, SHOP_PROD, id, &setting(&[("A", "1")])).await.expect("set");
     let again =
         owner.write(routes::SECRETS_SET, SHOP_PROD, id, &setting(&[("A", "1")])).await.expect("the same");
@@ -342,7 +347,8 @@ async fn wrong_master_key_fails_and_error_names_both_keys() {
     let others = tempfile::tempdir().expect("a directory");
     let path = key_file(others.path(), &KEYS[1..]);
     let other = Keyring::new(Source::File(path.clone())).await;
-    let (env, state) = (api.env(), api.core.state());
+    let env = api.env();
+    let state = api.core.state();
     let wrapped = &state.secrets.bundles[&env].key;
     let closed = other.open(Some(env), wrapped).await.expect_err("it is another key");
     assert!(closed.to_string().contains(&format!("master key {was}")), "{closed}");
@@ -426,7 +432,8 @@ fn secret(at: &str, value: Json) -> EditBody {
 /// Reveals a secret with a token that has the scope.
 async fn shown(api: &TestServer, at: &str, named: &str) -> Option<String> {
     let reader = service(api, &["secrets:reveal"]).await;
-    let (org, namespace) = (main_org(), path(at));
+    let org = main_org();
+    let namespace = path(at);
     let receipt =
         reader.order(routes::VALUE_REVEAL, &[&org, &namespace, &config::key(named)], api.id()).await;
     let receipt = receipt.expect("shown");
@@ -439,7 +446,9 @@ async fn config_secret_is_encrypted_and_needs_scope_to_read() {
     let api = start().await;
     config::create_namespace(&api, "shop").await;
     config::create_namespace(&api, "shop/eu").await;
-    let (org, shop, eu) = (main_org(), path("shop"), path("shop/eu"));
+    let org = main_org();
+    let shop = path("shop");
+    let eu = path("shop/eu");
     let edits = vec![secret("db/dsn", json!(VALUE)), config::set("db/pool", 8)];
     config::write(&api, "shop", edits).await.expect("written");
 
@@ -540,7 +549,8 @@ async fn retyped_removed_secret_is_rejected_and_not_echoed() {
     let gone = EditBody { put: PutBody::Inherit, ..config::set("a", Json::Null) };
     config::write(&api, "shop", vec![gone]).await.expect("taken away");
     let visitor = Visitor::new(&api, OWNER).await;
-    let (at, as_it_is) = ("/config/shop", [("namespace", "shop"), ("kind", ""), ("note", "why")]);
+    let at = "/config/shop";
+    let as_it_is = [("namespace", "shop"), ("kind", ""), ("note", "why")];
     let typed = [&as_it_is[..], &[("key", "a"), ("value", "hunter2")]].concat();
     let (status, text) = visitor.send(at, "write-value", &typed).await;
     assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY, "{text}");
@@ -575,7 +585,8 @@ async fn retyped_removed_secret_is_rejected_and_not_echoed() {
 async fn writing_back_masked_secret_keeps_its_value() {
     let api = start().await;
     config::create_namespace(&api, "shop").await;
-    let (org, owner) = (main_org(), api.owner());
+    let org = main_org();
+    let owner = api.owner();
     let nothing = config::write(&api, "shop", vec![secret("a", Json::Null)]).await;
     assert_eq!(code(nothing), Code::InvalidValue, "there is none that could stay");
     config::write(&api, "shop", vec![secret("a", json!("first"))]).await.expect("written");

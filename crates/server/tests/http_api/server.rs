@@ -45,7 +45,8 @@ impl RealServer {
         let server = unlocked(config).await;
         let secret = server.first_owner().expect("kept until it is taken").reveal().to_owned();
         let client = Client::new(&server.url(), Some(secret)).expect("a client");
-        let (core, shutdown) = (server.core().clone(), CancellationToken::new());
+        let core = server.core().clone();
+        let shutdown = CancellationToken::new();
         let running = tokio::spawn(server.run(shutdown.clone()));
         Self { client, core, shutdown, running }
     }

@@ -23,8 +23,8 @@ fn create_token(visitor: &Visitor<'_>, id: RequestId) -> RequestBuilder {
 #[tokio::test]
 async fn cookies_open_nothing() {
     let api = TestServer::start().await;
-    let (owner, viewer) =
-        (Visitor::new(&api, OWNER).await.again(OWNER).await, Visitor::new(&api, VIEWER).await);
+    let owner = Visitor::new(&api, OWNER).await.again(OWNER).await;
+    let viewer = Visitor::new(&api, VIEWER).await;
     let head = api.head();
     let reads = PAGES.into_iter().chain(["/live", "/do/token"]).map(|path| ("GET", path));
     for (method, path) in reads.chain([("POST", "/do/token"), ("POST", "/logout")]) {
@@ -65,7 +65,8 @@ async fn a_cookie_alone_keeps_no_session_alive() {
 #[tokio::test]
 async fn sibling_domain_cookies_do_not_shadow_session() {
     let api = TestServer::start().await;
-    let (mut owner, viewer) = (Visitor::new(&api, OWNER).await, Visitor::new(&api, VIEWER).await);
+    let mut owner = Visitor::new(&api, OWNER).await;
+    let viewer = Visitor::new(&api, VIEWER).await;
     owner.cookie = format!("city=Köln; {}; {}", viewer.cookie, owner.cookie);
     assert!(owner.page("/").await.contains("owner in main"));
 }
@@ -97,7 +98,8 @@ async fn token_user_and_role_changes_require_reauthentication() {
     assert_eq!(problem(create_token(&ann, api.id())).await.1.code, Code::LoginRequired);
     assert_eq!(api.head(), head);
 
-    let (again, id) = (Visitor::of(&api, &enter(&api, Some(&ann), &password).await), api.id());
+    let again = Visitor::of(&api, &enter(&api, Some(&ann), &password).await);
+    let id = api.id();
     assert!(ann.is_out().await && again.csrf != ann.csrf, "a thief of the old secrets gains nothing");
     assert_eq!(create_token(&again, id).fetch().await.status(), StatusCode::OK);
     let form = hidden(&again.page("/tokens").await, "token", "request_id");

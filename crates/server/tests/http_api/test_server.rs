@@ -156,7 +156,8 @@ pub fn capacity() -> Capacity {
 }
 
 fn node(node: NodeId, called: &str, roles: &[NodeRole]) -> Event {
-    let (name, roles) = (name(called), roles.iter().copied().collect::<BTreeSet<_>>());
+    let name = name(called);
+    let roles = roles.iter().copied().collect::<BTreeSet<_>>();
     let prefix = Ipv6Addr::from(0xfd00_u128 << 112 | node.as_u128() << 64);
     Event::NodeEnrolled { node, name, roles, capacity: capacity(), prefix, join: TokenId::from_u128(99) }
 }
@@ -221,7 +222,8 @@ impl TestServer {
 
     /// A server with an audit journal and the first of [`KEYS`] as its master key.
     pub async fn with_master_key() -> Self {
-        let (mut api, dir) = (Self::audited().await, tempfile::tempdir().expect("a directory"));
+        let mut api = Self::audited().await;
+        let dir = tempfile::tempdir().expect("a directory");
         api.core.set_keyring(Keyring::new(Source::File(key_file(dir.path(), &KEYS[..1]))).await);
         api.key_dir = Some(dir);
         api
@@ -245,7 +247,8 @@ impl TestServer {
 
     /// A server whose configuration history view is stuck on a write to a namespace that does not exist.
     pub async fn without_history() -> Self {
-        let (namespace, by) = (NamespaceId::from_u128(1), Who::Platform);
+        let namespace = NamespaceId::from_u128(1);
+        let by = Who::Platform;
         let written = ConfigEvent::Written { namespace, by, release: 1, edits: Vec::new(), note: "".into() };
         let mut events = beginning();
         events.push(Event::Config(written));
@@ -253,12 +256,14 @@ impl TestServer {
     }
 
     async fn over(events: Vec<Event>, options: Options, journal: Option<Arc<Journal>>) -> Self {
-        let (log, clock) = (Arc::new(MemoryLog::new()), Arc::new(SimClock::new(START)));
+        let log = Arc::new(MemoryLog::new());
+        let clock = Arc::new(SimClock::new(START));
         write(&log, events).await;
         let opened =
             Core::open(log.clone(), clock.clone() as Arc<dyn Clock>, Arc::new(OsRandom) as Arc<dyn Random>);
         let (core, driver) = opened.expect("a valid log");
-        let (shutdown, stop_driver) = (CancellationToken::new(), CancellationToken::new());
+        let shutdown = CancellationToken::new();
+        let stop_driver = CancellationToken::new();
         tokio::spawn(driver.run(stop_driver.clone()));
         let registry = Arc::new(Registry::default());
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");

@@ -80,7 +80,8 @@ async fn pinned_fingerprint_connects_and_is_in_join_secret() {
 #[tokio::test]
 async fn wrong_ca_is_rejected_with_both_fingerprints() {
     let api = TestServer::start().await;
-    let (ours, theirs) = (identity(&authority("ours")), identity(&authority("theirs")));
+    let ours = identity(&authority("ours"));
+    let theirs = identity(&authority("theirs"));
     let head = api.head();
     let address = serve(&api, &theirs).await;
     let client = owner_at(&at(address, &ours));
@@ -107,7 +108,8 @@ async fn wrong_ca_is_rejected_with_both_fingerprints() {
 #[tokio::test]
 async fn rejects_chain_not_signed_by_presented_ca() {
     let api = TestServer::start().await;
-    let (ours, theirs) = (identity(&authority("ours")), identity(&authority("theirs")));
+    let ours = identity(&authority("ours"));
+    let theirs = identity(&authority("theirs"));
     let pem = |text: &str| -> rustls::pki_types::CertificateDer<'static> {
         rustls::pki_types::pem::PemObject::from_pem_slice(text.as_bytes()).expect("a certificate")
     };

@@ -87,7 +87,8 @@ async fn session_writes_require_csrf_token_and_same_origin() {
         let request = request.json(&shop(IMAGE));
         request.request_id(api.id())
     };
-    let (csrf, own) = (browser.csrf.as_str(), browser.origin.as_str());
+    let csrf = browser.csrf.as_str();
+    let own = browser.origin.as_str();
     for request in
         [bare(), bare().header("origin", own), bare().header("origin", own).header(routes::CSRF, "guessed")]
     {
@@ -112,7 +113,8 @@ async fn every_operation_requires_session_and_csrf_token() {
     api.add_user("ann", TokenRole::Owner).await;
     api.add_user("bea", TokenRole::Owner).await;
     api.apply(IMAGE).await;
-    let (ann, gone) = (Browser::open(&api, "ann").await, Browser::open(&api, "bea").await);
+    let ann = Browser::open(&api, "ann").await;
+    let gone = Browser::open(&api, "bea").await;
     api.order(routes::MEMBER_REMOVE, &[&name("bea")]).await.expect("removed");
     let head = api.head();
     for (method, path, url) in everything("main").into_iter().filter(|(_, path, _)| !is_open(path)) {
@@ -152,12 +154,10 @@ async fn session_ends_on_timeout_or_password_role_user_change() {
     for called in ["ann", "bea", "cid", "dan"] {
         api.add_user(called, TokenRole::Viewer).await;
     }
-    let (ann, bea, cid, dan) = (
-        Browser::open(&api, "ann").await,
-        Browser::open(&api, "bea").await,
-        Browser::open(&api, "cid").await,
-        Browser::open(&api, "dan").await,
-    );
+    let ann = Browser::open(&api, "ann").await;
+    let bea = Browser::open(&api, "bea").await;
+    let cid = Browser::open(&api, "cid").await;
+    let dan = Browser::open(&api, "dan").await;
     for browser in [&ann, &bea, &cid, &dan] {
         assert_eq!(browser.status(&api).await, 200);
     }
@@ -211,7 +211,9 @@ async fn wrong_password_and_unknown_user_get_same_response() {
         let (_, problem) = problem(api.bare("POST", routes::LOGIN.path()).json(&body)).await;
         problem
     };
-    let (wrong, unknown, none) = (answer("ann").await, answer("bea").await, answer("no name!").await);
+    let wrong = answer("ann").await;
+    let unknown = answer("bea").await;
+    let none = answer("no name!").await;
     assert_eq!((wrong.code, &wrong), (Code::Unauthenticated, &unknown));
     assert_eq!(wrong, none);
     assert!(api.figures().await.contains("holdfast_logins_total{outcome=\"failed\"} 3"));
@@ -366,7 +368,8 @@ async fn personal_token_has_user_permissions_and_ends_with_user() {
     assert_eq!(code(make(Some(TokenRole::Operator)).await), Code::Forbidden);
     let secret = make(None).await.expect("made").result.secret.expect("a secret");
     let reads = make(Some(TokenRole::Viewer)).await.expect("made").result.secret.expect("a secret");
-    let (client, reader) = (api.client(&secret), api.client(&reads));
+    let client = api.client(&secret);
+    let reader = api.client(&reads);
     client.write(routes::APPLY, MAIN_ORG, api.id(), &shop(IMAGE)).await.expect("applied");
     assert_eq!(client.rows(routes::OWN_TOKENS, &[]).await.expect("tokens").len(), 2);
     assert_eq!(
@@ -486,7 +489,8 @@ async fn user_and_token_verdicts_are_hidden_from_non_owners() {
             all_events(&api.client(secret)).await.into_iter().filter(|event| event.kind == "request.decided");
         decided.map(|event| event.data.get("verdict").map(ToString::to_string)).collect::<Vec<_>>()
     };
-    let (all, some) = (verdicts(OWNER).await, verdicts(VIEWER).await);
+    let all = verdicts(OWNER).await;
+    let some = verdicts(VIEWER).await;
     assert!(all[0].as_ref().is_some_and(|text| text.contains("ann")), "{all:?}");
     assert_eq!((some[0].as_ref(), some.len()), (None, all.len()), "{some:?}");
     assert!(some[1].is_some() && some[1] == all[1], "what apps do, all of the org may read: {some:?}");

@@ -150,7 +150,8 @@ impl VolumeFixture {
 
     /// Places the instance that has `data`, as the rollout does.
     async fn place(&self) -> InstanceId {
-        let (core, env) = (&self.api.core, self.api.env());
+        let core = &self.api.core;
+        let env = self.api.env();
         let deploy = core.state().envs[&env].target().expect("a deploy");
         let allocate =
             InstanceCommand::AllocateReplica { env, process: name("web"), replica: 0, deploy, node: ONE };
@@ -167,7 +168,8 @@ impl VolumeFixture {
 
 /// The password of the repository with this name. It must never change: existing repositories have it.
 fn derived(org_password: &str, name: &str) -> String {
-    let (mut salt, mut bytes) = (name.as_bytes().to_vec(), [0u8; 64]);
+    let mut salt = name.as_bytes().to_vec();
+    let mut bytes = [0u8; 64];
     salt.resize(64, 0);
     let params = scrypt::Params::new(15, 8, 1).expect("valid");
     scrypt::scrypt(org_password.as_bytes(), &salt, &params, &mut bytes).expect("derived");
@@ -279,7 +281,8 @@ async fn usage_does_not_wake_planner_and_expires_with_lease() {
 async fn volume_task_is_idempotent_and_result_keyed_by_number() {
     let fixture = VolumeFixture::start().await;
     fixture.report_data(ready()).await;
-    let (client, id) = (fixture.api.owner(), fixture.api.id());
+    let client = fixture.api.owner();
+    let id = fixture.api.id();
     let body = serde_json::from_value(json!({ "task": "snapshot" })).expect("a request");
     for _ in 0..2 {
         let receipt =
@@ -371,7 +374,8 @@ async fn lost_node_restore_shows_data_loss_and_needs_confirmation() {
     let confirm_lost = fixture.explain("/v1/nodes/one/confirm-lost", &json!({})).await.expect("explained");
     assert_has(&confirm_lost.will, &["its 0 instances", "volume shop/prod/data stays on one"]);
 
-    let (path, body) = (format!("{DATA}/restore"), json!({ "to": "two", "reason": "it burnt" }));
+    let path = format!("{DATA}/restore");
+    let body = json!({ "to": "two", "reason": "it burnt" });
     assert!(fixture.explain(&path, &json!({})).await.expect_err("where to?").detail.contains("--to"));
     let explained = fixture.explain(&path, &body).await.expect("explained");
     let window = format!("lost: all that was written from {} to {lost}", backup.at);
@@ -391,7 +395,8 @@ async fn lost_node_restore_shows_data_loss_and_needs_confirmation() {
     let new = fixture.row("data").await.replaced_by.expect("a restore under way");
     assert_eq!(fixture.row(&new.to_string()).await.state, VolumeState::Restoring);
     fixture.report(NODE_TWO, new, ready()).await;
-    let (row, old) = (fixture.row("data").await, fixture.row(&fixture.data.to_string()).await);
+    let row = fixture.row("data").await;
+    let old = fixture.row(&fixture.data.to_string()).await;
     assert_eq!((row.id, row.node.as_str(), row.last_proven()), (new, "two", Some(&backup)));
     assert_eq!((old.state, old.attachment), (VolumeState::Fenced, None));
     let fenced = fixture.api.node(NODE_ONE).backup_store(fixture.data).await.expect_err("it is fenced");
@@ -426,8 +431,8 @@ async fn restore_reads_only_the_explained_source() {
     assert_eq!(stale.code, Code::ConfirmationStale);
 
     // After the loss of a whole cluster, no volume with this name exists.
-    let (path, body) =
-        (DATA.replace("data", "old") + "/restore", json!({ "repository": "/mnt/x", "size": "50Mi" }));
+    let path = DATA.replace("data", "old") + "/restore";
+    let body = json!({ "repository": "/mnt/x", "size": "50Mi" });
     assert_has(&fixture.act(&path, body).await.will, &["if this cluster made it", "nothing is lost"]);
     assert_eq!(fixture.row("old").await.state, VolumeState::Restoring);
 }
@@ -470,7 +475,8 @@ async fn backups_outlive_their_volume_and_its_environment() {
     assert_eq!((rows[0].state, &rows[0].backups), (VolumeState::Deleted, &vec![backup.clone()]));
 
     fixture.api.apply(IMAGE).await;
-    let (api, restore) = (&fixture.api, DATA.replace("data", &fixture.data.to_string()) + "/restore");
+    let api = &fixture.api;
+    let restore = DATA.replace("data", &fixture.data.to_string()) + "/restore";
     let on = vec!["org:main".parse().expect("a scope")];
     let of_org = holdfast_api::TokenRequest { on, ..token_request(holdfast_api::TokenRole::Owner) };
     let secret = api.write(routes::TOKEN_CREATE, &[], &of_org).await.expect("made").result.secret;
@@ -483,7 +489,8 @@ async fn backups_outlive_their_volume_and_its_environment() {
 #[tokio::test]
 async fn volume_is_isolated_from_other_orgs_and_nodes() {
     let fixture = VolumeFixture::start().await;
-    let (api, id) = (&fixture.api, fixture.data);
+    let api = &fixture.api;
+    let id = fixture.data;
     assert_eq!(api.node(NODE_ONE).backup_store(id).await.expect("its own"), None);
     fixture.back_up().await;
     let store = api.node(NODE_ONE).backup_store(id).await.expect("its own").expect("a store");
@@ -496,7 +503,8 @@ async fn volume_is_isolated_from_other_orgs_and_nodes() {
     fixture.lease(NODE_TWO, mib(1), Some(Usage::default())).await;
     assert_eq!(fixture.row("data").await, before);
 
-    let (foreign, mut theirs) = (api.client(FOREIGN), shop(IMAGE));
+    let foreign = api.client(FOREIGN);
+    let mut theirs = shop(IMAGE);
     theirs.manifest.routes.clear();
     foreign.write(routes::APPLY, &[&"other"], api.id(), &theirs).await.expect("applied");
     assert_eq!(foreign.rows(routes::VOLUMES, &[&"other"]).await.expect("a list"), []);
@@ -540,7 +548,8 @@ async fn volume_gives_nothing_of_a_closed_image() {
         let (status, refusal) = problem(post(path, body)).await;
         assert!(status == 403 && refusal.detail.contains("able to pull it"), "{path}: {refusal:?}");
     };
-    let (apply, env) = ("/v1/orgs/main/apply", DATA.trim_end_matches("/volumes/data"));
+    let apply = "/v1/orgs/main/apply";
+    let env = DATA.trim_end_matches("/volumes/data");
     let mounted = json!([{ "name": "data", "process": "web", "path": "/app", "size": "100Mi" }]);
     let own = json!(shop_with("registry.test/own:1", mounted.clone()));
     assert!(post(apply, own.clone()).fetch().await.status().is_success());
@@ -658,7 +667,8 @@ async fn restore_lists_other_volumes_blocking_its_process() {
     fixture.create(json!({ "name": "wal", "size": "100Mi", "node": "one" })).await.expect("created");
     let volume =
         |name| json!({ "name": name, "process": "web", "path": format!("/{name}"), "size": "100Mi" });
-    let (api, both) = (&fixture.api, shop_with(IMAGE, json!([volume("data"), volume("wal")])));
+    let api = &fixture.api;
+    let both = shop_with(IMAGE, json!([volume("data"), volume("wal")]));
     api.write(routes::APPLY, MAIN_ORG, &both).await.expect("applied");
     for (to, text) in
         [("one", "web runs on one"), ("two", "web is then down until these are restored to two")]

@@ -160,7 +160,8 @@ fn delivered(count: u64) -> impl Fn(&WebhookRow) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn events_are_delivered_in_order_signed_without_values() {
-    let (dir, receiver) = (tempfile::tempdir().expect("a folder"), Receiver::start().await);
+    let dir = tempfile::tempdir().expect("a folder");
+    let receiver = Receiver::start().await;
     let sender = Sender::start(dir.path(), &["127.0.0.1"]).await;
     let key = sender.create("chat", &receiver.url(), &["config"]).await.expect("made");
     for nth in 0..20 {
@@ -171,7 +172,8 @@ async fn events_are_delivered_in_order_signed_without_values() {
     assert_eq!(messages.len(), 20, "nothing is sent twice while all is well");
     assert!(messages.is_sorted_by_key(|message| message.event));
     assert!(messages.iter().all(|message| message.kind == "config.written"));
-    let (log, epoch) = (sender.core.cluster_id(), sender.core.head().epoch);
+    let log = sender.core.cluster_id();
+    let epoch = sender.core.head().epoch;
     assert!(messages.iter().all(|message| (&message.log, message.epoch) == (&log, epoch)));
     assert_eq!(messages[19].release, Some(20));
     assert_eq!(messages[0].namespace.as_ref(), Some(&path("shop")));
@@ -191,7 +193,8 @@ async fn events_are_delivered_in_order_signed_without_values() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn namespace_create_and_webhook_test_name_the_actor() {
-    let (dir, receiver) = (tempfile::tempdir().expect("a folder"), Receiver::start().await);
+    let dir = tempfile::tempdir().expect("a folder");
+    let receiver = Receiver::start().await;
     let sender = Sender::start(dir.path(), &["127.0.0.1"]).await;
     sender.create("chat", &receiver.url(), &[]).await.expect("made");
     let request = namespace_request("shop/prod");
@@ -205,7 +208,8 @@ async fn namespace_create_and_webhook_test_name_the_actor() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_delivery_is_retried_abandoned_and_redelivered() {
-    let (dir, receiver) = (tempfile::tempdir().expect("a folder"), Receiver::start().await);
+    let dir = tempfile::tempdir().expect("a folder");
+    let receiver = Receiver::start().await;
     let sender = Sender::start(dir.path(), &["127.0.0.0/8"]).await;
     sender.create("chat", &receiver.url(), &["config"]).await.expect("made");
     receiver.answers.store(500, Ordering::SeqCst);
@@ -228,7 +232,8 @@ async fn failed_delivery_is_retried_abandoned_and_redelivered() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn suspended_webhook_resumes_when_receiver_recovers() {
-    let (dir, receiver) = (tempfile::tempdir().expect("a folder"), Receiver::start().await);
+    let dir = tempfile::tempdir().expect("a folder");
+    let receiver = Receiver::start().await;
     let sender = Sender::start(dir.path(), &["127.0.0.0/8"]).await;
     sender.create("chat", &receiver.url(), &["config"]).await.expect("made");
     receiver.answers.store(500, Ordering::SeqCst);
@@ -244,7 +249,8 @@ async fn suspended_webhook_resumes_when_receiver_recovers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deliveries_wait_for_signing_key_and_are_not_dropped() {
-    let (dir, receiver) = (tempfile::tempdir().expect("a folder"), Receiver::start().await);
+    let dir = tempfile::tempdir().expect("a folder");
+    let receiver = Receiver::start().await;
     let sender = Sender::start(dir.path(), &["127.0.0.1"]).await;
     sender.create("chat", &receiver.url(), &["config"]).await.expect("made");
     drop(sender);
@@ -270,7 +276,8 @@ async fn deliveries_wait_for_signing_key_and_are_not_dropped() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hung_receiver_blocks_no_others_and_redirects_are_ignored() {
-    let (dir, receiver) = (tempfile::tempdir().expect("a folder"), Receiver::start().await);
+    let dir = tempfile::tempdir().expect("a folder");
+    let receiver = Receiver::start().await;
     let sender = Sender::start(dir.path(), &["127.0.0.1"]).await;
     for (called, path) in [("silent", "silent"), ("moved", "moved"), ("chat", "hook")] {
         sender.create(called, &receiver.at(path), &["config"]).await.expect("made");
@@ -288,10 +295,13 @@ async fn hung_receiver_blocks_no_others_and_redirects_are_ignored() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rejects_webhook_for_missing_namespace() {
-    let (dir, receiver) = (tempfile::tempdir().expect("a folder"), Receiver::start().await);
+    let dir = tempfile::tempdir().expect("a folder");
+    let receiver = Receiver::start().await;
     let sender = Sender::start(dir.path(), &["127.0.0.0/8"]).await;
     let below = |at: &str| {
-        let (name, url, below) = (name("chat"), receiver.url(), Some(path(at)));
+        let name = name("chat");
+        let url = receiver.url();
+        let below = Some(path(at));
         WebhookRequest { name, url, events: vec![], below }
     };
     let refused = sender
@@ -306,7 +316,8 @@ async fn rejects_webhook_for_missing_namespace() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rejects_private_webhook_address_on_create_and_send() {
-    let (dir, receiver) = (tempfile::tempdir().expect("a folder"), Receiver::start().await);
+    let dir = tempfile::tempdir().expect("a folder");
+    let receiver = Receiver::start().await;
     let sender = Sender::start(dir.path(), &[]).await;
     for url in [receiver.url(), "http://169.254.169.254/latest".into(), "http://localhost:1/".into()] {
         let refused = sender.create("chat", &url, &[]).await.expect_err("inside");
@@ -332,9 +343,11 @@ async fn rejects_private_webhook_address_on_create_and_send() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn channels_receive_alerts_and_their_url_is_not_leaked() {
-    let (dir, receiver) = (tempfile::tempdir().expect("a folder"), Receiver::start().await);
+    let dir = tempfile::tempdir().expect("a folder");
+    let receiver = Receiver::start().await;
     let sender = Sender::start(dir.path(), &["127.0.0.0/8"]).await;
-    let (client, alert) = (&sender.client, "backup.failed".to_owned());
+    let client = &sender.client;
+    let alert = "backup.failed".to_owned();
     for (called, kind) in [("ops", ChannelKind::Slack), ("pager", ChannelKind::Webhook)] {
         let secret_url = SecretText::new(receiver.at("hook?token=xyzzy"));
         let request = ChannelRequest { name: name(called), kind, secret_url, alerts: vec![alert.clone()] };
@@ -367,7 +380,8 @@ async fn channels_receive_alerts_and_their_url_is_not_leaked() {
     );
 
     let path = routes::CHANNEL_DELETE.filled(&["main", "ops"]);
-    let (request, nothing) = (id(), serde_json::json!({}));
+    let request = id();
+    let nothing = serde_json::json!({});
     let explanation = client.explain_act(&path, request, &nothing).await.expect("explained");
     assert_eq!(explanation.will, ["ops: no more notifications about backup.failed"]);
     let confirmed = Some((explanation.token.as_str(), ConfirmedBy::Script));

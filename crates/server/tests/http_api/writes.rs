@@ -16,7 +16,8 @@ const SCALE: &str = "/v1/orgs/main/apps/shop/envs/prod/scale";
 #[tokio::test]
 async fn retry_returns_receipt_when_registry_is_down() {
     let api = TestServer::start().await;
-    let (id, request) = (api.id(), shop(IMAGE));
+    let id = api.id();
+    let request = shop(IMAGE);
     let first = api.owner().write(routes::APPLY, MAIN_ORG, id, &request).await.expect("applied");
     assert_eq!(first.outcome, Outcome::Executed);
     assert_eq!(first.result.release_number, Some(1));
@@ -55,7 +56,8 @@ async fn developer_uses_only_operator_deployed_internal_registries() {
 #[tokio::test]
 async fn concurrent_duplicate_requests_execute_once() {
     let api = TestServer::with_shop().await;
-    let (id, head) = (api.id(), api.head());
+    let id = api.id();
+    let head = api.head();
     let client = api.owner();
     let copies = futures_util::future::join_all((0..20).map(|_| scale(&client, id, 5))).await;
     let receipts: Vec<_> = copies.into_iter().map(|copy| copy.expect("executed")).collect();
@@ -172,7 +174,8 @@ async fn append_errors_map_to_not_executed_or_unknown() {
     api.log.hold();
     let client = api.owner();
     let sent = tokio::spawn({
-        let (client, id) = (client.clone(), api.id());
+        let client = client.clone();
+        let id = api.id();
         async move { scale(&client, id, 9).await }
     });
     api.until_held().await;
@@ -201,7 +204,8 @@ async fn refused(api: &TestServer, secret: &str, path: &str, id: RequestId, body
 async fn revoked_token_retry_gets_no_receipt_or_false_outcome() {
     let api = TestServer::with_shop().await;
     let token = api.create_token(TokenRole::Owner).await;
-    let (client, id) = (api.client(&token.secret), api.id());
+    let client = api.client(&token.secret);
+    let id = api.id();
     client.read(routes::WHOAMI, &[]).await.expect("let in");
     scale(&client, id, 5).await.expect("executed");
     api.revoke(token.id).await;
@@ -217,7 +221,8 @@ async fn revoked_token_retry_gets_no_receipt_or_false_outcome() {
 async fn registry_error_on_inflight_duplicate_reports_unknown() {
     let api = TestServer::start().await;
     let silent = api.registry.silent.clone().lock_owned().await;
-    let (id, client) = (api.id(), api.owner());
+    let id = api.id();
+    let client = api.owner();
     let first = tokio::spawn(async move { client.write(routes::APPLY, MAIN_ORG, id, &shop(IMAGE)).await });
     api.until_registry_request(0).await;
     api.registry.off.store(true, Ordering::SeqCst);
@@ -249,12 +254,14 @@ async fn rejected_retry_of_executed_request_reports_executed() {
 async fn full_queue_on_queued_duplicate_reports_unknown() {
     let api = TestServer::with_shop().await;
     api.log.hold();
-    let (id, client) = (api.id(), api.owner());
+    let id = api.id();
+    let client = api.owner();
     let first = tokio::spawn(async move { scale(&client, id, 9).await });
     api.until_held().await;
     // The client of the first attempt disconnects; the queued write still runs.
     first.abort();
-    let (voided, env) = (api.id(), api.env());
+    let voided = api.id();
+    let env = api.env();
     let mut crowd = Vec::new();
     while api.core.queued() < holdfast_server::COMMAND_QUEUE {
         let core = api.core.clone();
@@ -284,7 +291,8 @@ async fn rejects_write_if_token_dies_before_decision() {
     let client = api.client(&token.secret);
     // It is authorized, then waits for a registry until it has lost that authorization.
     let silent = api.registry.silent.clone().lock_owned().await;
-    let (id, request_count) = (api.id(), api.registry.requests.load(Ordering::SeqCst));
+    let id = api.id();
+    let request_count = api.registry.requests.load(Ordering::SeqCst);
     let late = tokio::spawn(async move {
         client.write(routes::APPLY, MAIN_ORG, id, &shop("registry.test/shop:2")).await
     });
@@ -374,7 +382,8 @@ async fn plan_detects_secret_or_namespace_change_and_missing_secret() {
 #[tokio::test]
 async fn planned_image_is_applied_without_second_registry_lookup() {
     let api = TestServer::start().await;
-    let (owner, org) = (api.owner(), name("main"));
+    let owner = api.owner();
+    let org = name("main");
     let lookups = || api.registry.requests.load(Ordering::SeqCst);
     let request = shop(IMAGE);
     let shown = owner.plan(&org, &request).await.expect("planned").image;

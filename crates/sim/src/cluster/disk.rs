@@ -31,7 +31,8 @@ struct Life {
 
 impl LifeDisk {
     pub(crate) fn new(disk: SimDisk, mistake: Option<Mistake>) -> Self {
-        let (ended, lag_ms) = (AtomicBool::new(false), AtomicU64::new(0));
+        let ended = AtomicBool::new(false);
+        let lag_ms = AtomicU64::new(0);
         let life = Life { ended, lag_ms, stalled_until: Mutex::new(None), mistake };
         Self { disk, life: Arc::new(life) }
     }

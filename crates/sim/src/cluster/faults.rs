@@ -254,11 +254,13 @@ fn promote_at_the_worst_moment(world: &Arc<World>, node: NodeId, wait: u64) {
         _ => {}
     }
     for _ in 0..1 + world.random.below(3) {
-        let (next, at) = (world.any_node(), world.random.below(away));
+        let next = world.any_node();
+        let at = world.random.below(away);
         after(world, at, move |world| in_world(promote(Arc::clone(world), next)));
     }
     if world.random.percent(30) {
-        let (next, at) = (world.any_node(), world.random.below(away));
+        let next = world.any_node();
+        let at = world.random.below(away);
         after(world, at, move |world| crash(world, next, Power::Lost, 200));
     }
 }
@@ -303,7 +305,9 @@ fn cut(world: &Arc<World>, node: NodeId, kind: FaultKind, wait: u64) {
 }
 
 fn network(world: &Arc<World>, wait: u64) {
-    let (delay, lost, doubled) = (world.random.below(80), world.random.below(40), world.random.below(60));
+    let delay = world.random.below(80);
+    let lost = world.random.below(40);
+    let doubled = world.random.below(60);
     world.log(|| format!("network: up to {delay} ms, {lost} % lost, {doubled} % doubled, for {wait} ms"));
     world.count(|tally| tally.storms += 1);
     let mut network = world.network();

@@ -56,7 +56,9 @@ pub(crate) async fn writes_continue(world: &Arc<World>, tasks: &SimTasks) -> boo
 
 /// Waits until another node has executed a write.
 async fn wait_for_failover(world: &Arc<World>, tasks: &SimTasks, old: NodeId) -> bool {
-    let (begun, mut last_request, mut sent) = (Instant::now(), Instant::now(), Vec::new());
+    let begun = Instant::now();
+    let mut last_request = Instant::now();
+    let mut sent = Vec::new();
     while begun.elapsed() < FAILOVER_TIMEOUT {
         tokio::time::sleep(POLL_INTERVAL).await;
         if round::broken(world, tasks) {

@@ -119,7 +119,8 @@ pub(crate) async fn admit(world: &Arc<World>, era: Era, votes: bool) -> Option<N
 
 /// Removes a member permanently, and waits until consensus has dropped it.
 async fn remove(world: &Arc<World>, node: NodeId) {
-    let (era, led) = (world.era_of(node), world.leader_of(world.era_of(node)) == Some(node));
+    let era = world.era_of(node);
+    let led = world.leader_of(world.era_of(node)) == Some(node);
     let confirmed = {
         let mut observed = world.observed(era);
         let reason = format!("an operator removes it, number {}", observed.removals.len());
@@ -172,7 +173,8 @@ pub(crate) fn add(world: &Arc<World>, votes: bool) {
         return;
     }
     drop(operators);
-    let (era, adding) = (world.era(), Arc::clone(world));
+    let era = world.era();
+    let adding = Arc::clone(world);
     work(world, async move {
         admit(&adding, era, votes).await;
     });

@@ -41,7 +41,9 @@ impl Transport for MemberTransport {
         message: Bytes,
         _timeout: Duration,
     ) -> BoxFuture<'static, Answer> {
-        let (world, from, sender) = (Arc::clone(&self.world), self.from, self.process);
+        let world = Arc::clone(&self.world);
+        let from = self.from;
+        let sender = self.process;
         async move {
             world.note(fingerprint(&message) ^ (number(from) << 8) ^ number(to));
             let (reply, receiver) = oneshot::channel();
@@ -53,7 +55,8 @@ impl Transport for MemberTransport {
             for (index, delay) in delays.into_iter().enumerate() {
                 // Only the response to the first copy is delivered.
                 let reply = if index == 0 { reply.take() } else { None };
-                let (world, message) = (Arc::clone(&world), message.clone());
+                let world = Arc::clone(&world);
+                let message = message.clone();
                 in_world(async move {
                     tokio::time::sleep(Duration::from_millis(delay)).await;
                     deliver(&world, from, sender, to, message, reply);

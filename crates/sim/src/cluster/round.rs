@@ -138,7 +138,8 @@ fn describe(world: &World, node: NodeId) -> String {
     let (Some((_, log)), Some((_, core))) = (world.running(node), world.core(node)) else {
         return format!("\n  {}: not running", number(node));
     };
-    let (status, position) = (log.status(), log.position());
+    let status = log.status();
+    let position = log.position();
     let voters: Vec<_> = status.voters.iter().map(|voter| number(*voter)).collect();
     format!(
         "\n  {}: {} of {:?}, voters {voters:?}, applied {}, viewed {}, {position:?}, {:?}",

@@ -158,7 +158,8 @@ async fn watch_authority(world: Arc<World>, node: NodeId, process: Process, log:
 async fn advance_horizon(core: Core) {
     while core.is_open() {
         tokio::time::sleep(HORIZON_CHECK_INTERVAL).await;
-        let (state, now) = (core.state(), core.now());
+        let state = core.state();
+        let now = core.now();
         let may = core.leads() && core.clocks().all.time.is_some();
         let steps = if may { holdfast_domain::plan::garbage(&state, now) } else { Vec::new() };
         for Step { command, .. } in steps {

@@ -309,7 +309,8 @@ impl World {
 
     /// Adds a line to the timeline.
     pub(crate) fn log(&self, what: impl FnOnce() -> String) {
-        let (mut timeline, what) = (lock(&self.timeline), what());
+        let mut timeline = lock(&self.timeline);
+        let what = what();
         // Skip duplicates, such as those of operator retries.
         if timeline.iter().rev().take(8).any(|line| line.ends_with(&what)) {
             return;
@@ -401,7 +402,8 @@ impl World {
         }
         // A copy of a single member is a cluster of its own, with no peer to refuse it.
         let had_others = life.running.as_ref().is_some_and(|run| run.log.status().voters.len() > 1);
-        let (process, copied) = (life.process, self.random.percent(50) && had_others);
+        let process = life.process;
+        let copied = self.random.percent(50) && had_others;
         drop(life);
         self.with_machine(node, |machine| {
             match power {

@@ -86,7 +86,8 @@ impl Control {
     }
 
     pub fn renew(&mut self, machine: &Machine, role: NodeRole, generation: Generation) {
-        let (node, volumes) = (machine.id, (role == NodeRole::Agent).then(|| Arc::new(machine.room())));
+        let node = machine.id;
+        let volumes = (role == NodeRole::Agent).then(|| Arc::new(machine.room()));
         self.heard.last.insert((node, role), self.now);
         let status = self.observed.nodes.entry(node).or_default();
         let of_role = if role == NodeRole::Agent { &mut status.agent } else { &mut status.edge };
@@ -109,7 +110,9 @@ impl Control {
 
     /// Decides a command and applies its events.
     pub fn submit(&mut self, command: &Command) -> Result<Vec<Event>, Rejection> {
-        let (now, actor, random) = (self.now, Actor::System, self.ids.u128());
+        let now = self.now;
+        let actor = Actor::System;
+        let random = self.ids.u128();
         let context = Context { now, actor, judged: None, request: None, cause: None, random };
         let mut events = holdfast_domain::decide(&self.state, command, &context)?.events;
         for event in &mut events {
@@ -118,8 +121,10 @@ impl Control {
             {
                 *address = self.lowest_address(*node);
             }
-            let (id, sequence) = (self.state.head.next(), self.state.next_sequence(event.subject()));
-            let (epoch, event) = (self.epoch, event.clone());
+            let id = self.state.head.next();
+            let sequence = self.state.next_sequence(event.subject());
+            let epoch = self.epoch;
+            let event = event.clone();
             let envelope =
                 Envelope { id, epoch, at: now, actor, request: None, cause: None, sequence, event };
             self.state.apply(&envelope);
@@ -147,7 +152,8 @@ impl Control {
     }
 
     pub fn confirm_lost(&self, node: NodeId) -> Command {
-        let (shown, confirmed) = (Content::of_removal(&self.state, node), self.confirmation());
+        let shown = Content::of_removal(&self.state, node);
+        let confirmed = self.confirmation();
         Command::Scheduler(SchedulerCommand::ConfirmLost { node, shown, confirmed })
     }
 

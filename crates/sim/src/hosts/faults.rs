@@ -8,11 +8,13 @@ const YEAR_MS: u64 = 365 * 24 * 3_600_000;
 
 impl World {
     pub(super) fn inject_fault(&mut self) {
-        let (now, count) = (self.control.now, self.machines.len());
+        let now = self.control.now;
+        let count = self.machines.len();
         let index = self.random.below(count as u64) as usize;
         // Shorter than a lease, about as long, or long enough for everything to be replaced.
         let until = random_time_within(now, [8, 30, 90][self.random.below(3) as usize], &self.random);
-        let (name, span) = (self.machines[index].name.clone(), until.since(now));
+        let name = self.machines[index].name.clone();
+        let span = until.since(now);
         let what = match self.random.below(20) {
             0..6 => {
                 self.control.tally.power_losses += 1;
@@ -59,7 +61,8 @@ impl World {
     fn cut(&mut self, index: usize, until: Timestamp) -> String {
         self.control.tally.cuts += 1;
         let spared = [Some(NodeRole::Agent), Some(NodeRole::Edge), None, None][self.random.below(4) as usize];
-        let (machine, is_one_way) = (&mut self.machines[index], self.random.percent(25));
+        let machine = &mut self.machines[index];
+        let is_one_way = self.random.percent(25);
         for (_, link) in machine.links.iter_mut().filter(|(role, _)| Some(**role) != spared) {
             *(if is_one_way { &mut link.deaf_until } else { &mut link.cut_until }) = until;
         }
@@ -102,7 +105,8 @@ impl World {
     /// instance with volumes, a run, or a process that is or may become unique. Everything else must be replaced
     /// automatically.
     pub(super) fn confirm_if_needed(&mut self, index: usize) {
-        let (machine, control) = (&self.machines[index], &mut self.control);
+        let machine = &self.machines[index];
+        let control = &mut self.control;
         let is_needed = machine.roles.contains(&NodeRole::Edge)
             || control.state.instances_on(machine.id).any(|(id, found)| {
                 found.process.as_str() == "db" || found.is_run || control.state.replica_of(id).is_some()

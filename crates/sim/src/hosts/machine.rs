@@ -130,7 +130,8 @@ impl Machine {
         self.reconcile_volumes(random);
         self.end_runs(now, random);
         let Some(plan) = &self.plan else { return Vec::new() };
-        let (mut started, mut changes) = (Vec::new(), Vec::new());
+        let mut started = Vec::new();
+        let mut changes = Vec::new();
         for (id, wanted) in &plan.instances {
             if self.processes.contains_key(id) || self.collected.contains(id) {
                 continue;

@@ -25,7 +25,8 @@ pub(super) fn declare_tasks(manifest: &mut Manifest, random: &SimRandom) {
         manifest.tasks.insert(name("migrate"), Task { when: Some(When::Deploy), ..task() });
     }
     if random.percent(70) {
-        let (schedule, overlap) = (Some("* * * * *".to_owned()), random.percent(20));
+        let schedule = Some("* * * * *".to_owned());
+        let overlap = random.percent(20);
         manifest.tasks.insert(name("report"), Task { schedule, overlap, ..task() });
     }
 }
@@ -68,7 +69,8 @@ impl Machine {
 impl World {
     /// Confirms a run that is unknown, by a guess, or starts or stops one.
     pub(super) fn operate_task(&self) -> Option<(String, Command)> {
-        let (state, random) = (&self.control.state, &self.random);
+        let state = &self.control.state;
+        let random = &self.random;
         let runs = || state.envs.keys().flat_map(|env| state.runs.of(*env));
         let unknown = pick(runs().filter(|(_, run)| run.outcome() == Some(Outcome::Unknown)), random);
         let command = match (unknown, random.below(4)) {
@@ -80,8 +82,8 @@ impl World {
                 RunCommand::Stop { run, why: "an operator stops it".to_owned() }
             }
             _ => {
-                let (env, what) =
-                    (*pick(state.envs.keys(), random)?, pick(["migrate", "report", "web"], random)?);
+                let env = *pick(state.envs.keys(), random)?;
+                let what = pick(["migrate", "report", "web"], random)?;
                 let command = Vec::from_iter((what == "web").then(|| "true".to_owned()));
                 RunCommand::Start { env, name: name(what), command, timeout: None, attached: None }
             }

@@ -92,7 +92,8 @@ impl Machine {
 pub(super) fn declare(manifest: &mut Manifest, random: &SimRandom) {
     for (text, percent) in [("data", 80), ("wal", 25)] {
         let is_db = manifest.processes.contains_key("db") && random.percent(70);
-        let (process, path) = (name(if is_db { "db" } else { "web" }), format!("/{text}"));
+        let process = name(if is_db { "db" } else { "web" });
+        let path = format!("/{text}");
         let size = ByteSize::from_mib(64 * (1 + random.below(2)));
         let mut volume = manifest::Volume::new(name(text), process, path.clone(), size);
         if random.percent(30) {
@@ -101,7 +102,8 @@ pub(super) fn declare(manifest: &mut Manifest, random: &SimRandom) {
                 manifest.processes.iter_mut().filter(|(name, _)| is_db || name.as_str() == "web")
             {
                 (process.placement.one_per_host, process.placement.spare_host) = (false, false);
-                let (process, path) = (name.clone(), path.clone());
+                let process = name.clone();
+                let path = path.clone();
                 volume.mounts.push(manifest::VolumeMount { process, path, read_only: false, subdir: None });
             }
         }
@@ -113,9 +115,12 @@ impl super::control::Control {
     /// Restores a volume on a node, and declares its own node off if that is offline.
     pub fn restore(&mut self, volume: &Volume, to: NodeId) -> Result<(), Rejection> {
         let from = Source::Repository { url: "/store/repository".to_owned(), id: None, cluster: None };
-        let (env, name, replica) = (volume.env, volume.name.clone(), volume.replica);
+        let env = volume.env;
+        let name = volume.name.clone();
+        let replica = volume.replica;
         let restore = Restore { env, name, replica, of: None, from, to: Some(to), size: None };
-        let (rooms, mut confirmed) = (Rooms::of(&self.observed), self.confirmation());
+        let rooms = Rooms::of(&self.observed);
+        let mut confirmed = self.confirmation();
         let planned = restore.plan(&self.state, &rooms)?;
         confirmed.acknowledged.retain(|_| planned.must_declare_off);
         self.submit(&Command::Volume(VolumeCommand::Restore {
@@ -131,7 +136,8 @@ impl super::control::Control {
 
     /// Deletes a volume or abandons a restore, if that is allowed.
     pub fn delete_volume(&mut self, volume: VolumeId) {
-        let (shown, confirmed) = (Content::of_volume(&self.state, volume), self.confirmation());
+        let shown = Content::of_volume(&self.state, volume);
+        let confirmed = self.confirmation();
         if self
             .submit(&Command::Volume(VolumeCommand::Delete { volume, force: true, shown, confirmed }))
             .is_ok()
@@ -159,7 +165,8 @@ impl World {
     /// After the repair, restores the volumes of each stuck replica to the last host, which is large. A
     /// replica is stuck if its host is dead or full, or its volumes are on different hosts.
     pub(super) fn restore_if_needed(&mut self, dead: Option<NodeId>) {
-        let (state, to) = (self.control.state.clone(), self.machines[self.machines.len() - 1].id);
+        let state = self.control.state.clone();
+        let to = self.machines[self.machines.len() - 1].id;
         if !self.control.has_leader() {
             return;
         }

@@ -41,8 +41,8 @@ impl World {
     /// Bootstraps the cluster, enrols two to six agents and some edges, and deploys every app.
     pub(super) fn install(&mut self) {
         self.control.submit(&begin(&self.random)).expect("the log is empty");
-        let (org, sealed) =
-            (*self.control.state.orgs.keys().next().expect("the log has begun"), vec![1].into());
+        let org = *self.control.state.orgs.keys().next().expect("the log has begun");
+        let sealed = vec![1].into();
         let store = VolumeCommand::SetStore { org, url: "/store".to_owned(), sealed };
         self.control.submit(&Command::Volume(store)).expect("the URL is valid");
         for index in 0..2 + self.random.below(5) {
@@ -65,7 +65,8 @@ impl World {
         let events = self.control.submit(&create).expect("a join token is never refused");
         let Event::TokenCreated { token: join, .. } = events[0] else { unreachable!("it makes a token") };
         let number = self.machines.len();
-        let (name, roles) = (name(&format!("host{number}")), BTreeSet::from_iter(roles.iter().copied()));
+        let name = name(&format!("host{number}"));
+        let roles = BTreeSet::from_iter(roles.iter().copied());
         let enrol = NodeCommand::Enrol {
             join,
             name: name.clone(),
@@ -120,15 +121,18 @@ impl World {
 
     fn change_node(&self) -> Option<(String, Command)> {
         let Machine { id: node, name, .. } = pick(&self.machines, &self.random)?;
-        let (node, control) = (*node, &self.control);
+        let node = *node;
+        let control = &self.control;
         let (verb, command) = match self.random.below(10) {
             0..4 => ("drain", NodeCommand::Drain { node }),
             4 => {
-                let (shown, confirmed) = (Content::of_node(&control.state, node), control.confirmation());
+                let shown = Content::of_node(&control.state, node);
+                let confirmed = control.confirmation();
                 ("disable", NodeCommand::Disable { node, shown, confirmed })
             }
             5 => {
-                let (set, remove) = (labels(&[("disk", "hdd")]), BTreeSet::new());
+                let set = labels(&[("disk", "hdd")]);
+                let remove = BTreeSet::new();
                 ("label disk=hdd", NodeCommand::Configure { node, set, remove, drain_parallel: Some(1) })
             }
             _ => ("activate", NodeCommand::Activate { node }),
@@ -137,7 +141,8 @@ impl World {
     }
 
     fn change_environment(&self) -> Option<(String, Command)> {
-        let (state, random) = (&self.control.state, &self.random);
+        let state = &self.control.state;
+        let random = &self.random;
         let env = *pick(state.envs.keys(), random)?;
         let ports = Ports::known(state, &self.control.observed);
         let (verb, command) = match random.below(7) {
@@ -154,7 +159,8 @@ impl World {
             3 | 4 => ("restart".to_owned(), DeployCommand::Restart { env, ports }),
             5 => ("rollback".to_owned(), DeployCommand::Rollback { env, release: None, ports }),
             _ => {
-                let (shown, confirmed) = (Content::of_env(state, env), Some(self.control.confirmation()));
+                let shown = Content::of_env(state, env);
+                let confirmed = Some(self.control.confirmation());
                 let delete = AppCommand::DeleteEnvironment { env, shown, confirmed };
                 return Some((format!("delete {env}"), Command::App(delete)));
             }
@@ -163,7 +169,8 @@ impl World {
     }
 
     fn apply(&self, app: &str) -> (String, Command) {
-        let (state, mut manifest) = (&self.control.state, manifest(app, &self.random));
+        let state = &self.control.state;
+        let mut manifest = manifest(app, &self.random);
         // An environment with volumes cannot be deleted, so one app has none.
         if self.has_volumes && app != APPS[0] {
             declare(&mut manifest, &self.random);

@@ -58,7 +58,8 @@ impl World {
     pub fn run(&mut self) -> Result<(), Violation> {
         self.install();
         // Some rounds are quiet enough for deploys to succeed; others never settle.
-        let (faults, changes) = (1 + self.random.below(8), 2 + self.random.below(8));
+        let faults = 1 + self.random.below(8);
+        let changes = 2 + self.random.below(8);
         for _ in 0..FAULTS.as_ms() / TICK.as_ms() {
             if self.random.percent(faults) {
                 self.inject_fault();
@@ -174,7 +175,8 @@ impl World {
     }
 
     fn run_machine(&mut self, index: usize) -> Result<(), Violation> {
-        let (now, machine) = (self.control.now, &mut self.machines[index]);
+        let now = self.control.now;
+        let machine = &mut self.machines[index];
         if !machine.is_on(now) {
             return Ok(());
         }
@@ -195,7 +197,8 @@ impl World {
     /// Renews a role's lease, sends its reports and fetches its plan, with random delays.
     fn sync_role(&mut self, index: usize, role: NodeRole, link: Link) -> Result<(), Violation> {
         let Self { control, machines, random, .. } = self;
-        let (machine, now) = (&mut machines[index], control.now);
+        let machine = &mut machines[index];
+        let now = control.now;
         let hears = now >= link.deaf_until;
         let is_ignored =
             control.mistake == Some(Mistake::ReturnIgnored) && control.were_offline.contains(&machine.id);
@@ -254,7 +257,8 @@ fn fetch(
         }
         return Ok(is_newer);
     }
-    let (plan, late) = (node_plans::node_plan(state, LOG, machine.id), machine.earlier_plan.take());
+    let plan = node_plans::node_plan(state, LOG, machine.id);
+    let late = machine.earlier_plan.take();
     let is_taken = plan.is_some_and(|plan| offer(machine, plan));
     // A former leader's message may arrive late.
     if let Some(late) = late.filter(|_| random.percent(5)) {

@@ -75,7 +75,8 @@ pub(crate) fn check_plan(
 ) -> Result<(), Violation> {
     let name = &machine.name;
     if role == NodeRole::Edge {
-        let (has, due) = (&machine.routes.routes, node_plans::edge_plan_of(state, log, machine.id).routes);
+        let has = &machine.routes.routes;
+        let due = node_plans::edge_plan_of(state, log, machine.id).routes;
         return ensure(*has == due, || format!("the edge of {name} has {has:?} and not {due:?}"));
     }
     let (Some(has), Some(due)) = (&machine.plan, node_plans::node_plan(state, log, machine.id)) else {

@@ -63,7 +63,8 @@ pub fn check(observed: &Observations) -> Result<(), Violation> {
 
 /// Requests of which every call was answered as certainly not executed.
 fn certainly_not_executed(observed: &Observations) -> BTreeSet<RequestId> {
-    let (mut certain, mut other) = (BTreeSet::new(), BTreeSet::new());
+    let mut certain = BTreeSet::new();
+    let mut other = BTreeSet::new();
     for call in &observed.calls {
         let Some((request, _)) = call.proposal.request else { continue };
         match call.answer {

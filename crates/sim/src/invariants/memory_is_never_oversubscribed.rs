@@ -18,8 +18,8 @@ pub(crate) fn check(state: &State, machines: &[Machine]) -> Result<(), Violation
             return Err(Violation::new(NAME, format!("{name} has {memory} and runs {running} bytes")));
         }
         let held = state.instances_on(*id).filter(|(_, instance)| instance.holds_memory());
-        let (placed, used) =
-            (held.map(|(id, _)| state.memory_of(id).bytes()).sum::<u64>(), state.nodes[id].used);
+        let placed = held.map(|(id, _)| state.memory_of(id).bytes()).sum::<u64>();
+        let used = state.nodes[id].used;
         if placed != used.bytes() {
             return Err(Violation::new(NAME, format!("{name} is charged {used} for {placed} bytes")));
         }

@@ -32,7 +32,8 @@ const PROMOTION_INTERRUPTED: &str = "elected on an operator's word, and cut shor
 pub fn check(observed: &Observations, failover: Failover, entries: &[Entry]) -> Result<(), Violation> {
     let broken = |what: String| Err(Violation::new(NAME, what));
     let removed = removals(observed)?;
-    let (mut holder, mut used) = (None::<NodeId>, BTreeSet::new());
+    let mut holder = None::<NodeId>;
+    let mut used = BTreeSet::new();
     for entry in entries {
         let Some(node) = entry.opens else { continue };
         let before = holder.replace(node).filter(|before| *before != node);
@@ -100,7 +101,9 @@ mod tests {
 
     fn opened(epoch: u64, node: u128, why: &str) -> Entry {
         let node = NodeId::from_u128(node);
-        let (term, epoch, why) = (Term::new(epoch), Epoch::new(epoch), why.to_owned());
+        let term = Term::new(epoch);
+        let epoch = Epoch::new(epoch);
+        let why = why.to_owned();
         Entry { term, leader: node, epoch, last: EventId::ZERO, events: 0, opens: Some(node), why }
     }
 

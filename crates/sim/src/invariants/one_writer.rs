@@ -20,7 +20,9 @@ pub const NAME: &str = "one_writer";
 /// Checks the running processes and the disks, regardless of the control plane's state.
 pub(crate) fn check(machines: &[Machine], written_off: &BTreeSet<InstanceId>) -> Result<(), Violation> {
     let broken = |what: String| Err(Violation::new(NAME, what));
-    let (mut by_name, mut by_id, mut empty) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+    let mut by_name = BTreeMap::new();
+    let mut by_id = BTreeMap::new();
+    let mut empty = BTreeMap::new();
     for Machine { name: host, processes, disks, .. } in machines {
         for (id, disk) in disks.iter().filter(|(_, disk)| disk.origin == Origin::Empty) {
             if let Some(other) = empty.insert(&disk.label, id) {

@@ -60,7 +60,8 @@ impl View<'_> {
     }
 
     fn check_loss(&self, id: InstanceId) -> Option<String> {
-        let (state, lost) = (self.state, &self.state.instances[&id]);
+        let state = self.state;
+        let lost = &self.state.instances[&id];
         let last = self.heard.last.get(&(lost.node, NodeRole::Agent));
         if last.is_some_and(|last| {
             self.now < last.plus(self.heard.lease.min(holdfast_types::limits::LEASE_SUSPECT))

@@ -40,7 +40,9 @@ mod tests {
 
     fn opened(epoch: u64, node: u128, why: &str) -> Entry {
         let node = NodeId::from_u128(node);
-        let (term, epoch, why) = (Term::new(epoch), Epoch::new(epoch), why.to_owned());
+        let term = Term::new(epoch);
+        let epoch = Epoch::new(epoch);
+        let why = why.to_owned();
         Entry { term, leader: node, epoch, last: EventId::ZERO, events: 0, opens: Some(node), why }
     }
 

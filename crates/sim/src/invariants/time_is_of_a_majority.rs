@@ -25,7 +25,8 @@ pub fn check(what: &str, observed: Timestamp, now: Timestamp, ahead: i64) -> Res
     if observed <= max.plus(limits::CLOCK_SKEW_MAX) {
         return Ok(());
     }
-    let (far, ahead) = (observed.since(now), DurationMs::from_ms(ahead.max(0).cast_unsigned()));
+    let far = observed.since(now);
+    let ahead = DurationMs::from_ms(ahead.max(0).cast_unsigned());
     let what = format!(
         "{what} is {far} ahead of the true time, and no majority of the clocks was ahead by more than {ahead}"
     );
@@ -38,7 +39,8 @@ mod tests {
 
     #[test]
     fn detects_time_taken_from_single_clock() {
-        let (now, hour) = (Timestamp::from_ms(1_800_000_000_000), 3_600_000);
+        let now = Timestamp::from_ms(1_800_000_000_000);
+        let hour = 3_600_000;
         assert_eq!(of_majority(vec![0, hour, 3]), Some(3));
         assert_eq!(of_majority(vec![hour, 3]), Some(3));
         assert_eq!(of_majority(vec![hour]), Some(hour));

@@ -21,7 +21,8 @@ pub(crate) fn check(
     for machine in machines {
         let replicas = machine.processes.iter().filter(|(_, process)| process.spec.run.is_none());
         for (id, process) in replicas.filter(|(id, _)| !written_off.contains(id)) {
-            let (env, name) = (process.spec.env_id, &process.spec.process);
+            let env = process.spec.env_id;
+            let name = &process.spec.process;
             if let Some((other, host)) = seen.insert((env, name), (id, &machine.name))
                 && (unique.contains(id) || unique.contains(other))
             {

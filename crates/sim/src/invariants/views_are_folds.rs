@@ -12,7 +12,8 @@ pub const NAME: &str = "views_are_folds";
 /// # Errors
 /// The state or a view differs.
 pub fn check(read: &[Record], state: &State, views: &Views) -> Result<(), Violation> {
-    let (mut fresh_state, mut fresh) = (State::default(), Views::new());
+    let mut fresh_state = State::default();
+    let mut fresh = Views::new();
     for record in read {
         let envelope = codec::decode(record.id, record.epoch, &record.bytes)
             .map_err(|error| Violation::new(NAME, format!("event {}: {error}", record.id)))?;
@@ -20,7 +21,8 @@ pub fn check(read: &[Record], state: &State, views: &Views) -> Result<(), Violat
         fresh.apply(&envelope);
     }
     if fresh_state != *state {
-        let (fresh, held) = (format!("{fresh_state:#?}"), format!("{state:#?}"));
+        let fresh = format!("{fresh_state:#?}");
+        let held = format!("{state:#?}");
         let differs = fresh.lines().zip(held.lines()).find(|(fresh, held)| fresh != held);
         let what = format!("the state at {} is not the fold of {}: {differs:?}", state.head, read.len());
         return Err(Violation::new(NAME, what));

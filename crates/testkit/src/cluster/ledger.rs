@@ -130,7 +130,8 @@ pub fn wait_writable(cluster: &Cluster, members: &[usize]) -> Ledger {
 
 fn write_from(host: &Host, owner_token: &str) -> Record {
     let request = new_request_id();
-    let (id, body) = (request.to_string(), token());
+    let id = request.to_string();
+    let body = token();
     let headers = [("idempotency-key", id.as_str())];
     let sent = Instant::now();
     let answer =
@@ -161,12 +162,15 @@ impl Writers {
     }
 
     fn with(cluster: &Cluster, members: &[usize], pause: Duration) -> Self {
-        let (stop, executed) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+        let stop = Arc::new(AtomicBool::new(false));
+        let executed = Arc::new(AtomicU64::new(0));
         let burst_end = Arc::new(AtomicU64::new(BURST));
         let threads = members.iter().map(|index| {
-            let (host, token) = (cluster.host(*index).clone(), cluster.token().to_owned());
-            let (stop, executed, burst_end) =
-                (Arc::clone(&stop), Arc::clone(&executed), Arc::clone(&burst_end));
+            let host = cluster.host(*index).clone();
+            let token = cluster.token().to_owned();
+            let stop = Arc::clone(&stop);
+            let executed = Arc::clone(&executed);
+            let burst_end = Arc::clone(&burst_end);
             std::thread::spawn(move || {
                 let mut records = Vec::new();
                 while !stop.load(Ordering::Relaxed) {
@@ -239,7 +243,8 @@ impl Ledger {
         let mut caused: BTreeMap<String, Vec<(u64, String)>> = BTreeMap::new();
         for event in &events {
             if let Some(request) = event["request_id"].as_str() {
-                let (id, kind) = (event["id"].as_u64().expect("an id"), event["kind"].to_string());
+                let id = event["id"].as_u64().expect("an id");
+                let kind = event["kind"].to_string();
                 caused.entry(request.to_owned()).or_default().push((id, kind));
             }
         }

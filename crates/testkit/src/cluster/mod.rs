@@ -251,7 +251,8 @@ impl Cluster {
 
     /// Runs `cluster init` on a machine.
     pub fn init(&self, index: usize, flags: &[&str]) -> Cli {
-        let (peer, data) = (self.peer(index), self.data(index).display().to_string());
+        let peer = self.peer(index);
+        let data = self.data(index).display().to_string();
         let api = self.api(index);
         let own = ["cluster", "init", "--data-dir", &data, "--name", NAMES[index], "--peer", &peer];
         let election = if flags.contains(&"--election-ms") { &[] } else { self.election };
@@ -275,8 +276,10 @@ impl Cluster {
 
     /// The same, with more flags.
     pub fn try_join_with(&self, index: usize, name: &str, via: usize, secret: &str, flags: &[&str]) -> Cli {
-        let (peer, data) = (self.peer(index), self.data(index).display().to_string());
-        let (api, seed) = (self.api(index), self.peer(via));
+        let peer = self.peer(index);
+        let data = self.data(index).display().to_string();
+        let api = self.api(index);
+        let seed = self.peer(via);
         let own = ["cluster", "join", &seed, "--secret", secret, "--data-dir", &data, "--name", name];
         self.cli(index, &[&own, ["--peer", &peer].as_slice(), self.api_flag(&api).as_slice(), flags].concat())
     }

@@ -105,8 +105,8 @@ impl Database {
     /// Adds its image to an OCI layout.
     pub fn build(self, layout: &Path) -> Outcome {
         let version = if self == Self::Postgres { postgres_version()? } else { 0 };
-        let (home, share) =
-            (format!("/usr/lib/postgresql/{version}"), format!("/usr/share/postgresql/{version}"));
+        let home = format!("/usr/lib/postgresql/{version}");
+        let share = format!("/usr/share/postgresql/{version}");
         let modules = ["plpgsql", "dict_snowball"].map(|name| format!("{home}/lib/{name}.so"));
         let postgres_data = [
             share.as_str(),
@@ -154,7 +154,10 @@ impl Database {
     /// label `db=yes` are preferred. The text ends in the table of the volume, so more of its keys can be
     /// appended.
     pub fn manifest(self, layout: &Path, listen: u16, release: &str) -> String {
-        let (name, layout, port, path) = (self.name(), layout.display(), self.port(), self.path());
+        let name = self.name();
+        let layout = layout.display();
+        let port = self.port();
+        let path = self.path();
         let size = if self == Self::Sqlite { "32Mi" } else { "128Mi" };
         format!(
             r#"schema = 1

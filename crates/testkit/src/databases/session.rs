@@ -23,7 +23,8 @@ pub struct Session {
 impl Session {
     /// Starts a client on `host` for the database's route there. It is killed when the calling thread exits.
     pub fn open(database: Database, host: &Host) -> Outcome<Self> {
-        let (address, port) = (host.address().to_string(), database.route().to_string());
+        let address = host.address().to_string();
+        let port = database.route().to_string();
         let (program, arguments): (_, &[&str]) = match database {
             Database::Postgres => (
                 &*format!("/usr/lib/postgresql/{}/bin/psql", postgres_version()?),

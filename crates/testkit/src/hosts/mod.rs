@@ -116,7 +116,8 @@ impl Hosts {
             self.net.reboot(index)?;
             self.add_gateway(index)?;
         }
-        let (name, identity) = (Self::name(index), self.data(index).join("node.toml"));
+        let name = Self::name(index);
+        let identity = self.data(index).join("node.toml");
         let mut command = self.roles_command(index);
         if index == 0 {
             command.args(["up", "--listen", &format!("0.0.0.0:{API_PORT}"), "--acme-directory", "off"]);
@@ -240,7 +241,8 @@ impl Hosts {
 
     /// The row of a host in `holdfast nodes list`.
     pub fn node(&self, index: usize) -> Outcome<Value> {
-        let (rows, name) = (self.json(&["nodes", "list"])?, Self::name(index));
+        let rows = self.json(&["nodes", "list"])?;
+        let name = Self::name(index);
         let row = rows.as_array().into_iter().flatten().find(|row| row["name"] == name.as_str());
         row.cloned().ok_or_else(|| Failure(format!("no node {name}")))
     }

@@ -43,7 +43,8 @@ impl VolumeSite {
     pub fn set_store(&self, password: &str) -> Outcome {
         let made = fs::create_dir_all(self.store()).and_then(|()| fs::write(self.password(), password));
         made.map_err(|error| Failure::new("make the backup store", error))?;
-        let (store, file) = (self.store().display().to_string(), self.password().display().to_string());
+        let store = self.store().display().to_string();
+        let file = self.password().display().to_string();
         self.run(&["volumes", "store", "set", &store, "--password-file", &file]).map(drop)
     }
 
@@ -102,7 +103,8 @@ impl VolumeSite {
     pub fn gap_ms(&self, app: &str) -> Outcome<u64> {
         self.hosts.wait("the gap to be reported", || {
             let row = self.row(app, "data").ok()?;
-            let (gap, units) = (row["handover"]["gap"].as_str()?, [("ms", 1), ("s", 1000)]);
+            let gap = row["handover"]["gap"].as_str()?;
+            let units = [("ms", 1), ("s", 1000)];
             units.iter().find_map(|(unit, ms)| Some(gap.strip_suffix(unit)?.parse::<u64>().ok()? * ms))
         })
     }

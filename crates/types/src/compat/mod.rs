@@ -114,7 +114,8 @@ impl Manifest {
 
     /// What an agent must read to run an instance of a process or a task.
     pub fn agent_need(&self, name: &Name) -> Need {
-        let (mut need, mut path) = (Need::default(), format!("processes.{name}"));
+        let mut need = Need::default();
+        let mut path = format!("processes.{name}");
         if self.tasks.contains_key(name) {
             path = format!("tasks.{name}");
             need.raise(STACKS_FORMAT, &path);
@@ -148,7 +149,8 @@ impl Manifest {
 impl Volume {
     /// What an agent must read to get its policies in a plan.
     pub fn policy_need(&self) -> Need {
-        let (mut need, name) = (Need::default(), &self.name);
+        let mut need = Need::default();
+        let name = &self.name;
         need.add("volumes.*.snapshot", &format!("volumes.{name}.snapshot"), &json(&self.snapshot));
         need.add("volumes.*.backup", &format!("volumes.{name}.backup"), &json(&self.backup));
         need

@@ -14,7 +14,8 @@ fn manifest(process: Value, mut top: Value) -> Manifest {
 #[test]
 #[allow(clippy::disallowed_methods, reason = "the test writes its golden file")]
 fn every_manifest_key_has_its_format() {
-    let (schema, mut wanted) = (schema::json_schema(), Vec::new());
+    let schema = schema::json_schema();
+    let mut wanted = Vec::new();
     for (key, own) in schema::keys(&schema) {
         let values = schema::values(own);
         wanted.extend(values.iter().chain(values.first().map(|_| &"")).map(|value| format!("{key}={value}")));

@@ -11,7 +11,8 @@ const FILES_BYTES: usize = 128 << 10;
 impl Manifest {
     pub(super) fn check_files(&self, errors: &mut Errors) {
         for (name, process) in self.workloads() {
-            let (path, files) = (format!("{}.files", self.workload_path(name)), &process.files);
+            let path = format!("{}.files", self.workload_path(name));
+            let files = &process.files;
             if files.len() > FILES {
                 errors.add(path, format!("expected at most {FILES} files"));
                 continue;

@@ -50,7 +50,8 @@ impl Manifest {
     }
 
     pub(super) fn check_volumes(&self, errors: &mut Errors) {
-        let (mut names, mut mounted) = (BTreeSet::new(), BTreeMap::<&Name, Vec<(&Name, &str)>>::new());
+        let mut names = BTreeSet::new();
+        let mut mounted = BTreeMap::<&Name, Vec<(&Name, &str)>>::new();
         for (index, volume) in self.volumes.iter().enumerate() {
             let at = format!("volumes[{index}]");
             errors.keep(volume.check_users(&at));

@@ -55,7 +55,8 @@ impl FromStr for StatusCodes {
     fn from_str(text: &str) -> Result<Self, ParseError> {
         let one = |part: &str| -> Option<(u16, u16)> {
             let (first, last) = part.split_once('-').unwrap_or((part, part));
-            let (first, last) = (first.trim().parse().ok()?, last.trim().parse().ok()?);
+            let first = first.trim().parse().ok()?;
+            let last = last.trim().parse().ok()?;
             (100 <= first && first <= last && last <= 599).then_some((first, last))
         };
         let all: Option<Vec<_>> = text.split(',').map(one).collect();

@@ -82,7 +82,8 @@ impl Task {
 
     /// Checks all but its process.
     pub(super) fn check(&self, name: &Name, errors: &mut Errors) {
-        let (is_scheduled, is_deployed) = (self.schedule.is_some(), self.when.is_some());
+        let is_scheduled = self.schedule.is_some();
+        let is_deployed = self.when.is_some();
         let is_unknown = schedule::zone(self.timezone.as_deref()).is_none();
         let lateness = DurationMs::from_secs(60)..=DurationMs::from_secs(86_400);
         let rules = [

@@ -58,7 +58,9 @@ pub struct VolumeMount {
 impl Volume {
     /// A volume that a process has to itself, with nothing else declared.
     pub fn new(name: Name, process: Name, path: String, size: ByteSize) -> Self {
-        let (process, path, snapshot) = (Some(process), Some(path), SnapshotPolicy::default());
+        let process = Some(process);
+        let path = Some(path);
+        let snapshot = SnapshotPolicy::default();
         let mounts = Vec::new();
         Self { name, process, path, mounts, size, backup: None, disposable: false, owner: None, snapshot }
     }

@@ -109,7 +109,8 @@ impl Supervisor {
     }
 
     async fn store_mark(&self, mark: &Mark) -> Result<(), DiskError> {
-        let (path, instances) = (self.mark_path(), self.shared.paths.instances.clone());
+        let path = self.mark_path();
+        let instances = self.shared.paths.instances.clone();
         let bytes = serde_json::to_vec(mark).expect("a mark is a number and a text");
         let store = move || {
             RealDisk.sync_dir(&instances)?;
@@ -136,7 +137,8 @@ impl Supervisor {
 
     /// Takes over a run that an earlier agent has marked. It may have ended.
     async fn resume(&self, presence: Presence) -> Run {
-        let (shared, id) = (&self.shared, self.id);
+        let shared = &self.shared;
+        let id = self.id;
         if shared.adopt(id).await.is_err() {
             return Run { volumes: None, _image: None };
         }
@@ -155,7 +157,8 @@ impl Supervisor {
 
     /// Waits until the program has ended, or stops it.
     async fn finish(&self, run: Run) {
-        let (runtime, id) = (&self.shared.runtime, self.id);
+        let runtime = &self.shared.runtime;
+        let id = self.id;
         let mut mark = self.mark().unwrap_or_else(Mark::now);
         let spec = self.shared.started_with(id).and_then(|started| started.spec.run);
         let timeout = spec.map_or(Task::TIMEOUT, |run| run.timeout);

@@ -92,7 +92,8 @@ impl Collector {
 
     /// The next batch.
     pub(super) fn batch(&mut self) -> Batch {
-        let (mut batch, mut offsets) = (Batch::default(), self.offsets.clone());
+        let mut batch = Batch::default();
+        let mut offsets = self.offsets.clone();
         let mut listed = self.store.ids();
         offsets.instances.retain(|id, _| listed.iter().any(|one| one.id == *id));
         offsets.access.retain(|id, _| listed.iter().any(|one| one.id == *id));
@@ -145,7 +146,8 @@ impl Collector {
         let nothing = ReadProgress { text: 0, next: from, step: Step::Idle };
         let Some(log) = self.store.find(id, env) else { return Ok(nothing) };
         let Some(found) = origin(&log.dir) else { return Ok(nothing) };
-        let (origin, is_gone) = (Arc::new(found), log.instance.is_none());
+        let origin = Arc::new(found);
+        let is_gone = log.instance.is_none();
         let source = LogSource { store: Arc::clone(&self.store), id, env };
         let mut cursor = Cursor::open(source, log.of(writer), from, None)?;
         let mut joiner = LineJoiner::default();
@@ -154,7 +156,8 @@ impl Collector {
             batch.gaps += 1;
             batch.entries.push(entry(missing()));
         }
-        let (mut text, mut next) = (0, cursor.position());
+        let mut text = 0;
+        let mut next = cursor.position();
         loop {
             let step = cursor.step(&mut |after, record| {
                 if let Some(line) = joiner.join(record) {

@@ -85,7 +85,8 @@ pub(crate) async fn deliver(store: Arc<Store>, dir: PathBuf, delivery: Arc<Deliv
     let to = delivery.to.clone();
     let path = dir.join(file_name(&to));
     let mut collector = Collector::new(store, Offsets::read(&path));
-    let (sender, mut backoff) = (Sender::new(to.clone()), Backoff::link());
+    let sender = Sender::new(to.clone());
+    let mut backoff = Backoff::link();
     loop {
         let collect = tokio::task::spawn_blocking(move || (collector.batch(), collector));
         let Ok((batch, returned)) = collect.await else { return };

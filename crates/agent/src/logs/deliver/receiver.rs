@@ -55,7 +55,8 @@ impl FromStr for Receiver {
         if !url.username().is_empty() || url.password().is_some() {
             return Err(wrong("put credentials into a file: ?headers=FILE, with one header per line".into()));
         }
-        let (mut ca, mut headers) = (None, None);
+        let mut ca = None;
+        let mut headers = None;
         for (key, value) in url.query_pairs() {
             match (&*key, kind) {
                 ("ca", Kind::SyslogTls) => ca = Some(PathBuf::from(&*value)),

@@ -108,7 +108,8 @@ async fn fm_m3_no_line_is_lost_while_rsyslog_and_the_agent_restart() {
     store.append_access(ID, b"2026-11-20T22:00:00.000000000+00:00 access F GET /\n").expect("stored");
     until("the request came", || rsyslog.received().contains(" stream=\"access\"]|info|GET /\n")).await;
     until("delivery recovers", || delivery.stalled.load(Relaxed) == 0).await;
-    let (text, mut times) = (rsyslog.received(), BTreeMap::<&str, usize>::new());
+    let text = rsyslog.received();
+    let mut times = BTreeMap::<&str, usize>::new();
     text.lines().for_each(|row| *times.entry(row).or_default() += 1);
     let spec = fixtures::spec(1);
     let head = format!(

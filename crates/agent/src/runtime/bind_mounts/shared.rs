@@ -104,21 +104,24 @@ fn mount_dir(dir: &File, at: PathBuf) -> io::Result<PathBuf> {
 fn prepare_shared(top: &VolumeRoot<'_>, sharing: &Sharing, access: Access) -> io::Result<Option<File>> {
     let lock = File::open(top.dir.parent().expect("it is in the volume's file system"))?;
     rustix::fs::flock(&lock, FlockOperation::LockExclusive)?;
-    let (mut dir, mut is_new) = (open_dir(CWD, top.dir)?, false);
+    let mut dir = open_dir(CWD, top.dir)?;
+    let mut is_new = false;
     for name in sharing.subdir.iter().flat_map(|subdir| subdir.split('/')) {
         (dir, is_new) = make_dir(&dir, name)?;
     }
     if sharing.read_only {
         return Ok(Some(dir));
     }
-    let (is_unowned, empty_dirs) = (is_new || owner_of(&dir)? == ROOT, dirs_without_files(&dir)?);
+    let is_unowned = is_new || owner_of(&dir)? == ROOT;
+    let empty_dirs = dirs_without_files(&dir)?;
     let ownership =
         top.ownership(dir.try_clone()?, if sharing.is_first { Role::First } else { Role::Other })?;
     if access == Access::WriterWithoutSnapshot && empty_dirs.is_none() && ownership.needs_snapshot()? {
         return Ok(None);
     }
     ownership.settle()?;
-    let (content, current) = (top.content_path(), owner_of(&dir)?);
+    let content = top.content_path();
+    let current = owner_of(&dir)?;
     let (uid, gid) = top.owners.declared.unwrap_or(if is_unowned { top.usual_owner()? } else { current });
     if let Some(below) = empty_dirs {
         for other in below.iter().filter(|other| owner_of(other).is_ok_and(|owner| owner == ROOT)) {
@@ -171,7 +174,8 @@ fn make_dir(parent: &File, name: &str) -> io::Result<(File, bool)> {
 
 /// A directory and all below it, if there is nothing else in them.
 fn dirs_without_files(top: &File) -> io::Result<Option<Vec<File>>> {
-    let (mut pending, mut found) = (vec![top.try_clone()?], Vec::new());
+    let mut pending = vec![top.try_clone()?];
+    let mut found = Vec::new();
     while let Some(dir) = pending.pop() {
         for entry in Dir::read_from(&dir)? {
             let entry = entry?;
@@ -197,7 +201,8 @@ fn fill(content: &Path, new: &Path, to: &File) -> io::Result<()> {
     let mut pending = vec![(new.to_owned(), to.try_clone()?)];
     while let Some((from, to)) = pending.pop() {
         for entry in fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()? {
-            let (path, name) = (entry.path(), entry.file_name());
+            let path = entry.path();
+            let name = entry.file_name();
             match rustix::fs::renameat_with(CWD, &path, &to, &name, RenameFlags::NOREPLACE) {
                 Err(Errno::EXIST) if entry.file_type()?.is_dir() => {
                     pending.extend(open_dir(&to, &name).ok().map(|below| (path, below)));
@@ -223,7 +228,8 @@ struct Resolved {
 /// Follows links as the runtime does, within `root`. What does not exist is taken as it is written.
 fn resolve(root: &Path, path: &str) -> Result<Resolved, String> {
     let parts = |path: &Path| path.iter().rev().map(OsString::from).collect::<Vec<_>>();
-    let (mut rest, mut resolved) = (parts(path.as_ref()), Resolved::default());
+    let mut rest = parts(path.as_ref());
+    let mut resolved = Resolved::default();
     for _ in 0..PATH_STEPS_MAX {
         let Some(part) = rest.pop() else { return Ok(resolved) };
         match part.to_str() {

@@ -30,7 +30,8 @@ const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_retries(7);
 
 async fn send(namespace: &Namespace, request: &Request) -> io::Result<TcpStream> {
-    let (mut stream, mut bytes) = (namespace.connect(protocol::GUEST.into()).await?, Vec::new());
+    let mut stream = namespace.connect(protocol::GUEST.into()).await?;
+    let mut bytes = Vec::new();
     stream.set_nodelay(true)?;
     SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
     protocol::send(&mut bytes, request)?;
@@ -39,7 +40,8 @@ async fn send(namespace: &Namespace, request: &Request) -> io::Result<TcpStream>
 
 /// Sends a request, and returns its connection if it has worked.
 pub(super) async fn open(namespace: &Namespace, request: &Request) -> io::Result<TcpStream> {
-    let (mut stream, mut header) = (send(namespace, request).await?, [0; protocol::HEADER_BYTES]);
+    let mut stream = send(namespace, request).await?;
+    let mut header = [0; protocol::HEADER_BYTES];
     stream.read_exact(&mut header).await?;
     let mut payload = vec![0; protocol::length(header, protocol::FROM_GUEST_BYTES)?];
     stream.read_exact(&mut payload).await?;
@@ -71,9 +73,12 @@ impl GuestExec {
                 command.is_session = true;
                 (command.terminal, command.term) =
                     terminal.map(|it| ((it.size.rows, it.size.columns), it.term)).unzip();
-                let ((input, stdin), (stdout, output), (stderr, errors)) =
-                    (pipe::pipe()?, pipe::pipe()?, pipe::pipe()?);
-                let (input, output, errors) = (Box::new(input), Box::new(output), Box::new(errors));
+                let (input, stdin) = pipe::pipe()?;
+                let (stdout, output) = pipe::pipe()?;
+                let (stderr, errors) = pipe::pipe()?;
+                let input = Box::new(input);
+                let output = Box::new(output);
+                let errors = Box::new(errors);
                 let streams = SessionStreams { input, output, errors: Some(errors), resize: None };
                 (
                     Some(stdin.into_blocking_fd()?),
@@ -127,7 +132,8 @@ fn relay(from: &std::net::TcpStream, stdout: OwnedFd, stderr: OwnedFd) -> Result
 
 /// Not `io::copy`, whose `splice` would keep the pipe locked while the guest does not read.
 fn copy(from: OwnedFd, mut to: &std::net::TcpStream) -> io::Result<()> {
-    let (mut from, mut chunk) = (File::from(from), vec![0; crate::runtime::INPUT_BYTES]);
+    let mut from = File::from(from);
+    let mut chunk = vec![0; crate::runtime::INPUT_BYTES];
     loop {
         match io::Read::read(&mut from, &mut chunk)? {
             0 => return Ok(()),

@@ -69,7 +69,8 @@ pub(super) fn taps() -> String {
 /// Joins the guest's interface to the one that a container would have. A guest can send any frame, which an app in a
 /// container cannot, so only those from its own addresses pass. It is no router, so it has no say in the MTU of a path.
 fn rules(Network { ipv6, ipv4, .. }: Network) -> String {
-    let (host, guest) = (protocol::HOST.ip(), protocol::GUEST.ip());
+    let host = protocol::HOST.ip();
+    let guest = protocol::GUEST.ip();
     format!(
         "table netdev guest {{
   chain to_guest {{
@@ -162,8 +163,10 @@ impl Machine {
 
     /// Writes what the shim reads, in memory, and makes the scratch disk.
     fn write(&self, app: App) -> io::Result<()> {
-        let (memory, files) = (&self.own.secrets, files::source(&self.own, ""));
-        let (dir, scratch) = (memory.join(SHIM_DIR), self.own.disk.join("guest"));
+        let memory = &self.own.secrets;
+        let files = files::source(&self.own, "");
+        let dir = memory.join(SHIM_DIR);
+        let scratch = self.own.disk.join("guest");
         [&dir, &scratch, &files].into_iter().try_for_each(fs::create_dir_all)?;
         app.network.map_or(Ok(()), |network| fs::write(memory.join(RULES), rules(network)))?;
         if self.hypervisor.config.emulate {
@@ -285,7 +288,8 @@ impl Machine {
         let mut devices = Vec::new();
         for path in ["/dev/net/tun"].into_iter().chain((!self.hypervisor.config.emulate).then_some(KVM)) {
             let number = fs::metadata(path)?.rdev();
-            let (major, minor) = (rustix::fs::major(number), rustix::fs::minor(number));
+            let major = rustix::fs::major(number);
+            let minor = rustix::fs::minor(number);
             devices.push(json!({"path": path, "type": "c", "major": major, "minor": minor, "fileMode": 0o600, "uid": GUEST_OWNER}));
             if let Some(rules) = linux["resources"].get_mut("devices").and_then(Value::as_array_mut) {
                 rules.push(

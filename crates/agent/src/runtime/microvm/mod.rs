@@ -70,7 +70,8 @@ pub(crate) struct MicroVms {
 impl MicroVms {
     /// Takes over the limits of instances that already run, and removes the one-off commands of an earlier agent.
     pub(crate) async fn open(containers: Containers, config: MicroVmConfig, images: ImageStore) -> Runtimes {
-        let (hypervisor, apart) = (Arc::new(Hypervisor::new(config)), containers.open());
+        let hypervisor = Arc::new(Hypervisor::new(config));
+        let apart = containers.open();
         let boots = TenantPool::new("booting microVMs", AGENT_STARTS);
         let instances = Self { containers, hypervisor: Arc::clone(&hypervisor), images, boots };
         let paths = apart.paths.clone();
@@ -89,8 +90,8 @@ impl MicroVms {
         let dir = self.in_memory(id, machine::SHIM_DIR);
         let read = || {
             let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-            let (file, mut bytes) =
-                (rustix::fs::open(dir.join(shim::STATUS), flags, Mode::empty()).ok()?, Vec::new());
+            let file = rustix::fs::open(dir.join(shim::STATUS), flags, Mode::empty()).ok()?;
+            let mut bytes = Vec::new();
             File::from(file).take(2 * protocol::FROM_GUEST_BYTES as u64).read_to_end(&mut bytes).ok()?;
             Status::parse(&bytes)
         };
@@ -203,7 +204,8 @@ impl Runtime for MicroVms {
         if spec.microvm.is_none() {
             return self.containers.start(id, spec).await;
         }
-        let (rules, tools) = (self.in_memory(id, machine::RULES), &self.containers.tools);
+        let rules = self.in_memory(id, machine::RULES);
+        let tools = &self.containers.tools;
         if rules.exists() {
             let namespace = self.namespace(id).map_err(|error| StartError::io("its process", &error))?;
             let nft = [&*tools.nft.to_string_lossy(), "-f", &rules.to_string_lossy()];

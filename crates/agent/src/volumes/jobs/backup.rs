@@ -76,7 +76,8 @@ impl Repository {
         open: impl Fn(&str, &BackupStore, Handle, CancellationToken) -> Opened + Send + 'static,
         cancel: &CancellationToken,
     ) -> Result<Self, Failed> {
-        let (access, cancel) = (store::get(volume).await?, cancel.clone());
+        let access = store::get(volume).await?;
+        let cancel = cancel.clone();
         let passwords = match (url, &access.destination) {
             (Some(url), Destination::Own(own)) => {
                 let earlier = access.earlier.iter().find(|it| it.url == url).map(|it| it.passwords.clone());
@@ -93,7 +94,8 @@ impl Repository {
                 let error = match open(&url, &store, BACKGROUND.handle().clone(), cancel.clone()) {
                     Ok(opened) => {
                         opened.expect_backups(&access.recorded);
-                        let (opened, store) = (Arc::new(opened), Arc::new(store));
+                        let opened = Arc::new(opened);
+                        let store = Arc::new(store);
                         return Ok(Self { opened, store, recorded: access.recorded });
                     }
                     Err(error) => error,
@@ -120,7 +122,8 @@ impl Repository {
         &self,
         work: impl FnOnce(&holdfast_restic::Repository) -> Result<T, holdfast_restic::Error> + Send + 'static,
     ) -> Result<T, Failed> {
-        let (opened, store) = (Arc::clone(&self.opened), Arc::clone(&self.store));
+        let opened = Arc::clone(&self.opened);
+        let store = Arc::clone(&self.store);
         background(move || work(&opened).map_err(|error| Failed::of_repository(&error, &store))).await
     }
 }
@@ -154,13 +157,16 @@ pub(super) async fn run(
     let result = task.map(|task| (task, TaskResult::Backup(backup.id.clone())));
     let warning = warning.map(|error| Failed::from(format!("the backup was made, but {error}")).report());
     let plan = volume.plan.borrow().clone();
-    let (policy, wanted, failure) = (plan.retention.or(plan.backup), wanted(volume), warning.clone());
+    let policy = plan.retention.or(plan.backup);
+    let wanted = wanted(volume);
+    let failure = warning.clone();
     let record = move |record: &mut Record| {
         // A manual backup does not put off the next scheduled one, or daily ones would leave no history.
         let attempts = &mut record.jobs.schedule.backup;
         attempts.complete(attempts.completed.filter(|_| task.is_some()).unwrap_or(backup.at));
         reconcile(record, listed);
-        let (report, upkeep) = (&mut record.report, &mut record.jobs.repository);
+        let report = &mut record.report;
+        let upkeep = &mut record.jobs.repository;
         upkeep.manual.retain(|id| report.backups.iter().any(|backup| backup.id == *id));
         upkeep.manual.extend(task.map(|_| backup.id.clone()));
         report.backups.push(backup);
@@ -248,7 +254,9 @@ async fn back_up(
     // Before the upload, so that nothing can fail between that and its record.
     let listed = repository.list().await?;
     let taken = snapshots::take_for_backup(volume).await?;
-    let (own, plan, at) = (Arc::clone(volume), volume.plan.borrow().clone(), taken.at);
+    let own = Arc::clone(volume);
+    let plan = volume.plan.borrow().clone();
+    let at = taken.at;
     let copy = repository.call(move |repository| {
         let image = &own.context.pool.snapshot_path(own.id, holdfast_pool::Snapshot::Backup);
         let source = holdfast_restic::Source {
@@ -273,7 +281,8 @@ async fn back_up(
 
 /// Removes the expired backups if that is due, and returns their ids. A prune reads the whole index and rewrites packs.
 async fn prune(volume: &Arc<Volume>, repository: &Repository) -> Option<Result<Vec<String>, Failed>> {
-    let (upkeep, wanted) = (volume.record().jobs.repository.clone(), wanted(volume));
+    let upkeep = volume.record().jobs.repository.clone();
+    let wanted = wanted(volume);
     let mut forget = upkeep.expired;
     forget.retain(|id| !wanted.iter().any(|prefix| id.starts_with(prefix)));
     let is_time =

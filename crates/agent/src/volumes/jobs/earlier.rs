@@ -36,7 +36,8 @@ async fn forget(
     let repository = Repository::open(volume, Some(url), holdfast_restic::Repository::open, cancel).await?;
     let cluster = volume.cluster();
     let forget = repository.call(move |repository| {
-        let (mut present, mut gone) = (Vec::new(), Vec::new());
+        let mut present = Vec::new();
+        let mut gone = Vec::new();
         for id in expired {
             match repository.find(&id, Some(&cluster)) {
                 Ok(_) => present.push(id),

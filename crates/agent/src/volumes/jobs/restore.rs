@@ -32,7 +32,8 @@ pub(crate) async fn restore(
         volume.set_activity(Some("restoring".into()));
         let repository =
             Repository::open(volume, Some(repository), holdfast_restic::Repository::open, &cancel).await?;
-        let (id, cluster) = (id.to_owned(), cluster.map(str::to_owned));
+        let id = id.to_owned();
+        let cluster = cluster.map(str::to_owned);
         let backup = repository.call(move |repository| repository.find(&id, cluster.as_deref())).await?;
         fill(volume, &repository, &backup, image, "restoring").await
     };
@@ -49,11 +50,13 @@ pub(super) async fn fill(
     image: holdfast_pool::Image,
     activity: &'static str,
 ) -> Result<(), Failed> {
-    let (size, name) = (backup.size, short(&backup.id).to_owned());
+    let size = backup.size;
+    let name = short(&backup.id).to_owned();
     if !(limits::VOLUME_MIN..=limits::VOLUME_MAX).contains(&size) {
         return Err(format!("backup {name} is not a volume backup: its image has {size}").into());
     }
-    let (own, backup) = (Arc::clone(volume), backup.clone());
+    let own = Arc::clone(volume);
+    let backup = backup.clone();
     let filled = repository.call(move |repository| {
         // Under an operator's requirement the host reads no backup, whatever its tags say.
         let is_for_guests = repository.is_guest_written(&backup)? || own.plan.borrow().microvm.is_some();

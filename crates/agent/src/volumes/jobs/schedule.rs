@@ -62,7 +62,8 @@ impl Attempts {
 
     /// The time until a failed job is repeated.
     fn retry(&self, every: DurationMs, now: Timestamp) -> Option<DurationMs> {
-        let ((at, count), (first, longest)) = (self.failed?, VOLUME_BACKUP_RETRY);
+        let (at, count) = self.failed?;
+        let (first, longest) = VOLUME_BACKUP_RETRY;
         let doubled = DurationMs::from_ms(first.as_ms() << count.saturating_sub(1).min(20));
         Some(remaining(at, doubled.min(longest).min(every), now))
     }
@@ -102,7 +103,8 @@ impl Schedule {
         &self,
         ScheduleInput { policy, report, repository, now }: ScheduleInput<'_>,
     ) -> Option<DurationMs> {
-        let (newest, every) = (report.backups.last()?, policy.verify_interval());
+        let newest = report.backups.last()?;
+        let every = policy.verify_interval();
         if repository.is_some_and(|url| url != newest.repository) {
             return None;
         }
@@ -164,7 +166,9 @@ mod tests {
 
         /// The next job, and the seconds until it is due.
         fn next(&self) -> Option<(Job, u64)> {
-            let (policy, report, repository) = (&self.policy, &self.report, Some(self.repository));
+            let policy = &self.policy;
+            let report = &self.report;
+            let repository = Some(self.repository);
             let next = self.schedule.next(ScheduleInput { policy, report, repository, now: at(self.now) });
             next.map(|(job, wait)| (job, wait.as_ms() / 1000))
         }

@@ -53,7 +53,8 @@ pub(super) struct TakenSnapshot {
 /// Runs snapshot tasks, and deletes expired snapshots.
 pub(super) async fn run(volume: &Arc<Volume>, cancel: &CancellationToken) {
     let mut plans = volume.plan.subscribe();
-    let (mut is_recovered, mut backoff) = (false, Backoff::restart());
+    let mut is_recovered = false;
+    let mut backoff = Backoff::restart();
     while !cancel.is_cancelled() {
         plans.mark_unchanged();
         let done = if is_recovered { step(volume).await } else { recover(volume).await.map(|()| true) };
@@ -107,7 +108,8 @@ pub(super) async fn take_for_backup(volume: &Arc<Volume>) -> Result<TakenSnapsho
 /// The instance whose process has the volume, also if this agent has not adopted it yet. Of those that share it, the
 /// oldest that is to run its commands. Never a run, which may end between them.
 pub(super) fn writer(volume: &Volume) -> Option<InstanceId> {
-    let (sharers, plan) = (volume.plan.borrow().sharers.clone(), volume.context.plans.borrow().clone());
+    let sharers = volume.plan.borrow().sharers.clone();
+    let plan = volume.context.plans.borrow().clone();
     let is_chosen = |id: &InstanceId| {
         let planned = plan.as_ref().and_then(|plan| plan.instances.get(id));
         planned.is_some_and(|it| it.spec.run.is_none() && runs_commands(&it.spec, volume.id))
@@ -123,7 +125,8 @@ pub(super) fn writer(volume: &Volume) -> Option<InstanceId> {
 /// Does the next task or expiry. Returns whether there was one.
 async fn step(volume: &Arc<Volume>) -> Result<bool, Failed> {
     let _lock = volume.jobs.snapshots.lock().await;
-    let (plan, record) = (volume.plan.borrow().clone(), volume.record());
+    let plan = volume.plan.borrow().clone();
+    let record = volume.record();
     if record.jobs.snapshots.unfinished.is_some() {
         return reconcile(volume).await.map(|()| true);
     }
@@ -207,12 +210,14 @@ fn add(record: &mut Record, number: u32, taken: &TakenSnapshot) {
         Some(Purpose::BeforeRelease(release)) => Some(release),
         _ => None,
     };
-    let (size, pause) = (taken.pool.reserved, millis(taken.pool.pause));
+    let size = taken.pool.reserved;
+    let pause = millis(taken.pool.pause);
     record.report.snapshots.push(Snapshot { number, at: taken.at, before_release, size, pause });
 }
 
 async fn freeze(volume: &Arc<Volume>, which: holdfast_pool::Snapshot) -> Result<TakenSnapshot, Failed> {
-    let (own, at) = (Arc::clone(volume), SystemClock.now());
+    let own = Arc::clone(volume);
+    let at = SystemClock.now();
     let frozen = volume.freeze_in_guest().await?;
     let began = std::time::Instant::now();
     let mut pool = blocking(move || own.context.pool.snapshot(own.id, which)).await?;
@@ -255,7 +260,8 @@ async fn command(volume: &Volume, writer: InstanceId, name: &str, words: &[Strin
     }
     let exec_name = volume.id.to_string();
     let start = |streams| runtime.exec(writer, Exec { name: &exec_name, command: words, streams });
-    let (limit, began) = (command_timeout(volume), std::time::Instant::now());
+    let limit = command_timeout(volume);
+    let began = std::time::Instant::now();
     let ended = exec::run_command(&format!("the command `snapshot.{name}`"), start, limit).await;
     let Some(mut error) = ended.err().filter(|_| runtime.has_processes(writer)) else { return Ok(()) };
     if let Some(run) = Started::read(&volume.context.paths.instance(writer)) {
@@ -321,7 +327,8 @@ async fn reconcile(volume: &Arc<Volume>) -> Result<(), Failed> {
 
 /// Adds the snapshots that the record does not know, with the result of their task, and drops those that are gone.
 fn adopt(record: &mut Record, found: &[(u32, Timestamp)]) {
-    let (report, state) = (&mut record.report, &mut record.jobs.snapshots);
+    let report = &mut record.report;
+    let state = &mut record.jobs.snapshots;
     let unfinished = state.unfinished.take();
     report.snapshots.retain(|snapshot| found.iter().any(|(number, _)| *number == snapshot.number));
     for &(number, at) in found {

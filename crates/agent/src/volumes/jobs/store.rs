@@ -74,7 +74,8 @@ fn read(volume: &Volume) -> Result<Option<RepositoryAccess>, DiskError> {
 }
 
 fn with_key<T>(volume: &Volume, work: impl FnOnce(&SealingKey) -> T) -> Result<T, DiskError> {
-    let (disk, dir) = (volume.context.disk.as_ref(), &volume.context.paths.stores);
+    let disk = volume.context.disk.as_ref();
+    let dir = &volume.context.paths.stores;
     let mut key = volume.context.jobs.key.lock();
     match &mut *key {
         Some(key) => Ok(work(key)),

@@ -53,7 +53,8 @@ pub(super) async fn run(
         return finish(volume, task.map(|task| (task, TaskResult::Failed(NO_BACKUP.into()))), |_| ()).await;
     }
     volume.set_activity(Some("verifying".into()));
-    let (started, mut findings) = (SystemClock.now(), Findings::default());
+    let started = SystemClock.now();
+    let mut findings = Findings::default();
     let failed = verify(volume, &mut findings, cancel).await.err();
     let own = Arc::clone(volume);
     if let Err(error) =
@@ -82,8 +83,9 @@ pub(super) async fn run(
 
 /// Records what a verification has found.
 fn conclude(record: &mut Record, started: Timestamp, findings: Findings, failed: Option<&Failed>) {
-    let (report, schedule, upkeep) =
-        (&mut record.report, &mut record.jobs.schedule, &mut record.jobs.repository);
+    let report = &mut record.report;
+    let schedule = &mut record.jobs.schedule;
+    let upkeep = &mut record.jobs.repository;
     report.verify_failure = failed.map(Failed::report);
     let url = report.backups.last().map(|newest| newest.repository.clone());
     // A repository that cannot be opened for damage has no good backup.
@@ -152,7 +154,8 @@ async fn verify(
         error
     })?;
     findings.backup = Some(backup.id.clone());
-    let (aside, began) = (holdfast_pool::Image::Aside(volume.id), Instant::now());
+    let aside = holdfast_pool::Image::Aside(volume.id);
+    let began = Instant::now();
     let filled = fill(volume, &repository, &backup, aside, "verifying").await;
     if let Err(Failed::Repository(_)) = filled {
         // Backups share most of their data.
@@ -209,7 +212,8 @@ async fn check(
             format!("backup {name} was restored, but {what} could not run: {why}").into()
         }
     };
-    let (own, context) = (Arc::clone(volume), &volume.context);
+    let own = Arc::clone(volume);
+    let context = &volume.context;
     let has_guest = writer(volume).is_some_and(|writer| writer.spec.microvm.is_some());
     let microvm = (has_guest || context.pool.is_marked(aside)).then(|| volume.microvm());
     if microvm.is_some() {
@@ -265,7 +269,8 @@ async fn run_command(
     let context = &volume.context;
     let prepare = async {
         let images = context.images.for_tenant(crate::Tenant::of(&spec));
-        let (access, login) = (crate::image::Access::of(&spec), context.secrets.login(id, &spec));
+        let access = crate::image::Access::of(&spec);
+        let login = context.secrets.login(id, &spec);
         let image = images.ensure_as(&spec.image, access, login).await;
         (image, context.secrets.ensure(id, &spec).await)
     };

@@ -26,7 +26,8 @@ const RELEASES_CURSOR: &str = "releases";
 
 /// `GET /apps/{app}/{env}/deploys`
 pub(crate) async fn list(app: AppPage) -> Response {
-    let (page, names) = (&app.page, app.names());
+    let page = &app.page;
+    let names = app.names();
     let [of_deploys, of_releases] =
         ["cursor", RELEASES_CURSOR].map(|name| query(&[("limit", &ROWS), ("cursor", &page.url.param(name))]));
     let deploys = page.get(&routes::DEPLOYS, &names, &of_deploys).await;
@@ -211,7 +212,8 @@ fn details(app: &AppPage, deploy: &DeployRow) -> Markup {
 
 /// `GET /apps/{app}/{env}/rollback`. Nothing of it is renewed: the form deploys the release that the user has seen.
 pub(crate) async fn rollback(app: AppPage) -> Response {
-    let (page, names) = (&app.page, app.names());
+    let page = &app.page;
+    let names = app.names();
     let target = query(&[("target", &page.url.param("release")), ("at_least", &app.status.event)]);
     let plan = match page.get(&routes::ROLLBACK_PLAN, &names, &target).await {
         Ok(plan) => Some(plan),

@@ -197,7 +197,8 @@ pub(super) async fn viewer(app: &AppPage, instance: Option<InstanceId>) -> ApiRe
     if app.page.is_unattended() {
         return Ok(Markup::default());
     }
-    let (view, found) = (view_of(&app.page, instance), Instances::all(app, instance).await?);
+    let view = view_of(&app.page, instance);
+    let found = Instances::all(app, instance).await?;
     let batch = found.read(app, &view, READ_TIMEOUT).await;
     Ok(log_card(app, &view, &found, &batch))
 }
@@ -317,7 +318,8 @@ fn rows(app: &AppPage, lines: &[Line]) -> Markup {
 /// Processes get a colour each, as far as there are any; tasks share the rest.
 fn colour(app: &AppPage, name: &Name) -> usize {
     let processes = &app.status.processes;
-    let (taken, hash) = (processes.len(), name.as_str().bytes().map(usize::from).sum::<usize>());
+    let taken = processes.len();
+    let hash = name.as_str().bytes().map(usize::from).sum::<usize>();
     let index = processes.iter().position(|row| row.process == *name);
     index.unwrap_or(taken + hash % COLOURS.saturating_sub(taken).max(1)) % COLOURS
 }
@@ -337,11 +339,13 @@ pub(super) async fn follow(app: AppPage, instance: Option<InstanceId>) -> Respon
         Ok(refused) => return layout::secured(refused.status().into_response()),
         Err(problem) => return layout::problem_page(&problem),
     };
-    let (view, app) = (view_of(&app.page, instance), Arc::new(app));
+    let view = view_of(&app.page, instance);
+    let app = Arc::new(app);
     let (sender, mut batches) = tokio::sync::mpsc::channel(1);
     tokio::spawn(reader::follow(Arc::clone(&app), view, events, sender));
     let messages = stream::poll_fn(move |context| batches.poll_recv(context)).map(move |batch: Batch| {
-        let (lines, notes) = (rows(&app, &batch.lines).into_string(), notes(&batch).into_string());
+        let lines = rows(&app, &batch.lines).into_string();
+        let notes = notes(&batch).into_string();
         let message = json!({ "lines": lines, "notes": notes, "live": batch.is_live });
         Ok::<_, Infallible>(Bytes::from(format!("data: {message}\n\n")))
     });
@@ -369,7 +373,8 @@ async fn download(app: &AppPage) -> ApiResult<Response> {
 
 /// `GET /instances/{id}/log`: the last lines as they were printed, as a file or a stream.
 pub(crate) async fn show(page: PageContext, Path(id): Path<String>) -> Response {
-    let (url, follow) = (&page.url, page.url.param("follow") == "true");
+    let url = &page.url;
+    let follow = page.url.param("follow") == "true";
     let tail = url.param("tail").parse::<u32>().unwrap_or_default();
     let params = query(&[
         ("tail", &tail),

@@ -110,7 +110,8 @@ impl AppPage {
 
     /// Renders content, or the problem that prevents it, below the header with this tab open. Its headings begin at `h2`.
     pub(crate) fn render(&self, tab: &str, content: ApiResult<Markup>) -> Response {
-        let (page, [app, env]) = (&self.page, self.names());
+        let page = &self.page;
+        let [app, env] = self.names();
         let title = format!("{tab} · {app}/{env}");
         let tabs = TABS.iter().filter(|(.., read)| holdfast_server::browser::may(&page.user.roles, read));
         let tabs =
@@ -129,7 +130,8 @@ impl AppPage {
     }
 
     fn header(&self) -> Markup {
-        let (page, status) = (&self.page, &self.status);
+        let page = &self.page;
+        let status = &self.status;
         let sum = |count: fn(&ProcessStatus) -> u32| status.processes.iter().map(count).sum::<u32>();
         let urls: BTreeSet<&String> = status.routes.iter().filter_map(|route| route.url.as_ref()).collect();
         let forms = self

@@ -39,7 +39,8 @@ pub(super) fn render(app: &AppPage, tasks: &[TaskRow], instances: &[InstanceRow]
         status.routes.iter().map(|it| (it.process.iter().filter_map(row_of).collect(), route(app, it)));
     let stores =
         status.volumes.iter().map(|it| (users(it).into_iter().filter_map(row_of).collect(), volume(app, it)));
-    let (entries, stores) = (align(entries.collect()), align(stores.collect()));
+    let entries = align(entries.collect());
+    let stores = align(stores.collect());
     let view_box = format!("0 0 64 {}", names.len().max(entries.len()).max(stores.len()).max(1) * ROW);
     let pairs =
         status.depends_on.iter().flat_map(|(name, others)| others.iter().map(move |other| (name, other)));
@@ -93,14 +94,16 @@ fn column(title: &str, rows: &[Option<Joined>]) -> Markup {
 }
 
 fn line(left: usize, right: usize) -> Markup {
-    let (left, right) = (left * ROW + MIDDLE, right * ROW + MIDDLE);
+    let left = left * ROW + MIDDLE;
+    let right = right * ROW + MIDDLE;
     html! { path d=(format!("M0 {left}C32 {left} 32 {right} 64 {right}")) {} }
 }
 
 /// An arrow from a box to one that it depends on. Longer ones swing wider, so that they can be told apart.
 fn arrow(from: usize, to: usize) -> Markup {
     let reach = (24 + 8 * from.abs_diff(to)).min(76);
-    let (from, to) = (from * ROW + MIDDLE + 18, to * ROW + MIDDLE - 18);
+    let from = from * ROW + MIDDLE + 18;
+    let to = to * ROW + MIDDLE - 18;
     html! {
         path .needs d=(format!("M0 {from}C{reach} {from} {reach} {to} 2 {to}")) {}
         path .tip d=(format!("M2 {to}m6 -4l-6 4l6 4")) {}

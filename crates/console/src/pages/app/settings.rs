@@ -68,7 +68,8 @@ struct Dns {
 
 /// `GET /apps/{app}/{env}/settings`
 pub(crate) async fn show(app: AppPage) -> Response {
-    let (page, names) = (&app.page, app.names());
+    let page = &app.page;
+    let names = app.names();
     let manifest = match app.status.release {
         Some(_) => page.get(&routes::ENV_MANIFEST, &names, "").await.map(Some),
         None => Ok(None),
@@ -165,7 +166,8 @@ fn variables(manifest: &Manifest) -> Markup {
     if users.is_empty() {
         return html! { p .none { "No variables. Add them to " code { "env" } " of a process in the manifest." } };
     }
-    let (rows, all): (Vec<Variable<'_>>, usize) = (users.into_iter().collect(), manifest.workloads().count());
+    let rows: Vec<Variable<'_>> = users.into_iter().collect();
+    let all: usize = manifest.workloads().count();
     let name = |((name, _), _): &Variable<'_>| html! { span .variable { (name) } };
     let value = |((_, value), _): &Variable<'_>| html! { span .variable { (value) } };
     let processes = |(_, users): &Variable<'_>| {
@@ -264,7 +266,8 @@ fn dns_cell(dns: &Dns, host: &HostPattern) -> Markup {
     };
     let (tone, word) =
         if dns.unchecked.is_some() { (Tone::Idle, "not checked") } else { judge(&dns.status, name) };
-    let (found, wanted) = (name.resolved.as_deref().unwrap_or_default(), dns.status.wanted(name));
+    let found = name.resolved.as_deref().unwrap_or_default();
+    let wanted = dns.status.wanted(name);
     html! {
         (badge(tone, word))
         @if tone != Tone::Ok {

@@ -18,7 +18,8 @@ const DEPLOY_SHOWN: DurationMs = DurationMs::from_secs(120);
 
 /// `GET /apps/{app}/{env}`
 pub(crate) async fn show(app: AppPage) -> Response {
-    let (page, names) = (&app.page, app.names());
+    let page = &app.page;
+    let names = app.names();
     let cursor = page.url.param("cursor");
     let rows = query(&[("cursor", &cursor)]);
     let instances = page.get(&routes::INSTANCES, &names, &rows).await;
@@ -50,7 +51,8 @@ pub(crate) async fn show(app: AppPage) -> Response {
 
 /// The reasons of the verdict and the notes of agents; nothing if there are none.
 fn verdict(app: &AppPage, instances: &[InstanceRow]) -> Markup {
-    let (verdict, notes) = (&app.status.verdict, &app.status.notes);
+    let verdict = &app.status.verdict;
+    let notes = &app.status.notes;
     let is_healthy = verdict.health == EnvHealth::Healthy;
     if is_healthy && verdict.lines.is_empty() && notes.is_empty() {
         return Markup::default();
@@ -162,7 +164,8 @@ fn instances_table(app: &AppPage, instances: &Page<InstanceRow>) -> Markup {
 
 /// What the picture leaves out.
 fn details(app: &AppPage) -> Markup {
-    let (status, now) = (&app.status, app.page.now);
+    let status = &app.status;
+    let now = app.page.now;
     html! {
         details #tables {
             summary { "Processes, routes and volumes in detail" }

@@ -150,7 +150,8 @@ async fn run_content(app: &AppPage, id: &str) -> ApiResult<Markup> {
 }
 
 fn facts(app: &AppPage, run: &RunRow) -> Markup {
-    let (page, forms) = (&app.page, app.forms().hidden("run", run.id));
+    let page = &app.page;
+    let forms = app.forms().hidden("run", run.id);
     let is_unknown = run.state == RunState::Unknown;
     html! {
         section .card #run data-renewed data-state=(run.state) {

@@ -71,7 +71,8 @@ pub(crate) async fn open(
     headers: HeaderMap,
     connection: Extensions,
 ) -> Response {
-    let (http, actor) = (page.console.http.clone(), page.actor);
+    let http = page.console.http.clone();
+    let actor = page.actor;
     let browser = Browser { http: &http, headers: &headers, connection: &connection };
     let status = match browser.check_origin() {
         Ok(()) => page.get(&routes::ENV, &[&app, &env], "").await,

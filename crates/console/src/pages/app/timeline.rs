@@ -70,7 +70,8 @@ impl Axis {
 
 /// Reads the timeline of a deploy. The status may be from the leader, which can be ahead of this server.
 pub(super) async fn read(app: &AppPage, deploy: DeployId) -> ApiResult<DeployTimeline> {
-    let ([name, env], id) = (app.names(), deploy.to_string());
+    let [name, env] = app.names();
+    let id = deploy.to_string();
     let query = format!("at_least={}", app.status.event);
     app.page.get(&routes::DEPLOY_TIMELINE, &[name, env, id.as_str()], &query).await
 }

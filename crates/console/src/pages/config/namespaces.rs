@@ -249,7 +249,8 @@ pub(super) fn names(reviewers: Option<&ReviewersBody>) -> String {
 }
 
 fn values(data: &PageData, url: &PageUrl) -> Markup {
-    let (path, tag) = (&data.namespace.path, url.param("tag"));
+    let path = &data.namespace.path;
+    let tag = url.param("tag");
     let empty = if data.values.next.is_some() { "none so far" } else { "none" };
     html! {
         @if !tag.is_empty() {
@@ -271,7 +272,8 @@ fn values(data: &PageData, url: &PageUrl) -> Markup {
 }
 
 fn releases(data: &PageData, url: &PageUrl, now: Timestamp) -> Markup {
-    let (path, newest) = (namespace_url(&data.namespace.path), data.namespace.release);
+    let path = namespace_url(&data.namespace.path);
+    let newest = data.namespace.release;
     html! {
         (table("releases", "Releases, newest first", "none yet", &data.releases.rows, &[
             ("Release", &|row: &PublicationRow| html! {

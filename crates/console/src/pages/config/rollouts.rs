@@ -131,7 +131,8 @@ async fn collect(page: &PageContext, path: &str) -> ApiResult<PageData> {
 }
 
 fn render(data: &PageData) -> Markup {
-    let (stages, totals) = (&data.answer.stages, ClientRow::totals(&data.clients.rows));
+    let stages = &data.answer.stages;
+    let totals = ClientRow::totals(&data.clients.rows);
     html! {
         section .card #rollout data-renewed aria-label="Rollout" {
             @match &data.answer.rollout {
@@ -203,7 +204,8 @@ mod tests {
     fn step_targets_displayed_release_and_stage() {
         let typed =
             form(&[("namespace", "shop/prod"), ("release", "5"), ("stage", "2"), ("why", "it fails")]);
-        let (promote, abort) = (action("promote-release"), action("abort-release"));
+        let promote = action("promote-release");
+        let abort = action("abort-release");
         assert_eq!(promote.path(&typed, "main"), "/v1/orgs/main/config/shop%2Fprod/rollout");
         let body = json!({ "act": "promote", "release": 5, "stage": 2, "why": "it fails" });
         assert_eq!(promote.request_body(&typed), body);

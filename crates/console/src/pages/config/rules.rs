@@ -142,7 +142,8 @@ struct PageData {
 pub(crate) async fn show(page: PageContext, Path(path): Path<String>) -> Response {
     let content = collect(&page, &path).await.map(|data| {
         let stages = rollouts::ACTIONS.iter().filter(|action| action.key == "set-stages");
-        let (forms, path) = (forms(&data), &data.namespace.path);
+        let forms = forms(&data);
+        let path = &data.namespace.path;
         html! {
             (head(html! { "Rules of " a href=(namespace_url(path)) { (path) } }, &forms.folded(&page, &ACTIONS[..1])))
             (render(&data))
@@ -154,7 +155,8 @@ pub(crate) async fn show(page: PageContext, Path(path): Path<String>) -> Respons
 
 async fn collect(page: &PageContext, path: &str) -> ApiResult<PageData> {
     let namespace = page.get(&routes::NAMESPACE, &[path], "").await?;
-    let (mut parents, mut next) = (Vec::<NamespaceRow>::new(), namespace.inherits.clone());
+    let mut parents = Vec::<NamespaceRow>::new();
+    let mut next = namespace.inherits.clone();
     while let Some(path) = next.take().filter(|_| parents.len() < limits::CONFIG_INHERITANCE_DEPTH_MAX) {
         let row = match page.get(&routes::NAMESPACE, &[path.as_str()], "").await {
             Err(problem) if problem.code == holdfast_api::Code::Forbidden => break,
@@ -169,7 +171,8 @@ async fn collect(page: &PageContext, path: &str) -> ApiResult<PageData> {
 }
 
 fn render(data: &PageData) -> Markup {
-    let (namespace, stages) = (&data.namespace, &data.rollout.stages);
+    let namespace = &data.namespace;
+    let stages = &data.rollout.stages;
     html! {
         dl .card #about data-renewed {
             dt { "Inherits from" }
@@ -198,7 +201,8 @@ fn pretty(answer: &SchemaAnswer) -> String {
 
 /// The rules in effect, each with the nearest namespace that sets it.
 fn rules_table(data: &PageData) -> Markup {
-    let (namespace, rules) = (&data.namespace, &data.namespace.effective);
+    let namespace = &data.namespace;
+    let rules = &data.namespace.effective;
     let needs_review =
         |own: &NamespaceSettings| own.approvals.is_some_and(|count| count > 0) || own.four_eyes == Some(true);
     let is_reviewed = needs_review(rules);
@@ -251,7 +255,8 @@ fn forms(data: &PageData) -> Forms {
         names.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
     }
     let yes_or_no = |value: Option<bool>| value.map(|is| if is { "yes" } else { "no" });
-    let (namespace, own) = (&data.namespace, &data.namespace.settings);
+    let namespace = &data.namespace;
+    let own = &data.namespace.settings;
     let [reviewers, writers] =
         [&own.reviewers, &own.writers].map(|people| people.clone().unwrap_or_default());
     let is_own = data.schema.of.as_ref() == Some(&namespace.path);

@@ -94,7 +94,8 @@ pub(super) fn edits(form: &FormData) -> Value {
         "inherit" => json!("inherit"),
         "delete" => json!("delete"),
         _ => {
-            let (kind, text) = (form.get("kind"), text(form));
+            let kind = form.get("kind");
+            let text = text(form);
             let value = match kind {
                 // Invalid JSON was refused by `check`.
                 "json" => exact_json::read(text.as_bytes()).unwrap_or_default(),
@@ -331,7 +332,8 @@ fn optional<T>(result: ApiResult<T>) -> ApiResult<Option<T>> {
 }
 
 fn render(data: &PageData) -> Markup {
-    let (path, key) = (&data.namespace.path, &data.key);
+    let path = &data.namespace.path;
+    let key = &data.key;
     let verb = if data.namespace.effective.direct == Some(true) { "set" } else { "draft" };
     let older = data.versions.iter().skip(1).map(|(_, value)| value.as_ref());
     let versions: Vec<Version<'_>> = data
@@ -407,7 +409,8 @@ async fn compared(page: &PageContext, path: &str) -> ApiResult<Markup> {
         Some(release) => format!("Release {release}"),
         None => otherwise.to_owned(),
     };
-    let (before, after) = (name(from, "Previous release"), name(to, "Newest release"));
+    let before = name(from, "Previous release");
+    let after = name(to, "Newest release");
     let numbers: Vec<String> = from.into_iter().chain(to).map(|release| format!(" {release}")).collect();
     Ok(html! {
         h1 { (namespace_link(&path)) ": " (before) " and " (after) }

@@ -46,7 +46,8 @@ pub(super) fn read(form: &FormData, status: Option<&EnvStatus>) -> Parsed<Draft>
         status.and_then(|status| status.release.as_ref()).into_iter().flat_map(|it| it.distinct_images());
     // An image that is typed into its own field is judged by the API, as that of a deploy is.
     let layouts = running.map(|image| image.reference.as_str()).chain([form.get("image")]).collect();
-    let (app, env) = (field(form, "app", "App")?, required(form, "env", "Environment")?);
+    let app = field(form, "app", "App")?;
+    let env = required(form, "env", "Environment")?;
     let input = Input { form, app, env, status, layouts };
     if form.has("image") {
         input.image()
@@ -150,10 +151,8 @@ impl Input<'_> {
         let form = self.form;
         required(form, "app", "App")?;
         let memory = field::<ByteSize>(form, "memory", "Memory")?;
-        let (port, host) = (
-            field::<NonZeroU16>(form, "port", "HTTP port")?,
-            field::<HostPattern>(form, "host", "Host name")?,
-        );
+        let port = field::<NonZeroU16>(form, "port", "HTTP port")?;
+        let host = field::<HostPattern>(form, "host", "Host name")?;
         let names = form.exact("variables").lines().filter_map(|line| Some(line.split_once('=')?.0.trim()));
         let environment: Value =
             names.map(|name| (name.trim_start_matches("export ").trim(), Value::Null)).collect();
@@ -201,7 +200,8 @@ mod tests {
             [("app", "shop"), ("env", "prod"), ("image", "shop:1"), ("port", "8080"), ("memory", "64Mi")];
         let request =
             read(&form(&[&fields[..], &[("variables", variables)]].concat()), None).expect("valid").request;
-        let (manifest, secrets) = (json!(request.manifest), json!(request.secrets));
+        let manifest = json!(request.manifest);
+        let secrets = json!(request.secrets);
         let web = &manifest["processes"]["web"];
         assert_eq!(web["env"], json!({ "MODE": "live", "DB_PASSWORD": "${secrets.DB_PASSWORD}" }));
         assert_eq!(secrets, json!({ "DB_PASSWORD": "a$b c" }));

@@ -177,8 +177,11 @@ impl ChangeContext<'_> {
         if edits.is_empty() && dropped.is_empty() && rebased.is_empty() && title.is_none() {
             return Ok(done(Vec::new(), "nothing to change"));
         }
-        let (change, namespace, by) = (self.id, self.at(), self.by);
-        let (title, dropped) = (title.cloned(), dropped.to_vec());
+        let change = self.id;
+        let namespace = self.at();
+        let by = self.by;
+        let title = title.cloned();
+        let dropped = dropped.to_vec();
         let edited = ConfigEvent::Edited { change, namespace, by, title, edits, dropped, rebased };
         Ok(one_event(edited, format!("edited {}, which is now a draft", self.label())))
     }
@@ -193,8 +196,11 @@ impl ChangeContext<'_> {
         self.is_on_base()?;
         schema::check(self.state, self.at(), &self.edits())?;
         let stage = if needed(&self.policy, self.change) == 0 { Stage::Approved } else { Stage::InReview };
-        let (revision, hash) = (self.change.revision + 1, self.change.content_hash());
-        let (change, namespace, by) = (self.id, self.at(), self.by);
+        let revision = self.change.revision + 1;
+        let hash = self.change.content_hash();
+        let change = self.id;
+        let namespace = self.at();
+        let by = self.by;
         let submitted = ConfigEvent::Submitted { change, namespace, by, revision, hash, stage };
         let summary = format!("submitted {}: revision {revision} is {}", self.label(), stage.as_str());
         Ok(one_event(submitted, summary))
@@ -210,7 +216,10 @@ impl ChangeContext<'_> {
         check_text("a comment", text)?;
         let count = u64::from(self.change.comments) + 1;
         at_most("comments on one change", count, u64::from(CONFIG_COMMENTS))?;
-        let (change, namespace, by, text) = (self.id, self.at(), self.by, text.clone());
+        let change = self.id;
+        let namespace = self.at();
+        let by = self.by;
+        let text = text.clone();
         let comment = ConfigEvent::Commented { change, namespace, by, text };
         Ok(one_event(comment, format!("commented on {}", self.label())))
     }
@@ -248,7 +257,9 @@ impl ChangeContext<'_> {
         let has = approved(self.state, &self.policy, self.change, self.context.now) + 1;
         let stage = if has >= needed(&self.policy, self.change) { Stage::Approved } else { Stage::InReview };
         let stage = stage.max(self.change.stage);
-        let (change, namespace, by) = (self.id, self.at(), self.by);
+        let change = self.id;
+        let namespace = self.at();
+        let by = self.by;
         let approval_event = ConfigEvent::Approved { change, namespace, by, revision, hash, stage };
         Ok(one_event(approval_event, format!("approved {}: it is {}", self.label(), stage.as_str())))
     }
@@ -258,7 +269,10 @@ impl ChangeContext<'_> {
         self.check_revision(revision)?;
         self.may_go(Stage::Rejected, "be rejected")?;
         check_text("the reason", reason)?;
-        let (change, namespace, by, reason) = (self.id, self.at(), self.by, reason.clone());
+        let change = self.id;
+        let namespace = self.at();
+        let by = self.by;
+        let reason = reason.clone();
         let rejection_event = ConfigEvent::Rejected { change, namespace, by, revision, reason };
         Ok(one_event(rejection_event, format!("rejected {}", self.label())))
     }
@@ -270,13 +284,18 @@ impl ChangeContext<'_> {
         {
             return Err(ConfigRefusal::NotTheAuthor { path: self.namespace.path.clone() }.into());
         }
-        let (change, namespace, by, reason) = (self.id, self.at(), self.by, reason.clone());
+        let change = self.id;
+        let namespace = self.at();
+        let by = self.by;
+        let reason = reason.clone();
         let withdrawal_event = ConfigEvent::Withdrawn { change, namespace, by, reason };
         Ok(one_event(withdrawal_event, format!("withdrew {}", self.label())))
     }
 
     fn schedule(&self, at: Option<Timestamp>) -> Result<Decision, Rejection> {
-        let (change, namespace, by) = (self.id, self.at(), self.by);
+        let change = self.id;
+        let namespace = self.at();
+        let by = self.by;
         let scheduled = ConfigEvent::Scheduled { change, namespace, by, at };
         let Some(at) = at else {
             self.publishes(self.by)?;
@@ -296,7 +315,8 @@ impl ChangeContext<'_> {
 
     /// Checks that `by` may publish here: reviewers may, and writers where direct writes are allowed.
     fn publishes(&self, by: Who) -> Result<(), Rejection> {
-        let (state, now) = (self.state, self.context.now);
+        let state = self.state;
+        let now = self.context.now;
         // A scheduled change is published by the platform in the name of the user who scheduled it.
         let (writes, reviews_here) = if by == self.by {
             (caller_is_writer(state, &self.policy, self.context), false)
@@ -348,7 +368,9 @@ impl ChangeContext<'_> {
         stages: &Stages,
     ) -> Result<Decision, Rejection> {
         let others = may_release(self.state, self.at(), &self.edits(), Some(self.id))?;
-        let (change, namespace, release) = (self.id, self.at(), self.namespace.release + 1);
+        let change = self.id;
+        let namespace = self.at();
+        let release = self.namespace.release + 1;
         let break_glass_note =
             break_glass.as_ref().map(|given| format!(" without review ({})", given.reason));
         let break_glass_note = break_glass_note.unwrap_or_default();
@@ -382,7 +404,9 @@ impl ChangeContext<'_> {
             // It is retried shortly, and continues with the remaining schemas.
             Err(why) if why.is_undecided() => done(Vec::new(), "waits until schemas are read"),
             Err(why) => {
-                let (change, namespace, why) = (self.id, self.at(), Arc::from(why.to_string()));
+                let change = self.id;
+                let namespace = self.at();
+                let why = Arc::from(why.to_string());
                 one_event(
                     ConfigEvent::Suspended { change, namespace, why },
                     format!("suspended {}", self.label()),

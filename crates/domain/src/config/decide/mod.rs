@@ -42,7 +42,9 @@ pub(crate) fn decide(
 ) -> Result<Decision, Rejection> {
     match command {
         ConfigCommand::CreateNamespace { org, path, inherits, description, settings, writers } => {
-            let (org, inherits, writers) = (*org, *inherits, writers.as_ref());
+            let org = *org;
+            let inherits = *inherits;
+            let writers = writers.as_ref();
             let new = NewNamespace { org, path, inherits, description, settings, writers };
             namespace::create(state, new, context)
         }
@@ -104,7 +106,8 @@ fn reveal(
     if !found.is_some_and(|(id, entry)| id == from && is_secret(entry) && version <= entry.version) {
         return Err(missing(format!("secret {key} of {}", requested.path)));
     }
-    let (by, summary) = (author_of(state, context.actor), format!("revealed {key} of {}", requested.path));
+    let by = author_of(state, context.actor);
+    let summary = format!("revealed {key} of {}", requested.path);
     Ok(one_event(ConfigEvent::Revealed { namespace: from, by, key: key.clone(), version }, summary))
 }
 
@@ -138,7 +141,8 @@ fn check_unchanged(found: &Namespace, expect: Option<&[EventId]>) -> Result<(), 
     if expect.is_none_or(|seen| seen.contains(&found.changed)) {
         return Ok(());
     }
-    let (what, event) = (found.path.to_string(), Some(found.changed));
+    let what = found.path.to_string();
+    let event = Some(found.changed);
     Err(ConfigRefusal::OtherState { what, event }.into())
 }
 

@@ -56,7 +56,9 @@ pub(super) fn create(state: &State, new: NewNamespace<'_>, context: &Context) ->
     check_length("a description", description, limits::CONFIG_DESCRIPTION_BYTES)?;
     check_settings(state, org, settings, writers)?;
     let namespace = NamespaceId::from_parts(context.now, context.random_bits(0));
-    let (path, description, settings) = (path.clone(), description.clone(), settings.clone());
+    let path = path.clone();
+    let description = description.clone();
+    let settings = settings.clone();
     let summary = format!("created namespace {path}");
     let made = ConfigEvent::NamespaceCreated { namespace, org, path, parent, description, settings };
     let writers =

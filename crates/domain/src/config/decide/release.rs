@@ -175,7 +175,8 @@ pub(super) fn may_release(
 ) -> Result<Vec<Event>, Rejection> {
     let found = find_namespace(state, namespace)?;
     if let Some(rollout) = &found.rollout {
-        let (path, release) = (found.path.clone(), rollout.release);
+        let path = found.path.clone();
+        let release = rollout.release;
         return Err(ConfigRefusal::GoesOut { path, release }.into());
     }
     fits(state, namespace, found, edits, own)?;
@@ -219,7 +220,9 @@ fn fits(
     own: Option<ChangeId>,
 ) -> Result<(), Rejection> {
     let policy = state.config.policy(namespace);
-    let (mut values, mut bytes, mut keys) = (found.values, found.bytes, found.entries.len());
+    let mut values = found.values;
+    let mut bytes = found.bytes;
+    let mut keys = found.entries.len();
     for edit in edits {
         let entry = found.entries.get(&edit.key);
         keys += usize::from(entry.is_none());

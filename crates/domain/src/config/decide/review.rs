@@ -29,7 +29,8 @@ pub fn approvals(state: &State, change: &Change, now: Timestamp) -> (u8, u8) {
 
 /// Whether a change needs an approval that this actor can still give.
 pub fn can_approve(state: &State, change: &Change, actor: Actor, now: Timestamp) -> bool {
-    let (policy, by) = (state.config.policy(change.namespace), author_of(state, actor));
+    let policy = state.config.policy(change.namespace);
+    let by = author_of(state, actor);
     change.stage.is_reviewed()
         && approved(state, &policy, change, now) < needed(&policy, change)
         && caller_is_reviewer(state, &policy, actor, now)

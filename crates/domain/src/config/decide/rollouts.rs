@@ -23,7 +23,8 @@ pub(super) fn rollout_event(
     by: Who,
     stages: &Stages,
 ) -> Option<Event> {
-    let (release, stages) = (found.release + 1, stages.clone());
+    let release = found.release + 1;
+    let stages = stages.clone();
     (!stages.is_empty()).then(|| event(ConfigEvent::RolloutBegun { namespace, by, release, stages }))
 }
 
@@ -69,7 +70,8 @@ pub(super) fn step(
     if context.actor != Actor::System && !writes && !stops {
         require_reviewer(state, &policy, namespace, "control rollouts", context)?;
     }
-    let (by, path) = (author_of(state, context.actor), &found.path);
+    let by = author_of(state, context.actor);
+    let path = &found.path;
     let active = ActiveRollout { namespace, found, rollout };
     match step {
         RolloutStep::Promote { stage } => promote(active, *stage, by),
@@ -111,7 +113,8 @@ struct ActiveRollout<'a> {
 
 fn promote(active: ActiveRollout<'_>, seen: u8, by: Who) -> Result<Decision, Rejection> {
     let ActiveRollout { namespace, found, rollout } = active;
-    let (release, path) = (rollout.release, &found.path);
+    let release = rollout.release;
+    let path = &found.path;
     if rollout.stage != seen {
         let seen = format!("stage {} of release {release}", u32::from(seen) + 1);
         return Err(stage_mismatch(found, rollout, seen));

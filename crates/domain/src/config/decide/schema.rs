@@ -88,7 +88,9 @@ fn listed(violations: &[SchemaViolation]) -> String {
 /// Limited to what one response lists, plus a last entry that says there are more.
 fn find_violations(config: &Config, namespace: NamespaceId, schema: &Schema) -> Vec<SchemaViolation> {
     let mut violations = Vec::new();
-    let (mut left, mut work, mut checked) = (CONFIG_SCHEMA_VALUES, 0, 0);
+    let mut left = CONFIG_SCHEMA_VALUES;
+    let mut work = 0;
+    let mut checked = 0;
     let mut waiting = vec![namespace];
     let and_more = |mut violations: Vec<SchemaViolation>, why: &str| {
         violations.truncate(CONFIG_VIOLATIONS);
@@ -228,7 +230,8 @@ fn check_required(
     namespace: NamespaceId,
     gone: Option<&[&ConfigKey]>,
 ) -> Result<(), Rejection> {
-    let (mut checks, mut checked) = (Vec::new(), 0);
+    let mut checks = Vec::new();
+    let mut checked = 0;
     for (id, path, schema) in affected_schemas(after, namespace) {
         let required = schema.required();
         let keys: Vec<&ConfigKey> = match gone {
@@ -271,7 +274,8 @@ fn fits(
     namespace: NamespaceId,
     shown: &[(&ConfigKey, &Arc<Value>)],
 ) -> Result<(), Rejection> {
-    let (mut steps, mut unread) = (Steps(0), 0);
+    let mut steps = Steps(0);
+    let mut unread = 0;
     for (id, path, schema) in affected_schemas(config, namespace) {
         steps.take(INHERITANCE_CHECK_STEPS * shown.len() as u64)?;
         let seen = config.seen_by_all(id);
@@ -286,7 +290,8 @@ fn fits(
             violations.extend(schema.against(key, value).map(|violation| violation.to_string()));
         }
         if !violations.is_empty() {
-            let (path, violations) = (path.clone(), joined(violations));
+            let path = path.clone();
+            let violations = joined(violations);
             return Err(ConfigRefusal::Violates { path, violations }.into());
         }
     }

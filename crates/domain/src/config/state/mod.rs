@@ -333,7 +333,8 @@ impl Config {
                 let Some(found) = self.change_namespace(*namespace, envelope) else { return };
                 let before = found.schema_bytes();
                 found.schema = schema.clone().map(|text| (Schema::stored(text), envelope.id));
-                let (org, after) = (found.org, found.schema_bytes());
+                let org = found.org;
+                let after = found.schema_bytes();
                 let usage = self.usage.entry(org).or_default();
                 usage.bytes = (usage.bytes + after) - before;
                 self.index_schemas(*namespace);
@@ -401,7 +402,8 @@ impl Config {
         envelope: &Envelope,
     ) {
         let Some(namespace) = self.namespaces.get_mut(&id).map(Arc::make_mut) else { return };
-        let (before, mut kept) = (namespace.bytes, 0);
+        let before = namespace.bytes;
+        let mut kept = 0;
         (namespace.release, namespace.released) = (release, envelope.id);
         let mut rollout = namespace.rollout.take();
         for Based { key, base, put } in edits {
@@ -430,7 +432,8 @@ impl Config {
             Arc::make_mut(rollout).bytes += kept;
         }
         namespace.rollout = rollout;
-        let (org, after) = (namespace.org, namespace.bytes);
+        let org = namespace.org;
+        let after = namespace.bytes;
         let usage = self.usage.entry(org).or_default();
         usage.bytes = (usage.bytes + after + kept) - before;
     }

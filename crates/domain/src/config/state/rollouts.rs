@@ -166,7 +166,8 @@ impl Config {
             }
             found.entries.insert(key.clone(), entry);
         }
-        let (org, after) = (found.org, found.bytes);
+        let org = found.org;
+        let after = found.bytes;
         let usage = self.usage.entry(org).or_default();
         usage.bytes = (usage.bytes + after) - bytes;
     }

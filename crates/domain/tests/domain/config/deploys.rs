@@ -42,7 +42,8 @@ fn node_reads_only_namespaces_in_its_plan() {
     fixture.sim.lease_all();
     fixture.sim.apply(named(&["shop/prod"])).expect("applied");
     while fixture.sim.plan() > 0 {}
-    let (state, org) = (&fixture.sim.state, fixture.sim.org);
+    let state = &fixture.sim.state;
+    let org = fixture.sim.org;
     let plans = [one, two].map(|node| node_plans::node_plan(state, "test", node).expect("a plan"));
     let (with, without) = if plans[0].instances.is_empty() { (two, one) } else { (one, two) };
     let [there, above, other]: [NamespacePath; 3] =

@@ -132,7 +132,8 @@ impl Fixture {
     pub fn force_schema(&mut self, namespace: NamespaceId, text: &str) {
         let text: Arc<str> = text.into();
         let shown = Content::of_schema(&self.sim.state, namespace, &Schema::parse(&text).expect("a schema"));
-        let (schema, forced) = (Some(text), Some((shown, confirmed("soon"))));
+        let schema = Some(text);
+        let forced = Some((shown, confirmed("soon")));
         self.send(self.ann, ConfigCommand::SetSchema { namespace, schema, expect: None, forced })
             .expect("set");
     }
@@ -173,7 +174,8 @@ impl Fixture {
 
     /// Approves the current revision.
     pub fn approve(&mut self, by: PersonId, change: ChangeId) -> Outcome {
-        let (revision, hash) = (self.change(change).revision, self.change(change).hash);
+        let revision = self.change(change).revision;
+        let hash = self.change(change).hash;
         self.step(by, change, ChangeStep::Approve { revision, hash })
     }
 

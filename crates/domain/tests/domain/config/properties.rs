@@ -48,7 +48,9 @@ enum Act {
 }
 
 fn act() -> impl Strategy<Value = Act> {
-    let (who, key, text) = (0..3u8, 0..3u8, 0..3u8);
+    let who = 0..3u8;
+    let key = 0..3u8;
+    let text = 0..3u8;
     // Mostly picks the oldest open change, so that it makes progress.
     let nth = prop_oneof![4 => Just(0u8), 1 => 1..3u8].boxed();
     let back = prop::bool::weighted(0.8);
@@ -219,7 +221,9 @@ impl Run {
         let above = fixture.namespace("all", Settings::default());
         let shop = fixture.namespace("all/shop", Settings::default());
         let people = [fixture.ann, fixture.bob, fixture.cid];
-        let (oracle, observed, seen) = (Oracle::default(), fixture.sim.log.len(), BTreeMap::new());
+        let oracle = Oracle::default();
+        let observed = fixture.sim.log.len();
+        let seen = BTreeMap::new();
         let mut run = Self { mistake: None, observed, fixture, above, shop, people, oracle, seen };
         run.rule(Rules { approvals: 1, four_eyes: true, ..Rules::default() });
         run
@@ -251,7 +255,9 @@ impl Run {
             self.fixture
                 .change_namespace(self.shop, NamespaceChange { inherit, ..NamespaceChange::default() });
         } else {
-            let (direct, approvals, four_eyes) = (Some(true), Some(0), Some(false));
+            let direct = Some(true);
+            let approvals = Some(0);
+            let four_eyes = Some(false);
             let lax = Settings { direct, approvals, four_eyes, ..Settings::default() };
             self.fixture.set_namespace(self.above, lax);
             self.fixture.set_namespace(self.shop, settings);
@@ -396,7 +402,8 @@ impl Run {
     }
 
     fn observe(&mut self) {
-        let (state, rules) = (&self.fixture.sim.state, &self.oracle.rules);
+        let state = &self.fixture.sim.state;
+        let rules = &self.oracle.rules;
         let is_reviewer = |id: &PersonId| match (rules.named, self.people.iter().position(|own| own == id)) {
             (_, None) => false,
             (Some(mask), Some(nth)) => mask & (1 << nth) != 0,
@@ -452,7 +459,8 @@ proptest! {
 /// The number of changes published with and without review in `runs` runs.
 fn published(runs: usize, mistake: Option<Mistake>) -> (usize, usize) {
     let mut runner = TestRunner::deterministic();
-    let (mut reviewed, mut unreviewed) = (0, 0);
+    let mut reviewed = 0;
+    let mut unreviewed = 0;
     for _ in 0..runs {
         let acts = prop::collection::vec(act(), 60).new_tree(&mut runner).expect("acts").current();
         let mut run = Run { mistake, ..Run::new() };

@@ -11,7 +11,8 @@ use holdfast_types::{ChangeId, DurationMs, NamespaceId, Timestamp};
 
 /// A change by Cid, approved by Bob.
 fn approved(fixture: &mut Fixture, namespace: NamespaceId, edits: &[Edit]) -> ChangeId {
-    let (bob, cid) = (fixture.bob, fixture.cid);
+    let bob = fixture.bob;
+    let cid = fixture.cid;
     let change = fixture.propose(cid, namespace, edits);
     fixture.approve(bob, change).expect("approved");
     assert_eq!(fixture.change(change).stage, Stage::Approved);
@@ -21,7 +22,8 @@ fn approved(fixture: &mut Fixture, namespace: NamespaceId, edits: &[Edit]) -> Ch
 #[test]
 fn reviewed_change_is_published_as_one_release() {
     let (mut fixture, shop) = Fixture::with_shop(reviewed());
-    let (bob, cid) = (fixture.bob, fixture.cid);
+    let bob = fixture.bob;
+    let cid = fixture.cid;
     let change = fixture.draft(cid, shop, &[set("a", "1"), set("b", "1")]);
     assert!(matches!(fixture.step(bob, change, ChangeStep::Publish), Err(Rejection::LifeCycle { .. })));
     fixture.step(cid, change, ChangeStep::Submit).expect("submitted");
@@ -43,7 +45,8 @@ fn reviewed_change_is_published_as_one_release() {
 #[test]
 fn service_token_change_needs_two_approvals() {
     let (mut fixture, shop) = Fixture::with_shop(reviewed());
-    let (ann, bob) = (fixture.ann, fixture.bob);
+    let ann = fixture.ann;
+    let bob = fixture.bob;
     let hers = fixture.sim.issue_token(9, Role::Operator, Holder::Service([].into()));
     let edits = vec![set("a", "1")];
     let drafted = ConfigCommand::Draft { namespace: shop, title: "a change".into(), edits };
@@ -65,7 +68,8 @@ fn service_token_change_needs_two_approvals() {
 #[test]
 fn rejects_self_approval_with_any_credential() {
     let (mut fixture, shop) = Fixture::with_shop(reviewed());
-    let (ann, bob) = (fixture.ann, fixture.bob);
+    let ann = fixture.ann;
+    let bob = fixture.bob;
     let change = fixture.draft(ann, shop, &[set("a", "1")]);
     fixture.step(bob, change, edit("b", "1")).expect("edited");
     fixture.step(ann, change, ChangeStep::Submit).expect("submitted");
@@ -76,7 +80,8 @@ fn rejects_self_approval_with_any_credential() {
     let own = fixture.sim.issue_token(9, Role::Operator, Holder::Person(ann));
     let service = fixture.sim.issue_token(8, Role::Operator, Holder::Service([].into()));
     for (token, code) in [(own, "cannot"), (service, "belongs to none")] {
-        let (revision, hash) = (fixture.change(change).revision, fixture.change(change).hash);
+        let revision = fixture.change(change).revision;
+        let hash = fixture.change(change).hash;
         let step = ChangeStep::Approve { revision, hash };
         let command = Command::Config(ConfigCommand::Change { change, step });
         let refused = fixture.sim.decide_as(Actor::Token(token), &command).expect_err("refused");
@@ -88,7 +93,8 @@ fn rejects_self_approval_with_any_credential() {
 #[test]
 fn approval_applies_to_reviewed_revision() {
     let (mut fixture, shop) = Fixture::with_shop(reviewed());
-    let (bob, cid) = (fixture.bob, fixture.cid);
+    let bob = fixture.bob;
+    let cid = fixture.cid;
     let change = fixture.propose(cid, shop, &[set("a", "1")]);
     let seen = (fixture.change(change).revision, fixture.change(change).hash);
     fixture.step(cid, change, edit("a", "2")).expect("edited");
@@ -105,7 +111,8 @@ fn approval_applies_to_reviewed_revision() {
 #[test]
 fn base_change_voids_approvals_in_same_batch() {
     let (mut fixture, shop) = Fixture::with_shop(reviewed());
-    let (bob, cid) = (fixture.bob, fixture.cid);
+    let bob = fixture.bob;
+    let cid = fixture.cid;
     let first = approved(&mut fixture, shop, &[set("a", "1")]);
     let second = approved(&mut fixture, shop, &[set("a", "2"), set("b", "2")]);
     let apart = approved(&mut fixture, shop, &[set("c", "3")]);
@@ -133,7 +140,8 @@ fn base_change_voids_approvals_in_same_batch() {
 #[test]
 fn rejected_change_is_resubmitted_as_new_revision() {
     let (mut fixture, shop) = Fixture::with_shop(reviewed());
-    let (bob, cid) = (fixture.bob, fixture.cid);
+    let bob = fixture.bob;
+    let cid = fixture.cid;
     let change = approved(&mut fixture, shop, &[set("a", "1")]);
     let reject = |revision, reason: &str| ChangeStep::Reject { revision, reason: reason.into() };
     assert!(matches!(fixture.step(bob, change, reject(1, " ")), Err(Rejection::Invalid { .. })));
@@ -149,7 +157,9 @@ fn rejected_change_is_resubmitted_as_new_revision() {
 #[test]
 fn permissions_are_checked_at_time_of_action() {
     let (mut fixture, shop) = Fixture::with_shop(reviewed());
-    let (ann, bob, cid) = (fixture.ann, fixture.bob, fixture.cid);
+    let ann = fixture.ann;
+    let bob = fixture.bob;
+    let cid = fixture.cid;
     let change = approved(&mut fixture, shop, &[set("a", "1")]);
     // Stricter settings also apply to changes that are already approved.
     fixture.set_namespace(shop, Settings { approvals: Some(2), ..reviewed() });
@@ -174,7 +184,8 @@ fn permissions_are_checked_at_time_of_action() {
 fn change_is_validated_on_submit_and_publish() {
     let (mut fixture, shop) = Fixture::with_shop(reviewed());
     let prod = fixture.namespace("shop/prod", Settings::default());
-    let (bob, cid) = (fixture.bob, fixture.cid);
+    let bob = fixture.bob;
+    let cid = fixture.cid;
     // The schema of `shop/prod`, which would inherit the value, forbids it.
     let late = approved(&mut fixture, shop, &[set("port", "http")]);
     schema(&mut fixture, prod, r#"{"properties": {"port": {"type": "integer"}}}"#).expect("no port is there");
@@ -193,7 +204,8 @@ fn change_is_validated_on_submit_and_publish() {
 #[test]
 fn scheduled_change_is_published_or_reports_reason() {
     let (mut fixture, shop) = Fixture::with_shop(reviewed());
-    let (bob, now) = (fixture.bob, fixture.sim.now);
+    let bob = fixture.bob;
+    let now = fixture.sim.now;
     let [one, two] = ["a", "b"].map(|at| approved(&mut fixture, shop, &[set(at, "1")]));
     let soon = now.plus(DurationMs::from_secs(60));
     for at in [now, Timestamp::from_ms(0), now.plus(DurationMs::from_secs(400 * 24 * 3600))] {
@@ -221,7 +233,8 @@ fn scheduled_change_is_published_or_reports_reason() {
 #[test]
 fn break_glass_needs_reason_and_confirmation_and_alerts() {
     let (mut fixture, shop) = Fixture::with_shop(reviewed());
-    let (ann, cid) = (fixture.ann, fixture.cid);
+    let ann = fixture.ann;
+    let cid = fixture.cid;
     let change = fixture.draft(cid, shop, &[set("a", "1")]);
     let shown = Content::of_change(&fixture.sim.state, change);
     let glass = |shown: &Content, reason: &str| ChangeStep::BreakGlass {
@@ -254,7 +267,9 @@ fn submit_approves_when_no_approvals_are_required() {
 #[test]
 fn viewer_cannot_publish_in_direct_write_namespace() {
     let (mut fixture, shop) = Fixture::with_shop(Settings::default());
-    let (bob, cid, now) = (fixture.bob, fixture.cid, fixture.sim.now);
+    let bob = fixture.bob;
+    let cid = fixture.cid;
+    let now = fixture.sim.now;
     let [one, two] = ["a", "b"].map(|at| fixture.propose(cid, shop, &[set(at, "1")]));
     let at = Some(now.plus(DurationMs::from_secs(60)));
     fixture.step(cid, one, ChangeStep::Schedule { at }).expect("scheduled");
@@ -270,7 +285,9 @@ fn viewer_cannot_publish_in_direct_write_namespace() {
 #[test]
 fn only_participants_can_comment() {
     let (mut fixture, shop) = Fixture::with_shop(reviewed());
-    let (ann, bob, cid) = (fixture.ann, fixture.bob, fixture.cid);
+    let ann = fixture.ann;
+    let bob = fixture.bob;
+    let cid = fixture.cid;
     let change = fixture.draft(cid, shop, &[set("a", "1")]);
     for person in [bob, cid] {
         fixture.sim.ok(set_role(person, Role::Viewer));
@@ -289,11 +306,13 @@ fn only_participants_can_comment() {
 #[test]
 fn read_only_token_cannot_review_for_its_owner() {
     let mut fixture = Fixture::new();
-    let (bob, cid) = (fixture.bob, fixture.cid);
+    let bob = fixture.bob;
+    let cid = fixture.cid;
     let reviewers = Some(people(&[bob]));
     let shop = fixture.namespace("shop", Settings { reviewers, ..reviewed() });
     let change = fixture.propose(cid, shop, &[set("a", "1")]);
-    let (revision, hash) = (fixture.change(change).revision, fixture.change(change).hash);
+    let revision = fixture.change(change).revision;
+    let hash = fixture.change(change).hash;
     for (nth, role, is_allowed) in [(1, Role::Viewer, false), (2, Role::Operator, true)] {
         let token = fixture.sim.issue_token(40 + nth, role, Holder::Person(bob));
         let found = &fixture.sim.state.config.changes[&change];
@@ -310,7 +329,8 @@ fn read_only_token_cannot_review_for_its_owner() {
 #[test]
 fn weakening_review_rules_is_recorded() {
     let mut fixture = Fixture::new();
-    let (bob, cid) = (fixture.bob, fixture.cid);
+    let bob = fixture.bob;
+    let cid = fixture.cid;
     let base = fixture.namespace("base", Settings::default());
     let shop = fixture.namespace("shop", reviewed());
     let seen = |fixture: &Fixture| fixture.sim.views.config().lowered.count;

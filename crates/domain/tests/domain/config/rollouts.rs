@@ -24,7 +24,9 @@ fn stages(text: &str) -> Stages {
 
 impl Fixture {
     fn write_in(&mut self, namespace: NamespaceId, edits: &[Edit], plan: &str) -> Outcome {
-        let (by, edits, stages) = (self.cid, edits.to_vec(), stages(plan));
+        let by = self.cid;
+        let edits = edits.to_vec();
+        let stages = stages(plan);
         self.send(by, ConfigCommand::WriteInStages { namespace, edits, note: "".into(), stages })
     }
 
@@ -65,7 +67,8 @@ fn rolls_out_to_named_clients_then_percentage_then_all() {
         assert_eq!(all(&fixture, Reader::Client("web"), at), [old.clone(), old.clone(), None]);
         assert_eq!(all(&fixture, Reader::Client("canary"), at), [new.clone(), old.clone(), new.clone()]);
     }
-    let (ann, seen) = (fixture.ann, RolloutStep::Promote { stage: 0 });
+    let ann = fixture.ann;
+    let seen = RolloutStep::Promote { stage: 0 };
     fixture.rollout(ann, shop, seen.clone()).expect("promoted");
     assert_eq!(fixture.client("web", child, "a"), new);
     assert_eq!(fixture.read(child, "a"), old, "an anonymous reader gets it last");
@@ -83,7 +86,9 @@ fn rolls_out_to_named_clients_then_percentage_then_all() {
 #[test]
 fn abort_restores_values_and_moves_review_base() {
     let (mut fixture, shop) = Fixture::with_shop(reviewed());
-    let (ann, bob, cid) = (fixture.ann, fixture.bob, fixture.cid);
+    let ann = fixture.ann;
+    let bob = fixture.bob;
+    let cid = fixture.cid;
     let publish = |fixture: &mut Fixture, edits: &[Edit], plan: &str| {
         let change = fixture.propose(cid, shop, edits);
         fixture.approve(bob, change).expect("approved");
@@ -124,7 +129,9 @@ fn secret_restored_by_abort_stays_secret_after_removal() {
 #[test]
 fn operator_reverts_release_with_break_glass() {
     let mut fixture = Fixture::new();
-    let (ann, bob, cid) = (fixture.ann, fixture.bob, fixture.cid);
+    let ann = fixture.ann;
+    let bob = fixture.bob;
+    let cid = fixture.cid;
     let reviewers = Some(people(&[bob]));
     let shop = fixture.namespace("shop", Settings { reviewers, ..reviewed() });
     let change = fixture.propose(cid, shop, &[set("a", "bad")]);
@@ -155,7 +162,9 @@ fn operator_reverts_release_with_break_glass() {
 #[test]
 fn scheduled_change_waits_for_rollout_and_holds_on_abort() {
     let (mut fixture, shop) = Fixture::with_shop(Settings::default());
-    let (ann, cid, minute) = (fixture.ann, fixture.cid, DurationMs::from_secs(60));
+    let ann = fixture.ann;
+    let cid = fixture.cid;
+    let minute = DurationMs::from_secs(60);
     let later = |fixture: &mut Fixture, at: &str| {
         let soon = Some(fixture.sim.now.plus(minute));
         let change = fixture.propose(cid, shop, &[set(at, "later")]);
@@ -238,7 +247,8 @@ impl Watcher {
     }
 
     fn report_by(&mut self, by: Actor, client: &str, trouble: Option<&str>) {
-        let (at, event) = (self.fixture.sim.now, self.fixture.sim.state.head);
+        let at = self.fixture.sim.now;
+        let event = self.fixture.sim.state.head;
         let trouble = trouble.map(str::to_owned);
         let report = ClientReport { by, since: at, at, event, release: 1, trouble, stays: true };
         let client: ClientId = client.parse().expect("an id");
@@ -319,8 +329,10 @@ fn child_namespace_report_does_not_override_client_health() {
     let child = watcher.fixture.namespace("shop/eu", Settings::default());
     watcher.report("canary", None);
     assert_eq!(watcher.wait(1), Some(0));
-    let (at, event) = (watcher.fixture.sim.now, watcher.fixture.sim.state.head);
-    let (by, trouble) = (Actor::Person(watcher.fixture.cid), Some("nothing is well".to_owned()));
+    let at = watcher.fixture.sim.now;
+    let event = watcher.fixture.sim.state.head;
+    let by = Actor::Person(watcher.fixture.cid);
+    let trouble = Some("nothing is well".to_owned());
     let bad = ClientReport { by, since: at, at, event, release: 0, trouble, stays: true };
     watcher.fleet.reports.entry(child).or_default().insert("canary".parse().expect("an id"), bad.clone());
     assert_eq!((watcher.wait(9), watcher.paused()), (Some(1), None));
@@ -462,7 +474,8 @@ impl Run {
         let nth = match &act {
             Act::Write { other, .. } | Act::Step { other, .. } => usize::from(*other),
         };
-        let (ann, before) = (self.fixture.ann, self.release(nth));
+        let ann = self.fixture.ann;
+        let before = self.release(nth);
         match act {
             Act::Write { keys, plan, .. } => {
                 let keys: BTreeMap<u8, Option<u8>> = keys.into_iter().collect();

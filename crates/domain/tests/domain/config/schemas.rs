@@ -27,7 +27,8 @@ fn inherit() -> Edit {
 #[test]
 fn schema_and_stage_updates_check_preconditions() {
     let mut fixture = Fixture::new();
-    let (ann, namespace) = (fixture.ann, fixture.namespace("shop", Settings::default()));
+    let ann = fixture.ann;
+    let namespace = fixture.namespace("shop", Settings::default());
     let seen = vec![fixture.sim.state.config.namespaces[&namespace].changed];
     let stages = |text: &str, expect| {
         let stages = Some(text.parse().expect("stages"));
@@ -156,7 +157,8 @@ fn write_needing_schema_loads_eventually_succeeds() {
 #[test]
 fn scheduled_change_waits_for_descendant_schemas() {
     let (mut fixture, shop) = Fixture::with_shop(Settings::default());
-    let (cid, minute) = (fixture.cid, DurationMs::from_secs(60));
+    let cid = fixture.cid;
+    let minute = DurationMs::from_secs(60);
     let change = fixture.propose(cid, shop, &[set("a", "1")]);
     let at = Some(fixture.sim.now.plus(minute));
     fixture.step(cid, change, ChangeStep::Schedule { at }).expect("scheduled");

@@ -320,7 +320,8 @@ fn schema_validation_time_is_bounded() {
 fn expensive_pattern_is_not_run_on_long_text() {
     let (mut fixture, [shop, other]) = Fixture::with_namespaces(["shop", "other"]);
     let word = |text: &str| set_typed("word", ValueKind::Text, text);
-    let (short, long) = (format!("a{}c", "b".repeat(900)), "ab".repeat(500 << 10));
+    let short = format!("a{}c", "b".repeat(900));
+    let long = "ab".repeat(500 << 10);
     let costly = r#"{"properties": {"word": {"pattern": "a[ab]{900}c"}}}"#;
     schema(&mut fixture, shop, costly).expect("a schema");
     fixture.write(shop, &[word(&short)]).expect("a short text is read");

@@ -19,7 +19,8 @@ fn name_writers(fixture: &mut Fixture, namespace: NamespaceId, writers: Reviewer
 #[test]
 fn non_writer_cannot_write() {
     let (mut fixture, [shop, prod]) = Fixture::with_namespaces(["shop", "shop/prod"]);
-    let (ann, cid) = (fixture.ann, fixture.cid);
+    let ann = fixture.ann;
+    let cid = fixture.cid;
     fixture.write(prod, &[set("a", "0")]).expect("a developer writes by default");
     name_writers(&mut fixture, shop, people(&[ann]));
     let edits = vec![set("a", "1")];
@@ -49,7 +50,9 @@ fn non_writer_cannot_write() {
 #[test]
 fn non_writer_reviewer_can_approve_and_publish_not_edit() {
     let (mut fixture, shop) = Fixture::with_shop(reviewed());
-    let (ann, bob, cid) = (fixture.ann, fixture.bob, fixture.cid);
+    let ann = fixture.ann;
+    let bob = fixture.bob;
+    let cid = fixture.cid;
     let change = fixture.draft(cid, shop, &[set("a", "1")]);
     name_writers(&mut fixture, shop, people(&[ann]));
     for (by, step) in
@@ -72,7 +75,9 @@ fn non_writer_reviewer_can_approve_and_publish_not_edit() {
 #[test]
 fn direct_mode_limits_publish_and_advance_to_writers() {
     let mut fixture = Fixture::new();
-    let (ann, bob, cid) = (fixture.ann, fixture.bob, fixture.cid);
+    let ann = fixture.ann;
+    let bob = fixture.bob;
+    let cid = fixture.cid;
     let shop = fixture.namespace("shop", Settings { reviewers: Some(people(&[bob])), ..Settings::default() });
     let change = fixture.propose(cid, shop, &[set("a", "1")]);
     name_writers(&mut fixture, shop, people(&[ann]));
@@ -90,7 +95,8 @@ fn direct_mode_limits_publish_and_advance_to_writers() {
 #[test]
 fn writer_permission_is_checked_at_write_time() {
     let (mut fixture, shop) = Fixture::with_shop(Settings::default());
-    let (bob, cid) = (fixture.bob, fixture.cid);
+    let bob = fixture.bob;
+    let cid = fixture.cid;
     name_writers(&mut fixture, shop, people(&[bob, cid]));
     let write = |text| {
         let edits = vec![set("a", text)];
@@ -117,7 +123,8 @@ fn writer_permission_is_checked_at_write_time() {
 #[test]
 fn setting_writers_does_not_count_as_weakening_review() {
     let (mut fixture, shop) = Fixture::with_shop(reviewed());
-    let (ann, cid) = (fixture.ann, fixture.cid);
+    let ann = fixture.ann;
+    let cid = fixture.cid;
     let set = |change| ConfigCommand::SetNamespace { namespace: shop, change };
     let both = NamespaceChange {
         settings: Some(Settings { entries: Some(7), ..Settings::default() }.into()),

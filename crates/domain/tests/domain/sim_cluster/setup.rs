@@ -112,13 +112,16 @@ impl SimCluster {
 
     /// The next envelope of the log, for tests that apply an event without a command.
     pub fn envelope(&self, event: Event) -> Envelope {
-        let (id, epoch, actor) = (self.state.head.next(), Epoch::new(1), Actor::System);
+        let id = self.state.head.next();
+        let epoch = Epoch::new(1);
+        let actor = Actor::System;
         Envelope { id, epoch, at: self.now, actor, request: None, cause: None, sequence: 1, event }
     }
 
     /// The stored log gives the present state and the present `config` view.
     pub fn assert_replays(&self) {
-        let (mut state, mut views) = (State::default(), Views::new());
+        let mut state = State::default();
+        let mut views = Views::new();
         for envelope in &self.log {
             let decoded =
                 codec::decode(envelope.id, envelope.epoch, &codec::encode(envelope)).expect("decoded");
@@ -149,12 +152,15 @@ pub fn new_token(hash: u8) -> NewToken {
 }
 
 pub fn confirmed(reason: &str) -> Confirmed {
-    let (actor, kind, at) = (Actor::System, Confirmation::Person, Timestamp::from_ms(START));
+    let actor = Actor::System;
+    let kind = Confirmation::Person;
+    let at = Timestamp::from_ms(START);
     Confirmed { actor, kind, acknowledged: Vec::new(), reason: reason.into(), at }
 }
 
 pub fn apply_command(org: OrgId, manifest: Manifest, ports: Ports) -> Command {
-    let (env, images) = (name("prod"), pins(&manifest));
+    let env = name("prod");
+    let images = pins(&manifest);
     Command::Deploy(DeployCommand::Apply { org, env, manifest: Box::new(manifest), images, ports })
 }
 

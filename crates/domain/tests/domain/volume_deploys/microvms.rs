@@ -52,7 +52,9 @@ fn roll_back(fixture: &Fixture) -> Command {
 }
 
 fn restore_snapshot(fixture: &mut Fixture, number: u32) {
-    let (env, from, rooms) = (fixture.env(), Source::Snapshot(number), Rooms::of(&fixture.sim.observed));
+    let env = fixture.env();
+    let from = Source::Snapshot(number);
+    let rooms = Rooms::of(&fixture.sim.observed);
     let restore = Restore { env, name: name("data"), replica: 0, of: None, from, to: None, size: None };
     let shown = restore.plan(&fixture.sim.state, &rooms).expect("possible").content;
     let confirmed = fixture.sim.confirmed(&[]);

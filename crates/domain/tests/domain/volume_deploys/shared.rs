@@ -175,7 +175,8 @@ fn runs_mount_only_shared_volumes_that_name_them() {
     fixture.sim.report(run, Change::Ended(RunEnd::new(Outcome::Succeeded, "")));
     assert_eq!((fixture.finish(), fixture.sharers()), (DeployState::Succeeded, vec!["worker"]));
     for process in ["db", "worker"] {
-        let (env, command) = (fixture.env(), vec!["sh".to_owned()]);
+        let env = fixture.env();
+        let command = vec!["sh".to_owned()];
         fixture.sim.ok(Command::Run(RunCommand::Start {
             env,
             name: name(process),

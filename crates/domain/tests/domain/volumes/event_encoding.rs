@@ -47,10 +47,12 @@ fn changes() -> Vec<Change> {
 
 /// One of each kind.
 pub fn events() -> Vec<Event> {
-    let (volume, old, instance) =
-        (VolumeId::from_u128(40), VolumeId::from_u128(39), InstanceId::from_u128(7));
-    let (env, node, confirmed) =
-        (EnvId::from_u128(4), NodeId::from_u128(9), SimCluster::new().confirmed(&[]));
+    let volume = VolumeId::from_u128(40);
+    let old = VolumeId::from_u128(39);
+    let instance = InstanceId::from_u128(7);
+    let env = EnvId::from_u128(4);
+    let node = NodeId::from_u128(9);
+    let confirmed = SimCluster::new().confirmed(&[]);
     let restore = Box::new(Restored {
         env,
         name: name("data"),

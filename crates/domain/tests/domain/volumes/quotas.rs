@@ -41,7 +41,8 @@ fn hand_over_and_one_restore_work_at_the_quota() {
     next.volumes[0].path = Some("/var/data".into());
     fixture.deploy(next);
     fixture.prove(1);
-    let (old, other) = (fixture.data, fixture.other);
+    let old = fixture.data;
+    let other = fixture.other;
     fixture.try_restore_from(Source::LastProven, Some(other)).expect("a move");
     let new = fixture.sim.state.volumes.replacement(old).expect("started").0;
     fixture.ready(new);

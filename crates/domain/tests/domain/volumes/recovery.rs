@@ -6,7 +6,8 @@ use holdfast_types::volume::Origin;
 
 impl Fixture {
     fn abandon_home(&mut self) {
-        let (node, confirmed) = (self.home, self.sim.confirmed(&[]));
+        let node = self.home;
+        let confirmed = self.sim.confirmed(&[]);
         let abandon = Command::Volume(VolumeCommand::AbandonNode { node, confirmed: confirmed.clone() });
         self.sim.submit(abandon.clone()).expect_err("it is not revoked");
         self.sim.machine(node).up = false;
@@ -16,7 +17,9 @@ impl Fixture {
 
     fn recover(&mut self, found: Vec<Backup>, failed: &[&Backup]) -> Outcome {
         let failed = failed.iter().map(|backup| backup.id.clone()).collect();
-        let (volume, node, confirmed) = (self.data, self.other, self.sim.confirmed(&[]));
+        let volume = self.data;
+        let node = self.other;
+        let confirmed = self.sim.confirmed(&[]);
         self.send(VolumeCommand::Recover { volume, node, found, failed, confirmed })
     }
 }

@@ -5,7 +5,8 @@ use super::*;
 #[test]
 fn report_emits_events_for_changes() {
     let mut fixture = Fixture::new();
-    let (data, now) = (fixture.data, fixture.sim.now);
+    let data = fixture.data;
+    let now = fixture.sim.now;
     assert_eq!(
         fixture.report(data, |it| it.backups = (1..=3).map(|nth| backup(nth, now)).collect()),
         ["volume.backed_up"]
@@ -34,7 +35,8 @@ fn report_emits_events_for_changes() {
 #[test]
 fn log_follows_backups_to_a_moved_store() {
     let mut fixture = Fixture::new();
-    let (data, made) = (fixture.data, fixture.prove(1));
+    let data = fixture.data;
+    let made = fixture.prove(1);
     let moved = Backup { repository: "/moved/a".into(), ..made };
     fixture.report(data, |it| it.backups = vec![moved.clone()]);
     assert_eq!(fixture.volume(data).report.backups, [moved]);
@@ -43,7 +45,8 @@ fn log_follows_backups_to_a_moved_store() {
 #[test]
 fn ignores_stale_reports_and_reports_from_other_nodes() {
     let mut fixture = Fixture::new();
-    let (volume, late) = (fixture.data, Box::new(fixture.reports[&fixture.data].clone()));
+    let volume = fixture.data;
+    let late = Box::new(fixture.reports[&fixture.data].clone());
     fixture.prove(1);
     let damaged = VolumeReport { sequence: 99, condition: Condition::Damaged("x".into()), ..*late.clone() };
     for (node, volume, report) in [
@@ -59,7 +62,8 @@ fn ignores_stale_reports_and_reports_from_other_nodes() {
 fn agent_state_loss_keeps_backups_and_creates_no_volume() {
     for sequence in [1, 1 << 40] {
         let mut fixture = Fixture::new();
-        let (data, made) = (fixture.data, fixture.prove(1));
+        let data = fixture.data;
+        let made = fixture.prove(1);
         assert!(
             fixture.report(data, |it| *it = VolumeReport { sequence, ..VolumeReport::default() }).is_empty()
         );
@@ -83,7 +87,8 @@ fn restored_log_does_not_reuse_task_numbers() {
 #[test]
 fn long_report_is_truncated_but_keeps_verified_backup() {
     let mut fixture = Fixture::new();
-    let (data, now) = (fixture.data, fixture.sim.now);
+    let data = fixture.data;
+    let now = fixture.sim.now;
     fixture.report(data, |report| {
         let many = (0..5000).map(|nth| Backup { id: format!("{nth:064x}"), ..backup(2, now) });
         report.backups = [proven(1, now)].into_iter().chain(many).collect();

@@ -17,7 +17,8 @@ impl Fixture {
     }
 
     fn confirm(&mut self, restore: Restore, shown: Content, acknowledged: &[&str]) -> Outcome {
-        let (rooms, confirmed) = (self.rooms(), self.sim.confirmed(acknowledged));
+        let rooms = self.rooms();
+        let confirmed = self.sim.confirmed(acknowledged);
         self.send(VolumeCommand::Restore { restore, rooms, shown, confirmed })
     }
 
@@ -48,10 +49,14 @@ impl Fixture {
 fn restore_from_lost_node_fences_old_volume_permanently() {
     for is_unique in [false, true] {
         let mut fixture = Fixture::new();
-        let (old, home, other, mut app) = (fixture.data, fixture.home, fixture.other, database());
+        let old = fixture.data;
+        let home = fixture.home;
+        let other = fixture.other;
+        let mut app = database();
         app.processes.values_mut().for_each(|process| process.unique = is_unique);
         fixture.deploy(app);
-        let (made, instance) = (fixture.prove(1), fixture.sim.state.writer(old).expect("runs"));
+        let made = fixture.prove(1);
+        let instance = fixture.sim.state.writer(old).expect("runs");
         fixture.power(home, false);
         assert_refused(fixture.try_restore_from(Source::LastProven, None), "name another node with --to");
         let request = fixture.restore_request(Source::LastProven, Some(other));
@@ -80,7 +85,8 @@ fn restore_from_lost_node_fences_old_volume_permanently() {
 #[test]
 fn a_restore_that_fails_leaves_the_old_volume_in_service() {
     let mut fixture = Fixture::new();
-    let (old, request) = (fixture.data, fixture.restore_request(Source::LastProven, None));
+    let old = fixture.data;
+    let request = fixture.restore_request(Source::LastProven, None);
     fixture.prove(1);
     let first = fixture.restore(request.clone());
     assert_refused(fixture.try_restore(request.clone()), &format!("holdfast volumes delete {first}"));
@@ -123,7 +129,8 @@ fn a_clock_that_is_ahead_does_not_hide_lost_writes() {
 #[test]
 fn confirmation_survives_new_backup_not_lost_verification() {
     let mut fixture = Fixture::new();
-    let (data, request) = (fixture.data, fixture.restore_request(Source::LastProven, None));
+    let data = fixture.data;
+    let request = fixture.restore_request(Source::LastProven, None);
     fixture.prove(1);
     let shown = fixture.explain(&request).content;
     fixture.prove(2);
@@ -135,7 +142,8 @@ fn confirmation_survives_new_backup_not_lost_verification() {
 #[test]
 fn a_snapshot_is_restored_on_its_node_and_kept_until_then() {
     let mut fixture = Fixture::new();
-    let (old, before) = (fixture.data, fixture.prove(1));
+    let old = fixture.data;
+    let before = fixture.prove(1);
     fixture.report(old, |report| report.snapshots.push(snapshot(1, before.at)));
     fixture.prove(2);
     assert_refused(fixture.try_restore_from(Source::Snapshot(1), Some(fixture.other)), "snapshot's own");
@@ -157,7 +165,8 @@ fn a_snapshot_is_restored_on_its_node_and_kept_until_then() {
 #[test]
 fn a_copy_does_not_claim_a_backup_that_was_pruned() {
     let mut fixture = Fixture::new();
-    let (data, first) = (fixture.data, fixture.prove(1));
+    let data = fixture.data;
+    let first = fixture.prove(1);
     let request = fixture.restore_request(Source::LastProven, None);
     let copy = fixture.restore(Restore { name: name("copy"), of: Some(data), ..request });
     assert_eq!(fixture.volume(copy).last_proven(), Some(&first));
@@ -176,7 +185,8 @@ fn deleted_volume_and_repository_restore_under_unused_name() {
     assert!(fixture.volume(again).is_current());
     let from = |url: &str| Source::Repository { url: url.into(), id: None, cluster: None };
     let found = |url| Restore { name: name("found"), ..fixture.restore_request(from(url), None) };
-    let (valid, invalid) = (found("s3://bucket/a"), found("/store/../etc"));
+    let valid = found("s3://bucket/a");
+    let invalid = found("/store/../etc");
     assert_refused(fixture.try_restore(invalid), "must be an absolute directory");
     assert_refused(fixture.try_restore(valid.clone()), "needs a size");
     let found = fixture.restore(Restore { size: Some(mib(32)), ..valid });
@@ -186,7 +196,9 @@ fn deleted_volume_and_repository_restore_under_unused_name() {
 #[test]
 fn revoked_node_cannot_prevent_a_restore_by_a_false_size() {
     let mut fixture = Fixture::new();
-    let (old, home, other) = (fixture.data, fixture.home, fixture.other);
+    let old = fixture.data;
+    let home = fixture.home;
+    let other = fixture.other;
     fixture.prove(1);
     fixture.report(old, |report| report.size = mib(1 << 20));
     fixture.sim.revoke_node(home);

@@ -103,7 +103,8 @@ async fn body_beyond_the_room_is_streamed_only_with_a_length() {
     let routes = vec![route(HOST, &[&mirror(1).await])];
     let site = Site::with(routes, |config| config.buffer_bytes = 1 << 20).await;
     let numbers = |count: u32| (0..count).map(|number| format!("{number} ")).collect::<String>();
-    let (small, large) = (numbers(50_000), numbers(200_000));
+    let small = numbers(50_000);
+    let large = numbers(200_000);
     let put = || Request::put("https://a.shop.test/");
     for mut client in site.clients().await {
         for (body, text) in [
@@ -126,7 +127,8 @@ async fn body_beyond_the_room_is_streamed_only_with_a_length() {
 
 #[tokio::test]
 async fn upload_holds_no_instance_and_leaves_no_file() {
-    let (old, half) = (mirror(1).await, "x".repeat(200_000));
+    let old = mirror(1).await;
+    let half = "x".repeat(200_000);
     let new = Backend { env: old.env, ..mirror(2).await };
     let site = Site::new(vec![route(HOST, &[&old])]).await;
     let entries = || std::fs::read_dir(site.dir.path()).expect("a directory").flatten();
@@ -256,7 +258,8 @@ async fn assert_is_read_ahead(has_length: bool) {
     let (sent, mut is_sent) = tokio::sync::mpsc::channel(1);
     let file = Arc::clone(&text);
     let app = listen(1, move |mut stream| {
-        let (file, sent) = (Arc::clone(&file), sent.clone());
+        let file = Arc::clone(&file);
+        let sent = sent.clone();
         async move {
             read_head(&mut stream).await?;
             let length =

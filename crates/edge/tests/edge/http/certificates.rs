@@ -21,7 +21,8 @@ pub async fn until_served(edge: &TestEdge, name: &str, wanted: &CertifiedKey) {
 #[tokio::test]
 async fn keeps_old_certificate_until_replaced_across_restarts() {
     let routes = vec![route(HOST, &[&mirror(1).await])];
-    let (site, new) = (Site::new(routes.clone()).await, certificate());
+    let site = Site::new(routes.clone()).await;
+    let new = certificate();
     let mut plan = site.plan(2, routes);
     plan.certificates.insert(HOST.parse().expect("a host"), new.fingerprint.clone());
     site.publish(plan).await;
@@ -68,7 +69,8 @@ async fn keys_are_encrypted_refetched_and_removed_with_host() {
 
 #[tokio::test]
 async fn serves_both_acme_challenge_types_and_proxies_others() {
-    let (app, old) = (mirror(1).await, Server::tls(2, env(1)).await);
+    let app = mirror(1).await;
+    let old = Server::tls(2, env(1)).await;
     let routes = vec![route(HOST, &[&app]), tls_route(env(1), "old.shop.test", vec![old.backend.clone()])];
     let site = Site::new(routes.clone()).await;
     let challenge = |host: &str| Challenge {

@@ -17,7 +17,8 @@ fn in_env_of(first: &Backend, other: Backend) -> Backend {
 
 /// An app that answers each request when it gets a permit, and counts the requests received.
 async fn gated(number: u128) -> (Backend, Arc<Semaphore>, Arc<AtomicU32>) {
-    let (gate, count) = (Arc::new(Semaphore::new(0)), Arc::new(AtomicU32::new(0)));
+    let gate = Arc::new(Semaphore::new(0));
+    let count = Arc::new(AtomicU32::new(0));
     let shared = (Arc::clone(&gate), Arc::clone(&count));
     let backend = app(number, move |request| {
         let (gate, count) = shared.clone();
@@ -88,7 +89,8 @@ async fn safe_requests_survive_upstream_keepalive_close() {
 
 #[tokio::test]
 async fn upstream_connections_are_kept_alive_briefly() {
-    let (opened, closed) = (Arc::new(AtomicU32::new(0)), Arc::new(AtomicU32::new(0)));
+    let opened = Arc::new(AtomicU32::new(0));
+    let closed = Arc::new(AtomicU32::new(0));
     let counts = (Arc::clone(&opened), Arc::clone(&closed));
     let app = listen(1, move |mut stream| {
         let (opened, closed) = counts.clone();
@@ -146,7 +148,8 @@ async fn each_limit_of_a_route_has_its_status() {
         let unavailable = client().await.get("d.shop.test/").await;
         assert_eq!((unavailable.status, unavailable.headers["retry-after"].as_bytes()), (503, &b"1"[..]));
     }
-    let ([mut first, mut second], before) = (site.clients().await, count.load(SeqCst));
+    let [mut first, mut second] = site.clients().await;
+    let before = count.load(SeqCst);
     let waiting = tokio::spawn(async move { first.get("b.shop.test/").await });
     until("the first request has come", || count.load(SeqCst) > before).await;
     assert_eq!(second.get("b.shop.test/").await.status, 503);
@@ -234,7 +237,8 @@ async fn shutdown_finishes_requests_and_disconnects_clients() {
     Client::Http2(watcher).send(request, full("")).await.expect_err("the client got a GOAWAY");
     gate.add_permits(2);
     let [first, second] = busy;
-    let (first, second) = (first.await.expect("no panic"), second.await.expect("no panic"));
+    let first = first.await.expect("no panic");
+    let second = second.await.expect("no panic");
     assert_eq!((first.text.as_str(), second.text.as_str()), ("late", "late"));
     assert_eq!(first.headers["connection"], "close");
     soon(site.edge.task).await.expect("it ends without the drain's timeout");

@@ -139,13 +139,15 @@ async fn relayed(address: SocketAddr, path: &str) -> TcpStream {
 #[tokio::test]
 async fn unresponsive_host_is_ejected_then_restored() {
     let network = Network::new();
-    let (doomed, other) = (network.app(1), network.app(2));
+    let doomed = network.app(1);
+    let other = network.app(2);
     let http2 = |number, backend: &Backend| Backend {
         instance: instance(number),
         version: HttpVersion::Http2,
         ..backend.clone()
     };
-    let (both, only) = (loopback(5001), loopback(5002));
+    let both = loopback(5001);
+    let only = loopback(5002);
     let routes = vec![
         route(HOST, &[&doomed, &other]),
         route("b.shop.test", &[&http2(3, &doomed), &http2(4, &other)]),
@@ -191,7 +193,8 @@ async fn unresponsive_host_is_ejected_then_restored() {
 #[tokio::test]
 async fn does_not_retry_request_sent_to_unresponsive_host() {
     let network = Network::new();
-    let (doomed, other) = (network.app(1), network.app(2));
+    let doomed = network.app(1);
+    let other = network.app(2);
     let site = Site::new(vec![route(HOST, &[&doomed, &other])]).await;
     until("both hosts answer", || [1, 2].map(|host| is_silent(&site, host)) == [Some(false); 2]).await;
     // The host dies while the first data is in flight.

@@ -80,8 +80,9 @@ impl Site {
     }
 
     async fn with(routes: Vec<EdgeRoute>, change: impl FnOnce(&mut Config)) -> Self {
-        let (dir, control, certificate) =
-            (tempfile::tempdir().expect("a directory"), Control::new(), certificate());
+        let dir = tempfile::tempdir().expect("a directory");
+        let control = Control::new();
+        let certificate = certificate();
         control.certificates.lock().expect("not poisoned").push(certificate.clone());
         let mut config = Config { listen_http: Some(loopback(0)), ..config(dir.path()) };
         change(&mut config);

@@ -40,7 +40,8 @@ async fn ask_by_tls(from: [u8; 4], to: SocketAddr, name: &str, request: &str) ->
 
 /// Runs HAProxy with one proxy for each of `sections`, which continue its `bind` line. Returns their addresses.
 async fn haproxy<const N: usize>(site: &Site, sections: [String; N]) -> (Child, [SocketAddr; N]) {
-    let (dir, CertifiedKey { chain, key, .. }) = (site.dir.path(), &site.certificate);
+    let dir = site.dir.path();
+    let CertifiedKey { chain, key, .. } = &site.certificate;
     std::fs::write(dir.join("site.pem"), format!("{chain}{key}")).expect("written");
     let free = [(); N].map(|()| std::net::TcpListener::bind(local(0)).expect("a free port"));
     let addresses = free.map(|listener| listener.local_addr().expect("bound"));
@@ -59,7 +60,8 @@ async fn haproxy<const N: usize>(site: &Site, sections: [String; N]) -> (Child, 
 
 #[tokio::test]
 async fn apps_see_the_visitor_behind_haproxy() {
-    let (app, port) = (mirror(1).await, free_port());
+    let app = mirror(1).await;
+    let port = free_port();
     let echo = Server::plain(2, env(2)).await;
     let raw = EdgeRoute { proxy_protocol: ProxyProtocol::V1, ..echo.tcp_route(port) };
     let site = Site::with(vec![route(HOST, &[&app]), route("shop.localhost", &[&app]), raw], |config| {
@@ -67,7 +69,8 @@ async fn apps_see_the_visitor_behind_haproxy() {
         config.proxy_protocol_ports = vec![port];
     })
     .await;
-    let (plain, tls) = (http_address(&site).await, site.edge.tls());
+    let plain = http_address(&site).await;
+    let tls = site.edge.tls();
     let http =
         "ssl crt site.pem\n mode http\n option forwardfor\n http-request add-header X-Forwarded-Proto https";
     let sections = [
@@ -109,7 +112,8 @@ async fn apps_see_the_visitor_behind_haproxy() {
 async fn only_trusted_proxies_are_believed_and_anyone_checks_health() {
     let site =
         Site::with(vec![route(HOST, &[&mirror(1).await])], |config| trust(config, "127.0.0.2/32")).await;
-    let (plain, tls) = (http_address(&site).await, site.edge.tls());
+    let plain = http_address(&site).await;
+    let tls = site.edge.tls();
     let header = "PROXY TCP4 192.0.2.7 192.0.2.1 4711 443\r\n";
     let forwarded = get(HOST, "/", "X-Forwarded-For: 192.0.2.7\r\n");
     for request in [forwarded, format!("{header}{}", get(HOST, "/", ""))] {

@@ -42,8 +42,8 @@ async fn routes_each_request_on_connection_by_host_and_path() {
     assert_eq!(site.edge.metric(&format!("holdfast_edge_http_requests_total{{{labels},class=\"2xx\"}}")), 4);
     assert_eq!(site.edge.metric(&format!("holdfast_edge_http_response_seconds_count{{{labels}}}")), 4);
     until("leases have reported each request once", || {
-        let (all, id) =
-            (site.control.traffic.lock().expect("not poisoned"), holdfast_types::RouteId::from_u128(2));
+        let all = site.control.traffic.lock().expect("not poisoned");
+        let id = holdfast_types::RouteId::from_u128(2);
         let counted = all.iter().filter_map(|traffic| traffic.routes.get(&id));
         counted.map(|it| it.requests + it.latency.iter().sum::<u64>()).sum::<u64>() == 4 + 4
     })
@@ -52,9 +52,11 @@ async fn routes_each_request_on_connection_by_host_and_path() {
 
 #[tokio::test]
 async fn a_connection_serves_only_the_hosts_of_its_certificate() {
-    let (a, b) = (mirror(1).await, mirror(2).await);
+    let a = mirror(1).await;
+    let b = mirror(2).await;
     let routes = vec![route(HOST, &[&a]), route("b.shop.test", &[&b])];
-    let (site, other) = (Site::new(routes.clone()).await, certificate());
+    let site = Site::new(routes.clone()).await;
+    let other = certificate();
     let [mut client, _] = site.clients().await;
     assert_eq!(client.get("b.shop.test/").await.status, 200);
     let mut plan = site.plan(2, routes);
@@ -173,9 +175,11 @@ async fn server_hostnames_are_not_routed_to_apps() {
 /// Each case is a minimal example of a rule in the RFC.
 #[tokio::test]
 async fn rejects_ambiguous_http1_and_http2_requests() {
-    let (root, api) = (mirror(1).await, mirror(2).await);
+    let root = mirror(1).await;
+    let api = mirror(2).await;
     let site = Site::new(vec![route(HOST, &[&root]), route("a.shop.test/api", &[&api])]).await;
-    let (get, post) = ("GET / HTTP/1.1\r\nHost: a.shop.test\r\n", "POST / HTTP/1.1\r\nHost: a.shop.test\r\n");
+    let get = "GET / HTTP/1.1\r\nHost: a.shop.test\r\n";
+    let post = "POST / HTTP/1.1\r\nHost: a.shop.test\r\n";
     for (source, head) in [
         ("9112, 3.2: no Host", "GET / HTTP/1.1\r\n".to_owned()),
         ("9112, 3.2: two Hosts", format!("{get}Host: a.shop.test\r\n")),

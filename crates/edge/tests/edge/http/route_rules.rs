@@ -32,8 +32,8 @@ async fn sticky_client_gets_the_same_instance_at_every_edge() {
         route.http.sticky = true;
         vec![route]
     };
-    let (one, other) =
-        (site(sticky(all.iter().collect())).await, site(sticky(all.iter().rev().collect())).await);
+    let one = site(sticky(all.iter().collect())).await;
+    let other = site(sticky(all.iter().rev().collect())).await;
     let jar = one.dir.path().join("cookies").display().to_string();
     let with_jar = ["-b", jar.as_str(), "-c", jar.as_str()];
     let own = app_of(&curl(&one, 1, HOST, &with_jar).await);
@@ -85,7 +85,8 @@ async fn redirect_keeps_path_and_query() {
 #[tokio::test]
 async fn prefix_is_stripped_and_closed_paths_stay_closed() {
     let app = mirror(1).await;
-    let (mut api, mut admin) = (route("a.shop.test/api", &[&app]), route("a.shop.test/api/admin", &[&app]));
+    let mut api = route("a.shop.test/api", &[&app]);
+    let mut admin = route("a.shop.test/api/admin", &[&app]);
     api.http.strip_path = true;
     admin.rules.allow_from = Some(["127.0.0.2/32".parse().expect("a range")].into());
     let site = site(vec![api, admin]).await;

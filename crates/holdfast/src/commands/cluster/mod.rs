@@ -104,8 +104,11 @@ async fn join_token(context: &Context, expires_in: DurationMs) -> Result<(), Fai
             match context.form {
                 Form::Text => output::note("the answer with the secret was lost; create another"),
                 Form::Json => {
-                    let (request_id, event) = (id, state.event.unwrap_or(EventId::ZERO));
-                    let (outcome, events, result) = (Outcome::Executed, Vec::new(), ResultBody::default());
+                    let request_id = id;
+                    let event = state.event.unwrap_or(EventId::ZERO);
+                    let outcome = Outcome::Executed;
+                    let events = Vec::new();
+                    let result = ResultBody::default();
                     output::outcome_json(&Receipt { request_id, outcome, event, events, result });
                 }
             }

@@ -43,7 +43,9 @@ pub fn notes(status: &BackupStatus) -> Vec<String> {
                 backups enable, or give every server --backup-to";
     let none = status.place.is_none().then(|| none.to_owned());
     let failures = status.failures.iter().map(|failure| {
-        let (step, why, at) = (&failure.step, &failure.why, output::time(failure.at));
+        let step = &failure.step;
+        let why = &failure.why;
+        let at = output::time(failure.at);
         if failure.goes_on {
             format!("note: {step} failed at {at} and is retried: {why}")
         } else {
@@ -115,7 +117,8 @@ mod tests {
 
     #[test]
     fn formats_backup_status_summary() {
-        let (event, at) = (EventId::new(42), Timestamp::ZERO);
+        let event = EventId::new(42);
+        let at = Timestamp::ZERO;
         let row = BackupRow { id: "a".into(), event, at, age_ms: 1500 };
         let archive = ArchiveRow { event, behind_events: 0, age_ms: 900 };
         let status = BackupStatus {

@@ -140,7 +140,9 @@ fn notes(status: &ClusterStatus) -> Vec<String> {
         notes.push(format!("note: {} has kept entries that were never committed: {files}", row.name));
     }
     if let Some(refused) = &status.refused {
-        let (from, why, at) = (&refused.from, &refused.why, output::time(refused.at));
+        let from = &refused.from;
+        let why = &refused.why;
+        let at = output::time(refused.at);
         notes.push(format!("note: a connection of {from} was refused at {at}: {why}"));
     }
     notes.extend(status.backup.iter().flat_map(server_backups::notes));
@@ -178,7 +180,8 @@ mod tests {
     }
 
     fn held(cluster: &str, epoch: u64, event: u64) -> Held {
-        let (epoch, generation) = (Epoch::new(epoch), Generation::new(event));
+        let epoch = Epoch::new(epoch);
+        let generation = Generation::new(event);
         Held { cluster: cluster.into(), epoch, event: EventId::new(event), generation }
     }
 

@@ -286,7 +286,9 @@ fn preview(context: &Context, view: &ChangeView) {
 
 fn describe(view: &ChangeView) -> Vec<String> {
     let change = &view.change;
-    let (namespace, revision, author) = (&change.namespace, change.revision, &change.author.name);
+    let namespace = &change.namespace;
+    let revision = change.revision;
+    let author = &change.author.name;
     let mut lines = vec![
         format!("{}  {}", change.id, change.title),
         format!("{namespace}  {}  revision {revision}  by {author}", stage(change)),
@@ -313,7 +315,8 @@ async fn write<I: Serialize>(
 ) -> Result<(), Failure> {
     let sent = context.write(operation, &[&context.org, &change], body).await;
     let done = sent.map_err(|failure| with_hint(failure, change))?;
-    let (after, in_stages) = (done.receipt.event, rollout::has_started(&done));
+    let after = done.receipt.event;
+    let in_stages = rollout::has_started(&done);
     let mut events = done.receipt.events.iter().map(|event| event.kind.as_str());
     let in_review = events.any(|kind| ["change.submitted", "change.approved"].contains(&kind));
     write_progress::print_receipt(context, done).await?;
@@ -372,7 +375,8 @@ pub async fn comment(context: &Context, change: &str, text: String) -> Result<()
 /// `holdfast config approve`
 pub async fn approve(context: &Context, args: &ChangeArgs) -> Result<(), Failure> {
     let view = change_id::view(context, args.change.as_deref(), Purpose::Review).await?;
-    let (id, revision) = (view.change.id, view.change.revision);
+    let id = view.change.id;
+    let revision = view.change.revision;
     let Some(hash) = view.change.hash.clone() else {
         let what = format!("change {id} was never submitted, so there is nothing to approve");
         return Err(Failure::new(Code::Conflict, what, format!("holdfast config submit {id}")));
@@ -441,7 +445,8 @@ pub async fn break_glass(
         return Err(Failure::usage(what, "use a shorter one"));
     }
     let change = change_id::find(context, Some(change), Purpose::Show).await?;
-    let (org, why) = (&context.org, OptionalReasonArgs { reason, confirm });
+    let org = &context.org;
+    let why = OptionalReasonArgs { reason, confirm };
     let command = format!("config break-glass {change} --org {org}");
     delete::run(context, &command, routes::CHANGE_BREAK_GLASS, &[org, &change], why).await
 }

@@ -231,7 +231,8 @@ async fn kinds(
     given: &[(ConfigKey, Vec<u8>)],
 ) -> Result<BTreeMap<ConfigKey, ValueKind>, Failure> {
     let kind_of = async |key| {
-        let (path, query): (PathParams<'_>, _) = (&[&context.org, namespace, key], ValueQuery::default());
+        let path: PathParams<'_> = &[&context.org, namespace, key];
+        let query = ValueQuery::default();
         match context.read_with(routes::VALUE, path, &query).await {
             Ok(row) => Ok(Some((row.key, row.kind))),
             Err(failure) if failure.problem.code == Code::NotFound => Ok(None),

@@ -144,7 +144,9 @@ pub async fn run(context: &Context, args: ExecArgs) -> Result<(), Failure> {
     let mut signals = signals()?;
     let mut program = start(&args, &input).map_err(refuse)?;
     // Whether the program has accepted the latest input, whether that is from the latest values, and the last error.
-    let (mut accepted, mut is_latest, mut failed) = (Ok(()), true, None);
+    let mut accepted = Ok(());
+    let mut is_latest = true;
+    let mut failed = None;
     loop {
         // An input that the program has refused is not retried: that would restart it each time.
         let retried = failed.as_ref().filter(|_| !is_latest);

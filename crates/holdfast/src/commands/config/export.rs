@@ -65,8 +65,8 @@ pub async fn run(context: &Context, args: ExportArgs) -> Result<(), Failure> {
             write_file(&to, &written.bytes, replace)?
         }
     }
-    let (to, bytes) =
-        (to.display().to_string(), values.values().map(|body| Side::from(body).bytes().len()).sum::<usize>());
+    let to = to.display().to_string();
+    let bytes = values.values().map(|body| Side::from(body).bytes().len()).sum::<usize>();
     context.form.result(&json!({ "to": to, "values": values.len(), "bytes": bytes }), || {
         format!("{} values, {bytes} bytes, in {to}", values.len())
     });
@@ -86,7 +86,8 @@ fn format_of(to: &Path) -> Result<Format, Failure> {
 }
 
 fn body(row: ValueRow) -> ValueBody {
-    let (description, tags) = (Some(row.description), Some(row.tags));
+    let description = Some(row.description);
+    let tags = Some(row.tags);
     ValueBody { kind: Some(row.kind), value: row.value, description, tags }
 }
 

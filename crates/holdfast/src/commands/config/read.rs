@@ -305,7 +305,8 @@ pub async fn compare(
 /// The difference between two releases, for people.
 pub fn difference(rows: &[ComparedRow]) -> Vec<String> {
     let lines = |row: &ComparedRow| {
-        let (before, after) = (row.before.as_ref().map(Side::from), row.after.as_ref().map(Side::from));
+        let before = row.before.as_ref().map(Side::from);
+        let after = row.after.as_ref().map(Side::from);
         display::lines(&row.key, before, after)
     };
     rows.iter().flat_map(lines).collect()

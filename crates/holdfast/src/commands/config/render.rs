@@ -98,8 +98,10 @@ pub async fn run(context: &Context, args: RenderArgs) -> Result<(), Failure> {
 
 /// Writes the file, and notes whether its reader must be notified.
 fn write(text: &Text, args: &RenderArgs, document: &Document, is_pending: &mut bool) -> Result<(), String> {
-    let (to, has_reader) = (&args.to, args.signal.is_some() || args.command.is_some());
-    let (new, is_new) = (text.render(document)?, Cell::new(false));
+    let to = &args.to;
+    let has_reader = args.signal.is_some() || args.command.is_some();
+    let new = text.render(document)?;
+    let is_new = Cell::new(false);
     let before_change = || {
         is_new.set(!fs::read_to_string(to).is_ok_and(|old| text.is_equivalent(&old, &new)));
         if has_reader && is_new.get() { create_marker(&marker(to)) } else { Ok(()) }

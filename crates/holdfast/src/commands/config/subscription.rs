@@ -132,11 +132,13 @@ impl Subscription {
         let (client, config) = Client::open(settings, servers, Platform::default()).map_err(|error| {
             Failure::usage(error.to_string(), "holdfast config render --help describes the bootstrap file")
         })?;
-        let (namespace, reader) = (args.namespace.clone(), config.clone());
+        let namespace = args.namespace.clone();
+        let reader = config.clone();
         let client = client.on_freshness(move |now| match now {
             Freshness::Fresh => output::note(&format!("note: {namespace} is up to date again")),
             Freshness::Stale { since } => {
-                let (since, why) = (output::time(since), reason(&reader.snapshot()));
+                let since = output::time(since);
+                let why = reason(&reader.snapshot());
                 output::note(&format!(
                     "note: no server has confirmed {namespace} since {since}{why}; {CONTINUING}"
                 ));
@@ -175,7 +177,8 @@ impl Subscription {
             Source::Nothing => return Err(no_values(&snapshot)),
             Source::Live => {}
             Source::Cached { .. } | Source::Bootstrap => {
-                let (source, why) = (snapshot.source, reason(&snapshot));
+                let source = snapshot.source;
+                let why = reason(&snapshot);
                 output::note(&format!("note: values are {source}, because no server answers{why}"));
             }
         }

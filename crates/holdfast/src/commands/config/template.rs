@@ -96,7 +96,8 @@ impl Text {
             }
             Self::Template { parsed, name } => {
                 let template = parsed.get_template(name).expect("it was added under this name");
-                let (event, release) = (document.event, document.release);
+                let event = document.event;
+                let release = document.release;
                 // Secrets are not `none` but undefined: a file must not have `none` as a password.
                 let mut values = render::json(document);
                 let secrets = document.values.iter().filter(|(_, row)| row.kind == ValueKind::Secret);

@@ -92,7 +92,8 @@ const fn family(address: IpAddr) -> &'static str {
 
 /// One address of an edge, as tried from this machine and from the server.
 fn connection(edge: &DnsEdge, outside: &TestConnection, inside: Option<&TestConnection>) -> Finding {
-    let (family, at) = (family(outside.to.ip()), format!("edge {} at {}", edge.node, outside.to));
+    let family = family(outside.to.ip());
+    let at = format!("edge {} at {}", edge.node, outside.to);
     let blocked = |why: String, next: &str| {
         Finding::attention("edges", format!("{family} clients cannot connect through {at}: {why}"), next)
     };
@@ -128,7 +129,8 @@ fn connection(edge: &DnsEdge, outside: &TestConnection, inside: Option<&TestConn
 
 /// Compares what DNS says about a name with what it should say.
 fn records(status: &DnsStatus, name: &DnsName, seen: &str) -> Vec<Finding> {
-    let (host, wanted) = (format!("{}{seen}", name.name), status.wanted(name));
+    let host = format!("{}{seen}", name.name);
+    let wanted = status.wanted(name);
     let wrong = |what: String| Finding::attention("dns", format!("{host} {what}"), RECORDS);
     let found = match name.resolved.as_deref() {
         None => {
@@ -172,8 +174,10 @@ fn records(status: &DnsStatus, name: &DnsName, seen: &str) -> Vec<Finding> {
 
 /// The clients that even correct records leave out.
 fn families(status: &DnsStatus, name: &DnsName) -> Option<Finding> {
-    let (host, wanted) = (&name.name, status.wanted(name));
-    let (has_four, has_six) = (wanted.iter().any(IpAddr::is_ipv4), wanted.iter().any(IpAddr::is_ipv6));
+    let host = &name.name;
+    let wanted = status.wanted(name);
+    let has_four = wanted.iter().any(IpAddr::is_ipv4);
+    let has_six = wanted.iter().any(IpAddr::is_ipv6);
     let attention = |what: &str, next| Finding::attention("clients", format!("{host} {what}"), next);
     let ok = |what: &str| Finding::ok("clients", format!("{host} {what}"));
     Some(match (name.ipv4, has_four, has_six) {
@@ -202,7 +206,8 @@ mod tests {
     use super::{super::Verdict, *};
 
     fn edge(address: &str, online: bool) -> DnsEdge {
-        let (node, addresses) = ("e1".parse().expect("a name"), vec![address.parse().expect("an address")]);
+        let node = "e1".parse().expect("a name");
+        let addresses = vec![address.parse().expect("an address")];
         DnsEdge {
             node,
             online,
@@ -220,8 +225,9 @@ mod tests {
             error: error.map(str::to_owned),
             no_route,
         };
-        let (open, refused, lacking) =
-            (tried(None, false), tried(Some("refused"), false), tried(Some("none"), true));
+        let open = tried(None, false);
+        let refused = tried(Some("refused"), false);
+        let lacking = tried(Some("none"), true);
         let verdict = |outside, inside| connection(&edge("2001:db8::1", true), outside, Some(inside)).verdict;
         assert_eq!(verdict(&lacking, &open), Verdict::Skipped);
         assert_eq!(verdict(&lacking, &lacking), Verdict::Skipped);

@@ -24,7 +24,8 @@ const BACKUP_AGE_MAX: DurationMs = DurationMs::from_secs(2 * 24 * 3600);
 const STATUS: &str = "holdfast cluster status";
 
 pub(super) async fn check(context: &Context, resolver: Option<SocketAddr>) -> Vec<Finding> {
-    let (client, began) = (&context.client, holdfast_rt::SystemClock.now());
+    let client = &context.client;
+    let began = holdfast_rt::SystemClock.now();
     let version = client.read(routes::VERSION, &[]).await;
     // That request may have gone on to another server.
     let server = client.server();
@@ -102,7 +103,8 @@ fn permitted<T>(
 
 /// Compares the clocks; the server's was read between `began` and `ended`.
 fn clock(server: Timestamp, began: Timestamp, ended: Timestamp) -> Finding {
-    let (behind, ahead) = (server.since(ended), began.since(server));
+    let behind = server.since(ended);
+    let ahead = began.since(server);
     if behind.max(ahead) <= CLOCK_SKEW_MAX {
         return Finding::ok("clock", "agrees with the server's");
     }
@@ -166,7 +168,8 @@ fn members(status: &ClusterStatus) -> Vec<Finding> {
         findings.push(Finding::attention("members", what, next));
     }
     if let (Some(leader), true) = (leader, findings.is_empty()) {
-        let (count, epoch) = (status.members.len(), status.epoch);
+        let count = status.members.len();
+        let epoch = status.epoch;
         findings.push(Finding::ok("members", format!("{count}, {} leads in epoch {epoch}", leader.name)));
     }
     if let Some(database) = &status.database {
@@ -361,7 +364,8 @@ mod tests {
 
     #[test]
     fn warns_when_token_nears_expiry() {
-        let (hour, made) = (3_600_000, 1_000_000_000);
+        let hour = 3_600_000;
+        let made = 1_000_000_000;
         let verdict = |life: u64, after: u64| {
             let who = Whoami {
                 principal: "ann".into(),

@@ -61,7 +61,8 @@ pub struct RunArgs {
 
 /// Runs `run`.
 pub async fn run(context: &Context, args: RunArgs) -> Result<(), Failure> {
-    let (env, RunArgs { process, detach, no_tty, command }) = (context.environment()?, args);
+    let env = context.environment()?;
+    let RunArgs { process, detach, no_tty, command } = args;
     let timeout = context.timeout.or((!detach).then_some(ATTACHED_TIMEOUT));
     let terminal = !detach && !no_tty && terminal::current().is_some();
     let request = RunRequest { name: process, command, timeout, attached: !detach, terminal };
@@ -108,7 +109,8 @@ async fn attach(context: &Context, target: ShellArgs, action: Action) -> Result<
     let mut session = open(context, request).await?;
     let code = match session.receiver.next().await {
         Some(Frame::Started) => {
-            let (sender, stdout) = (session.sender.clone(), unbuffered(io::stdout())?);
+            let sender = session.sender.clone();
+            let stdout = unbuffered(io::stdout())?;
             let streams = exchange(session, tokio::io::stdin(), stdout);
             match size {
                 Some(size) => terminal::in_raw_mode(size, &sender, streams).await?,

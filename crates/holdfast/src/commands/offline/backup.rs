@@ -120,8 +120,11 @@ async fn create(store: &Store, key: &Key, args: &BackupArgs, form: Form) -> Resu
         "sent_bytes": done.sent.bytes, "reused_bytes": done.reused.bytes, "took_ms": done.took.as_ms(),
     });
     form.result(&json, || {
-        let (id, event, took) = (done.id, done.head.event, done.took);
-        let (sent, reused) = (done.sent.bytes, done.reused.bytes);
+        let id = done.id;
+        let event = done.head.event;
+        let took = done.took;
+        let sent = done.sent.bytes;
+        let reused = done.reused.bytes;
         format!("{id}\nup to event {event}, verified in {took}; {sent} bytes sent, {reused} reused")
     });
     if let Some(tail) = uncommitted.filter(|tail| *tail > done.head.index) {
@@ -136,7 +139,9 @@ async fn create(store: &Store, key: &Key, args: &BackupArgs, form: Form) -> Resu
         let text = format!("the backup {} is complete, but not all old ones were deleted", done.id);
         Failure::local(format!("{text}: {}", process::error_chain(&error)))
     })?;
-    let (kept, deleted, bytes) = (pruned.kept.len(), pruned.removed.len(), pruned.objects.bytes);
+    let kept = pruned.kept.len();
+    let deleted = pruned.removed.len();
+    let bytes = pruned.objects.bytes;
     output::note(&format!("{kept} backups kept, {deleted} deleted with {bytes} bytes"));
     Ok(())
 }
@@ -169,7 +174,8 @@ async fn list(store: &Store, form: Form) -> Result<(), Failure> {
     if let (Ok(owner), Some(last)) = (store.owner().await, last)
         && owner.since > last
     {
-        let (cluster, since) = (owner.cluster, output::time(owner.since));
+        let cluster = owner.cluster;
+        let since = output::time(owner.since);
         output::note(&format!(
             "note: cluster {cluster} has claimed {store} at {since}, after its last backup: another cluster may have taken \
              it. --list with the key shows the cluster of each backup"
@@ -230,7 +236,9 @@ async fn verify(store: &Store, key: &Key, id: Option<Id>, form: Form) -> Result<
         "chain": hex(&verified.head), "objects": verified.read.objects, "bytes": verified.read.bytes,
     });
     form.result(&json, || {
-        let (id, objects, bytes) = (verified.id, verified.read.objects, verified.read.bytes);
+        let id = verified.id;
+        let objects = verified.read.objects;
+        let bytes = verified.read.bytes;
         let last = verified.reach.event;
         format!("{id}\nall {objects} objects are intact, {bytes} bytes; a restore can go up to event {last}")
     });
@@ -239,7 +247,8 @@ async fn verify(store: &Store, key: &Key, id: Option<Id>, form: Form) -> Result<
 
 /// `holdfast cluster restore`
 pub async fn restore(args: RestoreArgs, form: Form) -> Result<(), Failure> {
-    let (store, key) = (existing(&args.from)?, args.key.read().await?);
+    let store = existing(&args.from)?;
+    let key = args.key.read().await?;
     let to = match (args.to_event, args.to_time) {
         (Some(event), _) => To::Event(event),
         (None, Some(time)) => To::Time(time),
@@ -289,7 +298,10 @@ fn print_restored(form: Form, into: &Path, identity: &NewIdentity, restored: &Re
     });
     let into = into.display();
     form.result(&json, || {
-        let (event, index, chain, epoch) = (head.event, head.index, hex(head), end.epoch);
+        let event = head.event;
+        let index = head.index;
+        let chain = hex(head);
+        let epoch = end.epoch;
         format!(
             "{into} has the log of cluster {of} up to event {event}, entry {index}, chain {chain}\n\
              the new cluster is {cluster}, in epoch {epoch}\nfingerprint of all events: {fingerprint}\n{}",
@@ -301,7 +313,8 @@ fn print_restored(form: Form, into: &Path, identity: &NewIdentity, restored: &Re
 
 /// `holdfast cluster drill`
 pub async fn drill(args: DrillArgs, form: Form) -> Result<(), Failure> {
-    let (store, key) = (existing(&args.from)?, args.key.read().await?);
+    let store = existing(&args.from)?;
+    let key = args.key.read().await?;
     let scratch = args.scratch.unwrap_or_else(std::env::temp_dir);
     let mut fold = Fold::default();
     let each = |record: &Record| fold.add(record.id, record.epoch, &record.bytes);
@@ -314,8 +327,10 @@ pub async fn drill(args: DrillArgs, form: Form) -> Result<(), Failure> {
         "fingerprint": drilled.fingerprint.to_string(), "bytes": drilled.read.bytes, "views": fold.rows(),
     });
     form.result(&json, || {
-        let (from, event, took, fingerprint) =
-            (drilled.from, drilled.event, drilled.took, &drilled.fingerprint);
+        let from = drilled.from;
+        let event = drilled.event;
+        let took = drilled.took;
+        let fingerprint = &drilled.fingerprint;
         let table = fold.table();
         format!(
             "{from}\nrestored up to event {event} and replayed in {took}\nfingerprint of all events: {fingerprint}\n{table}"

@@ -100,7 +100,9 @@ fn print(form: Form, found: &Position, epoch: Epoch, how: &str) {
         "tail": position_json(tail), "committed": position_json(committed),
     });
     form.result(&json, || {
-        let (end, chain, committed) = (position(tail), hex(tail), position(committed));
+        let end = position(tail);
+        let chain = hex(tail);
+        let committed = position(committed);
         format!(
             "{node} {how} in epoch {epoch}\nits log ends at {end}, chain {chain}\nknown as committed: {committed}"
         )

@@ -270,7 +270,8 @@ fn export(dir: &Path, to: &Path, form: Form) -> Result<(), Failure> {
         |error: std::io::Error| Failure::local(format!("{} cannot be written: {error}", to.display()));
     let file = std::fs::OpenOptions::new().write(true).create_new(true).open(to).map_err(failed)?;
     let mut out = BufWriter::new(file);
-    let (mut count, mut failure) = (0_u64, None);
+    let mut count = 0_u64;
+    let mut failure = None;
     each_event(dir, EventId::ZERO, |id, epoch, bytes| {
         if failure.is_some() {
             return;

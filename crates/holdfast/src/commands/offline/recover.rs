@@ -112,7 +112,8 @@ pub async fn run(args: RecoverArgs, form: Form) -> Result<(), Failure> {
     }
     let found = find()?;
     let explained = explained(&found);
-    let (dir, reason) = (quoted(&data_dir.display().to_string()), quoted(&why.reason));
+    let dir = quoted(&data_dir.display().to_string());
+    let reason = quoted(&why.reason);
     let command = format!("holdfast cluster recover --data-dir {dir} --reason {reason}");
     if !confirm(form, &explained, &why.confirm, &command)? {
         return Ok(());
@@ -187,7 +188,9 @@ async fn replace_log(
     let failed = |why: String| failed(data_dir, &why);
     disk.create_dir(data_dir).map_err(|error| failed(error.to_string()))?;
     let _no_server_runs = Journal::open(disk, data_dir).map_err(|error| journal_failure(&error))?;
-    let (dir, new, now) = (data_dir.join("log"), data_dir.join("log-of-database"), SystemClock.now());
+    let dir = data_dir.join("log");
+    let new = data_dir.join("log-of-database");
+    let now = SystemClock.now();
     let _left_by_an_earlier_run = fs::remove_dir_all(&new);
     let node = NodeId::from_parts(now, OsRandom.u128());
     wal::Wal::create_member(disk, &new, cluster, node).map_err(|error| failed(error.to_string()))?;
@@ -254,7 +257,8 @@ fn recover(
     let (journal, _) = Journal::open(disk, data_dir).map_err(|error| journal_failure(&error))?;
     let found = wal::position(disk, &data_dir.join("log")).map_err(|error| log_failure(&error))?;
     check_token(token, &self::token(&found))?;
-    let (mut settings, now) = (settings(data_dir)?, SystemClock.now());
+    let mut settings = settings(data_dir)?;
+    let now = SystemClock.now();
     if let Some(target) = target {
         // Stored first, so that a server never continues an interrupted recovery on the embedded log.
         settings.postgres = Some(target.clone());
@@ -360,11 +364,13 @@ fn execute(
     plan: &Plan,
     settings: &Settings,
 ) -> Result<Position, String> {
-    let (dir, why) = (data_dir.join("log"), serde_json::to_vec(&plan.why).expect("plain data"));
+    let dir = data_dir.join("log");
+    let why = serde_json::to_vec(&plan.why).expect("plain data");
     let found = holdfast_log::cluster::recover(disk, &dir, &plan.cluster, plan.node, settings.member(), &why);
     let found = found.map_err(|error| process::error_chain(&error))?;
-    let (stage, peer, old) =
-        (data_dir.join(STAGE), data_dir.join(PEER), old_peer_dir(data_dir, plan.old_node));
+    let stage = data_dir.join(STAGE);
+    let peer = data_dir.join(PEER);
+    let old = old_peer_dir(data_dir, plan.old_node);
     let sync = |dir: &Path| disk.sync_dir(dir).map_err(|error| error.to_string());
     let new = stage.join(PEER);
     if new.exists() {
@@ -480,7 +486,8 @@ fn print(form: Form, data_dir: &Path, found: &Position) {
     let Position { cluster, node, tail, .. } = found;
     let json = json!({ "cluster": cluster, "node": node, "tail": position_json(tail) });
     form.result(&json, || {
-        let (end, chain) = (position(tail), hex(tail));
+        let end = position(tail);
+        let chain = hex(tail);
         format!(
             "{node} is the only server of the new cluster {cluster}\nits log ends at {end}, chain {chain}"
         )

@@ -116,7 +116,8 @@ async fn list(args: &StoreArgs, form: Form) -> Result<(), Failure> {
 }
 
 async fn recover(args: RecoverArgs, form: Form) -> Result<(), Failure> {
-    let (recovery, dir) = (args.store.open().await?, process::data_dir(&args.data_dir)?);
+    let recovery = args.store.open().await?;
+    let dir = process::data_dir(&args.data_dir)?;
     let running = |error: &dyn std::error::Error| {
         let what = format!("{} is in use: {}", dir.display(), error_chain(error));
         Failure::new(
@@ -127,7 +128,8 @@ async fn recover(args: RecoverArgs, form: Form) -> Result<(), Failure> {
     };
     let _up =
         RealDisk.lock(&dir.join(LOCK_FILE), "holdfast backups recover").map_err(|error| running(&error))?;
-    let (log, stage) = (dir.join("log"), dir.join(STAGE));
+    let log = dir.join("log");
+    let stage = dir.join(STAGE);
     let server = log.is_dir().then(|| holdfast_log::wal::lock(&RealDisk, &log));
     let _server = server.transpose().map_err(|error| running(&error))?;
     check_unused(&dir)?;
@@ -167,7 +169,8 @@ async fn recover(args: RecoverArgs, form: Form) -> Result<(), Failure> {
 /// Refuses a directory that has anything but an interrupted recovery or a cluster that was never used.
 fn check_unused(dir: &Path) -> Result<(), Failure> {
     let is_unused = if dir.join("log").is_dir() {
-        let (mut state, mut is_read) = (State::default(), true);
+        let mut state = State::default();
+        let mut is_read = true;
         each_event(&dir.join("log"), EventId::ZERO, |id, epoch, bytes| {
             match codec::decode(id, epoch, bytes) {
                 Ok(envelope) if is_read => state.apply(&envelope),
@@ -199,7 +202,8 @@ fn entries(dir: &Path) -> io::Result<Vec<String>> {
 }
 
 fn install(dir: &Path) -> io::Result<()> {
-    let (stage, aside) = (dir.join(STAGE), dir.join(format!("{ASIDE}{}", SystemClock.now().as_ms())));
+    let stage = dir.join(STAGE);
+    let aside = dir.join(format!("{ASIDE}{}", SystemClock.now().as_ms()));
     for (from, to) in [(dir, aside.as_path()), (stage.as_path(), dir)] {
         for name in entries(from)? {
             fs::create_dir_all(to)?;

@@ -35,10 +35,12 @@ pub struct RepairBackupsArgs {
 
 /// Shows the backups of each cluster, asks, and separates them.
 pub async fn run(args: RepairBackupsArgs, form: Form) -> Result<(), Failure> {
-    let (store, key) = (existing(&args.to)?, args.key.read().await?);
+    let store = existing(&args.to)?;
+    let key = args.key.read().await?;
     let found = holdfast_backup::plan_repair(&store, &key, args.owner.as_deref()).await;
     let found = found.map_err(|error| repair_failure(&error))?;
-    let (to, owner) = (&args.to, &found.owner);
+    let to = &args.to;
+    let owner = &found.owner;
     if found.is_done() {
         form.result(&json!({ "cluster": owner, "copied_bytes": 0 }), || {
             format!("{to} has only backups of cluster {owner}: nothing to repair")
@@ -77,7 +79,8 @@ fn explained(to: &str, found: &RepairPlan) -> Explained {
     let marked = marked.as_ref().map(|marked| format!("cluster {} (since {})", marked.cluster, marked.since));
     let row = |of: &Origin, backups: &[Id], path: &str| {
         let time = |id: Option<&Id>| id.map(|id| output::time(id.time()));
-        let (first, last) = (time(backups.first()), time(backups.last()));
+        let first = time(backups.first());
+        let last = time(backups.last());
         json!({ "name": of.to_string(), "backups": backups.len(), "first": first, "last": last, "to": path })
     };
     let mut rows = vec![row(&Origin::Cluster(owner.clone()), backups, "stay")];
@@ -87,7 +90,8 @@ fn explained(to: &str, found: &RepairPlan) -> Explained {
         format!("assign {to} to cluster {owner}; now it belongs to {}", marked.as_deref().unwrap_or("none")),
     ];
     will.extend(others.iter().map(|share| {
-        let (count, to) = (share.backups.len(), join_path(to, &share.to));
+        let count = share.backups.len();
+        let to = join_path(to, &share.to);
         format!("move {count} backups {} to {to}, where they can still be used", share.of)
     }));
     Explained {

@@ -160,7 +160,8 @@ pub fn warn_without_master_key(data_dir: &Path) {
 }
 
 fn print(form: Form, data_dir: &Path, member: &Member<'_>) {
-    let (dir, before) = (data_dir.display(), if member.before { ", as before" } else { "" });
+    let dir = data_dir.display();
+    let before = if member.before { ", as before" } else { "" };
     output::note(&format!("{dir} is member {} of cluster {}{before}", member.node, member.cluster));
     output::note(&format!("start it:     holdfast server --data-dir {dir}"));
     form.print(member, || output::line(&member.node.to_string()));

@@ -118,7 +118,8 @@ pub async fn run(context: &Context, verb: Option<VolumesVerb>) -> Result<(), Fai
     let target = |volume: VolumeArg| Target::new(context, volume.name);
     match verb.unwrap_or(VolumesVerb::List { all: false }) {
         VolumesVerb::List { all } => {
-            let (app, env) = (context.typed.app.clone(), context.typed.env.clone());
+            let app = context.typed.app.clone();
+            let env = context.typed.env.clone();
             let query = VolumesQuery { app, env, deleted: all, ..VolumesQuery::default() };
             let rows = context.rows_with(routes::VOLUMES, &[&context.org], &query).await?;
             output::rows(context.form, &rows, context.client.time());
@@ -137,7 +138,8 @@ pub async fn run(context: &Context, verb: Option<VolumesVerb>) -> Result<(), Fai
             write_progress::print_receipt(context, done).await
         }
         VolumesVerb::Attach { volume, process, path } => {
-            let (target, request) = (target(volume)?, VolumeAttachRequest { process, path });
+            let target = target(volume)?;
+            let request = VolumeAttachRequest { process, path };
             let done = context.write(routes::VOLUME_ATTACH, &target.path(), &request).await?;
             context.form.note("add it to the manifest too: the next apply without it detaches it");
             write_progress::finish(context, Some(&target.env), done).await
@@ -172,7 +174,8 @@ pub async fn run(context: &Context, verb: Option<VolumesVerb>) -> Result<(), Fai
 async fn create(context: &Context, request: VolumeRequest) -> Result<(), Failure> {
     let target = Target::new(context, request.name.to_string())?;
     let done = context.write(routes::VOLUME_CREATE, &target.env.names(), &request).await?;
-    let (event, wait) = (done.receipt.event, context.wait);
+    let event = done.receipt.event;
+    let wait = context.wait;
     write_progress::print_receipt(context, done).await?;
     if wait { target.wait_created(event).await } else { Ok(()) }
 }

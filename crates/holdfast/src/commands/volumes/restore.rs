@@ -54,7 +54,8 @@ pub(super) async fn run(context: &Context, args: RestoreArgs) -> Result<(), Fail
         options.iter().filter_map(|(name, value)| Some(format!(" --{name} {}", quoted(value.as_ref()?))));
     let flags: String = given.chain(foreign.then(|| " --foreign".to_owned())).collect();
     let mut action = target.action("restore", &flags, routes::VOLUME_RESTORE, &why);
-    let (reason, acknowledge) = (why.reason, Vec::new());
+    let reason = why.reason;
+    let acknowledge = Vec::new();
     action.body =
         json!(VolumeRestoreRequest { snapshot, backup, repository, foreign, to, size, reason, acknowledge });
     let done = confirm::act(context, action, why.confirm).await?;

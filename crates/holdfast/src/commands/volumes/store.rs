@@ -62,7 +62,9 @@ pub(super) async fn run(context: &Context, verb: Option<StoreVerb>) -> Result<()
     let Some(StoreVerb::Set(args)) = verb else {
         let store = context.read(routes::BACKUP_STORE, &[&context.org]).await?;
         context.form.print(&store, || {
-            let (url, backups, at) = (&store.url, store.backups, output::time(store.at));
+            let url = &store.url;
+            let backups = store.backups;
+            let at = output::time(store.at);
             output::line(&format!("{url}  backups: {backups}  set by {} at {at}", store.by));
             for problem in &store.problems {
                 output::line(&problem.what);
@@ -75,7 +77,8 @@ pub(super) async fn run(context: &Context, verb: Option<StoreVerb>) -> Result<()
     let request = BackupStoreRequest { node, skip_check, ..request(&url, password_file.as_deref())? };
     if replace {
         let file = password_file.map(|file| format!(" --password-file {}", quoted(&file.to_string_lossy())));
-        let (org, file) = (&context.org, file.unwrap_or_default());
+        let org = &context.org;
+        let file = file.unwrap_or_default();
         let skip = if skip_check { " --skip-check" } else { "" };
         let command = format!("volumes store set {}{file}{skip} --replace --org {org}", quoted(&url));
         let path = routes::BACKUP_STORE_REPLACE.filled(&[org]);

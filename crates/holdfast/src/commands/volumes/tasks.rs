@@ -53,7 +53,8 @@ fn of_backup(row: &VolumeRow, task: Task, id: &str) -> String {
     match row.backups.iter().find(|backup| backup.id == id) {
         _ if task == Task::Verify => format!("{subject} restored and checked\n{}", row.proven),
         Some(backup) => {
-            let (took, added) = (rounded_duration(backup.took), rounded_size(backup.added));
+            let took = rounded_duration(backup.took);
+            let added = rounded_size(backup.added);
             format!("{subject} made in {took}, {added} added\n{}", row.proven)
         }
         None => format!("{subject} made\n{}", row.proven),

@@ -124,7 +124,8 @@ pub(super) async fn check_server(servers: &[String], within: std::time::Duration
         match client.read(routes::VERSION, &[]).await {
             Ok(version) => {
                 let Some(at) = version.at else { return Ok(()) };
-                let (behind, ahead) = (at.since(holdfast_rt::SystemClock.now()), began.since(at));
+                let behind = at.since(holdfast_rt::SystemClock.now());
+                let ahead = began.since(at);
                 let (by, how) = if behind > ahead { (behind, "behind") } else { (ahead, "ahead of") };
                 if by <= limits::CLOCK_SKEW_MAX {
                     return Ok(());

@@ -90,12 +90,14 @@ pub(super) fn peer_listen(listen: SocketAddr) -> SocketAddr {
 
 /// Makes the data directory that of a member, which votes only after its server has started and caught up.
 pub(super) async fn admit(join: &Join<'_>, token: &ServerToken) -> Result<(), Failure> {
-    let (args, dir) = (&join.args, &join.machine.data_dir);
+    let args = &join.args;
+    let dir = &join.machine.data_dir;
     if let Some(named) = join.named_servers().filter(|_| !has_joined(dir)) {
         let (_, servers) = pinned_servers(&token.node_token(), named);
         enrol::check_server(&servers, join.global.timeout.unwrap_or(ENROL_WAIT).into()).await?;
     }
-    let (ip, peers) = (own_address(join, &token.peer)?, peer_listen(args.listen));
+    let ip = own_address(join, &token.peer)?;
+    let peers = peer_listen(args.listen);
     let settings = Settings {
         name: args.name.clone().unwrap_or_else(host_name).to_string(),
         standby: true,
@@ -105,7 +107,8 @@ pub(super) async fn admit(join: &Join<'_>, token: &ServerToken) -> Result<(), Fa
         postgres: args.database.target(None)?,
         ..Settings::default()
     };
-    let (source, file) = (args.control.master_key.source(), dir.join(OPTIONS_FILE));
+    let source = args.control.master_key.source();
+    let file = dir.join(OPTIONS_FILE);
     let master_key = source.clone().unwrap_or_else(|| Source::of(dir));
     let joiner = Joiner { settings, votes: true, master_key, options_file: Some(file.clone()) };
     cluster::join(dir, joiner, &token.peer, &token.invitation).await.map_err(|error| failure(&error))?;
@@ -173,7 +176,8 @@ fn own_address(join: &Join<'_>, peer: &str) -> Result<IpAddr, Failure> {
 
 /// The command line of the server.
 pub(super) fn spec(join: &Join<'_>) -> Spec {
-    let (dir, listen) = (&join.machine.data_dir, join.args.listen.to_string());
+    let dir = &join.machine.data_dir;
+    let listen = join.args.listen.to_string();
     let own = ["--listen".into(), listen.into(), "--config".into(), dir.join(OPTIONS_FILE).into()];
     join.machine.role("server", dir.clone(), own)
 }
@@ -186,7 +190,8 @@ pub(super) fn url(join: &Join<'_>) -> String {
 /// Waits until the server follows a leader, and then for up to [`VOTE_WAIT`] until it votes.
 pub(super) async fn wait(join: &Join<'_>, within: DurationMs) -> Result<Ready, Failure> {
     let client = Client::new(&url(join), None).map_err(Failure::of_read)?;
-    let (deadline, mut vote_by) = (Instant::now() + Duration::from(within), None);
+    let deadline = Instant::now() + Duration::from(within);
+    let mut vote_by = None;
     loop {
         match client.read(routes::HEALTH_READY, &[]).await {
             Ok(ready) => {

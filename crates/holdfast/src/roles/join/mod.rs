@@ -132,7 +132,8 @@ pub fn run(args: JoinArgs, global: &Global, command_line: &ArgMatches) -> Result
     if roles.contains(&NodeRole::Agent) {
         require_root()?;
     }
-    let (routing, agent_metrics) = (args.routing.clone(), args.agent_metrics);
+    let routing = args.routing.clone();
+    let agent_metrics = args.agent_metrics;
     let machine = Machine { data_dir, roles, routing, agent_metrics, given };
     let join = Join { token, server_token, has_server, args, global, machine, known };
     if join.args.foreground {
@@ -144,7 +145,8 @@ pub fn run(args: JoinArgs, global: &Global, command_line: &ArgMatches) -> Result
 
 /// Whether this machine runs a server. A token for one is never left half used.
 fn has_server(given: &[MachineRole], token: Option<&ServerToken>, data_dir: &Path) -> Result<bool, Failure> {
-    let (is_given, has_joined) = (given.contains(&MachineRole::Server), member::has_joined(data_dir));
+    let is_given = given.contains(&MachineRole::Server);
+    let has_joined = member::has_joined(data_dir);
     if token.is_some() && !is_given && !given.is_empty() {
         return Err(Failure::usage(
             "this token is for a server",
@@ -192,7 +194,8 @@ impl Join<'_> {
         if let Some(token) = &self.token {
             let pin = token.rsplit_once('.').map(|(_, pin)| pin);
             if pin.is_some_and(|pin| identity.server.contains('#') && !identity.server.contains(pin)) {
-                let (old, file) = (&identity.server, self.machine.identity());
+                let old = &identity.server;
+                let file = self.machine.identity();
                 let what =
                     format!("this machine is a node of another cluster, at {old}: see {}", file.display());
                 let next = "disable and remove the node there, then the same command with --data-dir NEW";
@@ -298,7 +301,8 @@ fn forget_token() -> Result<(), Failure> {
 }
 
 fn without_token(arguments: &[OsString]) -> Vec<OsString> {
-    let (mut kept, mut rest) = (Vec::new(), arguments.iter());
+    let mut kept = Vec::new();
+    let mut rest = arguments.iter();
     while let Some(argument) = rest.next() {
         let bytes = argument.as_encoded_bytes();
         if argument == "--token" || argument == "--log" {

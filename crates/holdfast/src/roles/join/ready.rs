@@ -18,7 +18,8 @@ pub(super) async fn wait(
 ) -> Result<NodeRow, Failure> {
     let client = |server: &String| Client::new(server, Some(identity.credential.clone()));
     let clients: Result<Vec<_>, _> = servers(&identity.server).iter().map(client).collect();
-    let (clients, mut links_by) = (clients.map_err(Failure::of_read)?, None);
+    let clients = clients.map_err(Failure::of_read)?;
+    let mut links_by = None;
     let deadline = Instant::now() + Duration::from(within);
     let mut why = "it has no server".to_owned();
     for client in clients.iter().cycle() {

@@ -42,7 +42,8 @@ pub fn each_app_answers_for_itself(shop: &Shop) -> Outcome {
     let trusted = trust_flag(&shop.platform.dir().join("cert.pem"));
     let flags = [&trusted, "--host-resolver-rules=MAP *.shop.test 127.0.0.1", "--no-proxy-server"];
     let browser = Browser::start_with(&Launcher::local(), &flags);
-    let (edge, apps) = (shop.platform.tls_port(), ["alpha", "beta", "alpha"]);
+    let edge = shop.platform.tls_port();
+    let apps = ["alpha", "beta", "alpha"];
     let port = only_to_alpha(edge);
     let visit = |app: &str| {
         browser.try_go(&format!("https://{app}.shop.test:{port}/")).ok()?;

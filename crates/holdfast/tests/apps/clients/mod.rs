@@ -190,8 +190,8 @@ fn calls_and_messages_pass_one_by_one(shop: &Shop) -> Outcome {
 }
 
 fn no_request_fails_during_a_deploy(shop: &Shop) -> Outcome {
-    let (url, edge) =
-        (shop.url("beta", "/load"), format!("--connect-to=127.0.0.1:{}", shop.platform.tls_port()));
+    let url = shop.url("beta", "/load");
+    let edge = format!("--connect-to=127.0.0.1:{}", shop.platform.tls_port());
     let load = |version: &[&str]| {
         let output = run(Command::new("h2load")
             .args(["-n", "400", "-c", "2", "-N", "30", &edge, &url])

@@ -155,8 +155,9 @@ impl Installation {
     /// Sends requests in waves, until the result is dropped.
     pub fn start_traffic(&self) -> SyncSender<()> {
         let (sender, receiver) = sync_channel(0);
-        let (client, edge, began) =
-            (self.hosts.client().clone(), (self.hosts.host(0).address(), 80), Instant::now());
+        let client = self.hosts.client().clone();
+        let edge = (self.hosts.host(0).address(), 80);
+        let began = Instant::now();
         let visit = move || {
             for (name, path) in VISITS.into_iter().cycle() {
                 http_get(edge, &format!("{name}.example.com"), path);
@@ -175,7 +176,8 @@ impl Installation {
 /// A stand-in for Docker Hub, so that the pictures have ordinary names of images.
 fn start_mirror(hosts: &Hosts) -> Registry {
     let registry = Registry::start_at(&hosts.client_dir(), hosts.client().address()).expect("a registry");
-    let (layout, files) = (hosts.client_dir().join("images"), [("/app", include_str!("app.sh"), 0o755)]);
+    let layout = hosts.client_dir().join("images");
+    let files = [("/app", include_str!("app.sh"), 0o755)];
     for (name, tags) in IMAGES {
         for tag in tags {
             let version = format!("--config.env=VERSION={tag}");

@@ -140,8 +140,10 @@ impl Offline {
     fn open(dir: &Path, own: Member) -> Result<Self, OpenError> {
         let owner = wal::owner(&RealDisk, dir)?;
         let (cluster, node) = owner.ok_or_else(|| OpenError::NotCreated { dir: dir.into() })?;
-        let (founding, fatal) = (encode_members(&alone(node, own)), Box::new(|_: &_| {}));
-        let (options, nonce) = (wal::Options::default(), OsRandom.u128());
+        let founding = encode_members(&alone(node, own));
+        let fatal = Box::new(|_: &_| {});
+        let options = wal::Options::default();
+        let nonce = OsRandom.u128();
         let (log, _) =
             MemberLog::open(Arc::new(RealDisk), dir, options, founding, nonce, &ThreadSpawner, fatal)?;
         log.stop_waiting_for_space();
@@ -169,7 +171,8 @@ async fn export(log: &Arc<MemberLog>, after: Head, until: Head) -> Result<Vec<Ex
     let Export::Entries(page) = page.map_err(io::Error::other)?.map_err(OpenError::from)? else {
         return Err(diverged(after, until));
     };
-    let (mut page, mut entries) = (Bytes::from(page), Vec::new());
+    let mut page = Bytes::from(page);
+    let mut entries = Vec::new();
     while !page.is_empty() {
         entries.push(ExportedEntry::take(&mut page).expect("it was just encoded"));
     }
@@ -223,7 +226,10 @@ pub async fn copy_to(
     if from.is_some() || members_of(log).voter_ids().eq([log.node()]) {
         log.commit(log.tail().index);
     }
-    let (head, tail, members, node) = (log.head(), log.tail(), members_of(log), log.node().to_string());
+    let head = log.head();
+    let tail = log.tail();
+    let members = members_of(log);
+    let node = log.node().to_string();
     let voters: Vec<String> = members.voter_ids().map(|id| id.to_string()).collect();
     let names = |is_wanted: &dyn Fn(&String) -> bool| -> Vec<String> {
         members.nodes().filter(|(id, _)| is_wanted(&id.to_string())).map(|(_, it)| it.name.clone()).collect()

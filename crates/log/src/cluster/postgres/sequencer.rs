@@ -169,7 +169,8 @@ impl Backend for Postgres {
     }
 
     async fn confirm(&self) -> Result<(), String> {
-        let (asked, mut confirmed) = (Instant::now(), self.0.confirmed.subscribe());
+        let asked = Instant::now();
+        let mut confirmed = self.0.confirmed.subscribe();
         self.ask(|inbox| inbox.wants_heartbeat = true);
         let confirmed =
             confirmed.wait_for(|last| last.is_none_or(|(sent, _)| sent >= asked)).await.map(|it| *it);
@@ -227,7 +228,8 @@ impl ClusterLog {
     /// The state of the database; none for the embedded log.
     pub fn database(&self) -> Option<DatabaseStatus> {
         let Postgres(shared) = self.postgres()?;
-        let (contact, seen) = (self.since_leader_contact(), lock(&shared.seen));
+        let contact = self.since_leader_contact();
+        let seen = lock(&shared.seen);
         let write_error =
             seen.write_error.clone().filter(|(at, _)| contact.is_none_or(|ago| ago > at.elapsed()));
         let mut addresses: BTreeSet<IpAddr> = seen.resolved.values().flatten().copied().collect();
@@ -273,7 +275,8 @@ pub(in crate::cluster) async fn run(
         wake: Notify::new(),
         seen: Mutex::default(),
     };
-    let (postgres, now) = (Postgres(Arc::new(shared)), Instant::now());
+    let postgres = Postgres(Arc::new(shared));
+    let now = Instant::now();
     let mut sequencer = Sequencer {
         start: &start,
         postgres: &postgres,
@@ -381,7 +384,9 @@ impl Sequencer<'_> {
     }
 
     async fn connect(&mut self) -> Result<Session, DatabaseError> {
-        let (postgres, own, is_voter) = (self.postgres, self.tail, self.is_voter());
+        let postgres = self.postgres;
+        let own = self.tail;
+        let is_voter = self.is_voter();
         let check = |session: Session| async move {
             postgres.inspect(&session, own).await?;
             if is_voter {
@@ -476,7 +481,8 @@ impl Sequencer<'_> {
         }
         let borrowed = member(self.start).await;
         let member = borrowed.log();
-        let (options, led_last) = (&self.start.options, self.led_last(&found));
+        let options = &self.start.options;
+        let led_last = self.led_last(&found);
         // The pause differs between members. Unfit ones wait for the others.
         let pause = self.start.pause() - options.election.1 + options.election.0;
         let pause = if member.unfit().is_none() { pause } else { pause * 4 };
@@ -558,7 +564,8 @@ impl Sequencer<'_> {
         found: &Contents,
         is_asked: bool,
     ) -> Result<(), DatabaseError> {
-        let (node, last) = (self.node(), Mark::from(found.end()));
+        let node = self.node();
+        let last = Mark::from(found.end());
         self.set_role(ServerState::Candidate, None);
         // While the standby is away this fails, and no rows pile up.
         self.progress = Some((session.beat(self.postgres.guard(), last, self.tail.index).await?, last.index));
@@ -588,7 +595,8 @@ impl Sequencer<'_> {
         self.confirm(sent);
         let leader = Leader { term: term.get(), node };
         self.start.set_authority(Some((Authority { epoch: self.tail.epoch, term }, leader)));
-        let (start, postgres) = (self.start, self.postgres);
+        let start = self.start;
+        let postgres = self.postgres;
         tokio::select! {
             biased;
             result = self.lead(session) => result,
@@ -611,8 +619,10 @@ impl Sequencer<'_> {
 
     /// Writes appends, changes of the members and heartbeats, one at a time, until one fails or this member is fenced.
     async fn lead(&mut self, session: &Session) -> Result<(), DatabaseError> {
-        let (postgres, gate) = (self.postgres, &self.start.gate);
-        let (mut beat_at, mut inspect_at) = (Instant::now(), Instant::now() + INSPECT_INTERVAL);
+        let postgres = self.postgres;
+        let gate = &self.start.gate;
+        let mut beat_at = Instant::now();
+        let mut inspect_at = Instant::now() + INSPECT_INTERVAL;
         while self.start.log.fenced().is_none() && self.is_voter() {
             if inspect_at <= Instant::now() {
                 inspect_at = Instant::now() + INSPECT_INTERVAL;
@@ -669,7 +679,8 @@ impl Sequencer<'_> {
         payload: Bytes,
         mut answers: PendingAnswers<Postgres>,
     ) -> Result<(), DatabaseError> {
-        let (before, entry) = (self.tail, [self.entry(Kind::Proposal, payload)]);
+        let before = self.tail;
+        let entry = [self.entry(Kind::Proposal, payload)];
         let head = entry[0].header.head();
         assert!(head.event > before.event, "the queue proposes on the last entry");
         let mut written = session.append(self.postgres.guard(), before.into(), &entry).await;
@@ -720,11 +731,13 @@ fn changed(
 /// Tells the other members what is proven, so that they need not wait for a heartbeat, and notes how far they are.
 async fn announce(start: &Start, postgres: &Postgres) -> Infallible {
     let tell = async |(id, other): (&NodeId, &Member)| {
-        let (mut confirmed, mut matched) = (postgres.0.confirmed.subscribe(), Index::ZERO);
+        let mut confirmed = postgres.0.confirmed.subscribe();
+        let mut matched = Index::ZERO;
         loop {
             let newer = confirmed.wait_for(|it| it.is_some_and(|(_, mark)| mark.index > matched)).await;
             let Some((_, mark)) = newer.ok().and_then(|it| *it) else { return };
-            let (borrowed, timeout) = (member(start).await, postgres.0.timeout * 2);
+            let borrowed = member(start).await;
+            let timeout = postgres.0.timeout * 2;
             match borrowed.log().call_within(timeout, *id, other, Message::Proven, &mark).await {
                 Ok(index) => matched = index,
                 Err(_) => sleep(start.options.election.0).await,

@@ -216,7 +216,8 @@ impl Session {
         let mut endpoints = target.endpoints().map_err(DatabaseError::Refused)?;
         let first = first % endpoints.len();
         endpoints.rotate_left(first);
-        let (mut unavailable, mut decisive) = (Vec::new(), None);
+        let mut unavailable = Vec::new();
+        let mut decisive = None;
         for endpoint in endpoints {
             let checked = match Self::connect(target, &endpoint, timeout).await {
                 Ok(session) => check(session).await,
@@ -284,7 +285,8 @@ impl Session {
     ) -> Result<T, DatabaseError> {
         let timeout = self.timeout + TIME_PER_MIB * (bytes >> 20) as u32;
         let Ok(answer) = tokio::time::timeout(timeout, answer).await else {
-            let (token, tls) = (self.client.cancel_token(), self.tls.clone());
+            let token = self.client.cancel_token();
+            let tls = self.tls.clone();
             holdfast_rt::spawn(async move { tokio::time::timeout(timeout, token.cancel_query(tls)).await });
             return Err(silent(timeout));
         };
@@ -372,7 +374,9 @@ impl Session {
             $1 = 0 OR EXISTS (SELECT FROM holdfast_log WHERE index = $1 AND chain = $2), \
             current_setting('synchronous_standby_names'), inet_server_addr() FROM holdfast_cluster, holdfast_heartbeat \
             WHERE version = $3 AND current_setting('transaction_read_only') = 'off' AND current_setting('fsync') = 'on'";
-        let (index, chain, front) = (number(own.index), &own.chain[..], (FIELDS + own.chain.len()) as i32);
+        let index = number(own.index);
+        let chain = &own.chain[..];
+        let front = (FIELDS + own.chain.len()) as i32;
         let parameters: &Parameters = &[
             (&index, Type::INT8),
             (&chain, Type::BYTEA),
@@ -407,8 +411,10 @@ impl Session {
         let sql = "SELECT entry FROM (SELECT index, entry, sum(length(entry)) OVER (ORDER BY index) - length(entry) AS ahead \
             FROM holdfast_log WHERE index > $1 AND index <= least($2, $1 + 1024)) page \
             WHERE ahead < $4 AND EXISTS (SELECT FROM holdfast_log WHERE index = $2 AND chain = $3) ORDER BY index";
-        let (from, to, chain, bytes) =
-            (number(after.index), number(until.index), &until.chain[..], PAGE_BYTES as i64);
+        let from = number(after.index);
+        let to = number(until.index);
+        let chain = &until.chain[..];
+        let bytes = PAGE_BYTES as i64;
         let parameters: &Parameters =
             &[(&from, Type::INT8), (&to, Type::INT8), (&chain, Type::BYTEA), (&bytes, Type::INT8)];
         let mut entries = Vec::new();

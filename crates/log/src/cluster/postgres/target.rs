@@ -169,7 +169,8 @@ impl Target {
             let path = std::path::absolute(decode(value)).map_err(|error| error.to_string())?;
             *value = utf8_percent_encode(&path.to_string_lossy(), RESERVED).to_string();
         }
-        let (url, password) = (parts.url(&parts.hosts), parts.password.map(decode));
+        let url = parts.url(&parts.hosts);
+        let password = parts.password.map(decode);
         let target = Self { url, password_file: None, password, standby: Standby::default() };
         target.endpoints().map(|_| target)
     }
@@ -281,7 +282,8 @@ impl Endpoint {
     }
 
     fn verifier(&self, provider: &Arc<CryptoProvider>) -> Result<Arc<Verifier>, String> {
-        let (mode, mut pinned) = (&self.own["sslmode"], Vec::new());
+        let mode = &self.own["sslmode"];
+        let mut pinned = Vec::new();
         let authorities: Option<Arc<dyn ServerCertVerifier>> = match self.own.get("sslrootcert") {
             _ if !mode.starts_with("verify") => None,
             Some(path) if path != "system" => {

@@ -236,7 +236,8 @@ impl Journal {
             end.file.sync_data()?;
             let (again, verified) = load(self.disk.as_ref(), &self.dir)?;
             check_complete(&path, &verified, end.entries, end.chain)?;
-            let (unrecorded, files) = (end.unrecorded.take(), end.files);
+            let unrecorded = end.unrecorded.take();
+            let files = end.files;
             *end = Tail { unrecorded, files, ..again };
             Ok(())
         };
@@ -305,8 +306,10 @@ impl Journal {
         end: &mut Tail,
         notes: Vec<(Timestamp, LogPosition, Note)>,
     ) -> Result<bool, JournalError> {
-        let (mut seq, mut chain) = (end.entries, end.chain);
-        let (mut text, mut entries) = (String::new(), Vec::with_capacity(notes.len()));
+        let mut seq = end.entries;
+        let mut chain = end.chain;
+        let mut text = String::new();
+        let mut entries = Vec::with_capacity(notes.len());
         let group = (notes.len() > 1).then_some(seq + 1);
         for (at, position, note) in notes {
             seq += 1;
@@ -344,7 +347,8 @@ impl Journal {
 
     /// Seals the current segment and starts the next. If that is impossible, the old one stays in use.
     fn seal(&self, end: &mut Tail) -> Result<(), JournalError> {
-        let (path, next) = (self.dir.join(NAME), self.dir.join(NEXT));
+        let path = self.dir.join(NAME);
+        let next = self.dir.join(NEXT);
         if let Err(error) = self.prepare(&[]) {
             tracing::warn!(%error, "cannot start a new journal segment; continuing with the old one");
             return Ok(());

@@ -150,7 +150,8 @@ fn sealing_resumes_after_failure_at_any_step() {
         failed += u32::from(!written);
         sim.clear_faults();
         journal.append(Timestamp::from_ms(2), POSITION, note("on")).expect("it goes on");
-        let (verified, wanted) = (journal.verify_now().expect("sound"), last + u64::from(written) + 1);
+        let verified = journal.verify_now().expect("sound");
+        let wanted = last + u64::from(written) + 1;
         assert_eq!((verified.first, verified.entries), (1, wanted), "step {step}");
         drop(journal);
         assert_eq!(open(&disk).1.head(), verified.head(), "step {step}");

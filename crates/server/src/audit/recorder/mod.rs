@@ -193,7 +193,9 @@ impl Audit {
         if let Some(why) = core.disk_hangs(limits::DISK_STALL_THRESHOLD) {
             return Err(why);
         }
-        let (at, position, kind) = (core.now(), self.log_position(core), note.ended);
+        let at = core.now();
+        let position = self.log_position(core);
+        let kind = note.ended;
         let written = blocking(move || journal.append(at, position, note)).await;
         let mut state = self.0.state.lock();
         match written {
@@ -258,7 +260,8 @@ impl Audit {
     /// Records an action as abandoned because its token was replaced by newer ones. Rate-limited like refused logins.
     pub(crate) fn abandon(&self, core: &Core, token: &[u8; 32]) {
         let Some(Explained { note, .. }) = self.0.state.lock().explained.remove(token) else { return };
-        let (at, flood) = (core.now(), Some(note.actor.clone()));
+        let at = core.now();
+        let flood = Some(note.actor.clone());
         let reason = "explained but not confirmed: too many pending confirmations".to_owned();
         let _written_soon = self.enqueue(core, AuditedAttempt { at, note: Note { reason, ..note }, flood });
     }
@@ -357,7 +360,8 @@ impl Recorder {
     /// Writes queued attempts and everything that is due; without a time, everything that is pending.
     async fn process(&mut self, queued: Vec<Queued>, now: Option<Timestamp>) {
         let Ok(journal) = self.audit.journal().cloned() else { return };
-        let (at, position) = (self.core.now(), self.audit.log_position(&self.core));
+        let at = self.core.now();
+        let position = self.audit.log_position(&self.core);
         let mut lines = Vec::new();
         let mut waiting = Vec::new();
         for Queued { attempted: AuditedAttempt { at, note, flood }, position, done } in queued {

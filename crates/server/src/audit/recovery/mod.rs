@@ -159,7 +159,9 @@ impl Journal {
 impl Tail {
     /// The lines after `kept` that are still intact in memory: the first number, the chain before it, and the text.
     fn cached_lines(&self, kept: u64) -> (u64, [u8; 32], Vec<u8>) {
-        let (mut first, mut before, mut lines) = (self.entries + 1, self.chain, Vec::new());
+        let mut first = self.entries + 1;
+        let mut before = self.chain;
+        let mut lines = Vec::new();
         for (nth, entry) in self.recent.iter().enumerate().rev().take_while(|(_, entry)| entry.seq > kept) {
             let earlier = match nth.checked_sub(1) {
                 _ if entry.seq == self.start.first => self.start.before,
@@ -214,7 +216,9 @@ pub(super) fn load(disk: &dyn Disk, dir: &Path) -> Result<(Tail, Verified), Jour
     file.sync_data()?;
     walk.finish(head.as_ref());
     let verified = walk.verified;
-    let (entries, chain, files) = (verified.entries, verified.chain, Files::default());
+    let entries = verified.entries;
+    let chain = verified.chain;
+    let files = Files::default();
     let unrecorded = (torn > 0).then(|| truncation_message(torn, kept));
     let mut end = Tail { file, start, entries, chain, length, is_broken: false, unrecorded, files, recent };
     if entries > kept {

@@ -222,7 +222,8 @@ fn fm_m2_startup_reports_missing_lines_and_continues() {
 /// The server is killed at any step of writing the file anew: all before that step is done, and nothing after it.
 #[test]
 fn fm_m2_journal_opens_and_reports_gaps_after_any_kill() {
-    let (mut lost, mut whole) = (0, 0);
+    let mut lost = 0;
+    let mut whole = 0;
     let many = JOURNAL_CACHED_LINES_MAX as u64 + 100;
     let cases = [
         (TAMPERINGS[0], 3),

@@ -223,7 +223,8 @@ impl Topic {
 impl Drop for Topic {
     fn drop(&mut self) {
         let mut buffer = self.buffer.lock();
-        let (recent, whole) = (std::mem::take(&mut buffer.recent), buffer.whole.take());
+        let recent = std::mem::take(&mut buffer.recent);
+        let whole = buffer.whole.take();
         drop(buffer);
         self.free(recent.into_iter().chain(whole));
     }

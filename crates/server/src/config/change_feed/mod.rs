@@ -111,7 +111,8 @@ impl ChangeFeed {
         let stages =
             client.as_ref().map(|client| ClientStages::of(&history, namespace, client, position.event()));
         let topic_key = TopicKey { namespace, prefix: prefix.into(), stages: stages.unwrap_or_default() };
-        let (topic, known) = (self.subscribe(&topic_key), history.last_event());
+        let topic = self.subscribe(&topic_key);
+        let known = history.last_event();
         let has_moved_after = |event| reader::has_changed(&history, namespace, event);
         topic.extend_whole(known, has_moved_after);
         let position = match position {
@@ -200,7 +201,8 @@ impl Shared {
         if history.is_broken() {
             topics.subscribers.values().for_each(|subscribers| subscribers.topic.end());
         }
-        let (state, before) = (history.state(), topics.state.replace(history.state().clone()));
+        let state = history.state();
+        let before = topics.state.replace(history.state().clone());
         let same =
             |before: Arc<State>| before.tokens.ptr_eq(&state.tokens) && before.people.ptr_eq(&state.people);
         if !before.is_some_and(same) {
@@ -289,7 +291,8 @@ impl Topics {
 /// Follows state and views while anything is watched. Holds the feed only while it processes changes.
 async fn follow(feed: Weak<Shared>) {
     let Some(shared) = feed.upgrade() else { return };
-    let (mut applied, mut viewed) = (shared.core.applied(), shared.core.viewed());
+    let mut applied = shared.core.applied();
+    let mut viewed = shared.core.viewed();
     let left = shared.unsubscribed.clone();
     drop(shared);
     let mut sweep = tokio::time::interval(limits::STREAM_PING.into());
@@ -418,7 +421,9 @@ impl Watch {
         if !matches!(self.topic.next(&self.position, self.started_at), Next::Behind) {
             return Ok(());
         }
-        let (feed, topic, position) = (self.feed.clone(), self.topic.clone(), self.position.clone());
+        let feed = self.feed.clone();
+        let topic = self.topic.clone();
+        let position = self.position.clone();
         if position != Position::Start {
             feed.0.log_reads.fetch_add(1, Ordering::Relaxed);
         }

@@ -115,7 +115,9 @@ pub(crate) fn changes_after(
     topic: &TopicKey,
     from: Position,
 ) -> Result<Changes, HistoryError> {
-    let (mut position, mut more, mut cost) = (from, true, 0);
+    let mut position = from;
+    let mut more = true;
+    let mut cost = 0;
     let mut plans: Vec<(Draft, Position)> = Vec::new();
     for _ in 0..EVENTS_PER_CALL_MAX {
         let part = match &position {

@@ -81,7 +81,8 @@ async fn watch_wakes_only_on_relevant_changes() {
     let child = fixture.namespace("shop/eu", Inherits::From(shop)).await;
     let other = fixture.namespace("other", Inherits::From(base)).await;
     fixture.core.wait_for(fixture.core.state().head).await.expect("seen");
-    let (mut every, mut few) = (fixture.watch(shop, "").await, fixture.watch(shop, "few/").await);
+    let mut every = fixture.watch(shop, "").await;
+    let mut few = fixture.watch(shop, "few/").await;
     // Where, what and how often; and how many updates each of both has then.
     let steps = [
         (other, "a", 20, (0, 0)),

@@ -257,7 +257,8 @@ pub(crate) fn read_values(
 fn read_length(wanted: &[(EventId, usize)]) -> usize {
     let first = wanted[0].0.get();
     let ends = wanted.windows(2).find(|pair| {
-        let (one, next) = (pair[0].0.get(), pair[1].0.get());
+        let one = pair[0].0.get();
+        let next = pair[1].0.get();
         next - one > READ_GAP_MAX || next - first >= limits::PAGE_ROWS as u64
     });
     let last = ends.map_or(wanted[wanted.len() - 1].0, |pair| pair[0].0);
@@ -370,7 +371,9 @@ impl HistoricView<'_> {
         after: Option<&ConfigKey>,
         limit: usize,
     ) -> Result<(Vec<VersionedValue>, bool), HistoryError> {
-        let (mut page, mut bytes, mut read) = (Vec::new(), 0, BTreeSet::new());
+        let mut page = Vec::new();
+        let mut bytes = 0;
+        let mut read = BTreeSet::new();
         let mut more = false;
         for version in self.versions(prefix, after) {
             bytes += version.bytes();

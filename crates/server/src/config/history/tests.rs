@@ -18,7 +18,8 @@ fn based(name: &str, base: u32, put: Put) -> Based {
 
 fn created(namespace: NamespaceId, path: &str, parent: Option<NamespaceId>) -> ConfigEvent {
     let path = path.parse().expect("a path");
-    let (org, settings) = (ORG, Arc::default());
+    let org = ORG;
+    let settings = Arc::default();
     ConfigEvent::NamespaceCreated { namespace, org, path, parent, description: "".into(), settings }
 }
 
@@ -71,7 +72,8 @@ async fn historical_read_includes_values_inherited_at_the_time() {
 
 #[tokio::test]
 async fn published_values_are_read_from_change_draft_events() {
-    let (change, by) = (ChangeId::from_u128(7), Who::Platform);
+    let change = ChangeId::from_u128(7);
+    let by = Who::Platform;
     let edits = vec![based("a", 0, put("drafted")), based("b", 0, put("kept"))];
     let core = core(vec![
         created(SHOP, "shop", None),
@@ -112,7 +114,8 @@ async fn pages_have_every_key_once_and_in_order() {
     let name = |nth: u32| format!("k/{nth:03}");
     // Each in an event of its own, far more than one page reads.
     for nth in 0..150 {
-        let (to, release) = (if nth % 2 == 0 { SHOP } else { BASE }, nth / 2 + 1);
+        let to = if nth % 2 == 0 { SHOP } else { BASE };
+        let release = nth / 2 + 1;
         events.push(written(to, release, vec![based(&name(nth), 0, put(&format!("old {nth}")))]));
     }
     events.push(written(SHOP, 76, vec![based("j", 0, put("of another prefix"))]));
@@ -122,7 +125,8 @@ async fn pages_have_every_key_once_and_in_order() {
     }
     let core = core(events).await;
     let history = History::of(&core);
-    let (mut seen, mut pages) = (Vec::new(), 0);
+    let mut seen = Vec::new();
+    let mut pages = 0;
     loop {
         let after = seen.last().map(|versioned: &VersionedValue| versioned.key.clone());
         let (page, more) = history.at(SHOP, then).values("k/", after.as_ref(), 100).expect("readable");

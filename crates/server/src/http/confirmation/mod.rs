@@ -144,7 +144,8 @@ impl Confirmations {
             made: Instant::now(),
             at: self.core.now(),
         };
-        let (until, at) = (issued.at.plus(CONFIRMATION_TTL), hashed(&token));
+        let until = issued.at.plus(CONFIRMATION_TTL);
+        let at = hashed(&token);
         let ended = self.issue(&token, issued);
         ended.inspect(|oldest| self.audit.abandon(&self.core, oldest));
         let note = note(Ended::Abandoned, self.label(caller.actor()), request, &preview.act, "");
@@ -227,7 +228,8 @@ impl Confirmations {
         {
             return;
         }
-        let (ended, code) = (audit::kind(problem).unwrap_or(Ended::Refused), Some(problem.code));
+        let ended = audit::kind(problem).unwrap_or(Ended::Refused);
+        let code = Some(problem.code);
         let bare = note(ended, self.label(caller.actor()), request, act, &problem.detail);
         self.record_refusal(request, Note { code, outcome: problem.outcome, ..bare }).await;
     }
@@ -281,7 +283,9 @@ impl Confirmations {
         };
         let hash = hashed(token.to_str().unwrap_or_default());
         let kind = self.kind(caller, request, preview)?;
-        let (request_hash, bound, now) = (fingerprint(request)?, bound(preview)?, self.core.now());
+        let request_hash = fingerprint(request)?;
+        let bound = bound(preview)?;
+        let now = self.core.now();
         let mut all = self.lock();
         all.tokens.retain(|_, token| token.lives(now));
         // A token is used up only by its owner.
@@ -460,7 +464,8 @@ fn bounded(fields: &ConfirmationFields) -> Result<()> {
     }
     let longest = fields.acknowledge.iter().map(|text| text.chars().count()).max().unwrap_or(0);
     if fields.acknowledge.len() > limits::ACKNOWLEDGEMENTS || longest > limits::ACKNOWLEDGEMENT_CHARS {
-        let (count, chars) = (limits::ACKNOWLEDGEMENTS, limits::ACKNOWLEDGEMENT_CHARS);
+        let count = limits::ACKNOWLEDGEMENTS;
+        let chars = limits::ACKNOWLEDGEMENT_CHARS;
         let detail = format!("at most {count} acknowledgements of {chars} characters each");
         return wrong("acknowledge", detail);
     }
@@ -521,7 +526,9 @@ fn invalid(request: &RawRequest, detail: String) -> ApiError {
 }
 
 fn explain_hint(request: &RawRequest) -> String {
-    let (method, path, flag) = (&request.parts.method, request.parts.uri.path(), routes::EXPLAIN_FLAG);
+    let method = &request.parts.method;
+    let path = request.parts.uri.path();
+    let flag = routes::EXPLAIN_FLAG;
     format!("get a token from {method} {path}?{flag} with the same body, and send it in {}", routes::CONFIRM)
 }
 
@@ -532,7 +539,8 @@ fn note(ended: Ended, actor: String, request: &RawRequest, act: &str, reason: &s
         Ended::Confirmed | Ended::Failed => Outcome::Unknown,
         _ => Outcome::NotExecuted,
     };
-    let (act, reason) = (Some(act.to_owned()), reason.to_owned());
+    let act = Some(act.to_owned());
+    let reason = reason.to_owned();
     let source = audit::source(&request.parts);
     Note { act, reason, source, ..Note::new(ended, actor, audit::audit_request(request), outcome) }
 }

@@ -143,14 +143,16 @@ async fn leave(State(http): State<Http>, request: Request, next: Next) -> Respon
 
 fn owner(id: u128, secret: &str, role: Role) -> Event {
     let hash = Secret::from_text(secret).hash();
-    let (token, org) = (TokenId::from_u128(id), Some(ORG));
+    let token = TokenId::from_u128(id);
+    let org = Some(ORG);
     let name = secret.trim_start_matches("hf_").parse().expect("a name");
     Event::TokenCreated { token, org, name, role, node: None, hash, expires: None }
 }
 
 fn service(id: u128, secret: &str, scopes: &[&str]) -> Event {
     let hash = Secret::from_text(secret).hash();
-    let (token, org) = (TokenId::from_u128(id), ORG);
+    let token = TokenId::from_u128(id);
+    let org = ORG;
     let name = secret.trim_start_matches("hf_").parse().expect("a name");
     let holder = Holder::Service(scopes.iter().map(|scope| scope.parse().expect("a scope")).collect());
     Event::TokenIssued { token, org, name, role: Role::Operator, holder, hash, expires: None }
@@ -180,7 +182,8 @@ impl ConfirmationServer {
     async fn with(disk: SimDisk, journal: Option<Arc<Journal>>) -> Self {
         let clock = clock();
         let (core, driver) = open_core(log_with(initial_events()).await, clock.clone());
-        let (shutdown, stop_driver) = (CancellationToken::new(), CancellationToken::new());
+        let shutdown = CancellationToken::new();
+        let stop_driver = CancellationToken::new();
         tokio::spawn(driver.run(stop_driver.clone()));
         let audit = journal.map(|journal| {
             let (audit, recorder) = Audit::of(Ok(journal), None, core.clone());
@@ -460,7 +463,8 @@ async fn tokens_are_bounded_per_actor_and_globally() {
         server.http.confirmations.issue(&format!("act_{nth}"), issued(nth));
     }
     assert_eq!(server.http.confirmations.lock().tokens.len(), CONFIRMATIONS);
-    let (name, hash) = ("cat".parse().expect("a name"), Secret::from_text("hf_cat").hash());
+    let name = "cat".parse().expect("a name");
+    let hash = Secret::from_text("hf_cat").hash();
     let token = NewToken { name, hash, expires: None };
     let create = TokenCommand::Create { org: ORG, role: Role::Owner, token };
     execute(&server.http.core, Command::Token(create)).await;
@@ -539,7 +543,8 @@ async fn disconnect_during_confirmation_sync_does_not_cancel() {
     let server = ConfirmationServer::start().await;
     let token = server.client("ann").explain_act(RUN, server.id(), &body()).await.expect("explained").token;
     // The disk blocks until it is released.
-    let (disk, (release, released)) = (server.disk.clone(), std::sync::mpsc::sync_channel::<()>(1));
+    let disk = server.disk.clone();
+    let (release, released) = std::sync::mpsc::sync_channel::<()>(1);
     let (blocked_sender, blocked) = tokio::sync::oneshot::channel();
     let holder = std::thread::spawn(move || {
         disk.damage(&Path::new(DIR).join("audit/journal"), |_| {

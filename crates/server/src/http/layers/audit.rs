@@ -244,7 +244,8 @@ impl Watched {
         why: String,
         outcome: Outcome,
     ) -> AuditedAttempt {
-        let (core, headers) = (&self.http.core, &parts.headers);
+        let core = &self.http.core;
+        let headers = &parts.headers;
         let (body, is_whole) = self.attempt.body();
         let is_whole = is_whole || !self.has_body();
         // A raw value may look like JSON and still be a secret.

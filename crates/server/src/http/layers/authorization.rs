@@ -179,7 +179,8 @@ impl Caller {
 
     /// Whether its credential is still valid with the same role. Streams check this repeatedly.
     pub(crate) fn lives(&self, http: &Shared) -> bool {
-        let (state, now) = (http.core.state(), http.core.now());
+        let state = http.core.state();
+        let now = http.core.now();
         if self.session.is_some_and(|key| !http.sessions.lives(&key, http.core.steady())) {
             return false;
         }

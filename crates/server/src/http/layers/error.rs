@@ -66,7 +66,8 @@ pub(crate) struct Call {
 
 impl Call {
     pub(crate) fn of(request: &Request) -> Self {
-        let (method, mounted) = (request.method().clone(), request.extensions().get::<MatchedPath>());
+        let method = request.method().clone();
+        let mounted = request.extensions().get::<MatchedPath>();
         let path = mounted.and_then(|mounted| operation_by_path::mounted(mounted.as_str()));
         let operation = path.and_then(|path| operation_by_path::row(method.as_str(), path));
         let has_verdict = operation.is_some_and(|operation| operation.has_verdict);

@@ -73,7 +73,8 @@ impl NodeShares {
         node: NodeId,
         command: &Command,
     ) -> Result<Permit<NodeId>> {
-        let (state, now) = (core.state(), core.steady());
+        let state = core.state();
+        let now = core.steady();
         let permit = self
             .commands
             .try_take(node)
@@ -168,7 +169,8 @@ mod tests {
 
     #[test]
     fn flood_of_one_path_leaves_other_paths_and_nodes() {
-        let (shares, cost) = (NodeShares::default(), DurationMs::from_ms(1000 / REQUESTS_PER_SECOND));
+        let shares = NodeShares::default();
+        let cost = DurationMs::from_ms(1000 / REQUESTS_PER_SECOND);
         let passes = |node, path, ms| {
             shares.charge(NodeId::from_u128(node), path, cost, REQUEST_BURST, Timestamp::from_ms(ms)).is_ok()
         };

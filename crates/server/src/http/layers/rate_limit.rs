@@ -221,7 +221,8 @@ impl RateLimiter {
     }
 
     fn wait(&self, caller: Actor, now: Instant) -> Option<Duration> {
-        let (rate, full) = (f64::from(self.rate), f64::from(self.burst));
+        let rate = f64::from(self.rate);
+        let full = f64::from(self.burst);
         let mut buckets = locked(&self.buckets);
         if !buckets.contains_key(&caller) && buckets.len() >= RATE_LIMIT_CALLERS_MAX {
             let oldest = buckets.iter().min_by_key(|(_, bucket)| bucket.at).map(|(caller, _)| *caller);
@@ -275,7 +276,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn allows_burst_then_limits_to_rate() {
-        let (limiter, caller) = (RateLimiter::new(50, 200), Actor::Token(TokenId::from_u128(1)));
+        let limiter = RateLimiter::new(50, 200);
+        let caller = Actor::Token(TokenId::from_u128(1));
         for _ in 0..200 {
             assert!(limiter.take(caller).is_ok());
         }
@@ -289,7 +291,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn counters_are_bounded_and_fake_names_do_not_reset_them() {
-        let (limiter, logins) = (RateLimiter::new(1, 1), Logins::default());
+        let limiter = RateLimiter::new(1, 1);
+        let logins = Logins::default();
         for nth in 0..RATE_LIMIT_CALLERS_MAX as u128 + 100 {
             assert!(limiter.take(Actor::Token(TokenId::from_u128(nth))).is_ok());
         }
@@ -314,7 +317,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn repeated_failures_throttle_only_their_source_address() {
-        let (logins, here, there) = (Logins::default(), at("192.0.2.1"), at("192.0.2.2"));
+        let logins = Logins::default();
+        let here = at("192.0.2.1");
+        let there = at("192.0.2.2");
         fail(&logins, "ann", here, LOGIN_FAILURES);
         let refused = logins.begin("ann", here, None).expect_err("too often").problem;
         assert_eq!((refused.code, refused.retry_after_s), (Code::RateLimited, Some(300)));
@@ -333,8 +338,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn failed_logins_by_others_never_lock_out_known_device() {
-        let (logins, member) = (Logins::default(), PersonId::from_u128(1));
-        let (own, other) = (Some(Device::new(member, 1)), Some(Device::new(member, 2)));
+        let logins = Logins::default();
+        let member = PersonId::from_u128(1);
+        let own = Some(Device::new(member, 1));
+        let other = Some(Device::new(member, 2));
         for nth in 0..LOGIN_FAILURES_PER_NAME / LOGIN_FAILURES {
             fail(&logins, "ann", at(&format!("192.0.2.{nth}")), LOGIN_FAILURES);
         }
@@ -351,7 +358,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn provider_logins_are_counted_separately() {
-        let (logins, here) = (Logins::default(), at("192.0.2.1"));
+        let logins = Logins::default();
+        let here = at("192.0.2.1");
         for _ in 0..LOGIN_FAILURES_PER_ADDRESS {
             logins.forgive(&logins.begin_from(here, None).expect("forgiven"));
             let _failed = logins.begin_from(here, None).expect("not that often");

@@ -62,7 +62,8 @@ impl Device {
     }
 
     async fn signed(self, http: &Shared) -> Option<String> {
-        let (id, wait) = (self.to_string(), DEVICE_KEY_WAIT.into());
+        let id = self.to_string();
+        let wait = DEVICE_KEY_WAIT.into();
         let signed = tokio::time::timeout(wait, http.core.derive_key("device", &id)).await.ok()?.ok()?;
         Some(hex::encode(signed))
     }

@@ -102,8 +102,10 @@ impl CookieName {
 
     /// The value of a `Set-Cookie` header. Without `Domain` it is for this host only.
     pub(crate) fn set(&self, value: &str, ttl: DurationMs, encrypted: bool) -> HeaderValue {
-        let (name, only_tls) = (self.over(encrypted), if encrypted { "; Secure" } else { "" });
-        let (ttl, site) = (ttl.as_ms() / 1000, self.same_site);
+        let name = self.over(encrypted);
+        let only_tls = if encrypted { "; Secure" } else { "" };
+        let ttl = ttl.as_ms() / 1000;
+        let site = self.same_site;
         let text = format!("{name}={value}; Path=/; Max-Age={ttl}; HttpOnly; SameSite={site}{only_tls}");
         HeaderValue::from_str(&text).expect("a value of ours can stand in a header")
     }
@@ -196,7 +198,8 @@ impl Sessions {
     fn add(&self, key: Key, session: Session, now: Timestamp) {
         let mut all = self.open.lock();
         all.retain(|_, session| session.lives(now));
-        let (owner, oldest) = (session.by.owner(), |(_, other): &(&Key, &Session)| other.used);
+        let owner = session.by.owner();
+        let oldest = |(_, other): &(&Key, &Session)| other.used;
         let owned = all.iter().filter(|(_, other)| other.by.owner() == owner);
         let full = match owned.clone().count() >= SESSIONS_PER_PRINCIPAL_MAX {
             true => owned.min_by_key(oldest).map(|(key, _)| *key),
@@ -328,7 +331,8 @@ pub(crate) fn user_of(state: &Decided, id: PersonId, proof: EventId) -> Option<&
 
 /// The session whose cookie and CSRF token a request has. Keeps it alive, unless the page made the request by itself.
 pub(crate) fn find(http: &Shared, headers: &HeaderMap, connection: &Extensions) -> Option<ActiveSession> {
-    let (csrf, is_use) = (headers.get(routes::CSRF)?.as_bytes(), !headers.contains_key(UNATTENDED));
+    let csrf = headers.get(routes::CSRF)?.as_bytes();
+    let is_use = !headers.contains_key(UNATTENDED);
     // Without TLS a sibling name can add cookies of the same name.
     let mut keys = COOKIE.values(headers, is_encrypted(connection)).map(|secret| key_of(secret, csrf));
     let session = keys.find_map(|key| http.sessions.get(key, http.core.steady(), is_use))?;
@@ -524,7 +528,8 @@ mod tests {
     #[test]
     fn session_expires_on_idle_timeout_and_max_age() {
         let sessions = Sessions::default();
-        let (idle, ttl) = (SESSION_IDLE, SESSION_TTL);
+        let idle = SESSION_IDLE;
+        let ttl = SESSION_TTL;
         sessions.add(key(1), session(1, NOW), NOW);
         let mut at = NOW;
         while at.plus(idle).since(NOW) < ttl {
@@ -552,7 +557,8 @@ mod tests {
 
     #[test]
     fn session_limit_evicts_longest_idle() {
-        let (max, at) = (SESSIONS_PER_PRINCIPAL_MAX as u64, |nth: u64| Timestamp::from_ms(NOW.as_ms() + nth));
+        let max = SESSIONS_PER_PRINCIPAL_MAX as u64;
+        let at = |nth: u64| Timestamp::from_ms(NOW.as_ms() + nth);
         for of_one in [|used| session(1, used), |used| bearer(1, used)] as [fn(Timestamp) -> Session; 2] {
             let sessions = Sessions::default();
             sessions.add(key(1000), session(2, NOW), NOW);
@@ -574,7 +580,8 @@ mod tests {
 
     #[test]
     fn session_writes_require_same_origin() {
-        let (host, own) = (("host", "one.example:7070"), ("origin", "http://one.example:7070"));
+        let host = ("host", "one.example:7070");
+        let own = ("origin", "http://one.example:7070");
         let site = ("sec-fetch-site", "same-origin");
         assert!(check_origin(&headers(&[host, own])).is_ok());
         assert!(check_origin(&headers(&[host, site])).is_ok());

@@ -60,7 +60,8 @@ pub(crate) fn issue(
     path: &str,
     instance: InstanceId,
 ) -> Result<String> {
-    let (session, state) = (session.ok_or_else(session_ended)?, http.core.state());
+    let session = session.ok_or_else(session_ended)?;
+    let state = http.core.state();
     let user = Caller { permission: Permission::Exec, ..caller(&state, session.by, http.core.now())? };
     user.must_call(&state, &routes::EXEC.declared(), path)?;
     let secret = Secret::make(http.core.random());

@@ -38,7 +38,8 @@ pub(crate) async fn list(read: Read<ActivityQuery>, org: OrgId) -> Result<Page<A
 
 /// Blocks.
 fn page(read: &Read<ActivityQuery>, catalog: &Catalog, org: OrgId) -> Result<Page<ActivityRow>> {
-    let (state, query) = (&catalog.visible.state, &read.query);
+    let state = &catalog.visible.state;
+    let query = &read.query;
     let org_scope = state.org_scope(org).ok_or_else(|| missing("the org"))?;
     let namespaces = namespaces(read, org).unwrap_or_default();
     let is_in_org = |actor| principal_org(state, actor).is_none_or(|home| home == org_scope);
@@ -60,7 +61,8 @@ fn page(read: &Read<ActivityQuery>, catalog: &Catalog, org: OrgId) -> Result<Pag
     let entries = catalog.history.activity.newest(last.min(state.head), limit + 1, |topic, event| {
         is_wanted(topic) && catalog.visible.has_topic(topic, event)
     });
-    let (mut rows, started) = (Vec::new(), Instant::now());
+    let mut rows = Vec::new();
+    let started = Instant::now();
     for (event, topic) in entries.iter().take(limit) {
         rows.push(row(read, catalog, *event, topic).map_err(|error| unreadable(&error))?);
         if started.elapsed() > READ_TIMEOUT {

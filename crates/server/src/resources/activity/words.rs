@@ -87,8 +87,10 @@ pub(super) fn row(
     envelope: &Envelope,
     next: Option<&Envelope>,
 ) -> Result<ActivityRow, HistoryError> {
-    let (event, kind) = (&envelope.event, envelope.event.kind());
-    let (name, data) = (catalog.name(event.subject()), events::data(event));
+    let event = &envelope.event;
+    let kind = envelope.event.kind();
+    let name = catalog.name(event.subject());
+    let data = events::data(event);
     let text = match event {
         Event::Config(event) if let Some(release) = event.release() => {
             published(core, catalog, event, release)?
@@ -223,7 +225,8 @@ fn published(
 ) -> Result<String, HistoryError> {
     let is_abort = matches!(event, ConfigEvent::RolloutAborted { .. });
     let verb = if is_abort { "aborted a rollout, and restored" } else { "published" };
-    let (namespace, before) = (catalog.configs.namespaces.get(&event.namespace()), release.saturating_sub(1));
+    let namespace = catalog.configs.namespaces.get(&event.namespace());
+    let before = release.saturating_sub(1);
     let found = namespace.and_then(|namespace| Some((namespace, namespace.releases.get(before as usize)?)));
     let Some((namespace, publication)) = found else { return Ok(format!("{verb} release {release}")) };
     let is_secret = |row: &VersionRow| matches!(row.became, Became::Set { kind: ValueKind::Secret, .. });

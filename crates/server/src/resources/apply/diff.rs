@@ -128,7 +128,8 @@ pub(crate) fn agent_warnings(state: &State, observed: &Observed, manifest: &Mani
     let warning = |(name, _): (&Name, &Process)| {
         let need = manifest.agent_need(name);
         let mut nodes = old.iter().filter(|(_, format)| *format < need.format);
-        let (first, more) = (&nodes.next()?.0.name, nodes.count());
+        let first = &nodes.next()?.0.name;
+        let more = nodes.count();
         let more = if more > 0 { format!(" and {more} more") } else { String::new() };
         Some(format!(
             "{} needs a newer agent: {name} is not placed on node {first}{more} until you upgrade it",
@@ -142,7 +143,8 @@ pub(crate) fn agent_warnings(state: &State, observed: &Observed, manifest: &Mani
 fn placement_warnings(state: &State, env: Option<&Environment>, manifest: &Manifest) -> Vec<String> {
     let counts = state.replicas(env, manifest);
     let warning = |(name, process): (&Name, &Process)| {
-        let (rules, wanted) = (&process.placement, counts[name] as usize);
+        let rules = &process.placement;
+        let wanted = counts[name] as usize;
         let nodes = state.nodes.values().filter(|node| node.takes_instances() && rules.allows(&node.labels));
         match nodes.count() {
             0 if !rules.require.is_empty() => Some(format!(
@@ -226,7 +228,8 @@ pub(crate) fn warnings(
     for name in now.manifest.processes.keys().filter(|name| !manifest.processes.contains_key(*name)) {
         warnings.push(format!("process {name} is removed, and its instances stop"));
     }
-    let (before, after) = (state.wanted(env), state.replicas(Some(env), manifest));
+    let before = state.wanted(env);
+    let after = state.replicas(Some(env), manifest);
     for (name, process) in &manifest.processes {
         let declared = now.manifest.processes.get(name).map(|process| process.replicas);
         match (before.get(name), after[name]) {
@@ -256,7 +259,8 @@ mod tests {
         use serde_json::json;
         let route =
             |host: &str, path: &str| json!({ "host": host, "path": path, "process": "web", "port": 80 });
-        let (mut admin, mut api) = (route("a.test", "/admin"), route("a.test", "/api"));
+        let mut admin = route("a.test", "/admin");
+        let mut api = route("a.test", "/api");
         admin["allow_from"] = json!(["192.0.2.0/24"]);
         api["http"] = json!({ "strip_path": true });
         let on = |mode: &str| json!({ "mode": mode, "listen": 10_000, "process": "web", "port": 80 });
@@ -301,7 +305,8 @@ mod tests {
                 .expect(keys)
         };
         let [one, two] = ["{ name = 'a', port = 1 }", "{ name = 'b', port = 2 }"];
-        let (ports, swapped) = (format!("ports = [{one}, {two}]"), format!("ports = [{two}, {one}]"));
+        let ports = format!("ports = [{one}, {two}]");
+        let swapped = format!("ports = [{two}, {one}]");
         let all =
             ["", "replicas = 2", "args = ['a b']", "args = ['a', 'b']", "user = 'app'", &ports, &swapped]
                 .map(with);

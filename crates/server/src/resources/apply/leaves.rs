@@ -39,7 +39,8 @@ fn add(path: String, value: Value, leaves: &mut Flat) {
                 if id.is_empty() || !taken.insert(id.clone()) {
                     id = format!("{id}[{index}]");
                 }
-                let (path, count) = (format!("{path}.{id}"), leaves.len());
+                let path = format!("{path}.{id}");
+                let count = leaves.len();
                 add(path.clone(), one, leaves);
                 if leaves.len() == count {
                     leaves.push((path, "declared".to_owned()));

@@ -28,7 +28,8 @@ pub(crate) async fn apply(
 ) -> Result<Response> {
     let org = caller.org(&http.core.state(), &org)?;
     let body = || {
-        let (state, body) = (http.core.state(), request.json::<ApplyRequest>()?);
+        let state = http.core.state();
+        let body = request.json::<ApplyRequest>()?;
         previews::must_apply(&state, &caller, org, &body).map(|()| body)
     };
     if query.plan {
@@ -44,7 +45,8 @@ pub(crate) async fn apply(
             |name: Option<&Name>| name.map_or(request.digest.as_ref(), |it| request.digests.get(it)).cloned();
         let images = image_resolver::pin(&http, &caller, org, &request.manifest, shown).await?;
         check_volume_images(&http, &caller, org, &request, &images).await?;
-        let (expires, given) = (request.expires, request.secrets.clone());
+        let expires = request.expires;
+        let given = request.secrets.clone();
         let prepared =
             secrets::with_generated(&http, command(&http, org, request, images).await, given).await;
         prepared.map(|prepared| prepared.map(|apply| previews::with_expiry(apply, expires)))
@@ -85,7 +87,8 @@ async fn plan(
     });
     let (ports_in_use, port_warnings): (BTreeSet<_>, Vec<_>) = unconfirmed.unzip();
     ports.confirmed.extend(&ports_in_use);
-    let (env, mut manifest) = (request.env.clone(), Box::new(request.manifest.clone()));
+    let env = request.env.clone();
+    let mut manifest = Box::new(request.manifest.clone());
     let env_id = existing_id(&state, org, &request);
     let given = secrets::plan_given(http, org, env_id, &request.secrets, &mut manifest).await?;
     let draft = state.draft(org, &request.env, &request.manifest, &images, ports.edges);
@@ -121,14 +124,17 @@ async fn plan(
     warnings.extend(is_preview);
     warnings.extend(port_warnings);
     warnings.extend(diff::agent_warnings(&state, &observed, &manifest));
-    let (image, images) = (images.main().clone(), images.by_workload(&manifest));
+    let image = images.main().clone();
+    let images = images.by_workload(&manifest);
     let answer = PlanAnswer { changes, image, images, release_exists, rolling, ports_in_use, warnings };
     Ok(Versioned::new(state.head, answer))
 }
 
 /// Fails as the apply would fail, if everything that can be confirmed is confirmed.
 fn check_decision(http: &Http, caller: &Caller, command: &Command) -> Result<()> {
-    let (now, actor, judged) = (http.core.now(), caller.actor(), Some(caller.judged));
+    let now = http.core.now();
+    let actor = caller.actor();
+    let judged = Some(caller.judged);
     let context = Context { now, actor, judged, request: None, cause: None, random: 0 };
     let decided = holdfast_domain::decide(&http.core.state(), command, &context);
     decided.map(drop).map_err(|rejection| submission::would_be_refused(&rejection))
@@ -139,7 +145,8 @@ pub(crate) fn check_volumes(http: &Http, org: OrgId, request: &ApplyRequest) -> 
     if request.manifest.volumes.is_empty() {
         return Ok(());
     }
-    let (state, (observed, _)) = (http.core.state(), http.core.observed());
+    let state = http.core.state();
+    let (observed, _) = http.core.observed();
     holdfast_domain::plan::check_volumes(&state, &observed, org, &request.env, &request.manifest)
         .map_err(|rejection| submission::would_be_refused(&rejection))
 }

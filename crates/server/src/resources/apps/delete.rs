@@ -21,10 +21,12 @@ type Environments = Vec<(EnvId, Arc<Environment>)>;
 
 /// `POST …/apps/{app}/delete`
 pub(crate) async fn app(write: Write<ActRequest>, app: AppRef) -> Result<GuardedAction> {
-    let (state, AppRef { id, name, .. }) = (&write.state, app);
+    let state = &write.state;
+    let AppRef { id, name, .. } = app;
     let of_app = state.env_names.iter().filter(|((of, _), _)| *of == id);
     let envs = of_app.filter_map(|(_, env)| Some((*env, state.envs.get(env)?.clone())));
-    let (envs, shown) = (envs.collect::<Environments>(), Content::of_app(state, id));
+    let envs = envs.collect::<Environments>();
+    let shown = Content::of_app(state, id);
     let explained = check_volumes(state, &envs)
         .and_then(|()| check_size(state, &name, &envs))
         .map(|()| explained(state, &envs, &shown, format!("the name {name} is free at once")));
@@ -56,11 +58,13 @@ fn check_size(state: &State, app: &Name, envs: &Environments) -> Result<()> {
 
 /// `POST …/envs/{env}/delete`
 pub(crate) async fn environment(write: Write<ActRequest>, env: EnvironmentRef) -> Result<GuardedAction> {
-    let (state, EnvironmentRef { id: env, app, record, .. }) = (&write.state, env);
+    let state = &write.state;
+    let EnvironmentRef { id: env, app, record, .. } = env;
     if !state.is_preview(env) {
         Caller { permission: Permission::Guarded, ..write.caller }.must_reach(state, state.env_scope(env))?;
     }
-    let (shown, name) = (Content::of_env(state, env), format!("envs delete {}", state.env_label(env)));
+    let shown = Content::of_env(state, env);
+    let name = format!("envs delete {}", state.env_label(env));
     let after = format!("{app} stays, and the name {} is free in it at once", record.name);
     let envs = vec![(env, record)];
     let explained = check_volumes(state, &envs).map(|()| explained(state, &envs, &shown, after));
@@ -70,7 +74,8 @@ pub(crate) async fn environment(write: Write<ActRequest>, env: EnvironmentRef) -
 }
 
 fn explained(state: &State, envs: &Environments, content: &Content, after: String) -> ActionPreview {
-    let (mut will, mut irreversible) = (Vec::new(), Vec::new());
+    let mut will = Vec::new();
+    let mut irreversible = Vec::new();
     for (id, env) in envs {
         ends(state, *id, env, &mut will);
         let label = state.env_label(*id);

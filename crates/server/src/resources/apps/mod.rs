@@ -16,7 +16,8 @@ pub(crate) struct AppRef {
 
 impl FromPath for AppRef {
     fn find(state: &State, caller: &Caller, path: &PathParams) -> Result<Self> {
-        let (org, text) = (OrgId::find(state, caller, path)?, &path["app"]);
+        let org = OrgId::find(state, caller, path)?;
+        let text = &path["app"];
         let name = text.parse::<Name>().ok();
         let found = name.and_then(|name| Some((*state.app_names.get(&(org, name.clone()))?, name)));
         let (id, name) = found.ok_or_else(|| missing(format_args!("app {text}")))?;

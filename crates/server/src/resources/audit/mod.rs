@@ -125,7 +125,8 @@ pub(crate) async fn show(
         request: query.request,
     };
     let last = query.last.filter(|_| cursor.is_none()).map(|last| last.clamp(1, limits::PAGE_ROWS));
-    let (cursor, journals) = (cursor.unwrap_or_default(), Vec::new());
+    let cursor = cursor.unwrap_or_default();
+    let journals = Vec::new();
     let mut reader =
         Reader { http: http.clone(), caller, filter, event: query.event, cursor, last, journals };
     if streams::wants_events(&headers) {
@@ -168,9 +169,11 @@ impl Reader {
     }
 
     async fn log(&self, wanted: usize, last: Option<usize>) -> Result<JournalPage> {
-        let (core, filter, cursor) =
-            (self.http.core.clone(), self.filter.clone(), EventId::new(self.cursor.event));
-        let (visible, event) = (Visibility::of(&self.http, self.caller).await?, self.event);
+        let core = self.http.core.clone();
+        let filter = self.filter.clone();
+        let cursor = EventId::new(self.cursor.event);
+        let visible = Visibility::of(&self.http, self.caller).await?;
+        let event = self.event;
         let read = tokio::task::spawn_blocking(move || {
             let matches = |envelope: &Envelope, row: &_| {
                 visible.has(envelope) && visible.has_verdict(envelope) && filter.fits(row)
@@ -179,7 +182,8 @@ impl Reader {
             match (event, last) {
                 (Some(event), _) => {
                     // The events of a request are adjacent.
-                    let (event, around) = (event.get(), limits::COMMAND_EVENTS as u64 + 1);
+                    let event = event.get();
+                    let around = limits::COMMAND_EVENTS as u64 + 1;
                     let start = EventId::new(event.saturating_sub(around)).min(head).max(cursor);
                     let end = EventId::new(event.saturating_add(around)).min(head);
                     of_log(&core, end, start, wanted, |envelope, row| {
@@ -206,8 +210,8 @@ impl Reader {
     ) -> Vec<(AuditJournal, Option<JournalPage>)> {
         let answers = members(&self.http).into_iter().map(|member| {
             let node = member.node;
-            let (seq, filter) =
-                (self.cursor.lines.get(&node).copied().unwrap_or_default(), self.filter.clone());
+            let seq = self.cursor.lines.get(&node).copied().unwrap_or_default();
+            let filter = self.filter.clone();
             let request = match last {
                 Some(_) => JournalRequest::Last { limit: wanted, filter },
                 None => JournalRequest::After { seq, limit: wanted, filter },
@@ -431,7 +435,8 @@ impl Producer for AuditStream {
             let mut behind = start;
             for (source, row) in rows {
                 advance(&mut behind, source, row.seq);
-                let (kind, id) = (row.kind.as_str(), behind.to_string());
+                let kind = row.kind.as_str();
+                let id = behind.to_string();
                 self.ready.push_back(streams::message(kind, &id, &AuditNews::Row(Box::new(row))));
             }
             if more || !self.ready.is_empty() {
@@ -505,7 +510,8 @@ pub(crate) async fn of_request(http: &Http, caller: &Caller, id: RequestId) -> (
             (member.name, answer)
         }
     });
-    let (mut rows, mut unread) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut unread = Vec::new();
     let state = http.core.state();
     for (name, answer) in futures_util::future::join_all(answers).await {
         match answer {

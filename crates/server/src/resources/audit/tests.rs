@@ -74,7 +74,8 @@ fn pages(
     limit: usize,
     journal_page: impl Fn(&[AuditRow], u64) -> JournalPage,
 ) -> Vec<Sourced> {
-    let (mut cursor, mut all) = (Cursor::default(), Vec::new());
+    let mut cursor = Cursor::default();
+    let mut all = Vec::new();
     for _ in 0..60 {
         let sources = server.iter().map(|(source, rows)| (*source, journal_page(rows, at(&cursor, *source))));
         let merged = merge(sources.collect(), limit, false, &mut cursor);
@@ -117,7 +118,8 @@ fn journal_with_regressing_event_ids_is_read_in_full_order() {
         assert_eq!(sort_keys(&all), whole, "{limit} at once");
     }
     // They stand behind the line that they were written behind, also among the last.
-    let (mut cursor, last) = (Cursor::default(), 9);
+    let mut cursor = Cursor::default();
+    let last = 9;
     let sources = server.iter().map(|(source, rows)| (*source, journal_page(rows, 0, 100))).collect();
     let merged = merge(sources, last, true, &mut cursor);
     assert_eq!(sort_keys(&merged.rows), whole[whole.len() - last..]);
@@ -141,7 +143,8 @@ fn tail_ends_where_follow_cursor_starts() {
 
 #[test]
 fn cached_journal_of_offline_member_is_served_without_gaps() {
-    let (mirrors, filter) = (Mirrors::default(), Filter::default());
+    let mirrors = Mirrors::default();
+    let filter = Filter::default();
     let all = lines(Some(ONE), &[1, 2, 3, 4, 5]);
     assert!(mirrors.after(ONE, Some(0), &filter).is_none());
     mirrors.note(ONE, 2, &journal_page(&all, 2, 2), Timestamp::from_ms(10));

@@ -39,7 +39,8 @@ pub(crate) async fn handover(
     if let Some(answer) = forward_to_executor(&http, cluster, &request, by, false).await? {
         return Ok(answer);
     }
-    let (name, run) = (name_of(cluster, to), cluster.clone());
+    let name = name_of(cluster, to);
+    let run = cluster.clone();
     let act = format!("cluster handover {name}");
     if let Some(leader) = hanging.filter(|leader| leader.node != cluster.node_id()) {
         let shown = explained(cluster, leader.node, to, true);
@@ -88,8 +89,10 @@ fn to_outcome(
 
 /// What a handover would do. If `hangs`, the disk of the current leader does not answer.
 fn explained(cluster: &Cluster, leader: NodeId, to: NodeId, hangs: bool) -> Result<ActionPreview> {
-    let (status, head) = (cluster.log().status(), cluster.log().head());
-    let (from, name) = (name_of(cluster, leader), name_of(cluster, to));
+    let status = cluster.log().status();
+    let head = cluster.log().head();
+    let from = name_of(cluster, leader);
+    let name = name_of(cluster, to);
     if to == leader {
         return Err(refused(Code::Conflict, format!("{from} is already the leader")));
     }
@@ -148,14 +151,17 @@ pub(crate) async fn fence(State(http): State<Http>, caller: Caller, request: Raw
     {
         return Ok(answer);
     }
-    let (shown, name, run) = (fencing(cluster, http.core.leads()), name_of(cluster, node), cluster.clone());
+    let shown = fencing(cluster, http.core.leads());
+    let name = name_of(cluster, node);
+    let run = cluster.clone();
     let act = format!("cluster fence {name}");
     guarded_action::run(&http, &caller, request, act, Ok(shown), move |_| fenced(run, name)).await
 }
 
 /// What a fence would do.
 fn fencing(cluster: &Cluster, sequences: bool) -> ActionPreview {
-    let (head, name) = (cluster.log().head(), name_of(cluster, cluster.node_id()));
+    let head = cluster.log().head();
+    let name = name_of(cluster, cluster.node_id());
     let mut will = vec![format!(
         "{name} writes a marker to its disk and cannot lead until an epoch after {} is committed here",
         head.epoch

@@ -65,7 +65,8 @@ fn named(cluster: &Cluster, body: &ClusterActRequest) -> Result<NodeId> {
 /// The other members that do not report the current master key.
 pub(crate) async fn without_key(http: &Http) -> Vec<String> {
     let Some(cluster) = &http.cluster else { return Vec::new() };
-    let (status, sealed) = (cluster.log().status(), http.core.head().event);
+    let status = cluster.log().status();
+    let sealed = http.core.head().event;
     let others = status.members.iter().filter(|(node, _)| **node != status.own);
     let requests = others.map(|(node, member)| async move {
         let wait_for_key = tokio::time::timeout(
@@ -144,8 +145,9 @@ pub(crate) async fn status(read: Read, (): ()) -> Result<ClusterStatus> {
     let status = cluster.log().status();
     let mut reports = cluster.reports().await;
     let newest = reports.values().flatten().map(|report| report.event).max().unwrap_or_default();
-    let (contacts, health, now) =
-        (cluster.contacts().all(), cluster.transport().health(), http.core.steady());
+    let contacts = cluster.contacts().all();
+    let health = cluster.transport().health();
+    let now = http.core.steady();
     let clocks = http.core.clocks().all;
     let heard = |node: &NodeId| {
         let last_contact = contacts.get(node).map(|contact| contact.last_heard);
@@ -169,7 +171,8 @@ pub(crate) async fn status(read: Read, (): ()) -> Result<ClusterStatus> {
     let mut members: Vec<MemberRow> = members.collect();
     members.sort_by(|one, other| (&one.name, one.node).cmp(&(&other.name, other.node)));
     let head = http.core.head();
-    let (refused, database) = (cluster.contacts().refused(), cluster.database());
+    let refused = cluster.contacts().refused();
+    let database = cluster.database();
     Ok(ClusterStatus {
         cluster: cluster.name().to_owned(),
         fingerprint: cluster.identity().fingerprint().ok().map(|print| Fingerprint(print).to_string()),

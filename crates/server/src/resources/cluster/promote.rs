@@ -30,7 +30,8 @@ pub(crate) async fn promote(
     {
         return Ok(answer);
     }
-    let (name, run) = (name_of(cluster, node), cluster.clone());
+    let name = name_of(cluster, node);
+    let run = cluster.clone();
     let validation = cluster.log().validate().await;
     let shown = match &validation.verdict {
         Ok(()) if cluster.settings().postgres.is_some() => Ok(shown_for_database(cluster, &validation)),
@@ -93,13 +94,15 @@ fn denial(denied: &Denied) -> ApiError {
 }
 
 fn shown(cluster: &Cluster, validation: &Validation) -> ActionPreview {
-    let (own, status) = (cluster.node_id(), cluster.log().status());
+    let own = cluster.node_id();
+    let status = cluster.log().status();
     let head = cluster.log().head();
     let name = name_of(cluster, own);
     let before = cluster.log().sequencer().map_or("nobody".to_owned(), |node| name_of(cluster, node));
     let promises =
         validation.answers.values().filter(|answer| matches!(answer, PreVote::Would(_))).count() + 1;
-    let (voters, needed) = (status.voters.len(), status.voters.len() / 2 + 1);
+    let voters = status.voters.len();
+    let needed = status.voters.len() / 2 + 1;
     let silent: Vec<String> = validation
         .answers
         .iter()
@@ -164,7 +167,8 @@ fn shown(cluster: &Cluster, validation: &Validation) -> ActionPreview {
 
 /// With the log on PostgreSQL no votes are needed.
 fn shown_for_database(cluster: &Cluster, validation: &Validation) -> ActionPreview {
-    let (name, epoch) = (name_of(cluster, cluster.node_id()), cluster.log().head().epoch);
+    let name = name_of(cluster, cluster.node_id());
+    let epoch = cluster.log().head().epoch;
     ActionPreview {
         will: vec![
             format!("{name} writes a heartbeat to the database, and copies the entries that it lacks"),

@@ -32,9 +32,11 @@ pub(crate) async fn remove(
         return Ok(already_done(&executed));
     }
     let node = named(cluster, &body)?;
-    let (name, shown) = (name_of(cluster, node), removal(&http, cluster, node).await);
+    let name = name_of(cluster, node);
+    let shown = removal(&http, cluster, node).await;
     let act = format!("cluster remove {name}");
-    let (core, run) = (http.clone(), cluster.clone());
+    let core = http.clone();
+    let run = cluster.clone();
     guarded_action::run(&http, &caller, request, act, shown, move |confirmed| async move {
         let command = Command::Cluster(ClusterCommand::RemoveMember { node, confirmed });
         let executed = match submission.submit(&core, command).await {

@@ -27,8 +27,10 @@ pub(crate) async fn restore_tail(
     {
         return Ok(answer);
     }
-    let (name, log) = (name_of(cluster, node), cluster.log().clone());
-    let (act, shown) = (format!("cluster restore-tail {name}"), shown(cluster, &name));
+    let name = name_of(cluster, node);
+    let log = cluster.log().clone();
+    let act = format!("cluster restore-tail {name}");
+    let shown = shown(cluster, &name);
     guarded_action::run(&http, &caller, request, act, shown, move |_| async move {
         match log.restore_tail().await {
             Ok(end) => {

@@ -139,7 +139,8 @@ fn page<'p>(
     let versions = |key| past.namespaces.get(&stored.namespace).and_then(|own| own.keys.get(key));
     let size = |became: Became| if let Became::Set { bytes, .. } = became { u64::from(bytes) } else { 0 };
     let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-    let (mut touched, mut bytes): (Vec<Touched<'p>>, u64) = (Vec::new(), 0);
+    let mut touched: Vec<Touched<'p>> = Vec::new();
+    let mut bytes: u64 = 0;
     for (key, proposed) in stored.edits.range::<_, ConfigKey>((from, Bound::Unbounded)) {
         // Versions are numbered from 1 without gaps.
         let index = (proposed.base as usize).checked_sub(1);
@@ -182,7 +183,8 @@ fn above<'s>(
 /// Values that need not be read from the log: those of open changes and the current ones.
 fn values_in_state(state: &State, id: ChangeId, namespace: NamespaceId, touched: &[Touched<'_>]) -> Values {
     let mut values = Values::new();
-    let (open, own) = (state.config.changes.get(&id), state.config.namespaces.get(&namespace));
+    let open = state.config.changes.get(&id);
+    let own = state.config.namespaces.get(&namespace);
     for Touched { key, base, .. } in touched {
         if let Some(proposed) = open.and_then(|open| open.edits.get(*key))
             && let Put::Set(value) = &proposed.edit.put
@@ -214,7 +216,9 @@ fn three_way(
     let now = present(state, namespace, key);
     let before = match base.filter(|base| matches!(base.became, Became::Set { .. })) {
         Some(base) => {
-            let (version, release, event) = (base.version, base.release, base.published.event);
+            let version = base.version;
+            let release = base.release;
+            let event = base.published.event;
             let entry = Entry { version, release, event, held: Held::Value(value(base.held)?) };
             row(state, namespace, key, &entry)
         }

@@ -98,13 +98,16 @@ pub(crate) async fn show(
     Query(query): Query<ChangeQuery>,
 ) -> Result<Versioned<ChangeView>> {
     let state = read::fresh(&http, query.at_least).await?;
-    let (org, past) = (caller.org(&state, &org)?, view(&http, &state).await);
+    let org = caller.org(&state, &org)?;
+    let past = view(&http, &state).await;
     let id: ChangeId = change.parse().map_err(|_| no_change(&change))?;
     let stored = past.changes.get(&id).cloned();
     let stored = stored.filter(|stored| is_shown(&state, &past, &caller, org, stored.namespace));
     let stored = stored.ok_or_else(|| no_change(&change))?;
     let row = change_to_api::change(&state, &past, id, http.core.now()).ok_or_else(|| no_change(&change))?;
-    let (head, tag, steps) = (state.head, row.event, change_to_api::steps(&state, &stored));
+    let head = state.head;
+    let tag = row.event;
+    let steps = change_to_api::steps(&state, &stored);
     let open_steps = next_steps::of(&http, &caller, &state, id);
     let affected = state.config.changes.get(&id).map(|open| affected_envs(&state, &caller, org, open));
     let core = http.core.clone();
@@ -160,7 +163,8 @@ fn edits(
 /// `POST …/config/{namespace}/changes`
 pub(crate) async fn draft(write: Write<DraftRequest>, namespace_ref: NamespaceRef) -> Step {
     unconditional(&write.precondition, "use `expect` to give the required version of each key")?;
-    let (namespace, DraftRequest { title, edits: bodies }) = (namespace_ref.id, write.body);
+    let namespace = namespace_ref.id;
+    let DraftRequest { title, edits: bodies } = write.body;
     let edits = edits(&write.state, namespace, None, bodies)?;
     Ok((ConfigCommand::Draft { namespace, title: title.into(), edits }, namespace_ref.record.path.clone()))
 }
@@ -276,7 +280,8 @@ pub(crate) async fn publish_in_stages(write: Write<StagedPublishRequest>, org: O
 
 /// `POST …/changes/{change}/break-glass`: publishes without approval.
 pub(crate) async fn break_glass(write: Write<ActRequest>, org: OrgId) -> Result<GuardedAction> {
-    let (http, state) = (&write.http, &write.state);
+    let http = &write.http;
+    let state = &write.state;
     let (id, stored, namespace) = open(http, state, &write.caller, org, &write.path["change"])?;
     let about = |refused: ApiError| refused.about(&namespace.path);
     write.precondition.check(Some(stored.changed)).map_err(about)?;
@@ -300,7 +305,8 @@ fn dry_run(
     state: &Decided,
     command: impl FnOnce(Confirmed) -> Command,
 ) -> Result<()> {
-    let (now, actor) = (http.core.now(), caller.actor());
+    let now = http.core.now();
+    let actor = caller.actor();
     let placeholder = Confirmed {
         actor,
         kind: Confirmation::Script,
@@ -324,7 +330,8 @@ fn explain_break_glass(
     now: holdfast_types::Timestamp,
 ) -> ActionPreview {
     let (has, needed) = holdfast_domain::approvals(state, change, now);
-    let (path, release) = (&namespace.path, namespace.release + 1);
+    let path = &namespace.path;
+    let release = namespace.release + 1;
     ActionPreview {
         will: vec![
             format!(

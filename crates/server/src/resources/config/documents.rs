@@ -123,7 +123,8 @@ mod tests {
             accept.map(|text| headers.insert(header::ACCEPT, text.parse().expect("a header")));
             negotiate(&offers, format, &headers).map_err(|refused| refused.problem.code)
         };
-        let (rows, yaml) = (Ok((0, "application/json")), Ok((1, "application/yaml")));
+        let rows = Ok((0, "application/json"));
+        let yaml = Ok((1, "application/yaml"));
         for (accept, wanted) in [
             (None, rows),
             (Some("*/*"), rows),

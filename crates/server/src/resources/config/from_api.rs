@@ -110,7 +110,8 @@ pub(crate) fn value(
         return Err(InvalidValue::new("a storable value", exact_json::LOST));
     }
     let kind = kind(body.kind, was_secret, || holdfast_formats::kind(&body.value))?;
-    let (description, tags) = (body.description.as_deref(), body.tags.as_deref());
+    let description = body.description.as_deref();
+    let tags = body.tags.as_deref();
     if kind != ValueKind::Secret || !body.value.is_null() {
         return of_bytes(kind, &bytes(kind, &body.value)?, description, tags, before);
     }

@@ -40,7 +40,8 @@ pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<NamespaceRow>> {
 
 /// `POST …/config`
 pub(crate) async fn create(write: Write<NamespaceRequest>, org: OrgId) -> Result<ConfigCommand> {
-    let (state, NamespaceRequest { path, inherits, description, settings }) = (&write.state, write.body);
+    let state = &write.state;
+    let NamespaceRequest { path, inherits, description, settings } = write.body;
     write.caller.must_reach(state, state.named_namespace_scope(org, &path))?;
     if let Some(front) = path.front().filter(|_| inherits.is_none()) {
         let scope = state.named_namespace_scope(org, &front);
@@ -49,7 +50,8 @@ pub(crate) async fn create(write: Write<NamespaceRequest>, org: OrgId) -> Result
     let inherits =
         inherits.map_or(Ok(Inherits::Front), |from| from_path(state, &write.caller, org, &from))?;
     let (settings, writers) = of_org(state, org, settings)?;
-    let (description, settings) = (description.into(), Arc::new(settings));
+    let description = description.into();
+    let settings = Arc::new(settings);
     Ok(ConfigCommand::CreateNamespace { org, path, inherits, description, settings, writers })
 }
 
@@ -61,7 +63,8 @@ pub(crate) async fn show(read: Read, namespace: VersionedNamespace) -> Result<Na
 
 /// `POST …/config/{namespace}`
 pub(crate) async fn set(write: Write<NamespaceChange>, namespace: NamespaceRef) -> Result<ConfigCommand> {
-    let (state, org) = (&write.state, namespace.org);
+    let state = &write.state;
+    let org = namespace.org;
     let NamespaceChange { inherits, description, settings, inherit } = write.body;
     let (settings, writers) = of_org(state, org, settings)?;
     let front = inherit.contains(&SettingName::Inherits).then_some(Inherits::Front);
@@ -120,7 +123,8 @@ pub(crate) async fn delete(
     VersionedNamespace(namespace_ref): VersionedNamespace,
 ) -> Result<GuardedAction> {
     let state = &write.state;
-    let (namespace, shown) = (namespace_ref.id, Content::of_namespace(state, namespace_ref.id));
+    let namespace = namespace_ref.id;
+    let shown = Content::of_namespace(state, namespace_ref.id);
     must_reach_descendants(state, &write.caller, namespace)?;
     let dependents = state.config.dependents_of(namespace).take(4).map(NamespacePath::as_str);
     // A child namespace that also inherits from it is found twice.

@@ -36,7 +36,9 @@ fn check_permission(state: &Decided, caller: &Caller, change: &Change, step: &st
 
 /// The steps that the life cycle allows now.
 fn possible(state: &Decided, change: &Change, now: Timestamp) -> Vec<(&'static str, ChangeStep)> {
-    let (revision, hash, why) = (change.revision, change.hash, Arc::from("why"));
+    let revision = change.revision;
+    let hash = change.hash;
+    let why = Arc::from("why");
     let withdraw = ("withdraw", ChangeStep::Withdraw { reason: Arc::clone(&why) });
     if !change.stage.is_reviewed() {
         return vec![("submit", ChangeStep::Submit), withdraw];

@@ -58,7 +58,8 @@ fn unreadable(why: HistoryError) -> ApiError {
 
 /// `GET …/values/{key}/history`, newest first.
 pub(crate) async fn versions(read: Read, namespace_ref: NamespaceRef) -> Result<Page<VersionRow>> {
-    let (key, past) = (key(&read.path["key"])?, with_history(&read.http, &read.state).await?);
+    let key = key(&read.path["key"])?;
+    let past = with_history(&read.http, &read.state).await?;
     let gone = || missing(format_args!("key {key} of {}", namespace_ref.record.path));
     let versions = history(&past, namespace_ref.id)?.keys.get(&key).ok_or_else(gone)?;
     let row = |index: usize| Some(to_api::version(&read.state, versions.get(index - 1)?));
@@ -81,7 +82,9 @@ pub(crate) async fn value(
     key: &ConfigKey,
     query: &ValueQuery,
 ) -> Result<Option<(NamespacePath, Entry)>> {
-    let (past, key, query) = (History::of(&http.core), key.clone(), query.clone());
+    let past = History::of(&http.core);
+    let key = key.clone();
+    let query = query.clone();
     blocking(move || {
         let found = match (query.version, query.event) {
             (Some(_), Some(_)) => {
@@ -117,7 +120,8 @@ pub(crate) struct PastValues {
 impl PastValues {
     /// None if the query is about current values.
     pub(crate) fn of(http: &Http, namespace_ref: &NamespaceRef, query: &ValuesQuery) -> Result<Option<Self>> {
-        let (past, id) = (History::of(&http.core), namespace_ref.id);
+        let past = History::of(&http.core);
+        let id = namespace_ref.id;
         let client = query.client.as_ref().map(ClientId::as_str);
         let (event, release) = match (query.release, query.event) {
             (None, None) => return Ok(None),
@@ -173,8 +177,11 @@ impl PastValues {
     /// All matching values as one document.
     pub(crate) async fn document(self, query: ValuesQuery, format: Format) -> Result<String> {
         blocking(move || {
-            let (wanted, seen) = (ValueFilter::of(&query)?, self.seen());
-            let (mut found, mut bytes, mut more) = (Vec::<VersionedValue>::new(), 0, true);
+            let wanted = ValueFilter::of(&query)?;
+            let seen = self.seen();
+            let mut found = Vec::<VersionedValue>::new();
+            let mut bytes = 0;
+            let mut more = true;
             let mut after: Option<ConfigKey> = None;
             while more {
                 let read = seen.values(wanted.prefix, after.as_ref(), limits::PAGE_ROWS);
@@ -226,7 +233,8 @@ pub(crate) async fn compare(
     namespace_ref: NamespaceRef,
 ) -> Result<Page<ComparedRow>> {
     let past = with_history(&read.http, &read.state).await?;
-    let (id, query) = (namespace_ref.id, read.query);
+    let id = namespace_ref.id;
+    let query = read.query;
     let own = history(&past, id)?;
     let to = query.to.unwrap_or(own.releases.len() as u32);
     let from = query.from.unwrap_or_else(|| to.saturating_sub(1));
@@ -243,7 +251,8 @@ fn differing(
     releases: [u32; 2],
     after: Option<&ConfigKey>,
 ) -> (Vec<Pair>, Option<String>) {
-    let (mut found, mut bytes) = (Vec::<Pair>::new(), 0);
+    let mut found = Vec::<Pair>::new();
+    let mut bytes = 0;
     for key in keys_after(own, after) {
         let both = releases.map(|release| own.version_at(key, release).copied());
         if both[0].map(|row| row.version) == both[1].map(|row| row.version) {
@@ -299,7 +308,8 @@ pub(crate) async fn rollback(
     }
     unconditional(&write.precondition, "GET …/compare shows what would change")?;
     let past = with_history(&write.http, &write.state).await?;
-    let (namespace, record) = (namespace_ref.id, namespace_ref.record);
+    let namespace = namespace_ref.id;
+    let record = namespace_ref.record;
     let (edits, more) = blocking(move || rollback_edits(&past, namespace, &record, release)).await?;
     if more && !in_steps {
         return Err(too_many_changes(release));
@@ -326,7 +336,8 @@ fn no_stages(why: &str) -> ApiError {
 }
 
 fn too_many_changes(release: u32) -> ApiError {
-    let (keys, bytes) = (limits::CONFIG_KEYS_PER_WRITE_MAX, limits::CONFIG_CHANGE_BYTES >> 20);
+    let keys = limits::CONFIG_KEYS_PER_WRITE_MAX;
+    let bytes = limits::CONFIG_CHANGE_BYTES >> 20;
     let detail = format!(
         "too many differences from release {release} for one write (maximum {keys} keys or {bytes} MiB)"
     );
@@ -350,7 +361,9 @@ fn rollback_edits(
         let is_moved = then.map_or(entry.held != Held::Inherited, |then| then.version != entry.version);
         is_moved.then_some((key, entry, then))
     });
-    let (mut moved, mut edits, mut bytes) = (moved.peekable(), Vec::new(), 0);
+    let mut moved = moved.peekable();
+    let mut edits = Vec::new();
+    let mut bytes = 0;
     while moved.peek().is_some() {
         // Deleted and rewritten values may be equal, so more may be read than written.
         let mut read = 0;

@@ -85,7 +85,8 @@ pub(crate) async fn write(
     write: Write<StagedWriteRequest>,
     namespace_ref: NamespaceRef,
 ) -> Result<ConfigCommand> {
-    let (namespace, StagedWriteRequest { edits, note, stages, only_if }) = (namespace_ref.id, write.body);
+    let namespace = namespace_ref.id;
+    let StagedWriteRequest { edits, note, stages, only_if } = write.body;
     let edits = convert_edits(&write.state, &write.precondition, namespace, edits)?;
     let command =
         ConfigCommand::WriteInStages { namespace, edits, note: note.into(), stages: check_stages(stages)? };
@@ -109,8 +110,8 @@ pub(crate) async fn stages(
     namespace_ref: NamespaceRef,
 ) -> Result<ConfigCommand> {
     super::namespaces::must_reach_descendants(&write.state, &write.caller, namespace_ref.id)?;
-    let (stages, expect) =
-        (write.body.stages.map(check_stages).transpose()?, expected_change(&write.precondition));
+    let stages = write.body.stages.map(check_stages).transpose()?;
+    let expect = expected_change(&write.precondition);
     Ok(ConfigCommand::SetStages { namespace: namespace_ref.id, stages, expect })
 }
 
@@ -153,7 +154,8 @@ fn record(
         return Err(Problem::new(Code::InvalidRequest, detail).with_path("trouble").into());
     }
     let (wanted, _) = state.config.seen(id, Reader::Client(client.as_str())).release();
-    let (by, now) = (caller.actor(), http.core.heartbeat_time());
+    let by = caller.actor();
+    let now = http.core.heartbeat_time();
     let report = ClientReport { by, since: now, at: now, event, release, trouble, stays };
     let noted = http.core.heartbeats().clients().record(id, client.clone(), report);
     noted.map_err(|why| not_recorded(&client, why))?;
@@ -191,7 +193,8 @@ fn rows(
     id: NamespaceId,
     now: holdfast_types::Timestamp,
 ) -> Vec<(String, ClientRow)> {
-    let (mut rows, mut waiting) = (Vec::new(), vec![id]);
+    let mut rows = Vec::new();
+    let mut waiting = vec![id];
     while let Some(id) = waiting.pop() {
         waiting.extend(state.config.children_of(id));
         let is_in_scope = caller.reaches(state, state.namespace_scope(id));

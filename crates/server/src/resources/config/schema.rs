@@ -33,7 +33,8 @@ pub(crate) async fn set(
     write: Write<SchemaRequest>,
     VersionedNamespace(namespace_ref): VersionedNamespace,
 ) -> Result<GuardedAction> {
-    let (state, schema) = (&write.state, write.body.schema);
+    let state = &write.state;
+    let schema = write.body.schema;
     namespaces::must_reach_ancestors(state, &write.caller, namespace_ref.id)?;
     namespaces::must_reach_descendants(state, &write.caller, namespace_ref.id)?;
     if exact_json::is_lost(&schema) {
@@ -57,8 +58,8 @@ pub(crate) async fn set(
     };
     // Without a confirmation the command is decided as it is, and the refusal lists what the schema would break.
     let confirm = if violations.iter().next().is_none() { Confirm::Never } else { Confirm::IfRequested };
-    let (namespace, name) =
-        (namespace_ref.id, format!("namespaces set-schema {}", namespace_ref.record.path));
+    let namespace = namespace_ref.id;
+    let name = format!("namespaces set-schema {}", namespace_ref.record.path);
     let command = move |confirmed: Option<_>| {
         let forced = confirmed.map(|confirmed| (violations, confirmed));
         Command::Config(ConfigCommand::SetSchema { namespace, schema: text, expect, forced })

@@ -23,7 +23,8 @@ fn search_values(state: &Decided, caller: &Caller, org: OrgId, query: SearchQuer
     let last =
         cursor.as_deref().map(|cursor| parse_cursor(cursor).ok_or_else(|| no_cursor(cursor))).transpose()?;
     let query = ValuesQuery { search, tag, ..ValuesQuery::default() };
-    let (wanted, mut page) = (ValueFilter::of(&query)?, PageBuilder::up_to(limit));
+    let wanted = ValueFilter::of(&query)?;
+    let mut page = PageBuilder::up_to(limit);
     let mut last_scanned = None;
     let is_left = |path: &NamespacePath| last.as_ref().is_none_or(|(last, _)| path >= last);
     for ((_, path), id) in state.config.paths.iter().filter(|((of, path), _)| *of == org && is_left(path)) {

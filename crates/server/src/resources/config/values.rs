@@ -216,7 +216,8 @@ impl PageBuilder {
 fn page(state: &Decided, seen: &Seen<'_>, query: &ValuesQuery) -> Result<Page<ValueRow>> {
     let filter = ValueFilter::of(query)?;
     let mut page = PageBuilder::up_to(query.limit);
-    let (mut last, mut has_more) = (None, false);
+    let mut last = None;
+    let mut has_more = false;
     seen.effective_after(filter.prefix, filter.after.as_ref(), |key, from, entry| {
         if page.is_full() {
             has_more = true;
@@ -237,7 +238,8 @@ fn page(state: &Decided, seen: &Seen<'_>, query: &ValuesQuery) -> Result<Page<Va
 /// All matching values as one document.
 fn document(seen: &Seen<'_>, query: &ValuesQuery, format: Format) -> Result<String> {
     let filter = ValueFilter::of(query)?;
-    let (mut values, mut bytes) = (Vec::new(), 0);
+    let mut values = Vec::new();
+    let mut bytes = 0;
     seen.effective_after(filter.prefix, None, |key, _, entry| {
         if let Some(value) = entry.value().filter(|value| filter.matches(key, value)) {
             bytes += value.size();
@@ -328,7 +330,8 @@ pub(crate) async fn show(
 
 /// `POST …/values`
 pub(crate) async fn write(write: Write<WriteRequest>, namespace_ref: NamespaceRef) -> Result<ConfigCommand> {
-    let (namespace, WriteRequest { edits, note, only_if }) = (namespace_ref.id, write.body);
+    let namespace = namespace_ref.id;
+    let WriteRequest { edits, note, only_if } = write.body;
     let edits = convert_edits(&write.state, &write.precondition, namespace, edits)?;
     Ok(with_conditions(ConfigCommand::Write { namespace, edits, note: note.into() }, namespace, only_if))
 }
@@ -374,7 +377,8 @@ pub(crate) async fn put(
 ) -> Result<Versioned<Receipt>> {
     write::once(&http, &caller, &request, async |submission| {
         let state = http.core.state();
-        let (namespace_ref, key) = (NamespaceRef::find(&state, &caller, &path)?, key(&path["key"])?);
+        let namespace_ref = NamespaceRef::find(&state, &caller, &path)?;
+        let key = key(&path["key"])?;
         let entry = namespace_ref.record.entries.get(&key);
         let before = entry.and_then(Entry::value).map(Arc::as_ref);
         let was_secret = state.config.is_secret(namespace_ref.id, &key);
@@ -428,7 +432,8 @@ pub(crate) async fn delete(
 
 /// `GET …/values/{key}/explain`
 pub(crate) async fn explain(read: Read<ExplainQuery>, namespace_ref: NamespaceRef) -> Result<Page<LayerRow>> {
-    let (state, key) = (&read.state, key(&read.path["key"])?);
+    let state = &read.state;
+    let key = key(&read.path["key"])?;
     let client = read.query.client.as_ref().map(ClientId::as_str);
     let seen = state.config.seen(namespace_ref.id, Reader::from(client));
     let rows = seen.layers(&key).into_iter().filter_map(|(id, layer)| {

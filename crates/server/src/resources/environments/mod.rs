@@ -35,7 +35,8 @@ pub(crate) struct EnvironmentRef {
 
 impl FromPath for EnvironmentRef {
     fn find(state: &State, caller: &Caller, path: &PathParams) -> Result<Self> {
-        let (app, text) = (AppRef::find(state, caller, path)?, &path["env"]);
+        let app = AppRef::find(state, caller, path)?;
+        let text = &path["env"];
         let id = text.parse::<Name>().ok().and_then(|name| state.env_names.get(&(app.id, name)).copied());
         let record = id.and_then(|id| Some((id, state.envs.get(&id)?.clone())));
         let (id, record) = record.ok_or_else(|| missing(format_args!("environment {}/{text}", app.name)))?;
@@ -150,7 +151,8 @@ fn rollback_target<'a>(
 
 /// `POST …/rollback`
 pub(crate) async fn rollback(write: Write<RollbackRequest>, env: EnvironmentRef) -> Result<Command> {
-    let (http, ports) = (&write.http, ports::now(&write.http));
+    let http = &write.http;
+    let ports = ports::now(&write.http);
     // The release is fixed here, so that the one that is checked is deployed.
     let (id, to) = rollback_target(&write.state, &env, write.body.release.as_deref())?;
     image_access::check_manifest(http, &write.caller, env.id, &to.manifest, &to.images).await?;
@@ -160,7 +162,8 @@ pub(crate) async fn rollback(write: Write<RollbackRequest>, env: EnvironmentRef)
 
 /// A release of the environment by its id or number.
 fn release(state: &State, env: &EnvironmentRef, text: &str) -> Result<ReleaseId> {
-    let (by_id, by_number) = (text.parse::<ReleaseId>().ok(), text.parse::<u32>().ok());
+    let by_id = text.parse::<ReleaseId>().ok();
+    let by_number = text.parse::<u32>().ok();
     let is_named = |id: &&ReleaseId| {
         Some(**id) == by_id
             || state.releases.get(*id).is_some_and(|release| Some(release.number) == by_number)
@@ -173,7 +176,9 @@ fn release(state: &State, env: &EnvironmentRef, text: &str) -> Result<ReleaseId>
 
 /// `POST …/deploy`: the current manifest with one other image. The current scale and all other pins are kept.
 pub(crate) async fn deploy(write: Write<DeployRequest>, env: EnvironmentRef) -> Result<Command> {
-    let (http, caller, DeployRequest { image, process }) = (&write.http, &write.caller, write.body);
+    let http = &write.http;
+    let caller = &write.caller;
+    let DeployRequest { image, process } = write.body;
     let resolved = image_resolver::resolve(http, caller, env.org, &image, None).await?;
     // The environment may have changed while the registry was asked.
     let state = http.core.state();
@@ -182,7 +187,8 @@ pub(crate) async fn deploy(write: Write<DeployRequest>, env: EnvironmentRef) -> 
         let detail = format!("{}/{} has no release yet", env.app, env.record.name);
         return Err(refused(Code::Conflict, detail).with_hint("holdfast apply"));
     };
-    let (process, mut kept) = (process.as_ref(), std::collections::BTreeSet::new());
+    let process = process.as_ref();
+    let mut kept = std::collections::BTreeSet::new();
     let manifest = with_image(release.declared().clone(), process, image)?;
     let images = Pins::new(&manifest, |name, _| {
         if name == process {

@@ -67,7 +67,8 @@ fn page(read: &Read, entries: Vec<&EnvEntry>) -> Page<EnvSummary> {
 fn of_org(read: &Read, org: OrgId) -> OrgStatus {
     let snapshot = &Snapshot::of(read);
     let Snapshot { state, observed, .. } = snapshot;
-    let (verdicts, ports) = (status::verdicts(read, snapshot), EdgePorts::known(state, observed));
+    let verdicts = status::verdicts(read, snapshot);
+    let ports = EdgePorts::known(state, observed);
     let entry = |id: EnvId| {
         let env = state.envs.get(&id)?;
         let app = state.apps.get(&env.app).filter(|app| app.org == org)?;
@@ -137,7 +138,8 @@ fn failed_manual_runs(
         last.insert(&run.of.name, (id, run));
     }
     let failure = |(id, run): (InstanceId, &Run)| {
-        let (end, (at, event)) = (run.end.as_ref()?, run.ended?);
+        let end = run.end.as_ref()?;
+        let (at, event) = run.ended?;
         let subject = format!("task {}", run.of.name);
         let is_listed = run.of.cause == Cause::Request
             && end.outcome == Outcome::Failed
@@ -161,7 +163,8 @@ fn failed_manual_runs(
 }
 
 fn usage(read: &Read, env: EnvId) -> Option<EnvUsage> {
-    let (state, core) = (&read.state, &read.http.core);
+    let state = &read.state;
+    let core = &read.http.core;
     let measured = state.instances_of(env).filter_map(|(id, instance)| {
         state.nodes.get(&instance.node).filter(|node| node.health != NodeHealth::Offline)?;
         core.heartbeats().usage(instance.node, id)

@@ -56,7 +56,8 @@ pub(crate) fn of(read: &Read, env: &EnvironmentRef) -> Result<EnvStatus> {
 
 /// The verdicts that this server can give.
 pub(super) fn verdicts<'a>(read: &Read, snapshot: &'a Snapshot) -> Verdicts<'a> {
-    let (core, Snapshot { state, observed, now, .. }) = (&read.http.core, snapshot);
+    let core = &read.http.core;
+    let Snapshot { state, observed, now, .. } = snapshot;
     let links = core.leads().then(|| core.heartbeats().dead_links(state));
     Verdicts::new(state, observed, links.as_ref(), *now)
 }
@@ -80,7 +81,8 @@ pub(super) fn to_api(state: &State, EnvVerdict { health, summary, reasons }: Env
             About::Other => (FaultKind::Other, None),
         };
         let plan::Difference { health, severity, subject, desired, actual, why, since, next, .. } = line;
-        let (health, since_event) = (Some(health), Some(since));
+        let health = Some(health);
+        let since_event = Some(since);
         let awaited = severity == plan::Severity::Problem;
         ExplanationLine { health, awaited, subject, kind, target, desired, actual, why, since_event, next }
     };
@@ -122,7 +124,8 @@ fn processes(
     env: &EnvironmentRef,
     lines: &[plan::Difference],
 ) -> Vec<ProcessStatus> {
-    let (release, wanted) = (diff::target(state, &env.record), state.wanted(&env.record));
+    let release = diff::target(state, &env.record);
+    let wanted = state.wanted(&env.record);
     let acknowledged = acknowledged(observed);
     let instances: Vec<(InstanceId, &Arc<Instance>)> = state.replicas_of(env.id).collect();
     let mut names: BTreeSet<&Name> =

@@ -7,7 +7,8 @@ use holdfast_domain::certificates::NO_ORG;
 use holdfast_types::{HostPattern, OrgId};
 
 pub(crate) fn figures(http: &Shared, page: &mut Page) {
-    let (state, now) = (http.core.state(), http.core.now());
+    let state = http.core.state();
+    let now = http.core.now();
     let stored = &state.certificates;
     // Without ACME the console is served with the server's own certificate.
     let is_counted = |(org, _): &(OrgId, &HostPattern)| *org != NO_ORG || http.acme.is_on();

@@ -12,7 +12,8 @@ use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 const ROLES: [&str; 5] = ["leader", "follower", "candidate", "learner", "stopped"];
 
 pub(crate) fn authority(http: &Shared, page: &mut Page) {
-    let (head, leads) = (http.core.head(), http.core.leads());
+    let head = http.core.head();
+    let leads = http.core.leads();
     let status = http.cluster.as_ref().map(|cluster| cluster.log().status());
     let state = status.as_ref().map_or("leader", |status| status.state);
     let roles = ROLES.map(|role| (role, u8::from(role == state)));
@@ -86,8 +87,9 @@ pub(crate) fn members(http: &Shared, page: &mut Page) {
         let behind = status.committed.get().saturating_sub(matched.get());
         page.line("member_behind_entries", &[("member", &id), ("name", &name)], behind);
     }
-    let (contacts, health, now) =
-        (cluster.contacts().all(), cluster.transport().health(), http.core.steady());
+    let contacts = cluster.contacts().all();
+    let health = cluster.transport().health();
+    let now = http.core.steady();
     page.head("member_contact_age_seconds", "gauge", "Seconds since the last contact with another member.");
     for node in status.members.keys().filter(|node| **node != status.own) {
         let last_contact = contacts.get(node).map(|contact| contact.last_heard);
@@ -109,7 +111,8 @@ pub(crate) fn members(http: &Shared, page: &mut Page) {
 pub(crate) fn disk(http: &Shared, page: &mut Page) {
     let Some(cluster) = &http.cluster else { return };
     // File times come from this machine's clock.
-    let (dir, now) = (cluster.data_dir().join("log"), http.core.clocks().all.own);
+    let dir = cluster.data_dir().join("log");
+    let now = http.core.clocks().all.own;
     let report = cluster.report();
     if let Some(free) = report.disk_free {
         page.gauge("disk_free_bytes", "Free space of the log's file system.", free);

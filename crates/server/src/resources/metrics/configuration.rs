@@ -4,7 +4,8 @@ use super::Page;
 use crate::http::Shared;
 
 pub(crate) fn figures(http: &Shared, page: &mut Page) {
-    let (state, now) = (http.core.state(), http.core.heartbeat_time());
+    let state = http.core.state();
+    let now = http.core.heartbeat_time();
     let rollouts = || state.config.staged.iter().filter_map(|id| state.config.rollout(*id));
     page.gauge("config_rollouts", "Staged rollouts in progress.", rollouts().count());
     let paused = rollouts().filter(|rollout| rollout.paused.is_some()).count();

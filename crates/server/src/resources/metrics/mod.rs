@@ -54,7 +54,9 @@ fn write(http: &Shared, is_closed: bool) -> String {
 }
 
 fn log_figures(http: &Shared, page: &mut Page) {
-    let (head, state, figures) = (http.core.head(), http.core.state(), http.core.metrics());
+    let head = http.core.head();
+    let state = http.core.state();
+    let figures = http.core.metrics();
     page.gauge("log_head_event", "The last durable event.", head.event);
     page.counter("log_entries_total", "Entries of the log: batches written and epochs opened.", head.index);
     page.gauge("state_applied_event", "The last event that readers see.", state.head);
@@ -116,7 +118,9 @@ fn config_figures(http: &Shared, page: &mut Page) {
 
 /// The log's part is the same on every member; the archive and the failures are those of the leader's process.
 fn backup_figures(http: &Shared, page: &mut Page) {
-    let (state, head, now) = (http.core.state(), http.core.head().event, http.core.now());
+    let state = http.core.state();
+    let head = http.core.head().event;
+    let now = http.core.now();
     let seconds = |at: Timestamp| now.since(at).as_ms() as f64 / 1000.0;
     if let Some(made) = &state.backups.made {
         page.gauge("backup_age_seconds", "Age of the last verified backup.", seconds(made.at));
@@ -167,12 +171,14 @@ fn audit_figures(http: &Shared, page: &mut Page) {
 }
 
 fn http_figures(http: &Shared, page: &mut Page) {
-    let (people, nodes) = (&http.streams, &http.node_streams);
+    let people = &http.streams;
+    let nodes = &http.node_streams;
     page.gauge("streams", "Open user streams and long polls.", people.taken());
     page.gauge("streams_limit", "Maximum user streams and long polls.", people.limit());
     page.gauge("node_streams", "Open node streams and long polls.", nodes.taken());
     page.gauge("node_streams_limit", "Maximum node streams and long polls.", nodes.limit());
-    let (watches, feed) = (&http.watches, &http.change_feed);
+    let watches = &http.watches;
+    let feed = &http.change_feed;
     page.gauge("config_watches", "Open configuration watches.", watches.taken());
     page.gauge("config_watches_limit", "Maximum configuration watches.", watches.limit());
     page.counter("config_news_total", "Configuration updates sent to watches.", feed.sent());

@@ -20,7 +20,8 @@ pub(crate) fn figures(http: &Shared, page: &mut Page) {
 }
 
 fn leases(http: &Shared, page: &mut Page) {
-    let ((observed, now), state) = (http.core.observed(), http.core.state());
+    let (observed, now) = http.core.observed();
+    let state = http.core.state();
     let mut leases: Vec<(u64, NodeId, &str, &str)> = Vec::new();
     for (id, node) in &state.nodes {
         let seen = observed.nodes.get(id);

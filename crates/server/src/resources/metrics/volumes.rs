@@ -18,7 +18,8 @@ pub(crate) fn figures(http: &Shared, page: &mut Page) {
     if !http.core.leads() {
         return;
     }
-    let ((observed, now), state) = (http.core.observed(), http.core.state());
+    let (observed, now) = http.core.observed();
+    let state = http.core.state();
     let states: Vec<_> = state.volumes.all.values().map(|volume| state_of(&state, volume)).collect();
     let counts =
         [Creating, Restoring, Failed, Attached, InUse, Detached, Damaged, NodeLost, Fenced, Deleting]

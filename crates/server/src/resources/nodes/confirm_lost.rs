@@ -15,7 +15,8 @@ use holdfast_types::NodeId;
 pub(crate) async fn confirm(write: Write<ActRequest>, node: NodeId) -> Result<GuardedAction> {
     let state = &write.state;
     let found = state.nodes.get(&node).ok_or_else(|| missing(format_args!("node {node}")))?;
-    let (name, shown) = (format!("nodes confirm-lost {}", found.name), Content::of_removal(state, node));
+    let name = format!("nodes confirm-lost {}", found.name);
+    let shown = Content::of_removal(state, node);
     let explained = explain(state, node, found, &shown);
     let command =
         move |confirmed| Command::Scheduler(SchedulerCommand::ConfirmLost { node, shown, confirmed });

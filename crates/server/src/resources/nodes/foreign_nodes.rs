@@ -26,10 +26,11 @@ pub(crate) struct Apart {
 }
 
 pub(crate) fn known(core: &Core) -> Apart {
-    let (state, identity) = (core.state(), core.cluster_id());
+    let state = core.state();
+    let identity = core.cluster_id();
     let observations = core.heartbeats();
-    let (foreign_plans, observed) =
-        (observations.foreign_plans(LogRef { state: &state, identity: &identity }), observations.snapshot());
+    let foreign_plans = observations.foreign_plans(LogRef { state: &state, identity: &identity });
+    let observed = observations.snapshot();
     let mut silent = BTreeSet::new();
     for (node, role) in foreign_plans.keys() {
         let is_silent = agent(&observed, *node).is_none();

@@ -45,7 +45,8 @@ pub(crate) fn named(state: &Decided, text: &str) -> Result<NodeId> {
 
 /// `GET /v1/nodes`
 pub(crate) async fn list(read: Read, (): ()) -> Result<Page<NodeRow>> {
-    let (leads, (mut observed, now)) = (read.http.core.leads(), read.http.core.observed());
+    let leads = read.http.core.leads();
+    let (mut observed, now) = read.http.core.observed();
     if !leads {
         // A former leader has outdated ones.
         observed.nodes = Default::default();
@@ -79,7 +80,8 @@ pub(crate) async fn list(read: Read, (): ()) -> Result<Page<NodeRow>> {
 
 /// `GET /v1/node/status`
 pub(crate) async fn own(read: Read, (): ()) -> Result<NodeRow> {
-    let (id, (observed, now)) = (read.caller.node()?, read.http.core.observed());
+    let id = read.caller.node()?;
+    let (observed, now) = read.http.core.observed();
     let node = read.state.nodes.get(&id).ok_or_else(|| missing(format_args!("node {id}")))?;
     let row = with_loss(&read.state, row(&read.state, id, node, &observed, now));
     Ok(overlay::with_links(&read.http.core, &read.state, row))
@@ -102,7 +104,8 @@ fn with_loss(state: &Decided, mut row: NodeRow) -> NodeRow {
 /// A node. Missing heartbeats hide its other states.
 fn row(state: &Decided, id: NodeId, node: &Node, observed: &Observed, now: Timestamp) -> NodeRow {
     let seen = observed.nodes.get(&id);
-    let (agent, edge) = (seen.and_then(|seen| seen.agent.as_ref()), seen.and_then(|seen| seen.edge.as_ref()));
+    let agent = seen.and_then(|seen| seen.agent.as_ref());
+    let edge = seen.and_then(|seen| seen.edge.as_ref());
     let last_seen = [agent, edge].into_iter().flatten().map(|role| role.last).max();
     // In a large cluster the next renewal is due only after half of the lease.
     let overdue = observed.lease().as_ms() / 2 + limits::LEASE_BATCH_INTERVAL.as_ms();
@@ -255,7 +258,8 @@ fn enrolled_with(http: &Http, credential: &Secret) -> Option<Result<Versioned<En
     let Some((node, known)) = token.node.and_then(|id| Some((id, state.nodes.get(&id)?))) else {
         return Some(Err(refused(Code::InvalidRequest, "a node needs a credential of its own")));
     };
-    let (credential, cluster) = (credential.reveal().to_owned(), http.core.cluster_id());
+    let credential = credential.reveal().to_owned();
+    let cluster = http.core.cluster_id();
     Some(Ok(Versioned::new(state.head, Enrolled { node, credential, cluster, prefix: known.prefix })))
 }
 
@@ -278,7 +282,8 @@ fn join_token(http: &Http, request: &RawRequest, secret: &str) -> Result<TokenId
 }
 
 fn alive(http: &Http, join: TokenId) -> Result<()> {
-    let (state, now) = (http.core.state(), http.core.now());
+    let state = http.core.state();
+    let now = http.core.now();
     match state.tokens.get(&join) {
         Some(token) if token.lives(now) => Ok(()),
         Some(token) if token.dead => Err(unauthenticated("the join token was used or revoked")),

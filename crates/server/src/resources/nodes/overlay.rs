@@ -28,8 +28,8 @@ pub(crate) async fn poll(
 ) -> Result<Response> {
     let node = caller.node()?;
     let _permit = http.overlay_polls.take(node)?;
-    let (mut changes, until) =
-        (http.core.overlay_changes(), Instant::now() + Duration::from(limits::POLL_WAIT));
+    let mut changes = http.core.overlay_changes();
+    let until = Instant::now() + Duration::from(limits::POLL_WAIT);
     loop {
         caller.still(&http)?;
         let identity = http.core.cluster_id();

@@ -62,7 +62,8 @@ async fn answer(
     let node = caller.node()?;
     let state = http.core.state();
     check_role(&state, node, role)?;
-    let (held, identity) = (validate_plan_id(query.held())?, http.core.cluster_id());
+    let held = validate_plan_id(query.held())?;
+    let identity = http.core.cluster_id();
     let origin = state.plan_origin(&identity, &held);
     // Only the leader knows where the log ends. Another server may not have caught up with the event of the plan, which
     // does not mean that the plan is of another log.
@@ -84,7 +85,8 @@ async fn answer(
     // Last, because it ends the older stream of the node.
     let serves_logs = role == NodeRole::Agent && !query.poll;
     let log_requests = serves_logs.then(|| http.log_relay.connect(node, headers));
-    let (changes, reported) = (http.core.plan_changes(node, role), http.core.heartbeats().changed());
+    let changes = http.core.plan_changes(node, role);
+    let reported = http.core.heartbeats().changed();
     let feed = Feed {
         http,
         caller,

@@ -23,8 +23,10 @@ use std::collections::BTreeMap;
 
 /// `POST /v1/nodes/{node}/disable`
 pub(crate) async fn disable(write: Write<ActRequest>, node: NodeId) -> Result<GuardedAction> {
-    let (state, found) = (&write.state, find(&write.state, node)?);
-    let (name, shown) = (format!("nodes disable {}", found.name), Content::of_node(state, node));
+    let state = &write.state;
+    let found = find(&write.state, node)?;
+    let name = format!("nodes disable {}", found.name);
+    let shown = Content::of_node(state, node);
     let explained = match found.state {
         NodeState::Disabled => {
             Err(refused(Code::Conflict, format!("node {} is disabled already", found.name)))
@@ -37,8 +39,10 @@ pub(crate) async fn disable(write: Write<ActRequest>, node: NodeId) -> Result<Gu
 
 /// `POST /v1/nodes/{node}/remove`
 pub(crate) async fn remove(write: Write<ActRequest>, node: NodeId) -> Result<GuardedAction> {
-    let (state, found) = (&write.state, find(&write.state, node)?);
-    let (name, shown) = (format!("nodes remove {}", found.name), Content::of_removal(state, node));
+    let state = &write.state;
+    let found = find(&write.state, node)?;
+    let name = format!("nodes remove {}", found.name);
+    let shown = Content::of_removal(state, node);
     let explained = removing(state, node, found, &write.http.core.heartbeats().snapshot(), &shown);
     let command = move |confirmed| Command::Node(NodeCommand::Remove { node, shown, confirmed });
     Ok(GuardedAction::new(name, explained, command))
@@ -50,7 +54,8 @@ fn find(state: &State, id: NodeId) -> Result<&Node> {
 
 fn disabling(state: &State, id: NodeId, node: &Node, content: &Content) -> ActionPreview {
     let name = &node.name;
-    let (mut will, mut of) = (Vec::new(), BTreeMap::<String, u32>::new());
+    let mut will = Vec::new();
+    let mut of = BTreeMap::<String, u32>::new();
     for (_, instance) in state.instances_on(id).filter(|(_, instance)| instance.holds_memory()) {
         *of.entry(format!("{}/{}", state.env_label(instance.env), instance.process)).or_default() += 1;
     }
@@ -121,7 +126,8 @@ fn removing(
     }
     state.node_has_no_volumes(id).map_err(|rejection| would_be_refused(&rejection))?;
     let holds = state.instances_on(id).filter(|(_, instance)| instance.holds_memory()).count();
-    let (mut invariants, mut overrides) = (Vec::new(), Vec::new());
+    let mut invariants = Vec::new();
+    let mut overrides = Vec::new();
     match node.health {
         NodeHealth::Offline => overrides.push(Override {
             invariant: PARTIAL_VIEW_REMOVES_NOTHING.to_owned(),

@@ -23,8 +23,10 @@ use holdfast_types::{
 
 /// `GET …/routes`
 pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<RouteRow>> {
-    let (state, core) = (&read.state, &read.http.core);
-    let (plan, observed) = (edge_plan(state, &core.cluster_id()), core.heartbeats().snapshot());
+    let state = &read.state;
+    let core = &read.http.core;
+    let plan = edge_plan(state, &core.cluster_id());
+    let observed = core.heartbeats().snapshot();
     let of_org = state.routes.iter().filter(|(_, route)| read.shows(org, route.env));
     Ok(read.page(
         of_org.filter_map(|(id, route)| Some((id.to_string(), row(state, &plan, &observed, *id, route)?))),

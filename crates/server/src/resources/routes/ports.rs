@@ -23,7 +23,8 @@ pub(crate) async fn for_manifest(http: &Http, manifest: &Manifest) -> (Arc<State
         .min(limits::LEASE_SUSPECT);
     let until = Instant::now() + left.into();
     loop {
-        let (state, observed) = (http.core.state(), observations.snapshot());
+        let state = http.core.state();
+        let observed = observations.snapshot();
         let is_over = Instant::now() >= until;
         if is_over || !Ports::are_needed_for(&state, manifest) || !is_unheard(&state, &observed) {
             let ports = Ports::known(&state, &observed);

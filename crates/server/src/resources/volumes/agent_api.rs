@@ -42,7 +42,8 @@ pub(crate) async fn report(
 
 /// `GET /v1/node/volumes/{volume}/backup-store`. A fenced volume has none, since nothing may write its repository.
 pub(crate) async fn backup_store(read: Read, (): ()) -> Result<NodeBackupStore> {
-    let (node, text) = (read.caller.node()?, &read.path["volume"]);
+    let node = read.caller.node()?;
+    let text = &read.path["volume"];
     let volume = text.parse().ok().and_then(|id| Some((id, read.state.volumes.get(id)?)));
     let volume = volume.filter(|(_, volume)| volume.node == node && volume.desired == DesiredVolume::Active);
     let (id, volume) = volume.ok_or_else(|| missing(format_args!("active volume {text}, on this node,")))?;

@@ -117,7 +117,8 @@ impl Store {
 pub(crate) async fn show(read: Read, org: OrgId) -> Result<BackupStoreRow> {
     let store = read.state.volumes.store_of(org);
     let store = store.ok_or_else(|| missing("the backup store").with_hint("holdfast volumes store set"))?;
-    let (backups, by) = (backups_in(&read.state, Some(org), &store.url), name_of(&read.state, store.by));
+    let backups = backups_in(&read.state, Some(org), &store.url);
+    let by = name_of(&read.state, store.by);
     // A server without its master key still shows the rest, and its health names that fault.
     let opened = open(&read.http, &read.state, org).await.ok().flatten();
     let problems = opened.map_or_else(Vec::new, |it| {
@@ -177,7 +178,8 @@ const fn set_command(org: Option<OrgId>) -> &'static str {
 }
 
 async fn set_of(write: Write<BackupStoreRequest>, org: Option<OrgId>) -> Result<Prepared> {
-    let (http, mut request) = (&write.http, write.body);
+    let http = &write.http;
+    let mut request = write.body;
     // Two requests at once would each generate a password, and only one would be valid.
     let lock = http.core.keyring().map_err(Problem::from)?.lock().await;
     let state = http.core.state();
@@ -192,7 +194,8 @@ async fn set_of(write: Write<BackupStoreRequest>, org: Option<OrgId>) -> Result<
     };
     request.password = request.password.or(generated.clone().map(SecretText::new));
     let node = request.node.as_ref().map(|text| nodes::named(&state, text)).transpose()?;
-    let (is_checked, mut new) = (!request.skip_check, merged(old.as_ref(), request, node)?);
+    let is_checked = !request.skip_check;
+    let mut new = merged(old.as_ref(), request, node)?;
     let risks = old.as_ref().map(|old| risks(&state, org, old, &new)).unwrap_or_default();
     if !risks.is_empty() {
         let detail = format!("the store is in use, and {}", risks.join("; "));
@@ -208,12 +211,14 @@ async fn set_of(write: Write<BackupStoreRequest>, org: Option<OrgId>) -> Result<
 }
 
 async fn replace_of(write: Write<BackupStoreReplaceRequest>, org: Option<OrgId>) -> Result<GuardedAction> {
-    let (http, state) = (&write.http, &write.state);
+    let http = &write.http;
+    let state = &write.state;
     let old = decrypt(&http.core, state, org).await?;
     let old =
         old.ok_or_else(|| missing("the backup store").with_hint(format!("holdfast {}", set_command(org))))?;
     let node = write.body.store.node.as_ref().map(|text| nodes::named(state, text)).transpose()?;
-    let (is_checked, mut new) = (!write.body.store.skip_check, merged(Some(&old), write.body.store, node)?);
+    let is_checked = !write.body.store.skip_check;
+    let mut new = merged(Some(&old), write.body.store, node)?;
     let what = if org.is_some() { "the org's volumes" } else { "the log, pushed images and volumes" };
     let mut will = vec![
         format!("from now on {what} are backed up to {}", new.url),
@@ -225,7 +230,8 @@ async fn replace_of(write: Write<BackupStoreReplaceRequest>, org: Option<OrgId>)
     if is_checked {
         will.extend(store_check::run(http, org, Some(&old), &mut new, node).await?);
     }
-    let (irreversible, command) = (risks(state, org, &old, &new), command(&http.core, org, &new).await?);
+    let irreversible = risks(state, org, &old, &new);
+    let command = command(&http.core, org, &new).await?;
     let stored = org.map_or(state.volumes.cluster_store.as_ref(), |org| state.volumes.store_of(org));
     let acknowledge = Override {
         invariant: BACKUPS_STAY_READABLE.to_owned(),
@@ -276,7 +282,8 @@ pub(crate) async fn command(core: &Core, org: Option<OrgId>, store: &Store) -> R
     }
     let text = serde_json::to_string(store).expect("a store is plain data");
     let sealed = core.encrypt_password(org.unwrap_or(CLUSTER), ENCRYPTION_CONTEXT, &text).await;
-    let (url, sealed) = (store.url.clone(), sealed.map_err(Problem::from)?);
+    let url = store.url.clone();
+    let sealed = sealed.map_err(Problem::from)?;
     Ok(Command::Volume(match org {
         Some(org) => VolumeCommand::SetStore { org, url, sealed },
         None => VolumeCommand::SetClusterStore { url, sealed },

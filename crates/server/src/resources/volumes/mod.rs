@@ -65,7 +65,8 @@ pub(crate) struct VolumeName {
 
 impl FromPath for VolumeName {
     fn find(state: &State, caller: &Caller, path: &PathParams) -> Result<Self> {
-        let (env, text) = (EnvironmentRef::find(state, caller, path)?, &path["volume"]);
+        let env = EnvironmentRef::find(state, caller, path)?;
+        let text = &path["volume"];
         let by_id = || {
             let id = text.parse().ok()?;
             // The backups of a deleted environment are reached through any other of the org, with a role on both.
@@ -133,7 +134,8 @@ fn rooms(http: &Http) -> Rooms {
 
 /// `GET /v1/orgs/{org}/volumes`
 pub(crate) async fn list(read: Read<VolumesQuery>, org: OrgId) -> Result<Page<VolumeRow>> {
-    let (VolumesQuery { app, env, deleted, .. }, (observed, now)) = (&read.query, read.http.core.observed());
+    let VolumesQuery { app, env, deleted, .. } = &read.query;
+    let (observed, now) = read.http.core.observed();
     let is_wanted = |volume: &Volume| {
         let fits = |wanted: &Option<Name>, name: &Name| wanted.as_ref().is_none_or(|wanted| wanted == name);
         (volume.org == org && (*deleted || !volume.is_gone()))
@@ -169,7 +171,8 @@ pub(crate) async fn create(write: Write<VolumeRequest>, target: TargetEnv) -> Re
 
 /// `POST …/volumes/{volume}/grow`
 pub(crate) async fn grow(write: Write<VolumeGrowRequest>, volume: VolumeRef) -> Result<Command> {
-    let (size, rooms) = (write.body.size, rooms(&write.http));
+    let size = write.body.size;
+    let rooms = rooms(&write.http);
     Ok(Command::Volume(VolumeCommand::Grow { volume: volume.id, size, rooms }))
 }
 
@@ -180,8 +183,10 @@ pub(crate) async fn request(write: Write<VolumeTaskRequest>, volume: VolumeRef) 
 
 /// `POST …/volumes/{volume}/attach`: deploys the current manifest with an entry for the volume.
 pub(crate) async fn attach(write: Write<VolumeAttachRequest>, volume: VolumeRef) -> Result<Command> {
-    let (state, VolumeRef { env, id, record }) = (&write.state, volume);
-    let (VolumeAttachRequest { process, path }, name) = (write.body, &record.name);
+    let state = &write.state;
+    let VolumeRef { env, id, record } = volume;
+    let VolumeAttachRequest { process, path } = write.body;
+    let name = &record.name;
     check_holds_name(state, Some(id), record.replica)?;
     let release = current_release(state, &env)?;
     let mut manifest = release.declared().clone();
@@ -215,7 +220,8 @@ pub(crate) async fn attach(write: Write<VolumeAttachRequest>, volume: VolumeRef)
 
 /// `POST …/volumes/{volume}/detach`: deploys the current manifest without the volume's entry.
 pub(crate) async fn detach(write: Write, volume: VolumeName) -> Result<Command> {
-    let (state, VolumeName { env, name, replica, id }) = (&write.state, volume);
+    let state = &write.state;
+    let VolumeName { env, name, replica, id } = volume;
     check_holds_name(state, id, replica)?;
     let release = current_release(state, &env)?;
     let mut manifest = release.declared().clone();

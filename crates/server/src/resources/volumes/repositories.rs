@@ -59,7 +59,8 @@ async fn earlier(
     own: &Destination,
 ) -> Result<Vec<EarlierRepository>> {
     let Destination::Own(own) = own else { return Ok(Vec::new()) };
-    let (mut all, expired) = (Vec::<EarlierRepository>::new(), state.expired_earlier_backups(id));
+    let mut all = Vec::<EarlierRepository>::new();
+    let expired = state.expired_earlier_backups(id);
     for (owner, backup) in state.backup_history(id).into_iter().rev() {
         let url = backup.repository.clone();
         let is_new = url != *own && all.len() < EARLIER_REPOSITORIES && all.iter().all(|it| it.url != url);
@@ -128,7 +129,8 @@ async fn source_passwords(state: &State, store: &Store, volume: &Volume) -> Resu
 
 /// The password of a repository: see [`RepositoryName`].
 async fn derive(org_password: &str, name: RepositoryName) -> Result<String> {
-    let (org_password, salt) = (org_password.to_owned(), name.salt());
+    let org_password = org_password.to_owned();
+    let salt = name.salt();
     let key: [u8; 32] = Sha256::new_with_prefix(salt).chain_update(&org_password).finalize().into();
     let cached = move || PASSWORDS.lock().get(&key).cloned();
     if let Some(password) = cached() {
@@ -140,10 +142,13 @@ async fn derive(org_password: &str, name: RepositoryName) -> Result<String> {
     }
     // The thread keeps the turn and the result, also if the request is cancelled.
     let work = move || {
-        let (_turn, (log_n, r, p), mut bytes) = (turn, RepositoryName::SCRYPT, [0u8; 64]);
+        let _turn = turn;
+        let (log_n, r, p) = RepositoryName::SCRYPT;
+        let mut bytes = [0u8; 64];
         let params = scrypt::Params::new(log_n, r, p).expect("the parameters are valid");
         scrypt::scrypt(org_password.as_bytes(), &salt, &params, &mut bytes).expect("the length is valid");
-        let (password, mut all) = (hex::encode(bytes), PASSWORDS.lock());
+        let password = hex::encode(bytes);
+        let mut all = PASSWORDS.lock();
         if all.len() >= CACHED_PASSWORDS {
             all.pop_first();
         }

@@ -26,7 +26,9 @@ const HAS_PROVEN_COPY: &str = "volume_has_proven_copy";
 
 /// `POST …/volumes/{volume}/restore`
 pub(crate) async fn restore(write: Write<VolumeRestoreRequest>, volume: VolumeName) -> Result<GuardedAction> {
-    let (state, request, VolumeName { env, name, replica, id }) = (&write.state, &write.body, volume);
+    let state = &write.state;
+    let request = &write.body;
+    let VolumeName { env, name, replica, id } = volume;
     let act = format!("volumes restore {}/{}", state.env_label(env.id), replica_name(&name, replica));
     let is_of_deleted_env = id.and_then(|id| state.volumes.get(id)).is_some_and(|it| it.env != env.id);
     if request.repository.is_some() || is_of_deleted_env {
@@ -103,7 +105,8 @@ fn origin(new: &Restored) -> String {
 
 fn restoring(state: &State, observed: &Observed, planned: &Restoration) -> ActionPreview {
     let Restoration { new, loss, abandons, content, .. } = planned;
-    let (name, node) = (replica_name(&new.name, new.replica), node_name(state, new.node));
+    let name = replica_name(&new.name, new.replica);
+    let node = node_name(state, new.node);
     let mut shown = ActionPreview {
         will: vec![format!("a new volume of {} on {node} is filled from {}", new.size, origin(new))],
         touches: vec![format!("{}/{name}, and no other volume", state.env_label(new.env))],
@@ -137,7 +140,8 @@ fn for_runtime(state: &State, observed: &Observed, new: &Restored, node: &str) -
         let process = manifest.volumes.iter().find(|it| it.name == new.name)?.process.as_ref()?;
         manifest.workload(process)?.microvm(state.required_microvm(new.env))
     };
-    let (microvm, name) = (microvm(), replica_name(&new.name, new.replica));
+    let microvm = microvm();
+    let name = replica_name(&new.name, new.replica);
     let copy = match (state.is_guest_written(new), microvm) {
         (true, None) => Some(format!(
             "a microVM has written this copy: no container gets it until you run holdfast volumes trust {name}"
@@ -179,7 +183,8 @@ fn for_process(state: &State, new: &Restored, node: &str) -> Option<String> {
 
 /// What a restore means for the volume that has the name.
 fn replacing(state: &State, id: VolumeId, old: &Volume, loss: Loss, shown: &mut ActionPreview) {
-    let (name, node) = (old.short_name(), node_name(state, old.node));
+    let name = old.short_name();
+    let node = node_name(state, old.node);
     shown.will.push(format!(
         "when it is ready it takes the name {name}, and the instance that has the old volume is stopped; if the \
          restore fails, nothing changes"
@@ -207,7 +212,9 @@ fn replacing(state: &State, id: VolumeId, old: &Volume, loss: Loss, shown: &mut 
 
 /// `POST …/volumes/{volume}/delete`
 pub(crate) async fn delete(write: Write<VolumeDeleteRequest>, volume: VolumeRef) -> Result<GuardedAction> {
-    let (state, force, VolumeRef { id, record, .. }) = (&write.state, write.body.force, volume);
+    let state = &write.state;
+    let force = write.body.force;
+    let VolumeRef { id, record, .. } = volume;
     let shown = Content::of_volume(state, id);
     let loss = volumes::deletion(state, id, force).map_err(|rejection| would_be_refused(&rejection));
     let explained =
@@ -218,7 +225,8 @@ pub(crate) async fn delete(write: Write<VolumeDeleteRequest>, volume: VolumeRef)
 }
 
 fn deleting(state: &State, id: VolumeId, volume: &Volume, loss: Loss) -> ActionPreview {
-    let (name, node) = (volume.short_name(), node_name(state, volume.node));
+    let name = volume.short_name();
+    let node = node_name(state, volume.node);
     let when = if volume.offline.is_some() { ", when it is back" } else { "" };
     let proven = volume.last_proven();
     let mut shown = ActionPreview {

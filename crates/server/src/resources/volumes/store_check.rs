@@ -68,7 +68,8 @@ pub(super) async fn run(
             warnings.extend(other_logs(http, &plain, deadline).await?);
         }
     }
-    let (state, mut others) = (http.core.state(), Others::default());
+    let state = http.core.state();
+    let mut others = Others::default();
     let read = timeout_at(deadline, others.read(&state, &volumes)).await;
     read.unwrap_or(Ok(())).map_err(|why| invalid("url", why))?;
     // Beside this cluster's own repositories, a new password is a rotation.
@@ -122,7 +123,8 @@ impl Others {
 async fn other_logs(http: &Http, store: &Store, deadline: Instant) -> Result<Option<String>> {
     let key = catalog::key_of(store).map_err(|why| invalid("password", why))?.id().to_string();
     let logs = timeout_at(deadline, catalog::logs(store)).await.unwrap_or_else(|_| Ok(Vec::new()));
-    let (mut logs, own) = (logs.map_err(|why| invalid("url", why))?, http.core.cluster_id());
+    let mut logs = logs.map_err(|why| invalid("url", why))?;
+    let own = http.core.cluster_id();
     logs.retain(|(cluster, _)| *cluster != own);
     if !logs.is_empty() && logs.iter().all(|(_, id)| *id != key) {
         return Err(wrong_password(&store.url, None));

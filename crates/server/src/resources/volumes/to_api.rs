@@ -85,7 +85,9 @@ impl Rows<'_> {
 
     /// With only its newest backup and its newest proven one.
     pub(super) fn short(&self, id: VolumeId, volume: &Volume) -> Option<VolumeRow> {
-        let (state, report, usage) = (self.state, &volume.report, self.usage(id, volume));
+        let state = self.state;
+        let report = &volume.report;
+        let usage = self.usage(id, volume);
         let (app, env) = app_and_env(volume)?;
         let node_online = state.nodes.get(&volume.node).is_some_and(|it| it.health == NodeHealth::Reachable);
         let inodes = usage.filter(|usage| usage.inodes_used > 0);
@@ -112,7 +114,8 @@ impl Rows<'_> {
             growth_per_day: usage.and_then(|usage| usage.growth_per_day),
             full_at: usage.and_then(|usage| full_at(usage, self.now)),
             attachment: declared.and_then(|declared| {
-                let ((process, path), instance) = (declared.users().next()?, state.writer(id));
+                let (process, path) = declared.users().next()?;
+                let instance = state.writer(id);
                 Some(VolumeAttachment {
                     process: process.clone(),
                     path: path.to_owned(),
@@ -145,8 +148,10 @@ impl Rows<'_> {
         if volume.desired != DesiredVolume::Active {
             return Vec::new();
         }
-        let (name, report) = (handle(id, volume), &volume.report);
-        let (mut problems, node) = (Vec::new(), node_name(self.state, volume.node));
+        let name = handle(id, volume);
+        let report = &volume.report;
+        let mut problems = Vec::new();
+        let node = node_name(self.state, volume.node);
         let mut add = |what: String, hint: String| problems.push(VolumeProblem { what, hint });
         match &report.condition {
             Condition::Damaged(why) => add(format!("it is damaged: {why}"), restore_hint(&name, volume)),
@@ -243,7 +248,8 @@ mod tests {
     #[test]
     fn only_growing_volume_has_projected_full_date() {
         let at = |free: u64, growth: Option<u64>| {
-            let (free, growth_per_day) = (ByteSize::from_bytes(free), growth.map(ByteSize::from_bytes));
+            let free = ByteSize::from_bytes(free);
+            let growth_per_day = growth.map(ByteSize::from_bytes);
             full_at(&Usage { free, growth_per_day, ..Usage::default() }, Timestamp::from_ms(0))
         };
         assert_eq!(at(300, Some(200)), Some(Timestamp::from_ms(36 * 3600 * 1000)));

@@ -10,9 +10,12 @@ const HOSTS_MOUNT_NO_GUEST_DATA: &str = "hosts_mount_no_guest_data";
 
 /// `POST …/volumes/{volume}/trust`
 pub(crate) async fn trust(write: Write<ActRequest>, volume: VolumeRef) -> Result<GuardedAction> {
-    let (state, VolumeRef { id, record, .. }) = (&write.state, volume);
+    let state = &write.state;
+    let VolumeRef { id, record, .. } = volume;
     let shown = Content::of_trust(state, id).map_err(|rejection| would_be_refused(&rejection))?;
-    let (name, node, guest) = (record.short_name(), node_name(state, record.node), state.guest_of(id));
+    let name = record.short_name();
+    let node = node_name(state, record.node);
+    let guest = state.guest_of(id);
     let mut preview = ActionPreview {
         will: vec![
             format!("deploys may give volume {name} to a container, until another microVM gets it"),

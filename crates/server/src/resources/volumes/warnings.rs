@@ -19,9 +19,11 @@ pub(crate) fn of_apply(
     images: &Pins,
 ) -> Vec<String> {
     let env = id.and_then(|id| state.envs.get(&id)).map(AsRef::as_ref);
-    let (now, replicas) = (env.and_then(|env| diff::target(state, env)), state.replicas(env, manifest));
+    let now = env.and_then(|env| diff::target(state, env));
+    let replicas = state.replicas(env, manifest);
     let before = |name: &Name| now.and_then(|now| declared(&now.manifest, name));
-    let (mut warnings, mut creates) = (Vec::new(), false);
+    let mut warnings = Vec::new();
+    let mut creates = false;
     for volume @ manifest::Volume { name, size, .. } in &manifest.volumes {
         let wanted = volume.count(&replicas);
         warnings.extend(before(name).and_then(|before| sharing_change(before, volume)));

@@ -32,8 +32,10 @@ async fn a_change_is_drafted_reviewed_and_published_as_one_release() {
     let drafted = row(&fixture, change).await;
     assert_eq!((drafted.stage, drafted.hash, drafted.keys), (ChangeStage::Draft, None, 2));
     assert_eq!((drafted.author.name.as_str(), drafted.namespace), ("cid", path("shop/prod")));
-    let (cid, bob) = (fixture.client("cid"), fixture.client("bob"));
-    let (main, id) = (main_org(), fixture.api.id());
+    let cid = fixture.client("cid");
+    let bob = fixture.client("bob");
+    let main = main_org();
+    let id = fixture.api.id();
     let submitted = cid.order(routes::CHANGE_SUBMIT, &[&main, &change], id).await.expect("submitted");
     assert_eq!(kinds(&submitted), ["change.submitted", "request.decided"]);
     let again = cid.order(routes::CHANGE_SUBMIT, &[&main, &change], id).await.expect("the same answer");
@@ -151,7 +153,8 @@ async fn base_change_voids_approvals_and_shows_its_values() {
     fixture.release(base).await;
     let late = fixture.submitted("cid", vec![set("a", "mine"), set("c", "new")]).await;
     fixture.approve("bob", late).await.expect("approved");
-    let (main, at) = (main_org(), Some(fixture.api.clock.now().plus(DurationMs::from_secs(60))));
+    let main = main_org();
+    let at = Some(fixture.api.clock.now().plus(DurationMs::from_secs(60)));
     let schedule = ScheduleRequest { at };
     fixture.write("bob", routes::CHANGE_SCHEDULE, late, &schedule).await.expect("scheduled");
     assert_eq!(row(&fixture, late).await.scheduled, at);
@@ -349,7 +352,8 @@ async fn break_glass_needs_confirmation_and_scope_and_is_reported() {
     assert_eq!(bare.code, Code::ConfirmationRequired);
 
     let confirm = async |called: &str, acknowledge: &[&str]| {
-        let (client, id) = (fixture.client(called), fixture.api.id());
+        let client = fixture.client(called);
+        let id = fixture.api.id();
         let explanation = client.explain_act(&url, id, &body(&[])).await.expect("explained");
         let by = (explanation.token.as_str(), ConfirmedBy::Script);
         let done = client.run_act::<ActDone>(&url, id, Some(by), &body(acknowledge)).await;

@@ -137,7 +137,8 @@ async fn value_deleted_by_ancestor_is_not_reported_as_shadowed() {
 #[tokio::test]
 async fn change_is_drafted_reviewed_and_published_via_forms() {
     let fixture = ReviewFixture::new().await;
-    let (ann, bob) = (Visitor::new(&fixture.api, "hf_ann").await, Visitor::new(&fixture.api, "hf_bob").await);
+    let ann = Visitor::new(&fixture.api, "hf_ann").await;
+    let bob = Visitor::new(&fixture.api, "hf_bob").await;
     let at = "/config/shop%2Fprod";
     assert!(!ann.page(at).await.contains("/do/write-value"), "values are reviewed here");
     let fields = [("namespace", "shop/prod"), ("key", "pool"), ("kind", "number"), ("value", "20")];
@@ -148,7 +149,8 @@ async fn change_is_drafted_reviewed_and_published_via_forms() {
         .rows_with(routes::CHANGES, MAIN_ORG, &ChangesQuery::default())
         .await
         .expect("changes");
-    let (change, id) = (format!("/changes/{}", rows[0].id), rows[0].id.to_string());
+    let change = format!("/changes/{}", rows[0].id);
+    let id = rows[0].id.to_string();
     let edited = ann.page(&format!("{change}?edit=pool")).await;
     assert!(edited.contains("\n20</textarea>") && edited.contains("value=\"db size\""), "{edited}");
     let one = [("change", id.as_str())];
@@ -197,7 +199,8 @@ async fn change_is_drafted_reviewed_and_published_via_forms() {
 async fn open_page_never_gets_the_buttons_of_another_revision() {
     let fixture = ReviewFixture::new().await;
     let change = fixture.submitted("ann", vec![set("a", "1")]).await;
-    let (bob, at) = (Visitor::new(&fixture.api, "hf_bob").await, format!("/changes/{change}"));
+    let bob = Visitor::new(&fixture.api, "hf_bob").await;
+    let at = format!("/changes/{change}");
     // What the script of a page that was opened at revision 1 puts into its toolbar.
     let toolbar = async || {
         let page = bob.page(&at).await;
@@ -285,7 +288,8 @@ async fn form_never_clears_value_too_long_to_edit() {
 async fn form_accepts_large_value() {
     let fixture = ReviewFixture::new().await;
     let ann = Visitor::new(&fixture.api, "hf_ann").await;
-    let (at, typed) = ("/config/shop", "é\r\n".repeat(300 << 10));
+    let at = "/config/shop";
+    let typed = "é\r\n".repeat(300 << 10);
     let fields = [("namespace", "shop"), ("key", "rules"), ("kind", "text"), ("value", typed.as_str())];
     let text = ann.submit(at, "write-value", &[&fields[..], &[("note", "why")]].concat()).await;
     assert!(text.contains("--from-file rules=FILE") && !text.contains('é'), "{text}");

@@ -11,7 +11,8 @@ const APPROVALS: &str = "Approvals of a change</th><td data-label=\"Value\">";
 #[tokio::test]
 async fn rules_form_saves_without_overwriting_concurrent_update() {
     let fixture = ReviewFixture::new().await;
-    let (ann, at) = (Visitor::new(&fixture.api, "hf_ann").await, "/config/shop%2Fprod/rules");
+    let ann = Visitor::new(&fixture.api, "hf_ann").await;
+    let at = "/config/shop%2Fprod/rules";
     let page = ann.page(at).await;
     assert!(page.contains(&format!("{APPROVALS}1</td><td data-label=\"Set in\">this namespace")), "{page}");
     let target = [("namespace", "shop/prod"), ("from_page", at), ("direct", "no"), ("people", "bob")];
@@ -61,7 +62,8 @@ fn fields(page: &str, approvals: &str, four_eyes: &str) -> Vec<(String, String)>
 #[tokio::test]
 async fn resubmitted_form_does_not_revert_concurrent_update() {
     let fixture = ReviewFixture::new().await;
-    let (ann, at) = (Visitor::new(&fixture.api, "hf_ann").await, "/config/shop%2Fprod/rules");
+    let ann = Visitor::new(&fixture.api, "hf_ann").await;
+    let at = "/config/shop%2Fprod/rules";
     let send = async |fields: Vec<(String, String)>| {
         let pairs: Vec<_> = fields.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         ann.send(at, "set-rules", &pairs).await
@@ -90,7 +92,8 @@ async fn schema_form_previews_violations_and_redisplays_invalid() {
     let fixture = ReviewFixture::new().await;
     let api = &fixture.api;
     write(api, "shop", vec![set("port", "http")]).await.expect("written");
-    let (ann, at) = (Visitor::new(api, "hf_ann").await, "/config/shop/rules");
+    let ann = Visitor::new(api, "hf_ann").await;
+    let at = "/config/shop/rules";
     let target = [("namespace", "shop"), ("from_page", at)];
     for (schema, why) in [("{ \"type\": }", "is not JSON"), ("{ \"type\": 7 }", "the schema is not valid")] {
         let (status, text) = ann.send(at, "set-schema", &[&target[..], &[("schema", schema)]].concat()).await;

@@ -83,7 +83,8 @@ async fn rejects_invalid_namespace_requests_with_reason() {
 #[tokio::test]
 async fn inheritance_can_be_reset_to_path_parent_or_none() {
     let api = server_with(&["base", "shop", "shop/prod"]).await;
-    let (owner, org) = (api.owner(), main_org());
+    let owner = api.owner();
+    let org = main_org();
     for (at, front) in [(path("shop"), None), (path("shop/prod"), Some(path("shop")))] {
         let from = async |inherits, inherit| {
             let change = NamespaceChange { inherits, inherit, ..NamespaceChange::default() };
@@ -175,7 +176,8 @@ async fn breaking_schema_lists_violations_and_needs_confirmation() {
     let api = TestServer::audited().await;
     create_namespace(&api, "shop").await;
     write(&api, "shop", vec![set("port", "http")]).await.expect("written");
-    let (owner, at) = (api.owner(), "/v1/orgs/main/config/shop/schema");
+    let owner = api.owner();
+    let at = "/v1/orgs/main/config/shop/schema";
     let request = |schema| SchemaRequest { schema, reason: String::new(), acknowledge: Vec::new() };
     let none = refusal(owner.run_act::<ActDone>(at, api.id(), None, &request(json!({ "type": 7 }))).await);
     assert_eq!((none.code, none.path.as_deref()), (Code::InvalidSchema, Some("#/type")), "{none:?}");
@@ -218,7 +220,8 @@ async fn enforces_permissions_and_org_isolation() {
     write(&api, "shop", vec![set("a", "1")]).await.expect("written");
     let developer = api.client_with(TokenRole::Developer).await;
     let edits = write_request(vec![set("a", "2")]);
-    let (org, shop) = (main_org(), path("shop"));
+    let org = main_org();
+    let shop = path("shop");
     developer.write(routes::VALUES_WRITE, SHOP, api.id(), &edits).await.expect("a developer writes values");
     let change = NamespaceChange { description: Some("x".into()), ..NamespaceChange::default() };
     let refused = refusal(developer.write(routes::NAMESPACE_SET, SHOP, api.id(), &change).await);
@@ -240,7 +243,9 @@ async fn enforces_permissions_and_org_isolation() {
 #[tokio::test]
 async fn only_listed_writers_can_write_namespace_and_descendants() {
     let fixture = ReviewFixture::new().await;
-    let (api, org, prod) = (&fixture.api, main_org(), path("shop/prod"));
+    let api = &fixture.api;
+    let org = main_org();
+    let prod = path("shop/prod");
     let people = vec!["ann".parse().expect("a name")];
     let writers = Some(ReviewersBody { roles: vec![TokenRole::Owner], people });
     let update = async |settings, inherit| {

@@ -57,7 +57,9 @@ async fn rejects_unsupported_or_failed_preconditions() {
 #[tokio::test]
 async fn every_release_and_version_can_be_read_and_compared() {
     let api = three_releases().await;
-    let (owner, org, shop) = (api.owner(), main_org(), path("shop"));
+    let owner = api.owner();
+    let org = main_org();
+    let shop = path("shop");
     let releases = owner.rows(routes::PUBLICATIONS, SHOP).await.expect("releases");
     assert_eq!(
         releases.iter().map(|row| (row.release, row.keys)).collect::<Vec<_>>(),
@@ -165,7 +167,9 @@ async fn historical_read_includes_values_inherited_at_the_time() {
     let then = api.head();
     write(&api, "shop", vec![set("a", "new")]).await.expect("written");
     write(&api, "shop/prod", vec![set("b", 2), set("c", "second")]).await.expect("written");
-    let (owner, org, prod) = (api.owner(), main_org(), path("shop/prod"));
+    let owner = api.owner();
+    let org = main_org();
+    let prod = path("shop/prod");
     let old = rows(&[("a", json!("old")), ("b", json!(1)), ("c", json!("first"))]);
     for query in [
         ValuesQuery { release: Some(1), ..ValuesQuery::default() },
@@ -191,7 +195,9 @@ async fn historical_read_includes_values_inherited_at_the_time() {
 async fn each_client_reads_its_own_release_in_history_too() {
     let api = server_with(&["shop"]).await;
     write(&api, "shop", vec![set("a", "old")]).await.expect("written");
-    let (owner, org, shop) = (api.owner(), main_org(), path("shop"));
+    let owner = api.owner();
+    let org = main_org();
+    let shop = path("shop");
     let request = staged(vec![set("a", "new")], "canary");
     api.write(routes::CONFIG_ROLLOUT_WRITE, SHOP, &request).await.expect("a rollout");
     let then = api.head();

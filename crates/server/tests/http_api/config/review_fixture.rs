@@ -147,7 +147,9 @@ pub fn drafted(receipt: &Receipt) -> ChangeId {
 /// One approval by another user with a permitted role.
 pub fn reviewed() -> Settings {
     let reviewers = Some(Reviewers::by_role());
-    let (direct, approvals, four_eyes) = (Some(false), Some(1), Some(true));
+    let direct = Some(false);
+    let approvals = Some(1);
+    let four_eyes = Some(true);
     Settings { direct, approvals, four_eyes, reviewers, ..Settings::default() }
 }
 

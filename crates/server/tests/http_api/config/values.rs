@@ -189,7 +189,8 @@ async fn values_are_found_by_prefix_tag_and_text_page_by_page() {
     let hidden = EditBody { key: key("k07"), put: PutBody::Delete, expect: None };
     write(&api, "shop/prod", vec![tagged, hidden]).await.expect("written");
     let owner = api.owner();
-    let (org, prod) = (main_org(), path("shop/prod"));
+    let org = main_org();
+    let prod = path("shop/prod");
     let of = async |query: ValuesQuery| {
         let rows = owner.values(&[&org, &prod], &query).await.expect("values");
         rows.into_iter().map(|row| row.key.to_string()).collect::<Vec<_>>()
@@ -259,7 +260,8 @@ async fn cross_namespace_search_finds_values_where_defined() {
     write(&api, "shop", first).await.expect("written");
     write(&api, "shop/prod", vec![set("db/pool", 20)]).await.expect("written");
     write(&api, "shop-two", vec![set("level", "debug")]).await.expect("written");
-    let (owner, org) = (api.owner(), main_org());
+    let owner = api.owner();
+    let org = main_org();
     let of = async |query: SearchQuery| {
         let rows = owner.rows_with(routes::ALL_VALUES, MAIN_ORG, &query).await.expect("values");
         rows.into_iter().map(|row| format!("{} {}", row.from, row.key)).collect::<Vec<_>>()
@@ -286,7 +288,8 @@ async fn cross_namespace_search_finds_values_where_defined() {
 #[tokio::test]
 async fn retried_write_returns_receipt_and_runs_once() {
     let api = server_with(&["shop"]).await;
-    let (id, url) = (api.id(), "/v1/orgs/main/config/shop/values/a");
+    let id = api.id();
+    let url = "/v1/orgs/main/config/shop/values/a";
     let put = || api.bare("PUT", url).bearer_auth(OWNER).request_id(id).header("content-type", "text/plain");
     let first = text(put().body("{1")).await;
     assert_eq!(text(put().body("{1")).await, first);
@@ -307,7 +310,8 @@ async fn pagination_is_consistent_under_concurrent_writes() {
     }
     let port = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = port.local_addr().expect("bound");
-    let (url, socket) = (format!("http://{address}"), local_socket::listen(address).expect("root"));
+    let url = format!("http://{address}");
+    let socket = local_socket::listen(address).expect("root");
     socket.set_nonblocking(true).expect("a socket");
     let listener = UnixListener::from_std(socket.try_clone().expect("a socket")).expect("a socket");
     // Each page is one connection.

@@ -27,7 +27,9 @@ async fn submit(api: &TestServer, command: ConfigCommand) {
 
 async fn namespace(api: &TestServer, path: &str, inherits: Inherits) -> NamespaceId {
     let path: NamespacePath = path.parse().expect("a path");
-    let (at, description, settings) = (path.clone(), "".into(), Arc::default());
+    let at = path.clone();
+    let description = "".into();
+    let settings = Arc::default();
     let command =
         ConfigCommand::CreateNamespace { org: ORG, path: at, inherits, description, settings, writers: None };
     submit(api, command).await;
@@ -144,7 +146,8 @@ async fn changing_parent_resends_snapshot() {
 
 /// Reconnects after every few messages until it has seen the event `until`.
 async fn hop(api: &TestServer, last: &str, until: EventId) -> Vec<String> {
-    let (mut last, mut seen) = (last.to_owned(), Vec::new());
+    let mut last = last.to_owned();
+    let mut seen = Vec::new();
     for round in 0.. {
         let mut reader = Reader::open(api, WATCH, Some(&last)).await;
         for _ in 0..=(round * 7 % 40) {
@@ -195,7 +198,8 @@ async fn large_update_is_chunked_and_applied_atomically() {
     let mut reader = Reader::open(&api, WATCH, None).await;
     let (id, news) = reader.news().await;
     assert_eq!((id, news.whole, news.more, keys(&news)), (None, true, true, vec!["a".to_owned()]));
-    let (mut all, mut last) = (keys(&news), None);
+    let mut all = keys(&news);
+    let mut last = None;
     while last.is_none() {
         let (id, news) = reader.news().await;
         assert_eq!((news.whole, news.more), (false, id.is_none()));
@@ -242,7 +246,8 @@ async fn watch_pages_return_cursor_and_long_poll() {
         wait: true,
         ..WatchQuery::default()
     };
-    let (client, path) = (api.owner(), "shop".parse::<NamespacePath>().expect("a path"));
+    let client = api.owner();
+    let path = "shop".parse::<NamespacePath>().expect("a path");
     let org = name("main");
     let waiting = tokio::spawn(async move { client.config_news(&[&org, &path], &query).await });
     api.until_watches(1).await;

@@ -44,7 +44,8 @@ async fn each_volume_has_its_own_password() {
 #[tokio::test]
 async fn restore_elsewhere_gives_the_source_a_new_repository() {
     let fixture = VolumeFixture::start().await;
-    let (backup, data) = (fixture.back_up().await, fixture.data);
+    let backup = fixture.back_up().await;
+    let data = fixture.data;
     let before = fixture.access(NODE_ONE, data).await;
     assert_eq!(before.recorded, [backup.id]);
     let new = fixture.restore_on_two().await;
@@ -69,7 +70,8 @@ async fn restore_elsewhere_gives_the_source_a_new_repository() {
 #[tokio::test]
 async fn node_cannot_report_backup_of_another_volume() {
     let fixture = VolumeFixture::start().await;
-    let (backups, other) = (vec![fixture.back_up().await], fixture.other_volume().await);
+    let backups = vec![fixture.back_up().await];
+    let other = fixture.other_volume().await;
     fixture.report(NODE_TWO, other, VolumeReport { sequence: 7, backups, ..ready() }).await;
     assert_eq!(fixture.row("other").await.backups, []);
 }
@@ -78,12 +80,11 @@ async fn node_cannot_report_backup_of_another_volume() {
 async fn upgrade_replaces_the_password_that_nodes_were_given() {
     let fixture = VolumeFixture::start().await;
     fixture.back_up().await;
-    let (api, data) = (&fixture.api, fixture.data);
+    let api = &fixture.api;
+    let data = fixture.data;
     // As the last release sealed it.
-    let (org, text) = (
-        api.core.state().volumes.all[&data].org,
-        json!({ "url": STORE, "password": "shared", "variables": {} }),
-    );
+    let org = api.core.state().volumes.all[&data].org;
+    let text = json!({ "url": STORE, "password": "shared", "variables": {} });
     let sealed = api.core.encrypt_password(org, "backup store of volumes", &text.to_string()).await;
     let set = VolumeCommand::SetStore { org, url: STORE.into(), sealed: sealed.expect("sealed") };
     api.submit(Command::Volume(set)).await;

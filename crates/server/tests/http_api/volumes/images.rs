@@ -98,8 +98,8 @@ async fn warns_of_data_outside_volumes_and_of_split_data() {
     fixture.report_data(ready()).await;
     let api = &fixture.api;
     let has = |lines: &[String], text: &str| lines.iter().any(|line| line.contains(text));
-    let (lost, split) =
-        ("db keeps data in /var/lib/postgresql (VOLUME)", "instances of db has its own volume data");
+    let lost = "db keeps data in /var/lib/postgresql (VOLUME)";
+    let split = "instances of db has its own volume data";
     for (path, is_lost) in
         [("/var/lib", false), ("/var/lib/postgresql", false), ("/var/lib/postgresql/data", true)]
     {

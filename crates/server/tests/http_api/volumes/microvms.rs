@@ -23,12 +23,14 @@ fn with_data(runtime: Runtime) -> ApplyRequest {
 /// `data` is in a microVM that has started.
 async fn written() -> VolumeFixture {
     let fixture = VolumeFixture::start().await;
-    let (api, request) = (&fixture.api, with_data(Runtime::Microvm));
+    let api = &fixture.api;
+    let request = with_data(Runtime::Microvm);
     fixture.report_data(ready()).await;
     let plan = api.owner().plan(&name("main"), &request).await.expect("a plan");
     assert_has(&plan.warnings, &["volume data goes to a microVM: no container gets it back unless"]);
     api.write(routes::APPLY, MAIN_ORG, &request).await.expect("applied");
-    let (instance, at) = (fixture.place().await, api.clock.now());
+    let instance = fixture.place().await;
+    let at = api.clock.now();
     let transitions = vec![Transition { instance, sequence: 1, at, change: Change::Booting }];
     api.submit(Command::Instance(InstanceCommand::Report { node: ONE, transitions })).await;
     fixture
@@ -44,7 +46,9 @@ async fn report_old_agent(fixture: &VolumeFixture) {
 #[tokio::test]
 async fn only_an_operator_of_the_cluster_trusts_a_volume() {
     let fixture = written().await;
-    let (api, path, back) = (&fixture.api, format!("{DATA}/trust"), with_data(Runtime::Container));
+    let api = &fixture.api;
+    let path = format!("{DATA}/trust");
+    let back = with_data(Runtime::Container);
     assert!(fixture.row("data").await.is_guest_written);
     let refused = refusal(api.owner().plan(&name("main"), &back).await);
     assert!(refused.detail.contains("holdfast volumes trust data"), "{refused:?}");
@@ -67,7 +71,8 @@ async fn copy_of_a_guest_is_not_restored_to_an_old_agent() {
     let fixture = written().await;
     fixture.api.clock.advance(DurationMs::from_secs(1));
     fixture.back_up().await;
-    let (path, body) = (format!("{DATA}/restore"), json!({ "to": "two" }));
+    let path = format!("{DATA}/restore");
+    let body = json!({ "to": "two" });
     let explained = fixture.explain(&path, &body).await.expect("explained");
     assert_has(&explained.will, &["its process cannot start for now: two has not found out yet"]);
     report_old_agent(&fixture).await;
@@ -80,7 +85,8 @@ async fn no_copy_is_restored_to_an_old_agent_under_a_requirement() {
     let fixture = VolumeFixture::start().await;
     fixture.back_up().await;
     report_old_agent(&fixture).await;
-    let (path, body) = (format!("{DATA}/restore"), json!({ "to": "two" }));
+    let path = format!("{DATA}/restore");
+    let body = json!({ "to": "two" });
     fixture.explain(&path, &body).await.expect("explained");
     let request = MicrovmsRequest { org: name("main"), env: None, required: true, allow_emulation: false };
     fixture.api.write(routes::MICROVMS_SET, &[], &request).await.expect("set");

@@ -14,7 +14,8 @@ impl VolumeFixture {
 
 /// Leaves a proven backup of `shop/prod/orders` in a store, as another cluster would. Returns its repository.
 async fn back_up_elsewhere(store: &Path, password: &str) -> String {
-    let (volume, runtime) = (VolumeId::from_u128(77), tokio::runtime::Handle::current());
+    let volume = VolumeId::from_u128(77);
+    let runtime = tokio::runtime::Handle::current();
     let url = format!("{}/{volume}", store.display());
     let access = BackupStore { url: url.clone(), password: password.to_owned(), variables: BTreeMap::new() };
     let work = move || {
@@ -42,7 +43,8 @@ async fn back_up_elsewhere(store: &Path, password: &str) -> String {
 
 #[tokio::test]
 async fn store_that_cannot_work_is_refused() {
-    let (fixture, dir) = (VolumeFixture::start().await, tempfile::tempdir().expect("a directory"));
+    let fixture = VolumeFixture::start().await;
+    let dir = tempfile::tempdir().expect("a directory");
     let closed = json!({ "AWS_ENDPOINT": "https://127.0.0.1:1" });
     for (body, text) in [
         (json!({ "url": dir.path().join("missing") }), "cannot use the directory"),
@@ -58,8 +60,10 @@ async fn store_that_cannot_work_is_refused() {
 
 #[tokio::test]
 async fn backups_of_a_lost_cluster_need_their_password_and_are_named() {
-    let (fixture, dir) = (VolumeFixture::start().await, tempfile::tempdir().expect("a directory"));
-    let (repository, owner) = (back_up_elsewhere(dir.path(), "right").await, fixture.api.owner());
+    let fixture = VolumeFixture::start().await;
+    let dir = tempfile::tempdir().expect("a directory");
+    let repository = back_up_elsewhere(dir.path(), "right").await;
+    let owner = fixture.api.owner();
     for body in [json!({ "url": dir.path() }), json!({ "url": dir.path(), "password": "wrong" })] {
         let refused = fixture.try_store(body).await.expect_err("it does not open them");
         assert!(refused.detail.contains("this password cannot open"), "{refused:?}");
@@ -82,8 +86,10 @@ async fn backups_of_a_lost_cluster_need_their_password_and_are_named() {
 
 #[tokio::test]
 async fn recovery_key_is_shown_once_and_given_to_no_node() {
-    let (fixture, dir) = (VolumeFixture::start().await, tempfile::tempdir().expect("a directory"));
-    let (api, url) = (&fixture.api, dir.path().display().to_string());
+    let fixture = VolumeFixture::start().await;
+    let dir = tempfile::tempdir().expect("a directory");
+    let api = &fixture.api;
+    let url = dir.path().display().to_string();
     let request = BackupStoreRequest { url: Some(url.clone()), ..BackupStoreRequest::default() };
     let key = api.write(routes::BACKUPS_SET, &[], &request).await.expect("set").result.secret.expect("a key");
     assert_eq!(api.write(routes::BACKUPS_SET, &[], &request).await.expect("set").result.secret, None);

@@ -337,8 +337,10 @@ impl Reader<'_> {
         let mut found = Instances::all(self.app, self.view.instance).await.ok()?;
         let mut selection = found.select(self.view, self.now());
         self.read_all(&selection.sources, READ_TIMEOUT).await;
-        let (mut follows, mut followed) = (FuturesUnordered::new(), BTreeMap::<InstanceId, String>::new());
-        let (mut flush, mut round) = (tokio::time::interval(FLUSH_INTERVAL), 0_u32);
+        let mut follows = FuturesUnordered::new();
+        let mut followed = BTreeMap::<InstanceId, String>::new();
+        let mut flush = tokio::time::interval(FLUSH_INTERVAL);
+        let mut round = 0_u32;
         flush.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             batches.send(self.take(&selection)).await.ok()?;
@@ -403,7 +405,9 @@ impl Reader<'_> {
 
     /// Each host has its own queue, so one that hangs delays no other.
     async fn read_all(&self, sources: &[Source], limit: Duration) {
-        let (deadline, mut hosts, mut reads) = (Instant::now() + limit, BTreeMap::new(), Vec::new());
+        let deadline = Instant::now() + limit;
+        let mut hosts = BTreeMap::new();
+        let mut reads = Vec::new();
         for source in sources {
             let turns = hosts.entry(source.host.clone());
             let turns = turns.or_insert_with(|| Arc::new(Semaphore::new(READS_PER_HOST)));
@@ -432,10 +436,15 @@ impl Reader<'_> {
     }
 
     async fn read(&self, source: &Source, part: Part) -> Result<(), String> {
-        let (mut known, depth, host) = (self.cursor(source.id), self.view.depth(), &source.host);
+        let mut known = self.cursor(source.id);
+        let depth = self.view.depth();
+        let host = &source.host;
         let mut lines = self.open(source, part, known).await.map_err(|problem| problem.detail)?;
         self.state().problems.remove(&source.id);
-        let (mut matched, mut weight, mut window, mut last_ns) = (0, 0, Instant::now(), 0);
+        let mut matched = 0;
+        let mut weight = 0;
+        let mut window = Instant::now();
+        let mut last_ns = 0;
         while let Some(line) = lines.next().await {
             let line = line.map_err(|error| format!("a log from host {host} is incomplete: {error}"))?;
             if line.at == 0 && line.text.starts_with(REFUSAL) {
@@ -460,7 +469,9 @@ impl Reader<'_> {
     }
 
     async fn open(&self, source: &Source, part: Part, known: Cursor) -> ApiResult<Lines> {
-        let (page, depth, last) = (&self.app.page, self.view.depth(), timestamp(known.at_ns));
+        let page = &self.app.page;
+        let depth = self.view.depth();
+        let last = timestamp(known.at_ns);
         let (tail, since, until) = match part {
             // An agent skips files that are older than `since`, so polling an idle log costs little.
             Part::Last => (depth, last.max(known.polled.minus(POLL_OVERLAP)), None),
@@ -494,7 +505,8 @@ impl Reader<'_> {
         state.cursors.entry(source.id).or_default().advance(line.at);
         if is_match {
             state.added_bytes += text.len();
-            let (instance, process) = (source.id, source.process.clone());
+            let instance = source.id;
+            let process = source.process.clone();
             state.lines.push(Line { at_ns: line.at, instance, process, stream: line.stream, text });
         }
         if state.lines.len() > 2 * self.view.lines || state.added_bytes > VIEW_BYTES {
@@ -508,7 +520,8 @@ impl Reader<'_> {
 /// A line of bounded length, without escape sequences (ECMA-48), control characters and changes of writing direction.
 fn printable(line: &str) -> String {
     let end = line.floor_char_boundary(LINE_BYTES);
-    let (mut text, mut chars) = (String::new(), line[..end].chars().peekable());
+    let mut text = String::new();
+    let mut chars = line[..end].chars().peekable();
     while let Some(next) = chars.next() {
         match next {
             '\x1b' => match chars.next() {

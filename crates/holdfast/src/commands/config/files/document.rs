@@ -25,7 +25,8 @@ pub fn fields(values: &Values) -> Fields {
 /// It is invalid, or has a duplicate key.
 pub fn read(format: Format, text: &str, keys: Keys) -> Result<Source, Fault> {
     let read = holdfast_formats::read(format, text)?;
-    let (mut source, mut rest) = (Source::default(), Vec::from_iter(read.fields));
+    let mut source = Source::default();
+    let mut rest = Vec::from_iter(read.fields);
     while let Some((name, value)) = rest.pop() {
         match value {
             Json::Object(inner) if keys == Keys::Levels && !inner.is_empty() && !is_annotated(&inner) => {

@@ -8,8 +8,10 @@ use holdfast_formats::{Fault, Format, Unwritable, dotenv};
 use holdfast_types::ValueKind;
 
 pub fn write(values: &Values) -> Result<Written, Unwritable> {
-    let (mut fields, mut lost) = (holdfast_formats::Fields::new(), Vec::new());
-    let (mut renamed, mut unannotated) = (0, 0);
+    let mut fields = holdfast_formats::Fields::new();
+    let mut lost = Vec::new();
+    let mut renamed = 0;
+    let mut unannotated = 0;
     for (key, value) in values {
         match kind(value) {
             ValueKind::Secret => {
@@ -46,7 +48,8 @@ pub fn read(text: &str) -> Result<Source, Fault> {
         };
         // In single quotes a shell does not expand it either.
         if found.quote != Some('\'') && found.text.contains("${") {
-            let (line, name) = (found.line, &found.name);
+            let line = found.line;
+            let name = &found.name;
             source.notes.push(format!("line {line}: ${{…}} in {name} is not expanded"));
         }
         let line = if found.quote.is_none() { found.line } else { 0 };

@@ -82,7 +82,8 @@ fn same(way: &str, found: &TypedValues, wanted: &TypedValues) {
 
 #[test]
 fn values_round_trip_through_every_format() {
-    let (all, dir) = (values(), tempfile::tempdir().expect("a directory"));
+    let all = values();
+    let dir = tempfile::tempdir().expect("a directory");
     assert!(all.len() >= 100);
     for (name, format, written) in [
         ("a.json", Format::Json, holdfast_formats::Format::Json),
@@ -124,7 +125,8 @@ fn values_round_trip_through_every_format() {
 
 #[test]
 fn exported_variables_map_back_to_original_values() {
-    let (mut all, dir) = (values(), tempfile::tempdir().expect("a directory"));
+    let mut all = values();
+    let dir = tempfile::tempdir().expect("a directory");
     let exported = write(&all, Format::Dotenv).expect("it holds them").bytes;
     let rendered =
         render::write(&document(&all), holdfast_formats::Format::Env, Keys::Whole).expect("it holds them");

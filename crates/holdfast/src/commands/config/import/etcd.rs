@@ -60,7 +60,9 @@ pub async fn read(url: &str, prefix: &str) -> Result<Source, Failure> {
     let end = after(prefix.as_bytes());
     // An empty key means the first one there is.
     let mut from = if prefix.is_empty() { vec![0] } else { prefix.as_bytes().to_vec() };
-    let (mut source, mut revision, mut page_size) = (Source::default(), None::<String>, ETCD_PAGE);
+    let mut source = Source::default();
+    let mut revision = None::<String>;
+    let mut page_size = ETCD_PAGE;
     loop {
         let ask = json!({
             "key": STANDARD.encode(&from),
@@ -159,7 +161,9 @@ impl Etcd {
         }
         let to_refusal = |error: reqwest::Error| Refused::Other(error_chain(&error));
         let response = request.send().await.map_err(to_refusal)?;
-        let (status, mut pieces, mut body) = (response.status(), response.bytes_stream(), Vec::new());
+        let status = response.status();
+        let mut pieces = response.bytes_stream();
+        let mut body = Vec::new();
         while let Some(piece) = pieces.next().await {
             body.extend_from_slice(&piece.map_err(to_refusal)?);
             if body.len() > limits::CLIENT_RESPONSE_BYTES {

@@ -174,7 +174,8 @@ pub async fn run(context: &Context, args: ImportArgs) -> Result<(), Failure> {
     let max_bytes = max_edit_bytes(&note);
     source.rejected.extend(preflight::remove_oversized(&mut steps, max_bytes));
     let is_reviewed = about.effective.direct != Some(true);
-    let (before, mut drafts) = (steps.len(), Vec::new());
+    let before = steps.len();
+    let mut drafts = Vec::new();
     if is_reviewed && !steps.is_empty() {
         drafts = skip_proposed(context, &args, &mut steps).await?;
     }
@@ -299,7 +300,9 @@ async fn skip_proposed(
             continue;
         }
         if context.form.is_text() {
-            let (id, stage, title) = (change.id, change.stage.as_str(), &change.title);
+            let id = change.id;
+            let stage = change.stage.as_str();
+            let title = &change.title;
             output::note(&format!("{count} keys are already in change {id}, {stage}: {title}"));
         }
         if args.submit && change.stage == ChangeStage::Draft && count == view.edits.len() {
@@ -365,7 +368,8 @@ fn require_valid(source: &Source, args: &ImportArgs) -> Result<(), Failure> {
     if source.rejected.is_empty() || args.skip {
         return Ok(());
     }
-    let (count, first) = (source.rejected.len(), &source.rejected[0]);
+    let count = source.rejected.len();
+    let first = &source.rejected[0];
     let what = format!(
         "{count} keys or values are invalid, the first is {}: {}; nothing was sent",
         first.at, first.why

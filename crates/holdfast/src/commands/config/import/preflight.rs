@@ -161,7 +161,8 @@ mod tests {
     fn checks_limits_at_each_step() {
         let namespace: NamespacePath = "shop".parse().expect("a path");
         let own = [("a", 1), ("b", 1)].map(|(key, size)| (key.parse().expect("a key"), size));
-        let (first, second) = ([set("a", "22"), set("c", "3")], [step("b", PutBody::Inherit)]);
+        let first = [set("a", "22"), set("c", "3")];
+        let second = [step("b", PutBody::Inherit)];
         let may = |entries, bytes: u64| {
             let bytes = Some(holdfast_types::ByteSize::from_bytes(bytes));
             let settings =

@@ -109,7 +109,9 @@ fn maps_variable_name_to_key_when_unambiguous() {
 
 #[test]
 fn existing_numbers_and_booleans_keep_type_in_any_spelling() {
-    let (dir, mut yaml, mut rows) = (tempfile::tempdir().expect("a directory"), String::new(), Vec::new());
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut yaml = String::new();
+    let mut rows = Vec::new();
     let given = [
         (".5", "0.5", "0.5"),
         ("0x1F", "31", "31"),

@@ -29,7 +29,9 @@ pub fn max_edit_bytes(note: &str) -> usize {
 
 /// Splits the edits into writes within the limits for requests and for stored changes.
 pub fn batches(steps: &[Step], max_bytes: usize) -> Vec<&[Step]> {
-    let (mut batches, mut from, mut bytes) = (Vec::new(), 0, 0);
+    let mut batches = Vec::new();
+    let mut from = 0;
+    let mut bytes = 0;
     for (nth, step) in steps.iter().enumerate() {
         let size = size(&step.edit).max(step.sent_bytes());
         if nth - from == limits::CONFIG_KEYS_PER_WRITE_MAX || nth > from && bytes + size > max_bytes {
@@ -64,7 +66,9 @@ pub struct Writes<'a> {
 impl Writes<'_> {
     /// Writes the values, or drafts them if changes are reviewed.
     pub async fn run(&self) -> Result<Vec<Receipt>, Failure> {
-        let (all, mut keys, mut receipts) = (self.batches.len(), 0, Vec::new());
+        let all = self.batches.len();
+        let mut keys = 0;
+        let mut receipts = Vec::new();
         let path: PathParams<'_> = &[&self.context.org, self.namespace];
         for (nth, batch) in self.batches.iter().enumerate() {
             let edits = batch.iter().map(Step::request).collect();

@@ -243,7 +243,8 @@ impl Client {
 
     /// The form for the token endpoint, and the basic authentication if it is used.
     fn form(&self, metadata: &Metadata, code: &str, verifier: &str) -> (String, Option<(String, String)>) {
-        let (id, secret) = (self.settings.client_id.as_str(), self.settings.client_secret.reveal());
+        let id = self.settings.client_id.as_str();
+        let secret = self.settings.client_secret.reveal();
         let mut form = Serializer::new(String::new());
         form.extend_pairs([
             ("grant_type", "authorization_code"),

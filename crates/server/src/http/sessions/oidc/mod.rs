@@ -137,7 +137,8 @@ impl ProviderLogin<'_> {
 
     async fn redirect(&self, name: &str, to: String) -> Result<Redirect> {
         check_fetch_site(self.headers)?;
-        let (http, client) = (self.http, self.http.providers.find(name)?);
+        let http = self.http;
+        let client = self.http.providers.find(name)?;
         let previous = sessions::current_key(http, self.headers, self.connection);
         let device = Device::of(http, self.headers, self.connection).await;
         let now = http.core.steady();
@@ -150,9 +151,11 @@ impl ProviderLogin<'_> {
         };
         let random = http.core.random();
         let make = || Secret::make(random).reveal().to_owned();
-        let (state, nonce, verifier) = (make(), make(), make());
-        let (provider, to) =
-            (client.settings.name.clone(), if to.len() > RETURN_TO_BYTES { "/".to_owned() } else { to });
+        let state = make();
+        let nonce = make();
+        let verifier = make();
+        let provider = client.settings.name.clone();
+        let to = if to.len() > RETURN_TO_BYTES { "/".to_owned() } else { to };
         let login = PendingLogin { provider, device, previous, nonce, verifier, to, begun: now };
         let location = client.authorization_url(&metadata, &state, &login);
         let location = HeaderValue::from_str(&location).map_err(|error| client.unavailable(error))?;
@@ -172,7 +175,8 @@ impl ProviderLogin<'_> {
         let ended = opened.as_ref().map(|opened| opened.person).map_err(|problem| &**problem);
         if let Err(problem) = &ended {
             self.http.logins.failed();
-            let (why, address) = (&problem.detail, self.address());
+            let why = &problem.detail;
+            let address = self.address();
             tracing::info!(provider = name, ?address, why, "a login with a provider failed");
         }
         self.record(format!("/login/{name}/callback"), identity, ended).await;
@@ -181,7 +185,8 @@ impl ProviderLogin<'_> {
 
     /// Opens a session for the user that is linked to the identity, which is returned in any case.
     async fn open(&self, name: &str, callback: &Callback, known: &mut Option<Identity>) -> Result<LoggedIn> {
-        let (http, client) = (self.http, self.http.providers.find(name)?);
+        let http = self.http;
+        let client = self.http.providers.find(name)?;
         let cookie = COOKIE.values(self.headers, http.providers.secure).next().unwrap_or_default();
         let Some(login) = http.providers.pending.take(&callback.state, name, cookie, http.core.steady())
         else {
@@ -218,7 +223,8 @@ impl ProviderLogin<'_> {
         identity: Option<Identity>,
         ended: std::result::Result<PersonId, &Problem>,
     ) {
-        let (core, source) = (&self.http.core, self.address().map(audit::source));
+        let core = &self.http.core;
+        let source = self.address().map(audit::source);
         let body = identity
             .map(|Identity { issuer, subject }| serde_json::json!({ "issuer": issuer, "subject": subject }));
         let request =
@@ -241,9 +247,11 @@ impl ProviderLogin<'_> {
 
 fn unlinked(client: &Client, identity: &Identity) -> ApiError {
     let Identity { issuer, subject } = identity;
-    let (title, who) = (&client.settings.title, sanitized(subject));
+    let title = &client.settings.title;
+    let who = sanitized(subject);
     let detail = format!("{title} identified you as {who}, but no user is linked to that identity");
-    let (issuer, subject) = (quoted(issuer), quoted(subject));
+    let issuer = quoted(issuer);
+    let subject = quoted(subject);
     let hint =
         format!("ask an owner or admin: holdfast users link NAME --issuer {issuer} --subject {subject}");
     Problem::new(Code::LoginUnlinked, detail).with_hint(hint).into()

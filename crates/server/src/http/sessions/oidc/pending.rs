@@ -107,7 +107,8 @@ mod tests {
     #[test]
     fn callback_is_single_use_and_bound_to_provider_and_browser() {
         let pending = Pending::default();
-        let (cookie, other) = (begin(&pending, "s"), begin(&pending, "other"));
+        let cookie = begin(&pending, "s");
+        let other = begin(&pending, "other");
         let late = NOW.plus(OIDC_LOGIN_TIMEOUT);
         let elsewhere = begin(&Pending::default(), "s");
         for (state, provider, cookie, now) in [

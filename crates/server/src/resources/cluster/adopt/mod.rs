@@ -92,7 +92,8 @@ impl Plan {
             // A plan without the name of a log was made by this log or an older copy of it.
             let cluster = Some(row.holds.cluster.clone()).filter(|name| !name.is_empty());
             let cluster = cluster.unwrap_or_else(|| identity.clone());
-            let (generation, epoch) = (row.holds.generation, row.holds.epoch);
+            let generation = row.holds.generation;
+            let epoch = row.holds.epoch;
             let each = taken.entry(cluster.clone()).or_insert(Taken { cluster, generation, epoch });
             if generation > each.generation {
                 (each.generation, each.epoch) = (generation, epoch);
@@ -219,7 +220,8 @@ impl Plan {
         for row in agents().take(ADOPT_LISTED_NAMES_MAX) {
             let mut line = |what: &str, ids: &[InstanceId]| {
                 if !ids.is_empty() {
-                    let (count, ids) = (ids.len(), join_names(ids.iter().map(label)));
+                    let count = ids.len();
+                    let ids = join_names(ids.iter().map(label));
                     will.push(format!("{}: {what} {count}: {ids}", row.name));
                 }
             };

@@ -37,7 +37,8 @@ fn node(index: u64) -> NodeId {
 }
 
 fn lease(index: u64, role: NodeRole, running: u128) -> Lease {
-    let (generation, epoch) = (Generation::new(5_000 + index), Epoch::new(7));
+    let generation = Generation::new(5_000 + index);
+    let epoch = Epoch::new(7);
     let held = Held {
         cluster: "o".repeat(holdfast_types::limits::IDENTITY_BYTES),
         epoch,

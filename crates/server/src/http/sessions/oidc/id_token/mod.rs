@@ -196,7 +196,8 @@ fn signed(token: &str, keys: &Keys) -> Result<Vec<u8>, InvalidToken> {
         return Err(InvalidToken::Unreadable("it has unknown critical extensions"));
     }
     let algorithm = algorithm(&head.alg).ok_or_else(|| InvalidToken::Algorithm(head.alg.clone()))?;
-    let (claims, signature) = (claims.ok_or_else(shape)?, signature.ok_or_else(shape)?);
+    let claims = claims.ok_or_else(shape)?;
+    let signature = signature.ok_or_else(shape)?;
     let is_candidate = |key: &&Key| {
         (head.kid.is_none() || key.kid == head.kid)
             && key.alg.as_ref().is_none_or(|alg| *alg == head.alg)
@@ -213,11 +214,13 @@ impl Key {
         let message = message.as_bytes();
         match algorithm {
             Algorithm::Rsa(parameters) if self.kty == "RSA" => {
-                let (n, e) = (number(&self.n)?, number(&self.e)?);
+                let n = number(&self.n)?;
+                let e = number(&self.e)?;
                 RsaPublicKeyComponents { n, e }.verify(parameters, message, signature).ok()
             }
             Algorithm::Ecdsa(curve, name, size) if self.kty == "EC" && self.crv == name => {
-                let (x, y) = (decoded(&self.x)?, decoded(&self.y)?);
+                let x = decoded(&self.x)?;
+                let y = decoded(&self.y)?;
                 let fits = x.len() == size && y.len() == size;
                 let point = fits.then(|| [&[4][..], &x, &y].concat())?;
                 UnparsedPublicKey::new(curve, point).verify(message, signature).ok()

@@ -92,7 +92,8 @@ fn accepts_modulus_with_leading_zeros() {
 
 #[test]
 fn token_cannot_choose_alg_none_or_its_own_key() {
-    let (signer, vectors) = (Signer::new(), vectors());
+    let signer = Signer::new();
+    let vectors = vectors();
     let own = keys(&json!([signer.key()]));
     let verify = |head: Value| expected(NOW).subject(&signer.signs(&head, &claims().to_string()), &own);
     assert!(verify(head()).is_ok());
