@@ -71,7 +71,6 @@ pub trait Host: Send + Sync + 'static {
 /// A name that needs a certificate, and what is stored for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wanted {
-    /// The name.
     pub name: HostPattern,
     /// The last certificate that [`Host::store_certificate`] got for it, even if it has expired.
     pub certificate: Option<Facts>,

@@ -20,7 +20,6 @@ use std::{
 pub struct Config {
     /// The data directory.
     pub data_dir: PathBuf,
-    /// The id of this node.
     pub node: NodeId,
     /// The log that enrolled this node.
     pub cluster: String,
@@ -118,7 +117,6 @@ impl AgentPaths {
         }
     }
 
-    /// The paths of one instance.
     pub(crate) fn instance(&self, id: InstanceId) -> InstancePaths {
         InstancePaths::new(self.instances.join(id.to_string()))
     }

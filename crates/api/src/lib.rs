@@ -9,6 +9,8 @@
 //! - [`NodeClient`]: for agents and edges, with a node's credential.
 //! - [`pagination`]: pages of lists, and their columns on the command line and in the web console.
 
+#![warn(missing_docs)]
+
 mod activity;
 mod app_routes;
 mod apply;

@@ -53,7 +53,6 @@ pub enum ArchiveError {
 pub struct Step {
     /// Everything up to here can be restored.
     pub head: Head,
-    /// What was sent.
     pub sent: Sum,
 }
 

@@ -337,7 +337,6 @@ pub struct Surveyed {
     pub id: Id,
     /// When it was written, by the clock of the store.
     pub written: Timestamp,
-    /// Whose it is.
     pub of: Origin,
 }
 

@@ -37,7 +37,6 @@ const MAX_OBJECT_BYTES: usize = 4 << 10;
 /// Whose backups a place holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Owner {
-    /// The cluster.
     pub cluster: String,
     /// When that was written, by the clock of the store.
     pub since: Timestamp,

@@ -60,7 +60,6 @@ pub enum RestoreError {
     /// There is no such event.
     #[error("asked for event {requested}, but the backup and what was archived since end at event {ends}")]
     Beyond {
-        /// The event.
         requested: EventId,
         /// The last there is.
         ends: EventId,
@@ -92,7 +91,6 @@ pub enum RestoreError {
     /// The directory of the drill cannot be created or removed.
     #[error("cannot use {} for a drill", dir.display())]
     Scratch {
-        /// It.
         dir: PathBuf,
         /// The system error.
         #[source]

@@ -37,7 +37,6 @@ pub enum RepairError {
     /// Several clusters have backups there, so the owner must be named.
     #[error("{store} holds backups of several clusters: {}", clusters.join(", "))]
     Several {
-        /// Where.
         store: String,
         /// The clusters, the one with the oldest backup first.
         clusters: Vec<String>,
@@ -45,9 +44,7 @@ pub enum RepairError {
     /// Of this cluster there is nothing.
     #[error("{store} holds no backup of cluster {requested} that this key opens")]
     NotThere {
-        /// Where.
         store: String,
-        /// It.
         requested: String,
     },
 }
@@ -61,7 +58,6 @@ impl From<ObjectError> for RepairError {
 /// The backups of one cluster, or of one unknown key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Share {
-    /// Whose it is.
     pub of: Origin,
     /// Its backups, the oldest first.
     pub backups: Vec<Id>,

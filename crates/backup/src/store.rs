@@ -31,19 +31,14 @@ pub enum ObjectError {
     /// It is not there.
     #[error("{store} lacks {object}: it was removed, or this is another store")]
     Missing {
-        /// Where.
         store: String,
-        /// Which.
         object: String,
     },
     /// It is there and not as it was written.
     #[error("{object} in {store} is damaged at offset {offset}: {why}")]
     Damaged {
-        /// Where.
         store: String,
-        /// Which.
         object: String,
-        /// Where in it.
         offset: u64,
         /// What is wrong.
         why: String,
@@ -51,13 +46,10 @@ pub enum ObjectError {
     /// Another key is needed.
     #[error("{object} in {store} is sealed with the key {wanted}, and the key given is {given}")]
     OtherKey {
-        /// Where.
         store: String,
-        /// Which.
         object: String,
         /// The key that opens it.
         wanted: KeyId,
-        /// The key that was given.
         given: KeyId,
     },
     /// The place is another cluster's.
@@ -66,9 +58,7 @@ pub enum ObjectError {
          cluster {requested}. Use another directory or prefix; a restored or recovered cluster needs a new one too"
     )]
     OtherCluster {
-        /// Where.
         store: String,
-        /// Whose it is.
         owner: String,
         /// When that was written there.
         since: Timestamp,
@@ -82,13 +72,10 @@ pub enum ObjectError {
          one: holdfast cluster repair-backups"
     )]
     Overtaken {
-        /// Where.
         store: String,
         /// Who has taken it.
         owner: String,
-        /// When.
         since: Timestamp,
-        /// Whose it was.
         requested: String,
     },
     /// The store contains backups of several clusters.
@@ -97,13 +84,11 @@ pub enum ObjectError {
          Stop the backups of one, then separate them: holdfast cluster repair-backups"
     )]
     Mixed {
-        /// Where.
         store: String,
         /// Whose it is by its mark.
         owner: String,
         /// A backup of another.
         object: String,
-        /// Whose that is.
         other: Origin,
     },
     /// Another cluster is claiming the store.
@@ -113,19 +98,14 @@ pub enum ObjectError {
         BACKUP_CLAIM_TTL
     )]
     Claimed {
-        /// Where.
         store: String,
-        /// Who.
         by: String,
-        /// Since when.
         since: Timestamp,
     },
     /// It is there already.
     #[error("{object} already exists in {store}")]
     Exists {
-        /// Where.
         store: String,
-        /// Which.
         object: String,
     },
     /// The store contains too many objects.
@@ -134,17 +114,13 @@ pub enum ObjectError {
         limits::BACKUP_OBJECTS
     )]
     TooMany {
-        /// Where.
         store: String,
     },
     /// The store did not do what was asked.
     #[error("{store} failed at {object}")]
     Store {
-        /// Where.
         store: String,
-        /// Which.
         object: String,
-        /// The store's error.
         #[source]
         source: Box<object_store::Error>,
     },

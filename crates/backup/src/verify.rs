@@ -20,7 +20,6 @@ pub enum VerifyError {
     /// There is no backup.
     #[error("{store} holds no backup")]
     None {
-        /// Where.
         store: String,
     },
     /// The objects are valid, but do not match the manifest.
@@ -44,7 +43,6 @@ pub struct Verified {
     pub head: Head,
     /// The last entry that can be restored, including the archive.
     pub reach: Head,
-    /// What was read.
     pub read: Sum,
 }
 

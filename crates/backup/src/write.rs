@@ -49,7 +49,6 @@ pub enum BackupError {
         log: Index,
         /// Where the backup ends.
         backup: Index,
-        /// The backup.
         last: Id,
     },
     /// An object cannot be written or read.
@@ -92,9 +91,7 @@ pub struct Done {
 /// A number of objects, and their total stored size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sum {
-    /// How many.
     pub objects: u64,
-    /// How many bytes.
     pub bytes: u64,
 }
 

@@ -29,7 +29,6 @@ impl<T> Histogram<T> {
 }
 
 /// Percentiles of the values that were taken: all zero.
-#[allow(missing_docs, reason = "the names of the original")]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PercentileStats {
     pub samples: u64,

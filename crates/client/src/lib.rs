@@ -19,6 +19,8 @@
 //! Read in this order: `document`, `snapshot`, `typed_reads`; then `cache` and `bootstrap`; then `server`,
 //! `server_selector`, `follow` and `heartbeat`.
 
+#![warn(missing_docs)]
+
 mod bootstrap;
 mod cache;
 mod client;

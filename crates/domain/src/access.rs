@@ -75,7 +75,6 @@ impl Granted {
 
 /// Commands about orgs and roles.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "fields repeat the vocabulary of their types")]
 pub enum AccessCommand {
     /// Creates an org, on which the caller gets the role that it has on the cluster.
     CreateOrg { name: Name },
@@ -295,7 +294,6 @@ impl State {
         self.has_role(actor, &WRITERS, self.org_scope(org))
     }
 
-    /// The scope of an org.
     pub fn org_scope(&self, org: OrgId) -> Option<RoleScope> {
         Some(RoleScope::Org(self.orgs.get(&org)?.name.clone()))
     }
@@ -313,7 +311,6 @@ impl State {
         Some(RoleScope::Env(self.orgs.get(&org)?.name.clone(), app.clone(), env.clone()))
     }
 
-    /// The scope of a namespace.
     pub fn namespace_scope(&self, namespace: NamespaceId) -> Option<RoleScope> {
         let (org, path) = self.config.org_and_path(namespace)?;
         self.named_namespace_scope(org, &path)

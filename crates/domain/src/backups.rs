@@ -28,7 +28,6 @@ pub enum BackupStep {
 }
 
 impl BackupStep {
-    /// All of them.
     pub const ALL: [Self; 5] = [Self::Backup, Self::Archive, Self::Prune, Self::Drill, Self::Images];
 
     /// As people read it.
@@ -58,7 +57,6 @@ pub enum BackupNote {
     },
     /// The newest backup, and what was archived since, was restored and folded.
     Drilled {
-        /// The backup.
         id: String,
         /// The last event that was restored.
         event: EventId,
@@ -67,14 +65,11 @@ pub enum BackupNote {
     },
     /// A step failed and will be tried again. Not written for every try.
     Failed {
-        /// Which.
         step: BackupStep,
-        /// Why.
         why: String,
     },
     /// A step that had failed works again.
     Recovered {
-        /// Which.
         step: BackupStep,
     },
 }
@@ -139,7 +134,6 @@ pub struct BackupMade {
 /// The last drill that proved a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupDrilled {
-    /// The backup.
     pub id: String,
     /// The last event that was restored and folded.
     pub event: EventId,
@@ -152,7 +146,6 @@ pub struct BackupDrilled {
 /// The last failure of a step that was noted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupFailed {
-    /// Why.
     pub why: String,
     /// When that was noted.
     pub at: Timestamp,

@@ -83,7 +83,6 @@ impl Age {
 /// Events of certificates. Stored: see [`crate::Event`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[allow(missing_docs, reason = "fields repeat the vocabulary of their types; variants say what happened")]
 pub enum CertificateEvent {
     /// A user uploaded a certificate. For each name that it covers it replaces what was uploaded before.
     Uploaded { org: OrgId, certificate: Arc<Certificate> },
@@ -165,7 +164,6 @@ impl CertificateEvent {
 
 /// Commands about certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "fields repeat the vocabulary of their types")]
 pub enum CertificateCommand {
     /// Stores a certificate of a user, which the server has checked against its key.
     Upload { org: OrgId, certificate: Arc<Certificate> },
@@ -393,7 +391,6 @@ fn cleanup_events(state: &State, now: Timestamp) -> Vec<CertificateEvent> {
 /// A certificate in the state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stored {
-    /// The certificate.
     pub certificate: Arc<Certificate>,
     /// Its age, as of the last event about it.
     pub age: Age,

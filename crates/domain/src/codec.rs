@@ -14,7 +14,6 @@ pub enum Error {
     /// Written by a newer Holdfast.
     #[error("event {id} has format version {version}; this Holdfast reads up to {VERSION}")]
     Newer {
-        /// Which event.
         id: EventId,
         /// Its version byte.
         version: u8,
@@ -22,7 +21,6 @@ pub enum Error {
     /// Not what any Holdfast writes.
     #[error("event {id} cannot be decoded")]
     Malformed {
-        /// Which event.
         id: EventId,
         /// What the decoder says.
         #[source]

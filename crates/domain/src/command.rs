@@ -10,7 +10,6 @@ use holdfast_types::{EventId, HostName, RequestId, Timestamp};
 
 /// Everything that can be asked for. Commands are not stored, so their shape may change.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "each variant is named after its resource")]
 pub enum Command {
     Access(crate::AccessCommand),
     App(AppCommand),

@@ -43,7 +43,6 @@ pub enum Feature {
     LocalGrantPlans,
     /// Roles with scopes.
     Scopes,
-    /// Quotas.
     Quotas,
     /// Revoked nodes and limited join tokens; a disabled node is no peer.
     NodeAccess,

@@ -22,9 +22,7 @@ pub enum Confirmation {
 /// The confirmation of a guarded act, as it goes into an event or into the entry of an epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Confirmed {
-    /// Who confirmed.
     pub actor: Actor,
-    /// How.
     pub kind: Confirmation,
     /// The invariants that the act overrides; each was acknowledged by typing what was asked.
     pub acknowledged: Vec<String>,

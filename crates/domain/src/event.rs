@@ -138,7 +138,6 @@ impl fmt::Display for Role {
 /// The aggregate an event belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[allow(missing_docs, reason = "each variant is named after its aggregate")]
 pub enum Subject {
     Cluster,
     Org(OrgId),
@@ -164,15 +163,11 @@ pub enum Subject {
 /// All events.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[allow(missing_docs, reason = "fields repeat the vocabulary of their types; variants say what happened")]
 pub enum Event {
     /// The log got its first event; `cluster` tells this log from all others.
     ClusterCreated { cluster: String },
-    /// An org was created.
     OrgCreated { org: OrgId, name: Name },
-    /// An app was created.
     AppCreated { app: AppId, org: OrgId, name: Name },
-    /// An environment was created.
     EnvironmentCreated { env: EnvId, app: AppId, name: Name },
     /// A canonical manifest with its image pinned. `content` is the SHA-256 of both.
     ReleaseCreated {
@@ -192,7 +187,6 @@ pub enum Event {
     ReleaseSuperseded { release: ReleaseId },
     /// An earlier release serves again.
     ReleaseRolledBack { release: ReleaseId },
-    /// A deploy was started.
     DeployStarted {
         deploy: DeployId,
         env: EnvId,
@@ -229,7 +223,6 @@ pub enum Event {
     InstanceReleased { instance: InstanceId, forced: bool },
     /// Its node was lost; it is replaced and, should the node return, stopped there.
     InstanceLost { instance: InstanceId },
-    /// A route was requested.
     RouteRequested {
         route: RouteId,
         env: EnvId,
@@ -321,9 +314,7 @@ pub enum Event {
     PersonLinked { person: PersonId, identity: Identity },
     /// A user can no longer log in by way of a provider.
     PersonUnlinked { person: PersonId },
-    /// An event of a webhook.
     Webhook(WebhookEvent),
-    /// An event of secrets.
     Secrets(SecretEvent),
     /// The log's time was `from`, ahead of what clocks say, and goes on at `to`. Requests born before `horizon` are
     /// refused, and so are those of `spent`: their verdicts were forgotten.

@@ -41,7 +41,6 @@ const TAGS: usize = 1024;
 /// A pushed manifest or index.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Push {
-    /// Its digest.
     pub digest: Digest,
     /// The size of its blobs.
     pub size: ByteSize,
@@ -54,7 +53,6 @@ pub struct Push {
 /// Events of pushed images. Stored: see [`crate::Event`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[allow(missing_docs, reason = "fields repeat the vocabulary of their types; variants say what happened")]
 pub enum ImageEvent {
     /// The servers have all of it.
     Pushed { org: OrgId, app: Name, push: Push },
@@ -90,7 +88,6 @@ pub enum ImageCommand {
 
 /// The rule that forbids a push or a deploy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the text of each variant says what its fields are")]
 pub enum ImageRefusal {
     #[error("the images of {of} run only in that app; push the image to {own}")]
     OfOtherApp { of: Repository, own: Repository },
@@ -132,7 +129,6 @@ pub struct Image {
     pub size: ByteSize,
     /// Who pushed it last.
     pub by: Actor,
-    /// When.
     pub at: Timestamp,
     children: Vec<Digest>,
 }

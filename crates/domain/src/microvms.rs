@@ -26,7 +26,6 @@ use std::sync::Arc;
 /// Requires microVMs of an org or an environment, or clears that.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MicrovmCommand {
-    /// The org.
     pub org: OrgId,
     /// The environment, which need not exist; none for the whole org.
     pub env: Option<EnvLabel>,
@@ -45,7 +44,6 @@ pub struct Requirement {
 
 /// The rule that forbids a requirement.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the text of each variant says what its fields are")]
 pub enum MicrovmRefusal {
     #[error("only an operator of the cluster may {0}")]
     NotOperator(&'static str),

@@ -38,7 +38,6 @@ const MINUTE_MS: u64 = 60_000;
 /// Events of the scheduler. Stored: see [`crate::Event`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[allow(missing_docs, reason = "fields repeat the vocabulary of their types; variants say what happened")]
 pub enum SchedulerEvent {
     /// An operator confirmed that an offline node runs nothing. It holds until the node renews its lease.
     LossConfirmed { node: NodeId, confirmed: Confirmed },
@@ -61,7 +60,6 @@ impl SchedulerEvent {
 
 /// Commands of the scheduler.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "fields repeat the vocabulary of their types")]
 pub enum SchedulerCommand {
     /// From an operator: an offline node is switched off. `shown` is [`Content::of_removal`].
     ConfirmLost { node: NodeId, shown: Content, confirmed: Confirmed },
@@ -92,7 +90,6 @@ pub struct Scheduler {
     /// Moves by the minute since 1970, for the last hour.
     moves: OrdMap<u64, usize>,
     last_losses: OrdMap<EnvId, LastLoss>,
-    /// The alerts that are raised.
     pub alerts: OrdMap<Alert, Raised>,
     /// When the last suspicion ended.
     pub(crate) suspicion_ended: Option<Timestamp>,

@@ -24,7 +24,6 @@ use std::net::SocketAddr;
 /// Events of the overlay. Stored: see [`crate::Event`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[allow(missing_docs, reason = "fields repeat the vocabulary of their types; variants say what happened")]
 pub enum OverlayEvent {
     /// A node has a new key or endpoint.
     Announced { node: NodeId, announcement: Announcement },
@@ -46,7 +45,6 @@ impl OverlayEvent {
 
 /// Commands about the overlay.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "fields repeat the vocabulary of their types")]
 pub enum OverlayCommand {
     /// From a node: its key and endpoint.
     Announce { node: NodeId, announcement: Announcement },

@@ -54,7 +54,6 @@ impl Preview {
 
 /// Commands about previews.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "fields repeat the vocabulary of their types")]
 pub enum PreviewCommand {
     /// Decides `apply`, whose environment must be new or a preview, and lets that expire after `lifetime`.
     Apply { apply: Box<Command>, lifetime: DurationMs },
@@ -64,7 +63,6 @@ pub enum PreviewCommand {
 
 /// The rule that forbids a command about a preview.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the text of each variant says what its fields are")]
 pub enum PreviewRefusal {
     #[error(
         "{0} exists and is not a preview, so it cannot expire; leave out --expires, or choose another --env"

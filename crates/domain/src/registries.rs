@@ -23,7 +23,6 @@ const REGISTRY_NAME_BYTES: usize = 255;
 /// Events of registry logins. Stored: see [`crate::Event`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[allow(missing_docs, reason = "fields repeat the vocabulary of their types; variants say what happened")]
 pub enum RegistryEvent {
     /// Images of this registry are pulled as this user from now on.
     LoggedIn { org: OrgId, registry: Arc<str>, username: Arc<str>, sealed: Sealed },
@@ -50,7 +49,6 @@ impl RegistryEvent {
 
 /// Commands about registry logins.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "fields repeat the vocabulary of their types")]
 pub enum RegistryCommand {
     /// Sets the login of an org at a registry.
     LogIn { org: OrgId, registry: Arc<str>, username: Arc<str>, sealed: Sealed },
@@ -94,7 +92,6 @@ pub struct RegistryLogin {
     pub sealed: Sealed,
     /// Who set it.
     pub by: Actor,
-    /// When.
     pub at: Timestamp,
 }
 

@@ -10,7 +10,6 @@ use holdfast_types::{Name, RequestId, manifest::ValidationError};
 
 /// The rule that forbids a command, with what the caller needs to go on.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the text of each variant says what its fields are")]
 pub enum Rejection {
     #[error("{what} does not exist")]
     NotFound { what: String },

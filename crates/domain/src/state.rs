@@ -53,7 +53,6 @@ use std::sync::Arc;
 /// An organisation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Org {
-    /// Its name.
     pub name: Name,
     /// Events so far.
     pub sequence: u64,
@@ -61,7 +60,6 @@ pub struct Org {
 
 /// The state that commands are decided against. Only [`State::apply`] changes it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[allow(missing_docs, reason = "each field is a map named after its aggregate")]
 pub struct State {
     /// The last event applied.
     pub head: EventId,

@@ -26,13 +26,11 @@ pub struct NewToken {
     pub name: Name,
     /// SHA-256 of the secret.
     pub hash: [u8; 32],
-    /// When it expires.
     pub expires: Option<Timestamp>,
 }
 
 /// Commands about tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "fields repeat the vocabulary of their types")]
 pub enum TokenCommand {
     /// A token of an org without a holder.
     Create { org: OrgId, role: Role, token: NewToken },
@@ -159,7 +157,6 @@ pub struct Token {
     pub hash: [u8; 32],
     /// When it was made.
     pub created: Timestamp,
-    /// When it expires.
     pub expires: Option<Timestamp>,
     /// Its user or program, if it has one.
     pub holder: Option<Holder>,

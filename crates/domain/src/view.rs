@@ -39,7 +39,6 @@ pub enum Fault {
     /// The event refers to a row that is not in the view.
     #[error("event {event} is about {what}, which is not in the view")]
     Missing {
-        /// Which event.
         event: EventId,
         /// The missing row.
         what: String,
@@ -47,7 +46,6 @@ pub enum Fault {
     /// The view panicked. The message goes only to standard error: it may quote data, and faults are public.
     #[error("the view panicked at event {event}")]
     Panic {
-        /// Which event.
         event: EventId,
     },
 }
@@ -69,7 +67,6 @@ pub trait View: Serialize + Clone + Default {
 pub struct Quarantine {
     /// The event it could not apply.
     pub event: EventId,
-    /// Why.
     pub fault: Fault,
 }
 
@@ -158,7 +155,6 @@ impl Views {
         self.config.apply_all(envelopes);
     }
 
-    /// The history of deploys.
     pub const fn deploys(&self) -> &DeployHistory {
         &self.deploys.view
     }
@@ -208,7 +204,6 @@ impl Views {
 /// When something was last changed, and by which event.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark {
-    /// The event.
     pub event: EventId,
     /// When it was written.
     pub at: holdfast_types::Timestamp,

@@ -91,7 +91,6 @@ pub const ALERTS: [&str; 19] = [
 /// An event that was sent often enough.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GivenUp {
-    /// Which event.
     pub event: EventId,
     /// How often it was sent.
     pub tries: u32,
@@ -102,7 +101,6 @@ pub struct GivenUp {
 /// Events of webhooks. Stored: see [`crate::Event`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[allow(missing_docs, reason = "fields repeat the vocabulary of their types; variants say what happened")]
 pub enum WebhookEvent {
     /// It receives these kinds or families of events, or all; for this subtree, or everywhere. Its first key has the
     /// number 1.
@@ -171,7 +169,6 @@ impl WebhookEvent {
 
 /// Commands about webhooks.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "fields repeat the vocabulary of their types")]
 pub enum WebhookCommand {
     /// Creates a webhook.
     Create { org: OrgId, name: Name, url: Arc<str>, kinds: Vec<Arc<str>>, below: Option<NamespacePath> },
@@ -194,11 +191,9 @@ pub enum WebhookCommand {
 /// A webhook and its undelivered events.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Webhook {
-    /// Whose it is.
     pub org: OrgId,
     /// What people call it.
     pub name: Name,
-    /// Where it is.
     pub url: Arc<str>,
     /// The kinds or families of events that it receives; all if empty.
     pub kinds: Vec<Arc<str>>,

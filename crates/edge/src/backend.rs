@@ -62,7 +62,6 @@ pub struct Backends {
 /// The counters of one instance, for metrics.
 #[derive(Debug)]
 pub struct InstanceMetrics {
-    /// Its counters.
     pub counters: Arc<InstanceCounters>,
     /// How many of its addresses are ejected now.
     pub ejected: usize,
@@ -170,7 +169,6 @@ impl Backends {
 /// The counters of one instance, for all its addresses.
 #[derive(Debug)]
 pub struct InstanceCounters {
-    /// The instance.
     pub instance: InstanceId,
     /// Connections open now.
     open: AtomicU64,
@@ -248,7 +246,6 @@ impl OpenConnection {
         }
     }
 
-    /// Its instance.
     pub fn instance(&self) -> InstanceId {
         self.counters.instance
     }
@@ -275,9 +272,7 @@ impl Drop for OpenConnection {
 /// One address of one instance.
 #[derive(Debug)]
 pub struct Target {
-    /// The address.
     pub address: SocketAddr,
-    /// The counters of its instance.
     pub counters: Arc<InstanceCounters>,
     /// Its machine.
     pub host: Arc<Host>,
@@ -290,7 +285,6 @@ pub struct Target {
 /// Whether a connection should try a target now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
-    /// It is healthy.
     Healthy,
     /// Its ejection is over, and this connection tests it.
     Trial,

@@ -125,7 +125,6 @@ pub enum StartError {
     /// The address for TLS connections cannot be listened on.
     #[error("cannot listen on {address}")]
     Listen {
-        /// The address.
         address: SocketAddr,
         /// The system error.
         source: io::Error,

@@ -26,7 +26,6 @@ pub struct Reserved {
 pub struct Ports {
     /// Ports of Holdfast that the edge knows itself.
     pub own: BTreeSet<u16>,
-    /// What servers have reserved.
     pub by_servers: watch::Sender<Reserved>,
     /// Ports that are open for routes, by [`Transport`].
     open: [Mutex<BTreeSet<u16>>; 2],

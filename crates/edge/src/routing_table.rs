@@ -67,7 +67,6 @@ pub enum Named<'a> {
 pub struct Paths(Vec<(PathPrefix, Arc<Route>)>);
 
 impl Paths {
-    /// The route of a path.
     pub fn by_path(&self, path: &str) -> Option<&Route> {
         self.0.iter().find(|(prefix, _)| prefix.matches(path)).map(|(_, route)| &**route)
     }
@@ -100,11 +99,9 @@ impl Paths {
 /// One route and its backends.
 #[derive(Debug)]
 pub struct Route {
-    /// Its id.
     pub id: RouteId,
     /// Its environment.
     pub env: EnvId,
-    /// What it matches.
     pub matches: RouteMatch,
     /// For an HTTP route: its limits and options.
     pub options: HttpOptions,
@@ -160,11 +157,9 @@ pub struct RouteBackend {
 pub enum LeftOut {
     /// A backend that belongs to another environment than the route.
     ForeignBackend {
-        /// The route.
         route: RouteId,
         /// The environment of the route.
         owner: EnvId,
-        /// The backend.
         backend: Backend,
     },
     /// A route whose name or port belongs to another route.
@@ -176,7 +171,6 @@ pub enum LeftOut {
     },
     /// A route on a port or a name that Holdfast itself uses.
     Reserved {
-        /// The route.
         route: RouteId,
         /// Its name or port.
         matches: RouteMatch,
@@ -317,7 +311,6 @@ impl Table {
         }
     }
 
-    /// The route with this id.
     pub fn by_id(&self, id: RouteId) -> Option<&Route> {
         self.routes.get(&id).map(Arc::as_ref)
     }

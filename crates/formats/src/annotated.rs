@@ -16,10 +16,8 @@ pub struct Annotated {
     pub kind: Option<ValueKind>,
     /// The value; binary ones in base64.
     pub value: Json,
-    /// The description.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub description: Option<String>,
-    /// The tags.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tags: Option<Vec<Name>>,
 }

@@ -23,9 +23,7 @@ const LEFT_OUT: &str = " is left out: its lines would be read as other variables
 /// A variable in a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Variable {
-    /// Its name.
     pub name: String,
-    /// Its text.
     pub text: String,
     /// The quote that it begins with. Quoted values are text.
     pub quote: Option<char>,

@@ -75,7 +75,6 @@ pub struct Respelled {
     pub line: usize,
     /// Its spelling in the document.
     pub spelled: String,
-    /// Its value.
     pub value: Json,
 }
 
@@ -154,7 +153,6 @@ const LISTED_NAMES_MAX: usize = 10;
 /// A document as text.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Written {
-    /// The text.
     pub text: String,
     /// Variables that only a POSIX shell reads correctly; a comment in the text says so.
     pub shell_only: Vec<String>,
@@ -201,11 +199,9 @@ pub enum Unwritable {
     /// Two keys are one variable.
     #[error("{one} and {other} would both be {name}; select one with a prefix")]
     SameVariable {
-        /// Its name.
         name: String,
         /// One key.
         one: String,
-        /// The other.
         other: String,
     },
     /// A key has a value, and is also a level with other keys.
@@ -222,9 +218,7 @@ pub enum Unwritable {
     /// A value that TOML cannot represent.
     #[error("{key} cannot be written as TOML: {why}")]
     Toml {
-        /// The key.
         key: String,
-        /// Why.
         why: String,
     },
 }

@@ -131,7 +131,6 @@ pub struct App {
 
 /// The fields of OCI's `process` that Holdfast sets.
 #[derive(Debug, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "as in the OCI runtime specification")]
 pub struct Process {
     pub user: User,
     pub args: Vec<String>,
@@ -144,7 +143,6 @@ pub struct Process {
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[expect(missing_docs, reason = "as in the OCI runtime specification")]
 pub struct User {
     pub uid: u32,
     pub gid: u32,
@@ -152,13 +150,11 @@ pub struct User {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "as in the OCI runtime specification")]
 pub struct Capabilities {
     pub bounding: Vec<String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "as in the OCI runtime specification")]
 pub struct Rlimit {
     pub r#type: String,
     pub soft: u64,
@@ -166,7 +162,6 @@ pub struct Rlimit {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "as in the OCI runtime specification")]
 pub struct Mount {
     pub destination: PathBuf,
     pub r#type: String,

@@ -69,7 +69,6 @@ pub struct Machine {
     pub qemu: Vec<String>,
     /// The images that may grow, by QEMU's id of their drive.
     pub volumes: BTreeMap<String, PathBuf>,
-    /// The app.
     pub app: Box<App>,
     /// Whether the app gets the shim's standard input, or its terminal.
     pub is_attached: bool,

@@ -24,7 +24,6 @@ pub const fn role_name(role: NodeRole) -> &'static str {
 pub enum MachineRole {
     /// A member of the control plane.
     Server,
-    /// A role of its node.
     Node(NodeRole),
 }
 

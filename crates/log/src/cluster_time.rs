@@ -31,7 +31,6 @@ pub struct Clocks {
 pub(crate) struct Reading {
     /// The earliest time it can show.
     pub reached: Timestamp,
-    /// The uncertainty of the reading.
     pub uncertainty: DurationMs,
 }
 

@@ -59,7 +59,6 @@ impl Kind {
 /// The header of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryHeader {
-    /// The kind.
     pub kind: Kind,
     /// Its index: 1, 2, 3, … without gaps.
     pub index: Index,

@@ -18,7 +18,6 @@ use tokio::sync::{oneshot, watch};
 /// An event in the log. Its content is opaque.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Its id.
     pub id: EventId,
     /// The epoch in which it was written.
     pub epoch: Epoch,
@@ -96,13 +95,11 @@ pub enum AppendError {
     TooLarge {
         /// Its size including the record header.
         bytes: usize,
-        /// The limit.
         limit: usize,
     },
     /// [`holdfast_types::limits::BATCHES_IN_FLIGHT`] batches are waiting. Try again later.
     #[error("write queue full: {waiting} batches are waiting")]
     Busy {
-        /// How many are waiting.
         waiting: usize,
     },
     /// The disk is full. Reads still work, and appends work again when there is space.
@@ -138,7 +135,6 @@ pub enum ReadError {
     Damaged {
         /// The file.
         path: PathBuf,
-        /// The offset in it.
         offset: u64,
         /// What is wrong.
         why: String,
@@ -154,7 +150,6 @@ pub enum SnapshotError {
     /// The snapshot is newer than the log.
     #[error("a snapshot at event {at} is ahead of the log, which ends at {head}")]
     Ahead {
-        /// The event of the snapshot.
         at: EventId,
         /// The committed head.
         head: EventId,
@@ -168,7 +163,6 @@ pub enum SnapshotError {
     /// The snapshot was saved, but segments before it could not be archived.
     #[error("the snapshot is saved, but segments behind it could not be sealed: {why}")]
     Seal {
-        /// The error.
         why: String,
     },
 }

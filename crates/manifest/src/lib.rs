@@ -6,6 +6,8 @@
 //!
 //! Most tests read real folders, and are in `crates/holdfast/src/manifest`.
 
+#![warn(missing_docs)]
+
 mod build;
 mod compose;
 mod error;

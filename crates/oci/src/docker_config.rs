@@ -45,7 +45,6 @@ pub enum DockerConfigError {
     Invalid {
         /// The file.
         path: PathBuf,
-        /// The line with the error.
         line: usize,
     },
     /// The credential helper failed.
@@ -117,7 +116,6 @@ impl DockerConfig {
         Self { path: found.unwrap_or_else(|| home.join(DOCKER)) }
     }
 
-    /// Its path.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -178,7 +176,6 @@ impl DockerConfig {
         read.map(Some).map_err(|error| DockerConfigError::Invalid { path: path(), line: error.line() })
     }
 
-    /// Runs a credential helper.
     async fn run_helper(&self, helper: &str, registry: &str) -> Result<Credential, DockerConfigError> {
         let fail = |why: String| DockerConfigError::Helper {
             path: self.path.clone(),

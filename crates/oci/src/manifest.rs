@@ -15,10 +15,8 @@ const IMAGE_LAYER_BYTES: ByteSize = ByteSize::from_mib(8 << 10);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Descriptor {
-    /// Its media type.
     #[serde(default)]
     pub media_type: String,
-    /// Its digest.
     pub digest: Digest,
     /// Its size in bytes.
     pub size: u64,

@@ -36,7 +36,6 @@ pub struct RegistryAccess<'a> {
 pub struct Found {
     /// Its reference and digest.
     pub pinned: PinnedImage,
-    /// Where it is.
     pub source: Source,
     config: Descriptor,
 }

@@ -35,7 +35,6 @@ pub enum Login {
     None,
     /// The login in this machine's Docker configuration, if there is one.
     Machine,
-    /// This user.
     User(Credential),
 }
 

@@ -31,7 +31,6 @@ pub(crate) const DATA: &str = "data";
 /// An ext4 image that can be mounted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Image {
-    /// A volume.
     Volume(VolumeId),
     /// A temporary copy that belongs to this volume, to verify a backup. It is removed when the pool is next opened.
     Aside(VolumeId),

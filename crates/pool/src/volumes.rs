@@ -23,7 +23,6 @@ use std::{
 };
 
 impl Pool {
-    /// The volumes in the pool.
     pub fn volumes(&self) -> Result<BTreeSet<VolumeId>, Error> {
         self.root()?;
         let entries = self.layout.entries()?.into_iter();

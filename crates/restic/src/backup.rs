@@ -30,7 +30,6 @@ pub struct Source<'a> {
     pub image: &'a Path,
     /// The id of the cluster.
     pub cluster: &'a str,
-    /// The volume.
     pub volume: VolumeId,
     /// Its name for people.
     pub label: &'a str,

@@ -75,7 +75,6 @@ pub enum Error {
     /// The image on this node cannot be read or written.
     #[error("cannot use the image {path}: {why}")]
     Image {
-        /// Its path.
         path: String,
         /// The system error.
         why: String,

@@ -72,7 +72,6 @@ impl fmt::Display for Operation {
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {operation} {}: {source}", path.display())]
 pub struct DiskError {
-    /// The operation.
     pub operation: Operation,
     /// The file.
     pub path: PathBuf,

@@ -82,13 +82,11 @@ impl Page {
         let _infallible = writeln!(self.text, "{}_{name}{labels} {value}", self.prefix);
     }
 
-    /// A gauge with one value.
     pub fn gauge(&mut self, name: &str, help: &str, value: impl Display) {
         self.head(name, "gauge", help);
         self.line(name, &[], value);
     }
 
-    /// A counter with one value.
     pub fn counter(&mut self, name: &str, help: &str, value: impl Display) {
         self.head(name, "counter", help);
         self.line(name, &[], value);

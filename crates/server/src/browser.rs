@@ -113,7 +113,6 @@ pub struct FormOutcome {
 }
 
 impl FormOutcome {
-    /// It was executed.
     pub fn executed(actor: Actor) -> Self {
         Self { actor: Some(actor), problem: None }
     }

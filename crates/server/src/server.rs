@@ -101,7 +101,6 @@ pub enum ServerError {
     /// The address is in use or does not belong to this machine.
     #[error("cannot listen on {address}")]
     Listen {
-        /// The address.
         address: SocketAddr,
         /// The cause.
         #[source]
@@ -110,7 +109,6 @@ pub enum ServerError {
     /// The address can be reached from other machines, and there is no certificate.
     #[error("cannot serve TLS on {address}")]
     Tls {
-        /// The address.
         address: SocketAddr,
         /// The cause.
         #[source]
@@ -493,7 +491,6 @@ fn record(cluster: &Cluster, core: &Core) -> (Audit, Task) {
 
 /// An initialised data directory.
 pub struct Initialised {
-    /// The cluster.
     pub cluster: String,
     /// The member.
     pub node: NodeId,

@@ -100,7 +100,6 @@ struct Machine {
 enum End {
     /// It exited because the disk failed.
     Died,
-    /// It was killed.
     Killed,
     /// It shut down cleanly.
     Stopped,

@@ -36,7 +36,6 @@ pub enum OpenStoreError {
     /// The directory cannot be used.
     #[error("cannot use the directory {}", dir.display())]
     Directory {
-        /// It.
         dir: PathBuf,
         /// The system error.
         #[source]
@@ -45,7 +44,6 @@ pub enum OpenStoreError {
     /// The bucket cannot be used.
     #[error("cannot use {url}; its endpoint, region and credentials are taken from the AWS_… variables")]
     Bucket {
-        /// Where it is.
         url: String,
         /// What is wrong.
         #[source]
@@ -62,7 +60,6 @@ pub enum OpenStoreError {
 /// An opened directory or bucket.
 #[derive(Clone, Debug)]
 pub struct Location {
-    /// Its objects.
     pub objects: Arc<dyn ObjectStore>,
     /// What the names of the objects begin with.
     pub prefix: Name,

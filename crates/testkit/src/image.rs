@@ -31,7 +31,6 @@ pub enum Behaviour {
 pub struct Recipe<'a> {
     /// Its version and tag.
     pub version: &'a str,
-    /// Its behaviour.
     pub behaviour: Behaviour,
 }
 

@@ -150,7 +150,6 @@ impl Layout {
         self.write_index();
     }
 
-    /// The reference of a tag.
     pub fn reference(&self, tag: &str) -> String {
         format!("oci:{}:{tag}", self.path.display())
     }
@@ -256,7 +255,6 @@ impl Registry {
         assert!(output.status.success(), "skopeo: {}", String::from_utf8_lossy(&output.stderr));
     }
 
-    /// Kills it.
     pub fn kill(&mut self) {
         let _already_gone = self.process.kill();
         self.process.wait().expect("a child");

@@ -26,7 +26,6 @@ pub enum Role {
     Server,
     /// The host agent.
     Agent,
-    /// The edge.
     Edge,
 }
 
@@ -448,7 +447,6 @@ impl Platform {
         self.processes.get_mut(&role).ok_or_else(|| Failure(format!("the {} does not run", role.as_str())))
     }
 
-    /// Kills a role.
     pub fn kill_hard(&mut self, role: Role) {
         if let Some(process) = self.processes.remove(&role) {
             process.kill_hard();

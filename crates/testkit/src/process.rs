@@ -79,7 +79,6 @@ pub fn kill(pid: u32, signal: i32) {
 pub struct Stamp {
     /// Its id.
     pub pid: u32,
-    /// Its start, as in [`started`].
     pub started: u64,
 }
 

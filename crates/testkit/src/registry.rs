@@ -60,7 +60,6 @@ impl Registry {
         Ok(())
     }
 
-    /// Kills it.
     pub fn kill_hard(&mut self) {
         if let Some(process) = self.process.take() {
             process.kill_hard();

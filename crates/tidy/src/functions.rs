@@ -9,7 +9,6 @@
 /// One function with a body.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Function {
-    /// Its name.
     pub name: String,
     /// The line of the word `fn`, from 1.
     pub line: usize,

@@ -9,7 +9,6 @@ use std::{
 pub struct Source {
     /// Its path from the root, with `/`.
     pub path: String,
-    /// What is in it.
     pub text: String,
 }
 

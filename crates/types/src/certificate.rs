@@ -41,7 +41,6 @@ impl Facts {
 /// How ordering certificates for one name goes. The default is a name that was never tried.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Renewal {
-    /// The last try.
     pub last_try: Option<Try>,
     /// Tries in a row that failed for the cause of the last one.
     pub failures: u32,

@@ -108,7 +108,6 @@ pub enum ValueKind {
 }
 
 impl ValueKind {
-    /// All of them.
     pub const ALL: [Self; 7] =
         [Self::String, Self::Number, Self::Boolean, Self::Json, Self::Text, Self::Binary, Self::Secret];
 

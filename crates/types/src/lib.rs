@@ -15,6 +15,7 @@ mod id;
 pub mod image;
 mod label;
 pub mod limits;
+#[warn(missing_docs)]
 pub mod manifest;
 pub mod microvm;
 mod name;

@@ -205,9 +205,7 @@ impl Remote {
 /// The instances of one environment on other nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoteEnv {
-    /// The org's name.
     pub org: Name,
-    /// The app's name.
     pub app: Name,
     /// The environment's name.
     pub env: Name,
@@ -221,9 +219,7 @@ pub struct RemoteInstance {
     /// Its id. Older servers name none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<InstanceId>,
-    /// Its process.
     pub process: Name,
-    /// Its IPv6 address.
     pub address: Ipv6Addr,
     /// Its address in the IPv4 prefix of its node, if that has one.
     pub ipv4: Option<Ipv4Addr>,
@@ -252,9 +248,7 @@ pub struct Services {
 /// The names of one environment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EnvServices {
-    /// The org's name.
     pub org: Name,
-    /// The app's name.
     pub app: Name,
     /// The environment's name.
     pub env: Name,

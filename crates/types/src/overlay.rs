@@ -41,7 +41,6 @@ impl fmt::Display for PublicKey {
 /// How other nodes reach a node. Stored in events: its shape must not change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Announcement {
-    /// Its public key.
     pub key: PublicKey,
     /// Its UDP address. Behind NAT this is a private address, and peers learn the real one from its packets.
     pub endpoint: SocketAddr,
@@ -52,7 +51,6 @@ pub struct Announcement {
 /// A node in the overlay.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peer {
-    /// Its name.
     pub name: Name,
     /// Its own address in the overlay: `PREFIX::1`.
     pub address: Ipv6Addr,

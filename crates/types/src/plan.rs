@@ -54,7 +54,6 @@ pub struct NodePlan {
     /// The names of processes.
     #[serde(default, skip_serializing_if = "is_default")]
     pub services: Services,
-    /// The volumes on the node.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub volumes: BTreeMap<VolumeId, VolumePlan>,
 }
@@ -104,11 +103,9 @@ pub enum Desired {
 pub struct InstanceSpec {
     /// The org, app, environment and process, for people and log lines.
     pub org: Name,
-    /// The app's name.
     pub app: Name,
     /// The environment's name.
     pub env: Name,
-    /// The process's name.
     pub process: Name,
     /// The environment's id, which is the unit of isolation.
     pub env_id: EnvId,
@@ -345,7 +342,6 @@ pub enum RouteMatch {
     Http {
         /// The host, or a wildcard.
         host: HostPattern,
-        /// The prefix of paths.
         path: PathPrefix,
     },
     /// By a UDP port of its own. Since format 10.
@@ -356,7 +352,6 @@ pub enum RouteMatch {
 }
 
 impl RouteMatch {
-    /// The mode of its route.
     pub const fn mode(&self) -> RouteMode {
         match self {
             Self::Tls { .. } => RouteMode::Tls,
@@ -408,7 +403,6 @@ impl std::fmt::Display for RouteMatch {
 /// One instance as a target.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Backend {
-    /// The instance.
     pub instance: InstanceId,
     /// The environment it belongs to; checked against the route's before it is used.
     pub env: EnvId,
@@ -433,7 +427,6 @@ impl Backend {
 /// A change of an instance that an agent saw. Reported once each, in order, until acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transition {
-    /// Which instance.
     pub instance: InstanceId,
     /// Counted by the agent per instance from 1, so that a report sent twice is applied once.
     pub sequence: u64,
@@ -451,7 +444,6 @@ pub enum Change {
     Preparing,
     /// It cannot go on yet; the agent tries again by itself.
     Waiting {
-        /// Why.
         reason: Reason,
         /// Details for users, at most a few hundred characters.
         detail: String,
@@ -476,7 +468,6 @@ pub enum Change {
     },
     /// It can never run as declared; the agent gives up.
     Failed {
-        /// Why.
         reason: Reason,
         /// Details for users.
         detail: String,
@@ -519,7 +510,6 @@ pub enum Reason {
     DiskFull,
     /// Secrets could not be delivered.
     SecretsInjectionFailed,
-    /// The node was lost.
     NodeLost,
     /// Its configuration has not been delivered yet.
     ConfigMissing,

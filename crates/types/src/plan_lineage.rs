@@ -91,20 +91,15 @@ pub enum Misfit {
         /// The plan that is held.
         held: Held,
     },
-    /// It is older.
     #[error("its generation {offered} is older than the current generation {held}")]
     Older {
-        /// The generation offered.
         offered: Generation,
-        /// The generation held.
         held: Generation,
     },
     /// It has a higher generation but an older epoch: it comes from an abandoned branch of the log.
     #[error("its epoch {offered} is older than the current epoch {held}")]
     OlderEpoch {
-        /// The epoch offered.
         offered: Epoch,
-        /// The epoch held.
         held: Epoch,
     },
 }

@@ -21,7 +21,6 @@ impl PortRange {
         self.first <= port && port <= self.last
     }
 
-    /// How many ports it has.
     pub const fn size(self) -> u64 {
         (self.last - self.first) as u64 + 1
     }

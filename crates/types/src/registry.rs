@@ -13,9 +13,7 @@ pub const CLUSTER_REGISTRY: &str = "holdfast.internal";
 /// The images of one app in the cluster's registry. The app need not exist yet.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Repository {
-    /// The org.
     pub org: Name,
-    /// The app.
     pub app: Name,
 }
 

@@ -21,7 +21,6 @@ pub struct RunSpec {
 pub enum Attached {
     /// Standard input, output and error.
     Pipes,
-    /// A terminal.
     Terminal,
 }
 

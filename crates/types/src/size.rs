@@ -14,7 +14,6 @@ pub struct ByteSize(u64);
 const UNITS: [(&str, u32); 5] = [("Ti", 40), ("Gi", 30), ("Mi", 20), ("Ki", 10), ("B", 0)];
 
 impl ByteSize {
-    /// This many bytes.
     pub const fn from_bytes(bytes: u64) -> Self {
         Self(bytes)
     }

@@ -66,7 +66,6 @@ impl DurationMs {
     pub const fn from_ms(ms: u64) -> Self {
         Self(ms)
     }
-    /// This many seconds.
     pub const fn from_secs(seconds: u64) -> Self {
         Self(seconds * 1000)
     }

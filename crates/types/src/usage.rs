@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 pub struct InstanceUsage {
     /// Without cached files that the kernel drops first, as `docker stats` counts.
     pub memory_bytes: u64,
-    /// Its limit.
     pub memory_limit_bytes: u64,
     /// Thousandths of a core, between the last two measurements.
     pub cpu_millicores: u64,

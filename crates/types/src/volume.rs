@@ -15,7 +15,6 @@ use std::{collections::BTreeMap, fmt};
 /// A volume in an instance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mount {
-    /// The volume.
     pub volume: VolumeId,
     /// The absolute path in the instance.
     pub path: String,
@@ -112,12 +111,10 @@ pub enum Origin {
     Empty,
     /// A snapshot of another volume on the same node.
     Snapshot {
-        /// That volume.
         volume: VolumeId,
         /// [`Snapshot::number`].
         number: u32,
     },
-    /// A backup.
     Backup {
         /// The URL of its repository.
         repository: String,
@@ -147,7 +144,6 @@ pub enum Task {
 pub struct VolumeReport {
     /// Rises with each change. A server ignores a report that is not newer than the last.
     pub sequence: u64,
-    /// Its condition.
     pub condition: Condition,
     /// The size of its file system. Below the planned size while it waits to grow.
     pub size: ByteSize,
@@ -237,7 +233,6 @@ pub struct Proof {
 /// Something that failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
-    /// When.
     pub at: Timestamp,
     /// Why, for people.
     pub error: String,
@@ -385,7 +380,6 @@ pub struct RepositoryAccess {
     /// Where new backups go.
     #[serde(flatten)]
     pub destination: Destination,
-    /// The password of that repository.
     pub password: String,
     /// As [`BackupStore::variables`].
     pub variables: BTreeMap<String, String>,
@@ -403,7 +397,6 @@ pub struct RepositoryAccess {
 /// A repository that gets no new backups.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EarlierRepository {
-    /// Its URL.
     pub url: String,
     /// The passwords that it may have.
     pub passwords: Vec<String>,

@@ -106,7 +106,6 @@ impl<'a> Question<'a> {
         }
     }
 
-    /// An answer with a text.
     pub(super) fn answer_text(&self, text: &str) -> Vec<u8> {
         let parts: Vec<String> =
             text.as_bytes().chunks(255).map(|part| String::from_utf8_lossy(part).into_owned()).collect();

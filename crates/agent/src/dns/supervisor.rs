@@ -245,7 +245,6 @@ impl ResolverSupervisor {
         }
     }
 
-    /// Stops the resolver.
     pub(crate) fn stop(&self) {
         self.helper.iter().for_each(Helper::stop);
     }

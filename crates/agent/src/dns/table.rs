@@ -39,7 +39,6 @@ pub(crate) struct Service {
     pub(crate) process: Name,
     /// Its name and aliases.
     pub(crate) names: Vec<String>,
-    /// Its service addresses.
     pub(crate) addresses: Vec<IpAddr>,
 }
 

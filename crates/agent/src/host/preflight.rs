@@ -51,7 +51,6 @@ pub enum PreflightError {
     /// The path of the data directory cannot be used in mount options.
     #[error("the data directory {} must be an absolute path without ':' ',' '\\' and newlines", path.display())]
     DataDir {
-        /// The path.
         path: PathBuf,
     },
 }

@@ -52,7 +52,6 @@ impl Budget {
         ByteSize::from_bytes(self.disk)
     }
 
-    /// The unpacked size.
     pub(crate) fn unpacked(&self) -> ByteSize {
         ByteSize::from_bytes(self.bytes)
     }

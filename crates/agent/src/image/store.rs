@@ -325,7 +325,6 @@ impl ImageStore {
         .shared()
     }
 
-    /// A cached image.
     pub fn cached(&self, digest: &Digest) -> Option<Arc<UnpackedImage>> {
         self.shared.state.lock().find(digest)
     }

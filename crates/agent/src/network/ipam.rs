@@ -69,7 +69,6 @@ pub enum RangeError {
         range: Ipv4Net,
         /// The route to it.
         by: String,
-        /// A free range.
         free: Option<Ipv4Net>,
     },
     /// The host has routes to all private networks.

@@ -19,7 +19,6 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 /// The network interface of an instance could not be created.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum NetworkError {
-    /// The host has no IPv6.
     #[error(
         "IPv6 is off on this host; turn it on: sysctl -w net.ipv6.conf.all.disable_ipv6=0 net.ipv6.conf.default.disable_ipv6=0 (and no ipv6.disable=1 on the kernel's command line)"
     )]

@@ -47,7 +47,6 @@ pub type SilentHosts = watch::Sender<BTreeSet<Ipv6Addr>>;
 pub struct OverlayConfig {
     /// The directory for its key and plan.
     pub directory: PathBuf,
-    /// The node.
     pub node: NodeId,
     /// The role of this process. An edge leaves the overlay to the agent of its node, if there is one.
     pub role: NodeRole,

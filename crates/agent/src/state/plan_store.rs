@@ -67,7 +67,6 @@ pub(crate) enum Refusal {
     /// An instance in it is invalid.
     #[error("instance {instance}: {why}")]
     Invalid {
-        /// The instance.
         instance: InstanceId,
         /// The problem.
         why: &'static str,

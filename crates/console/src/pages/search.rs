@@ -13,7 +13,6 @@ use maud::{Markup, html};
 struct Hit {
     url: String,
     name: String,
-    /// Where it is.
     location: String,
     id: Option<String>,
 }

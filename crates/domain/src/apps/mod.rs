@@ -10,7 +10,6 @@ use holdfast_types::{AppId, EnvId};
 /// Commands about apps. `shown` is what was confirmed; only previews and what is empty are deleted without a
 /// confirmation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "fields repeat the vocabulary of their types")]
 pub enum AppCommand {
     /// Deletes an app with its environments.
     Delete { app: AppId, shown: Content, confirmed: Option<Confirmed> },

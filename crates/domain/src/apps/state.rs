@@ -11,7 +11,6 @@ use std::sync::Arc;
 /// An app.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct App {
-    /// Whose it is.
     pub org: OrgId,
     /// Its name, unique in the org.
     pub name: Name,

@@ -34,7 +34,6 @@ pub struct Spent {
 
 /// Commands about the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "fields repeat the vocabulary of their types")]
 pub enum ClusterCommand {
     /// The first command of a log: names it, creates the first org and its owner token.
     Bootstrap { cluster: String, org: Name, owner: NewToken },

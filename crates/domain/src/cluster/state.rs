@@ -20,7 +20,6 @@ pub struct MemberState {
     pub api: String,
     /// Whether it is a voter rather than a learner.
     pub votes: bool,
-    /// The event that admitted it.
     pub admitted: EventId,
     /// The event that removed it, after which it is remembered so that its id is never used again.
     pub removed: Option<EventId>,

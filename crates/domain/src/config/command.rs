@@ -8,7 +8,6 @@ use std::{collections::BTreeSet, sync::Arc};
 /// A requested change of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Edit {
-    /// Which key.
     pub key: ConfigKey,
     /// Its new value.
     pub put: Put,
@@ -34,7 +33,6 @@ pub enum Expect {
 pub enum Inherits {
     /// The parent path's namespace, if there is one.
     Front,
-    /// This one.
     From(NamespaceId),
 }
 
@@ -44,7 +42,6 @@ pub enum Inherits {
 pub struct NamespaceChange {
     /// Where it is to inherit from.
     pub inherits: Option<Inherits>,
-    /// What it is for.
     pub description: Option<Arc<str>>,
     /// Settings that it is to have.
     pub settings: Option<Arc<Settings>>,
@@ -58,7 +55,6 @@ pub struct NamespaceChange {
 
 /// Commands about configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "fields repeat the vocabulary of their types")]
 pub enum ConfigCommand {
     /// Creates a namespace.
     CreateNamespace {
@@ -103,7 +99,6 @@ pub enum ConfigCommand {
 
 /// Steps of a rollout.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "fields repeat the vocabulary of their types")]
 pub enum RolloutStep {
     /// To the stage after `stage`; after the last one, to all clients.
     Promote { stage: u8 },
@@ -119,17 +114,14 @@ pub enum RolloutStep {
 
 /// What can be done with a change.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "fields repeat the vocabulary of their types")]
 pub enum ChangeStep {
     /// `rebase` bases all edits on the current versions.
     Edit { title: Option<Arc<str>>, edits: Vec<Edit>, drop: Vec<ConfigKey>, rebase: bool },
     /// Submits the change to reviewers.
     Submit,
-    /// Comments on it.
     Comment { text: Arc<str> },
     /// Names the reviewed revision and its content hash.
     Approve { revision: u32, hash: [u8; 32] },
-    /// Rejects it.
     Reject { revision: u32, reason: Arc<str> },
     /// Gives it up.
     Withdraw { reason: Arc<str> },

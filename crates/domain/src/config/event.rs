@@ -37,7 +37,6 @@ impl fmt::Display for Who {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Put {
-    /// It has this value.
     Set(Arc<Value>),
     /// It has none, and none is inherited.
     Delete,
@@ -49,7 +48,6 @@ pub enum Put {
 /// never there.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Based {
-    /// Which key.
     pub key: ConfigKey,
     /// The version it was looked at in.
     pub base: u32,
@@ -86,7 +84,6 @@ pub struct Settings {
 
 /// One of the settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[allow(missing_docs, reason = "each is named after its field in `Settings`, or after who writes")]
 pub enum Setting {
     Direct,
     Approvals,
@@ -150,9 +147,7 @@ impl Stage {
 /// Events of configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[allow(missing_docs, reason = "fields repeat the vocabulary of their types; variants say what happened")]
 pub enum ConfigEvent {
-    /// A namespace was created.
     NamespaceCreated {
         namespace: NamespaceId,
         org: OrgId,
@@ -175,7 +170,6 @@ pub enum ConfigEvent {
     NamespaceDeleted { namespace: NamespaceId, confirmed: Option<Confirmed> },
     /// The next release of a namespace, written directly.
     Written { namespace: NamespaceId, by: Who, release: u32, edits: Vec<Based>, note: Arc<str> },
-    /// A change was drafted.
     Drafted { change: ChangeId, namespace: NamespaceId, by: Who, title: Arc<str>, edits: Vec<Based> },
     /// It is a draft again, with these edits in the place of those of the same keys.
     Edited {
@@ -197,7 +191,6 @@ pub enum ConfigEvent {
         hash: [u8; 32],
         stage: Stage,
     },
-    /// A comment on a change.
     Commented { change: ChangeId, namespace: NamespaceId, by: Who, text: Arc<str> },
     /// A reviewer approved this revision. `stage` is where that brings the change.
     Approved {

@@ -6,7 +6,6 @@ use holdfast_types::{ConfigKey, EventId, NamespacePath};
 /// A key whose version is not the expected one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mismatch {
-    /// Which key.
     pub key: ConfigKey,
     /// The version that was wanted; zero for none.
     pub wanted: u32,
@@ -30,7 +29,6 @@ fn now(event: &Option<EventId>) -> String {
 
 /// The rule that forbids a command about configuration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the text of each variant says what its fields are")]
 pub enum ConfigRefusal {
     #[error("{0} already exists")]
     PathTaken(NamespacePath),

@@ -362,7 +362,6 @@ struct Walk<'s> {
     root: &'s serde_json::Value,
     within: Vec<String>,
     known: BTreeMap<String, Cost>,
-    /// How many patterns there are.
     patterns: usize,
 }
 

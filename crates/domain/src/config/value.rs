@@ -12,7 +12,6 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 pub struct Blob(Arc<[u8]>);
 
 impl Blob {
-    /// The bytes.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
@@ -74,7 +73,6 @@ const SEALED: u8 = 0;
 /// A stored value with its description and tags. A secret is stored sealed: see [`Value::sealed`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Value {
-    /// What it is.
     pub kind: ValueKind,
     /// Its canonical form, see [`canonical`].
     pub bytes: Blob,

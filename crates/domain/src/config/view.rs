@@ -19,9 +19,7 @@ use std::sync::Arc;
 pub enum Became {
     /// It got a value.
     Set {
-        /// Of what kind.
         kind: ValueKind,
-        /// Its bytes.
         bytes: u32,
         /// SHA-256 of them.
         hash: [u8; 32],
@@ -53,7 +51,6 @@ pub struct VersionRow {
     pub version: u32,
     /// The release of the namespace that it came with.
     pub release: u32,
-    /// What it became.
     pub became: Became,
     /// The event that holds its value.
     pub held: EventId,
@@ -95,9 +92,7 @@ impl Publication {
 /// A rollout.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outgoing {
-    /// Which release.
     pub release: u32,
-    /// In which stages.
     pub stages: Stages,
     /// Each stage that it came to, and by which event.
     pub moves: Vector<(EventId, u8)>,
@@ -129,9 +124,7 @@ impl Outgoing {
 /// A namespace.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NamespaceRow {
-    /// Whose it is.
     pub org: OrgId,
-    /// Where it is, or was.
     pub path: NamespacePath,
     /// Every version of every key, the oldest first.
     pub keys: OrdMap<ConfigKey, Vector<VersionRow>>,
@@ -145,7 +138,6 @@ pub struct NamespaceRow {
     pub outgoing: Vector<Outgoing>,
     /// When it was made.
     pub created: Mark,
-    /// When it was deleted.
     pub deleted: Option<Mark>,
 }
 
@@ -236,13 +228,10 @@ pub struct ChangeRow {
     pub hash: [u8; 32],
     /// How many approvals it has, or had when it was closed.
     pub approvals: u32,
-    /// Its edits.
     pub edits: OrdMap<ConfigKey, ProposedRow>,
-    /// The release that it is.
     pub release: Option<u32>,
     /// How it went, the oldest first.
     pub steps: Vector<StepRow>,
-    /// When it was drafted.
     pub drafted: Mark,
     /// When something last happened to it.
     pub changed: Mark,
@@ -260,7 +249,6 @@ impl ChangeRow {
 pub struct Unreviewed {
     /// How many times.
     pub count: u64,
-    /// The last one.
     pub last: Option<Mark>,
 }
 

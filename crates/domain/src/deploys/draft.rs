@@ -21,7 +21,6 @@ pub struct Draft {
     pub declared: Manifest,
     /// The manifest that runs: with what its images supply.
     pub manifest: Manifest,
-    /// Its images.
     pub images: Pins,
     /// What the user should write down.
     pub warnings: Vec<String>,

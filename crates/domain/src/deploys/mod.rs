@@ -52,14 +52,12 @@ pub enum DeployFailure {
     },
     /// Another deploy of the environment took its place.
     Superseded {
-        /// By which.
         by: DeployId,
     },
     /// Its environment was deleted.
     Deleted,
     /// A task with `when = "deploy"` did not succeed. Since format 7.
     Task {
-        /// Which one.
         task: Name,
         /// Its run. Its output says more.
         run: InstanceId,
@@ -91,7 +89,6 @@ impl DeployFailure {
 
 /// Commands about deploys. `ports` is what the server knows of the ports that new routes may take.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "fields repeat the vocabulary of their types")]
 pub enum DeployCommand {
     /// Brings an environment to a manifest; creates app and environment if they are new.
     Apply { org: OrgId, env: Name, manifest: Box<Manifest>, images: Pins, ports: Ports },

@@ -30,7 +30,6 @@ fn capped(process: &holdfast_types::manifest::Process, scaled: Option<&u32>) -> 
 }
 
 impl State {
-    /// The release of a deploy.
     pub fn release_of(&self, deploy: Option<DeployId>) -> Option<&Arc<Release>> {
         self.releases.get(&self.deploys.get(&deploy?)?.release)
     }

@@ -51,7 +51,6 @@ pub(crate) const TRANSITIONS: &[(ReleaseState, ReleaseState)] = &[
 /// One canonical manifest with its images pinned.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Release {
-    /// Whose it is.
     pub env: EnvId,
     /// 1, 2, 3, … within the environment.
     pub number: u32,
@@ -78,7 +77,6 @@ pub struct Release {
     pub author: Actor,
     /// Why a deploy of it has failed, if one has since it last served.
     pub failure: Option<DeployFailure>,
-    /// When it was created.
     pub created: Timestamp,
     /// Events so far.
     pub sequence: u64,

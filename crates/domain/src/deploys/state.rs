@@ -56,7 +56,6 @@ impl DeployState {
 pub struct Failure {
     /// Which one. Its output says more.
     pub instance: InstanceId,
-    /// Why.
     pub reason: Reason,
     /// More for people.
     pub detail: String,
@@ -67,11 +66,8 @@ pub struct Failure {
 pub struct Deploy {
     /// Which environment.
     pub env: EnvId,
-    /// To which release.
     pub release: ReleaseId,
-    /// Why.
     pub kind: DeployKind,
-    /// Where it is.
     pub state: DeployState,
     /// When it was decided.
     pub started: Timestamp,
@@ -87,7 +83,6 @@ pub struct Deploy {
     pub last_failure: Option<Failure>,
     /// Why it failed, if it did.
     pub failure: Option<DeployFailure>,
-    /// When it ended.
     pub ended: Option<Timestamp>,
     /// The version of its environment's secrets that its instances get, once that is known.
     pub secrets: Option<u32>,
@@ -108,7 +103,6 @@ impl Deploy {
 /// An environment: what it serves, what it is moving to, and how many of each process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Environment {
-    /// Whose it is.
     pub app: AppId,
     /// Its name, unique in the app.
     pub name: Name,

@@ -46,16 +46,13 @@ pub struct Placed {
     pub env: EnvId,
     /// Its process or task.
     pub process: Name,
-    /// Its release.
     pub release: ReleaseId,
-    /// Its node.
     pub node: NodeId,
 }
 
 /// One instance or run in a deploy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bar {
-    /// Which one.
     pub instance: InstanceId,
     /// What it runs, and where.
     pub placed: Arc<Placed>,

@@ -31,13 +31,10 @@ pub struct DeployStep {
 pub struct DeployRow {
     /// Of which environment.
     pub env: EnvId,
-    /// To which release.
     pub release: ReleaseId,
-    /// Why.
     pub kind: DeployKind,
     /// Who started it.
     pub by: Actor,
-    /// Where it is.
     pub state: DeployState,
     /// When it fails if it is not done.
     pub deadline: Timestamp,
@@ -56,7 +53,6 @@ pub struct DeployRow {
 pub struct DeployHistory {
     /// The deploys of each environment, oldest first.
     pub envs: OrdMap<EnvId, Vec<DeployId>>,
-    /// All of them, by id.
     pub deploys: OrdMap<DeployId, Arc<DeployRow>>,
     /// Where apps and their parts are or were.
     pub scopes: SubjectScopes,

@@ -9,7 +9,6 @@ use holdfast_types::{DeployId, EnvId, InstanceId, Name, NodeId, plan::Transition
 
 /// Commands about instances: the first is from agents, the others are from the rollout planner.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "fields repeat the vocabulary of their types")]
 pub enum InstanceCommand {
     /// What an agent saw.
     Report { node: NodeId, transitions: Vec<Transition> },

@@ -81,13 +81,11 @@ impl InstanceState {
 /// When a process last ended by itself, and why.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Crash {
-    /// When.
     pub at: Timestamp,
     /// How long it had been ready; zero if it never was.
     pub lasted: DurationMs,
     /// How often it has ended since it last ran well.
     pub in_a_row: u32,
-    /// Why.
     pub reason: Reason,
     /// More for people.
     pub detail: String,

@@ -33,7 +33,6 @@ pub struct Addressing {
 
 /// Why a host gets no prefix.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the text of each variant says what its fields are")]
 pub enum RangeRefusal {
     #[error(
         "the cluster's range {range} overlaps with {network} ({by}) of this host; start the servers with another {}",

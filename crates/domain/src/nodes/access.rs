@@ -25,7 +25,6 @@ use std::{collections::BTreeSet, sync::Arc};
 /// Events about the access of nodes. Stored: see [`crate::Event`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[allow(missing_docs, reason = "fields repeat the vocabulary of their types; variants say what happened")]
 pub enum NodeEvent {
     /// Its credential stops working, and it is never active or reachable again.
     Revoked { node: NodeId, confirmed: Confirmed },

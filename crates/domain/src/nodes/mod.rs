@@ -29,7 +29,6 @@ pub enum NodeHealth {
 
 /// Commands about nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "fields repeat the vocabulary of their types")]
 pub enum NodeCommand {
     /// Makes a token that enrols one node.
     CreateJoin { token: NewToken },

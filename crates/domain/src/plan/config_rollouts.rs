@@ -70,7 +70,6 @@ impl ClientReport {
 pub struct ClientReports {
     /// When this server began to listen.
     pub since: Timestamp,
-    /// By namespace and client.
     pub reports: BTreeMap<NamespaceId, BTreeMap<ClientId, ClientReport>>,
 }
 

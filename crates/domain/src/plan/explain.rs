@@ -42,7 +42,6 @@ pub enum Severity {
 
 /// The subject of a [`Difference`] as data. A route has its host, and a task the run that went wrong.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "variants repeat the vocabulary of their types")]
 pub enum About {
     Deploy(DeployId),
     Secrets,
@@ -68,7 +67,6 @@ pub struct Difference {
     pub about: About,
     /// The desired state.
     pub desired: String,
-    /// What there is.
     pub actual: String,
     /// Why they differ.
     pub why: String,

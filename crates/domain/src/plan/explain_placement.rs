@@ -21,9 +21,7 @@ pub(super) type Shortfalls = OnceCell<BTreeMap<(EnvId, Name), Shortfall>>;
 /// One node as a place for one process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
-    /// The process.
     pub process: Name,
-    /// The node.
     pub node: Name,
     /// The live instances of the process on the node.
     pub instances: Vec<InstanceId>,

@@ -42,7 +42,6 @@ const LISTED_REASONS_MAX: usize = 8;
 pub struct Ask {
     /// Of which environment.
     pub env: EnvId,
-    /// Of which process.
     pub process: Name,
     /// What each runs in, unless that is a container.
     pub microvm: Option<MicroVm>,
@@ -56,7 +55,6 @@ pub struct Ask {
     pub kept: Vec<NodeId>,
     /// What the agent must read.
     pub need: Need,
-    /// How many.
     pub count: u32,
 }
 

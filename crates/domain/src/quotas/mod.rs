@@ -35,7 +35,6 @@ const HELD_FACTOR: u64 = 2;
 /// Changes the limits of an org, or of one of its apps.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QuotaCommand {
-    /// The org.
     pub org: OrgId,
     /// The app; none for the org itself.
     pub app: Option<Name>,
@@ -45,7 +44,6 @@ pub struct QuotaCommand {
 
 /// The rule that forbids a command. `holder` is `org NAME` or `app NAME`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the text of each variant says what its fields are")]
 pub enum QuotaRefusal {
     #[error(
         "{holder} has a quota of {} for {resource}, uses {}, and would use {}; ask for less, free some, or have an operator raise it with holdfast quotas set",

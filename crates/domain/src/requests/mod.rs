@@ -44,7 +44,6 @@ pub struct Done {
 
 /// Commands about requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "fields repeat the vocabulary of their types")]
 pub enum RequestCommand {
     /// `request` may never run.
     Void { request: RequestId },

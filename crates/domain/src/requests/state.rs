@@ -22,11 +22,9 @@ pub struct Decided {
     pub principal: Actor,
     /// SHA-256 of what was asked.
     pub body: [u8; 32],
-    /// The verdict.
     pub verdict: Verdict,
     /// The event that holds the verdict.
     pub event: EventId,
-    /// When it was decided.
     pub at: Timestamp,
 }
 

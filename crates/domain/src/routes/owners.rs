@@ -53,9 +53,7 @@ impl Grant {
 /// Events of grants. Stored: see [`crate::Event`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[allow(missing_docs, reason = "fields repeat the vocabulary of their types; variants say what happened")]
 pub enum GrantEvent {
-    /// A grant was given.
     Given(Grant),
     /// The grants for this host and grantee were withdrawn, for all paths.
     Withdrawn { owner: EnvId, host: HostPattern, app: Name, env: Name },
@@ -73,7 +71,6 @@ impl GrantEvent {
 
 /// Commands about grants.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "fields repeat the vocabulary of their types")]
 pub enum GrantCommand {
     /// Gives a grant.
     Give(Grant),
@@ -83,7 +80,6 @@ pub enum GrantCommand {
 
 /// Why a host name or its certificate is not the caller's. The texts name no other environment or user.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the text of each variant says what its fields are")]
 pub enum NameRefusal {
     #[error(
         "{route} overlaps a host name that another environment owns; choose another host, or ask a user who may \

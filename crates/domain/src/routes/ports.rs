@@ -38,7 +38,6 @@ pub struct Ports {
     pub in_use: BTreeMap<RouteMatch, Name>,
     /// Those of them that the request takes all the same.
     pub confirmed: BTreeSet<u16>,
-    /// The host names of servers.
     pub server_names: BTreeSet<HostName>,
     /// A node whose edge is too old for HTTP routes: it could not read a plan that has one.
     pub without_http: Option<Name>,
@@ -82,7 +81,6 @@ fn listeners<'a>(state: &'a State, observed: &'a Observed) -> impl Iterator<Item
 
 /// Why a route cannot have a port.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the text of each variant says what its fields are")]
 pub enum PortRefusal {
     #[error(
         "routes[{index}].listen: port {port} is used by Holdfast itself; choose another one, for example \

@@ -14,7 +14,6 @@ use std::collections::BTreeSet;
 
 /// Why a route cannot have a host.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the text of each variant says what its fields are")]
 pub enum HostRefusal {
     #[error("routes[{index}].host: {name} is the name of a Holdfast server; choose another host")]
     Reserved { index: usize, name: HostName },

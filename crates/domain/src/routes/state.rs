@@ -46,7 +46,6 @@ pub struct Route {
     pub matches: RouteMatch,
     /// The process it leads to; `None` for a redirect.
     pub process: Option<Name>,
-    /// On which of its ports.
     pub port: Option<Name>,
     /// Whether backends get a PROXY protocol header.
     pub proxy_protocol: ProxyProtocol,

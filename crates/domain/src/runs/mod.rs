@@ -64,7 +64,6 @@ pub struct NewRun {
 /// Events of runs. Stored: see [`crate::Event`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[allow(missing_docs, reason = "fields repeat the vocabulary of their types; variants say what happened")]
 pub enum RunEvent {
     /// It waits for a node.
     Created {
@@ -106,7 +105,6 @@ impl RunEvent {
 
 /// Commands about runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "fields repeat the vocabulary of their types")]
 pub enum RunCommand {
     /// Runs a task or, with a command, the workload of a task or a process.
     Start {
@@ -138,7 +136,6 @@ pub enum RunCommand {
 
 /// The rule that forbids a command about runs, or a deploy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the text of each variant says what its fields are")]
 pub enum RunRefusal {
     #[error("{name} is a process, not a task; to run it once, give it a command")]
     NoCommand { name: Name },

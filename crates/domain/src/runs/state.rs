@@ -25,10 +25,8 @@ const ENV_RUNS_KEPT: usize = 200;
 /// One run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Run {
-    /// What it runs, and why.
     #[serde(with = "crate::codec::as_text")]
     pub of: NewRun,
-    /// When it was created.
     pub created: Timestamp,
     /// Where it was placed.
     pub node: Option<NodeId>,

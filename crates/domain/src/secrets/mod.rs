@@ -29,7 +29,6 @@ use std::{
 pub struct Sealed(Arc<[u8]>);
 
 impl Sealed {
-    /// The sealed bytes.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
@@ -94,7 +93,6 @@ pub struct Wrapped {
 /// Events of secrets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[allow(missing_docs, reason = "fields repeat the vocabulary of their types; variants say what happened")]
 pub enum SecretEvent {
     /// An environment, or the cluster if none is named, got its data key.
     KeyMade { env: Option<EnvId>, key: Wrapped },
@@ -148,7 +146,6 @@ impl SecretEvent {
 
 /// Commands about secrets.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "fields repeat the vocabulary of their types")]
 pub enum SecretsCommand {
     /// The next version, sealed for the one after `base`. `key` is a new data key, which an environment's
     /// first secrets come with.
@@ -179,7 +176,6 @@ pub enum SecretsCommand {
 pub struct Preparation {
     /// The org of the app.
     pub org: OrgId,
-    /// The name of the app.
     pub app: Name,
     /// The name of the environment.
     pub name: Name,
@@ -197,7 +193,6 @@ pub struct Preparation {
 
 /// The rule that forbids a command about secrets.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the text of each variant says what its fields are")]
 pub enum SecretRefusal {
     #[error("the secrets of {env} have changed: they are at version {newest}, not {base}")]
     Moved { env: String, base: u32, newest: u32 },

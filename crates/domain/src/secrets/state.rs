@@ -23,7 +23,6 @@ pub struct SecretValue {
     pub sealed: Sealed,
     /// Who set it.
     pub by: Actor,
-    /// When.
     pub at: Timestamp,
 }
 
@@ -34,7 +33,6 @@ pub struct BundleVersion {
     pub values: BTreeMap<SecretKey, SecretValue>,
     /// Who made it.
     pub by: Actor,
-    /// When.
     pub at: Timestamp,
     /// The event that made it.
     pub event: EventId,

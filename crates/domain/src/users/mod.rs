@@ -8,7 +8,6 @@ use holdfast_types::{Name, OrgId, PersonId};
 
 /// Commands about users.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "fields repeat the vocabulary of their types")]
 pub enum UserCommand {
     /// `hash` is Argon2id over the password.
     Add { org: OrgId, name: Name, role: Role, hash: String },

@@ -30,7 +30,6 @@ pub struct Person {
     pub link: Option<Link>,
     /// The event that last changed it.
     pub changed: EventId,
-    /// The event that removed it.
     pub removed: Option<EventId>,
     /// Events so far.
     pub sequence: u64,
@@ -67,7 +66,6 @@ pub struct Identity {
 /// The identity that a person may log in as.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Link {
-    /// Which one.
     pub identity: Identity,
     /// The event that linked it. Sessions with an older one are closed.
     pub event: EventId,

@@ -45,7 +45,6 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Events of volumes. Stored: see [`crate::Event`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[allow(missing_docs, reason = "fields repeat the vocabulary of their types; variants say what happened")]
 pub enum VolumeEvent {
     /// An empty volume took a free name.
     Created { volume: VolumeId, env: EnvId, name: Name, replica: u32, node: NodeId, size: ByteSize },
@@ -96,13 +95,9 @@ pub enum VolumeEvent {
 pub struct Restored {
     /// Its environment.
     pub env: EnvId,
-    /// Its name.
     pub name: Name,
-    /// Its replica.
     pub replica: u32,
-    /// Its node.
     pub node: NodeId,
-    /// Its size.
     pub size: ByteSize,
     /// What it is filled with.
     pub origin: Origin,
@@ -196,7 +191,6 @@ impl VolumeEvent {
 
 /// Commands about volumes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "fields repeat the vocabulary of their types")]
 pub enum VolumeCommand {
     /// Makes an empty volume, on this node or on one that has room.
     Create { env: EnvId, name: Name, replica: u32, size: ByteSize, node: Option<NodeId>, rooms: Rooms },
@@ -245,7 +239,6 @@ pub enum VolumeCommand {
 
 /// The rule that forbids a command about volumes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the text of each variant says what its fields are")]
 pub enum VolumeRefusal {
     #[error(
         "volume size must be between {} and {}, not {size}",

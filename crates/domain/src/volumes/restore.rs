@@ -28,7 +28,6 @@ pub struct Restore {
     pub env: EnvId,
     /// The name that it takes.
     pub name: Name,
-    /// Its replica.
     pub replica: u32,
     /// The volume whose snapshots and backups are meant. `None`: the one that has the name, else the last that had it.
     pub of: Option<VolumeId>,
@@ -51,7 +50,6 @@ pub enum Source {
     Backup(String),
     /// A repository that the log need not know.
     Repository {
-        /// Its URL.
         url: String,
         /// The backup in it; `None` for the latest.
         id: Option<String>,

@@ -23,7 +23,6 @@ use std::{
 /// A volume. The record of a deleted one stays, for its backups.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Volume {
-    /// Whose it is.
     pub org: OrgId,
     /// Its environment, which may be gone if the volume is deleted.
     pub env: EnvId,
@@ -88,7 +87,6 @@ pub struct Volume {
     pub(super) is_declared_off: bool,
     /// The volume that took its name.
     pub replaced_by: Option<VolumeId>,
-    /// When it was created.
     pub created: Timestamp,
     /// The format of events at that time.
     pub format: u32,
@@ -104,7 +102,6 @@ pub struct Volume {
     pub backup: Option<BackupPolicy>,
     /// Since when it has a backup policy.
     pub(super) scheduled: Timestamp,
-    /// Its alerts that are raised.
     pub alerts: BTreeMap<Alert, Raised>,
     /// Events so far.
     pub sequence: u64,
@@ -155,7 +152,6 @@ pub struct Store {
     pub sealed: Sealed,
     /// Who set it.
     pub by: Actor,
-    /// When.
     pub at: Timestamp,
 }
 
@@ -182,7 +178,6 @@ pub struct Volumes {
 type Entry<'a> = (VolumeId, &'a Arc<Volume>);
 
 impl Volumes {
-    /// A volume by its id.
     pub fn get(&self, id: VolumeId) -> Option<&Arc<Volume>> {
         self.all.get(&id)
     }

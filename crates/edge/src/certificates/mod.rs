@@ -91,7 +91,6 @@ impl Certificates {
         of_host.map(|challenge| &challenge.key_authorization).find(has_token).cloned()
     }
 
-    /// The challenge for a name.
     pub fn challenge(&self, name: &str) -> Option<Challenge> {
         self.challenges.read().iter().rfind(|challenge| challenge.host.as_str() == name).cloned()
     }

@@ -32,7 +32,6 @@ use tokio::{
 
 /// A client on a connection. That of a trusted proxy has another for each request.
 pub struct Client {
-    /// The client's address.
     pub address: IpAddr,
     /// How it has reached the edge or the proxy.
     pub scheme: Scheme,

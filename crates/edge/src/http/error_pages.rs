@@ -39,7 +39,6 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// Its status code.
     pub const fn status(self) -> StatusCode {
         match self {
             Self::Malformed(_) => StatusCode::BAD_REQUEST,

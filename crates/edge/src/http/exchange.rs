@@ -116,7 +116,6 @@ impl Exchange {
         exchange
     }
 
-    /// Its route.
     pub const fn route(&self) -> RouteId {
         self.route
     }

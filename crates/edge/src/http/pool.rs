@@ -87,7 +87,6 @@ impl Sender {
 #[derive(Debug)]
 pub struct Borrowed {
     sender: Option<Sender>,
-    /// Its target.
     pub target: Arc<Target>,
     /// Whether it has carried a request before.
     pub is_reused: bool,

@@ -14,7 +14,6 @@ use std::{
 
 /// A program cannot be run in an instance.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages say what the fields are")]
 pub enum Unrunnable {
     /// The file does not exist.
     #[error("{program:?} is not in the image")]

@@ -35,7 +35,6 @@ pub struct Owners {
 /// The top directory of a volume. Its functions fail if the volume cannot be read or written.
 #[derive(Debug)]
 pub struct VolumeRoot<'a> {
-    /// Its path.
     pub dir: &'a Path,
     /// The directory that the image has at its path.
     pub content: Option<OwnedFd>,
@@ -56,7 +55,6 @@ pub fn explain(path: &str, error: &io::Error) -> String {
 }
 
 impl VolumeRoot<'_> {
-    /// A path of `content`.
     pub fn content_path(&self) -> Option<PathBuf> {
         self.content.as_ref().map(|dir| PathBuf::from(format!("/proc/self/fd/{}", dir.as_raw_fd())))
     }

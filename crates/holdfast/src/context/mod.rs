@@ -45,7 +45,6 @@ pub struct Context {
     pub client: Client,
     /// A client for each of the other servers that were named.
     pub others: Vec<Client>,
-    /// The org.
     pub org: Name,
     /// The environment.
     pub env: Name,
@@ -76,11 +75,8 @@ pub struct Context {
 /// The names of an environment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EnvironmentName {
-    /// The org.
     pub org: Name,
-    /// The app.
     pub app: Name,
-    /// The environment.
     pub env: Name,
 }
 

@@ -25,13 +25,10 @@ pub struct Saved {
     /// The name, unless it is `default`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<Name>,
-    /// The server.
     pub server: Option<String>,
     /// The token for that server.
     pub token: Option<String>,
-    /// The org.
     pub org: Option<Name>,
-    /// The app.
     pub app: Option<Name>,
     /// The environment.
     pub env: Option<Name>,

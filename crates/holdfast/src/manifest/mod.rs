@@ -26,7 +26,6 @@ const MAX_BYTES: u64 = limits::MANIFEST_BYTES as u64;
 /// A manifest whose images may still be on this machine: see [`crate::images`].
 #[derive(Debug)]
 pub struct Loaded {
-    /// The manifest.
     pub manifest: Manifest,
     /// The images that it builds.
     pub builds: Builds,

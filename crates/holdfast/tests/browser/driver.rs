@@ -473,7 +473,6 @@ impl Browser {
         self.click("form button");
     }
 
-    /// Logs in with a token.
     pub fn log_in(&self, url: &str, token: &str) {
         self.go(&format!("{url}/login"));
         self.enter_token(token);

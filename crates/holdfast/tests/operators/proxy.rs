@@ -24,7 +24,6 @@ pub enum Position {
     Taken,
     /// In the head of the request.
     Head(u32),
-    /// In its body.
     Body(u32),
     /// The request is sent completely, and the response is not awaited.
     Sent,
@@ -32,7 +31,6 @@ pub enum Position {
     Done,
     /// In the head of the response.
     AnswerHead(u32),
-    /// In its body.
     AnswerBody(u32),
     /// After the complete response.
     Answered,
@@ -55,7 +53,6 @@ pub enum Which {
     Writes,
     /// The first write request and every later connection.
     WritesAndAfter,
-    /// All.
     All,
 }
 

@@ -116,7 +116,6 @@ pub enum OpenClusterError {
     /// openraft rejected the log or the options.
     #[error("cannot start consensus: {why}")]
     Consensus {
-        /// Its error.
         why: String,
     },
 }

@@ -28,7 +28,6 @@ pub struct Status {
     pub leader: Option<NodeId>,
     /// The current term.
     pub term: Term,
-    /// The voters.
     pub voters: BTreeSet<NodeId>,
     /// The voters of both configurations while a membership change is in progress.
     pub stable_voters: BTreeSet<NodeId>,
@@ -77,14 +76,12 @@ pub enum ChangeError {
     /// The change may still complete.
     #[error("timed out after {timeout:?}; it may still complete, and can be repeated safely")]
     NotInTime {
-        /// The timeout.
         timeout: Duration,
     },
     /// Consensus refused it, for example because this node does not lead or another change is in
     /// progress.
     #[error("{why}")]
     Refused {
-        /// Its error.
         why: String,
     },
 }

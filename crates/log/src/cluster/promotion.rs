@@ -74,7 +74,6 @@ pub enum Denied {
     MajorityMissing {
         /// How many would.
         promised: usize,
-        /// How many voters there are.
         voters: usize,
         /// The majority.
         needed: usize,

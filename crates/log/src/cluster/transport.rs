@@ -52,7 +52,6 @@ pub enum Message {
     Position,
     /// Announce a leadership transfer, with its reason.
     Expect,
-    /// Health check.
     HealthCheck,
     /// Ask which event format the receiver reads.
     Format,

@@ -82,18 +82,14 @@ pub struct Applied {
 /// A candidate or leader of a term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Candidate {
-    /// The term.
     pub term: u64,
-    /// The node.
     pub node: NodeId,
 }
 
 /// The leader of a term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Leader {
-    /// The term.
     pub term: u64,
-    /// The node.
     pub node: NodeId,
 }
 
@@ -154,7 +150,6 @@ impl RaftLeaderId for Candidate {
 /// An entry with its log id.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LogEntry {
-    /// Its log id.
     pub id: LogId<Leader>,
     /// Its content.
     pub payload: EntryPayload<Data, NodeId, Member>,

@@ -37,7 +37,6 @@ const LOST_AND_FOUND: &str = "lost+found";
 /// Why a log could not be written.
 #[derive(Debug, thiserror::Error)]
 pub enum NewLogError {
-    /// The directory is not empty.
     #[error(
         "{} is not empty (it has {found}); choose a new directory, or remove the remains of an interrupted \
          restore", dir.display()
@@ -54,7 +53,6 @@ pub enum NewLogError {
     /// An entry does not follow the one before it.
     #[error("invalid entry {at}: {why}")]
     Entry {
-        /// Its index.
         at: Index,
         /// The reason.
         why: String,

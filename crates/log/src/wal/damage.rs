@@ -28,7 +28,6 @@ pub(super) struct DamagedRange {
     pub base: Head,
     /// The head after the range, if the readable records prove it.
     pub target: Option<Head>,
-    /// The damaged files.
     pub files: Vec<LogFile>,
     /// The files that will replace them: first entries and kinds. Empty for a range at the end of the log,
     /// where a new file begins when the one before is full.

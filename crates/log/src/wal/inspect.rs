@@ -30,7 +30,6 @@ use std::{
 pub struct Problem {
     /// The file.
     pub path: PathBuf,
-    /// The offset in it.
     pub offset: u64,
     /// What is wrong.
     pub what: String,
@@ -53,7 +52,6 @@ pub struct Report {
     pub segments: usize,
     /// Archived segments.
     pub archived: usize,
-    /// Snapshots.
     pub snapshots: usize,
     /// Valid entries.
     pub entries: u64,
@@ -61,7 +59,6 @@ pub struct Report {
     pub events: u64,
     /// An incomplete append at the end, which was never acknowledged. The next start cuts it off.
     pub torn_tail: Option<Problem>,
-    /// All problems.
     pub problems: Vec<Problem>,
 }
 
@@ -102,7 +99,6 @@ impl Report {
 /// Why a log could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ScanError {
-    /// It is damaged.
     #[error("{0}")]
     Damaged(Problem),
     /// It cannot be opened.

@@ -33,7 +33,6 @@ use std::{
 pub struct Identity {
     /// The cluster identity, set when the log was created.
     pub cluster: String,
-    /// The node.
     pub node: NodeId,
     /// The format version of the directory.
     pub version: u32,
@@ -45,7 +44,6 @@ pub enum EntriesError {
     /// A file is damaged.
     #[error("{0}")]
     Damaged(Problem),
-    /// Entries are missing.
     #[error("{} lacks its entries from {from} on: a segment is missing", dir.display())]
     Missing {
         /// The directory.

@@ -27,9 +27,7 @@ use std::{path::Path, sync::Arc};
 /// The position of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Position {
-    /// Its cluster.
     pub cluster: String,
-    /// Its node.
     pub node: NodeId,
     /// The last entry. Entries after [`Self::committed`] may be committed or not.
     pub tail: Head,
@@ -122,7 +120,6 @@ pub enum RecoverError {
         "the only member of the new cluster needs an id that was never used, and {node} is the old one's"
     )]
     Node {
-        /// The id.
         node: NodeId,
     },
     /// The reason is longer than [`EPOCH_REASON_BYTES`].

@@ -38,7 +38,6 @@ pub(super) struct PreallocatedFile {
 pub(super) enum Content {
     /// There is no file.
     Missing,
-    /// The stored content.
     Stored(Vec<u8>),
     /// An older format or damaged content.
     Other(Vec<u8>),

@@ -108,7 +108,6 @@ pub enum OpenError {
     Damaged {
         /// The file.
         segment: PathBuf,
-        /// Where.
         offset: u64,
         /// What is wrong.
         why: String,
@@ -133,7 +132,6 @@ pub enum OpenError {
         offset: u64,
         /// Its last event.
         found: EventId,
-        /// The event that was durable.
         durable: EventId,
         /// The file that shows it.
         witness: String,

@@ -297,7 +297,6 @@ impl Drop for ConnectionPermit {
 }
 
 impl ConnectionUsage {
-    /// The address of its client.
     pub fn address(&self) -> ClientAddress {
         self.visitor.get().copied().unwrap_or(self.address)
     }

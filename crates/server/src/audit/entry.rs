@@ -27,7 +27,6 @@ pub struct Note {
     pub act: Option<String>,
     /// The request without secrets.
     pub request: AuditRequest,
-    /// The confirmation.
     pub confirmation: Option<AuditConfirmation>,
     /// The problem code.
     pub code: Option<Code>,
@@ -75,7 +74,6 @@ impl Note {
 pub struct LogPosition {
     /// The node, if known.
     pub node: Option<NodeId>,
-    /// Its epoch.
     pub epoch: Epoch,
     /// The last event.
     pub event: EventId,
@@ -92,7 +90,6 @@ pub struct Entry {
     pub seq: u64,
     /// The time.
     pub at: Timestamp,
-    /// The type of the entry.
     #[serde(rename = "type")]
     pub ended: AuditType,
     /// The user or program.
@@ -110,9 +107,7 @@ pub struct Entry {
     /// The action and its target.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub act: Option<String>,
-    /// The request.
     pub request: AuditRequest,
-    /// The confirmation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub confirmation: Option<AuditConfirmation>,
     /// The problem code.
@@ -120,7 +115,6 @@ pub struct Entry {
     pub code: Option<String>,
     /// The result, as far as known.
     pub outcome: Outcome,
-    /// The reason.
     pub reason: String,
     /// The number of attempts it stands for.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -16,7 +16,6 @@ const FLOOD_SOURCES: usize = 1024;
 pub(super) enum Verdict {
     /// Write it.
     Written,
-    /// Count it.
     Counted,
 }
 

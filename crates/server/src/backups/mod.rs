@@ -79,7 +79,6 @@ pub enum SettingsError {
         limits::BACKUP_TEXT_CHARS
     )]
     Long {
-        /// Its length.
         length: usize,
     },
     /// An interval is too short.

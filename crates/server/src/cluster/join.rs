@@ -189,7 +189,6 @@ pub enum JoinError {
         dir: PathBuf,
         /// The member.
         node: NodeId,
-        /// Its cluster.
         cluster: String,
     },
     /// The settings are invalid or cannot be stored.
@@ -201,7 +200,6 @@ pub enum JoinError {
     /// The master key of this machine cannot be read.
     #[error(transparent)]
     MasterKey(#[from] KeyError),
-    /// A disk error.
     #[error(transparent)]
     Disk(#[from] DiskError),
     /// The existing log cannot be read.
@@ -232,7 +230,6 @@ pub enum JoinError {
 pub struct Joined {
     /// The cluster id.
     pub cluster: String,
-    /// The node id.
     pub node: NodeId,
     /// It had joined before.
     pub before: bool,

@@ -43,7 +43,6 @@ enum Change {
     Vote(Vec<NodeId>),
     /// Change its address.
     Move(NodeId, Member),
-    /// Remove it.
     Remove(NodeId),
     /// Hand over the leadership, because this member is to be removed.
     HandOver(NodeId),

@@ -126,7 +126,6 @@ impl fmt::Debug for Cluster {
 /// The current leader, as this member knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leader {
-    /// The node.
     pub node: NodeId,
     /// Its addresses.
     pub member: Member,

@@ -17,7 +17,6 @@ const MARK: u8 = 0xc1;
 /// A forwarded HTTP request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HttpRequest {
-    /// The method.
     pub method: String,
     /// The forwarded headers.
     pub uri: String,
@@ -32,9 +31,7 @@ pub struct HttpRequest {
 /// The response to a forwarded request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HttpResponse {
-    /// The status.
     pub status: u16,
-    /// The headers.
     pub headers: Vec<(String, Vec<u8>)>,
     /// The whole body.
     pub body: Bytes,
@@ -82,7 +79,6 @@ pub(super) enum RpcRequest {
 /// A response of another member.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum RpcResponse {
-    /// An HTTP response.
     Http(HttpResponse),
     /// A status report.
     Report(Box<MemberReport>),

@@ -24,7 +24,6 @@ const EVENT_BYTES: usize = (2 << 20) + (64 << 10);
 /// A command in the queue.
 #[derive(Clone, Debug)]
 pub struct Proposal {
-    /// The command.
     pub command: Command,
     /// Who submitted it.
     pub actor: Actor,

@@ -17,7 +17,6 @@ pub type Frame = BTreeMap<Key, Row>;
 pub struct Key {
     /// The id of its environment; for a host, of its node.
     pub owner: u128,
-    /// What of that.
     pub series: Series,
 }
 

@@ -116,7 +116,6 @@ impl ClockJump {
 /// The log that the plans of nodes are compared with.
 #[derive(Clone, Copy, Debug)]
 pub struct LogRef<'a> {
-    /// Its state.
     pub state: &'a State,
     /// Its id.
     pub identity: &'a str,
@@ -125,7 +124,6 @@ pub struct LogRef<'a> {
 /// A plan that this log never made.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ForeignPlan {
-    /// The plan.
     pub held: Held,
     /// Why it is not of this log.
     pub why: ForeignReason,

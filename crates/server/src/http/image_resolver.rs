@@ -32,7 +32,6 @@ pub struct ImageQuery {
     pub pinned: Option<Digest>,
     /// Whether operators have used the registry.
     pub trust: Trust,
-    /// The login.
     pub login: Login,
 }
 

@@ -41,7 +41,6 @@ impl Slots {
         Self { pool: DualPool::new("open streams", limit), limit }
     }
 
-    /// The limit.
     pub(crate) fn limit(&self) -> usize {
         self.limit
     }
@@ -72,7 +71,6 @@ impl NodeSlots {
         Self { pool: SharedPool::new(name, limit), limit }
     }
 
-    /// The limit.
     pub(crate) fn limit(&self) -> usize {
         self.limit
     }

@@ -42,13 +42,11 @@ pub(super) enum Kind {
     Welcome = 2,
     /// The connection is closed, with the reason in plain text.
     Parting = 3,
-    /// A request.
     Request = 4,
     /// A response.
     Answer = 5,
     /// The request was refused, with the reason in plain text.
     Refusal = 6,
-    /// A ping.
     Ping = 7,
     /// The response to a ping.
     Pong = 8,

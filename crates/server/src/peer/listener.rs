@@ -58,7 +58,6 @@ pub trait RequestHandler: Send + Sync + 'static {
         None
     }
 
-    /// A member has connected.
     fn on_connect(&self, _member: NodeId) {}
 
     /// Admits a new member: its join request, to what it needs.
@@ -139,7 +138,6 @@ pub struct Contact {
 /// The last refused connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// When.
     pub at: Timestamp,
     /// The peer's address.
     pub from: SocketAddr,

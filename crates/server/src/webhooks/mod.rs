@@ -47,7 +47,6 @@ impl Default for Settings {
 /// One delivery attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Attempt {
-    /// The event.
     pub(crate) event: EventId,
     /// The number of attempts so far.
     pub(crate) tries: u32,

@@ -468,7 +468,6 @@ impl TestServer {
         self.node(secret).renew(&lease(role, generation)).await.expect("renewed");
     }
 
-    /// A bare request.
     pub fn bare(&self, method: &str, path: &str) -> reqwest::RequestBuilder {
         let method = reqwest::Method::from_bytes(method.as_bytes()).expect("a method");
         http_builder().build().expect("a client").request(method, format!("{}{path}", self.url()))

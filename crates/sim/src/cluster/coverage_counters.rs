@@ -4,7 +4,6 @@ macro_rules! tally {
     ($($(#[$about:meta])* $name:ident,)*) => {
         /// What happened in a round, or in many.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-        #[allow(missing_docs, reason = "each counts what its name says")]
         pub struct Tally {
             $($(#[$about])* pub $name: u64,)*
         }

@@ -30,7 +30,6 @@ pub(crate) enum FaultKind {
     Pause,
     /// One clock, or those of all other nodes, jumps and drifts.
     ClockJump,
-    /// A disk is slow.
     SlowDisk,
     /// A disk hangs for seconds.
     StalledDisk,

@@ -28,7 +28,6 @@ pub struct Call {
 /// A claim of leadership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Claim {
-    /// The node.
     pub node: NodeId,
     /// Its incarnation.
     pub process: Process,
@@ -58,7 +57,6 @@ pub struct Observations {
     pub known: ages_are_true::Known,
     /// The epoch of the last promotion that succeeded.
     pub promoted: Epoch,
-    /// All calls.
     pub calls: Vec<Call>,
     /// The leadership claim for each epoch.
     pub claims: BTreeMap<Epoch, Claim>,

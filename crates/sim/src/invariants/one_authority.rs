@@ -16,11 +16,9 @@ pub struct Entry {
     pub term: Term,
     /// The leader of that term.
     pub leader: NodeId,
-    /// Its epoch.
     pub epoch: Epoch,
     /// Its last event, or the last before it.
     pub last: EventId,
-    /// How many events it has.
     pub events: u32,
     /// The new leader, if the entry opens an epoch.
     pub opens: Option<NodeId>,

@@ -56,11 +56,9 @@ impl Reported {
 /// One request of one client.
 #[derive(Clone, Debug)]
 pub struct Record {
-    /// Its id.
     pub request: RequestId,
     /// The reported outcome.
     pub reported: Reported,
-    /// When it was sent.
     pub sent: Instant,
     /// When the answer came, or the client gave up.
     pub answered: Instant,

@@ -17,7 +17,6 @@ pub struct Site {
     authority: Authority,
     /// The interval between the requests of each client of the next load.
     pub request_interval: Duration,
-    /// The hosts.
     pub hosts: Hosts,
 }
 

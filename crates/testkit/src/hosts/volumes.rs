@@ -10,7 +10,6 @@ use std::{
 
 /// Hosts with a backup store. Host 0 has the server and the edge; databases start on the last host.
 pub struct VolumeSite {
-    /// The hosts.
     pub hosts: Hosts,
 }
 

@@ -44,7 +44,6 @@ static KEYS: LazyLock<BTreeMap<&str, u32>> = LazyLock::new(|| {
 /// The oldest format that can read something, and why no older one can.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Need {
-    /// The format.
     pub format: u32,
     /// The key that needs it, as in `processes.web.user`.
     pub path: String,

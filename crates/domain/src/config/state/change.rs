@@ -60,7 +60,6 @@ impl Stage {
 /// One edit of a change, and the event that holds its value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposed {
-    /// The edit.
     pub edit: Based,
     /// Its position in the log.
     pub event: EventId,
@@ -69,9 +68,7 @@ pub struct Proposed {
 /// A reviewer's approval of the last submitted content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Approval {
-    /// Whose.
     pub by: Who,
-    /// Which event.
     pub event: EventId,
 }
 
@@ -101,7 +98,6 @@ pub struct Change {
     pub revision: u32,
     /// Of the content that was submitted last.
     pub hash: [u8; 32],
-    /// By key.
     pub edits: OrdMap<ConfigKey, Proposed>,
     /// Bytes of its values.
     pub bytes: u64,
@@ -113,11 +109,9 @@ pub struct Change {
     pub suspended: Option<Arc<str>>,
     /// The release that moved what it was based on, since it was edited last.
     pub moved: Option<u32>,
-    /// How many there are.
     pub comments: u32,
     /// How often it was edited.
     pub steps: u32,
-    /// The event that drafted it.
     pub drafted: EventId,
     /// The event that last changed it.
     pub changed: EventId,

@@ -30,7 +30,6 @@ pub const WRITERS: [Role; 4] = [Role::Owner, Role::Admin, Role::Operator, Role::
 /// The current entry of a key in a namespace.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Held {
-    /// It has this value.
     Value(Arc<Value>),
     /// It has none, and hides what would be inherited.
     Deleted,
@@ -47,7 +46,6 @@ pub struct Entry {
     pub release: u32,
     /// The event that published that.
     pub event: EventId,
-    /// What it is.
     pub held: Held,
 }
 
@@ -64,13 +62,10 @@ impl Entry {
 /// A namespace.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Namespace {
-    /// Whose it is.
     pub org: OrgId,
-    /// Where it is.
     pub path: NamespacePath,
     /// The one it inherits from.
     pub parent: Option<NamespaceId>,
-    /// What it is for.
     pub description: Arc<str>,
     /// What it says about itself.
     pub settings: Arc<Settings>,
@@ -149,7 +144,6 @@ pub struct Policy {
 /// What an org uses of what it may.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
-    /// Namespaces.
     pub namespaces: u32,
     /// Bytes of schemas, of values, of values that are proposed, and of older ones that some clients still read.
     pub bytes: u64,
@@ -158,7 +152,6 @@ pub struct Usage {
 /// All configuration.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Config {
-    /// All namespaces.
     pub namespaces: OrdMap<NamespaceId, Arc<Namespace>>,
     /// Where each is.
     pub paths: OrdMap<(OrgId, NamespacePath), NamespaceId>,
@@ -183,7 +176,6 @@ pub struct Config {
 }
 
 impl Config {
-    /// A namespace by its path.
     pub fn at(&self, org: OrgId, path: &NamespacePath) -> Option<(NamespaceId, &Arc<Namespace>)> {
         let id = *self.paths.get(&(org, path.clone()))?;
         Some((id, self.namespaces.get(&id)?))

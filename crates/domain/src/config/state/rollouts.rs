@@ -20,7 +20,6 @@ use std::sync::Arc;
 /// The newest release of a namespace, while it is being rolled out.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rollout {
-    /// Which release.
     pub release: u32,
     /// The previous release, which the other clients have, and the event that made it.
     pub older: (u32, EventId),

@@ -72,7 +72,6 @@ impl Fixture {
         (fixture, namespaces)
     }
 
-    /// With the namespace `shop`.
     pub fn with_shop(settings: Settings) -> (Self, NamespaceId) {
         let mut fixture = Self::new();
         let shop = fixture.namespace("shop", settings);

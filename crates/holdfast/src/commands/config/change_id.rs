@@ -7,7 +7,6 @@ use holdfast_types::ChangeId;
 /// The purpose, which limits the possible changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// To show it.
     Show,
     /// To submit it for review.
     Submit,

@@ -51,7 +51,6 @@ pub enum CopyError {
 /// The log in a database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stored {
-    /// Its cluster.
     pub cluster: String,
     /// Its last entry.
     pub end: Head,

@@ -57,7 +57,6 @@ const RESOLVE_INTERVAL: Duration = Duration::from_secs(10);
 /// The database, as one member sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DatabaseStatus {
-    /// Where it is.
     pub target: Target,
     /// Its `synchronous_standby_names`; none until it has answered.
     pub standbys: Option<String>,

@@ -76,7 +76,6 @@ impl fmt::Debug for Target {
 
 /// The parts of a URL, still percent-encoded.
 struct Parts<'a> {
-    /// With its `@`.
     user: String,
     password: Option<&'a str>,
     hosts: String,

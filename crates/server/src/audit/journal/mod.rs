@@ -42,7 +42,6 @@ const JOURNAL_PAGE_BYTES: usize = 1 << 20;
 /// Why the journal cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum JournalError {
-    /// A disk error.
     #[error(transparent)]
     Disk(#[from] DiskError),
     /// A line was changed.

@@ -144,7 +144,6 @@ impl Audit {
         self.0.journal.as_ref()
     }
 
-    /// The node.
     pub(crate) fn node(&self) -> Option<NodeId> {
         self.0.node
     }

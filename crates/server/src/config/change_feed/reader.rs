@@ -20,7 +20,6 @@ const VALUE_OVERHEAD_BYTES: u64 = 256;
 /// Everything that determines the changes of a watch: watches with the same key share a topic.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct TopicKey {
-    /// The namespace.
     pub(crate) namespace: NamespaceId,
     /// Only keys with this prefix.
     pub(crate) prefix: Box<str>,

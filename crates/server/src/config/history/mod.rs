@@ -80,9 +80,7 @@ impl ClientStages {
 /// A version of a key and its namespace.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Version {
-    /// The key.
     pub(crate) key: ConfigKey,
-    /// The namespace that has it.
     pub(crate) from: NamespaceId,
     /// The version in the view.
     pub(crate) row: VersionRow,
@@ -91,11 +89,8 @@ pub(crate) struct Version {
 /// A version with its value.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct VersionedValue {
-    /// The key.
     pub(crate) key: ConfigKey,
-    /// The namespace that has it.
     pub(crate) from: NamespaceId,
-    /// The value.
     pub(crate) entry: Entry,
 }
 
@@ -110,7 +105,6 @@ pub(crate) enum HistoryError {
     Absent {
         /// The event that should contain it.
         event: EventId,
-        /// The key.
         key: ConfigKey,
     },
 }

@@ -64,7 +64,6 @@ enum Freshness {
     Recent,
     /// Any server, however old its data is.
     Stale,
-    /// The leader.
     Leader,
     /// The leader, after a majority has confirmed that it still leads.
     Linearizable,
@@ -78,7 +77,6 @@ pub(crate) struct FromOtherServer;
 pub(crate) enum Dispatch {
     /// In the handler.
     Here(Box<Request>),
-    /// With this answer.
     Answered(Box<Response>),
 }
 

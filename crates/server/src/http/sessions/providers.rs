@@ -30,7 +30,6 @@ pub struct Provider {
     pub issuer: String,
     /// The client id of this server at the provider.
     pub client_id: String,
-    /// The client secret.
     pub client_secret: Secret,
 }
 
@@ -40,7 +39,6 @@ pub enum SettingsError {
     /// A URL is invalid.
     #[error("{what} {url:?}: {why}")]
     Url {
-        /// Which setting.
         what: &'static str,
         /// Its value.
         url: String,
@@ -58,7 +56,6 @@ pub enum SettingsError {
     Text {
         /// The provider.
         name: Name,
-        /// The setting.
         what: &'static str,
     },
 }

@@ -333,7 +333,6 @@ struct Member {
     /// None without a cluster.
     node: Option<NodeId>,
     name: String,
-    /// The event that removed it.
     removed: Option<EventId>,
 }
 

@@ -154,7 +154,6 @@ impl PastValues {
         self.past.for_client(self.id, self.event, &self.side)
     }
 
-    /// A page of rows.
     pub(crate) async fn page(self, query: ValuesQuery) -> Result<Page<ValueRow>> {
         blocking(move || {
             let wanted = ValueFilter::of(&query)?;

@@ -115,7 +115,6 @@ pub struct ProviderLogin<'a> {
     pub http: &'a Http,
     /// The request headers.
     pub headers: &'a HeaderMap,
-    /// The connection's extensions.
     pub connection: &'a Extensions,
 }
 

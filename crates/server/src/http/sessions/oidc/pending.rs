@@ -22,7 +22,6 @@ const OIDC_REPLAY_CACHE_MAX: usize = 1024;
 /// A login in progress.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct PendingLogin {
-    /// The provider.
     pub(crate) provider: Name,
     /// The device, if a user has logged in there before.
     pub(crate) device: Option<Device>,
