@@ -112,7 +112,7 @@ fn routes() -> Vec<Route> {
     routes
 }
 
-struct World {
+struct Fixture {
     runtime: Runtime,
     router: Router,
     clock: Arc<SimClock>,
@@ -122,13 +122,13 @@ struct World {
     asked: u32,
 }
 
-impl Drop for World {
+impl Drop for Fixture {
     fn drop(&mut self) {
         self.stop.cancel();
     }
 }
 
-impl World {
+impl Fixture {
     fn new() -> Self {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
         let clock = Arc::new(SimClock::new(START));
@@ -183,7 +183,7 @@ impl World {
 }
 
 thread_local! {
-    static WORLD: RefCell<Option<World>> = const { RefCell::new(None) };
+    static FIXTURE: RefCell<Option<Fixture>> = const { RefCell::new(None) };
 }
 
 fuzz_target!(|input: (u8, &[u8])| {
@@ -191,10 +191,10 @@ fuzz_target!(|input: (u8, &[u8])| {
     if body.len() > limits::MANIFEST_BYTES {
         return;
     }
-    WORLD.with_borrow_mut(|world| {
-        if world.as_ref().is_some_and(|world| world.asked >= ASKED) {
-            *world = None;
+    FIXTURE.with_borrow_mut(|fixture| {
+        if fixture.as_ref().is_some_and(|fixture| fixture.asked >= ASKED) {
+            *fixture = None;
         }
-        world.get_or_insert_with(World::new).ask(route, body);
+        fixture.get_or_insert_with(Fixture::new).ask(route, body);
     });
 });

@@ -1,8 +1,8 @@
 //! `exec`, `shell`, `run` and `port-forward` with real containers and microVMs.
 
 use crate::{
-    operators::prompt::Terminal,
     support::{CliExt as _, PROGRAM, eventually, find_word, new_platform, run, temp_dir, wait_until},
+    terminal::Terminal,
 };
 use holdfast_testkit::{
     Cli, Platform, Process, Programs, Role, clear_host,

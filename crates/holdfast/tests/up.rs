@@ -1,7 +1,7 @@
 //! `holdfast up`: first start, restart after a power cut, and supervision of its children. The processes are
 //! real, and are killed with SIGKILL.
 //!
-//! Tests with `Roles::All` run an agent and need what `failure_model` needs; the others run only the server
+//! Tests with `Roles::All` run an agent and need what `single_host` needs; the others run only the server
 //! and the edge.
 
 use crate::support::{

@@ -1,6 +1,6 @@
 //! The default next step of a problem, if neither the server nor the command has a better one.
 //!
-//! Each step solves its problem: `tests/hints` runs them. A command in a step starts with `holdfast` and ends at the end
+//! Each step solves its problem: `tests/error_hints` runs them. A command in a step starts with `holdfast` and ends at the end
 //! of the text or before a bracket, a semicolon or "or"; *the same command* is the one that was typed.
 
 use super::Daily;

@@ -122,13 +122,13 @@ const ELECTING: &[Row] = &[
 fn fm_p2_every_boundary_is_covered() {
     let rows = [BEFORE, PROMISES, DURING, AFTER, HANDING, ELECTING].concat();
     // Covered elsewhere: joins in `joining`, webhooks in `webhooks`, repairs in `log_corruption`, master keys
-    // in `failure_model::secrets`, certificates in `runbooks`, and writes, guarded requests, the CLI and
-    // placement in `operators`.
-    let operators = ["write.", "act.explained", "act.judged", "act.done", "call.", "placement."];
+    // in `single_host::secrets`, certificates in `runbooks`, and writes, guarded requests, the CLI and
+    // placement in `request_failures` and `scheduler`.
+    let covered_elsewhere = ["write.", "act.explained", "act.judged", "act.done", "call.", "placement."];
     let elsewhere = |at: &Failpoint| {
         [MemberAdmitted, WebhookArrived, KeyWrapped, ChallengeOffered, CertificateReceived].contains(at)
             || REPAIR.contains(at)
-            || operators.iter().any(|name| at.name().starts_with(name))
+            || covered_elsewhere.iter().any(|name| at.name().starts_with(name))
     };
     for boundary in Failpoint::ALL.iter().filter(|at| !elsewhere(at)) {
         assert!(rows.iter().any(|(_, at, ..)| at == boundary), "no member is killed at {}", boundary.name());

@@ -18,14 +18,17 @@ pub mod graphs;
 mod hung_disk;
 mod joining;
 mod log_corruption;
+mod logs;
 mod manual_failover;
 mod master_key_rotation;
 mod nodes;
 mod pushed_images;
 mod read_staleness;
 mod reviews;
+mod scheduler;
 mod tls;
 mod users;
+mod volume_copy;
 mod watches;
 mod webhooks;
 

@@ -3,6 +3,7 @@
 //! The etcd import tests need Debian's `etcd-server`, which `make setup` installs.
 
 mod basic_commands;
+mod clients;
 mod config_server;
 mod etcd;
 mod import_export;

@@ -27,7 +27,7 @@ fn every_runbook_has_a_test() {
         "restores.rs",
         "hosts.rs",
         "configuration.rs",
-        "../operators/scheduler.rs",
+        "../cluster/scheduler.rs",
         "../hosts/drain.rs",
         "../hosts/edges.rs",
         "../hosts/host_loss.rs",

@@ -1,6 +1,6 @@
 //! Simulated clients: they send requests, retry them elsewhere after a timeout, and do linearizable reads.
 
-use super::{Mistake, net::number, world::World};
+use super::{Mistake, net::number, sim_cluster::SimCluster};
 use crate::{
     Violation,
     invariants::{ages_are_true, linearizable},
@@ -20,32 +20,32 @@ const TIMEOUT: Duration = Duration::from_millis(1500);
 const REMEMBERED: usize = 12;
 
 /// Sends requests until the round ends.
-pub(crate) async fn client(world: Arc<World>) {
+pub(crate) async fn client(cluster: Arc<SimCluster>) {
     let mut sent: Vec<Proposal> = Vec::new();
-    let mut preferred = world.any_node();
+    let mut preferred = cluster.any_node();
     loop {
-        tokio::time::sleep(Duration::from_millis(world.random.below(world.plan.pace_ms))).await;
-        if world.random.percent(10) {
-            read(&world, preferred).await;
-            let node = world.any_node();
-            read_aged(&world, node).await;
+        tokio::time::sleep(Duration::from_millis(cluster.random.below(cluster.plan.pace_ms))).await;
+        if cluster.random.percent(10) {
+            read(&cluster, preferred).await;
+            let node = cluster.any_node();
+            read_aged(&cluster, node).await;
         }
-        let state = world.core(preferred).map(|(_, core)| core.state());
+        let state = cluster.core(preferred).map(|(_, core)| core.state());
         let state = state.unwrap_or_else(|| Arc::new(State::default()));
         // The clocks of clients are right.
-        let mut proposals = workload::proposals(&state, &world.random, world.now(), &mut sent);
+        let mut proposals = workload::proposals(&state, &cluster.random, cluster.now(), &mut sent);
         // The leader advances the horizon itself.
         proposals.retain(|proposal| proposal.request.is_some() || state.cluster.is_empty());
         let excess = sent.len().saturating_sub(REMEMBERED);
         sent.drain(..excess);
         for proposal in proposals {
-            match ask(&world, preferred, proposal).await {
+            match ask(&cluster, preferred, proposal).await {
                 Some(Answer::Executed { .. } | Answer::Refused { .. }) => {}
                 other => {
-                    world.count(|tally| tally.unheard += u64::from(other.is_none()));
-                    let known = leader(&world).filter(|_| world.random.percent(70));
-                    preferred = known.unwrap_or_else(|| world.any_node());
-                    let wait = world.random.below(2 * world.plan.pace_ms);
+                    cluster.count(|tally| tally.unheard += u64::from(other.is_none()));
+                    let known = leader(&cluster).filter(|_| cluster.random.percent(70));
+                    preferred = known.unwrap_or_else(|| cluster.any_node());
+                    let wait = cluster.random.below(2 * cluster.plan.pace_ms);
                     tokio::time::sleep(Duration::from_millis(wait)).await;
                 }
             }
@@ -54,35 +54,35 @@ pub(crate) async fn client(world: Arc<World>) {
 }
 
 /// Reads from any member, without waiting for the previous response.
-pub(crate) async fn reader(world: Arc<World>, seed: u64) {
+pub(crate) async fn reader(cluster: Arc<SimCluster>, seed: u64) {
     let random = holdfast_rt::SimRandom::new(seed);
     loop {
         tokio::time::sleep(Duration::from_millis(1 + random.below(20))).await;
-        let nodes = world.nodes();
+        let nodes = cluster.nodes();
         let node = nodes[random.below(nodes.len() as u64) as usize];
-        let world = Arc::clone(&world);
+        let cluster = Arc::clone(&cluster);
         if let Some(tasks) = SimTasks::here() {
             tasks.spawn(async move {
-                read(&world, node).await;
-                read_aged(&world, node).await;
+                read(&cluster, node).await;
+                read_aged(&cluster, node).await;
             });
         }
     }
 }
 
 /// The leader, according to some member.
-fn leader(world: &Arc<World>) -> Option<NodeId> {
-    let (_, log) = world.running(world.any_node())?;
+fn leader(cluster: &Arc<SimCluster>) -> Option<NodeId> {
+    let (_, log) = cluster.running(cluster.any_node())?;
     log.sequencer()
 }
 
 /// Makes one call and records it with its response.
-pub(crate) async fn ask(world: &Arc<World>, node: NodeId, proposal: Proposal) -> Option<Answer> {
-    let (process, core) = world.core(node)?;
-    let era = world.era_of(node);
-    let call = world.observed(era).called(proposal.clone());
+pub(crate) async fn ask(cluster: &Arc<SimCluster>, node: NodeId, proposal: Proposal) -> Option<Answer> {
+    let (process, core) = cluster.core(node)?;
+    let era = cluster.era_of(node);
+    let call = cluster.observed(era).called(proposal.clone());
     let answer = in_process(process, async move { core.propose(proposal).await }).await?;
-    world.count(|tally| match &answer {
+    cluster.count(|tally| match &answer {
         Answer::Executed { .. } | Answer::Refused { .. } => tally.answered += 1,
         Answer::Unavailable { storage_full, .. } => {
             tally.unavailable += 1;
@@ -90,7 +90,7 @@ pub(crate) async fn ask(world: &Arc<World>, node: NodeId, proposal: Proposal) ->
         }
         Answer::Unknown { .. } => tally.unknown += 1,
     });
-    world.observed(era).answered(call, answer.clone());
+    cluster.observed(era).answered(call, answer.clone());
     Some(answer)
 }
 
@@ -107,11 +107,11 @@ pub(crate) async fn in_process<T: 'static>(
 }
 
 /// A linearizable read.
-async fn read(world: &Arc<World>, node: NodeId) {
-    let Some((process, log)) = world.running(node) else { return };
-    let era = world.era_of(node);
-    let floor = world.observed(era).floor;
-    let trusting = world.mistake() == Some(Mistake::LeaseTrusted);
+async fn read(cluster: &Arc<SimCluster>, node: NodeId) {
+    let Some((process, log)) = cluster.running(node) else { return };
+    let era = cluster.era_of(node);
+    let floor = cluster.observed(era).floor;
+    let trusting = cluster.mistake() == Some(Mistake::LeaseTrusted);
     let read = in_process(process, async move {
         if trusting {
             let held = log.authority().borrow().is_some();
@@ -120,18 +120,18 @@ async fn read(world: &Arc<World>, node: NodeId) {
         log.linearizable().await.ok()
     });
     let Some(Some(event)) = read.await else { return };
-    world.count(|tally| tally.read += 1);
+    cluster.count(|tally| tally.read += 1);
     if event < floor {
         let what = format!("{} read event {event} as the latest, after {floor} was known", number(node));
-        world.violated(Violation::new(linearizable::NAME, what));
+        cluster.violated(Violation::new(linearizable::NAME, what));
     }
-    world.observed(era).knows(event);
+    cluster.observed(era).knows(event);
 }
 
 /// A stale read, with its age.
-async fn read_aged(world: &Arc<World>, node: NodeId) {
-    let (Some((process, log)), Some((_, core))) = (world.running(node), world.core(node)) else { return };
-    let era = world.era_of(node);
+async fn read_aged(cluster: &Arc<SimCluster>, node: NodeId) {
+    let (Some((process, log)), Some((_, core))) = (cluster.running(node), cluster.core(node)) else { return };
+    let era = cluster.era_of(node);
     let read = in_process(process, async move {
         let current = log.current(core.readable());
         holdfast_rt::yield_now().await;
@@ -140,12 +140,12 @@ async fn read_aged(world: &Arc<World>, node: NodeId) {
         Some((event, Instant::now() - log.elapsed(current?)?))
     });
     let Some(read) = read.await else { return };
-    world.count(|tally| match read {
+    cluster.count(|tally| match read {
         Some(_) => tally.aged += 1,
         None => tally.of_unknown_age += 1,
     });
     if let Some((event, since)) = read {
-        let result = ages_are_true::check(&world.observed(era).known, event, since);
-        world.check(result.map_err(|violation| violation.of(number(node))));
+        let result = ages_are_true::check(&cluster.observed(era).known, event, since);
+        cluster.check(result.map_err(|violation| violation.of(number(node))));
     }
 }

@@ -1,7 +1,7 @@
 //! The wall clocks of machines: each runs with the simulated time, a little too fast or too slow, and can be
 //! set.
 
-use super::world::START;
+use super::sim_cluster::START;
 use holdfast_rt::Clock;
 use holdfast_types::{DurationMs, Timestamp};
 use std::sync::{Mutex, MutexGuard};
@@ -32,7 +32,7 @@ impl Set {
 }
 
 impl MachineClock {
-    /// A correct clock, in a world that started at this instant.
+    /// A correct clock, in a cluster that started at this instant.
     pub(crate) fn new(begun: Instant) -> Self {
         Self { begun, set: Mutex::new(Set { at: begun, ahead: 0, gains: 0, furthest: 0 }) }
     }

@@ -5,7 +5,7 @@ use super::{
     faults,
     net::number,
     round::{self, LIVENESS, POLL_INTERVAL},
-    world::{Power, World},
+    sim_cluster::{Power, SimCluster},
 };
 use crate::Violation;
 use holdfast_log::cluster::Failover;
@@ -20,34 +20,34 @@ const FAILOVER_TIMEOUT: Duration = Duration::from_secs(15);
 const HANDOVER_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs the scenario until the disk responds or its process is killed. Returns whether writes continued.
-pub(crate) async fn writes_continue(world: &Arc<World>, tasks: &SimTasks) -> bool {
-    let Some(old) = round::leader(world) else { return true };
-    if world.observed(world.era()).fence.is_some()
-        || world.running(old).is_none_or(|(_, log)| log.status().voters.len() < 3)
+pub(crate) async fn writes_continue(cluster: &Arc<SimCluster>, tasks: &SimTasks) -> bool {
+    let Some(old) = round::leader(cluster) else { return true };
+    if cluster.observed(cluster.era()).fence.is_some()
+        || cluster.running(old).is_none_or(|(_, log)| log.status().voters.len() < 3)
     {
         return true;
     }
-    let writes = tasks.spawn(client(Arc::clone(world)));
-    let stall = Duration::from_secs(60 + world.random.below(120));
+    let writes = tasks.spawn(client(Arc::clone(cluster)));
+    let stall = Duration::from_secs(60 + cluster.random.below(120));
     let begun = Instant::now();
-    faults::stall(world, old, stall);
-    let moved = wait_for_failover(world, tasks, old).await;
+    faults::stall(cluster, old, stall);
+    let moved = wait_for_failover(cluster, tasks, old).await;
     writes.abort();
     if !moved {
         let what = format!(
             "the disk of {} hangs, and no other member writes within {FAILOVER_TIMEOUT:?}",
             number(old)
         );
-        world.violated(Violation::new(LIVENESS, what));
+        cluster.violated(Violation::new(LIVENESS, what));
         return false;
     }
-    if world.random.percent(70) {
-        world.crash(old, Power::On);
+    if cluster.random.percent(70) {
+        cluster.crash(old, Power::On);
         return true;
     }
     while begun.elapsed() < stall {
         tokio::time::sleep(POLL_INTERVAL * 20).await;
-        if round::broken(world, tasks) {
+        if round::broken(cluster, tasks) {
             return false;
         }
     }
@@ -55,31 +55,31 @@ pub(crate) async fn writes_continue(world: &Arc<World>, tasks: &SimTasks) -> boo
 }
 
 /// Waits until another node has executed a write.
-async fn wait_for_failover(world: &Arc<World>, tasks: &SimTasks, old: NodeId) -> bool {
+async fn wait_for_failover(cluster: &Arc<SimCluster>, tasks: &SimTasks, old: NodeId) -> bool {
     let begun = Instant::now();
     let mut last_request = Instant::now();
     let mut sent = Vec::new();
     while begun.elapsed() < FAILOVER_TIMEOUT {
         tokio::time::sleep(POLL_INTERVAL).await;
-        if round::broken(world, tasks) {
+        if round::broken(cluster, tasks) {
             return true;
         }
-        let leader = round::leader(world);
+        let leader = round::leader(cluster);
         if let Some(leader) = leader.filter(|leader| *leader != old) {
-            if round::write(world, leader, &mut sent).await.is_some() {
+            if round::write(cluster, leader, &mut sent).await.is_some() {
                 return true;
             }
-        } else if world.plan.failover == Failover::Operator && last_request.elapsed() > HANDOVER_INTERVAL {
+        } else if cluster.plan.failover == Failover::Operator && last_request.elapsed() > HANDOVER_INTERVAL {
             last_request = Instant::now();
-            let others = world.running(old).map(|(_, log)| log.status().voters).unwrap_or_default();
+            let others = cluster.running(old).map(|(_, log)| log.status().voters).unwrap_or_default();
             let other = others.into_iter().find(|other| *other != old);
             match (leader, other) {
                 (Some(old), Some(to)) => {
-                    tasks.spawn(faults::hand_over(Arc::clone(world), old, to));
+                    tasks.spawn(faults::hand_over(Arc::clone(cluster), old, to));
                 }
                 // The old leader was killed, and other members have entries that it had not persisted.
                 (None, Some(other)) => {
-                    tasks.spawn(faults::promote(Arc::clone(world), other));
+                    tasks.spawn(faults::promote(Arc::clone(cluster), other));
                 }
                 (_, None) => {}
             }

@@ -12,7 +12,7 @@ use super::{
     Plan, Round, client, faults, members, plan, play,
     round::{self, POLL_INTERVAL},
     server::FOUNDER,
-    world::{Power, World},
+    sim_cluster::{Power, SimCluster},
 };
 use crate::Violation;
 use holdfast_log::{
@@ -88,76 +88,76 @@ pub fn cut_short(seed: u64, cut: Cut) -> CutShort {
     let shared = Arc::clone(&outcome);
     let of_three =
         |random: &SimRandom| Plan { members: 3, loses: false, failover: cut.failover, ..plan(random) };
-    let round = play(seed, of_three, move |world| run(world, cut, shared));
+    let round = play(seed, of_three, move |cluster| run(cluster, cut, shared));
     let PowerCutOutcome { happened, promotion_result, moved } =
         outcome.lock().expect("no code panics while it holds this").clone();
     CutShort { round, happened, promotion_result, moved }
 }
 
-async fn run(world: Arc<World>, cut: Cut, outcome: Arc<Mutex<PowerCutOutcome>>) {
+async fn run(cluster: Arc<SimCluster>, cut: Cut, outcome: Arc<Mutex<PowerCutOutcome>>) {
     let record = |change: &dyn Fn(&mut PowerCutOutcome)| {
         change(&mut outcome.lock().expect("no code panics while it holds this"))
     };
-    faults::reset_network(&world);
-    world.nodes().into_iter().for_each(|node| world.start(node));
+    faults::reset_network(&cluster);
+    cluster.nodes().into_iter().for_each(|node| cluster.start(node));
     let Some(tasks) = SimTasks::here() else { return };
-    if !members::form(&world, round::FORMATION_TIMEOUT).await || !round::converge(&world, &tasks).await {
+    if !members::form(&cluster, round::FORMATION_TIMEOUT).await || !round::converge(&cluster, &tasks).await {
         return;
     }
-    let old = round::leader(&world).unwrap_or(FOUNDER);
-    let [candidate, voter] = others(&world, old);
+    let old = round::leader(&cluster).unwrap_or(FOUNDER);
+    let [candidate, voter] = others(&cluster, old);
     let victim = if cut.victim == Victim::Candidate { candidate } else { voter };
-    cut_off(&world, &tasks, old);
-    let faulted = |world: &World| world.with_machine(victim, |machine| machine.disk.faulted());
-    let before = faulted(&world);
-    if cut.failover == Failover::Operator && !may_be_promoted(&world, candidate).await {
+    cut_off(&cluster, &tasks, old);
+    let faulted = |cluster: &SimCluster| cluster.with_machine(victim, |machine| machine.disk.faulted());
+    let before = faulted(&cluster);
+    if cut.failover == Failover::Operator && !may_be_promoted(&cluster, candidate).await {
         return;
     }
     if let When::During(operation) = cut.when {
-        world.with_machine(victim, |machine| machine.disk.fail_in(operation, Fault::Crash));
+        cluster.with_machine(victim, |machine| machine.disk.fail_in(operation, Fault::Crash));
     }
-    change(&world, &tasks, candidate, victim, cut).await;
-    record(&|outcome| outcome.happened = faulted(&world) > before || cut.when == When::After(0));
-    faults::heal(&world);
-    if round::converge(&world, &tasks).await {
-        round::check_invariants(&world);
+    change(&cluster, &tasks, candidate, victim, cut).await;
+    record(&|outcome| outcome.happened = faulted(&cluster) > before || cut.when == When::After(0));
+    faults::heal(&cluster);
+    if round::converge(&cluster, &tasks).await {
+        round::check_invariants(&cluster);
     }
-    let promotion_result = world
-        .observed(world.era())
+    let promotion_result = cluster
+        .observed(cluster.era())
         .promotions
         .iter()
         .find(|request| request.node == candidate)
         .and_then(|request| request.result.clone());
-    let moved = round::leader(&world) == Some(candidate);
+    let moved = round::leader(&cluster) == Some(candidate);
     record(&|outcome| (outcome.promotion_result, outcome.moved) = (promotion_result.clone(), moved));
 }
 
 /// The other two members of a three-member cluster.
-pub(super) fn others(world: &World, node: NodeId) -> [NodeId; 2] {
-    let others: Vec<_> = world.nodes_of(world.era()).into_iter().filter(|other| *other != node).collect();
+pub(super) fn others(cluster: &SimCluster, node: NodeId) -> [NodeId; 2] {
+    let others: Vec<_> = cluster.nodes_of(cluster.era()).into_iter().filter(|other| *other != node).collect();
     others.try_into().expect("a cluster of three was formed")
 }
 
 /// Partitions a node, then starts a write on it that cannot replicate.
-pub(super) fn cut_off(world: &Arc<World>, tasks: &SimTasks, node: NodeId) {
-    let others = world.nodes().into_iter().filter(|other| *other != node);
-    world.network().cut.extend(others.flat_map(|other| [(node, other), (other, node)]));
-    let world = Arc::clone(world);
-    tasks.spawn(async move { round::write(&world, node, &mut Vec::new()).await });
+pub(super) fn cut_off(cluster: &Arc<SimCluster>, tasks: &SimTasks, node: NodeId) {
+    let others = cluster.nodes().into_iter().filter(|other| *other != node);
+    cluster.network().cut.extend(others.flat_map(|other| [(node, other), (other, node)]));
+    let cluster = Arc::clone(cluster);
+    tasks.spawn(async move { round::write(&cluster, node, &mut Vec::new()).await });
 }
 
 /// Waits until the old primary's lease has expired, so that the candidate can be promoted.
-pub(super) async fn may_be_promoted(world: &Arc<World>, candidate: NodeId) -> bool {
+pub(super) async fn may_be_promoted(cluster: &Arc<SimCluster>, candidate: NodeId) -> bool {
     let deadline = Instant::now() + PROMOTABLE_TIMEOUT;
     while Instant::now() < deadline {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let Some((process, log)) = world.running(candidate) else { continue };
+        let Some((process, log)) = cluster.running(candidate) else { continue };
         let validation = client::in_process(process, async move { log.validate().await }).await;
         if validation.is_some_and(|validation| validation.verdict.is_ok()) {
             return true;
         }
     }
-    world.violated(Violation::new(
+    cluster.violated(Violation::new(
         "liveness",
         format!("no member can be promoted within {PROMOTABLE_TIMEOUT:?}"),
     ));
@@ -165,9 +165,9 @@ pub(super) async fn may_be_promoted(world: &Arc<World>, candidate: NodeId) -> bo
 }
 
 /// Changes the leader and cuts the power.
-async fn change(world: &Arc<World>, tasks: &SimTasks, candidate: NodeId, victim: NodeId, cut: Cut) {
+async fn change(cluster: &Arc<SimCluster>, tasks: &SimTasks, candidate: NodeId, victim: NodeId, cut: Cut) {
     if cut.failover == Failover::Operator {
-        tasks.spawn(faults::promote(Arc::clone(world), candidate));
+        tasks.spawn(faults::promote(Arc::clone(cluster), candidate));
     }
     let deadline = Instant::now() + PROMOTION_TIMEOUT;
     let mut sent = Vec::new();
@@ -175,34 +175,34 @@ async fn change(world: &Arc<World>, tasks: &SimTasks, candidate: NodeId, victim:
     let mut is_promoted = false;
     while Instant::now() < deadline && written.is_none() {
         tokio::time::sleep(Duration::from_millis(1)).await;
-        let gone = world.with_machine(victim, |machine| !machine.disk.is_powered()).unwrap_or_default();
+        let gone = cluster.with_machine(victim, |machine| !machine.disk.is_powered()).unwrap_or_default();
         if gone {
-            world.crash(victim, Power::Lost);
-            world.start(victim);
+            cluster.crash(victim, Power::Lost);
+            cluster.start(victim);
         }
         let succeeded =
             |request: &super::PromotionRequest| matches!(request.result, Some(Promotion::Succeeded(_)));
         if let When::After(operation) = cut.when
             && !is_promoted
-            && world.observed(world.era()).promotions.iter().any(succeeded)
+            && cluster.observed(cluster.era()).promotions.iter().any(succeeded)
         {
             is_promoted = true;
             if operation == 0 {
                 break;
             }
-            world.with_machine(victim, |machine| machine.disk.fail_in(operation, Fault::Crash));
+            cluster.with_machine(victim, |machine| machine.disk.fail_in(operation, Fault::Crash));
         }
         let writes = is_promoted || matches!(cut.when, When::During(_));
-        let sequences = world.running(candidate).is_some_and(|(_, log)| log.authority().borrow().is_some());
+        let sequences = cluster.running(candidate).is_some_and(|(_, log)| log.authority().borrow().is_some());
         if writes && sequences {
-            written = round::write(world, candidate, &mut sent).await;
-        } else if world.observed(world.era()).promotions.iter().any(|request| request.result.is_some())
+            written = round::write(cluster, candidate, &mut sent).await;
+        } else if cluster.observed(cluster.era()).promotions.iter().any(|request| request.result.is_some())
             && !gone
         {
             break;
         }
     }
     if let When::After(_) = cut.when {
-        world.nodes().into_iter().for_each(|node| world.crash(node, Power::Lost));
+        cluster.nodes().into_iter().for_each(|node| cluster.crash(node, Power::Lost));
     }
 }

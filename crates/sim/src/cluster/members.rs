@@ -10,7 +10,7 @@
 use super::{
     client,
     net::number,
-    world::{Era, Membership, Power, START, World, lock},
+    sim_cluster::{Era, Membership, Power, START, SimCluster, lock},
 };
 use crate::{Violation, workload};
 use holdfast_domain::{Actor, ClusterCommand, Command, Confirmation, Confirmed, NewMember, NewToken};
@@ -53,27 +53,27 @@ fn new_member(number: u64, votes: bool) -> NewMember {
 }
 
 /// Starts an operator's task, which runs to completion despite faults.
-pub(crate) fn work(world: &Arc<World>, work: impl Future<Output = ()> + 'static) {
+pub(crate) fn work(cluster: &Arc<SimCluster>, work: impl Future<Output = ()> + 'static) {
     let Some(tasks) = SimTasks::here() else { return };
-    lock(&world.operators).working += 1;
-    let world = Arc::clone(world);
+    lock(&cluster.operators).working += 1;
+    let cluster = Arc::clone(cluster);
     tasks.spawn_in(Process::default(), async move {
         work.await;
-        lock(&world.operators).working -= 1;
+        lock(&cluster.operators).working -= 1;
     });
 }
 
 /// Submits a command to the leader, and repeats it until the outcome is final.
-async fn decided(world: &Arc<World>, era: Era, command: Command) -> Option<Answer> {
-    let random = SimRandom::new(world.random.u64());
+async fn decided(cluster: &Arc<SimCluster>, era: Era, command: Command) -> Option<Answer> {
+    let random = SimRandom::new(cluster.random.u64());
     let mut body = [0; 32];
     body[..16].copy_from_slice(&random.u128().to_le_bytes());
-    let fresh = || Some((RequestId::from_parts(world.now(), random.u128()), body));
+    let fresh = || Some((RequestId::from_parts(cluster.now(), random.u128()), body));
     let mut proposal = Proposal { command, actor: operator(), judged: None, request: fresh(), cause: None };
     for _ in 0..TRIES {
         tokio::time::sleep(Duration::from_millis(20 + random.below(80))).await;
-        let Some(leader) = world.leader_of(era) else { continue };
-        let answer = client::ask(world, leader, proposal.clone()).await;
+        let Some(leader) = cluster.leader_of(era) else { continue };
+        let answer = client::ask(cluster, leader, proposal.clone()).await;
         // The cluster's clocks are wrong and it rejects the request id, so this request will never run.
         let by_time = |code: &str| ["request_expired", "request_ahead"].contains(&code);
         if matches!(&answer, Some(Answer::Refused { code, .. }) if by_time(code)) {
@@ -92,69 +92,69 @@ fn operator() -> Actor {
 }
 
 /// Admits and starts a new machine. Returns the id that the log assigned.
-pub(crate) async fn admit(world: &Arc<World>, era: Era, votes: bool) -> Option<NodeId> {
+pub(crate) async fn admit(cluster: &Arc<SimCluster>, era: Era, votes: bool) -> Option<NodeId> {
     let name = {
-        let mut operators = lock(&world.operators);
+        let mut operators = lock(&cluster.operators);
         operators.named += 1;
         // Distinct from the names of the founding members.
         1000 + operators.named
     };
-    let token = workload::token(&world.random);
+    let token = workload::token(&cluster.random);
     let secret = token.hash;
     let token = NewToken { hash: secret, ..token };
     let Some(Answer::Executed { .. }) =
-        decided(world, era, Command::Cluster(ClusterCommand::CreateJoin { token })).await
+        decided(cluster, era, Command::Cluster(ClusterCommand::CreateJoin { token })).await
     else {
         return None;
     };
     let admitting = Command::Cluster(ClusterCommand::AdmitMember { secret, member: new_member(name, votes) });
-    let Some(Answer::Executed { done, .. }) = decided(world, era, admitting).await else { return None };
+    let Some(Answer::Executed { done, .. }) = decided(cluster, era, admitting).await else { return None };
     let node = done.node?;
-    world.log(|| format!("{} is added, votes: {votes}", number(node)));
-    world.count(|tally| if votes { tally.voters_added += 1 } else { tally.learners_added += 1 });
-    world.add_machine(node, Membership { era, recovered_at: None }, None);
-    world.start(node);
+    cluster.log(|| format!("{} is added, votes: {votes}", number(node)));
+    cluster.count(|tally| if votes { tally.voters_added += 1 } else { tally.learners_added += 1 });
+    cluster.add_machine(node, Membership { era, recovered_at: None }, None);
+    cluster.start(node);
     Some(node)
 }
 
 /// Removes a member permanently, and waits until consensus has dropped it.
-async fn remove(world: &Arc<World>, node: NodeId) {
-    let era = world.era_of(node);
-    let led = world.leader_of(world.era_of(node)) == Some(node);
+async fn remove(cluster: &Arc<SimCluster>, node: NodeId) {
+    let era = cluster.era_of(node);
+    let led = cluster.leader_of(cluster.era_of(node)) == Some(node);
     let confirmed = {
-        let mut observed = world.observed(era);
+        let mut observed = cluster.observed(era);
         let reason = format!("an operator removes it, number {}", observed.removals.len());
         observed.removals.insert(reason.clone(), node);
         let at = Timestamp::from_ms(START.as_ms());
         Confirmed { actor: operator(), kind: Confirmation::Person, acknowledged: Vec::new(), reason, at }
     };
-    world.log(|| format!("{} is to be removed, leads: {led}", number(node)));
-    match decided(world, era, Command::Cluster(ClusterCommand::RemoveMember { node, confirmed })).await {
+    cluster.log(|| format!("{} is to be removed, leads: {led}", number(node)));
+    match decided(cluster, era, Command::Cluster(ClusterCommand::RemoveMember { node, confirmed })).await {
         Some(Answer::Executed { .. }) => {}
-        other => return world.log(|| format!("{} is not removed: {other:?}", number(node))),
+        other => return cluster.log(|| format!("{} is not removed: {other:?}", number(node))),
     }
-    world.count(|tally| {
+    cluster.count(|tally| {
         tally.removed += 1;
         tally.leaders_removed += u64::from(led);
     });
     for _ in 0..TRIES {
         let without = |log: &ClusterLog| !log.status().members.contains_key(&node);
-        let leader = world.leader_of(era).and_then(|leader| world.running(leader));
+        let leader = cluster.leader_of(era).and_then(|leader| cluster.running(leader));
         if leader.is_some_and(|(_, log)| without(&log)) {
-            return world.log(|| format!("{} is no longer a member", number(node)));
+            return cluster.log(|| format!("{} is no longer a member", number(node)));
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
 /// The voters, if the log and consensus agree on them and there is a leader.
-pub(crate) fn voters(world: &World, era: Era) -> Option<BTreeSet<NodeId>> {
-    let leader = world.leader_of(era)?;
-    let (_, log) = world.running(leader)?;
-    let (_, core) = world.core(leader)?;
+pub(crate) fn voters(cluster: &SimCluster, era: Era) -> Option<BTreeSet<NodeId>> {
+    let leader = cluster.leader_of(era)?;
+    let (_, log) = cluster.running(leader)?;
+    let (_, core) = cluster.core(leader)?;
     let holdfast_log::cluster::Status { voters, stable_voters, .. } = log.status();
     let state = core.state();
-    let recovered = world.with_machine(leader, |machine| machine.cluster.recovered_at).flatten();
+    let recovered = cluster.with_machine(leader, |machine| machine.cluster.recovered_at).flatten();
     let declared = state.members.iter().filter(|(_, member)| {
         member.is_present() && member.votes && recovered.is_none_or(|event| member.admitted.get() > event)
     });
@@ -166,35 +166,35 @@ pub(crate) fn voters(world: &World, era: Era) -> Option<BTreeSet<NodeId>> {
 /// The maximum number of members admitted in one round.
 const MAX_ADMITTED: u64 = 8;
 
-pub(crate) fn add(world: &Arc<World>, votes: bool) {
-    let operators = lock(&world.operators);
+pub(crate) fn add(cluster: &Arc<SimCluster>, votes: bool) {
+    let operators = lock(&cluster.operators);
     // A member admitted now has never seen the original of the old copy, and might accept the copy.
     if operators.old.is_some() || operators.named >= MAX_ADMITTED {
         return;
     }
     drop(operators);
-    let era = world.era();
-    let adding = Arc::clone(world);
-    work(world, async move {
+    let era = cluster.era();
+    let adding = Arc::clone(cluster);
+    work(cluster, async move {
         admit(&adding, era, votes).await;
     });
 }
 
 /// An operator removes a running member.
-pub(crate) fn remove_running(world: &Arc<World>, node: NodeId) {
-    if voters(world, world.era_of(node)).is_none_or(|voters| voters.len() < 2) || !begin_removal(world) {
+pub(crate) fn remove_running(cluster: &Arc<SimCluster>, node: NodeId) {
+    if voters(cluster, cluster.era_of(node)).is_none_or(|voters| voters.len() < 2) || !begin_removal(cluster) {
         return;
     }
-    let removing = Arc::clone(world);
-    work(world, async move {
+    let removing = Arc::clone(cluster);
+    work(cluster, async move {
         remove(&removing, node).await;
         lock(&removing.operators).removing = false;
     });
 }
 
 /// One at a time: with three members, two removals and one failure would leave no quorum.
-fn begin_removal(world: &World) -> bool {
-    let mut operators = lock(&world.operators);
+fn begin_removal(cluster: &SimCluster) -> bool {
+    let mut operators = lock(&cluster.operators);
     let free = !operators.removing;
     operators.removing = true;
     free
@@ -202,42 +202,42 @@ fn begin_removal(world: &World) -> bool {
 
 /// A machine loses its disk. It may be restarted under its old id, from an older copy or empty. Then an
 /// operator removes the old member and admits the machine as a new one.
-pub(crate) fn lose_disk(world: &Arc<World>, node: NodeId, wait: u64) {
-    let era = world.era_of(node);
-    let spared = voters(world, era).is_none_or(|voters| voters.len() < 3 || !voters.contains(&node));
-    if spared || !begin_removal(world) {
+pub(crate) fn lose_disk(cluster: &Arc<SimCluster>, node: NodeId, wait: u64) {
+    let era = cluster.era_of(node);
+    let spared = voters(cluster, era).is_none_or(|voters| voters.len() < 3 || !voters.contains(&node));
+    if spared || !begin_removal(cluster) {
         return;
     }
-    world.log(|| format!("{} loses its disk", number(node)));
-    world.count(|tally| tally.disks_lost += 1);
-    world.crash(node, Power::Lost);
-    let last = world.with_machine(node, |machine| {
-        machine.disk = SimDisk::new(world.random.u64());
+    cluster.log(|| format!("{} loses its disk", number(node)));
+    cluster.count(|tally| tally.disks_lost += 1);
+    cluster.crash(node, Power::Lost);
+    let last = cluster.with_machine(node, |machine| {
+        machine.disk = SimDisk::new(cluster.random.u64());
         (machine.gone, machine.founds) = (true, false);
         machine.copy.take()
     });
-    let last = last.flatten().filter(|_| world.random.percent(80));
-    let world_ = Arc::clone(world);
-    work(world, async move {
-        let world = world_;
+    let last = last.flatten().filter(|_| cluster.random.percent(80));
+    let world_ = Arc::clone(cluster);
+    work(cluster, async move {
+        let cluster = world_;
         tokio::time::sleep(Duration::from_millis(wait)).await;
-        if world.random.percent(70) {
-            run_old_identity(&world, node, last, wait).await;
+        if cluster.random.percent(70) {
+            run_old_identity(&cluster, node, last, wait).await;
         }
-        remove(&world, node).await;
-        lock(&world.operators).removing = false;
-        admit(&world, era, true).await;
+        remove(&cluster, node).await;
+        lock(&cluster.operators).removing = false;
+        admit(&cluster, era, true).await;
     });
 }
 
 /// Runs the old identity for a while. Members that have seen a later incarnation must refuse it.
-async fn run_old_identity(world: &Arc<World>, node: NodeId, copy: Option<(SimDisk, Process)>, wait: u64) {
+async fn run_old_identity(cluster: &Arc<SimCluster>, node: NodeId, copy: Option<(SimDisk, Process)>, wait: u64) {
     // An empty disk starts as the first incarnation, which is not newer than any that a peer has seen.
     let before = copy.as_ref().map_or(Process::default(), |(_, process)| *process);
-    let mut others = world.nodes_of(world.era_of(node));
+    let mut others = cluster.nodes_of(cluster.era_of(node));
     others.retain(|other| *other != node);
     let known = {
-        let operators = lock(&world.operators);
+        let operators = lock(&cluster.operators);
         let heard = |by: NodeId| operators.heard.get(&(by, node)).is_some_and(|life| *life > before);
         // Another operator may be admitting a member.
         operators.working == 1 && others.into_iter().all(heard)
@@ -245,48 +245,48 @@ async fn run_old_identity(world: &Arc<World>, node: NodeId, copy: Option<(SimDis
     if !known {
         return;
     }
-    world.with_machine(node, |machine| {
+    cluster.with_machine(node, |machine| {
         if let Some((disk, _)) = copy {
             machine.disk = disk;
         }
         machine.gone = false;
     });
-    world.start(node);
+    cluster.start(node);
     // Only once: repeated starts of a copy would count past the original's incarnation.
-    world.with_machine(node, |machine| machine.gone = true);
-    let Some(life) = world.life(node) else { return };
-    lock(&world.operators).old = Some(life.process);
-    world.count(|tally| tally.old_identities += 1);
-    world.log(|| format!("{} runs under its old id", number(node)));
+    cluster.with_machine(node, |machine| machine.gone = true);
+    let Some(life) = cluster.life(node) else { return };
+    lock(&cluster.operators).old = Some(life.process);
+    cluster.count(|tally| tally.old_identities += 1);
+    cluster.log(|| format!("{} runs under its old id", number(node)));
     let since = Instant::now();
     while since.elapsed() < Duration::from_millis(wait) {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    world.crash(node, Power::Lost);
-    lock(&world.operators).old = None;
+    cluster.crash(node, Power::Lost);
+    lock(&cluster.operators).old = None;
 }
 
 /// Ensures that each admitted member has a machine: its operator may never have learned its id.
-pub(crate) fn ensure_machines(world: &Arc<World>, present: &BTreeSet<NodeId>, era: Era) {
-    let known: BTreeSet<NodeId> = world.nodes().into_iter().collect();
-    if lock(&world.operators).working > 0 {
+pub(crate) fn ensure_machines(cluster: &Arc<SimCluster>, present: &BTreeSet<NodeId>, era: Era) {
+    let known: BTreeSet<NodeId> = cluster.nodes().into_iter().collect();
+    if lock(&cluster.operators).working > 0 {
         return;
     }
     for node in present.difference(&known) {
-        world.log(|| format!("{} was added without any member knowing", number(*node)));
-        world.add_machine(*node, Membership { era, recovered_at: None }, None);
-        world.start(*node);
+        cluster.log(|| format!("{} was added without any member knowing", number(*node)));
+        cluster.add_machine(*node, Membership { era, recovered_at: None }, None);
+        cluster.start(*node);
     }
 }
 
 /// The members, as the leader knows them.
-pub(crate) fn present(world: &World, era: Era) -> BTreeSet<NodeId> {
+pub(crate) fn present(cluster: &SimCluster, era: Era) -> BTreeSet<NodeId> {
     let Some((leader, (_, core))) =
-        world.leader_of(era).and_then(|leader| Some((leader, world.core(leader)?)))
+        cluster.leader_of(era).and_then(|leader| Some((leader, cluster.core(leader)?)))
     else {
         return BTreeSet::new();
     };
-    let recovered = world.with_machine(leader, |machine| machine.cluster.recovered_at).flatten();
+    let recovered = cluster.with_machine(leader, |machine| machine.cluster.recovered_at).flatten();
     let state = core.state();
     let is_one = |member: &holdfast_domain::state::MemberState| {
         member.is_present() && recovered.is_none_or(|event| member.admitted.get() > event)
@@ -295,31 +295,31 @@ pub(crate) fn present(world: &World, era: Era) -> BTreeSet<NodeId> {
 }
 
 /// Admits all members.
-pub(crate) async fn form(world: &Arc<World>, timeout: Duration) -> bool {
+pub(crate) async fn form(cluster: &Arc<SimCluster>, timeout: Duration) -> bool {
     let begun = Instant::now();
-    while world.leader_of(Era::First).is_none() {
+    while cluster.leader_of(Era::First).is_none() {
         if begun.elapsed() > timeout {
             let what = format!("the first member did not lead within {timeout:?}");
-            world.violated(Violation::new(super::round::LIVENESS, what));
+            cluster.violated(Violation::new(super::round::LIVENESS, what));
             return false;
         }
         tokio::time::sleep(TICK).await;
     }
-    if let Some((process, core)) = world.core(super::server::FOUNDER) {
-        let command = workload::begin(&world.random);
+    if let Some((process, core)) = cluster.core(super::server::FOUNDER) {
+        let command = workload::begin(&cluster.random);
         client::in_process(process, async move { core.submit(command, Actor::System, None).await }).await;
     }
-    for _ in 1..world.plan.members {
-        admit(world, Era::First, true).await;
+    for _ in 1..cluster.plan.members {
+        admit(cluster, Era::First, true).await;
     }
-    let wanted = usize::from(world.plan.members);
+    let wanted = usize::from(cluster.plan.members);
     loop {
-        if voters(world, Era::First).is_some_and(|voters| voters.len() == wanted) {
+        if voters(cluster, Era::First).is_some_and(|voters| voters.len() == wanted) {
             return true;
         }
         if begun.elapsed() > timeout {
             let what = format!("not formed within {timeout:?}");
-            world.violated(Violation::new(super::round::LIVENESS, what));
+            cluster.violated(Violation::new(super::round::LIVENESS, what));
             return false;
         }
         tokio::time::sleep(TICK).await;

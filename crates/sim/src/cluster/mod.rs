@@ -29,7 +29,7 @@ mod recovery;
 mod round;
 mod server;
 mod slow_epoch;
-mod world;
+mod sim_cluster;
 
 pub use coverage_counters::Tally;
 pub use interrupted_promotion::{Cut, CutShort, Victim, When, cut_short};
@@ -40,7 +40,7 @@ use crate::Violation;
 use holdfast_log::{cluster::Failover, wal};
 use holdfast_rt::{SimRandom, SimTasks};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
-use world::World;
+use sim_cluster::SimCluster;
 
 /// A deliberate bug, to prove that the invariants detect it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -135,8 +135,8 @@ pub fn cluster_round(seed: u64, mistake: Option<Mistake>, only: &Only) -> Round 
     play(seed, planned, round::run)
 }
 
-/// Runs a scenario in a world with this plan.
-fn play<F>(seed: u64, planned: impl FnOnce(&SimRandom) -> Plan, what: impl FnOnce(Arc<World>) -> F) -> Round
+/// Runs a scenario in a cluster with this plan.
+fn play<F>(seed: u64, planned: impl FnOnce(&SimRandom) -> Plan, what: impl FnOnce(Arc<SimCluster>) -> F) -> Round
 where
     F: Future<Output = ()> + 'static,
 {
@@ -146,29 +146,29 @@ where
     let random = SimRandom::new(seed ^ 0x00C1_5732_0000_0000);
     let plan = planned(&random);
     let begun = plan.begun;
-    let world = Arc::new(World::new(plan, random.u64()));
+    let cluster = Arc::new(SimCluster::new(plan, random.u64()));
     let tasks = SimTasks::new(random.u64());
     let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-        runtime.block_on(tasks.run(what(Arc::clone(&world))));
+        runtime.block_on(tasks.run(what(Arc::clone(&cluster))));
     }));
     if ended.is_err() {
-        world.violated(Violation::new("terminates", "a task never waits"));
+        cluster.violated(Violation::new("terminates", "a task never waits"));
     }
     let ms = runtime.block_on(async { begun.elapsed().as_millis() as u64 });
-    world.count(|tally| {
+    cluster.count(|tally| {
         tally.polls = tasks.polls();
         tally.ms = ms;
-        tally.disk_faults = world.disk_faults();
+        tally.disk_faults = cluster.disk_faults();
     });
     let round = Round {
-        tally: world.tally(),
+        tally: cluster.tally(),
         trace: tasks.trace(),
-        violation: world.violation(),
-        timeline: world.timeline(),
+        violation: cluster.violation(),
+        timeline: cluster.timeline(),
     };
-    world.end();
+    cluster.end();
     tasks.clear();
-    world.forget();
+    cluster.forget();
     round
 }
 

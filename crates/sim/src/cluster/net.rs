@@ -1,7 +1,7 @@
 //! The network between members: messages are delayed, lost, duplicated and reordered; a link can be cut in
 //! one direction.
 
-use super::{faults::in_world, world::World};
+use super::{faults::in_world, sim_cluster::SimCluster};
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use holdfast_log::cluster::{Member, Transport, TransportError};
@@ -27,7 +27,7 @@ pub(crate) struct NetworkConditions {
 
 /// The transport of one member.
 pub(crate) struct MemberTransport {
-    pub world: Arc<World>,
+    pub cluster: Arc<SimCluster>,
     pub from: NodeId,
     /// Its incarnation.
     pub process: Process,
@@ -41,28 +41,28 @@ impl Transport for MemberTransport {
         message: Bytes,
         _timeout: Duration,
     ) -> BoxFuture<'static, Answer> {
-        let world = Arc::clone(&self.world);
+        let cluster = Arc::clone(&self.cluster);
         let from = self.from;
         let sender = self.process;
         async move {
-            world.note(fingerprint(&message) ^ (number(from) << 8) ^ number(to));
+            cluster.note(fingerprint(&message) ^ (number(from) << 8) ^ number(to));
             let (reply, receiver) = oneshot::channel();
-            let Some(delays) = world.delays(from, to) else {
-                return world.silence(reply, receiver).await;
+            let Some(delays) = cluster.delays(from, to) else {
+                return cluster.silence(reply, receiver).await;
             };
             let mut reply = Some(reply);
             let doubled = delays.len() > 1;
             for (index, delay) in delays.into_iter().enumerate() {
                 // Only the response to the first copy is delivered.
                 let reply = if index == 0 { reply.take() } else { None };
-                let world = Arc::clone(&world);
+                let cluster = Arc::clone(&cluster);
                 let message = message.clone();
                 in_world(async move {
                     tokio::time::sleep(Duration::from_millis(delay)).await;
-                    deliver(&world, from, sender, to, message, reply);
+                    deliver(&cluster, from, sender, to, message, reply);
                 });
             }
-            world.count(|tally| {
+            cluster.count(|tally| {
                 tally.messages += 1;
                 tally.doubled += u64::from(doubled);
             });
@@ -84,26 +84,26 @@ fn fingerprint(bytes: &[u8]) -> u64 {
 }
 
 fn deliver(
-    world: &Arc<World>,
+    cluster: &Arc<SimCluster>,
     from: NodeId,
     sender: Process,
     to: NodeId,
     message: Bytes,
     reply: Option<oneshot::Sender<Answer>>,
 ) {
-    let Some((process, log)) = world.running(to) else {
+    let Some((process, log)) = cluster.running(to) else {
         if let Some(reply) = reply {
             let _gone = reply.send(Err(TransportError::Unreachable("nobody listens".into())));
         }
         return;
     };
-    let world = Arc::clone(world);
+    let cluster = Arc::clone(cluster);
     let Some(tasks) = SimTasks::here() else { return };
     tasks.spawn_in(process, async move {
         let answer = log.receive(message).await;
-        world.record_response(from, sender, to, &answer);
+        cluster.record_response(from, sender, to, &answer);
         let Some(reply) = reply else { return };
-        match world.delays(to, from).as_deref() {
+        match cluster.delays(to, from).as_deref() {
             Some([delay, ..]) => {
                 let delay = Duration::from_millis(*delay);
                 in_world(async move {
@@ -111,7 +111,7 @@ fn deliver(
                     let _gone = reply.send(answer);
                 });
             }
-            _ => world.never_answer(reply),
+            _ => cluster.never_answer(reply),
         }
     });
 }

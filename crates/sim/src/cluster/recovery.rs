@@ -7,7 +7,7 @@ use super::{
     members::{admit, voters, work},
     net::number,
     server::member,
-    world::{Era, Membership, Power, World, dir, lock},
+    sim_cluster::{Era, Membership, Power, SimCluster, dir, lock},
 };
 use crate::{
     Violation,
@@ -22,38 +22,38 @@ use std::{path::Path, sync::Arc, time::Duration};
 pub(crate) const RECOVERED: &str = "sim-recovered";
 
 /// Loses a majority of the voters and recovers. Returns whether that happened.
-pub(crate) async fn lose_majority(world: &Arc<World>) -> bool {
-    let Some(voters) = voters(world, Era::First).filter(|voters| voters.len() > 1) else { return false };
+pub(crate) async fn lose_majority(cluster: &Arc<SimCluster>) -> bool {
+    let Some(voters) = voters(cluster, Era::First).filter(|voters| voters.len() > 1) else { return false };
     // Membership changes in progress would never finish without a majority.
-    if lock(&world.operators).working > 0 {
+    if lock(&cluster.operators).working > 0 {
         return false;
     }
     let mut left: Vec<NodeId> = voters.into_iter().collect();
     let mut lost = Vec::new();
     for _ in 0..left.len() / 2 + 1 {
-        lost.push(left.remove(world.random.below(left.len() as u64) as usize));
+        lost.push(left.remove(cluster.random.below(left.len() as u64) as usize));
     }
     let numbers = |nodes: &[NodeId]| nodes.iter().map(|node| number(*node)).collect::<Vec<_>>();
-    world.log(|| format!("{:?} are lost, {:?} are left", numbers(&lost), numbers(&left)));
+    cluster.log(|| format!("{:?} are lost, {:?} are left", numbers(&lost), numbers(&left)));
     if left.is_empty() {
         // With two voters the majority is both, so keep one to recover from.
         left.extend(lost.pop());
     }
-    world.count(|tally| tally.majorities_lost += 1);
+    cluster.count(|tally| tally.majorities_lost += 1);
     for node in &lost {
-        world.crash(*node, Power::Lost);
-        world.with_machine(*node, |machine| machine.gone = true);
+        cluster.crash(*node, Power::Lost);
+        cluster.with_machine(*node, |machine| machine.gone = true);
     }
-    tokio::time::sleep(Duration::from_millis(world.random.below(500))).await;
-    recover_from(world, &left).await;
+    tokio::time::sleep(Duration::from_millis(cluster.random.below(500))).await;
+    recover_from(cluster, &left).await;
     // The lost members return: the old cluster may continue as a separate one.
-    for node in lost.into_iter().chain(left).filter(|_| world.random.percent(60)) {
-        world.with_machine(node, |machine| machine.gone = false);
-        world.start(node);
+    for node in lost.into_iter().chain(left).filter(|_| cluster.random.percent(60)) {
+        cluster.with_machine(node, |machine| machine.gone = false);
+        cluster.start(node);
     }
-    for votes in [true, world.random.percent(70)] {
-        let adding = Arc::clone(world);
-        work(world, async move {
+    for votes in [true, cluster.random.percent(70)] {
+        let adding = Arc::clone(cluster);
+        work(cluster, async move {
             admit(&adding, Era::Recovered, votes).await;
         });
     }
@@ -61,12 +61,12 @@ pub(crate) async fn lose_majority(world: &Arc<World>) -> bool {
 }
 
 /// Recovers a new cluster from the member with the most up-to-date log.
-async fn recover_from(world: &Arc<World>, left: &[NodeId]) {
+async fn recover_from(cluster: &Arc<SimCluster>, left: &[NodeId]) {
     let mut found = Vec::new();
     for node in left {
-        let power = if world.random.percent(50) { Power::Lost } else { Power::On };
-        world.crash(*node, power);
-        let disk = world.with_machine(*node, |machine| {
+        let power = if cluster.random.percent(50) { Power::Lost } else { Power::On };
+        cluster.crash(*node, power);
+        let disk = cluster.with_machine(*node, |machine| {
             machine.gone = true;
             machine.disk.restart();
             machine.disk.set_capacity(None);
@@ -76,64 +76,64 @@ async fn recover_from(world: &Arc<World>, left: &[NodeId]) {
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
         match wal::position(&shared, Path::new(&dir())) {
             Ok(position) => found.push((position, *node, disk)),
-            Err(error) => return fail(world, "position", &error),
+            Err(error) => return fail(cluster, "position", &error),
         }
     }
     let certain = found.iter().map(|(position, ..)| position.committed).max_by_key(|head| head.event);
     let best = found.into_iter().max_by_key(|(position, ..)| (position.tail.epoch, position.tail.index));
     let (Some((position, old, disk)), Some(certain)) = (best, certain) else { return };
-    let node = NodeId::from_u128(world.random.u128());
-    if !recover_now(world, &disk, node) {
+    let node = NodeId::from_u128(cluster.random.u128());
+    if !recover_now(cluster, &disk, node) {
         return;
     }
-    carry_over_observations(world, old, node, certain, &position);
+    carry_over_observations(cluster, old, node, certain, &position);
     let cluster = Membership { era: Era::Recovered, recovered_at: Some(position.tail.event.get()) };
-    world.take_machine(old);
-    world.add_machine(node, cluster, Some(disk));
-    world.start(node);
+    cluster.take_machine(old);
+    cluster.add_machine(node, cluster, Some(disk));
+    cluster.start(node);
 }
 
 /// Recovers, and repeats the recovery if power is lost meanwhile.
-fn recover_now(world: &Arc<World>, disk: &SimDisk, node: NodeId) -> bool {
+fn recover_now(cluster: &Arc<SimCluster>, disk: &SimDisk, node: NodeId) -> bool {
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-    if world.random.percent(50) {
-        disk.fail_in(1 + world.random.below(60), Fault::Crash);
+    if cluster.random.percent(50) {
+        disk.fail_in(1 + cluster.random.below(60), Fault::Crash);
     }
     let why = no_confirmation_no_act::RECOVERED.as_bytes();
     loop {
         match recover(&shared, Path::new(&dir()), RECOVERED, node, member(node), why) {
             Ok(_) => {
                 disk.clear_faults();
-                world.count(|tally| tally.recovered += 1);
+                cluster.count(|tally| tally.recovered += 1);
                 return true;
             }
             Err(_) if !disk.is_powered() => {
-                world.count(|tally| tally.recoveries_cut_short += 1);
+                cluster.count(|tally| tally.recoveries_cut_short += 1);
                 disk.restart();
             }
             Err(error) => {
-                fail(world, "recover", &error);
+                fail(cluster, "recover", &error);
                 return false;
             }
         }
     }
 }
 
-fn fail(world: &World, what: &str, error: &dyn std::error::Error) {
-    world.violated(Violation::new("recovery", format!("{what}: {error}")));
+fn fail(cluster: &SimCluster, what: &str, error: &dyn std::error::Error) {
+    cluster.violated(Violation::new("recovery", format!("{what}: {error}")));
 }
 
 /// From here on the new cluster is checked against the observations that remain certain.
 fn carry_over_observations(
-    world: &World,
+    cluster: &SimCluster,
     old: NodeId,
     node: NodeId,
     certain: Head,
     position: &wal::Position,
 ) {
-    let observed = world.observed(Era::First).recovered(node, certain);
-    world.log(|| {
-        let floor = world.observed(Era::First).floor;
+    let observed = cluster.observed(Era::First).recovered(node, certain);
+    cluster.log(|| {
+        let floor = cluster.observed(Era::First).floor;
         format!(
             "{} goes on as {} in a new cluster, at {}; certain up to {}, known up to {floor}",
             number(old),
@@ -147,7 +147,7 @@ fn carry_over_observations(
             "the member with the highest position ends at {}, and another knows {} to be committed",
             position.tail.event, certain.event
         );
-        world.violated(Violation::new(acked_is_durable::NAME, what));
+        cluster.violated(Violation::new(acked_is_durable::NAME, what));
     }
-    *world.observed(Era::Recovered) = observed;
+    *cluster.observed(Era::Recovered) = observed;
 }

@@ -6,7 +6,7 @@ use super::{
     members,
     net::{MemberTransport, number},
     recovery::RECOVERED,
-    world::{Era, World, dir, has_log},
+    sim_cluster::{Era, SimCluster, dir, has_log},
 };
 use crate::{Violation, invariants::gapless_order};
 use holdfast_domain::{Actor, plan::Step};
@@ -38,47 +38,47 @@ pub(crate) struct Running {
 
 /// Runs a server process until it exits or is killed.
 pub(crate) async fn live(
-    world: Arc<World>,
+    cluster: Arc<SimCluster>,
     node: NodeId,
     process: Process,
     disk: LifeDisk,
     clock: Arc<MachineClock>,
 ) {
-    let faulted = || world.with_machine(node, |machine| machine.disk.faulted());
+    let faulted = || cluster.with_machine(node, |machine| machine.disk.faulted());
     let before = faulted();
-    let begun = begin(&world, node, process, &disk, clock);
+    let begun = begin(&cluster, node, process, &disk, clock);
     let (running, driver) = match begun {
         Ok(begun) => begun,
         Err(why) if disk.is_gone() || faulted() > before => {
-            return world.die(node, process, &why);
+            return cluster.die(node, process, &why);
         }
         Err(why) => {
-            world.violated(Violation::new("recovery", format!("{} refuses to start: {why}", number(node))));
-            return world.die(node, process, &why);
+            cluster.violated(Violation::new("recovery", format!("{} refuses to start: {why}", number(node))));
+            return cluster.die(node, process, &why);
         }
     };
-    world.with_machine(node, |machine| {
+    cluster.with_machine(node, |machine| {
         if let Some(life) = &mut machine.life {
             life.running = Some(running.clone());
         }
     });
     let Running { log, core, stop } = running;
-    let recovered_at = world.with_machine(node, |machine| machine.cluster.recovered_at).flatten();
+    let recovered_at = cluster.with_machine(node, |machine| machine.cluster.recovered_at).flatten();
     holdfast_rt::spawn(members::sync_membership(node, log.clone(), core.clone(), recovered_at));
     holdfast_rt::spawn(advance_horizon(core));
-    holdfast_rt::spawn(watch_authority(Arc::clone(&world), node, process, log.clone()));
-    holdfast_rt::spawn(follow_log(Arc::clone(&world), node, disk.clone(), log.clone()));
+    holdfast_rt::spawn(watch_authority(Arc::clone(&cluster), node, process, log.clone()));
+    holdfast_rt::spawn(follow_log(Arc::clone(&cluster), node, disk.clone(), log.clone()));
     driver.run(stop.clone()).await;
     if stop.is_cancelled() {
         log.close();
-        world.die(node, process, "it was told to stop");
+        cluster.die(node, process, "it was told to stop");
     } else {
-        world.die(node, process, "its writer has ended");
+        cluster.die(node, process, "its writer has ended");
     }
 }
 
 fn begin(
-    world: &Arc<World>,
+    cluster: &Arc<SimCluster>,
     node: NodeId,
     process: Process,
     disk: &LifeDisk,
@@ -87,31 +87,31 @@ fn begin(
     let shared: Arc<dyn holdfast_rt::Disk> = Arc::new(disk.clone());
     let dir = dir();
     if !has_log(disk).map_err(|error| error.to_string())? {
-        let made = match world.with_machine(node, |machine| machine.founds) {
+        let made = match cluster.with_machine(node, |machine| machine.founds) {
             Some(true) => Wal::create(&shared, &dir, CLUSTER, node),
-            _ => Wal::create_member(&shared, &dir, name(world.era_of(node)), node),
+            _ => Wal::create_member(&shared, &dir, name(cluster.era_of(node)), node),
         };
         made.map_err(|error| error.to_string())?;
     }
     let options = Options {
-        failover: world.plan.failover,
-        election: world.plan.election,
-        heartbeat: world.plan.heartbeat,
+        failover: cluster.plan.failover,
+        election: cluster.plan.election,
+        heartbeat: cluster.plan.heartbeat,
         own: member(node),
-        wal: world.plan.wal,
-        random: Arc::new(SimRandom::new(world.random.u64())),
+        wal: cluster.plan.wal,
+        random: Arc::new(SimRandom::new(cluster.random.u64())),
         clock: Arc::clone(&clock) as _,
         ..Options::default()
     };
-    let transport = Arc::new(MemberTransport { world: Arc::clone(world), from: node, process });
+    let transport = Arc::new(MemberTransport { cluster: Arc::clone(cluster), from: node, process });
     // The writer may report a fatal error from any task; a separate task then kills the process.
-    let world_ = Arc::clone(world);
+    let world_ = Arc::clone(cluster);
     let fatal = Box::new(move |error: &holdfast_rt::DiskError| world_.die(node, process, &error.to_string()));
     let (log, recovered) =
         ClusterLog::open(shared, Path::new(&dir), options, &SimTaskSpawner, transport, fatal)
             .map_err(|error| chain(&error))?;
-    world.count(|tally| tally.tails_cut += u64::from(recovered.dropped.is_some()));
-    let random = Arc::new(SimRandom::new(world.random.u64()));
+    cluster.count(|tally| tally.tails_cut += u64::from(recovered.dropped.is_some()));
+    let random = Arc::new(SimRandom::new(cluster.random.u64()));
     let (core, driver) = Core::open(Arc::new(log.clone()), clock, random).map_err(|error| chain(&error))?;
     Ok((Running { log, core, stop: CancellationToken::new() }, driver))
 }
@@ -138,15 +138,15 @@ pub(crate) fn member(node: NodeId) -> Member {
 }
 
 /// Records and checks each claim of leadership.
-async fn watch_authority(world: Arc<World>, node: NodeId, process: Process, log: ClusterLog) {
+async fn watch_authority(cluster: Arc<SimCluster>, node: NodeId, process: Process, log: ClusterLog) {
     let mut authority = log.authority();
     loop {
         let held = *authority.borrow_and_update();
         if let Some(held) = held {
-            world.log(|| format!("{} sequences in epoch {}, term {}", number(node), held.epoch, held.term));
-            world.count(|tally| tally.authorities += 1);
-            let result = world.observed_by(node).claimed(node, process, held);
-            world.check(result);
+            cluster.log(|| format!("{} sequences in epoch {}, term {}", number(node), held.epoch, held.term));
+            cluster.count(|tally| tally.authorities += 1);
+            let result = cluster.observed_by(node).claimed(node, process, held);
+            cluster.check(result);
         }
         if authority.changed().await.is_err() {
             return;
@@ -169,12 +169,12 @@ async fn advance_horizon(core: Core) {
 }
 
 /// Reads everything that is committed, from the first event on, as it becomes visible.
-async fn follow_log(world: Arc<World>, node: NodeId, disk: LifeDisk, log: ClusterLog) {
+async fn follow_log(cluster: Arc<SimCluster>, node: NodeId, disk: LifeDisk, log: ClusterLog) {
     let mut updates = log.subscribe();
     let mut at = EventId::ZERO;
     loop {
         updates.borrow_and_update();
-        let page = 1 + world.random.below(60) as usize;
+        let page = 1 + cluster.random.below(60) as usize;
         match log.read(at, page) {
             Ok(records) if records.is_empty() => {
                 if updates.changed().await.is_err() {
@@ -183,14 +183,14 @@ async fn follow_log(world: Arc<World>, node: NodeId, disk: LifeDisk, log: Cluste
             }
             Ok(records) => {
                 at = records.last().map_or(at, |last| last.id);
-                let result = world.saw(node, &records);
-                world.check(result);
+                let result = cluster.saw(node, &records);
+                cluster.check(result);
             }
             Err(ReadError::Disk(_)) if disk.is_gone() => return,
-            Err(ReadError::Disk(error)) => return world.log(|| format!("{}: {error}", number(node))),
+            Err(ReadError::Disk(error)) => return cluster.log(|| format!("{}: {error}", number(node))),
             Err(error) => {
                 let what = format!("{} cannot read after {at}: {error}", number(node));
-                return world.violated(Violation::new(gapless_order::NAME, what));
+                return cluster.violated(Violation::new(gapless_order::NAME, what));
             }
         }
     }

@@ -5,7 +5,7 @@ use super::{
     interrupted_promotion::{cut_off, may_be_promoted, others},
     members, plan, play, round,
     server::FOUNDER,
-    world::{World, dir},
+    sim_cluster::{SimCluster, dir},
 };
 use crate::invariants::one_authority;
 use holdfast_log::{Log, cluster::Failover};
@@ -37,72 +37,72 @@ pub fn slow_epoch(seed: u64, lost: bool) -> SlowEpoch {
     let shared = Arc::clone(&outcome);
     let of_three =
         |random: &SimRandom| Plan { members: 3, loses: false, failover: Failover::Operator, ..plan(random) };
-    let round = play(seed, of_three, move |world| run(world, lost, shared));
+    let round = play(seed, of_three, move |cluster| run(cluster, lost, shared));
     let (happened, opened, leads_again) = *outcome.lock().expect("no code panics while it holds this");
     SlowEpoch { round, happened, opened, leads_again }
 }
 
-async fn run(world: Arc<World>, lost: bool, outcome: Arc<Mutex<(bool, usize, bool)>>) {
-    faults::reset_network(&world);
-    world.nodes().into_iter().for_each(|node| world.start(node));
+async fn run(cluster: Arc<SimCluster>, lost: bool, outcome: Arc<Mutex<(bool, usize, bool)>>) {
+    faults::reset_network(&cluster);
+    cluster.nodes().into_iter().for_each(|node| cluster.start(node));
     let Some(tasks) = SimTasks::here() else { return };
-    if !members::form(&world, round::FORMATION_TIMEOUT).await || !round::converge(&world, &tasks).await {
+    if !members::form(&cluster, round::FORMATION_TIMEOUT).await || !round::converge(&cluster, &tasks).await {
         return;
     }
-    let [candidate, voter] = others(&world, FOUNDER);
-    cut_off(&world, &tasks, FOUNDER);
-    if !may_be_promoted(&world, candidate).await {
+    let [candidate, voter] = others(&cluster, FOUNDER);
+    cut_off(&cluster, &tasks, FOUNDER);
+    if !may_be_promoted(&cluster, candidate).await {
         return;
     }
-    tasks.spawn(faults::promote(Arc::clone(&world), candidate));
-    let sequences = || world.running(candidate).is_some_and(|(_, log)| log.authority().borrow().is_some());
-    let leads = || world.running(candidate).is_some_and(|(_, log)| log.status().state == "leader");
+    tasks.spawn(faults::promote(Arc::clone(&cluster), candidate));
+    let sequences = || cluster.running(candidate).is_some_and(|(_, log)| log.authority().borrow().is_some());
+    let leads = || cluster.running(candidate).is_some_and(|(_, log)| log.status().state == "leader");
     let deadline = Instant::now() + Duration::from_secs(4);
     while Instant::now() < deadline && !leads() {
         tokio::time::sleep(Duration::from_micros(200)).await;
     }
     // No member acknowledges anything from the moment it leads.
-    world.network().cut.insert((voter, candidate));
+    cluster.network().cut.insert((voter, candidate));
     if lost {
-        world.network().cut.insert((candidate, voter));
+        cluster.network().cut.insert((candidate, voter));
     }
     // Longer than the leader's timeout for that entry.
-    tokio::time::sleep(world.plan.election.1 * 4).await;
+    tokio::time::sleep(cluster.plan.election.1 * 4).await;
     let happened = leads() && !sequences();
     if lost {
         // Meanwhile the previous leader takes over again.
-        world.network().cut.retain(|way| *way == (voter, candidate) || *way == (candidate, voter));
+        cluster.network().cut.retain(|way| *way == (voter, candidate) || *way == (candidate, voter));
         let back = Instant::now() + Duration::from_secs(10);
-        while Instant::now() < back && round::leader(&world) != Some(FOUNDER) {
+        while Instant::now() < back && round::leader(&cluster) != Some(FOUNDER) {
             tokio::time::sleep(round::POLL_INTERVAL).await;
         }
     }
-    faults::heal(&world);
-    if !round::converge(&world, &tasks).await {
+    faults::heal(&cluster);
+    if !round::converge(&cluster, &tasks).await {
         return;
     }
-    let opened = epochs(&world, candidate);
-    let leader = round::leader(&world);
+    let opened = epochs(&cluster, candidate);
+    let leader = round::leader(&cluster);
     if let Some((process, log)) =
-        leader.filter(|leader| *leader != candidate).and_then(|leader| world.running(leader))
+        leader.filter(|leader| *leader != candidate).and_then(|leader| cluster.running(leader))
     {
-        let (_, why) = world.observed(world.era()).wanted(candidate);
+        let (_, why) = cluster.observed(cluster.era()).wanted(candidate);
         let timeout = Duration::from_millis(1400);
         let handing = async move { log.hand_over(candidate, why.as_bytes(), timeout).await };
         let _either = client::in_process(process, handing).await;
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     let again = sequences();
-    if round::converge(&world, &tasks).await {
-        round::check_invariants(&world);
+    if round::converge(&cluster, &tasks).await {
+        round::check_invariants(&cluster);
     }
     *outcome.lock().expect("no code panics while it holds this") = (happened, opened, again);
 }
 
 /// How many epochs a node has opened, according to its own log.
-fn epochs(world: &World, node: NodeId) -> usize {
+fn epochs(cluster: &SimCluster, node: NodeId) -> usize {
     let mut opened = 0;
-    let scanned = world.with_machine(node, |machine| {
+    let scanned = cluster.with_machine(node, |machine| {
         holdfast_log::wal::scan(&machine.disk, &dir(), EventId::ZERO, |header, parts| {
             opened += usize::from(one_authority::Entry::of(header, parts).opens == Some(node));
         })

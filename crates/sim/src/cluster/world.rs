@@ -77,7 +77,7 @@ pub(crate) struct Life {
 }
 
 /// The shared state of a simulated cluster.
-pub(crate) struct World {
+pub(crate) struct SimCluster {
     pub plan: Plan,
     pub random: SimRandom,
     pub network: Mutex<NetworkConditions>,
@@ -118,9 +118,9 @@ pub(crate) fn dir() -> PathBuf {
     "/log".into()
 }
 
-impl World {
+impl SimCluster {
     pub(crate) fn new(plan: Plan, seed: u64) -> Self {
-        let world = Self {
+        let cluster = Self {
             plan,
             random: SimRandom::new(seed),
             machines: Mutex::default(),
@@ -135,8 +135,8 @@ impl World {
             timeline: Mutex::default(),
             tally: Mutex::default(),
         };
-        world.add_machine(server::FOUNDER, Membership { era: Era::First, recovered_at: None }, None);
-        world
+        cluster.add_machine(server::FOUNDER, Membership { era: Era::First, recovered_at: None }, None);
+        cluster
     }
 
     /// Adds a machine for this node, with this disk or an empty one.
@@ -421,14 +421,14 @@ impl World {
         self.log(|| format!("{} cannot go on: {why}", number(node)));
         let Some(tasks) = SimTasks::here() else { return };
         tasks.stop(process);
-        let world = Arc::clone(self);
+        let cluster = Arc::clone(self);
         tasks.spawn_in(Process::default(), async move {
-            if world.life(node).is_some_and(|life| life.process == process) {
-                world.crash(node, Power::On);
+            if cluster.life(node).is_some_and(|life| life.process == process) {
+                cluster.crash(node, Power::On);
             }
             // Its supervisor restarts it.
-            tokio::time::sleep(Duration::from_millis(50 + world.random.below(500))).await;
-            world.start(node);
+            tokio::time::sleep(Duration::from_millis(50 + cluster.random.below(500))).await;
+            cluster.start(node);
         });
     }
 

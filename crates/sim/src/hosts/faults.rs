@@ -1,12 +1,12 @@
 //! Injects and repairs faults of hosts and leaders.
 
-use super::{machine::random_time_within, world::World};
+use super::{machine::random_time_within, sim_hosts::SimHosts};
 use holdfast_domain::{Command, NodeCommand};
 use holdfast_types::{ByteSize, Timestamp, plan::NodeRole};
 
 const YEAR_MS: u64 = 365 * 24 * 3_600_000;
 
-impl World {
+impl SimHosts {
     pub(super) fn inject_fault(&mut self) {
         let now = self.control.now;
         let count = self.machines.len();

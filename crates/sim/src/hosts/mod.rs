@@ -18,12 +18,12 @@ pub(crate) mod machine;
 mod tasks;
 mod volumes;
 mod workload;
-mod world;
+mod sim_hosts;
 
 use crate::{Violation, cluster::coverage_counters::tally};
 use holdfast_types::DurationMs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use world::World;
+use sim_hosts::SimHosts;
 
 /// One step of simulated time.
 const TICK: DurationMs = DurationMs::from_ms(500);
@@ -120,7 +120,7 @@ pub struct Round {
 
 /// Runs one round. The same seed gives the same round.
 pub fn hosts_round(seed: u64, mistake: Option<Mistake>) -> Round {
-    let mut world = World::new(seed, mistake);
+    let mut world = SimHosts::new(seed, mistake);
     let violation = match catch_unwind(AssertUnwindSafe(|| world.run())) {
         Ok(result) => result.err(),
         Err(_) => Some(Violation::new("nothing_panics", "see the message above")),

@@ -3,7 +3,7 @@
 use super::{
     machine::{Machine, Stage},
     workload::{name, pick},
-    world::World,
+    sim_hosts::SimHosts,
 };
 use holdfast_domain::{Command, runs::RunCommand};
 use holdfast_rt::SimRandom;
@@ -66,7 +66,7 @@ impl Machine {
     }
 }
 
-impl World {
+impl SimHosts {
     /// Confirms a run that is unknown, by a guess, or starts or stops one.
     pub(super) fn operate_task(&self) -> Option<(String, Command)> {
         let state = &self.control.state;

@@ -3,7 +3,7 @@
 use super::{
     machine::Machine,
     workload::{name, pick},
-    world::World,
+    sim_hosts::SimHosts,
 };
 use holdfast_domain::{
     Command, Content, Rejection,
@@ -147,7 +147,7 @@ impl super::control::Control {
     }
 }
 
-impl World {
+impl SimHosts {
     /// Restores a random volume to a random node. Declares the old node off only if it really is.
     pub(super) fn restore_any(&mut self) {
         let state = self.control.state.clone();

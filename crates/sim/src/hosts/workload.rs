@@ -4,7 +4,7 @@ use super::{
     machine::{BROKEN, Machine},
     tasks::declare_tasks,
     volumes::declare,
-    world::World,
+    sim_hosts::SimHosts,
 };
 use crate::workload::{begin, token};
 use holdfast_domain::{
@@ -37,7 +37,7 @@ pub(super) fn pick<T>(items: impl IntoIterator<Item = T>, random: &SimRandom) ->
     (!items.is_empty()).then(|| items.swap_remove(random.below(items.len() as u64) as usize))
 }
 
-impl World {
+impl SimHosts {
     /// Bootstraps the cluster, enrols two to six agents and some edges, and deploys every app.
     pub(super) fn install(&mut self) {
         self.control.submit(&begin(&self.random)).expect("the log is empty");

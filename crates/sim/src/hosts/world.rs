@@ -27,7 +27,7 @@ use holdfast_types::{
 /// The identity of the log.
 const LOG: &str = "sim";
 
-pub(super) struct World {
+pub(super) struct SimHosts {
     pub control: Control,
     pub machines: Vec<Machine>,
     pub random: SimRandom,
@@ -41,7 +41,7 @@ pub(super) struct World {
     pub pending: Vec<Step>,
 }
 
-impl World {
+impl SimHosts {
     pub fn new(seed: u64, mistake: Option<Mistake>) -> Self {
         let random = SimRandom::new(seed);
         Self {

@@ -3,7 +3,7 @@
 //! The Rust client, the Python client and the CLI watch one namespace on three servers. Each write is a
 //! number that every client must receive once and in order.
 
-use crate::operators::loopback_cluster::LoopbackCluster;
+use crate::loopback::LoopbackCluster;
 use holdfast_api::{
     ClientRow, Code, EditBody, NamespaceRequest, NamespaceSettings, Problem, PutBody, ValueBody,
     WriteRequest, local_socket, routes,

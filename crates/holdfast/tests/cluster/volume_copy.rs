@@ -1,6 +1,6 @@
 //! Volume copies with several servers: the agent connects to the server that the client called.
 
-use crate::operators::{fake_agent::FakeAgent, loopback_cluster::LoopbackCluster, shop};
+use crate::loopback::{LoopbackCluster, fake_agent::FakeAgent, shop};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use holdfast_api::{

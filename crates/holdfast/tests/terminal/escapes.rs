@@ -1,6 +1,7 @@
 //! Untrusted text from app logs, agents and developers cannot inject terminal escape sequences.
 
-use crate::operators::{fake_agent::FakeAgent, loopback_cluster::LoopbackCluster, prompt::Terminal, shop};
+use crate::loopback::{LoopbackCluster, fake_agent::FakeAgent, shop};
+use crate::terminal::Terminal;
 use holdfast_rt::Clock as _;
 use holdfast_testkit::cluster::wait_some;
 use holdfast_types::plan::{Change, Reason, Transition};

@@ -1,6 +1,7 @@
 //! Duplicate and lost requests.
 
-use crate::operators::{create_token, loopback_cluster::LoopbackCluster, shop, words};
+use crate::loopback::{LoopbackCluster, shop};
+use crate::request_failures::{create_token, words};
 use holdfast_api::RequestVerdict;
 use holdfast_testkit::Cli;
 use holdfast_testkit::cluster::ledger::new_request_id;

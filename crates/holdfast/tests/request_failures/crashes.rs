@@ -1,6 +1,7 @@
 //! The failure model's rows for an ordinary write and a guarded action, with one server and with three.
 
-use crate::operators::{create_token, loopback_cluster::LoopbackCluster, shop, words};
+use crate::loopback::{LoopbackCluster, shop};
+use crate::request_failures::{create_token, words};
 use holdfast_api::RequestVerdict;
 use holdfast_rt::Failpoint::{self, *};
 use holdfast_testkit::Cli;

@@ -4,7 +4,7 @@
 //! image. It kills the component of its row with SIGKILL, and counts failed client requests. Needs root and
 //! the packages of `make setup`.
 
-mod adopt;
+mod adoption;
 mod config;
 mod deletion;
 mod dns_and_nat64;

@@ -5,9 +5,9 @@
 //! [`holdfast_api::Client`] decides the outcome, and the CLI only formats it. The rest run the binary.
 //! `HOLDFAST_CUTS` sets the number of trials; the default is a sample.
 
-use crate::operators::{
+use crate::loopback::{
+    LoopbackCluster,
     fake_agent::enrol,
-    loopback_cluster::LoopbackCluster,
     name,
     proxy::{Cut, How, Position, Proxy, Which},
     shop,

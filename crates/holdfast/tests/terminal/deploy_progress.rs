@@ -1,6 +1,7 @@
 //! `apply` on a terminal: the lines are made from the sentences of a real server.
 
-use crate::operators::{fake_agent::FakeAgent, loopback_cluster::LoopbackCluster, prompt::Terminal, shop};
+use crate::loopback::{LoopbackCluster, fake_agent::FakeAgent, shop};
+use crate::terminal::Terminal;
 
 const STACK: &str = r#"
 [processes.db]

@@ -1,6 +1,6 @@
 //! Agents in the test process: they enrol and renew their leases, and run nothing.
 
-use crate::operators::{loopback_cluster::LoopbackCluster, name};
+use crate::loopback::{LoopbackCluster, name};
 use futures_util::StreamExt;
 use holdfast_api::{Client, EnrolRequest, JoinTokenRequest, NodeClient, NodeMessage, routes};
 use holdfast_testkit::cluster::ledger::new_request_id;

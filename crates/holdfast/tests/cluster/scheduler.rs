@@ -1,6 +1,6 @@
 //! The scheduler of a real server with fake agents: its watchdog, and its guard against mass node loss.
 
-use crate::operators::{fake_agent::FakeAgent, loopback_cluster::LoopbackCluster, shop};
+use crate::loopback::{LoopbackCluster, fake_agent::FakeAgent, shop};
 use crate::runbooks::page::{Machine, Page};
 use holdfast_api::routes;
 use holdfast_rt::Failpoint;

@@ -1,6 +1,6 @@
 //! The test app. Its image is empty and never runs.
 
-use crate::operators::{loopback_cluster::LoopbackCluster, name};
+use crate::loopback::{LoopbackCluster, name};
 use holdfast_api::routes;
 use holdfast_testkit::cluster::wait_some;
 use holdfast_types::InstanceId;

@@ -171,7 +171,7 @@ impl HintFixture {
 
 #[test]
 fn each_error_hint_resolves_its_error() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/hints/steps.txt");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/error_hints/steps.txt");
     let text = std::fs::read_to_string(path).expect("read");
     let cases = cases(&text);
     let has = |code: &str| cases.iter().any(|(known, _)| *known == code);
@@ -179,7 +179,7 @@ fn each_error_hint_resolves_its_error() {
         holdfast_api::Code::ALL.iter().map(|code| code.as_str()).filter(|code| !has(code)).collect();
     assert!(
         missing.is_empty(),
-        "crates/holdfast/tests/hints/steps.txt has no {}: add a state in which a command meets it and what its next step \
+        "crates/holdfast/tests/error_hints/steps.txt has no {}: add a state in which a command meets it and what its next step \
          does there, or `untried` and why not; the top of the file says how",
         missing.join(", no ")
     );

@@ -1,6 +1,6 @@
 //! `oci:PATH` is read by the server, which may run as root: it must not leak files to the caller.
 
-use crate::operators::{loopback_cluster::LoopbackCluster, shop};
+use crate::loopback::{LoopbackCluster, shop};
 use holdfast_testkit::Cli;
 use std::{
     fs::{self, Permissions},

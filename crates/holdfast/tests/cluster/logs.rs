@@ -1,6 +1,6 @@
 //! Logs with several servers: the agent is connected to one, and clients may call any.
 
-use crate::operators::{fake_agent::FakeAgent, loopback_cluster::LoopbackCluster, name, shop};
+use crate::loopback::{LoopbackCluster, fake_agent::FakeAgent, name, shop};
 use futures_util::StreamExt;
 use holdfast_api::{ClientError, LogsQuery};
 use holdfast_testkit::cluster::retry;

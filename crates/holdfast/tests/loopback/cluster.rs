@@ -1,6 +1,6 @@
 //! A [`Cluster`] on loopback ports, with typed clients and queries about requests.
 
-use crate::operators::proxy::{Cut, Proxy};
+use crate::loopback::proxy::{Cut, Proxy};
 use holdfast_api::{Client, EventRow, RequestState, RequestVerdict, routes};
 use holdfast_rt::Failpoint;
 use holdfast_testkit::cluster::ledger::new_request_id;

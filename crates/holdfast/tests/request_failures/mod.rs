@@ -5,27 +5,12 @@
 //! failpoint (see `holdfast_rt::Failpoint`), or a proxy that records requests cuts the connection. Afterwards
 //! the log must show that each request ran completely and once, or not at all.
 
-mod config_clients;
+mod crashes;
 mod dropped_connections;
-mod failure_model_cases;
-mod fake_agent;
 mod idempotency;
-mod live_progress;
-mod logs;
-mod loopback_cluster;
-mod oci_layouts;
-pub mod prompt;
-mod proxy;
-mod scheduler;
-mod shop;
-mod terminal_escapes;
-mod volume_copy;
+mod interrupts;
 
-use holdfast_types::{Name, RequestId};
-
-fn name(text: &str) -> Name {
-    text.parse().expect("a name")
-}
+use holdfast_types::RequestId;
 
 /// The command line that creates a token with this request id.
 fn create_token(name: &str, id: RequestId, servers: &str) -> String {
