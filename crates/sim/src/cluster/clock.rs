@@ -32,7 +32,7 @@ impl Set {
 }
 
 impl MachineClock {
-    /// A correct clock, in a cluster that started at this instant.
+    /// A correct clock, in a simulation that started at this instant.
     pub(crate) fn new(begun: Instant) -> Self {
         Self { begun, set: Mutex::new(Set { at: begun, ahead: 0, gains: 0, furthest: 0 }) }
     }

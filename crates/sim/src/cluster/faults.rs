@@ -105,7 +105,8 @@ fn kinds(cluster: &SimCluster) -> Vec<FaultKind> {
 /// Injects faults until the safety phase ends.
 pub(crate) async fn nemesis(cluster: Arc<SimCluster>) {
     let kinds = kinds(&cluster);
-    cluster.log(|| format!("{} members, {:?}, trouble: {kinds:?}", cluster.plan.members, cluster.plan.failover));
+    cluster
+        .log(|| format!("{} members, {:?}, trouble: {kinds:?}", cluster.plan.members, cluster.plan.failover));
     inject_faults(&cluster, &kinds, cluster.plan.trouble).await;
     if cluster.plan.loses && recovery::lose_majority(&cluster).await {
         inject_faults(&cluster, &kinds, cluster.plan.trouble / 2).await;
@@ -148,10 +149,10 @@ fn inject(cluster: &Arc<SimCluster>, kind: FaultKind) {
         FaultKind::HandOver => {
             // Usually ask the leader, the only node that can hand over.
             let leads = cluster.leader_of(cluster.era_of(node)).filter(|_| cluster.random.percent(70));
-            in_world(hand_over(Arc::clone(cluster), leads.unwrap_or(node), cluster.any_node()));
+            spawn_detached(hand_over(Arc::clone(cluster), leads.unwrap_or(node), cluster.any_node()));
         }
-        FaultKind::Snapshot => in_world(snapshot(Arc::clone(cluster), cluster.any_node())),
-        FaultKind::Fence => in_world(fence(Arc::clone(cluster), node)),
+        FaultKind::Snapshot => spawn_detached(snapshot(Arc::clone(cluster), cluster.any_node())),
+        FaultKind::Fence => spawn_detached(fence(Arc::clone(cluster), node)),
         FaultKind::Stop => {
             let Some(running) = cluster.life(node).and_then(|life| life.running) else { return };
             cluster.log(|| format!("{} is told to stop", number(node)));
@@ -228,7 +229,7 @@ fn victim(cluster: &Arc<SimCluster>) -> NodeId {
 }
 
 /// Starts a task that belongs to no process.
-pub(super) fn in_world(future: impl Future<Output = ()> + 'static) {
+pub(super) fn spawn_detached(future: impl Future<Output = ()> + 'static) {
     if let Some(tasks) = SimTasks::here() {
         tasks.spawn_in(holdfast_rt::Process::default(), future);
     }
@@ -236,7 +237,7 @@ pub(super) fn in_world(future: impl Future<Output = ()> + 'static) {
 
 fn after(cluster: &Arc<SimCluster>, ms: u64, what: impl FnOnce(&Arc<SimCluster>) + 'static) {
     let cluster = Arc::clone(cluster);
-    in_world(async move {
+    spawn_detached(async move {
         tokio::time::sleep(Duration::from_millis(ms)).await;
         what(&cluster);
     });
@@ -255,7 +256,7 @@ fn promote_at_the_worst_moment(cluster: &Arc<SimCluster>, node: NodeId, wait: u6
     for _ in 0..1 + cluster.random.below(3) {
         let next = cluster.any_node();
         let at = cluster.random.below(away);
-        after(cluster, at, move |cluster| in_world(promote(Arc::clone(cluster), next)));
+        after(cluster, at, move |cluster| spawn_detached(promote(Arc::clone(cluster), next)));
     }
     if cluster.random.percent(30) {
         let next = cluster.any_node();

@@ -182,7 +182,8 @@ pub(crate) fn add(cluster: &Arc<SimCluster>, votes: bool) {
 
 /// An operator removes a running member.
 pub(crate) fn remove_running(cluster: &Arc<SimCluster>, node: NodeId) {
-    if voters(cluster, cluster.era_of(node)).is_none_or(|voters| voters.len() < 2) || !begin_removal(cluster) {
+    if voters(cluster, cluster.era_of(node)).is_none_or(|voters| voters.len() < 2) || !begin_removal(cluster)
+    {
         return;
     }
     let removing = Arc::clone(cluster);
@@ -217,9 +218,9 @@ pub(crate) fn lose_disk(cluster: &Arc<SimCluster>, node: NodeId, wait: u64) {
         machine.copy.take()
     });
     let last = last.flatten().filter(|_| cluster.random.percent(80));
-    let world_ = Arc::clone(cluster);
+    let own_cluster = Arc::clone(cluster);
     work(cluster, async move {
-        let cluster = world_;
+        let cluster = own_cluster;
         tokio::time::sleep(Duration::from_millis(wait)).await;
         if cluster.random.percent(70) {
             run_old_identity(&cluster, node, last, wait).await;
@@ -231,7 +232,12 @@ pub(crate) fn lose_disk(cluster: &Arc<SimCluster>, node: NodeId, wait: u64) {
 }
 
 /// Runs the old identity for a while. Members that have seen a later incarnation must refuse it.
-async fn run_old_identity(cluster: &Arc<SimCluster>, node: NodeId, copy: Option<(SimDisk, Process)>, wait: u64) {
+async fn run_old_identity(
+    cluster: &Arc<SimCluster>,
+    node: NodeId,
+    copy: Option<(SimDisk, Process)>,
+    wait: u64,
+) {
     // An empty disk starts as the first incarnation, which is not newer than any that a peer has seen.
     let before = copy.as_ref().map_or(Process::default(), |(_, process)| *process);
     let mut others = cluster.nodes_of(cluster.era_of(node));

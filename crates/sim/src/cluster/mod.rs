@@ -28,8 +28,8 @@ mod observations;
 mod recovery;
 mod round;
 mod server;
-mod slow_epoch;
 mod sim_cluster;
+mod slow_epoch;
 
 pub use coverage_counters::Tally;
 pub use interrupted_promotion::{Cut, CutShort, Victim, When, cut_short};
@@ -39,8 +39,8 @@ pub use slow_epoch::{SlowEpoch, slow_epoch};
 use crate::Violation;
 use holdfast_log::{cluster::Failover, wal};
 use holdfast_rt::{SimRandom, SimTasks};
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use sim_cluster::SimCluster;
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 /// A deliberate bug, to prove that the invariants detect it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -136,7 +136,11 @@ pub fn cluster_round(seed: u64, mistake: Option<Mistake>, only: &Only) -> Round 
 }
 
 /// Runs a scenario in a cluster with this plan.
-fn play<F>(seed: u64, planned: impl FnOnce(&SimRandom) -> Plan, what: impl FnOnce(Arc<SimCluster>) -> F) -> Round
+fn play<F>(
+    seed: u64,
+    planned: impl FnOnce(&SimRandom) -> Plan,
+    what: impl FnOnce(Arc<SimCluster>) -> F,
+) -> Round
 where
     F: Future<Output = ()> + 'static,
 {

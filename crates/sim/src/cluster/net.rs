@@ -1,7 +1,7 @@
 //! The network between members: messages are delayed, lost, duplicated and reordered; a link can be cut in
 //! one direction.
 
-use super::{faults::in_world, sim_cluster::SimCluster};
+use super::{faults::spawn_detached, sim_cluster::SimCluster};
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use holdfast_log::cluster::{Member, Transport, TransportError};
@@ -57,7 +57,7 @@ impl Transport for MemberTransport {
                 let reply = if index == 0 { reply.take() } else { None };
                 let cluster = Arc::clone(&cluster);
                 let message = message.clone();
-                in_world(async move {
+                spawn_detached(async move {
                     tokio::time::sleep(Duration::from_millis(delay)).await;
                     deliver(&cluster, from, sender, to, message, reply);
                 });
@@ -106,7 +106,7 @@ fn deliver(
         match cluster.delays(to, from).as_deref() {
             Some([delay, ..]) => {
                 let delay = Duration::from_millis(*delay);
-                in_world(async move {
+                spawn_detached(async move {
                     tokio::time::sleep(delay).await;
                     let _gone = reply.send(answer);
                 });

@@ -87,9 +87,9 @@ async fn recover_from(cluster: &Arc<SimCluster>, left: &[NodeId]) {
         return;
     }
     carry_over_observations(cluster, old, node, certain, &position);
-    let cluster = Membership { era: Era::Recovered, recovered_at: Some(position.tail.event.get()) };
+    let membership = Membership { era: Era::Recovered, recovered_at: Some(position.tail.event.get()) };
     cluster.take_machine(old);
-    cluster.add_machine(node, cluster, Some(disk));
+    cluster.add_machine(node, membership, Some(disk));
     cluster.start(node);
 }
 

@@ -123,7 +123,8 @@ pub(crate) async fn converge(cluster: &Arc<SimCluster>, tasks: &SimTasks) -> boo
     }
     let working = lock(&cluster.operators).working;
     let answer = cluster.observed(cluster.era()).calls.last().map(|call| format!("{:?}", call.answer));
-    let members: String = cluster.nodes_of(cluster.era()).into_iter().map(|node| describe(cluster, node)).collect();
+    let members: String =
+        cluster.nodes_of(cluster.era()).into_iter().map(|node| describe(cluster, node)).collect();
     let what = format!(
         "no convergence within {CONVERGENCE_TIMEOUT:?}; written: {written:?}; last answer: {}; operators at \
          work: {working}{members}",
@@ -155,7 +156,8 @@ fn describe(cluster: &SimCluster, node: NodeId) -> String {
 /// Clients resend requests with unknown outcomes, although the log's time has changed since the first
 /// attempt.
 async fn resend_requests(cluster: &Arc<SimCluster>, leader: NodeId) {
-    let calls: Vec<_> = cluster.observed(cluster.era()).calls.iter().map(|call| call.proposal.clone()).collect();
+    let calls: Vec<_> =
+        cluster.observed(cluster.era()).calls.iter().map(|call| call.proposal.clone()).collect();
     for proposal in calls.iter().rev().step_by(3).take(RESENT_REQUESTS) {
         client::ask(cluster, leader, proposal.clone()).await;
     }

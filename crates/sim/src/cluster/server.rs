@@ -105,8 +105,9 @@ fn begin(
     };
     let transport = Arc::new(MemberTransport { cluster: Arc::clone(cluster), from: node, process });
     // The writer may report a fatal error from any task; a separate task then kills the process.
-    let world_ = Arc::clone(cluster);
-    let fatal = Box::new(move |error: &holdfast_rt::DiskError| world_.die(node, process, &error.to_string()));
+    let own_cluster = Arc::clone(cluster);
+    let fatal =
+        Box::new(move |error: &holdfast_rt::DiskError| own_cluster.die(node, process, &error.to_string()));
     let (log, recovered) =
         ClusterLog::open(shared, Path::new(&dir), options, &SimTaskSpawner, transport, fatal)
             .map_err(|error| chain(&error))?;

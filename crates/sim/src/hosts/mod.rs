@@ -15,15 +15,15 @@
 mod control;
 mod faults;
 pub(crate) mod machine;
+mod sim_hosts;
 mod tasks;
 mod volumes;
 mod workload;
-mod sim_hosts;
 
 use crate::{Violation, cluster::coverage_counters::tally};
 use holdfast_types::DurationMs;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use sim_hosts::SimHosts;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// One step of simulated time.
 const TICK: DurationMs = DurationMs::from_ms(500);
@@ -120,10 +120,10 @@ pub struct Round {
 
 /// Runs one round. The same seed gives the same round.
 pub fn hosts_round(seed: u64, mistake: Option<Mistake>) -> Round {
-    let mut world = SimHosts::new(seed, mistake);
-    let violation = match catch_unwind(AssertUnwindSafe(|| world.run())) {
+    let mut hosts = SimHosts::new(seed, mistake);
+    let violation = match catch_unwind(AssertUnwindSafe(|| hosts.run())) {
         Ok(result) => result.err(),
         Err(_) => Some(Violation::new("nothing_panics", "see the message above")),
     };
-    Round { violation, timeline: world.control.timeline, tally: world.control.tally }
+    Round { violation, timeline: hosts.control.timeline, tally: hosts.control.tally }
 }

@@ -2,8 +2,8 @@
 
 use super::{
     machine::{Machine, Stage},
-    workload::{name, pick},
     sim_hosts::SimHosts,
+    workload::{name, pick},
 };
 use holdfast_domain::{Command, runs::RunCommand};
 use holdfast_rt::SimRandom;

@@ -2,9 +2,9 @@
 
 use super::{
     machine::{BROKEN, Machine},
+    sim_hosts::SimHosts,
     tasks::declare_tasks,
     volumes::declare,
-    sim_hosts::SimHosts,
 };
 use crate::workload::{begin, token};
 use holdfast_domain::{
