@@ -5,14 +5,17 @@
 //! - a file has at most [`FILE_LINES`] lines, a function at most [`FUNCTION_LINES`];
 //! - nothing is called by one of the [`EMPTY_NAMES`], and no leftover marker stays behind;
 //! - every path and every test that a document names exists, and the Rust that it shows is built;
+//! - no two top-level modules of a crate import each other, directly or through others;
 //! - crates use each other as the golden file says, and that file obeys the layers.
 
 mod documents;
 mod functions;
+mod imports;
 mod tree;
 
 pub use documents::{Claim, claims, shown_rust};
 pub use functions::{Function, blank_text, functions};
+pub use imports::{Imports, circles, imports};
 pub use tree::{Source, root, sources};
 
 /// The most lines in a file.

@@ -2,5 +2,6 @@
 
 mod crate_dependencies;
 mod laptop_build;
+mod module_circles;
 mod shared_build;
 mod tidy;
