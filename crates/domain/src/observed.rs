@@ -64,6 +64,8 @@ pub struct RoleStatus {
     pub notes: Arc<BTreeMap<InstanceId, Vec<String>>>,
     /// Instances that left the plan and still have open connections.
     pub draining: BTreeSet<InstanceId>,
+    /// The draining instances with open requests of HTTP routes.
+    pub draining_requests: BTreeSet<InstanceId>,
     /// Ports of its machine that are listened on.
     pub ports: Arc<Listening>,
     /// Its room for volumes and their usage; `None` if its agent knows no volumes.

@@ -100,6 +100,11 @@ impl ActiveTable {
         self.backends.lock().draining()
     }
 
+    /// The draining instances that have open requests of HTTP routes.
+    pub fn draining_requests(&self) -> Vec<InstanceId> {
+        self.backends.lock().draining_requests()
+    }
+
     /// Waits until the content of the next lease may have changed.
     pub async fn changed(&self) {
         self.changed.notified().await;

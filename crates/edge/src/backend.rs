@@ -146,10 +146,19 @@ impl Backends {
 
     /// Instances that are not in the plan in effect, and have open connections other than streams.
     pub fn draining(&self) -> Vec<InstanceId> {
-        let is_open = |id: &&InstanceId| self.instances.get(id).is_some_and(|counters| counters.is_awaited());
-        let mut draining: Vec<_> = self.retired.iter().filter(is_open).copied().collect();
-        draining.sort_unstable();
-        draining
+        self.retired_with(|counters| counters.has_open(Awaited::Connection) || counters.has_open(Awaited::Request))
+    }
+
+    /// The draining instances that have open requests of HTTP routes.
+    pub fn draining_requests(&self) -> Vec<InstanceId> {
+        self.retired_with(|counters| counters.has_open(Awaited::Request))
+    }
+
+    fn retired_with(&self, condition: impl Fn(&InstanceCounters) -> bool) -> Vec<InstanceId> {
+        let matches = |id: &&InstanceId| self.instances.get(id).is_some_and(|counters| condition(counters));
+        let mut found: Vec<_> = self.retired.iter().filter(matches).copied().collect();
+        found.sort_unstable();
+        found
     }
 
     /// All instances with their counters, in the order of their ids.
@@ -172,8 +181,10 @@ pub struct InstanceCounters {
     pub instance: InstanceId,
     /// Connections open now.
     open: AtomicU64,
-    /// Those of them that are WebSockets or event streams, for which a drain does not wait.
-    streams: AtomicU64,
+    /// The open connections of TCP and TLS routes.
+    connections: AtomicU64,
+    /// The open requests of HTTP routes, without WebSockets and event streams.
+    requests: AtomicU64,
     /// Connections opened.
     pub opened: AtomicU64,
     /// Connections that have ended.
@@ -195,7 +206,8 @@ impl InstanceCounters {
         Self {
             instance,
             open: zero(),
-            streams: zero(),
+            connections: zero(),
+            requests: zero(),
             opened: zero(),
             closed: zero(),
             closed_first: zero(),
@@ -210,39 +222,52 @@ impl InstanceCounters {
         self.open.load(SeqCst)
     }
 
-    /// Whether it has connections that a drain waits for. A stream that ends meanwhile may count as one.
-    fn is_awaited(&self) -> bool {
-        self.open() > self.streams.load(SeqCst)
-    }
-
-    fn notify_if_drained(&self) {
-        // If this misses the flag, the lease that follows the new plan sees the count.
-        if self.is_retired.load(SeqCst) && !self.is_awaited() {
-            self.changed.notify_one();
+    /// How many of the open connections are of this kind.
+    const fn awaited(&self, kind: Awaited) -> &AtomicU64 {
+        match kind {
+            Awaited::Connection => &self.connections,
+            Awaited::Request => &self.requests,
         }
     }
+
+    fn has_open(&self, kind: Awaited) -> bool {
+        self.awaited(kind).load(SeqCst) > 0
+    }
+}
+
+/// What a drain waits for. Each kind has a time limit of its own.
+#[derive(Clone, Copy, Debug)]
+pub enum Awaited {
+    /// A connection of a TCP or TLS route.
+    Connection,
+    /// A request of an HTTP route.
+    Request,
 }
 
 /// A connection to an instance, or a request of an HTTP route, counted as open until this is dropped.
 #[derive(Debug)]
 pub struct OpenConnection {
     counters: Arc<InstanceCounters>,
-    is_stream: bool,
+    /// `None` for a WebSocket or an event stream, which no drain waits for.
+    awaited: Option<Awaited>,
 }
 
 impl OpenConnection {
     /// Counts one more open connection.
-    pub fn new(counters: Arc<InstanceCounters>) -> Self {
+    pub fn new(counters: Arc<InstanceCounters>, kind: Awaited) -> Self {
         counters.open.fetch_add(1, Relaxed);
         counters.opened.fetch_add(1, Relaxed);
-        Self { counters, is_stream: false }
+        counters.awaited(kind).fetch_add(1, Relaxed);
+        Self { counters, awaited: Some(kind) }
     }
 
-    /// Lets its instance drain although it is open.
-    pub fn become_stream(&mut self) {
-        if !std::mem::replace(&mut self.is_stream, true) {
-            self.counters.streams.fetch_add(1, SeqCst);
-            self.counters.notify_if_drained();
+    /// Lets the instance drain although this connection is open.
+    pub fn stop_awaiting(&mut self) {
+        let Some(kind) = self.awaited.take() else { return };
+        let was_last = self.counters.awaited(kind).fetch_sub(1, SeqCst) == 1;
+        // If this misses the flag, the lease that follows the new plan sees the count.
+        if was_last && self.counters.is_retired.load(SeqCst) {
+            self.counters.changed.notify_one();
         }
     }
 
@@ -259,13 +284,8 @@ impl OpenConnection {
 impl Drop for OpenConnection {
     fn drop(&mut self) {
         self.counters.closed.fetch_add(1, Relaxed);
-        if self.is_stream {
-            self.counters.streams.fetch_sub(1, SeqCst);
-        }
         self.counters.open.fetch_sub(1, SeqCst);
-        if !self.is_stream {
-            self.counters.notify_if_drained();
-        }
+        self.stop_awaiting();
     }
 }
 

@@ -11,7 +11,7 @@
 //! [`crate::active_table`].
 
 use crate::{
-    backend::OpenConnection,
+    backend::{Awaited, OpenConnection},
     certificates::ACME_PROTOCOL,
     client_hello, console,
     edge::Shared,
@@ -367,7 +367,7 @@ async fn connect_any(shared: &Shared, route: &Route, has_hello: bool) -> Result<
         let counters = &route.counters;
         let sends = has_hello || proxy_protocol != ProxyProtocol::Off || counters.first_speakers.is_client();
         if let Some(stream) = load_balancer::to(shared, deadline, route, &backend.target, sends).await {
-            let open = OpenConnection::new(Arc::clone(&backend.target.counters));
+            let open = OpenConnection::new(Arc::clone(&backend.target.counters), Awaited::Connection);
             let lost = backend.target.host.lost(Instant::now());
             return Ok(Connected { stream, open, lost, proxy_protocol, route: Arc::clone(counters) });
         }

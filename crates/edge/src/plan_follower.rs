@@ -358,6 +358,7 @@ fn lease(shared: &Shared, [others, others_udp]: &[BTreeSet<u16>; 2]) -> Lease {
         usage: Default::default(),
         notes: BTreeMap::new(),
         draining: shared.active.draining(),
+        draining_requests: shared.active.draining_requests(),
         ports: Listening {
             own,
             others: others.clone(),

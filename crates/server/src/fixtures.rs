@@ -76,6 +76,7 @@ pub(crate) fn empty_lease(role: NodeRole) -> Lease {
         usage: Default::default(),
         notes: BTreeMap::new(),
         draining: Vec::new(),
+        draining_requests: Vec::new(),
         ports: Listening::default(),
         images: None,
         volumes: None,

@@ -625,6 +625,9 @@ pub struct Lease {
     /// Instances no longer in the plan that connections are still open to: by an edge, or through a service address.
     #[serde(default)]
     pub draining: Vec<InstanceId>,
+    /// The draining instances with open requests of HTTP routes, which get longer than other connections. Edges only.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub draining_requests: Vec<InstanceId>,
     /// Ports of its machine that are listened on. Nodes of older versions name none.
     #[serde(default)]
     pub ports: Listening,

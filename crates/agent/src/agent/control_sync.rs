@@ -218,6 +218,7 @@ impl Inner {
             notes: self.notes(),
             usage: self.usage(),
             draining: self.shared.network.draining().into_iter().collect(),
+            draining_requests: Vec::new(),
             ports: Listening {
                 own,
                 certified: self.certified(),

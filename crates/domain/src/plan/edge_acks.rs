@@ -30,6 +30,7 @@ struct Edge {
     /// The plan it acts on; `None` while it is silent.
     generation: Option<Generation>,
     draining: BTreeSet<InstanceId>,
+    draining_requests: BTreeSet<InstanceId>,
 }
 
 /// All edges whose acknowledgement counts.
@@ -49,6 +50,7 @@ impl Edges {
                     name: name.clone(),
                     generation: seen.map(|seen| seen.generation),
                     draining: seen.map(|seen| seen.draining.clone()).unwrap_or_default(),
+                    draining_requests: seen.map(|seen| seen.draining_requests.clone()).unwrap_or_default(),
                 }
             })
             .collect();
@@ -69,6 +71,11 @@ impl Edges {
     /// Whether an edge still has connections open to an instance that left the plan.
     pub(super) fn holds(&self, instance: InstanceId) -> bool {
         self.counted.iter().any(|edge| edge.draining.contains(&instance))
+    }
+
+    /// Whether an edge still has requests of HTTP routes open to an instance that left the plan.
+    pub(super) fn has_requests(&self, instance: InstanceId) -> bool {
+        self.counted.iter().any(|edge| edge.draining_requests.contains(&instance))
     }
 
     /// The edges that have not acknowledged, in words; empty when all have.

@@ -515,7 +515,7 @@ impl<'a> Inventory<'a> {
     pub(super) fn request_wait(&self, replica: &Replica<'_>) -> DurationMs {
         let state = self.state;
         let instance = replica.instance;
-        let waits = self.edges.holds(replica.id)
+        let waits = self.edges.has_requests(replica.id)
             && self.strategy == Strategy::Rolling
             && !(state.is_unique(instance) || state.is_awaited(replica.id) || state.is_evicted(instance));
         waits.then(|| state.request_timeout(instance)).flatten().unwrap_or_default()

@@ -167,7 +167,9 @@ fn drain_waits_for_requests_beyond_the_deploy_deadline() {
         let all =
             sim.state.instances.iter().filter(|(_, it)| it.state == InstanceState::Draining && !it.released);
         let draining: Vec<_> = all.map(|(id, it)| (*id, it.since)).collect();
-        sim.edge_status(host).draining = draining.iter().map(|(id, _)| *id).collect();
+        let edge = sim.edge_status(host);
+        edge.draining = draining.iter().map(|(id, _)| *id).collect();
+        edge.draining_requests = edge.draining.clone();
         sim.plan();
         let released = draining.iter().filter(|(id, _)| sim.state.instances[id].released);
         waits.extend(released.map(|(_, since)| sim.now.since(*since)));
@@ -176,6 +178,31 @@ fn drain_waits_for_requests_beyond_the_deploy_deadline() {
     let deploy = &sim.state.deploys[&deploy];
     assert_eq!((deploy.state, deploy.deadline), (DeployState::Succeeded, deadline.plus(timeout)));
     sim.assert_replays();
+}
+
+#[test]
+fn tcp_connections_do_not_get_the_time_of_requests() {
+    let mut sim = SimCluster::new();
+    let host = sim.add_host("one", 512);
+    let shop = |tag: &str| {
+        let mut shop = manifest("shop", tag, &[("web", 1, 64)], Some("shop.example"));
+        shop.routes[0].mode = Some(RouteMode::Http);
+        shop
+    };
+    sim.apply(shop("1")).expect("applied");
+    sim.run(10);
+    let old = *sim.state.instances.keys().next().expect("an instance");
+    sim.apply(shop("2")).expect("applied");
+    while !sim.state.instances[&old].released {
+        sim.wait(DurationMs::from_secs(1));
+        sim.lease_all();
+        sim.agents(&mut |_, _| Change::Ready);
+        // The edge has a connection open, and no request.
+        sim.edge_status(host).draining = [old].into();
+        sim.plan();
+        assert!(sim.state.deploys.values().all(|deploy| deploy.state != DeployState::Failed));
+    }
+    assert_eq!(sim.now.since(sim.state.instances[&old].since), DurationMs::from_secs(15));
 }
 
 #[test]
@@ -195,6 +222,7 @@ fn node_drain_is_stuck_when_requests_hold_it_for_hours() {
         sim.lease_all();
         sim.agents(&mut |_, _| Change::Ready);
         sim.edge_status(two).draining = [old].into();
+        sim.edge_status(two).draining_requests = [old].into();
         sim.plan();
         holdfast_domain::plan::drain(&sim.state, one, &sim.observed, sim.now).expect("it is draining").stuck
     };

@@ -1,7 +1,7 @@
 use super::*;
 use crate::{
     backend::METRICS_RETIRED_INSTANCES_MAX,
-    backend::{InstanceCounters, OpenConnection},
+    backend::{Awaited, InstanceCounters, OpenConnection},
     connection::Outcome,
 };
 use holdfast_types::{
@@ -64,7 +64,7 @@ fn acked_means_unused() {
                     let table = active.table();
                     let target = &table.by_port(1).expect("every plan has it").backends[0].target;
                     std::thread::yield_now();
-                    let new = OpenConnection::new(Arc::clone(&target.counters));
+                    let new = OpenConnection::new(Arc::clone(&target.counters), Awaited::Connection);
                     drop(table);
                     open.push(new);
                     open.truncate(3);
@@ -124,7 +124,7 @@ fn backend_state_survives_a_new_table() {
     active.change(&plan(1, vec![route(1, vec![backend(1), backend(2)])]), &Reserved::default());
     let target = Arc::clone(&active.table().by_port(1).expect("it is there").backends[0].target);
     target.refused(active.now_ms());
-    let open = OpenConnection::new(Arc::clone(&target.counters));
+    let open = OpenConnection::new(Arc::clone(&target.counters), Awaited::Connection);
     active.change(&plan(2, vec![route(1, vec![backend(2)])]), &Reserved::default());
     assert_eq!(active.draining(), [backend(1).instance]);
     active.change(&plan(3, vec![route(1, vec![backend(1)])]), &Reserved::default());

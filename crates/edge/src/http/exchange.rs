@@ -9,7 +9,7 @@ use super::{
     shares::{self, Shares},
 };
 use crate::{
-    backend::{OpenConnection, Target},
+    backend::{Awaited, OpenConnection, Target},
     routing_table::{Route, RouteCounters},
 };
 use holdfast_types::{
@@ -122,7 +122,7 @@ impl Exchange {
 
     /// Counts it as open at an instance. The caller holds the table that has the instance.
     pub fn open(&mut self, target: &Arc<Target>) {
-        self.open = Some(OpenConnection::new(Arc::clone(&target.counters)));
+        self.open = Some(OpenConnection::new(Arc::clone(&target.counters), Awaited::Request));
         if let Some(log) = &mut self.log {
             log.target = Arc::clone(target);
         }
@@ -147,7 +147,7 @@ impl Exchange {
         let is_kind =
             |start: &[u8]| kind.get(..start.len()).is_some_and(|own| own.eq_ignore_ascii_case(start));
         if response.status() == StatusCode::SWITCHING_PROTOCOLS || STREAM_TYPES.into_iter().any(is_kind) {
-            self.open.iter_mut().for_each(OpenConnection::become_stream);
+            self.open.iter_mut().for_each(OpenConnection::stop_awaiting);
             self.buffer_holders = None;
         }
     }

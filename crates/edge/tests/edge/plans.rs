@@ -129,6 +129,7 @@ async fn an_instance_drains_until_its_last_connection_ends() {
     edge.apply_acked(2, vec![new.tls_route("shop.test")]).await;
     let lease = edge.control.lease().expect("renewed");
     assert_eq!((lease.role, lease.draining), (NodeRole::Edge, vec![instance(1)]));
+    assert_eq!(lease.draining_requests, [], "a relayed connection is no request");
     for _ in 0..5 {
         assert_eq!(visit(edge.tls(), "shop.test").await.expect("served"), greeting(&new.backend));
     }

@@ -68,6 +68,7 @@ async fn renew_lease(agent: NodeClient, volumes: Option<NodeVolumes>) {
         usage: Default::default(),
         notes: Default::default(),
         draining: Vec::new(),
+        draining_requests: Vec::new(),
         ports: Default::default(),
         images: None,
         volumes,

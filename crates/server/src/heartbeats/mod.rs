@@ -342,6 +342,7 @@ impl Heartbeats {
                 running: lease.running.iter().take(LEASE_INSTANCES_MAX).copied().collect(),
                 notes: Arc::new(limit_notes(&lease.notes)),
                 draining: lease.draining.iter().take(LEASE_INSTANCES_MAX).copied().collect(),
+                draining_requests: lease.draining_requests.iter().take(LEASE_INSTANCES_MAX).copied().collect(),
                 ports: Arc::new(limit_ports(&lease.ports)),
                 volumes: lease.volumes.as_ref().map(|all| Arc::new(limit_volumes(all, node, log_ref.state))),
                 old_format: lease.old_format(),
@@ -356,6 +357,7 @@ impl Heartbeats {
             let changed = slot.as_ref().is_none_or(|old| {
                 (old.generation, old.pressure, old.old_format, &old.running, &old.draining)
                     != (fresh.generation, fresh.pressure, fresh.old_format, &fresh.running, &fresh.draining)
+                    || old.draining_requests != fresh.draining_requests
                     || old.microvms != fresh.microvms
             });
             *slot = Some(fresh);

@@ -593,6 +593,7 @@ pub fn lease(role: NodeRole, generation: Generation) -> Lease {
         usage: Default::default(),
         notes: Default::default(),
         draining: Vec::new(),
+        draining_requests: Vec::new(),
         ports: Default::default(),
         images: None,
         volumes: None,

@@ -210,7 +210,9 @@ async fn drain_waits_for_requests_and_keeps_client_connections() {
     let waiting = tokio::spawn(async move { (first.get("a.shop.test/").await, first) });
     until("the request has come", || count.load(SeqCst) == 1).await;
     site.publish(site.plan(2, vec![route(HOST, &[&new])])).await;
-    assert_eq!(site.control.lease().expect("a lease").draining, [old.instance]);
+    let lease = site.control.lease().expect("a lease");
+    assert_eq!(lease.draining, [old.instance]);
+    assert_eq!(lease.draining_requests, [old.instance]);
     assert!(second.get("a.shop.test/").await.text.starts_with("app 2"));
     gate.add_permits(1);
     let (response, mut first) = waiting.await.expect("no panic");
