@@ -500,6 +500,9 @@ pub enum Reason {
     Exited,
     /// The process was killed by a signal.
     Killed,
+    /// The process ended together with its monitor while no agent ran, as when its host loses power. This is no fault
+    /// of the app, so it does not count as a crash.
+    Interrupted,
     /// The process was killed at its memory cap.
     OomKilled,
     /// It never answered its probe within the grace.
@@ -537,6 +540,7 @@ impl Reason {
             Self::NetworkFailed => "network_failed",
             Self::Exited => "exited",
             Self::Killed => "killed",
+            Self::Interrupted => "interrupted",
             Self::OomKilled => "oom_killed",
             Self::HealthTimeout => "health_timeout",
             Self::HealthLost => "health_lost",

@@ -305,7 +305,7 @@ impl Supervisor {
                 } else {
                     "it had ended when the agent started"
                 };
-                self.crashed(Exit { reason: Reason::Killed, detail: detail.into(), code: None });
+                self.crashed(Exit { reason: Reason::Interrupted, detail: detail.into(), code: None });
             }
         }
         false

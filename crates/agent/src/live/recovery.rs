@@ -65,7 +65,7 @@ async fn fm_a2_stored_plan_starts_offline_after_power_loss() {
     host.control.is_gone.store(false, Ordering::Relaxed);
     for app in &all {
         let crash = host.control.wait_crashed(app.id).await;
-        assert!(matches!(&crash, Change::Crashed { reason: Reason::Killed, .. }), "{crash:?}");
+        assert!(matches!(&crash, Change::Crashed { reason: Reason::Interrupted, .. }), "{crash:?}");
     }
 }
 

@@ -126,7 +126,7 @@ pub struct Instance {
     pub reason: Option<(Reason, String)>,
     /// How often its process ended by itself.
     pub restarts: u32,
-    /// The last time that it did.
+    /// Its last crash, until it has run well and changes again.
     pub crash: Option<Crash>,
     /// The agent's count of the last report applied.
     pub report: u64,
@@ -262,6 +262,13 @@ impl State {
     }
 
     fn apply_change(&mut self, envelope: &Envelope, id: InstanceId, change: &Change) {
+        // The time in which an instance proves itself starts again with its next state, so a crash that it has
+        // overcome must be forgotten before that.
+        if let Some(instance) = self.instances.get_mut(&id).map(Arc::make_mut)
+            && instance.recent_crash(envelope.at).is_none()
+        {
+            instance.crash = None;
+        }
         match change {
             Change::Preparing => self.step_instance(envelope, id, Preparing),
             Change::Booting => {
@@ -292,6 +299,13 @@ impl State {
                 if is_ready && matches!(reason, Reason::VolumeDamaged | Reason::VolumeUnavailable) {
                     self.step_instance(envelope, id, Booting);
                 }
+            }
+            Change::Crashed { reason: Reason::Interrupted, detail, restarts } => {
+                self.note_reason(id, Reason::Interrupted, detail);
+                if let Some(instance) = self.instances.get_mut(&id).map(Arc::make_mut) {
+                    instance.restarts = *restarts;
+                }
+                self.step_instance(envelope, id, Booting);
             }
             Change::Crashed { reason, detail, restarts } => {
                 self.count_failure(envelope, id, *reason, detail);

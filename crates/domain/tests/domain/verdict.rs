@@ -137,6 +137,35 @@ fn crashes_degrade_it_until_none_is_ready() {
 }
 
 #[test]
+fn power_cut_after_a_crash_is_no_crash_loop() {
+    let mut it = Fixture::new();
+    let instance = it.instances()[0];
+    it.sim.wait(DurationMs::from_secs(120));
+    it.sim.run(1);
+    it.sim.report(instance, crashed(Reason::Killed));
+    it.sim.run(100);
+    it.sim.report(instance, crashed(Reason::Interrupted));
+    it.sim.run(5);
+    assert_eq!(it.sim.state.instances[&instance].crash.as_ref().map(|crash| crash.in_a_row), Some(1));
+    assert!(it.verdict().is_converged());
+}
+
+#[test]
+fn healthy_at_once_after_a_power_cut_despite_old_crashes() {
+    let mut it = Fixture::new();
+    let instance = it.instances()[0];
+    it.sim.report(instance, crashed(Reason::Exited));
+    it.sim.wait(DurationMs::from_secs(1));
+    it.sim.run(1);
+    it.sim.wait(DurationMs::from_secs(3600));
+    it.sim.run(1);
+    check(&it.verdict(), Healthy, "release 1");
+    it.sim.report(instance, crashed(Reason::Interrupted));
+    it.sim.run(5);
+    check(&it.verdict(), Healthy, "release 1");
+}
+
+#[test]
 fn killed_worker_and_silent_agent_degrade_it() {
     let mut it = Fixture::new();
     let notes = [(it.instances()[0], vec![format!("1 process was {WORKERS_KILLED}")])];
