@@ -15,7 +15,6 @@ fn seeds() -> u64 {
 /// Cuts the power at each operation in turn, and checks the invariants and `expected`. Returns the number of
 /// operations and how often leadership moved.
 fn at_each(cut: impl Fn(u64) -> Cut, first: u64, expected: impl Fn(&CutShort) -> bool) -> (u64, u64) {
-    let mut operations = 0;
     let mut moved = 0;
     for operation in first..MAX_OPERATIONS {
         let mut happened = false;
@@ -39,10 +38,10 @@ fn at_each(cut: impl Fn(u64) -> Cut, first: u64, expected: impl Fn(&CutShort) ->
             moved += u64::from(run.moved);
         }
         if !happened {
+            let operations = operation - first;
             println!("{operations} operations; moved {moved} times of {}", seeds() * (operations + 1));
             return (operations, moved);
         }
-        operations += 1;
     }
     panic!("too many disk operations");
 }

@@ -343,7 +343,7 @@ fn fm_cfg3_killed_recover_resumes_on_rerun_or_restart() {
         let format = |data: &str| fs::read(fixture.path(data).join("log/format")).expect("a format");
         let is_new = format(&data) != format("data");
         // Once the log belongs to the new cluster, a server start also completes the recovery.
-        if !is_new || round % 2 == 0 {
+        if !is_new || round.is_multiple_of(2) {
             recover(&fixture, &data, &token, &ACKNOWLEDGED).expect_json();
         }
         fixture.start(&data);

@@ -129,7 +129,7 @@ fn acked_and_committed_entries_survive_power_cuts() {
                     break;
                 }
             }
-            if random.u128() % 2 == 0 {
+            if random.u128().is_multiple_of(2) {
                 // An orderly stop notes the end, and a cut in the next life must note another.
                 let _power_may_have_failed = wal.close();
             }
