@@ -4,49 +4,57 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
+# Both tiers of tests fill the machine, so `make -j` must not run them together.
+.NOTPARALLEL:
 
 CARGO ?= cargo
 SEEDS ?= 2000
 ROOT := $(if $(filter 0,$(shell id -u)),,sudo -E)
+# With the features of the whole workspace, so that the tests reuse the dependencies.
+BUILD := $(CARGO) build --workspace --bin holdfast --bin demo-run --bin demo-app
 
-.PHONY: help setup build laptop demo check test test-kvm test-long verify fix package package-test bench pictures upgrade-test sim fuzz contract
+.PHONY: help setup build laptop demo up check test test-system test-kvm test-long verify fix package package-test bench pictures upgrade-test sim fuzz contract
 
 help: ## what there is
 	@grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9-]+):.*## (.*)/  make \1\t\2/' | expand -t 21
 
-setup: ## install what the tests need and is missing, check the Rust toolchain
+setup: ## install what both tiers of tests need and is missing, check the Rust toolchain
 	@scripts/setup.sh
 
-# With the features of the whole workspace, so that the tests reuse the dependencies.
 build: ## the program and the demo, in target/debug
-	$(CARGO) build --workspace --bin holdfast --bin demo-run --bin demo-app
+	$(BUILD)
 
 # In a directory of its own, because it has the name of the whole program.
 laptop: ## the command line without the roles, also for macOS: target/laptop/debug/holdfast
 	$(CARGO) build --locked -p holdfast --no-default-features --target-dir target/laptop
 
 demo: ## deploy, break and repair everything on this machine; HOSTS=3: on three hosts; APP=stack: Django with PostgreSQL; RUNTIME=microvm: in microVMs; LOG=postgres: with the log on PostgreSQL; figures in target/demo/summary.json
-	@scripts/setup.sh demo $(APP) $(RUNTIME)
-	@$(MAKE) --no-print-directory build
+	@scripts/setup.sh demo $(APP) $(RUNTIME) -- $(BUILD)
 	$(if $(filter microvm,$(RUNTIME)),scripts/microvm.sh)
 	$(ROOT) target/debug/demo-run $(if $(HOSTS),--hosts=$(HOSTS)) $(if $(APP),--app=$(APP)) $(if $(RUNTIME),--runtime=$(RUNTIME)) $(if $(LOG),--log=$(LOG))
 
-check: ## before each commit: format, lints, and the tests of changed crates that need no root (ONLY=text: those with it in their name)
-	@scripts/setup.sh check
-	scripts/test.sh no-root $(ONLY)
+up: ## run Holdfast on this machine with examples/hello, and print its address and a login; Ctrl-C removes everything
+	@scripts/setup.sh up -- $(BUILD)
+	$(ROOT) target/debug/demo-run --up
 
-test: ## format, lints and every test, on real processes, containers and network namespaces (ONLY=text)
-	scripts/test.sh --setup all $(ONLY)
+check: ## before each commit: `make test` without root and packages, for the changed crates (ONLY=text: the tests with it in their name)
+	scripts/test.sh --setup no-root $(ONLY)
 
-test-kvm: setup ## the tests of microVMs with KVM; `make test` emulates them
-	@[ -e /dev/kvm ] || { echo "test-kvm: this machine has no /dev/kvm; make test ONLY=microvm emulates" >&2; exit 1; }
-	HOLDFAST_TEST_KVM=1 scripts/test.sh all microvm
+test: ## format, lints, the tests that start no process, a share of the simulator, and twenty tests with real processes (ONLY=text)
+	scripts/test.sh --setup quick $(ONLY)
+
+test-system: ## all other tests: browsers, runbooks, PostgreSQL, microVMs, real apps, several hosts; builds the benchmarks (ONLY=text)
+	scripts/test.sh --setup system $(ONLY)
+
+test-kvm: setup ## the tests of microVMs with KVM; `make test-system` emulates them
+	@[ -e /dev/kvm ] || { echo "test-kvm: this machine has no /dev/kvm; make test-system ONLY=microvm emulates" >&2; exit 1; }
+	HOLDFAST_TEST_KVM=1 scripts/test.sh system microvm
 
 test-long: setup ## the long runs of docs/long-runs.md: hours (ONLY=text: the rows that contain it)
 	@scripts/setup.sh long
 	scripts/test-long.sh '$(ONLY)'
 
-verify: test laptop ## `make test`, `make laptop`, licences and advisories of dependencies, and the documentation
+verify: test test-system laptop ## both tiers of tests, `make laptop`, licences and advisories of dependencies, and the documentation
 	scripts/deny.sh
 	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" $(CARGO) doc --workspace --no-deps --document-private-items --quiet
 

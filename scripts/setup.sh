@@ -1,17 +1,47 @@
 #!/usr/bin/env bash
-# Installs the packages that the tests drive, if any is missing, and checks the Rust toolchain. Says what it does; asks
-# nothing. With `demo [stack] [microvm]`: only those of that demo; `package`: those that the Debian packages are made
-# with; `check`: for a user without root; `long`: also those of the long runs and benchmarks; `pictures`: also
-# the console's font.
+# Installs the packages that are missing for a purpose, and checks the Rust toolchain. It says what it does and asks nothing.
+#
+#   scripts/setup.sh [PURPOSE] [-- COMMAND…]
+#
+#   check                    the tools of `make check`, and no package
+#   quick                    what `make test` needs
+#   tests                    what both tiers of tests need; the default
+#   long                     also what the long runs and the benchmarks need
+#   pictures                 also the console's font
+#   up                       what `make up` needs
+#   demo [stack] [microvm]   what that demo needs
+#   package                  what the Debian packages are made with
+#
+# COMMAND is a build, which needs none of the packages. It runs meanwhile, and the script ends with its status.
 set -euo pipefail
 
+words=()
+while [ $# -gt 0 ] && [ "$1" != -- ]; do
+    words+=("$1")
+    shift
+done
+if [ $# -gt 1 ] && command -v "$2" >/dev/null; then
+    "${@:2}" &
+    build=$!
+    trap 'if [ $? -eq 0 ]; then wait $build; exit $?; else kill $build 2>/dev/null || :; fi' EXIT
+    # A background command ignores Ctrl-C.
+    trap 'kill $build 2>/dev/null; exit 130' INT TERM
+fi
+set -- "${words[@]}"
+
 purpose=${1:-tests}
-packages=(runc conmon tini docker-registry skopeo umoci busybox-static nftables iproute2 e2fsprogs btrfs-progs postgresql
-    redis-server pebble wireguard-go wireguard-tools)
-if [ "$purpose" != demo ] || [[ " $* " = *" stack "* ]]; then
+# What Holdfast itself runs, and what images are made and served with.
+packages=(runc conmon tini nftables iproute2 e2fsprogs btrfs-progs wireguard-go wireguard-tools
+    docker-registry skopeo umoci busybox-static)
+case $purpose in
+check) packages=() ;;
+quick | up) packages+=(buildah) ;;
+*) packages+=(postgresql redis-server pebble) ;;
+esac
+if [[ $purpose = @(tests|long|pictures) || " $* " = *" stack "* ]]; then
     packages+=(python3-django python3-celery python3-psycopg2 python3-redis gunicorn)
 fi
-if [ "$purpose" != demo ]; then
+if [[ $purpose = @(tests|long|pictures) ]]; then
     packages+=(wrk prometheus etcd-server chromium chromium-headless-shell chromium-driver python3-venv python3-yaml
         python3-dotenv curl openssl faketime logrotate mosquitto postfix rsyslog podman buildah dnsmasq-base haproxy
         nghttp2-client python3-grpcio python3-websockets restic sqlite3 mariadb-server-core mariadb-client-core iperf3 sockperf
@@ -37,12 +67,14 @@ elif [ "$purpose" = tests ] || [[ " $* " = *" microvm "* ]]; then
 fi
 [ "$purpose" != package ] || packages=("${guest[@]}")
 # Fetches the console's libraries, and what the browser tests judge pages with and log in at; any npm will do.
-command -v npm >/dev/null || packages+=(npm)
+if [[ $purpose = @(tests|long|pictures|package) ]] && ! command -v npm >/dev/null; then
+    packages+=(npm)
+fi
 # Of these only the programs are wanted: docker-registry, etcd, nginx, haproxy, pgbouncer and rsyslog are started by tests on
 # free ports, the servers run in images, and of prometheus promtool alone is used.
 services=(docker-registry prometheus etcd-server nginx-light redis-server postgresql mosquitto postfix rsyslog haproxy pgbouncer)
 
-if ! command -v dpkg-query >/dev/null; then
+if [ ${#packages[@]} -gt 0 ] && ! command -v dpkg-query >/dev/null; then
     echo "setup: this is not Debian or Ubuntu; install these yourself: ${packages[*]}" >&2
     exit 1
 fi
@@ -62,7 +94,7 @@ if [ ${#missing[@]} -gt 0 ]; then
         }
         root=(sudo)
     fi
-    echo "setup: installing for the $purpose: ${missing[*]}" >&2
+    echo "setup: installing ${missing[*]}" >&2
     "${root[@]}" apt-get update -q >&2
     # A qemu-utils from backports conflicts with the release's QEMU, and apt would remove it. Keep it, in QEMU's version.
     plan=$(apt-get install -s --no-install-recommends "${missing[@]}" || true)
@@ -89,7 +121,7 @@ if [ ${#missing[@]} -gt 0 ]; then
     done
 fi
 
-if [[ $purpose = @(tests|demo) ]] && [ "$(id -u)" -ne 0 ] && ! command -v sudo >/dev/null; then
+if [[ $purpose = @(quick|tests|up|demo) ]] && [ "$(id -u)" -ne 0 ] && ! command -v sudo >/dev/null; then
     echo "setup: containers and network namespaces need root; run make as root or install sudo" >&2
     exit 1
 fi
@@ -106,12 +138,18 @@ if [ "$(printf '%s\n%s\n' "$wanted" "$found" | sort -V | head -n1)" != "$wanted"
 fi
 
 # The console's plots and terminal. A program in target/debug or target/release looks for them there.
-scripts/npm-files.sh target/share/holdfast/console <crates/console/libraries.txt || {
-    [ "$purpose" = demo ] || exit 1
-    echo "setup: the demo's console will have no plots and no terminal" >&2
-}
+console_libraries() { scripts/npm-files.sh target/share/holdfast/console <crates/console/libraries.txt; }
+case $purpose in
+check | quick | demo) ;;
+up)
+    # They are not worth the hundreds of packages that Debian's npm brings.
+    { command -v npm >/dev/null && console_libraries; } ||
+        echo "setup: the console will have no plots and no terminal; they are fetched with npm" >&2
+    ;;
+*) console_libraries ;;
+esac
 
-[[ $purpose = @(tests|check) ]] || exit 0
+[[ $purpose = @(check|quick|tests) ]] || exit 0
 
 if ! { cargo clippy --version && cargo fmt --version; } >/dev/null 2>&1; then
     echo "setup: the tests need clippy and rustfmt; run: rustup component add clippy rustfmt" >&2
@@ -122,6 +160,8 @@ if ! PATH=$PATH:target/tools/bin command -v cargo-nextest >/dev/null; then
     echo "setup: building cargo-nextest, which runs the tests, into target/tools" >&2
     cargo install --locked --quiet --root target/tools cargo-nextest@0.9.143
 fi
+
+[ "$purpose" = tests ] || exit 0
 
 # What the browser tests judge pages with. Not in the repository: 550 kB that others keep.
 scripts/npm-files.sh target/tools \

@@ -19,7 +19,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [test, demo, package]
+        target: [test, test-system, demo, package]
         arch: [amd64, arm64]
     runs-on: ${{ matrix.arch == 'arm64' && 'ubuntu-24.04-arm' || 'ubuntu-24.04' }}
     timeout-minutes: 120
@@ -40,7 +40,7 @@ jobs:
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
-        if: matrix.target == 'test'
+        if: startsWith(matrix.target, 'test')
       - run: make ${{ matrix.target }}
       - uses: actions/upload-artifact@v4
         if: matrix.target == 'package'
