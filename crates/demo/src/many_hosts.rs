@@ -5,11 +5,10 @@ use crate::{
     scenario::{dependencies, heading, indent},
     summary::{BOOT_WAIT_S, START_S, Summary},
 };
-use holdfast_testkit::{Failure, Hosts, Outcome, Process, Site, Traffic, net::Direction};
+use holdfast_testkit::{Failure, Hosts, Outcome, Process, Site, Traffic, net::Direction, pause};
 use std::{
     path::Path,
     process::Command,
-    thread::sleep,
     time::{Duration, Instant},
 };
 
@@ -133,7 +132,7 @@ impl Scenario {
         self.site.wait_answering(UPSTREAM_PATH)?;
         let before = self.site.start_load(UPSTREAM_PATH)?;
         self.site.wait_spread()?;
-        sleep(HOLD);
+        pause("more load in this state", HOLD)?;
         let tally = [before, self.site.take()?].into_iter().sum();
         self.summary.add("an app asks another by name on another host", &tally, 0, "nothing fails".into());
         Ok(())
@@ -181,7 +180,7 @@ impl Scenario {
         let own = self.site.ready_on(&[1])?;
         self.site.hosts.cut(1, Traffic::Control, Direction::Both);
         self.site.wait_state(1, "offline")?;
-        sleep(HOLD);
+        pause("more load in this state", HOLD)?;
         self.site.wait_answers_from(1, &own)?;
         println!("   it is offline; its edge and its instance still serve");
         self.site.hosts.heal();
@@ -199,7 +198,7 @@ impl Scenario {
         heading("the edge on h1 cannot reach other hosts: UDP is dropped");
         let start = Instant::now();
         self.site.hosts.cut(1, Traffic::Overlay, Direction::Both);
-        sleep(2 * HOLD);
+        pause("more load while the edge is cut off", 2 * HOLD)?;
         self.show(&["nodes", "links"])?;
         self.site.hosts.heal();
         self.site.wait_spread()?;
@@ -229,7 +228,7 @@ impl Scenario {
         let tally = self.site.take()?;
         let why = "h2 and h1 wait for a server and start their instances, then h0 does";
         self.summary.add_outage("power cut of all hosts", &tally, 2 * (BOOT_WAIT_S + START_S), why);
-        sleep(HOLD);
+        pause("more load in this state", HOLD)?;
         self.summary.add_views(&self.site.hosts.json(&["views", "rebuild"])?);
         self.record("after the power cut; views rebuilt", "the same instances run as before")
     }

@@ -5,14 +5,18 @@
 //! the next one. `DEMO_OUTAGE_S` extends the outage of the server. With `--hosts=3` it runs three hosts in
 //! network namespaces instead, and with `--app=stack` the app of `examples/stack`. With `--runtime=microvm` the
 //! demo app runs in microVMs, and with `--log=postgres` the log is on PostgreSQL. `DEMO_DIR` names another directory.
+//!
+//! With `--up` it breaks nothing: it runs the first example in `target/up` until Ctrl-C.
 
+mod first_app;
 mod many_hosts;
 mod scenario;
+mod secret;
 mod stack;
 mod summary;
 mod volumes;
 
-use holdfast_testkit::{Failure, Outcome, Stamp, clear_host, interrupt_on_signals};
+use holdfast_testkit::{Failure, Outcome, Stamp, clear_host, interrupt_on_signals, report_waits};
 use scenario::{Log, Runtime, Scenario};
 use std::{
     fs,
@@ -26,6 +30,16 @@ const OUTAGE_S: u64 = 20;
 
 fn main() -> ExitCode {
     interrupt_on_signals();
+    report_waits();
+    if std::env::args().skip(1).any(|argument| argument == "--up") {
+        return match run_first_app() {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(failure) => {
+                println!("\nHoldfast stopped: {failure}\nlogs: target/up/logs");
+                ExitCode::FAILURE
+            }
+        };
+    }
     let keep = std::env::args().skip(1).any(|argument| argument == "--keep");
     let option = |name| std::env::args().find_map(|argument| argument.strip_prefix(name).map(str::to_owned));
     let runtime = option("--runtime=").unwrap_or_else(|| "container".to_owned());
@@ -71,7 +85,7 @@ fn main() -> ExitCode {
 
 fn run(keep: bool, runtime: Runtime, log: Log) -> Outcome<Vec<String>> {
     let start = Instant::now();
-    let (binary, dir) = paths()?;
+    let (binary, dir) = paths("demo")?;
     clear(&dir)?;
     let outage = std::env::var("DEMO_OUTAGE_S").ok().and_then(|text| text.parse().ok()).unwrap_or(OUTAGE_S);
     let outage = Duration::from_secs(outage.max(OUTAGE_S));
@@ -88,9 +102,19 @@ fn run(keep: bool, runtime: Runtime, log: Log) -> Outcome<Vec<String>> {
     finish(scenario, keep, &dir)
 }
 
+/// After a failure the directory stays, because it has the logs.
+fn run_first_app() -> Outcome {
+    let (binary, dir) = paths("up")?;
+    clear(&dir)?;
+    first_app::run(&binary, &dir)?;
+    fs::remove_dir_all(&dir).map_err(|error| Failure::new(format!("remove {}", dir.display()), error))?;
+    println!("   everything is stopped and removed");
+    Ok(())
+}
+
 fn run_on_hosts() -> Outcome<Vec<String>> {
     let start = Instant::now();
-    let (binary, dir) = paths()?;
+    let (binary, dir) = paths("demo")?;
     clear(&dir)?;
     let mut scenario = many_hosts::Scenario::prepare(&binary, &dir)?;
     let result = scenario.run();
@@ -101,7 +125,7 @@ fn run_on_hosts() -> Outcome<Vec<String>> {
 fn run_stack(hosts: usize) -> Outcome<Vec<String>> {
     let start = Instant::now();
     let mut summary = Summary::default();
-    let (binary, dir) = paths()?;
+    let (binary, dir) = paths("demo")?;
     clear(&dir)?;
     let result = stack::run(&binary, &dir, hosts, &mut summary);
     summary.finish(&dir, start.elapsed())?;
@@ -119,8 +143,8 @@ fn finish(mut scenario: Scenario, keep: bool, dir: &Path) -> Outcome<Vec<String>
     Ok(summary.violations())
 }
 
-/// The `holdfast` program in the same directory as this one, and the directory of the demo.
-fn paths() -> Outcome<(PathBuf, PathBuf)> {
+/// The `holdfast` program in the same directory as this one, and the directory of this run in `target`.
+fn paths(name: &str) -> Outcome<(PathBuf, PathBuf)> {
     let own = std::env::current_exe().map_err(|error| Failure::new("find myself", error))?;
     let binary = own.with_file_name("holdfast");
     if !binary.exists() {
@@ -128,7 +152,7 @@ fn paths() -> Outcome<(PathBuf, PathBuf)> {
     }
     let target = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target");
     let target = target.canonicalize().map_err(|error| Failure::new("find the target directory", error))?;
-    Ok((binary, std::env::var_os("DEMO_DIR").map_or_else(|| target.join("demo"), PathBuf::from)))
+    Ok((binary, std::env::var_os("DEMO_DIR").map_or_else(|| target.join(name), PathBuf::from)))
 }
 
 /// Stops the processes of an earlier run and empties the directory.

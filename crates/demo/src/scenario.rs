@@ -15,12 +15,11 @@ use holdfast_testkit::{
     Role, Routes, Running, Stamp, Target, get_blocking,
     image::{Behaviour, Recipe, build},
     microvm::qemu_of,
-    wait_for,
+    pause, wait_for,
 };
 use https::Https;
 use std::{
     path::Path,
-    thread::sleep,
     time::{Duration, Instant},
 };
 
@@ -229,7 +228,7 @@ impl Scenario {
             "requests through the edge, by HTTPS, by server name and by port, on new and on keep-alive \
              connections",
         );
-        sleep(Duration::from_secs(4));
+        pause("4 s of load", Duration::from_secs(4))?;
         self.record("requests by server name and by port", 0, "the platform is idle")
     }
 
@@ -333,7 +332,7 @@ impl Scenario {
         heading(&format!("SIGKILL of the server for {seconds} s, then its restart"));
         let before = self.platform.running();
         self.platform.kill_hard(Role::Server);
-        sleep(self.outage);
+        pause(&format!("{seconds} s without the server to pass"), self.outage)?;
         self.platform.start_server()?;
         self.converged()?;
         if self.platform.running() != before {
@@ -373,7 +372,7 @@ impl Scenario {
         wait_for("both instances to run", TIMEOUT, || (self.instances().len() == 2).then_some(()))?;
         self.wait_expected_values()?;
         println!("   both have their secret and the last configuration, and no server is there to ask");
-        sleep(Duration::from_secs(3));
+        pause("3 s of load without the server", Duration::from_secs(3))?;
         self.record("after the power cut, still no server", 0, "what is on disk is enough")
     }
 

@@ -1,7 +1,7 @@
 //! Images of real programs, made from Debian packages installed on this machine and their dependencies.
 
 use crate::{
-    Failure, Outcome,
+    Failure, Outcome, Waiting,
     image::{cached, libraries, run},
 };
 use std::{
@@ -170,6 +170,7 @@ fn assemble(
     config: &[&str],
     copy: impl FnOnce(&Path) -> Outcome,
 ) -> Outcome {
+    let _waiting = Waiting::begin(&format!("the image {tag} to be built"));
     let root = folder.with_extension(format!("{tag}.root"));
     let failed = |error| Failure::new(format!("make the files of {tag}"), error);
     fs::create_dir_all(root.join("usr")).map_err(failed)?;

@@ -1,6 +1,6 @@
 //! A virtual disk for one host. It can be filled up, and loses unsynced data on a simulated power cut.
 
-use crate::{Failure, Outcome, image::run, wait_for};
+use crate::{Failure, Outcome, image::run, process::wait_in_cleanup};
 use std::{
     ffi::CString,
     fs::{self, File},
@@ -129,7 +129,7 @@ pub(crate) fn release(is_ours: impl Fn(&Path) -> bool) -> Outcome {
         unsafe { libc::umount2(path.as_ptr(), libc::MNT_DETACH) };
     }
     for device in devices {
-        wait_for(&format!("/dev/{} to be released", device.name), RELEASE_TIMEOUT, || {
+        wait_in_cleanup(&format!("/dev/{} to be released", device.name), RELEASE_TIMEOUT, || {
             (!device.is_attached()).then_some(())
         })?;
     }

@@ -165,8 +165,16 @@ fn parse(buffer: &mut Vec<u8>) -> io::Result<Option<Answer>> {
 /// # Errors
 /// The page does not answer within the time, or not with HTTP.
 pub async fn get_once(target: &Target, path: &str, limit: Duration) -> Outcome<Answer> {
+    request(target, None, path, limit).await
+}
+
+/// Requests a page with a new connection. `host` replaces the target's own `Host` header.
+async fn request(target: &Target, host: Option<&str>, path: &str, limit: Duration) -> Outcome<Answer> {
     let exchange = async {
         let mut connection = target.connect().await?;
+        if let Some(host) = host {
+            host.clone_into(&mut connection.host);
+        }
         let answer = connection.get(path).await?;
         connection.close().await;
         Ok::<_, io::Error>(answer)
@@ -192,9 +200,21 @@ pub fn get_plain(address: &str, path: &str, limit: Duration) -> Outcome<Answer> 
 /// # Errors
 /// As [`get_once`].
 pub fn get_blocking(target: &Target, path: &str, limit: Duration) -> Outcome<Answer> {
+    block_on(get_once(target, path, limit))
+}
+
+/// Requests a page of a host name, with plain HTTP at a loopback port.
+///
+/// # Errors
+/// As [`get_once`].
+pub fn get_from_host(port: u16, host: &str, path: &str, limit: Duration) -> Outcome<Answer> {
+    block_on(request(&Target::plain(port), Some(host), path, limit))
+}
+
+fn block_on(request: impl Future<Output = Outcome<Answer>>) -> Outcome<Answer> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .map_err(|error| Failure::new("start a client", error))?;
-    runtime.block_on(get_once(target, path, limit))
+    runtime.block_on(request)
 }

@@ -1,6 +1,6 @@
 //! Builds OCI images of the demo app with `umoci`.
 
-use crate::{Authority, Failure, Outcome, Programs};
+use crate::{Authority, Failure, Outcome, Programs, Waiting};
 use std::{collections::BTreeSet, fs, os::unix::fs::PermissionsExt, path::Path, process::Command};
 
 /// Runs a program and returns its output.
@@ -8,6 +8,7 @@ use std::{collections::BTreeSet, fs, os::unix::fs::PermissionsExt, path::Path, p
 /// # Errors
 /// It cannot be started or fails. The message has its error output.
 pub fn run(command: &mut Command) -> Outcome<String> {
+    let _waiting = Waiting::for_command(command);
     let what = format!("{command:?}");
     let output = command.output().map_err(|error| Failure::new(&what, error))?;
     if output.status.success() {

@@ -1,6 +1,6 @@
 //! Finds running instances in `/proc`, independent of Holdfast.
 
-use crate::{Outcome, Stamp, disk, microvm::is_qemu, wait_for};
+use crate::{Outcome, Stamp, disk, microvm::is_qemu, process::wait_in_cleanup};
 use sha2::{Digest as _, Sha256};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -125,7 +125,7 @@ pub fn clear_host(dir: &Path) -> Outcome {
         victim.kill(libc::SIGKILL);
     }
     disk::thaw_below(dir);
-    wait_for("instances to be gone", Duration::from_secs(10), || {
+    wait_in_cleanup("instances to be gone", Duration::from_secs(10), || {
         victims.iter().all(|victim| !victim.runs()).then_some(())
     })?;
     // Before unmounting, because the agent's helpers have files open.
@@ -189,7 +189,7 @@ fn remove_state(id: &str) {
             fs::read_dir(&parent).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
         // The group may be in use for a moment longer.
         for group in inner.iter().filter(|path| path.is_dir()).chain([&parent]) {
-            wait_for("an empty control group", Duration::from_millis(500), || {
+            wait_in_cleanup("an empty control group", Duration::from_millis(500), || {
                 (!group.exists() || fs::remove_dir(group).is_ok()).then_some(())
             })
             .ok();
@@ -209,8 +209,10 @@ fn end_helpers(runtime: &Path) {
         };
         if is_ours() {
             crate::kill(pid, libc::SIGKILL);
-            wait_for("a helper of the agent to end", Duration::from_secs(5), || (!is_ours()).then_some(()))
-                .ok();
+            wait_in_cleanup("a helper of the agent to end", Duration::from_secs(5), || {
+                (!is_ours()).then_some(())
+            })
+            .ok();
         }
     }
 }

@@ -8,7 +8,12 @@
 //! Processes are signalled by their id, after a check of their start time, so that no other process is hit.
 
 mod process;
-pub use process::{Process, Stamp, alive, interrupt_on_signals, kill, started, wait_for};
+pub use process::{
+    Process, Stamp, alive, interrupt_on_signals, kill, pause, started, wait_for, wait_for_interrupt,
+};
+
+mod progress;
+pub use progress::{Waiting, report_waits};
 
 mod ports;
 pub use ports::free_ports;
@@ -56,7 +61,7 @@ mod receiver;
 pub use receiver::Receiver;
 
 mod http;
-pub use http::{Answer, Connection, Target, get_blocking, get_plain};
+pub use http::{Answer, Connection, Target, get_blocking, get_from_host, get_plain};
 
 mod metrics;
 pub use metrics::{CLOSED_FIRST, Metrics, OPEN};

@@ -1,6 +1,6 @@
 //! A complete Holdfast on this machine: server, agent and edge as separate processes, and the command line.
 
-use crate::{Failure, Metrics, Outcome, Process, Routes, Running, Target, clear_host, free_ports};
+use crate::{Failure, Metrics, Outcome, Process, Routes, Running, Target, Waiting, clear_host, free_ports};
 use std::{
     collections::BTreeMap,
     fs,
@@ -57,6 +57,7 @@ impl Cli {
     /// # Errors
     /// It cannot be started.
     pub fn run(command: &mut Command, input: &str) -> Outcome<Self> {
+        let _waiting = Waiting::for_command(command);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let ran = command.spawn().and_then(|mut child| {
             if let Some(mut stdin) = child.stdin.take() {

@@ -1,6 +1,6 @@
 //! Starts, watches and stops processes, with log and pid files.
 
-use crate::{Failure, Outcome};
+use crate::{Failure, Outcome, Waiting};
 use std::{
     fs::{self, File},
     os::unix::process::ExitStatusExt,
@@ -30,15 +30,47 @@ pub fn interrupt_on_signals() {
     }
 }
 
-/// Waits until `condition` returns a value. Fails after `timeout`.
-pub fn wait_for<T>(what: &str, timeout: Duration, mut condition: impl FnMut() -> Option<T>) -> Outcome<T> {
+/// Waits for Ctrl-C or SIGTERM.
+pub fn wait_for_interrupt() {
+    while !INTERRUPTED.load(Ordering::Relaxed) {
+        sleep(PAUSE_MAX);
+    }
+}
+
+/// Lets time pass on purpose; `what` completes "waiting for". Fails after Ctrl-C.
+pub fn pause(what: &str, duration: Duration) -> Outcome {
+    let start = Instant::now();
+    wait_for(what, Duration::MAX, || (start.elapsed() >= duration).then_some(()))
+}
+
+/// Waits until `condition` returns a value. Fails after `timeout`, and after Ctrl-C.
+pub fn wait_for<T>(what: &str, timeout: Duration, condition: impl FnMut() -> Option<T>) -> Outcome<T> {
+    poll(what, timeout, &INTERRUPTED, condition)
+}
+
+/// As [`wait_for`], for a step of cleaning up, which must also finish after Ctrl-C.
+pub(crate) fn wait_in_cleanup<T>(
+    what: &str,
+    timeout: Duration,
+    condition: impl FnMut() -> Option<T>,
+) -> Outcome<T> {
+    poll(what, timeout, &AtomicBool::new(false), condition)
+}
+
+fn poll<T>(
+    what: &str,
+    timeout: Duration,
+    interrupted: &AtomicBool,
+    mut condition: impl FnMut() -> Option<T>,
+) -> Outcome<T> {
+    let _waiting = Waiting::begin(what);
     let start = Instant::now();
     loop {
         let check = Instant::now();
         if let Some(value) = condition() {
             return Ok(value);
         }
-        if INTERRUPTED.load(Ordering::Relaxed) {
+        if interrupted.load(Ordering::Relaxed) {
             return Err(Failure(format!("interrupted while waiting for: {what}")));
         }
         if start.elapsed() > timeout {
@@ -187,7 +219,7 @@ impl Process {
     pub fn terminate(mut self, grace: Duration) -> Outcome<ExitStatus> {
         kill(self.pid(), libc::SIGTERM);
         let name = self.name.clone();
-        if let Ok(status) = wait_for(&format!("{name} to end"), grace, || self.ended()) {
+        if let Ok(status) = wait_in_cleanup(&format!("{name} to end"), grace, || self.ended()) {
             return Ok(status);
         }
         self.child.kill().ok();
@@ -204,6 +236,7 @@ impl Process {
         timeout: Duration,
         mut condition: impl FnMut() -> Option<T>,
     ) -> Outcome<T> {
+        let _waiting = Waiting::begin(&format!("{}: {what}", self.name));
         let start = Instant::now();
         loop {
             if let Some(value) = condition() {

@@ -2,12 +2,11 @@
 //! restart, and after the power failure it gets both without a server.
 
 use super::{Scenario, TIMEOUT, heading, indent};
+use crate::secret::random_secret;
 use holdfast_testkit::{Failure, Outcome, fingerprint, get_blocking, wait_for};
 use serde_json::Value;
 use std::{
     collections::BTreeMap,
-    fs::File,
-    io::Read as _,
     time::{Duration, Instant},
 };
 
@@ -53,7 +52,7 @@ impl Scenario {
         if self.platform.running() != before {
             return Err(Failure("an instance was replaced before its secret was there".into()));
         }
-        let secret = random()?;
+        let secret = random_secret()?;
         let set = ["secrets", "set", "API_KEY", "--app", "demo"];
         let receipt = self.platform.cli_as("context", &set, &secret)?.executed()?;
         println!("{}", indent(&receipt.stdout));
@@ -141,12 +140,4 @@ impl Scenario {
         });
         all.map_err(|failure| Failure::new(failure, format!("the replies are {replies:?}")))
     }
-}
-
-/// A random secret.
-fn random() -> Outcome<String> {
-    let mut bytes = [0; 16];
-    let read = File::open("/dev/urandom").and_then(|mut file| file.read_exact(&mut bytes));
-    read.map_err(|error| Failure::new("make a secret", error))?;
-    Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
 }

@@ -2,9 +2,9 @@
 
 use super::{Scenario, TIMEOUT, heading, indent};
 use holdfast_testkit::{
-    Failure, Outcome, Platform, Postgres, Role, cluster::ledger::new_request_id, wait_for,
+    Failure, Outcome, Platform, Postgres, Role, cluster::ledger::new_request_id, pause, wait_for,
 };
-use std::{thread::sleep, time::Duration};
+use std::time::Duration;
 
 /// How long the database stays down after a write has failed.
 const OUTAGE: Duration = Duration::from_secs(5);
@@ -36,7 +36,7 @@ impl Scenario {
         if !matches!(failed.code, 6 | 7) {
             return Err(Failure(format!("a write without the database exited with {}", failed.code)));
         }
-        sleep(OUTAGE);
+        pause("the outage of the database to pass", OUTAGE)?;
         database.start()?;
         let receipt = wait_for("the same write to be executed", TIMEOUT, || {
             self.platform.cli(&write).ok()?.executed().ok()

@@ -1,4 +1,4 @@
-//! The first commands of the README, as they are written there.
+//! The commands of "Your first app" in the README, as they are written there.
 
 use crate::{
     browser::driver::{Browser, Launcher, ROOT, TIMEOUT},
@@ -16,9 +16,10 @@ impl Drop for Machine {
     }
 }
 
-/// The first block of the README in this language.
+/// The first block in this language of the section "Your first app".
 fn first_block<'a>(readme: &'a str, language: &str) -> &'a str {
-    let (_, rest) = readme.split_once(&format!("```{language}\n")).expect("a block");
+    let (_, section) = readme.split_once("## Your first app\n").expect("the section");
+    let (_, rest) = section.split_once(&format!("```{language}\n")).expect("a block");
     rest.split_once("```").expect("its end").0
 }
 

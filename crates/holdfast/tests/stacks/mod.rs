@@ -1,8 +1,8 @@
 //! Compose files of real programs, from a client's folder to a browser. The client builds them, and sends them to
 //! three hosts that see neither its files nor each other's. The server's host runs no instances.
 //!
-//! Images of Docker Hub are stand-ins on a mirror. `make test` runs the wiki; the long run needs the packages of
-//! `scripts/setup.sh long`.
+//! Images of Docker Hub are stand-ins on a mirror. `make test-system` runs the wiki; the long run needs the
+//! packages of `scripts/setup.sh long`.
 
 use crate::{
     browser::driver::{Browser, Launcher, trust_flag},

@@ -1,0 +1,4 @@
+//! The integration tests of this crate, in one binary to save link time.
+
+mod first_app;
+mod stack;
