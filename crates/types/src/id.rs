@@ -203,6 +203,14 @@ impl From<u64> for NodeId {
     }
 }
 
+impl InstanceId {
+    /// The end of the id, which is enough to tell instances apart in a sentence.
+    pub fn short(self) -> String {
+        let text = self.to_string();
+        format!("ins_…{}", &text[text.len() - 6..])
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

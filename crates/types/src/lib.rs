@@ -38,6 +38,7 @@ mod size;
 mod time;
 mod usage;
 pub mod volume;
+pub mod wait;
 
 pub use config::{ClientId, ConfigKey, LONG_NUMBER, NamespacePath, ValueKind, json_numbers, long_numbers};
 pub use counter::{Epoch, EventId, Generation, Index, Term};

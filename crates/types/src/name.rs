@@ -217,6 +217,18 @@ pub(crate) fn is_local(host: &str) -> bool {
     host == "localhost" || host.ends_with(".localhost")
 }
 
+impl SecretKey {
+    /// Names as part of a sentence: `A, B and C`.
+    pub fn list<'a>(names: impl IntoIterator<Item = &'a Self>) -> String {
+        let names: Vec<&str> = names.into_iter().map(Self::as_str).collect();
+        match names.split_last() {
+            Some((last, [])) => (*last).to_owned(),
+            Some((last, others)) => format!("{} and {last}", others.join(", ")),
+            None => "nothing".to_owned(),
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -5,30 +5,27 @@
 //! know no order.
 
 use super::environment_inventory::{Group, Inventory, Mode};
-use holdfast_types::{DeployId, Name};
+use holdfast_types::{DeployId, Name, wait::ProcessWait};
 
 impl Inventory<'_> {
     /// Notes in each group what it waits for.
     pub(super) fn hold_back(&mut self) {
-        let wait = |name| self.held_back(name).map(|wait| (wait, self.awaited_task(name).is_some()));
-        let waits: Vec<_> = self.groups.keys().map(wait).collect();
+        let waits: Vec<_> = self.groups.keys().map(|name| self.held_back(name)).collect();
         for (group, wait) in self.groups.values_mut().zip(waits) {
-            group.awaits_task = matches!(wait, Some((_, true)));
-            group.held_back = wait.map(|(wait, _)| wait);
+            group.awaits_task = matches!(wait, Some(ProcessWait::Task { .. }));
+            group.held_back = wait;
         }
     }
 
     /// What a process waits for before the deploy gives it new instances; none if it does not wait.
-    pub(super) fn held_back(&self, name: &Name) -> Option<String> {
+    pub(super) fn held_back(&self, name: &Name) -> Option<ProcessWait> {
         let Mode::Rolling(deploy, _) = self.mode else { return None };
         if self.is_cut_over() {
             return None;
         }
         let wait = match self.awaited_task(name) {
-            Some(task) => format!("waits until task {task} has succeeded"),
-            None => {
-                format!("waits until {} is deployed and ready (depends_on)", self.pending_dependency(name)?)
-            }
+            Some(task) => ProcessWait::Task { task: task.clone() },
+            None => ProcessWait::Dependency { on: self.pending_dependency(name)?.clone() },
         };
         (!self.is_unchanged(name, deploy)).then_some(wait)
     }

@@ -6,9 +6,9 @@
 use super::{
     Observed,
     environment_inventory::{Group, Inventory, Mode, Replica},
-    explain::{placing_text, replica_text},
     explain_volumes::staying_text,
     fresh,
+    waits::{instance_wait, placement_wait},
 };
 use crate::{
     nodes::NodeHealth,
@@ -64,7 +64,7 @@ fn obstacle(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>, node: Nod
     let mut leaving = group.draining.iter().filter(is_here);
     let wait = |replica: &Replica<'_>| inventory.open_wait(replica).min(DRAIN_OPEN_MAX);
     if let Some(late) = leaving.find(|it| is_late(it.instance.since.plus(wait(it)))) {
-        return Some(replica_text(inventory, late));
+        return Some(instance_wait(inventory, late).to_string());
     }
     if let Some(text) = staying_text(inventory, group, node) {
         return Some(text);
@@ -77,8 +77,9 @@ fn obstacle(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>, node: Nod
     }
     let is_failing = |it: &&Replica<'_>| it.instance.reason.is_some() || is_late(it.instance.since);
     let failing = group.keep.iter().filter(|it| !it.available).find(is_failing);
-    placing_text(inventory, name, group)
-        .or_else(|| Some(format!("waits for {}", replica_text(inventory, failing?))))
+    placement_wait(inventory, name, group)
+        .map(|wait| wait.to_string())
+        .or_else(|| Some(format!("waits for {}", instance_wait(inventory, failing?))))
 }
 
 /// The moves under way on draining nodes: those in the state, and those that were planned since.

@@ -19,6 +19,7 @@ use holdfast_types::{
     DeployId, DurationMs, EnvId, HostPattern, InstanceId, Name, ReleaseId, RouteId, Timestamp,
     manifest::{Process, RouteMode, Strategy},
     plan::RouteMatch,
+    wait::ProcessWait,
 };
 use std::{
     cell::OnceCell,
@@ -120,7 +121,7 @@ pub(super) struct Group<'a> {
     /// until then only the old ones serve it.
     pub(super) held: bool,
     /// What it waits for before the deploy gives it new instances; see [`Inventory::held_back`].
-    pub(super) held_back: Option<String>,
+    pub(super) held_back: Option<ProcessWait>,
     /// It is held back by a task. Whatever the strategy, the release that serves keeps its instances.
     pub(super) awaits_task: bool,
     /// Live and to stay.

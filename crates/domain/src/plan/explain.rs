@@ -3,31 +3,26 @@
 use super::{
     Contact, Observed,
     environment_inventory::{Group, Inventory, Mode, Replica},
-    explain_placement::{Shortfalls, moving_text, spare_host_lines},
-    explain_volumes::{self, hand_over_text, snapshots_text, volume_lines},
+    explain_placement::{Shortfalls, spare_host_lines},
+    explain_volumes::{snapshots_text, volume_lines},
     liveness::{move_hold, suspicion},
-    placement::Fleet,
-    rollout::{ask, short, unfinished},
+    waits::{LISTED_INSTANCES_MAX, group_waits, secrets_wait, waiting},
 };
 use crate::{
     certificates,
     deploys::{DeployFailure, DeployKind},
     nodes::NodeHealth,
     routes::{ports, server_names},
-    secrets::listed,
     state::{Crash, Deploy, DeployState, InstanceState, NodeState, Route, RouteState, State},
 };
 use holdfast_types::{
     DeployId, DurationMs,
     EnvHealth::{self, Degraded, Deploying, Down, Healthy, Unknown},
-    EnvId, EventId, HostPattern, InstanceId, Name, NodeId, SecretKey, Timestamp, VolumeId, limits,
-    manifest::Strategy,
+    EnvId, EventId, HostPattern, InstanceId, Name, NodeId, SecretKey, Timestamp, VolumeId,
     plan::{CONNECTIONS_NOT_ALLOWED, NodeRole, RouteMatch},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Instances named in one line; the rest is counted.
-const LISTED_INSTANCES_MAX: usize = 4;
 /// How long a failed deploy keeps an environment from converging, if an earlier release serves.
 const FAILURE_RECENT: DurationMs = DurationMs::from_secs(3600);
 
@@ -219,7 +214,7 @@ pub(super) fn secrets_wanted(state: &State, deploy: &Deploy) -> String {
     let missing = state.missing_secrets(deploy);
     let names: Vec<&str> = missing.iter().map(SecretKey::as_str).collect();
     let command = command(state, deploy.env, &format!("secrets set {}", names.join(" ")));
-    format!("it waits for the secrets {}: {command}", listed(&missing))
+    format!("{}: {command}", secrets_wait(state, deploy))
 }
 
 /// Instances that have other secrets than the newest: a rollout of them is under way, or has stopped.
@@ -309,44 +304,9 @@ pub fn serves(state: &State, env_id: EnvId) -> String {
     texts.join(", ")
 }
 
-/// What a deploy is waiting for, in words.
-pub(super) fn waiting(inventory: &Inventory<'_>) -> String {
-    let mut waits: Vec<String> = if inventory.is_cut_over() {
-        unfinished(inventory)
-    } else {
-        // The text may be cut, so the cause comes before what waits for it.
-        let mut groups: Vec<_> = inventory.groups.iter().collect();
-        groups.sort_by_key(|(_, group)| group.held_back.is_some());
-        groups
-            .into_iter()
-            .filter(|(_, group)| group.declared && !group.is_rolled(inventory.now))
-            .map(|(name, group)| {
-                let count = format!("{name}: {} of {} available", group.kept_available(), group.desired);
-                let why = problems(inventory, name, group).join("; ");
-                if why.is_empty() { count } else { format!("{count}: {why}") }
-            })
-            .collect()
-    };
-    waits.splice(..0, inventory.migration_text());
-    if let Some((name, why)) = inventory.unplaced_shared_volume() {
-        waits.insert(0, format!("volume {name} cannot be created: {why}"));
-    }
-    if let Some(host) = inventory.uncertified() {
-        waits.push(format!("a certificate for {host}, whose tls route serves until then (holdfast certs)"));
-    }
-    if waits.is_empty() {
-        waits.push("the next planner run".to_owned());
-    }
-    let mut text = waits.join("; ");
-    if let Some((cut, _)) = text.char_indices().nth(limits::DETAIL_CHARS) {
-        text.truncate(cut);
-        text.push('…');
-    }
-    text
-}
-
 fn process_line(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Option<Difference> {
-    let mut problems = problems(inventory, name, group);
+    let mut problems: Vec<String> =
+        group_waits(inventory, name, group).iter().map(ToString::to_string).collect();
     let ready = group.ready().count();
     let is_healthy =
         problems.is_empty() && (group.is_rolled(inventory.now) || matches!(inventory.mode, Mode::Idle));
@@ -405,155 +365,10 @@ fn crash_text(replica: &Replica<'_>, crash: &Crash) -> String {
     let times =
         if crash.in_a_row > 1 { format!("{} times in a row", crash.in_a_row) } else { "once".to_owned() };
     let detail = if crash.detail.is_empty() { String::new() } else { format!(": {}", crash.detail) };
-    let id = short(replica.id);
+    let id = replica.id.short();
     let at = crash.at;
     let reason = crash.reason;
     format!("{id} exited unexpectedly {times}, last at {at}, {reason}{detail}, and is ready again")
-}
-
-/// Everything that keeps a process from being as wanted.
-fn problems(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Vec<String> {
-    let mut texts = Vec::new();
-    let unready = group.keep.iter().filter(|replica| !replica.available || !replica.is_stable(inventory.now));
-    let old = group.old.iter().filter(|replica| !replica.ready());
-    let others = old.chain(&group.evicted).chain(&group.failed).chain(&group.draining);
-    let mut named: Vec<&Replica<'_>> = unready.chain(others).collect();
-    named.sort_by_key(|replica| replica.instance.reason.is_none());
-    texts.extend(named.iter().take(LISTED_INSTANCES_MAX).map(|replica| replica_text(inventory, replica)));
-    if named.len() > LISTED_INSTANCES_MAX {
-        texts.push(format!("and {} more like these", named.len() - LISTED_INSTANCES_MAX));
-    }
-    if let Some(text) = placing_text(inventory, name, group) {
-        texts.push(text);
-    }
-    texts.extend(hand_over_text(inventory, group));
-    if !group.has_volumes {
-        texts.extend(blocker_text(inventory, group));
-        texts.extend(moving_text(inventory, name, group));
-    }
-    if (group.has_volumes || group.shares_volumes) && !group.stranded.is_empty() {
-        texts.push(format!(
-            "{} on offline nodes with their volumes, and not started elsewhere",
-            group.stranded.len()
-        ));
-    } else if !group.stranded.is_empty() {
-        texts.push(format!("{} on offline nodes, routed to until replaced", group.stranded.len()));
-    }
-    if !group.old.is_empty() {
-        texts.push(format!("{} old to be replaced", group.old.len()));
-    }
-    texts
-}
-
-/// Why what is missing of a process is not placed.
-pub(super) fn placing_text(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Option<String> {
-    if group.held_back.is_some() && (group.keep.len() as u32) < group.desired {
-        return group.held_back.clone();
-    }
-    if !group.has_volumes
-        && (inventory.strategy == Strategy::Recreate || group.unique)
-        && !group.old.is_empty()
-    {
-        let unplaced = inventory.unplaced_without_old()?;
-        return Some(format!("even without the old instances, which keep running, {unplaced}"));
-    }
-    if inventory.room(group) == 0 {
-        return None;
-    }
-    if let Some(until) = inventory.held_until() {
-        let row = inventory.env.failed_in_a_row;
-        return Some(format!("{row} failures in a row: the next is placed at {until}"));
-    }
-    if group.has_volumes {
-        return explain_volumes::placing_text(inventory, name, group);
-    }
-    let mut fleet = Fleet::new(inventory.state, inventory.observed, inventory.now);
-    let placed = inventory.place(&mut fleet, &ask(inventory, name, inventory.room(group))?);
-    let unplaced = placed.unplaced?;
-    let is_cramped = inventory.strategy == Strategy::Rolling
-        && !group.old.is_empty()
-        && inventory.unplaced_without_old().is_none();
-    let hint = if is_cramped {
-        "; there would be if the old ones stopped first: strategy = \"recreate\" below [deploy]"
-    } else {
-        ""
-    };
-    Some(format!("{unplaced}{hint}"))
-}
-
-/// What a unique process waits for before it starts again.
-fn blocker_text(inventory: &Inventory<'_>, group: &Group<'_>) -> Option<String> {
-    let id = group.blocker.filter(|_| (group.keep.len() as u32) < group.desired)?;
-    let node = inventory.state.nodes.get(&inventory.state.instances.get(&id)?.node)?;
-    let waits =
-        format!("it is unique: the next starts when {} reports that {} stopped", node.name, short(id));
-    Some(match node.health {
-        NodeHealth::Reachable => waits,
-        NodeHealth::Offline => {
-            format!("{waits}, or, if it is off, after holdfast nodes confirm-lost {}", node.name)
-        }
-    })
-}
-
-/// What an instance is doing, or waiting for.
-pub(super) fn replica_text(inventory: &Inventory<'_>, replica: &Replica<'_>) -> String {
-    let instance = replica.instance;
-    let node = inventory.state.nodes.get(&instance.node);
-    let mut text = format!("{} {}", short(replica.id), format!("{:?}", instance.state).to_lowercase());
-    if let Some(node) = node {
-        text.push_str(&format!(" on {}", node.name));
-    }
-    match instance.state {
-        InstanceState::Ready => {
-            let behind = inventory.edges.behind(instance.routed);
-            match replica.stable.filter(|at| behind.is_empty() && inventory.now < *at) {
-                Some(at) => {
-                    let so_far = inventory.now.since(instance.since);
-                    let all = at.since(instance.since);
-                    text.push_str(&format!(": stable when ready for {all}, so far {}", so_far.roughly()));
-                }
-                None => text.push_str(&format!(": {}", behind.join(", "))),
-            }
-        }
-        InstanceState::Draining if inventory.is_connected(replica.id) => {
-            text.push_str(": connections are still open")
-        }
-        InstanceState::Draining => {
-            let behind =
-                [inventory.edges.behind(instance.routed), inventory.callers_behind(instance)].concat();
-            if !behind.is_empty() {
-                text.push_str(&format!(": {}", behind.join(", ")));
-            }
-        }
-        _ => {
-            if instance.restarts > 0 {
-                text.push_str(&format!(", ended {} times", instance.restarts));
-            }
-            if let Some((reason, detail)) = &instance.reason {
-                text.push_str(&format!(", {reason}"));
-                if *reason == holdfast_types::plan::Reason::OomKilled {
-                    let release = inventory.state.releases.get(&instance.release);
-                    let declared = release.and_then(|it| it.manifest.workload(&instance.process));
-                    text.push_str(&format!(
-                        " at its cap of {}",
-                        declared.map_or(instance.memory, |it| it.memory)
-                    ));
-                }
-                if !detail.is_empty() {
-                    text.push_str(&format!(": {detail}"));
-                }
-            }
-        }
-    }
-    let agent = inventory.observed.nodes.get(&instance.node).and_then(|node| node.agent.as_ref());
-    let notes = agent.and_then(|agent| agent.notes.get(&replica.id));
-    if let Some(note) =
-        notes.and_then(|notes| notes.first()).filter(|_| instance.state != InstanceState::Ready)
-    {
-        text.push_str(&format!(": {note}"));
-    }
-    text.push_str(&format!(" (since {})", instance.since));
-    text
 }
 
 fn route_line(inventory: &Inventory<'_>, route: &Route) -> Option<Difference> {

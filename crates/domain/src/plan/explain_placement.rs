@@ -3,10 +3,9 @@
 
 use super::{
     Difference, Observed,
-    drains::Moves,
-    environment_inventory::{Group, Inventory},
+    environment_inventory::Inventory,
     placement::{Ask, Fleet},
-    rollout::{ask, short},
+    rollout::ask,
     spare_host::{Shortfall, shortfalls},
 };
 use crate::state::{Node, State};
@@ -88,28 +87,6 @@ fn matched(state: &State, node: &Node, ask: &Ask) -> Vec<String> {
         texts.push(format!("zone {zone} has {there} of {}", ask.kept.len()));
     }
     texts
-}
-
-/// Why an old instance has to move, or has not begun to.
-pub(super) fn moving_text(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Option<String> {
-    if group.live() <= group.desired
-        && let Some(id) = Moves::default().at_limit(inventory, group)
-    {
-        let node = &inventory.state.nodes[&id];
-        return Some(format!(
-            "waits for its turn: the drain of {} moves {} at a time",
-            node.name, node.drain_parallel
-        ));
-    }
-    let rules = &inventory.process(name)?.placement;
-    let replica = group.old.iter().find(|replica| inventory.misplaced.contains(&replica.id))?;
-    let node = inventory.state.nodes.get(&replica.instance.node)?;
-    let why = if rules.allows(&node.labels) {
-        "has another instance (one_per_host)".to_owned()
-    } else {
-        format!("lacks the required {}", labels_text(rules.missing_required(&node.labels)))
-    };
-    Some(format!("{} must leave {}, which {why}", short(replica.id), node.name))
 }
 
 /// Processes that ask for a spare host and have none.

@@ -1,12 +1,9 @@
-//! Explains the waits of processes with volumes, and what is wrong with a volume, each with the way on.
+//! Explains what is wrong with a volume, each with the way on.
 
-use super::{ALERT_LISTED_NODES_MAX, PLAN_STEPS};
+use super::ALERT_LISTED_NODES_MAX;
 use super::{
     About, Difference,
     environment_inventory::{Group, Inventory},
-    placement::Fleet,
-    rollout::short,
-    volume_placement::VolumePlacer,
 };
 use crate::{
     state::{Deploy, State},
@@ -16,35 +13,6 @@ use holdfast_types::{ByteSize, DurationMs, EnvHealth, Name, NodeId, VolumeId, vo
 
 /// How far a node's clock may be behind for its snapshot to count as one of a deploy.
 const CLOCK_SKEW: DurationMs = DurationMs::from_secs(5);
-
-/// Why the first replica that is not placed is not.
-pub(super) fn placing_text(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Option<String> {
-    if inventory.awaits_others() {
-        return Some("old instances of other processes stop first (recreate)".to_owned());
-    }
-    let mut fleet = Fleet::new(inventory.state, inventory.observed, inventory.now);
-    let mut placer = VolumePlacer::new(inventory.observed);
-    let mut chosen = Vec::new();
-    for replica in inventory.vacancies(group).into_iter().take(PLAN_STEPS) {
-        match placer.take(inventory, &mut fleet, inventory.replica_slot(name, replica)?, &chosen) {
-            Ok(node) => chosen.push((replica, node)),
-            Err(why) => return Some(format!("replica {replica}: {why}")),
-        }
-    }
-    None
-}
-
-/// What the next hand-over waits for.
-pub(super) fn hand_over_text(inventory: &Inventory<'_>, group: &Group<'_>) -> Option<String> {
-    let next = group.keep.iter().find(|it| inventory.state.awaited(it.id).next().is_some())?;
-    let (old, found) = inventory.state.awaited(next.id).max_by_key(|(_, it)| it.is_live())?;
-    let new = short(next.id);
-    let old = short(old);
-    Some(match inventory.hand_over_wait(group, next).filter(|_| found.is_live()) {
-        Some(why) => format!("{old} keeps running until {new} can take over: {why}"),
-        None => format!("{new} starts when {old} has stopped"),
-    })
-}
 
 /// Why instances of a process stay on a draining node.
 pub(super) fn staying_text(inventory: &Inventory<'_>, group: &Group<'_>, node: NodeId) -> Option<String> {

@@ -5,7 +5,7 @@ use super::{
     PLAN_STEPS,
     environment_inventory::{Group, Inventory, Mode, Replica},
     placement::Fleet,
-    rollout::{Pass, short},
+    rollout::Pass,
     volume_placement::VolumePlacer,
 };
 use crate::{
@@ -55,7 +55,7 @@ impl<'a> Inventory<'a> {
         let first = *started.peek()?;
         let unproven = (!group.is_proven(self.now)).then_some(first);
         let before = started.find(|it| !it.available).or(unproven)?;
-        Some(format!("one replica at a time: {} is not stable yet", short(before.id)))
+        Some(format!("one replica at a time: {} is not stable yet", before.id.short()))
     }
 
     /// The volumes of wanted replicas that are smaller than the target declares, each with that size.

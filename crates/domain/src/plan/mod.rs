@@ -41,6 +41,7 @@ mod spread;
 mod symptoms;
 mod verdict;
 mod volume_placement;
+mod waits;
 
 pub use crate::observed::{Contact, NodeStatus, Observed, RoleStatus};
 pub(crate) use alerts::listed;
@@ -56,6 +57,7 @@ pub use rollout::{Round, next_wake, rollout};
 pub use runs::run_wait;
 pub use verdict::{DeadLinks, EnvVerdict, NO_LEASES, Verdicts};
 pub use volume_placement::check_volumes;
+pub use waits::{deploy_waits, process_waits};
 
 use crate::{command::Command, observed::fresh};
 use holdfast_types::{DurationMs, EventId, limits};

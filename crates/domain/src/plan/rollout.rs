@@ -18,6 +18,7 @@ use super::{
     placement::{Ask, Fleet, Placed},
     spread::{crowding, turn},
     volume_placement::VolumePlacer,
+    waits::{cutover_waits, waiting},
 };
 use super::{PLACEMENT_RETRY, PLAN_STEPS};
 use crate::{DeployCommand, InstanceCommand};
@@ -27,8 +28,7 @@ use crate::{
     state::{Deploy, DeployState, RouteState, State},
 };
 use holdfast_types::{
-    DeployId, DurationMs, EnvId, EventId, InstanceId, Name, Timestamp, limits, manifest::Strategy,
-    plan::Reason,
+    DeployId, DurationMs, EnvId, EventId, Name, Timestamp, limits, manifest::Strategy, plan::Reason,
 };
 use std::sync::Arc;
 
@@ -458,7 +458,7 @@ impl Pass<'_, '_> {
                     "all desired instances are stable",
                 );
             }
-            DeployState::Cutover if unfinished(inventory).is_empty() => {
+            DeployState::Cutover if cutover_waits(inventory).is_empty() => {
                 self.push(
                     Command::Deploy(DeployCommand::Succeed { deploy }),
                     inventory.env.changed,
@@ -468,29 +468,6 @@ impl Pass<'_, '_> {
             _ => {}
         }
     }
-}
-
-/// What a deploy past cutover still waits for, in words.
-pub(super) fn unfinished(inventory: &Inventory<'_>) -> Vec<String> {
-    let mut waits = Vec::new();
-    let rolling = inventory.env.rolling;
-    for (name, group) in &inventory.groups {
-        if !group.old.is_empty() {
-            waits.push(format!("{} old of {name} still to drain", group.old.len()));
-        }
-        if group.keep.len() as u32 > group.desired {
-            waits.push(format!("{} of {name} are surplus", group.keep.len() as u32 - group.desired));
-        }
-        for replica in group.draining.iter().filter(|replica| Some(replica.instance.deploy) != rolling) {
-            waits.extend(inventory.edges.behind(replica.instance.routed));
-        }
-    }
-    for (_, route) in inventory.state.routes_of(inventory.env_id) {
-        waits.extend(inventory.edges.behind(route.routed));
-    }
-    waits.sort();
-    waits.dedup();
-    waits
 }
 
 /// The first instance of `count` to be placed of a process of the target.
@@ -512,7 +489,7 @@ fn failure_of(inventory: &Inventory<'_>, deploy: &Deploy) -> Option<DeployFailur
     }
     inventory.migration_failure().or_else(|| {
         (inventory.now >= deploy.deadline && !inventory.is_rolled() && !inventory.is_deadline_paused())
-            .then(|| DeployFailure::Deadline { waiting: super::explain::waiting(inventory) })
+            .then(|| DeployFailure::Deadline { waiting: waiting(inventory) })
     })
 }
 
@@ -557,11 +534,4 @@ fn wake(inventory: &Inventory<'_>) -> Option<Timestamp> {
         times.extend(silent);
     }
     times.into_iter().chain(inventory.run_wakes()).filter(|time| *time > now).min()
-}
-
-/// The prefix and the tail of an instance's id, for people; the parts between are mostly alike.
-pub(super) fn short(id: InstanceId) -> String {
-    let text = id.to_string();
-    let tail = text.len().saturating_sub(6);
-    format!("ins_…{}", &text[tail..])
 }

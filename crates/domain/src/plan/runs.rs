@@ -15,7 +15,11 @@ use crate::{
     runs::{Cause, Run, RunCommand, migration::Migration},
     state::State,
 };
-use holdfast_types::{DurationMs, InstanceId, Name, NodeId, Timestamp, limits, run::Outcome};
+use holdfast_types::{
+    DurationMs, InstanceId, Name, NodeId, Timestamp, limits,
+    run::Outcome,
+    wait::{DeployWait, TaskWait},
+};
 
 /// How long a run that a user asked for waits for a node.
 const REQUEST_PLACEMENT_WAIT: DurationMs = DurationMs::from_secs(60);
@@ -64,21 +68,24 @@ impl<'a> Inventory<'a> {
         })
     }
 
-    /// What the deploy under way waits for of its tasks, in words.
-    pub(super) fn migration_text(&self) -> Option<String> {
+    /// The task that the deploy under way waits for.
+    pub(super) fn migration_wait(&self) -> Option<DeployWait> {
         let (task, migration) = self.next_migration().or_else(|| self.migrations().into_iter().next())?;
         let (Migration::Waits(id, run) | Migration::Failed(id, run)) = migration else {
-            let awaited = self.pending_dependency(task).map(|other| format!(" when {other} is ready"));
-            return Some(format!("task {task} starts{}", awaited.unwrap_or_default()));
+            let dependency = self.pending_dependency(task);
+            let wait = dependency.map_or(TaskWait::Due, |on| TaskWait::Dependency { on: on.clone() });
+            return Some(DeployWait::Task { task: task.clone(), wait });
         };
-        let what = match (&run.end, run_wait(self.state, self.observed, self.now, id)) {
-            (Some(end), _) if end.outcome == Outcome::Unknown => format!("is unknown: {}", end.detail),
-            (Some(end), _) => format!("failed: {}", end.detail),
-            (None, Some(why)) => format!("waits: {why}"),
-            (None, None) if run.started.is_some() => "runs".to_owned(),
-            (None, None) => "starts".to_owned(),
+        let wait = match (&run.end, run_wait(self.state, self.observed, self.now, id)) {
+            (Some(end), _) if end.outcome == Outcome::Unknown => {
+                TaskWait::Unknown { run: id, detail: end.detail.clone() }
+            }
+            (Some(end), _) => TaskWait::Failed { run: id, detail: end.detail.clone() },
+            (None, Some(detail)) => TaskWait::Blocked { run: id, detail },
+            (None, None) if run.started.is_some() => TaskWait::Running { run: id },
+            (None, None) => TaskWait::Starting { run: id },
         };
-        Some(format!("task {} ({id}) {what}", run.of.name))
+        Some(DeployWait::Task { task: run.of.name.clone(), wait })
     }
 
     /// The first task of the deploy whose dependencies are ready.

@@ -3,7 +3,7 @@
 //! `secrets_stay_home`: a bundle is changed with what was sealed for the very next version of that very
 //! environment, or it is not changed.
 
-use super::{KeyName, Preparation, Sealed, SecretEvent, SecretRefusal, SecretsCommand, Wrapped, listed};
+use super::{KeyName, Preparation, Sealed, SecretEvent, SecretRefusal, SecretsCommand, Wrapped};
 use crate::{
     command::Context,
     config::SECRET_SEAL_OVERHEAD_BYTES,
@@ -190,7 +190,7 @@ fn carried(
             let lacks =
                 release_of(state, waiting).map(|(_, release)| &release.manifest.needed_secrets() - names);
             match lacks.filter(|lacks| !lacks.is_empty()) {
-                Some(lacks) => (None, format!("a deploy still waits for {}", listed(&lacks))),
+                Some(lacks) => (None, format!("a deploy still waits for {}", SecretKey::list(&lacks))),
                 None => {
                     events.push(scheduled(waiting));
                     (Some(waiting), "the waiting deploy continues".to_owned())

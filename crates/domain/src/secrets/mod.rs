@@ -196,7 +196,7 @@ pub struct Preparation {
 pub enum SecretRefusal {
     #[error("the secrets of {env} have changed: they are at version {newest}, not {base}")]
     Moved { env: String, base: u32, newest: u32 },
-    #[error("release {release} of {env} requires {}: first deploy a release that does not", listed(.names))]
+    #[error("release {release} of {env} requires {}: first deploy a release that does not", SecretKey::list(.names))]
     Required { env: String, release: u32, names: Vec<SecretKey> },
     #[error("{env} has no earlier version of its secrets; to remove some, use holdfast secrets unset")]
     NoEarlier { env: String },
@@ -211,15 +211,5 @@ impl SecretRefusal {
             Self::Moved { .. } | Self::Replaced { .. } => "version_conflict",
             Self::Required { .. } | Self::NoEarlier { .. } => "conflict",
         }
-    }
-}
-
-/// Joins names for a sentence: `A, B and C`.
-pub(crate) fn listed<'a>(names: impl IntoIterator<Item = &'a SecretKey>) -> String {
-    let names: Vec<&str> = names.into_iter().map(SecretKey::as_str).collect();
-    match names.split_last() {
-        Some((last, [])) => (*last).to_owned(),
-        Some((last, others)) => format!("{} and {last}", others.join(", ")),
-        None => "nothing".to_owned(),
     }
 }

@@ -1,0 +1,295 @@
+//! What a deploy and its processes wait for, found from the facts that the planner uses.
+
+use super::{
+    Observed, PLAN_STEPS,
+    drains::Moves,
+    environment_inventory::{Group, Inventory, Replica},
+    placement::Fleet,
+    rollout::ask,
+    volume_placement::VolumePlacer,
+};
+use crate::{
+    nodes::NodeHealth,
+    state::{Deploy, DeployState, InstanceState, State},
+};
+use holdfast_types::{
+    DeployId, EnvId, Name, Timestamp, labels_text, limits,
+    manifest::Strategy,
+    plan::Reason,
+    wait::{self, DeployWait, ProcessWait},
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Instances named in one line; the rest is counted.
+pub(super) const LISTED_INSTANCES_MAX: usize = 4;
+
+/// What a deploy waits for; nothing unless it is under way and the latest of its environment.
+pub fn deploy_waits(state: &State, id: DeployId, observed: &Observed, now: Timestamp) -> Vec<DeployWait> {
+    let Some(deploy) = state.deploys.get(&id).filter(|deploy| deploy.state.is_active()) else {
+        return Vec::new();
+    };
+    let inventory = Inventory::new(state, deploy.env, observed, now);
+    let Some(inventory) = inventory.filter(|it| it.env.latest == Some(id)) else { return Vec::new() };
+    if deploy.state != DeployState::Cutover && inventory.waiting.is_some_and(|(waiting, _)| waiting == id) {
+        return vec![secrets_wait(state, deploy)];
+    }
+    rollout_waits(&inventory)
+}
+
+/// What each process of an environment waits for.
+pub fn process_waits(
+    state: &State,
+    env: EnvId,
+    observed: &Observed,
+    now: Timestamp,
+) -> BTreeMap<Name, Vec<ProcessWait>> {
+    let Some(inventory) = Inventory::new(state, env, observed, now) else { return BTreeMap::new() };
+    inventory
+        .groups
+        .iter()
+        .map(|(name, group)| (name.clone(), group_waits(&inventory, name, group)))
+        .collect()
+}
+
+pub(super) fn secrets_wait(state: &State, deploy: &Deploy) -> DeployWait {
+    DeployWait::Secrets { names: state.missing_secrets(deploy).into_iter().collect() }
+}
+
+/// What the deploy that is rolling out waits for, as a text of bounded length.
+pub(super) fn waiting(inventory: &Inventory<'_>) -> String {
+    let mut text = wait::joined(&rollout_waits(inventory));
+    if let Some((cut, _)) = text.char_indices().nth(limits::DETAIL_CHARS) {
+        text.truncate(cut);
+        text.push('…');
+    }
+    text
+}
+
+/// What the deploy that is rolling out waits for. A cause comes before what waits for it, because texts are cut.
+pub(super) fn rollout_waits(inventory: &Inventory<'_>) -> Vec<DeployWait> {
+    let volume = inventory.unplaced_shared_volume();
+    let mut waits =
+        Vec::from_iter(volume.map(|(name, detail)| DeployWait::Volume { volume: name.clone(), detail }));
+    waits.extend(inventory.migration_wait());
+    if inventory.is_cut_over() {
+        waits.extend(cutover_waits(inventory));
+    } else {
+        let mut groups: Vec<_> = inventory.groups.iter().collect();
+        groups.retain(|(_, group)| group.declared && !group.is_rolled(inventory.now));
+        groups.sort_by_key(|(_, group)| group.held_back.is_some());
+        waits.extend(groups.into_iter().map(|(name, group)| DeployWait::Process {
+            process: name.clone(),
+            available: group.kept_available(),
+            desired: group.desired,
+            waits: group_waits(inventory, name, group),
+        }));
+    }
+    waits.extend(inventory.uncertified().map(|host| DeployWait::Certificate { host }));
+    if waits.is_empty() {
+        waits.push(DeployWait::Planner);
+    }
+    waits
+}
+
+/// What a deploy past its cutover still waits for. It succeeds when nothing is left.
+pub(super) fn cutover_waits(inventory: &Inventory<'_>) -> Vec<DeployWait> {
+    let mut waits = Vec::new();
+    let mut edges = BTreeSet::new();
+    let rolling = inventory.env.rolling;
+    for (name, group) in &inventory.groups {
+        if !group.old.is_empty() {
+            waits.push(DeployWait::OldInstances { process: name.clone(), count: group.old.len() as u32 });
+        }
+        let surplus = (group.keep.len() as u32).saturating_sub(group.desired);
+        if surplus > 0 {
+            waits.push(DeployWait::Surplus { process: name.clone(), count: surplus });
+        }
+        for replica in group.draining.iter().filter(|replica| Some(replica.instance.deploy) != rolling) {
+            edges.extend(inventory.edges.behind(replica.instance.routed));
+        }
+    }
+    for (_, route) in inventory.state.routes_of(inventory.env_id) {
+        edges.extend(inventory.edges.behind(route.routed));
+    }
+    waits.extend(edges.into_iter().map(|detail| DeployWait::Edge { detail }));
+    waits
+}
+
+/// Everything that keeps a process from being as wanted.
+pub(super) fn group_waits(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Vec<ProcessWait> {
+    let unready = group.keep.iter().filter(|replica| !replica.available || !replica.is_stable(inventory.now));
+    let old = group.old.iter().filter(|replica| !replica.ready());
+    let others = old.chain(&group.evicted).chain(&group.failed).chain(&group.draining);
+    let mut named: Vec<&Replica<'_>> = unready.chain(others).collect();
+    named.sort_by_key(|replica| replica.instance.reason.is_none());
+    let listed = named.iter().take(LISTED_INSTANCES_MAX);
+    let mut waits: Vec<ProcessWait> = listed.map(|replica| instance_wait(inventory, replica)).collect();
+    if named.len() > LISTED_INSTANCES_MAX {
+        waits.push(ProcessWait::MoreInstances { count: (named.len() - LISTED_INSTANCES_MAX) as u32 });
+    }
+    waits.extend(placement_wait(inventory, name, group));
+    waits.extend(hand_over_wait(inventory, group));
+    if !group.has_volumes {
+        waits.extend(unique_wait(inventory, group));
+        waits.extend(move_wait(inventory, name, group));
+    }
+    if !group.stranded.is_empty() {
+        let has_volumes = group.has_volumes || group.shares_volumes;
+        waits.push(ProcessWait::OfflineNodes { count: group.stranded.len() as u32, has_volumes });
+    }
+    if !group.old.is_empty() {
+        waits.push(ProcessWait::OldInstances { count: group.old.len() as u32 });
+    }
+    waits
+}
+
+/// Why the missing instances of a process are not placed.
+pub(super) fn placement_wait(
+    inventory: &Inventory<'_>,
+    name: &Name,
+    group: &Group<'_>,
+) -> Option<ProcessWait> {
+    if group.held_back.is_some() && (group.keep.len() as u32) < group.desired {
+        return group.held_back.clone();
+    }
+    if !group.has_volumes
+        && (inventory.strategy == Strategy::Recreate || group.unique)
+        && !group.old.is_empty()
+    {
+        return Some(ProcessWait::RoomWithoutOld { detail: inventory.unplaced_without_old()?.to_string() });
+    }
+    if inventory.room(group) == 0 {
+        return None;
+    }
+    if let Some(until) = inventory.held_until() {
+        return Some(ProcessWait::Backoff { failures: inventory.env.failed_in_a_row, until });
+    }
+    if group.has_volumes {
+        return replica_wait(inventory, name, group);
+    }
+    let mut fleet = Fleet::new(inventory.state, inventory.observed, inventory.now);
+    let placed = inventory.place(&mut fleet, &ask(inventory, name, inventory.room(group))?);
+    let detail = placed.unplaced?.to_string();
+    let is_cramped = inventory.strategy == Strategy::Rolling
+        && !group.old.is_empty()
+        && inventory.unplaced_without_old().is_none();
+    Some(if is_cramped { ProcessWait::RoomBesideOld { detail } } else { ProcessWait::Room { detail } })
+}
+
+/// Why the first missing replica of a process with volumes is not placed.
+fn replica_wait(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Option<ProcessWait> {
+    if inventory.awaits_others() {
+        return Some(ProcessWait::OtherProcesses);
+    }
+    let mut fleet = Fleet::new(inventory.state, inventory.observed, inventory.now);
+    let mut placer = VolumePlacer::new(inventory.observed);
+    let mut chosen = Vec::new();
+    for replica in inventory.vacancies(group).into_iter().take(PLAN_STEPS) {
+        match placer.take(inventory, &mut fleet, inventory.replica_slot(name, replica)?, &chosen) {
+            Ok(node) => chosen.push((replica, node)),
+            Err(detail) => return Some(ProcessWait::RoomForReplica { replica, detail }),
+        }
+    }
+    None
+}
+
+/// What the next hand-over waits for.
+fn hand_over_wait(inventory: &Inventory<'_>, group: &Group<'_>) -> Option<ProcessWait> {
+    let next = group.keep.iter().find(|it| inventory.state.awaited(it.id).next().is_some())?;
+    let (old, found) = inventory.state.awaited(next.id).max_by_key(|(_, it)| it.is_live())?;
+    Some(match inventory.hand_over_wait(group, next).filter(|_| found.is_live()) {
+        Some(detail) => ProcessWait::HandOver { old, new: next.id, detail },
+        None => ProcessWait::Predecessor { old, new: next.id },
+    })
+}
+
+/// What a unique process waits for before it starts again.
+fn unique_wait(inventory: &Inventory<'_>, group: &Group<'_>) -> Option<ProcessWait> {
+    let instance = group.blocker.filter(|_| (group.keep.len() as u32) < group.desired)?;
+    let node = inventory.state.nodes.get(&inventory.state.instances.get(&instance)?.node)?;
+    Some(ProcessWait::Unique {
+        instance,
+        node: node.name.clone(),
+        is_offline: node.health == NodeHealth::Offline,
+    })
+}
+
+/// Why an old instance has to move, or has not begun to.
+fn move_wait(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Option<ProcessWait> {
+    if group.live() <= group.desired
+        && let Some(id) = Moves::default().at_limit(inventory, group)
+    {
+        let node = &inventory.state.nodes[&id];
+        return Some(ProcessWait::DrainTurn { node: node.name.clone(), parallel: node.drain_parallel });
+    }
+    let rules = &inventory.process(name)?.placement;
+    let replica = group.old.iter().find(|replica| inventory.misplaced.contains(&replica.id))?;
+    let node = inventory.state.nodes.get(&replica.instance.node)?;
+    Some(if rules.allows(&node.labels) {
+        ProcessWait::SharedHost { instance: replica.id, node: node.name.clone() }
+    } else {
+        let labels = labels_text(rules.missing_required(&node.labels));
+        ProcessWait::MissingLabels { instance: replica.id, node: node.name.clone(), labels }
+    })
+}
+
+/// What an instance is doing, or waiting for.
+pub(super) fn instance_wait(inventory: &Inventory<'_>, replica: &Replica<'_>) -> ProcessWait {
+    let instance = replica.instance;
+    let node = inventory.state.nodes.get(&instance.node);
+    let mut text = format!("{:?}", instance.state).to_lowercase();
+    if let Some(node) = node {
+        text.push_str(&format!(" on {}", node.name));
+    }
+    match instance.state {
+        InstanceState::Ready => {
+            let behind = inventory.edges.behind(instance.routed);
+            match replica.stable.filter(|at| behind.is_empty() && inventory.now < *at) {
+                Some(at) => {
+                    let so_far = inventory.now.since(instance.since);
+                    let all = at.since(instance.since);
+                    text.push_str(&format!(": stable when ready for {all}, so far {}", so_far.roughly()));
+                }
+                None => text.push_str(&format!(": {}", behind.join(", "))),
+            }
+        }
+        InstanceState::Draining if inventory.is_connected(replica.id) => {
+            text.push_str(": connections are still open")
+        }
+        InstanceState::Draining => {
+            let behind =
+                [inventory.edges.behind(instance.routed), inventory.callers_behind(instance)].concat();
+            if !behind.is_empty() {
+                text.push_str(&format!(": {}", behind.join(", ")));
+            }
+        }
+        _ => {
+            if instance.restarts > 0 {
+                text.push_str(&format!(", ended {} times", instance.restarts));
+            }
+            if let Some((reason, detail)) = &instance.reason {
+                text.push_str(&format!(", {reason}"));
+                if *reason == Reason::OomKilled {
+                    let release = inventory.state.releases.get(&instance.release);
+                    let declared = release.and_then(|it| it.manifest.workload(&instance.process));
+                    text.push_str(&format!(
+                        " at its cap of {}",
+                        declared.map_or(instance.memory, |it| it.memory)
+                    ));
+                }
+                if !detail.is_empty() {
+                    text.push_str(&format!(": {detail}"));
+                }
+            }
+        }
+    }
+    let agent = inventory.observed.nodes.get(&instance.node).and_then(|node| node.agent.as_ref());
+    let notes = agent.and_then(|agent| agent.notes.get(&replica.id));
+    if let Some(note) =
+        notes.and_then(|notes| notes.first()).filter(|_| instance.state != InstanceState::Ready)
+    {
+        text.push_str(&format!(": {note}"));
+    }
+    text.push_str(&format!(" (since {})", instance.since));
+    ProcessWait::Instance { instance: replica.id, detail: text }
+}

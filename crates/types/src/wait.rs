@@ -1,0 +1,224 @@
+//! What a deploy, a process or a task waits for.
+//!
+//! The planner finds these, the API sends them as they are, and `Display` gives the sentence that users read. A field
+//! called `detail` is only ever shown.
+
+use crate::{HostPattern, InstanceId, Name, SecretKey, Timestamp};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// One thing that keeps a deploy from its next state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "for", rename_all = "snake_case")]
+pub enum DeployWait {
+    /// The release requires secrets that are not set.
+    Secrets { names: Vec<SecretKey> },
+    /// No node can take a shared volume.
+    Volume { volume: Name, detail: String },
+    /// A task with `when = "deploy"` has not succeeded yet.
+    Task { task: Name, wait: TaskWait },
+    /// A process has fewer stable new instances than it should.
+    Process { process: Name, available: u32, desired: u32, waits: Vec<ProcessWait> },
+    /// A TLS route serves the host until the HTTP route that replaces it has a certificate.
+    Certificate { host: HostPattern },
+    /// After the cutover, old instances still have to drain.
+    OldInstances { process: Name, count: u32 },
+    /// After the cutover, a process has more instances than it should.
+    Surplus { process: Name, count: u32 },
+    /// An edge has not acknowledged the new routes.
+    Edge { detail: String },
+    /// Nothing is in the way, and the planner has not run yet.
+    Planner,
+}
+
+/// How far a task of a deploy has come.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "state", rename_all = "snake_case")]
+pub enum TaskWait {
+    /// Its run is about to be created.
+    Due,
+    /// It starts when another process or task is ready.
+    Dependency {
+        on: Name,
+    },
+    /// Its run cannot be placed or started.
+    Blocked {
+        run: InstanceId,
+        detail: String,
+    },
+    Starting {
+        run: InstanceId,
+    },
+    Running {
+        run: InstanceId,
+    },
+    Failed {
+        run: InstanceId,
+        detail: String,
+    },
+    /// Its program may have run, and an operator has to confirm the outcome.
+    Unknown {
+        run: InstanceId,
+        detail: String,
+    },
+}
+
+/// One thing that keeps a process from running as declared.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "for", rename_all = "snake_case")]
+pub enum ProcessWait {
+    /// An instance is not stable yet, or has not stopped yet.
+    Instance { instance: InstanceId, detail: String },
+    /// More instances wait than are listed.
+    MoreInstances { count: u32 },
+    /// A task of the deploy has to succeed first.
+    Task { task: Name },
+    /// A process of its `depends_on` has to be ready first.
+    Dependency { on: Name },
+    /// Its instances have failed repeatedly, so the next one is delayed.
+    Backoff { failures: u32, until: Timestamp },
+    /// No node can take a new instance.
+    Room { detail: String },
+    /// No node can take a new instance beside the old ones, but one could in their place.
+    RoomBesideOld { detail: String },
+    /// No node could take a new instance even if the old ones stopped.
+    RoomWithoutOld { detail: String },
+    /// No node can take a replica together with its volumes.
+    RoomForReplica { replica: u32, detail: String },
+    /// With the strategy `recreate`, the old instances of other processes stop first.
+    OtherProcesses,
+    /// The old instance keeps its volumes until the new one can take them.
+    HandOver { old: InstanceId, new: InstanceId, detail: String },
+    /// The old instance is stopping, and the new one then gets its volumes.
+    Predecessor { old: InstanceId, new: InstanceId },
+    /// The process is `unique`, and its last instance is not known to have stopped.
+    Unique { instance: InstanceId, node: Name, is_offline: bool },
+    /// The drain of a node already moves as many instances as it may.
+    DrainTurn { node: Name, parallel: u32 },
+    /// An instance must leave a node that has another one (`one_per_host`).
+    SharedHost { instance: InstanceId, node: Name },
+    /// An instance must leave a node that lacks required labels.
+    MissingLabels { instance: InstanceId, node: Name, labels: String },
+    /// Instances are on offline nodes. Those with volumes are not replaced.
+    OfflineNodes { count: u32, has_volumes: bool },
+    /// Old instances have yet to be replaced.
+    OldInstances { count: u32 },
+}
+
+/// Waits as one line of text.
+pub fn joined(waits: &[impl fmt::Display]) -> String {
+    waits.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
+}
+
+impl fmt::Display for DeployWait {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Secrets { names } => write!(f, "it waits for the secrets {}", SecretKey::list(names)),
+            Self::Volume { volume, detail } => write!(f, "volume {volume} cannot be created: {detail}"),
+            Self::Task { task, wait } => write!(f, "task {task} {wait}"),
+            Self::Process { process, available, desired, waits } => {
+                write!(f, "{process}: {available} of {desired} available")?;
+                if waits.is_empty() { Ok(()) } else { write!(f, ": {}", joined(waits)) }
+            }
+            Self::Certificate { host } => {
+                write!(f, "a certificate for {host}, whose tls route serves until then (holdfast certs)")
+            }
+            Self::OldInstances { process, count } => write!(f, "{count} old of {process} still to drain"),
+            Self::Surplus { process, count } => write!(f, "{count} of {process} are surplus"),
+            Self::Edge { detail } => f.write_str(detail),
+            Self::Planner => f.write_str("the next planner run"),
+        }
+    }
+}
+
+/// The text follows the name of the task.
+impl fmt::Display for TaskWait {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Due => f.write_str("starts"),
+            Self::Dependency { on } => write!(f, "starts when {on} is ready"),
+            Self::Blocked { run, detail } => write!(f, "({run}) waits: {detail}"),
+            Self::Starting { run } => write!(f, "({run}) starts"),
+            Self::Running { run } => write!(f, "({run}) runs"),
+            Self::Failed { run, detail } => write!(f, "({run}) failed: {detail}"),
+            Self::Unknown { run, detail } => write!(f, "({run}) is unknown: {detail}"),
+        }
+    }
+}
+
+impl fmt::Display for ProcessWait {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Instance { instance, detail } => write!(f, "{} {detail}", instance.short()),
+            Self::MoreInstances { count } => write!(f, "and {count} more like these"),
+            Self::Task { task } => write!(f, "waits until task {task} has succeeded"),
+            Self::Dependency { on } => write!(f, "waits until {on} is deployed and ready (depends_on)"),
+            Self::Backoff { failures, until } => {
+                write!(f, "{failures} failures in a row: the next is placed at {until}")
+            }
+            Self::Room { detail } => f.write_str(detail),
+            Self::RoomBesideOld { detail } => write!(
+                f,
+                "{detail}; there would be if the old ones stopped first: strategy = \"recreate\" below [deploy]"
+            ),
+            Self::RoomWithoutOld { detail } => {
+                write!(f, "even without the old instances, which keep running, {detail}")
+            }
+            Self::RoomForReplica { replica, detail } => write!(f, "replica {replica}: {detail}"),
+            Self::OtherProcesses => f.write_str("old instances of other processes stop first (recreate)"),
+            Self::HandOver { old, new, detail } => {
+                write!(f, "{} keeps running until {} can take over: {detail}", old.short(), new.short())
+            }
+            Self::Predecessor { old, new } => {
+                write!(f, "{} starts when {} has stopped", new.short(), old.short())
+            }
+            Self::Unique { instance, node, is_offline } => {
+                write!(
+                    f,
+                    "it is unique: the next starts when {node} reports that {} stopped",
+                    instance.short()
+                )?;
+                if *is_offline {
+                    write!(f, ", or, if it is off, after holdfast nodes confirm-lost {node}")?;
+                }
+                Ok(())
+            }
+            Self::DrainTurn { node, parallel } => {
+                write!(f, "waits for its turn: the drain of {node} moves {parallel} at a time")
+            }
+            Self::SharedHost { instance, node } => {
+                write!(f, "{} must leave {node}, which has another instance (one_per_host)", instance.short())
+            }
+            Self::MissingLabels { instance, node, labels } => {
+                write!(f, "{} must leave {node}, which lacks the required {labels}", instance.short())
+            }
+            Self::OfflineNodes { count, has_volumes: true } => {
+                write!(f, "{count} on offline nodes with their volumes, and not started elsewhere")
+            }
+            Self::OfflineNodes { count, has_volumes: false } => {
+                write!(f, "{count} on offline nodes, routed to until replaced")
+            }
+            Self::OldInstances { count } => write!(f, "{count} old to be replaced"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn deploy_wait_has_nested_json_and_one_sentence() {
+        let json = json!({
+            "for": "process", "process": "web", "available": 0, "desired": 2,
+            "waits": [{ "for": "dependency", "on": "db" }, { "for": "old_instances", "count": 2 }],
+        });
+        let wait: DeployWait = serde_json::from_value(json.clone()).expect("a wait");
+        assert_eq!(serde_json::to_value(&wait).expect("JSON"), json);
+        assert_eq!(
+            wait.to_string(),
+            "web: 0 of 2 available: waits until db is deployed and ready (depends_on); 2 old to be replaced"
+        );
+    }
+}
