@@ -7,27 +7,22 @@ use axum::{
     body::Body,
     http::{Request, header},
 };
-use holdfast_server::{Core, ImageQuery, Images, Options, Secret};
 use holdfast_domain::{Actor, Envelope, Event, Role, codec};
-use http_body_util::BodyExt as _;
-use libfuzzer_sys::fuzz_target;
 use holdfast_log::{Batch, Log as _, MemoryLog};
 use holdfast_rt::{Clock, Random, SimClock, SimRandom};
-use sha2::Digest as _;
-use std::{
-    cell::RefCell,
-    collections::BTreeSet,
-    net::Ipv6Addr,
-    sync::Arc,
-    time::Duration,
+use holdfast_server::{Core, ImageQuery, Images, Options, Secret};
+use holdfast_types::{
+    ByteSize, Digest, DurationMs, Epoch, EventId, MilliCpu, Name, NodeId, OrgId, RequestId, Timestamp,
+    TokenId, limits,
+    plan::{Capacity, NodeRole, PinnedImage},
 };
+use http_body_util::BodyExt as _;
+use libfuzzer_sys::fuzz_target;
+use sha2::Digest as _;
+use std::{cell::RefCell, collections::BTreeSet, net::Ipv6Addr, sync::Arc, time::Duration};
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt as _;
-use holdfast_types::{
-    ByteSize, Digest, DurationMs, Epoch, EventId, MilliCpu, Name, NodeId, OrgId, RequestId, Timestamp, TokenId, limits,
-    plan::{Capacity, NodeRole, PinnedImage},
-};
 
 const OWNER: &str = "hf_owner";
 const NODE: &str = "hf_node";
@@ -46,7 +41,16 @@ fn name(text: &str) -> Name {
 fn token(id: u128, org: Option<OrgId>, role: Role, node: Option<NodeId>, secret: &str) -> Event {
     let hash = Secret::from_text(secret).hash();
     let name = name(secret.trim_start_matches("hf_"));
-    Event::TokenCreated { token: TokenId::from_u128(id), org, name, role, node, hash, expires: None }
+    Event::TokenCreated {
+        token: TokenId::from_u128(id),
+        org,
+        name,
+        role,
+        node,
+        holder: None,
+        hash,
+        expires: None,
+    }
 }
 
 fn beginning() -> Vec<Event> {
@@ -99,7 +103,8 @@ fn routes() -> Vec<Route> {
         let known = [("{org}", "main"), ("{app}", "shop"), ("{env}", "prod")];
         let path = known.iter().fold(path.clone(), |path, (from, to)| path.replace(from, to));
         // Whatever else is named is one node, person, token or instance with this id, or none.
-        let path = path.split('/').map(|part| if part.starts_with('{') { ONE.to_string() } else { part.into() });
+        let path =
+            path.split('/').map(|part| if part.starts_with('{') { ONE.to_string() } else { part.into() });
         let path = path.collect::<Vec<_>>().join("/");
         for (method, row) in methods.as_object().expect("methods") {
             if row.get("requestBody").is_some() {
@@ -174,7 +179,8 @@ impl Fixture {
         if head.status.is_success() {
             return;
         }
-        let problem: holdfast_api::Problem = serde_json::from_slice(&answer).unwrap_or_else(|_| panic!("{}", what()));
+        let problem: holdfast_api::Problem =
+            serde_json::from_slice(&answer).unwrap_or_else(|_| panic!("{}", what()));
         assert_eq!(problem.status, head.status.as_u16(), "{}", what());
         // This server has no cluster, and says so.
         let fault = head.status.is_server_error() && problem.code != holdfast_api::Code::Unavailable;

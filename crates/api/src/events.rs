@@ -38,8 +38,6 @@ pub struct EventRow {
     pub at: Timestamp,
     /// Its kind, as in `deploy.started`.
     pub kind: String,
-    /// The schema version of `data`.
-    pub version: u32,
     /// Its subject.
     pub subject: Subject,
     /// The app of its subject, if it has one and that still exists.

@@ -281,7 +281,7 @@ proptest! {
         let row = EventRow {
             app: seed.some.then(|| "shop".parse().expect("a name")),
             env: None, actor_name: seed.maybe(seed.text.clone()),
-            id: EventId::new(seed.n), at: Timestamp::from_ms(seed.n), kind: seed.text.clone(), version: 1,
+            id: EventId::new(seed.n), at: Timestamp::from_ms(seed.n), kind: seed.text.clone(),
             subject: Subject { kind: seed.text.clone(), id: seed.text.clone(), sequence: seed.n },
             actor: seed.text.clone(), request_id: seed.maybe(RequestId::from_u128(seed.bits)),
             epoch: Epoch::new(seed.n), cause: seed.maybe(EventId::new(seed.n)),

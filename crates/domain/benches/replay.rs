@@ -106,7 +106,7 @@ fn deploy(writer: &mut Writer, app: &mut App, nodes: &[NodeId]) {
         env: app.env,
         number: app.number,
         manifest,
-        image,
+        images: image.into(),
         content,
     });
     writer.write(Event::ReleaseAvailable { release });
@@ -201,7 +201,7 @@ fn generate() -> Vec<Vec<u8>> {
             }
         }
         let to = writer.now.minus(holdfast_types::limits::REQUEST_ID_TTL);
-        writer.write(Event::HorizonMoved { to });
+        writer.write(Event::RequestHorizonMoved { to });
     }
     writer.log.truncate(EVENTS);
     writer.log

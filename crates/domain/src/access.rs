@@ -9,7 +9,6 @@
 
 use crate::{
     command::{Command, Context},
-    compat::Feature,
     decide::{Decision, at_most, check_user_unchanged, done, missing},
     event::{Actor, Event, Role, Subject},
     rejection::Rejection,
@@ -90,7 +89,6 @@ pub(crate) fn decide(
     command: &AccessCommand,
     context: &Context,
 ) -> Result<Decision, Rejection> {
-    state.require(Feature::Scopes)?;
     match command {
         AccessCommand::CreateOrg { name } => create_org(state, name, context),
         AccessCommand::Scoped { create, roles } => {
@@ -171,15 +169,9 @@ fn check_roles(state: &State, roles: &Roles) -> Result<(), Rejection> {
         return Err(Rejection::Invalid { what: "the user or token".to_owned(), why });
     }
     at_most("roles of one user or token", roles.len(), ROLES_MAX)?;
-    for scope in roles.keys() {
-        match scope {
-            RoleScope::Previews(..) => state.require(Feature::Previews)?,
-            RoleScope::Preview(..) => {
-                let why = "must be previews:ORG/APP for all previews, or env:ORG/APP/ENV for one name";
-                return Err(Rejection::Invalid { what: format!("the scope {scope}"), why });
-            }
-            _ => {}
-        }
+    if let Some(scope) = roles.keys().find(|scope| matches!(scope, RoleScope::Preview(..))) {
+        let why = "must be previews:ORG/APP for all previews, or env:ORG/APP/ENV for one name";
+        return Err(Rejection::Invalid { what: format!("the scope {scope}"), why });
     }
     roles.iter().try_for_each(|(scope, role)| match scope.org() {
         Some(org) if !state.org_names.contains_key(org) => Err(missing(format!("org {org}"))),

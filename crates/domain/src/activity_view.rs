@@ -42,7 +42,7 @@ const STEPS: [&str; 6] =
     ["request.", "instance.", "release.", "app.created", "environment.created", "secrets.key_"];
 /// Prefixes of kinds that stand for a request only if it caused nothing else.
 const MINOR: [&str; 6] =
-    ["route.", "scale.set", "deploy.failed", "environment.expiry_set", "rollout.begun", "volume.deleted"];
+    ["route.", "scale.set", "deploy.failed", "environment.expiry_set", "rollout.started", "volume.deleted"];
 
 /// What decides who may see an event.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -125,13 +125,9 @@ impl ActivityIndex {
     /// The name of what an event creates.
     fn new_name(&self, event: &Event) -> Option<String> {
         Some(match event {
-            Event::ReleaseCreated { number, .. }
-            | Event::ReleaseDeclared { number, .. }
-            | Event::ReleasePinned { number, .. } => format!("release {number}"),
+            Event::ReleaseCreated { number, .. } => format!("release {number}"),
             Event::DeployStarted { release, .. } => self.name(Subject::Release(*release))?.to_owned(),
-            Event::RouteRequested { matches, .. } | Event::RedirectRequested { matches, .. } => {
-                matches.to_string()
-            }
+            Event::RouteRequested { matches, .. } => matches.to_string(),
             Event::Run(RunEvent::Created { new, .. }) if new.cause == Cause::Request => new.name.to_string(),
             Event::Volume(VolumeEvent::Created { name, replica, .. }) => replica_name(name, *replica),
             Event::Volume(VolumeEvent::RestoreStarted { restore, .. }) => {

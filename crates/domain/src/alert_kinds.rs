@@ -19,7 +19,7 @@ pub enum Alert {
     Partition,
     /// A drain cannot go on.
     DrainStuck,
-    /// A node's disk is nearly full. Since format 5, as are those below.
+    /// A node's disk is nearly full.
     DiskPressure,
     /// The last backup of a volume failed. This and those below are raised for each volume.
     VolumeBackupFailed,
@@ -31,7 +31,7 @@ pub enum Alert {
     VolumeDamaged,
     /// The node of a volume is offline.
     VolumeNodeLost,
-    /// The last scheduled run of a task failed. Since format 7, as are those below; each is raised for one task.
+    /// The last scheduled run of a task failed. This alert and those below are raised for one task each.
     TaskFailed,
     /// An instant of a schedule got no run.
     TaskMissed,

@@ -23,7 +23,7 @@ pub enum BackupStep {
     Prune,
     /// Restoring the last backup aside and folding it.
     Drill,
-    /// Copying pushed images. Since format 10.
+    /// Copying pushed images.
     Images,
 }
 
@@ -64,14 +64,9 @@ pub enum BackupNote {
         fingerprint: String,
     },
     /// A step failed and will be tried again. Not written for every try.
-    Failed {
-        step: BackupStep,
-        why: String,
-    },
+    Failed { step: BackupStep, why: String },
     /// A step that had failed works again.
-    Recovered {
-        step: BackupStep,
-    },
+    Recovered { step: BackupStep },
 }
 
 impl BackupNote {
@@ -115,7 +110,7 @@ pub(crate) fn decide(state: &State, note: &BackupNote, context: &Context) -> Res
         BackupNote::Failed { step, .. } => format!("{} failed", step.as_str()),
         BackupNote::Recovered { step } => format!("{} works again", step.as_str()),
     };
-    Ok(done(vec![Event::BackupNoted { note: note.clone() }], summary))
+    Ok(done(vec![Event::BackupStepRecorded { note: note.clone() }], summary))
 }
 
 /// The last backup that was made and read back.

@@ -10,7 +10,6 @@ use crate::{
     cluster::decide::confirm,
     codec::as_text,
     command::Context,
-    compat::Feature,
     confirmation::Confirmed,
     decide::{Decision, at_most, conflict, done, missing},
     event::{Actor, Envelope, Event, Subject},
@@ -117,7 +116,7 @@ pub enum CertificateEvent {
     AccountStored { directory: String, sealed: Option<Sealed> },
     /// A part of the rate limits of a CA was used.
     LimitsUsed { spent: Ledger },
-    /// The console got a host name of its own, or has none any more. Since format 6.
+    /// The console got a host name of its own, or has none any more.
     ConsoleNamed { host: Option<HostPattern> },
 }
 
@@ -183,7 +182,6 @@ pub(crate) fn decide(
     command: &CertificateCommand,
     context: &Context,
 ) -> Result<Decision, Rejection> {
-    state.require(Feature::Certificates)?;
     match command {
         CertificateCommand::Upload { org, certificate } => upload(state, context.actor, *org, certificate),
         CertificateCommand::Renew { org, host } => renew(state, context.actor, *org, host),
@@ -197,11 +195,6 @@ pub(crate) fn decide(
             decision.events.push(Event::Certificate(deleted));
             decision.done.summary = format!("deleted certificate {fingerprint}");
             Ok(decision)
-        }
-        CertificateCommand::Record(CertificateEvent::ConsoleNamed { .. })
-            if !state.supports(Feature::ConsoleHost) =>
-        {
-            Err(Rejection::NotUpgraded)
         }
         CertificateCommand::Record(event) => Ok(record(state, event)),
         CertificateCommand::Tidy => {

@@ -1,8 +1,7 @@
 //! Events: what happened, in the past tense.
 //!
-//! The shape of a variant never changes once it has been written by a release: a new need is a new
-//! variant at the END of the enum (its place is its number in the stored form), with the old one
-//! still applied as before.
+//! Only a release freezes the stored form. From then on a variant keeps its shape and its position, which is its number
+//! in the stored form, and a new variant is appended behind a [`Feature`](crate::Feature).
 
 use crate::{
     backups::BackupNote,
@@ -24,7 +23,7 @@ use holdfast_types::{
     PersonId, ReleaseId, RequestId, RouteId, Timestamp, TokenId, VolumeId, WebhookId,
     manifest::{HttpOptions, Manifest, ProxyProtocol},
     network::{IpPrefix, Ranges},
-    plan::{Capacity, Change, NodeRole, PinnedImage, RouteMatch},
+    plan::{Capacity, Change, NodeRole, RouteMatch},
 };
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, fmt, net::Ipv6Addr};
@@ -165,28 +164,50 @@ pub enum Subject {
 #[serde(rename_all = "snake_case")]
 pub enum Event {
     /// The log got its first event; `cluster` tells this log from all others.
-    ClusterCreated { cluster: String },
-    OrgCreated { org: OrgId, name: Name },
-    AppCreated { app: AppId, org: OrgId, name: Name },
-    EnvironmentCreated { env: EnvId, app: AppId, name: Name },
-    /// A canonical manifest with its image pinned. `content` is the SHA-256 of both.
+    ClusterCreated {
+        cluster: String,
+    },
+    OrgCreated {
+        org: OrgId,
+        name: Name,
+    },
+    AppCreated {
+        app: AppId,
+        org: OrgId,
+        name: Name,
+    },
+    EnvironmentCreated {
+        env: EnvId,
+        app: AppId,
+        name: Name,
+    },
+    /// A canonical manifest, with a pinned image for each process and task. `content` is the SHA-256 of both.
     ReleaseCreated {
         release: ReleaseId,
         env: EnvId,
         number: u32,
-        #[serde(with = "holdfast_types::compat::manifest_v1")]
+        #[serde(with = "crate::codec::as_text")]
         manifest: Box<Manifest>,
-        image: PinnedImage,
+        #[serde(with = "crate::codec::as_text")]
+        images: holdfast_types::image::Pins,
         content: [u8; 32],
     },
     /// Its image is pinned; it can be deployed.
-    ReleaseAvailable { release: ReleaseId },
+    ReleaseAvailable {
+        release: ReleaseId,
+    },
     /// It serves.
-    ReleasePromoted { release: ReleaseId },
+    ReleasePromoted {
+        release: ReleaseId,
+    },
     /// A later release serves.
-    ReleaseSuperseded { release: ReleaseId },
+    ReleaseSuperseded {
+        release: ReleaseId,
+    },
     /// An earlier release serves again.
-    ReleaseRolledBack { release: ReleaseId },
+    ReleaseRolledBack {
+        release: ReleaseId,
+    },
     DeployStarted {
         deploy: DeployId,
         env: EnvId,
@@ -196,15 +217,28 @@ pub enum Event {
         attempts: u32,
     },
     /// Its first instances are being placed.
-    DeployRolling { deploy: DeployId },
+    DeployRolling {
+        deploy: DeployId,
+    },
     /// All its instances serve.
-    DeployCutOver { deploy: DeployId },
+    DeployCutOver {
+        deploy: DeployId,
+    },
     /// Edges let go of what was there before.
-    DeploySucceeded { deploy: DeployId },
+    DeploySucceeded {
+        deploy: DeployId,
+    },
     /// It was given up.
-    DeployFailed { deploy: DeployId, failure: DeployFailure },
+    DeployFailed {
+        deploy: DeployId,
+        failure: DeployFailure,
+    },
     /// The number of instances of a process was set.
-    ScaleSet { env: EnvId, process: Name, replicas: u32 },
+    ScaleSet {
+        env: EnvId,
+        process: Name,
+        replicas: u32,
+    },
     /// An instance was placed on a node.
     InstanceAllocated {
         instance: InstanceId,
@@ -216,29 +250,53 @@ pub enum Event {
         address: Ipv6Addr,
     },
     /// An agent saw a change. `report` is the agent's own count for the instance.
-    InstanceChanged { instance: InstanceId, report: u64, seen: Timestamp, change: Change },
+    InstanceChanged {
+        instance: InstanceId,
+        report: u64,
+        seen: Timestamp,
+        change: Change,
+    },
     /// No new connection is to reach it.
-    InstanceDraining { instance: InstanceId },
+    InstanceDraining {
+        instance: InstanceId,
+    },
     /// No edge sends to it any more, or the wait for that is over: it may be stopped.
-    InstanceReleased { instance: InstanceId, forced: bool },
+    InstanceReleased {
+        instance: InstanceId,
+        forced: bool,
+    },
     /// Its node was lost; it is replaced and, should the node return, stopped there.
-    InstanceLost { instance: InstanceId },
+    InstanceLost {
+        instance: InstanceId,
+    },
+    /// A redirect has neither a process nor a port; its rules follow.
     RouteRequested {
         route: RouteId,
         env: EnvId,
         matches: RouteMatch,
+        process: Option<Name>,
+        port: Option<Name>,
+        proxy_protocol: ProxyProtocol,
+    },
+    /// No other environment has its name or port.
+    RouteValidated {
+        route: RouteId,
+    },
+    /// Every edge has it.
+    RouteActivated {
+        route: RouteId,
+    },
+    /// It leads to another process or port.
+    RouteTargetChanged {
+        route: RouteId,
         process: Name,
         port: Name,
         proxy_protocol: ProxyProtocol,
     },
-    /// No other environment has its name or port.
-    RouteValidated { route: RouteId },
-    /// Every edge has it.
-    RouteActivated { route: RouteId },
-    /// It leads to another process or port.
-    RouteUpdating { route: RouteId, process: Name, port: Name, proxy_protocol: ProxyProtocol },
     /// Its name or port is free.
-    RouteRemoved { route: RouteId },
+    RouteRemoved {
+        route: RouteId,
+    },
     /// A node joined with the token `join`.
     NodeEnrolled {
         node: NodeId,
@@ -249,11 +307,18 @@ pub enum Event {
         join: TokenId,
     },
     /// It takes instances.
-    NodeActivated { node: NodeId },
+    NodeActivated {
+        node: NodeId,
+    },
     /// It takes no new instances, and the present ones move away.
-    NodeDraining { node: NodeId },
+    NodeDraining {
+        node: NodeId,
+    },
     /// Its leases stopped or came back.
-    NodeHealthChanged { node: NodeId, health: NodeHealth },
+    NodeHealthChanged {
+        node: NodeId,
+        health: NodeHealth,
+    },
     /// `hash` is the SHA-256 of the secret; the secret itself is not stored.
     TokenCreated {
         token: TokenId,
@@ -261,134 +326,191 @@ pub enum Event {
         name: Name,
         role: Role,
         node: Option<NodeId>,
+        /// The user that the token belongs to, or the scopes of a program.
+        holder: Option<Holder>,
         hash: [u8; 32],
         expires: Option<Timestamp>,
     },
     /// The token stops working immediately.
-    TokenRevoked { token: TokenId },
+    TokenRevoked {
+        token: TokenId,
+    },
     /// `body` is the SHA-256 of what was asked, so that a reused id with another body is noticed.
-    RequestDecided { request: RequestId, principal: Actor, body: [u8; 32], verdict: Verdict },
+    RequestDecided {
+        request: RequestId,
+        principal: Actor,
+        body: [u8; 32],
+        verdict: Verdict,
+    },
     /// Requests born before `to` are refused from now on, and their verdicts may be forgotten.
-    HorizonMoved { to: Timestamp },
+    RequestHorizonMoved {
+        to: Timestamp,
+    },
     /// A node got a copy of the log. `join` is the token it came with; the first member has none.
-    MemberAdmitted { node: NodeId, name: Name, peer: String, api: String, votes: bool, join: Option<TokenId> },
+    MemberAdmitted {
+        node: NodeId,
+        name: Name,
+        peer: String,
+        api: String,
+        votes: bool,
+        join: Option<TokenId>,
+    },
     /// The member was removed. Its id is never used again.
-    MemberRemoved { node: NodeId, confirmed: Confirmed },
+    MemberRemoved {
+        node: NodeId,
+        confirmed: Confirmed,
+    },
     /// Records a guarded act that changes nothing else in the log.
-    ActConfirmed { act: String, target: String, confirmed: Confirmed },
+    ActionConfirmed {
+        act: String,
+        target: String,
+        confirmed: Confirmed,
+    },
     /// The result of a step of automatic backups.
-    BackupNoted { note: BackupNote },
+    BackupStepRecorded {
+        note: BackupNote,
+    },
     /// The log of this identity adopted plans that nodes have of other logs: its own plans continue them from
     /// this event on. `absent` are instances that were ready in this log and did not run.
-    ClusterAdopted { cluster: String, taken: Vec<Taken>, absent: Vec<InstanceId>, confirmed: Confirmed },
+    ClusterAdopted {
+        cluster: String,
+        taken: Vec<Taken>,
+        absent: Vec<InstanceId>,
+        confirmed: Confirmed,
+    },
     /// A user was added. `hash` is Argon2id over the password; the password itself is not stored.
-    PersonAdded { person: PersonId, org: OrgId, name: Name, role: Role, hash: String },
-    /// A user got another role.
-    PersonRoleChanged { person: PersonId, role: Role },
-    /// A user got another password.
-    PersonPasswordChanged { person: PersonId, hash: String },
-    /// Its tokens end with it.
-    PersonRemoved { person: PersonId },
-    /// A token that belongs to a person, or to a program with scopes.
-    TokenIssued {
-        token: TokenId,
+    UserAdded {
+        person: PersonId,
         org: OrgId,
         name: Name,
         role: Role,
-        holder: Holder,
-        hash: [u8; 32],
-        expires: Option<Timestamp>,
+        hash: String,
+    },
+    /// A user got another role.
+    UserRoleChanged {
+        person: PersonId,
+        role: Role,
+    },
+    /// A user got another password.
+    UserPasswordChanged {
+        person: PersonId,
+        hash: String,
+    },
+    /// Its tokens end with it.
+    UserRemoved {
+        person: PersonId,
     },
     /// Its name is free; what it still runs is drained and stopped. Unconfirmed only if it was empty, or a preview.
     /// The volumes of a preview are deleted as its instances stop.
-    EnvironmentDeleted { env: EnvId, org: OrgId, confirmed: Option<Confirmed> },
+    EnvironmentDeleted {
+        env: EnvId,
+        org: OrgId,
+        confirmed: Option<Confirmed>,
+    },
     /// Its name is free; its environments were deleted just before. Unconfirmed only if it was empty.
-    AppDeleted { app: AppId, org: OrgId, confirmed: Option<Confirmed> },
+    AppDeleted {
+        app: AppId,
+        org: OrgId,
+        confirmed: Option<Confirmed>,
+    },
     /// It takes no instances, routes nothing, and stops what it runs.
-    NodeDisabled { node: NodeId, confirmed: Confirmed },
+    NodeDisabled {
+        node: NodeId,
+        confirmed: Confirmed,
+    },
     /// Its credential stops working, and its instances are forgotten.
-    NodeRemoved { node: NodeId, confirmed: Confirmed },
+    NodeRemoved {
+        node: NodeId,
+        confirmed: Confirmed,
+    },
     /// An event of configuration.
     Config(ConfigEvent),
     /// The user can log in as this identity of a provider. It replaces an earlier one.
-    PersonLinked { person: PersonId, identity: Identity },
+    UserLinked {
+        person: PersonId,
+        identity: Identity,
+    },
     /// A user can no longer log in by way of a provider.
-    PersonUnlinked { person: PersonId },
+    UserUnlinked {
+        person: PersonId,
+    },
     Webhook(WebhookEvent),
     Secrets(SecretEvent),
     /// The log's time was `from`, ahead of what clocks say, and goes on at `to`. Requests born before `horizon` are
     /// refused, and so are those of `spent`: their verdicts were forgotten.
-    ClockCorrected { from: Timestamp, to: Timestamp, horizon: Timestamp, spent: Vec<RequestId> },
-    /// Every member reads events of this format: they are written from now on.
-    FormatRaised { format: u32 },
-    /// [`Event::ReleaseCreated`] of format 2: its manifest can have fields that earlier releases do not know. It was
-    /// declared under the second defaults.
-    ReleaseDeclared {
-        release: ReleaseId,
-        env: EnvId,
-        number: u32,
-        #[serde(with = "crate::codec::as_text")]
-        manifest: Box<Manifest>,
-        image: PinnedImage,
-        content: [u8; 32],
+    ClockCorrected {
+        from: Timestamp,
+        to: Timestamp,
+        horizon: Timestamp,
+        spent: Vec<RequestId>,
     },
-    /// An event of a registry login. Since format 2.
+    /// Every member reads events of this format: they are written from now on.
+    FormatRaised {
+        format: u32,
+    },
+    /// An event of a registry login.
     Registry(RegistryEvent),
-    /// An HTTP route got other limits or options. Since format 4.
-    RouteConfigured {
+    /// An HTTP route got other limits or options.
+    RouteHttpOptionsSet {
         route: RouteId,
         #[serde(with = "crate::codec::as_text")]
         http: HttpOptions,
     },
-    /// An event of certificates. Since format 4.
+    /// An event of certificates.
     Certificate(CertificateEvent),
-    /// A node got these labels, and this limit of instances that a drain moves at a time. Since format 4.
-    NodeConfigured { node: NodeId, labels: Labels, drain_parallel: u32 },
-    /// An event of the overlay network. Since format 4.
-    Overlay(crate::overlay::OverlayEvent),
-    /// The ranges of the cluster were recorded, and nodes got IPv4 prefixes. Since format 4.
-    PrefixesAssigned { ranges: Ranges, ipv4: Vec<(NodeId, IpPrefix)> },
-    /// An event of the scheduler. Since format 4.
-    Scheduler(SchedulerEvent),
-    /// An event of volumes. Since format 5.
-    Volume(VolumeEvent),
-    /// A user or a token holds these roles, and no others. Since format 6.
-    RolesSet { holder: Actor, roles: crate::Roles },
-    /// An org, or its app of this name, has these limits from now on, and no others. Since format 6.
-    QuotaSet { org: OrgId, app: Option<Name>, limits: holdfast_types::quota::Amounts },
-    /// An event about the access of a node. Since format 6.
-    Node(NodeEvent),
-    /// An event of a grant of a host name. Since format 6.
-    Grant(crate::routes::owners::GrantEvent),
-    /// [`Event::ReleaseDeclared`] of format 7: with an image for each process and task, and what these supply.
-    ReleasePinned {
-        release: ReleaseId,
-        env: EnvId,
-        number: u32,
-        #[serde(with = "crate::codec::as_text")]
-        manifest: Box<Manifest>,
-        #[serde(with = "crate::codec::as_text")]
-        images: holdfast_types::image::Pins,
-        content: [u8; 32],
+    /// A node got these labels, and this limit of instances that a drain moves at a time.
+    NodeConfigured {
+        node: NodeId,
+        labels: Labels,
+        drain_parallel: u32,
     },
-    /// An event of a run, or the alert of a task. Since format 7.
+    /// An event of the overlay network.
+    Overlay(crate::overlay::OverlayEvent),
+    /// The ranges of the cluster were recorded, and nodes got IPv4 prefixes.
+    PrefixesAssigned {
+        ranges: Ranges,
+        ipv4: Vec<(NodeId, IpPrefix)>,
+    },
+    /// An event of the scheduler.
+    Scheduler(SchedulerEvent),
+    /// An event of volumes.
+    Volume(VolumeEvent),
+    /// A user or a token holds these roles, and no others.
+    RolesSet {
+        holder: Actor,
+        roles: crate::Roles,
+    },
+    /// An org, or its app of this name, has these limits from now on, and no others.
+    QuotaSet {
+        org: OrgId,
+        app: Option<Name>,
+        limits: holdfast_types::quota::Amounts,
+    },
+    /// An event about the access of a node.
+    Node(NodeEvent),
+    /// An event of a grant of a host name.
+    Grant(crate::routes::owners::GrantEvent),
+    /// An event of a run, or the alert of a task.
     Run(crate::runs::RunEvent),
-    /// New instances of an org, or of its environment of this name, must run in microVMs, or need not. Since format 8.
+    /// New instances of an org, or of its environment of this name, must run in microVMs, or need not.
     MicrovmsSet {
         org: OrgId,
         env: Option<holdfast_types::manifest::EnvLabel>,
         #[serde(with = "crate::codec::as_text")]
         required: Option<holdfast_types::microvm::MicroVm>,
     },
-    /// An event of pushed images. Since format 9.
+    /// An event of pushed images.
     Image(crate::images::ImageEvent),
-    /// Host names are generated below this domain from now on. Since format 9.
-    DomainSet { domain: holdfast_types::HostName },
-    /// An environment is a preview, and has this much time left. Since format 9.
-    ExpirySet { env: EnvId, left: holdfast_types::DurationMs },
-    /// A route without a process was requested. Its rules follow. Since format 10.
-    RedirectRequested { route: RouteId, env: EnvId, matches: RouteMatch },
-    /// A route has these rules from now on. With a redirect it has no process any more. Since format 10.
+    /// Host names are generated below this domain from now on.
+    DomainSet {
+        domain: holdfast_types::HostName,
+    },
+    /// An environment is a preview, and has this much time left.
+    ExpirySet {
+        env: EnvId,
+        left: holdfast_types::DurationMs,
+    },
+    /// A route has these rules from now on. With a redirect it has no process any more.
     RouteRulesSet {
         route: RouteId,
         #[serde(with = "crate::codec::as_text")]
@@ -397,15 +519,6 @@ pub enum Event {
 }
 
 impl Event {
-    /// The version of this variant's shape; goes up when a new variant replaces an old one.
-    pub const fn version(&self) -> u32 {
-        match self {
-            Self::ReleaseDeclared { .. } => 2,
-            Self::ReleasePinned { .. } => 3,
-            _ => 1,
-        }
-    }
-
     /// The stable name that users and scripts see, as `deploy.started`.
     pub fn kind(&self) -> &'static str {
         self.describe().0
@@ -445,9 +558,8 @@ impl Event {
             Self::RouteRequested { route, .. } => ("route.requested", Subject::Route(*route)),
             Self::RouteValidated { route } => ("route.validated", Subject::Route(*route)),
             Self::RouteActivated { route } => ("route.activated", Subject::Route(*route)),
-            Self::RouteUpdating { route, .. } => ("route.updating", Subject::Route(*route)),
-            Self::RouteConfigured { route, .. } => ("route.configured", Subject::Route(*route)),
-            Self::RedirectRequested { route, .. } => ("route.redirect_requested", Subject::Route(*route)),
+            Self::RouteTargetChanged { route, .. } => ("route.target_changed", Subject::Route(*route)),
+            Self::RouteHttpOptionsSet { route, .. } => ("route.http_options_set", Subject::Route(*route)),
             Self::RouteRulesSet { route, .. } => ("route.rules_set", Subject::Route(*route)),
             Self::RouteRemoved { route } => ("route.removed", Subject::Route(*route)),
             Self::NodeEnrolled { node, .. } => ("node.enrolled", Subject::Node(*node)),
@@ -458,35 +570,29 @@ impl Event {
             Self::TokenCreated { token, .. } => ("token.created", Subject::Token(*token)),
             Self::TokenRevoked { token } => ("token.revoked", Subject::Token(*token)),
             Self::RequestDecided { request, .. } => ("request.decided", Subject::Request(*request)),
-            Self::HorizonMoved { .. } => ("horizon.moved", Subject::Cluster),
+            Self::RequestHorizonMoved { .. } => ("request.horizon_moved", Subject::Cluster),
             Self::MemberAdmitted { node, .. } => ("member.admitted", Subject::Member(*node)),
             Self::MemberRemoved { node, .. } => ("member.removed", Subject::Member(*node)),
-            Self::ActConfirmed { .. } => ("act.confirmed", Subject::Cluster),
-            Self::BackupNoted { note } => (note.kind(), Subject::Cluster),
+            Self::ActionConfirmed { .. } => ("action.confirmed", Subject::Cluster),
+            Self::BackupStepRecorded { note } => (note.kind(), Subject::Cluster),
             Self::ClusterAdopted { .. } => ("cluster.adopted", Subject::Cluster),
-            Self::PersonAdded { person, .. } => ("person.added", Subject::Person(*person)),
-            Self::PersonRoleChanged { person, .. } => ("person.role_changed", Subject::Person(*person)),
-            Self::PersonPasswordChanged { person, .. } => {
-                ("person.password_changed", Subject::Person(*person))
-            }
-            Self::PersonRemoved { person } => ("person.removed", Subject::Person(*person)),
-            Self::TokenIssued { token, .. } => ("token.issued", Subject::Token(*token)),
+            Self::UserAdded { person, .. } => ("user.added", Subject::Person(*person)),
+            Self::UserRoleChanged { person, .. } => ("user.role_changed", Subject::Person(*person)),
+            Self::UserPasswordChanged { person, .. } => ("user.password_changed", Subject::Person(*person)),
+            Self::UserRemoved { person } => ("user.removed", Subject::Person(*person)),
             Self::EnvironmentDeleted { env, .. } => ("environment.deleted", Subject::Environment(*env)),
             Self::AppDeleted { app, .. } => ("app.deleted", Subject::App(*app)),
             Self::NodeDisabled { node, .. } => ("node.disabled", Subject::Node(*node)),
             Self::NodeRemoved { node, .. } => ("node.removed", Subject::Node(*node)),
             Self::Config(event) => (event.kind(), event.subject()),
-            Self::PersonLinked { person, .. } => ("person.linked", Subject::Person(*person)),
-            Self::PersonUnlinked { person } => ("person.unlinked", Subject::Person(*person)),
+            Self::UserLinked { person, .. } => ("user.linked", Subject::Person(*person)),
+            Self::UserUnlinked { person } => ("user.unlinked", Subject::Person(*person)),
             Self::Webhook(event) => (event.kind(), Subject::Webhook(event.webhook())),
             Self::Secrets(event) => (event.kind(), event.subject()),
             Self::ClockCorrected { .. } => ("clock.corrected", Subject::Cluster),
             Self::PrefixesAssigned { .. } => ("prefixes.assigned", Subject::Cluster),
             Self::DomainSet { .. } => ("domain.set", Subject::Cluster),
             Self::FormatRaised { .. } => ("format.raised", Subject::Cluster),
-            Self::ReleaseDeclared { release, .. } | Self::ReleasePinned { release, .. } => {
-                ("release.created", Subject::Release(*release))
-            }
             Self::Node(event) => event.describe(),
             Self::Overlay(event) => event.describe(),
             Self::Scheduler(event) => event.describe(),

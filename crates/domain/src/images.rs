@@ -9,7 +9,6 @@
 
 use crate::{
     command::Context,
-    compat::Feature,
     decide::{Decision, at_most, conflict, done, missing},
     event::{Actor, Envelope, Event, Subject},
     quotas::applied,
@@ -170,7 +169,6 @@ pub(crate) fn decide(
     command: &ImageCommand,
     context: &Context,
 ) -> Result<Decision, Rejection> {
-    state.require(Feature::PushedImages)?;
     let (ImageCommand::Push(repository, _)
     | ImageCommand::Prune(repository)
     | ImageCommand::Remove(repository, _)) = command;

@@ -19,13 +19,13 @@
 //! To add one, copy `registries.rs`, the smallest, and name it in five places:
 //! - `lib.rs`: the module and its public types
 //! - `command.rs`: its commands, as a variant of [`Command`]
-//! - `event.rs`: its events, as the LAST variant of [`Event`], and a row in `Event::describe`
+//! - `event.rs`: its events, as a variant of [`Event`], and a row in `Event::describe`
 //! - `decide.rs`: a row in `dispatch`
 //! - `state.rs`: a field of [`State`], which changes the version of snapshots in the server, and a row in
 //!   [`State::apply`]
 //!
-//! Servers that are not upgraded yet cannot read new events: raise [`holdfast_types::limits::EVENT_FORMAT`], add a
-//! [`Feature`], and begin its decisions with [`State::require`].
+//! Servers of an earlier release cannot read new events. If a release has frozen the current format, raise
+//! [`holdfast_types::limits::EVENT_FORMAT`], add a [`Feature`], and begin its decisions with [`State::require`].
 
 mod access;
 mod activity_view;
@@ -37,12 +37,12 @@ pub mod certificates;
 mod cluster;
 pub mod codec;
 mod command;
-mod compat;
 pub mod config;
 mod confirmation;
 mod decide;
 mod deploys;
 mod event;
+mod feature_gates;
 pub mod images;
 mod instances;
 pub mod microvms;
@@ -75,12 +75,12 @@ pub use apps::{AppCommand, decide::deletion_events};
 pub use backups::{BackupNote, BackupStep};
 pub use cluster::{ClusterCommand, NewMember, Spent};
 pub use command::{Command, Context};
-pub use compat::Feature;
 pub use config::decide::{approvals, author_of, can_approve};
 pub use confirmation::{Confirmation, Confirmed, Content};
 pub use decide::{Decision, Handled, decide, handle};
 pub use deploys::{DeployCommand, DeployFailure, DeployKind, draft::Draft};
 pub use event::{Actor, Envelope, Event, Role, Subject};
+pub use feature_gates::Feature;
 pub use instances::InstanceCommand;
 pub use network::hosts;
 pub use network::prefixes::{Addressing, RangeRefusal};

@@ -7,7 +7,6 @@
 
 use crate::{
     command::Context,
-    compat::Feature,
     decide::{Decision, conflict, done},
     event::{Actor, Envelope, Event},
     plan::listed,
@@ -70,7 +69,6 @@ pub(crate) fn decide(
 ) -> Result<Decision, Rejection> {
     let MicrovmCommand { org, env, required } = command.clone();
     state.has_org(org)?;
-    state.require(Feature::Microvms)?;
     check_operator(state, context.actor, "change where microVMs are required")?;
     let summary = summary(state, command);
     if state.microvms.get(&(org, env.clone())).map(|it| it.microvm) == required {

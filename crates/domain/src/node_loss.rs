@@ -11,7 +11,6 @@
 
 use crate::{
     alert_kinds::{Alert, Raised},
-    compat::Feature,
     confirmation::{Confirmed, Content},
     decide::{Decision, conflict, done, missing},
     event::{Envelope, Event, Subject},
@@ -216,16 +215,10 @@ impl State {
 
 /// Decides a command of the scheduler.
 pub(crate) fn decide(state: &State, command: &SchedulerCommand) -> Result<Decision, Rejection> {
-    state.require(Feature::Scheduler)?;
     let is_raised = |alert| state.scheduler.alerts.contains_key(alert);
     let event = match command {
         SchedulerCommand::ConfirmLost { node, shown, confirmed } => {
             return confirm_lost(state, *node, shown, confirmed);
-        }
-        SchedulerCommand::Raise { alert, .. }
-            if *alert >= Alert::DiskPressure && !state.supports(Feature::DiskAlerts) =>
-        {
-            return Err(Rejection::NotUpgraded);
         }
         SchedulerCommand::Raise { alert, text } if !is_raised(alert) => {
             let text = text.chars().take(limits::DETAIL_CHARS).collect();

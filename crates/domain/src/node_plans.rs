@@ -6,9 +6,7 @@ use crate::{
     volumes::plans::{mounted, mounts, planned},
 };
 use holdfast_types::{
-    Digest, EnvId, Generation, InstanceId, Name, NamespacePath, NodeId, OrgId, ReleaseId, RouteId,
-    compat::Behaviour,
-    limits,
+    Digest, EnvId, Generation, InstanceId, Name, NamespacePath, NodeId, OrgId, ReleaseId, RouteId, limits,
     manifest::{self, EnvLabel, HttpVersion, Manifest, Process, ProxyProtocol, RouteMode},
     plan::{
         Backend, Desired, EdgePlan, EdgeRoute, InstancePlan, InstanceSpec, NodePlan, RouteMatch, RoutedPort,
@@ -117,7 +115,6 @@ fn specification(
     let EnvNames { org, app, env } = names;
     let process = process.for_node();
     let secret_names = release.secrets_of(&instance.process);
-    let has_details = release.defaults.has(Behaviour::ReleaseDetails);
     let has_no_probe = process.probe().is_none() && process.ports.is_empty();
     InstanceSpec {
         org,
@@ -139,10 +136,9 @@ fn specification(
         secret_names: secret_names.cloned().unwrap_or_default(),
         files: process.files.clone(),
         config: release.manifest.config.namespaces.clone(),
-        defaults: release.defaults,
-        release: has_details.then_some(release.number),
+        release: Some(release.number),
         stop_signal: process.stop_signal,
-        init: release.defaults.has(Behaviour::Init) && process.init,
+        init: process.init,
         shm: process.shm,
         user: process.user.clone(),
         working_dir: process.working_dir.clone(),
@@ -151,9 +147,8 @@ fn specification(
         extra_hosts: process.extra_hosts.clone(),
         open_files: process.open_files,
         pids_limit: Some(process.pids_limit).filter(|limit| *limit != limits::INSTANCE_PIDS),
-        stable: (release.defaults.has(Behaviour::ImplicitReadiness) && has_no_probe)
-            .then_some(release.manifest.deploy.settling()),
-        routed: if has_details { routed(&release.manifest, &instance.process) } else { BTreeMap::new() },
+        stable: has_no_probe.then_some(release.manifest.deploy.settling()),
+        routed: routed(&release.manifest, &instance.process),
         volumes,
         restricted_pull: release.is_restricted(&instance.process),
         run: None,

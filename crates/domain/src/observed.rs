@@ -1,6 +1,6 @@
 //! State outside the log: leases of nodes, and which plans they act on. Not events.
 
-use crate::{compat::Feature, state::State};
+use crate::state::State;
 use holdfast_types::{
     DurationMs, Generation, HostName, InstanceId, NodeId, PortRange, Timestamp, limits,
     microvm::{MicroVm, Support},
@@ -68,10 +68,8 @@ pub struct RoleStatus {
     pub draining_requests: BTreeSet<InstanceId>,
     /// Ports of its machine that are listened on.
     pub ports: Arc<Listening>,
-    /// Its room for volumes and their usage; `None` if its agent knows no volumes.
+    /// Its room for volumes and their usage; `None` for an edge.
     pub volumes: Option<Arc<NodeVolumes>>,
-    /// The format that it reads, if that is older than this server's.
-    pub old_format: Option<u32>,
     /// Whether it can run microVMs; `None` if it has not said. Only new instances depend on it.
     pub microvms: Option<Arc<Support>>,
 }
@@ -87,20 +85,13 @@ pub enum Contact {
     Silent,
 }
 
-/// Why an agent with this support and this old format cannot start a microVM, to follow the name of its node.
-pub(crate) fn microvm_obstacle(
-    support: Option<&Support>,
-    old_format: Option<u32>,
-    microvm: MicroVm,
-) -> Option<String> {
+/// Why an agent with this support cannot start a microVM, to follow the name of its node.
+pub(crate) fn microvm_obstacle(support: Option<&Support>, microvm: MicroVm) -> Option<String> {
     let why = match support {
         Some(support) if support.admits(microvm) => return None,
         Some(Support::Unavailable(why)) => return Some(format!("cannot run microVMs: {why}")),
         Some(_) => {
             "only emulates microVMs, and the operator's requirement does not allow that (holdfast microvms)"
-        }
-        None if old_format.is_some_and(|format| format < Feature::Microvms.format()) => {
-            "needs an upgrade of its agent for microVMs"
         }
         None => "has not found out yet whether it can run microVMs",
     };
@@ -149,11 +140,7 @@ impl Observed {
     /// Why a node cannot start a microVM, to follow its name; none if it can.
     pub fn microvm_obstacle(&self, node: NodeId, microvm: MicroVm) -> Option<String> {
         let agent = self.agent(node);
-        microvm_obstacle(
-            agent.and_then(|it| it.microvms.as_deref()),
-            agent.and_then(|it| it.old_format),
-            microvm,
-        )
+        microvm_obstacle(agent.and_then(|it| it.microvms.as_deref()), microvm)
     }
 
     pub(crate) fn agent(&self, node: NodeId) -> Option<&RoleStatus> {

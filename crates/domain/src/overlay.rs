@@ -6,7 +6,6 @@
 //! A disabled node has no peers, and is no peer of any other.
 
 use crate::{
-    compat::Feature,
     decide::{Decision, conflict, done, missing},
     event::{Envelope, Event, Subject},
     rejection::Rejection,
@@ -29,7 +28,7 @@ pub enum OverlayEvent {
     Announced { node: NodeId, announcement: Announcement },
     /// A node is to replace its key.
     KeyRetired { node: NodeId },
-    /// Nodes or servers have other addresses; `None`: they are gone. Since format 6.
+    /// Nodes or servers have other addresses; `None`: they are gone.
     AddressesChanged { hosts: Vec<(NodeId, Option<crate::hosts::Host>)> },
 }
 
@@ -77,7 +76,6 @@ impl Overlay {
 pub(crate) fn decide(state: &State, command: &OverlayCommand) -> Result<Decision, Rejection> {
     let (OverlayCommand::Announce { node, .. } | OverlayCommand::RotateKey { node }) = *command;
     let name = &state.nodes.get(&node).ok_or_else(|| missing(format!("node {node}")))?.name;
-    state.require(Feature::Overlay)?;
     let members = &state.overlay.members;
     let (event, summary) = match (command, members.get(&node)) {
         (OverlayCommand::Announce { announcement, .. }, Some(old)) if old.announcement == *announcement => {
@@ -119,10 +117,9 @@ pub fn generation(state: &State) -> Generation {
     state.overlay.generation.max(state.adopted_since())
 }
 
-/// Whether a node is in the plans of others. Servers of earlier formats keep disabled nodes in them, and all servers must
-/// make the same plans.
-pub fn is_peer(state: &State, node: &Node) -> bool {
-    node.state != NodeState::Disabled || !state.supports(Feature::NodeAccess)
+/// Whether a node is in the plans of others.
+pub fn is_peer(node: &Node) -> bool {
+    node.state != NodeState::Disabled
 }
 
 /// The overlay plan of a node. `cluster` is the identity of the log.
@@ -130,7 +127,7 @@ pub fn plan(state: &State, cluster: &str, node: NodeId) -> Option<OverlayPlan> {
     let peer = |id: NodeId, node: &Node| {
         let announced = state.overlay.announced(id).cloned();
         let known = announced.as_ref().map(|announced| announced.endpoint.ip());
-        let host = state.host(id).filter(|_| state.supports(Feature::PeerAddresses));
+        let host = state.host(id);
         Peer {
             name: node.name.clone(),
             address: node.overlay_address(),
@@ -140,8 +137,7 @@ pub fn plan(state: &State, cluster: &str, node: NodeId) -> Option<OverlayPlan> {
         }
     };
     let own = state.nodes.get(&node)?;
-    let others =
-        state.nodes.iter().filter(|(id, other)| **id != node && is_peer(state, own) && is_peer(state, other));
+    let others = state.nodes.iter().filter(|(id, other)| **id != node && is_peer(own) && is_peer(other));
     Some(OverlayPlan {
         node,
         role: if own.roles.contains(&NodeRole::Agent) { NodeRole::Agent } else { NodeRole::Edge },
@@ -173,14 +169,11 @@ impl State {
                 }
             }
             Event::NodeRemoved { node, .. } => drop(self.overlay.members.remove(node)),
-            Event::NodeEnrolled { .. } | Event::PrefixesAssigned { .. } => {}
-            Event::NodeDisabled { .. } | Event::NodeActivated { .. }
-                if self.supports(Feature::NodeAccess) => {}
-            Event::FormatRaised { .. } if self.nodes.values().any(|node| !is_peer(self, node)) => {}
-            Event::Overlay(OverlayEvent::AddressesChanged { .. })
-                if self.supports(Feature::PeerAddresses) => {}
-            Event::FormatRaised { .. }
-                if self.supports(Feature::PeerAddresses) && !self.overlay.members.is_empty() => {}
+            Event::NodeEnrolled { .. }
+            | Event::PrefixesAssigned { .. }
+            | Event::NodeDisabled { .. }
+            | Event::NodeActivated { .. }
+            | Event::Overlay(OverlayEvent::AddressesChanged { .. }) => {}
             _ => return,
         }
         self.overlay.generation = self.generation_of(envelope.id);

@@ -8,7 +8,6 @@
 use crate::{
     apps::decide::deletion,
     command::{Command, Context},
-    compat::Feature,
     decide::{Decision, at_most, dispatch, done, missing},
     deploys::DeployCommand,
     event::{Actor, Envelope, Event},
@@ -106,7 +105,6 @@ pub(crate) fn decide(
     command: &PreviewCommand,
     context: &Context,
 ) -> Result<Decision, Rejection> {
-    state.require(Feature::Previews)?;
     match command {
         PreviewCommand::Apply { apply, lifetime } => apply_with_expiry(state, apply, *lifetime, context),
         PreviewCommand::Age { env, since, passed } => age(state, *env, *since, *passed, context),

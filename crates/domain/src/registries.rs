@@ -3,7 +3,6 @@
 //! A password is stored [`Sealed`] for its org and registry, as the secrets of environments are.
 
 use crate::{
-    compat::Feature,
     decide::{Decision, at_most, done, missing},
     event::{Actor, Envelope, Event},
     rejection::Rejection,
@@ -61,7 +60,6 @@ pub(crate) fn decide(state: &State, command: &RegistryCommand) -> Result<Decisio
     let (event, summary) = match command {
         RegistryCommand::LogIn { org, registry, username, sealed } => {
             state.has_org(*org)?;
-            state.require(Feature::RegistryLogins)?;
             let others = state.logins.of(*org).filter(|(known, _)| *known != registry).count();
             at_most("logins of an org at registries", others + 1, REGISTRY_LOGINS)?;
             let longest = registry.len().max(username.len());

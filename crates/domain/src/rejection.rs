@@ -72,8 +72,6 @@ pub enum Rejection {
     Begun,
     #[error("a server in this cluster is too old for this; upgrade every server, then try again")]
     NotUpgraded,
-    #[error("the edge of node {node} is too old for these routes; upgrade every edge, then try again")]
-    EdgeNotUpgraded { node: Name },
     #[error("it has changed since the preview: {what}")]
     Moved { what: String },
     #[error("{what} is not empty: deleting it needs a confirmation")]
@@ -123,7 +121,6 @@ impl Rejection {
             | Self::Run(_)
             | Self::LastOwner
             | Self::Begun
-            | Self::EdgeNotUpgraded { .. }
             | Self::NotUpgraded => "conflict",
             Self::Voided(_) => "request_voided",
             Self::RequestReused(_) => "request_id_reused",

@@ -2,7 +2,6 @@
 //! only those with a role there may read them.
 
 use crate::{
-    compat,
     config::ConfigEvent,
     event::{Event, Subject},
     runs::{Cause, NewRun, RunEvent},
@@ -56,9 +55,9 @@ impl SubjectScopes {
                 RunEvent::Created { new: NewRun { env, .. }, .. }
                 | RunEvent::Missed { new: NewRun { env, .. }, .. },
             )
-            | Event::RedirectRequested { env, .. }
+            | Event::ReleaseCreated { env, .. }
             | Event::RouteRequested { env, .. } => Arc::clone(self.all.get(&Subject::Environment(*env))?),
-            _ => Arc::clone(self.all.get(&Subject::Environment(compat::created_release_env(event)?))?),
+            _ => return None,
         };
         self.all.insert(event.subject(), scope);
         if let Event::Run(RunEvent::Created { run, new } | RunEvent::Missed { run, new, .. }) = event

@@ -80,7 +80,7 @@ pub(crate) fn create(org: Option<OrgId>, role: Role, new: &NewToken, context: &C
 
 pub(crate) fn created(token: TokenId, org: Option<OrgId>, role: Role, new: &NewToken) -> Event {
     let NewToken { name, hash, expires } = new.clone();
-    Event::TokenCreated { token, org, name, role, node: None, hash, expires }
+    Event::TokenCreated { token, org, name, role, node: None, holder: None, hash, expires }
 }
 
 /// Makes a token for a user or a program.
@@ -112,7 +112,8 @@ fn issue(
     let token = TokenId::from_parts(context.now, context.random_bits(0));
     let NewToken { name, hash, expires } = new.clone();
     let summary = format!("created token {token} ({name})");
-    let issued = Event::TokenIssued { token, org, name, role, holder: holder.clone(), hash, expires };
+    let holder = Some(holder.clone());
+    let issued = Event::TokenCreated { token, org: Some(org), name, role, node: None, holder, hash, expires };
     Ok(done(vec![issued], summary).with_token(token))
 }
 
@@ -176,11 +177,8 @@ impl Token {
 impl State {
     pub(crate) fn apply_token(&mut self, envelope: &Envelope, id: TokenId) {
         let (org, name, role, node, hash, expires, holder) = match envelope.event.clone() {
-            Event::TokenCreated { org, name, role, node, hash, expires, .. } => {
-                (org, name, role, node, hash, expires, None)
-            }
-            Event::TokenIssued { org, name, role, holder, hash, expires, .. } => {
-                (Some(org), name, role, None, hash, expires, Some(holder))
+            Event::TokenCreated { org, name, role, node, holder, hash, expires, .. } => {
+                (org, name, role, node, hash, expires, holder)
             }
             Event::RolesSet { roles, .. } => {
                 if let Some(token) = self.tokens.get_mut(&id) {

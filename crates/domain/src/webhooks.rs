@@ -14,7 +14,6 @@ use crate::{
     certificates::{Age, CertificateEvent, NO_ORG},
     cluster::decide::confirm,
     command::Context,
-    compat::Feature,
     config::{ConfigEvent, Who, decide::author_of},
     confirmation::Confirmed,
     decide::{Decision, at_most, done, missing},
@@ -125,7 +124,7 @@ pub enum WebhookEvent {
     Retried { webhook: WebhookId, by: Who },
     /// It gets nothing any more.
     Deleted { webhook: WebhookId, by: Who },
-    /// `url` is what users see of the target. Format 3.
+    /// `url` is what users see of the target.
     ChannelCreated {
         webhook: WebhookId,
         org: OrgId,
@@ -321,19 +320,6 @@ impl Webhooks {
         }
     }
 
-    /// Subscribes channels that report failed deploys to the alerts of tasks, which they could not choose.
-    pub(crate) fn add_task_alerts(&mut self) {
-        for id in self.channels.values() {
-            let Some(channel) = self.all.get_mut(id).map(Arc::make_mut) else { continue };
-            for alert in [Alert::TaskFailed, Alert::TaskMissed, Alert::TaskUnknown] {
-                let has = |name: &str| channel.kinds.iter().any(|kind| &**kind == name);
-                if has("deploy.failed") && !has(alert.name()) {
-                    channel.kinds.push(alert.name().into());
-                }
-            }
-        }
-    }
-
     pub(crate) fn apply(&mut self, event: &WebhookEvent, envelope: &Envelope) {
         let created = match event {
             WebhookEvent::Created { webhook, org, name, url, kinds, below, .. } => {
@@ -415,7 +401,7 @@ impl State {
             // Nodes and backups serve all orgs.
             Event::NodeHealthChanged { health: NodeHealth::Offline, .. } => ("node.offline", None),
             Event::Scheduler(SchedulerEvent::AlertRaised { alert, .. }) => (alert.name(), None),
-            Event::BackupNoted { note: BackupNote::Failed { .. } } => ("backup.failed", None),
+            Event::BackupStepRecorded { note: BackupNote::Failed { .. } } => ("backup.failed", None),
             _ => return,
         };
         let wants = |webhook: &Webhook| {
@@ -560,7 +546,6 @@ fn create_channel(
     context: &Context,
 ) -> Result<Decision, Rejection> {
     let NewWebhook { org, name, url } = new;
-    state.require(Feature::Channels)?;
     let is_taken = state.webhooks.channels.contains_key(&(org, name.clone()));
     check_new(state, new, "notification channel", is_taken)?;
     if alerts.is_empty()

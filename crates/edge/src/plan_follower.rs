@@ -142,7 +142,7 @@ impl Follower {
         reopen: &Notify,
         backoff: &mut Backoff,
     ) -> Result<(), StreamError> {
-        let held = self.store().newer_than();
+        let held = self.store().name();
         let mut plans = loop {
             tokio::select! {
                 plans = link.plans(held.clone()) => break plans?,
@@ -369,7 +369,6 @@ fn lease(shared: &Shared, [others, others_udp]: &[BTreeSet<u16>; 2]) -> Lease {
         },
         images: None,
         volumes: None,
-        format: Some(limits::EVENT_FORMAT),
         microvms: None,
     }
 }

@@ -11,7 +11,7 @@
 use crate::ports::Reserved;
 use holdfast_rt::{Disk, Slot, SlotError};
 use holdfast_types::{
-    Generation, HostName, limits,
+    Generation, HostName,
     network::IpPrefix,
     plan::EdgePlan,
     plan_lineage::{Held, Misfit, follows},
@@ -22,21 +22,12 @@ use std::{collections::BTreeSet, path::Path, sync::Arc};
 const FILE: &str = "edge-plan";
 const FORMAT: u32 = 1;
 
-/// The content of the file. A changed form gets a new number, and a conversion from the old one.
+/// The content of the file. After a release, a changed form gets a new number and a conversion from the old one.
 #[derive(Serialize, Deserialize)]
 struct Stored<P> {
     format: u32,
-    /// Missing in files of older versions.
-    #[serde(default)]
     reserved: BTreeSet<u16>,
-    /// Missing in files of older versions.
-    #[serde(default)]
     server_names: BTreeSet<HostName>,
-    /// The newest format that the edge knew when it got the plan. Missing in files of older versions.
-    #[serde(default)]
-    reads: u32,
-    /// Missing in files of older versions.
-    #[serde(default)]
     instance_sources: Option<BTreeSet<IpPrefix>>,
     plan: P,
 }
@@ -103,8 +94,6 @@ pub struct PlanStore {
     slot: Slot,
     current: Option<Arc<EdgePlan>>,
     reserved: Reserved,
-    /// See [`Stored::reads`].
-    reads: u32,
 }
 
 impl PlanStore {
@@ -124,14 +113,13 @@ impl PlanStore {
             Err(error) => return Err(error.into()),
         };
         let stored = bytes.map(|bytes| decode(&bytes, slot.path())).transpose()?;
-        let reads = stored.as_ref().map_or(limits::EVENT_FORMAT, |stored| stored.reads);
         let (current, reserved) = stored
             .map(|stored| {
                 let Stored { reserved: ports, server_names: names, instance_sources, plan, .. } = stored;
                 (Arc::new(plan), Reserved { ports, names, instance_sources })
             })
             .unzip();
-        Ok(Self { slot, current, reserved: reserved.unwrap_or_default(), reads })
+        Ok(Self { slot, current, reserved: reserved.unwrap_or_default() })
     }
 
     /// What servers have reserved, as it was stored.
@@ -145,13 +133,12 @@ impl PlanStore {
     /// It cannot be stored. It is stored with the next plan.
     pub fn reserve(&mut self, reserved: Reserved) -> Result<(), SlotError> {
         self.reserved = reserved;
-        self.current.clone().map_or(Ok(()), |plan| self.store(&plan, self.reads))
+        self.current.clone().map_or(Ok(()), |plan| self.store(&plan))
     }
 
-    fn store(&mut self, plan: &EdgePlan, reads: u32) -> Result<(), SlotError> {
+    fn store(&mut self, plan: &EdgePlan) -> Result<(), SlotError> {
         let Reserved { ports, names, instance_sources } = self.reserved.clone();
-        let stored =
-            Stored { format: FORMAT, reserved: ports, server_names: names, reads, instance_sources, plan };
+        let stored = Stored { format: FORMAT, reserved: ports, server_names: names, instance_sources, plan };
         self.slot.store(&serde_json::to_vec(&stored).expect("a plan has only text keys"))
     }
 
@@ -165,17 +152,6 @@ impl PlanStore {
         self.current.as_ref().map_or_else(Held::default, |plan| plan.name())
     }
 
-    /// The name to ask servers for newer plans with. After an upgrade they may have to send the plan held again.
-    pub fn newer_than(&self) -> Held {
-        if self.may_have_stand_ins() { Held::default() } else { self.name() }
-    }
-
-    /// Whether an older version may have stored [stand-ins](holdfast_types::compat::edge_routes) for routes.
-    fn may_have_stand_ins(&self) -> bool {
-        let mut routes = self.current.iter().flat_map(|plan| plan.routes.values());
-        self.reads < limits::EVENT_FORMAT && routes.any(|route| route.backends.is_empty())
-    }
-
     /// Checks and stores a plan. Blocks on the disk.
     ///
     /// # Errors
@@ -183,8 +159,8 @@ impl PlanStore {
     pub fn accept(&mut self, plan: EdgePlan) -> Result<Accepted, Refused> {
         if let Some(current) = &self.current {
             follows(&current.name(), &plan.name(), plan.adoption.as_ref())?;
-            if plan.generation == current.generation && !self.may_have_stand_ins() {
-                // Plans stored by older versions have no epoch.
+            if plan.generation == current.generation {
+                // The epoch is no part of what a plan routes.
                 let same = **current == EdgePlan { epoch: current.epoch, ..plan };
                 return if same {
                     Ok(Accepted::Same)
@@ -193,8 +169,7 @@ impl PlanStore {
                 };
             }
         }
-        self.store(&plan, limits::EVENT_FORMAT)?;
-        self.reads = limits::EVENT_FORMAT;
+        self.store(&plan)?;
         let plan = Arc::new(plan);
         self.current = Some(Arc::clone(&plan));
         Ok(Accepted::New(plan))

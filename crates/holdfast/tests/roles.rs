@@ -166,7 +166,7 @@ fn user_logs_in_via_cli_and_loses_access_on_removal() {
     cli(ann, "whoami").exits(3);
     drop(server);
     let log = cli(owner, "log cat --data-dir data --json").stdout;
-    assert!(log.contains("person.removed") && !log.contains("argon2") && !log.contains(PASSWORD), "{log}");
+    assert!(log.contains("user.removed") && !log.contains("argon2") && !log.contains(PASSWORD), "{log}");
 }
 
 #[test]

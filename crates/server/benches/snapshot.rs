@@ -98,7 +98,14 @@ fn setup_events(at: Timestamp) -> Vec<Event> {
         PinnedImage { reference: manifest.image.reference.clone(), digest: Digest::from_sha256([1; 32]) };
     events.push(Event::AppCreated { app, org, name: name("app") });
     events.push(Event::EnvironmentCreated { env, app, name: name("prod") });
-    events.push(Event::ReleaseCreated { release, env, number: 1, manifest, image, content: [1; 32] });
+    events.push(Event::ReleaseCreated {
+        release,
+        env,
+        number: 1,
+        manifest,
+        images: image.into(),
+        content: [1; 32],
+    });
     events.push(Event::ReleaseAvailable { release });
     let kind = DeployKind::Apply;
     let deadline = at.plus(DurationMs::from_secs(86_400));

@@ -80,7 +80,6 @@ pub(crate) fn empty_lease(role: NodeRole) -> Lease {
         ports: Listening::default(),
         images: None,
         volumes: None,
-        format: Some(holdfast_types::limits::EVENT_FORMAT),
         microvms: None,
     }
 }

@@ -31,7 +31,6 @@ pub struct ImageDefaults {
 pub struct ResolvedImage {
     /// Its reference and digest.
     pub pinned: PinnedImage,
-    /// Empty in releases before event format 7.
     pub defaults: ImageDefaults,
 }
 

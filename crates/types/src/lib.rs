@@ -5,7 +5,6 @@
 
 pub mod access_log;
 pub mod certificate;
-pub mod compat;
 mod config;
 pub mod cookie;
 mod counter;

@@ -9,8 +9,9 @@ pub const MEMBER_HEALTH_CHECK_INTERVAL: DurationMs = DurationMs::from_ms(250);
 pub const DISK_STALL_THRESHOLD: DurationMs = DurationMs::from_secs(1);
 /// The largest body of an HTTP request.
 pub const REQUEST_BODY: ByteSize = ByteSize::from_mib(2);
-/// The newest format of events that this release reads. Events of a format are written once every member reads it.
-pub const EVENT_FORMAT: u32 = 10;
+/// The newest format of events that this build reads. Events of a format are written once every member reads it. Only a
+/// release freezes a format.
+pub const EVENT_FORMAT: u32 = 1;
 /// Events that one command may cause.
 pub const COMMAND_EVENTS: usize = 256;
 /// The largest encoded batch, with room for its frame.

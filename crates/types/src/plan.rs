@@ -31,8 +31,7 @@ pub struct NodePlan {
     /// The identity of the log that it was made from; a node that holds another log's plan refuses this
     /// one, unless that is adopted.
     pub cluster: String,
-    /// The epoch of the event that it reflects. Zero in plans of versions that did not name it.
-    #[serde(default)]
+    /// The epoch of the event that it reflects.
     pub epoch: Epoch,
     /// How new it is.
     pub generation: Generation,
@@ -126,7 +125,7 @@ pub struct InstanceSpec {
     pub address: Ipv6Addr,
     /// Named ports it listens on.
     pub ports: BTreeMap<Name, u16>,
-    /// How to tell that it is ready; without one see [`Defaults`].
+    /// How to tell that it is ready; without one it is ready when it listens on all its ports.
     pub health: Option<Health>,
     /// Between SIGTERM and SIGKILL.
     pub stop_grace: DurationMs,
@@ -140,15 +139,10 @@ pub struct InstanceSpec {
     /// Files that it gets, read-only.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub files: Vec<File>,
-    /// Namespaces of the org whose values it finds below `/run/config`. None in plans of versions that had
-    /// no configuration.
+    /// Namespaces of the org whose values it finds below `/run/config`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub config: Vec<NamespacePath>,
-    /// The defaults for what the manifest omits. An instance is never restarted because a later release of
-    /// Holdfast has other defaults.
-    #[serde(default, skip_serializing_if = "Defaults::are_first")]
-    pub defaults: Defaults,
-    /// The number of its release within the environment. None of releases that were declared under the first defaults.
+    /// The number of its release within the environment. None for the tools that an agent runs by itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<u32>,
     /// The signal to stop; else the image's, else SIGTERM.
@@ -191,7 +185,7 @@ pub struct InstanceSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<Mount>,
     /// Whether its image is pulled with the rights of its org's developers, and not with those of the machine. A change
-    /// restarts nothing: an older agent does not store it.
+    /// restarts nothing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restricted_pull: bool,
     /// Present if it is a run: its exit is its result.
@@ -200,17 +194,6 @@ pub struct InstanceSpec {
     /// Present if it runs in a microVM. `memory` stays what its app gets.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub microvm: Option<MicroVm>,
-}
-
-/// Which defaults a release was declared under. They are named by the release of Holdfast that began with them.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Defaults {
-    /// No init; no limit of open files; an instance without a probe is ready when it runs.
-    #[default]
-    First,
-    /// An init; limits as Docker has them; an instance without a probe is ready when it listens on all its ports.
-    Second,
 }
 
 /// What a route promises of the port that it leads to.
@@ -251,8 +234,7 @@ pub fn registry_of(reference: &str) -> Option<String> {
 pub struct EdgePlan {
     /// The identity of the log that it was made from.
     pub cluster: String,
-    /// The epoch of the event that it reflects. Zero in plans of versions that did not name it.
-    #[serde(default)]
+    /// The epoch of the event that it reflects.
     pub epoch: Epoch,
     /// How new it is.
     pub generation: Generation,
@@ -260,7 +242,6 @@ pub struct EdgePlan {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adoption: Option<Adoption>,
     /// Every route, by id.
-    #[serde(with = "crate::compat::edge_routes")]
     pub routes: BTreeMap<RouteId, EdgeRoute>,
     /// For hosts of HTTP routes: the fingerprint of the certificate to serve. Edges fetch it with its key.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -344,7 +325,7 @@ pub enum RouteMatch {
         host: HostPattern,
         path: PathPrefix,
     },
-    /// By a UDP port of its own. Since format 10.
+    /// By a UDP port of its own.
     Udp {
         /// The port the edge listens on.
         listen: u16,
@@ -408,8 +389,7 @@ pub struct Backend {
     pub env: EnvId,
     /// Where it listens.
     pub address: SocketAddr,
-    /// Whether it gets the client's address, if its release differs from the route. Absent when they agree, and in
-    /// plans of older versions.
+    /// Whether it gets the client's address, if its release differs from the route. Absent when they agree.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy_protocol: Option<ProxyProtocol>,
     /// For an HTTP route: the version that it speaks.
@@ -476,7 +456,7 @@ pub enum Change {
     Stopped,
     /// Nothing of it is left on the node.
     Collected,
-    /// The program of a run has ended, or it cannot be known whether it has run. Since format 7.
+    /// The program of a run has ended, or it cannot be known whether it has run.
     Ended(RunEnd),
 }
 
@@ -522,9 +502,9 @@ pub enum Reason {
     VolumeUnavailable,
     /// The file system of its volume is damaged.
     VolumeDamaged,
-    /// The kernel of its microVM has panicked. Since format 8.
+    /// The kernel of its microVM has panicked.
     GuestPanicked,
-    /// Its microVM has stopped answering, or has not booted in time. Since format 8.
+    /// Its microVM has stopped answering, or has not booted in time.
     GuestHung,
 }
 
@@ -609,8 +589,7 @@ pub struct Lease {
     pub role: NodeRole,
     /// The plan that it acknowledges: nothing on it uses an older one.
     pub generation: Generation,
-    /// The plan that it has stored. Absent from nodes of versions that did not name it; then it is the
-    /// one above.
+    /// The plan that it has stored. If absent, it is the plan that it acknowledges.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held: Option<Held>,
     /// Whether new instances may be placed here; `Some` names what is short.
@@ -632,20 +611,16 @@ pub struct Lease {
     /// The draining instances with open requests of HTTP routes, which get longer than other connections. Edges only.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub draining_requests: Vec<InstanceId>,
-    /// Ports of its machine that are listened on. Nodes of older versions name none.
+    /// Ports of its machine that are listened on.
     #[serde(default)]
     pub ports: Listening,
     /// What images take of the node's disk. Agents only, when it has changed and from time to time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub images: Option<StoredImages>,
-    /// Room for volumes, and their usage. Agents only; one that does not send it knows no volumes.
+    /// Room for volumes, and their usage. Agents only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volumes: Option<NodeVolumes>,
-    /// The newest format of manifests whose instances it can run, or whose routes it can serve. Absent means
-    /// [`crate::compat::UNSTATED_FORMAT`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub format: Option<u32>,
-    /// Whether it can run microVMs. Agents only; absent while one finds out, and from older versions.
+    /// Whether it can run microVMs. Agents only; absent while one finds out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub microvms: Option<Support>,
 }
@@ -689,10 +664,10 @@ pub struct Listening {
     /// Other hosts that the certificates of instances behind TLS routes are for. Agents only.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub certified: BTreeSet<(InstanceId, HostPattern)>,
-    /// Where it serves HTTP routes. Edges only; older versions serve none.
+    /// Where it serves HTTP routes. Edges only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http: Option<HttpListeners>,
-    /// The addresses of the machine's interfaces. Older versions name none.
+    /// The addresses of the machine's interfaces.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub addresses: BTreeSet<std::net::IpAddr>,
 }
@@ -708,7 +683,7 @@ pub struct HttpListeners {
     pub plain_error: Option<String>,
     /// Why certificates of its plan are not served.
     pub certificate_error: Option<String>,
-    /// The addresses at which clients reach it. Older versions name none.
+    /// The addresses at which clients reach it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub public: Vec<std::net::IpAddr>,
     /// The networks of the proxies that it trusts.

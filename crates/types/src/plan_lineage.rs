@@ -14,8 +14,7 @@ const GENERATION_MAX: Generation = Generation::new(1 << 52);
 /// Identifies the plan that a node has. Nodes send it in their first message.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Held {
-    /// The identity of the log that made it; without a plan, the log that enrolled the node. Empty for nodes of older
-    /// versions.
+    /// The identity of the log that made it; without a plan, the log that enrolled the node.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub cluster: String,
     /// The epoch that its event was written in. Zero where it is not known.
@@ -92,16 +91,10 @@ pub enum Misfit {
         held: Held,
     },
     #[error("its generation {offered} is older than the current generation {held}")]
-    Older {
-        offered: Generation,
-        held: Generation,
-    },
+    Older { offered: Generation, held: Generation },
     /// It has a higher generation but an older epoch: it comes from an abandoned branch of the log.
     #[error("its epoch {offered} is older than the current epoch {held}")]
-    OlderEpoch {
-        offered: Epoch,
-        held: Epoch,
-    },
+    OlderEpoch { offered: Epoch, held: Epoch },
 }
 
 /// Checks whether a plan may replace the held one, by their identities. Two plans of one generation must be equal,
@@ -119,7 +112,7 @@ pub fn follows(held: &Held, offered: &Held, adoption: Option<&Adoption>) -> Resu
     if offered.generation < held.generation {
         return Err(Misfit::Older { offered: offered.generation, held: held.generation });
     }
-    // A plan of an earlier version names no epoch.
+    // Zero stands for an epoch that is not known.
     if offered.epoch < held.epoch && offered.epoch > Epoch::ZERO && !adopts {
         return Err(Misfit::OlderEpoch { offered: offered.epoch, held: held.epoch });
     }
@@ -151,7 +144,7 @@ mod tests {
         assert_eq!(follows(&now, &held("a", 3, 10), None), Ok(()));
         assert!(matches!(follows(&now, &held("a", 2, 9), None), Err(Misfit::Older { .. })));
         assert!(matches!(follows(&now, &held("a", 1, 12), None), Err(Misfit::OlderEpoch { .. })));
-        assert_eq!(follows(&now, &held("a", 0, 12), None), Ok(()), "of a version that names no epoch");
+        assert_eq!(follows(&now, &held("a", 0, 12), None), Ok(()), "an unknown epoch");
     }
 
     #[test]

@@ -27,7 +27,7 @@ pub enum Resource {
     Cpu,
     /// A ceiling: the `pids_limit` of any one process.
     PidsLimit,
-    /// The size of pushed images, in bytes. Servers check it while they receive them. Since format 9.
+    /// The size of pushed images, in bytes. Servers check it while they receive them.
     ImageSpace,
 }
 

@@ -70,10 +70,6 @@ pub struct VolumePlan {
     pub snapshot: SnapshotPolicy,
     /// When it is backed up and verified.
     pub backup: Option<BackupPolicy>,
-    /// The policy that says which backups are kept, if that is not `backup`. The default policy also reaches agents before
-    /// format 10, which would refuse a plan with its rules by time in `backup`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub retention: Option<BackupPolicy>,
     /// Requested actions without a result yet, by their numbers, which rise from 1.
     pub tasks: BTreeMap<u64, Task>,
     /// Present if its environment must use microVMs. Then its backups are verified in one, whatever has written it.
@@ -377,9 +373,8 @@ impl fmt::Display for RepositoryName {
 /// What a node is given for the backups of one volume. Sent and kept as JSON.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepositoryAccess {
-    /// Where new backups go.
-    #[serde(flatten)]
-    pub destination: Destination,
+    /// The URL of the repository that new backups go to.
+    pub repository: String,
     pub password: String,
     /// As [`BackupStore::variables`].
     pub variables: BTreeMap<String, String>,
@@ -404,30 +399,8 @@ pub struct EarlierRepository {
     pub expired: Vec<String>,
 }
 
-/// Where the backups of a volume go.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Destination {
-    /// The URL of a repository with a password of its own. Agents from before event format 6 cannot read this, so they
-    /// go on with their copy of the store, and do not try the new password on their old repository.
-    #[serde(rename = "repository")]
-    Own(String),
-    /// Before event format 6: the URL of the store, whose repositories all have the org's password.
-    #[serde(rename = "url")]
-    Shared(String),
-}
-
-impl RepositoryAccess {
-    /// The URL of the repository that new backups of the volume go to.
-    pub fn repository(&self, volume: VolumeId) -> String {
-        match &self.destination {
-            Destination::Own(url) => url.clone(),
-            Destination::Shared(store) => BackupStore::repository(store, volume),
-        }
-    }
-}
-
 impl fmt::Debug for RepositoryAccess {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RepositoryAccess").field("destination", &self.destination).finish_non_exhaustive()
+        f.debug_struct("RepositoryAccess").field("repository", &self.repository).finish_non_exhaustive()
     }
 }

@@ -227,7 +227,6 @@ impl Inner {
             },
             images,
             volumes: Some(self.shared.volumes.measured()),
-            format: Some(holdfast_types::limits::EVENT_FORMAT),
             microvms: self.shared.volumes.context.one_offs.hypervisor.support(),
         }
     }

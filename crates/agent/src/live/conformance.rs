@@ -14,7 +14,6 @@ use futures_util::FutureExt as _;
 use holdfast_api::exec::{Size, Terminal};
 use holdfast_types::{
     microvm::MicroVm,
-    plan::Defaults,
     run::{Attached, RunSpec},
     volume::Mount,
 };
@@ -135,7 +134,7 @@ impl Fixture {
 /// An instance with the present defaults.
 pub(super) fn app(text: &str) -> Instance {
     let mut app = script(text);
-    (app.spec.defaults, app.spec.init) = (Defaults::Second, true);
+    app.spec.init = true;
     app
 }
 

@@ -44,7 +44,7 @@ use holdfast_types::{
     ByteSize, DurationMs, EnvId, Generation, InstanceId, Timestamp, VolumeId,
     manifest::{Health, HealthKind},
     plan::{Change, Desired, InstancePlan, InstanceSpec, Lease, NodePlan, PinnedImage, Reason, Transition},
-    volume::{BackupStore, Destination, RepositoryAccess, VolumePlan, VolumeReport},
+    volume::{BackupStore, RepositoryAccess, VolumePlan, VolumeReport},
 };
 use parking_lot::Mutex;
 use std::{
@@ -242,7 +242,7 @@ impl ControlLink for Arc<Control> {
         let backups = self.volumes.lock().get(&volume).map(|it| it.backups.clone()).unwrap_or_default();
         let store = self.store.lock().clone();
         Ok(store.map(|BackupStore { url, password, variables }| RepositoryAccess {
-            destination: Destination::Own(BackupStore::repository(&url, volume)),
+            repository: BackupStore::repository(&url, volume),
             source_passwords: vec!["a former password".into(), password.clone()],
             password,
             variables,

@@ -1,19 +1,16 @@
 //! Probes of real instances: by listening ports, by a program, and over the network.
 
 use super::*;
-use holdfast_types::plan::Defaults;
 
 /// An instance without a probe: it is ready when it listens.
 fn unprobed(text: &str) -> Instance {
     let mut app = script(text);
     app.spec.ports = [("http".parse().expect("a name"), 8080)].into();
-    app.spec.defaults = Defaults::Second;
     app
 }
 
 fn exec(probe: &str) -> Instance {
     let mut app = script("exec sleep 1000");
-    app.spec.defaults = Defaults::Second;
     app.spec.variables = [("MODE".to_owned(), "fast".to_owned())].into();
     app.spec.health = Some(Health {
         command: vec!["/bin/sh".into(), "-c".into(), probe.into()],

@@ -1,7 +1,6 @@
 //! Processes of an instance: reaping, stop signals, and reports about those that end early.
 
 use super::*;
-use holdfast_types::plan::Defaults;
 
 /// Debian's nginx with its libraries, and a configuration without `daemon off`.
 fn add_nginx(image: &Path) {
@@ -25,7 +24,7 @@ fn add_nginx(image: &Path) {
 
 fn with_init(text: &str) -> Instance {
     let mut app = script(text);
-    (app.spec.defaults, app.spec.init) = (Defaults::Second, true);
+    app.spec.init = true;
     app.spec.stop_grace = DurationMs::from_secs(15);
     app
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 use holdfast_api::SecretText;
-use holdfast_types::{manifest::File, plan::Defaults};
+use holdfast_types::manifest::File;
 
 const VALUE: &str = "correct horse 'battery' staple";
 
@@ -99,7 +99,8 @@ fn referring() -> Instance {
         ..Health::new(HealthKind::Exec, None)
     });
     (app.spec.secrets, app.spec.secret_names) = (Some(3), ["API_KEY".parse().expect("a name")].into());
-    (app.spec.defaults, app.spec.init, app.spec.user) = (Defaults::Second, true, Some("1000:1000".into()));
+    app.spec.init = true;
+    app.spec.user = Some("1000:1000".into());
     app
 }
 

@@ -14,7 +14,6 @@ use crate::{
 };
 use holdfast_types::{
     DurationMs, InstanceId, Name,
-    compat::Behaviour,
     manifest::{Health, HealthKind, HttpVersion, ProxyProtocol, RouteMode, Scheme},
     plan::{Change, InstanceSpec, ROUTE_MISMATCH, RoutedPort, route_to_port},
     proxy_header,
@@ -179,8 +178,7 @@ impl<'a> Prober<'a> {
 
     async fn probe(&self, was_ready: bool, report: impl Fn(Change)) -> Exit {
         let has_ports = !self.spec.ports.is_empty();
-        if self.spec.health.is_none() && (!has_ports || !self.spec.defaults.has(Behaviour::ImplicitReadiness))
-        {
+        if self.spec.health.is_none() && !has_ports {
             if let (Some(stable), false) = (self.spec.stable, was_ready) {
                 sleep(stable.into()).await;
             }

@@ -39,9 +39,7 @@ use async_trait::async_trait;
 use holdfast_api::exec::Size;
 use holdfast_guest::shared::{self, program_check, programs};
 use holdfast_types::{
-    ByteSize, DurationMs, InstanceId, StopSignal, VolumeId,
-    compat::Behaviour,
-    limits,
+    ByteSize, DurationMs, InstanceId, StopSignal, VolumeId, limits,
     plan::{InstanceSpec, Reason},
 };
 use parking_lot::Mutex;
@@ -429,11 +427,10 @@ impl Containers {
         let Some(Started { spec, stop_signal, .. }) = self.started_with(id) else {
             return Stop { signal: StopSignal::TERM, grace: limits::STOP_GRACE, programs: Vec::new() };
         };
-        let known = programs.first().filter(|_| spec.defaults.has(Behaviour::DaemonStopSignal));
         let signal = spec
             .stop_signal
             .or_else(|| stop_signal?.parse().ok())
-            .or_else(|| daemon_hints::stop_signal(known?))
+            .or_else(|| daemon_hints::stop_signal(programs.first()?))
             .unwrap_or(StopSignal::TERM);
         Stop { signal, grace: spec.stop_grace, programs }
     }

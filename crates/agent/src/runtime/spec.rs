@@ -14,7 +14,7 @@ use crate::{
     secrets,
 };
 use holdfast_guest::shared::programs::INIT;
-use holdfast_types::{ByteSize, InstanceId, compat::Behaviour, limits, plan::InstanceSpec, run::Attached};
+use holdfast_types::{ByteSize, InstanceId, limits, plan::InstanceSpec, run::Attached};
 use serde_json::{Value, json};
 use std::{
     collections::BTreeMap,
@@ -123,16 +123,16 @@ pub(crate) fn working_dir<'a>(spec: &'a InstanceSpec, image: &'a ImageConfig) ->
     if dir.starts_with('/') { dir } else { "/" }
 }
 
-/// The soft and hard limits of open files; `None` to inherit those of the agent. Some programs allocate memory for the
+/// The soft and hard limits of open files. Some programs allocate memory for the
 /// maximum: HAProxy 2.6 uses 64 bytes per file. So the default limit depends on the memory.
-pub(crate) fn open_files(spec: &InstanceSpec, max: u64) -> Option<(u64, u64)> {
+pub(crate) fn open_files(spec: &InstanceSpec, max: u64) -> (u64, u64) {
     if let Some(declared) = spec.open_files {
         let limit = declared.min(max);
-        return Some((limit, limit));
+        return (limit, limit);
     }
     let (soft, hard) = OPEN_FILES;
     let hard = hard.min(spec.memory.bytes() / 128).min(max);
-    spec.defaults.has(Behaviour::ScaledLimits).then_some((soft.min(hard), hard))
+    (soft.min(hard), hard)
 }
 
 /// The environment variables. The runtime sets `HOME` from the image's `/etc/passwd`.
@@ -162,13 +162,13 @@ pub(crate) fn environment(
 /// The content of `config.json`.
 pub(crate) fn render(input: &SpecInput<'_>) -> Result<Value, NoCommand> {
     let mut namespaces = vec!["pid", "ipc", "uts", "mount", "network"];
-    if input.spec.defaults.has(Behaviour::OwnCgroup) && input.features.unified {
+    if input.features.unified {
         namespaces.push("cgroup");
     }
     let namespaces: Vec<Value> = namespaces.iter().map(|kind| json!({"type": kind})).collect();
     // Low ports need no protection in a separate network namespace.
     let mut sysctl = json!({"net.ipv4.ip_unprivileged_port_start": "0"});
-    if input.spec.defaults.has(Behaviour::Ping) && input.features.groups {
+    if input.features.groups {
         // Allows `ping` without raw sockets.
         sysctl["net.ipv4.ping_group_range"] = json!("0 2147483647");
     }
@@ -213,21 +213,19 @@ fn process(input: &SpecInput<'_>) -> Result<Value, NoCommand> {
         "noNewPrivileges": true,
         "capabilities": {"bounding": CAPABILITIES, "permitted": capabilities, "effective": capabilities},
     });
-    if let Some((soft, hard)) = open_files(input.spec, input.max_open_files) {
-        // Core dumps would fill the scratch layer.
-        process["rlimits"] = json!([
-            {"type": "RLIMIT_NOFILE", "soft": soft, "hard": hard},
-            {"type": "RLIMIT_CORE", "soft": 0, "hard": 0},
-        ]);
-    }
+    let (soft, hard) = open_files(input.spec, input.max_open_files);
+    // Core dumps would fill the scratch layer.
+    process["rlimits"] = json!([
+        {"type": "RLIMIT_NOFILE", "soft": soft, "hard": hard},
+        {"type": "RLIMIT_CORE", "soft": 0, "hard": 0},
+    ]);
     Ok(process)
 }
 
 /// The size of `/dev/shm`. Its content counts towards the memory limit.
 fn shm(spec: &InstanceSpec) -> ByteSize {
     let half = ByteSize::from_bytes(spec.memory.bytes() / 2);
-    let usual = if spec.defaults.has(Behaviour::ScaledLimits) { SHM.max(half) } else { SHM };
-    spec.shm.unwrap_or(usual)
+    spec.shm.unwrap_or(SHM.max(half))
 }
 
 fn mounts(input: &SpecInput<'_>) -> Value {
@@ -253,10 +251,8 @@ fn mounts(input: &SpecInput<'_>) -> Value {
     // Java, Node.js and others read their memory limit there. Without it they would use the host's memory size.
     let limits = json!({"destination": "/sys/fs/cgroup", "type": "cgroup", "source": "cgroup",
                         "options": ["nosuid", "noexec", "nodev", "relatime", "ro"]});
-    let limits = input.spec.defaults.has(Behaviour::OwnCgroup).then_some(limits);
     let secrets = input.secrets.iter().map(|source| given(secrets::FILES, source));
     let config = input.config.iter().map(|source| given(CONFIG_DIR, source));
-    let names = input.spec.defaults.has(Behaviour::Resolver).then(|| bind("resolv.conf"));
     let init = input.init.iter().map(|source| {
         json!({"destination": INIT, "type": "bind", "source": source, "options": ["bind", "ro", "nosuid", "nodev"]})
     });
@@ -276,7 +272,7 @@ fn mounts(input: &SpecInput<'_>) -> Value {
     declared.sort_by_key(|mount| mount["destination"].as_str().map(str::len));
     let list = all.as_array_mut().expect("it was made as one");
     list.splice(..0, declared);
-    list.extend(limits.into_iter().chain(secrets).chain(config).chain(init).chain(names));
+    list.extend([limits].into_iter().chain(secrets).chain(config).chain(init).chain([bind("resolv.conf")]));
     list.extend(input.staged.iter().map(|file| {
         let exec = if file.is_executable { "exec" } else { "noexec" };
         json!({"destination": file.path, "type": "bind", "source": file.source,
@@ -306,7 +302,7 @@ fn resources(input: &SpecInput<'_>) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_types::{MilliCpu, plan::Defaults};
+    use holdfast_types::MilliCpu;
 
     fn sample() -> InstanceSpec {
         InstanceSpec {
@@ -410,11 +406,11 @@ mod tests {
     }
 
     #[test]
-    fn only_newer_defaults_add_init_and_limits() {
+    fn adds_init_and_limits() {
         let before = rendered(&sample(), &Identity::default(), ALL);
         assert_eq!(before["process"]["args"], json!(["/bin/web"]));
         assert!(!before["mounts"].to_string().contains(INIT));
-        let spec = InstanceSpec { defaults: Defaults::Second, init: true, ..sample() };
+        let spec = InstanceSpec { init: true, ..sample() };
         let made = rendered(&spec, &Identity::default(), ALL);
         assert!(
             made["mounts"].to_string().contains("/sys/fs/cgroup"),
@@ -444,18 +440,16 @@ mod tests {
     #[test]
     fn open_file_limit_is_bounded_by_memory_and_agent_limit() {
         let spec = |memory: u64, open_files: Option<u64>| InstanceSpec {
-            defaults: Defaults::Second,
             memory: ByteSize::from_mib(memory),
             open_files,
             ..sample()
         };
         let plenty = limits::OPEN_FILES_MAX;
-        assert_eq!(open_files(&spec(64, None), plenty), Some((1024, 524_288)));
-        assert_eq!(open_files(&spec(16, None), plenty), Some((1024, 131_072)));
-        assert_eq!(open_files(&spec(64, None), 20_000), Some((1024, 20_000)));
-        assert_eq!(open_files(&spec(16, Some(700_000)), plenty), Some((700_000, 700_000)));
-        assert_eq!(open_files(&spec(16, Some(700_000)), 20_000), Some((20_000, 20_000)));
-        assert_eq!(open_files(&sample(), plenty), None, "declared before there was a default");
+        assert_eq!(open_files(&spec(64, None), plenty), (1024, 524_288));
+        assert_eq!(open_files(&spec(16, None), plenty), (1024, 131_072));
+        assert_eq!(open_files(&spec(64, None), 20_000), (1024, 20_000));
+        assert_eq!(open_files(&spec(16, Some(700_000)), plenty), (700_000, 700_000));
+        assert_eq!(open_files(&spec(16, Some(700_000)), 20_000), (20_000, 20_000));
     }
 
     #[test]

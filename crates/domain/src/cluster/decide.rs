@@ -36,7 +36,7 @@ pub(crate) fn decide(
         ClusterCommand::Adopt { cluster, taken, absent, confirmed } => {
             adoption::adopt(state, cluster, taken, absent, confirmed)
         }
-        ClusterCommand::RecordAddresses { hosts } => crate::hosts::record(state, hosts),
+        ClusterCommand::RecordAddresses { hosts } => crate::hosts::record(hosts),
         ClusterCommand::RaiseFormat { format } => Ok(raise_format(state, *format, context)),
         ClusterCommand::CorrectClock { to, spent } => clock::correct(state, *to, spent, context),
     }
@@ -181,8 +181,11 @@ pub(crate) fn confirm(act: &str, target: &str, confirmed: &Confirmed) -> Result<
             return Err(Rejection::Invalid { what: what.to_owned(), why });
         }
     }
-    let event =
-        Event::ActConfirmed { act: act.to_owned(), target: target.to_owned(), confirmed: confirmed.clone() };
+    let event = Event::ActionConfirmed {
+        act: act.to_owned(),
+        target: target.to_owned(),
+        confirmed: confirmed.clone(),
+    };
     Ok(done(vec![event], format!("confirmed: {act} {target}").trim_end().to_owned()))
 }
 

@@ -1,7 +1,6 @@
 //! Members of the cluster: `admitted → removed`, and never back.
 
 use crate::{
-    compat::Feature,
     event::{Envelope, Event},
     overlay::OverlayEvent,
     state::State,
@@ -40,16 +39,11 @@ impl State {
         match &envelope.event {
             Event::ClusterCreated { cluster } => self.cluster.clone_from(cluster),
             Event::DomainSet { domain } => self.app_domain = Some(domain.clone()),
-            Event::HorizonMoved { to } => self.requests.move_horizon(*to),
-            Event::FormatRaised { format } => {
-                if !self.supports(Feature::Runs) && *format >= Feature::Runs.format() {
-                    self.webhooks.add_task_alerts();
-                }
-                self.format = self.format.max(*format);
-            }
+            Event::RequestHorizonMoved { to } => self.requests.move_horizon(*to),
+            Event::FormatRaised { format } => self.format = self.format.max(*format),
             Event::PrefixesAssigned { ranges, ipv4 } => self.apply_prefixes(envelope, *ranges, ipv4),
             Event::Overlay(OverlayEvent::AddressesChanged { hosts }) => self.apply_addresses(envelope, hosts),
-            Event::BackupNoted { note } => self.backups.apply(note, envelope),
+            Event::BackupStepRecorded { note } => self.backups.apply(note, envelope),
             Event::ClockCorrected { to, horizon, spent, .. } => {
                 self.apply_corrected(envelope, *to, *horizon, spent);
             }

@@ -1,4 +1,4 @@
-//! Events of configuration. Stored: shapes never change, and new variants come at the end.
+//! Events of configuration.
 
 use super::value::Value;
 use crate::{
@@ -64,8 +64,7 @@ pub struct Reviewers {
     pub people: BTreeSet<PersonId>,
 }
 
-/// The own settings of a namespace; unset ones are inherited. Events of format 1 end with this shape, so it cannot
-/// change: writers were added later, with their own event.
+/// The own settings of a namespace; unset ones are inherited. Writers are set by an event of their own.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
     /// Whether values may be written without a change that was reviewed.
@@ -165,12 +164,31 @@ pub enum ConfigEvent {
     },
     /// The text of a JSON Schema; without one the inherited schema holds. Confirmed if it breaks values
     /// that are there.
-    SchemaSet { namespace: NamespaceId, schema: Option<Arc<str>>, confirmed: Option<Confirmed> },
+    SchemaSet {
+        namespace: NamespaceId,
+        schema: Option<Arc<str>>,
+        confirmed: Option<Confirmed>,
+    },
     /// Its path is free. Unconfirmed only if it was empty.
-    NamespaceDeleted { namespace: NamespaceId, confirmed: Option<Confirmed> },
+    NamespaceDeleted {
+        namespace: NamespaceId,
+        confirmed: Option<Confirmed>,
+    },
     /// The next release of a namespace, written directly.
-    Written { namespace: NamespaceId, by: Who, release: u32, edits: Vec<Based>, note: Arc<str> },
-    Drafted { change: ChangeId, namespace: NamespaceId, by: Who, title: Arc<str>, edits: Vec<Based> },
+    Written {
+        namespace: NamespaceId,
+        by: Who,
+        release: u32,
+        edits: Vec<Based>,
+        note: Arc<str>,
+    },
+    Drafted {
+        change: ChangeId,
+        namespace: NamespaceId,
+        by: Who,
+        title: Arc<str>,
+        edits: Vec<Based>,
+    },
     /// It is a draft again, with these edits in the place of those of the same keys.
     Edited {
         change: ChangeId,
@@ -191,7 +209,12 @@ pub enum ConfigEvent {
         hash: [u8; 32],
         stage: Stage,
     },
-    Commented { change: ChangeId, namespace: NamespaceId, by: Who, text: Arc<str> },
+    Commented {
+        change: ChangeId,
+        namespace: NamespaceId,
+        by: Who,
+        text: Arc<str>,
+    },
     /// A reviewer approved this revision. `stage` is where that brings the change.
     Approved {
         change: ChangeId,
@@ -202,15 +225,40 @@ pub enum ConfigEvent {
         stage: Stage,
     },
     /// A reviewer rejected a change.
-    Rejected { change: ChangeId, namespace: NamespaceId, by: Who, revision: u32, reason: Arc<str> },
+    Rejected {
+        change: ChangeId,
+        namespace: NamespaceId,
+        by: Who,
+        revision: u32,
+        reason: Arc<str>,
+    },
     /// A release moved keys it was based on: its approvals are void and it is a draft again.
-    Reopened { change: ChangeId, namespace: NamespaceId, release: u32, keys: Vec<ConfigKey> },
+    Reopened {
+        change: ChangeId,
+        namespace: NamespaceId,
+        release: u32,
+        keys: Vec<ConfigKey>,
+    },
     /// A change was given up.
-    Withdrawn { change: ChangeId, namespace: NamespaceId, by: Who, reason: Arc<str> },
+    Withdrawn {
+        change: ChangeId,
+        namespace: NamespaceId,
+        by: Who,
+        reason: Arc<str>,
+    },
     /// Sets the publication time, or cancels it.
-    Scheduled { change: ChangeId, namespace: NamespaceId, by: Who, at: Option<Timestamp> },
+    Scheduled {
+        change: ChangeId,
+        namespace: NamespaceId,
+        by: Who,
+        at: Option<Timestamp>,
+    },
     /// Its time came and it could not be published.
-    Suspended { change: ChangeId, namespace: NamespaceId, why: Arc<str> },
+    Suspended {
+        change: ChangeId,
+        namespace: NamespaceId,
+        why: Arc<str>,
+    },
     /// The next release of a namespace. With `break_glass` it was published without approvals.
     Published {
         change: ChangeId,
@@ -220,21 +268,57 @@ pub enum ConfigEvent {
         break_glass: Option<Confirmed>,
     },
     /// The default stages of rollouts in a namespace; inherited if none.
-    StagesSet { namespace: NamespaceId, stages: Option<Stages> },
+    StagesSet {
+        namespace: NamespaceId,
+        stages: Option<Stages>,
+    },
     /// The release that follows in the same batch is rolled out in stages.
-    RolloutBegun { namespace: NamespaceId, by: Who, release: u32, stages: Stages },
+    RolloutStarted {
+        namespace: NamespaceId,
+        by: Who,
+        release: u32,
+        stages: Stages,
+    },
     /// The rollout is in this stage, counted from zero, and not paused.
-    RolloutAdvanced { namespace: NamespaceId, by: Who, release: u32, stage: u8 },
+    RolloutAdvanced {
+        namespace: NamespaceId,
+        by: Who,
+        release: u32,
+        stage: u8,
+    },
     /// Paused for this reason, or resumed if there is none.
-    RolloutPaused { namespace: NamespaceId, by: Who, release: u32, why: Option<Arc<str>> },
+    RolloutPaused {
+        namespace: NamespaceId,
+        by: Who,
+        release: u32,
+        why: Option<Arc<str>>,
+    },
     /// All clients have it.
-    RolloutFinished { namespace: NamespaceId, by: Who, release: u32 },
+    RolloutFinished {
+        namespace: NamespaceId,
+        by: Who,
+        release: u32,
+    },
     /// The next release of a namespace. It restores the values that these keys had before the rollout.
-    RolloutAborted { namespace: NamespaceId, by: Who, release: u32, keys: Vec<ConfigKey>, why: Arc<str> },
+    RolloutAborted {
+        namespace: NamespaceId,
+        by: Who,
+        release: u32,
+        keys: Vec<ConfigKey>,
+        why: Arc<str>,
+    },
     /// A secret was shown to a user.
-    Revealed { namespace: NamespaceId, by: Who, key: ConfigKey, version: u32 },
+    Revealed {
+        namespace: NamespaceId,
+        by: Who,
+        key: ConfigKey,
+        version: u32,
+    },
     /// Who writes in a namespace; without any that is inherited.
-    WritersSet { namespace: NamespaceId, writers: Option<Reviewers> },
+    WritersSet {
+        namespace: NamespaceId,
+        writers: Option<Reviewers>,
+    },
 }
 
 impl ConfigEvent {
@@ -260,7 +344,7 @@ impl ConfigEvent {
         "change.suspended",
         "change.published",
         "change.break_glass",
-        "rollout.begun",
+        "rollout.started",
         "rollout.advanced",
         "rollout.paused",
         "rollout.resumed",
@@ -340,7 +424,7 @@ impl ConfigEvent {
                 ("change.break_glass", at, Some(change), Some(by))
             }
             Self::StagesSet { namespace: at, .. } => ("namespace.stages_set", at, None, None),
-            Self::RolloutBegun { namespace: at, by, .. } => ("rollout.begun", at, None, Some(by)),
+            Self::RolloutStarted { namespace: at, by, .. } => ("rollout.started", at, None, Some(by)),
             Self::RolloutAdvanced { namespace: at, by, .. } => ("rollout.advanced", at, None, Some(by)),
             Self::RolloutPaused { namespace: at, by, why: Some(_), .. } => {
                 ("rollout.paused", at, None, Some(by))

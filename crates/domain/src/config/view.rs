@@ -357,7 +357,7 @@ impl Configs {
         let found = self.namespaces.get_mut(&id).ok_or_else(|| missing(envelope, id))?;
         let found = Arc::make_mut(found);
         match event {
-            ConfigEvent::RolloutBegun { release, stages, .. } => {
+            ConfigEvent::RolloutStarted { release, stages, .. } => {
                 let moves = Vector::unit((envelope.id, 0));
                 let out = Outgoing { release: *release, stages: stages.clone(), moves, ended: None };
                 found.outgoing.push_back(out);
@@ -556,7 +556,7 @@ impl View for Configs {
         match event {
             ConfigEvent::Published { .. } => self.apply_published(event, envelope),
             ConfigEvent::RolloutAborted { .. } => self.apply_aborted(event, envelope),
-            ConfigEvent::RolloutBegun { .. }
+            ConfigEvent::RolloutStarted { .. }
             | ConfigEvent::RolloutAdvanced { .. }
             | ConfigEvent::RolloutFinished { .. } => self.apply_outgoing(event, envelope),
             event if event.change().is_some() => self.apply_change(event, envelope),

@@ -7,7 +7,6 @@
 use super::{DeployCommand, DeployFailure, DeployKind, draft::Draft, requirements};
 use crate::{
     command::Context,
-    compat::{self, Feature, NewRelease},
     decide::{Decision, at_most, conflict, done, missing},
     event::{Actor, Event},
     microvms,
@@ -23,10 +22,7 @@ use crate::{
     secrets::decide::schedule,
     state::{Deploy, DeployState, Environment, ReleaseState, RouteState, State},
 };
-use holdfast_types::{
-    AppId, DeployId, EnvId, Name, OrgId, ReleaseId, RouteId, limits,
-    manifest::{Manifest, Process},
-};
+use holdfast_types::{AppId, DeployId, EnvId, Name, OrgId, ReleaseId, RouteId, limits, manifest::Manifest};
 use std::sync::Arc;
 
 /// Decides a command about deploys.
@@ -103,7 +99,7 @@ fn apply(state: &State, request: ApplyRequest<'_>, context: &Context) -> Result<
     let counts = state.replicas(existing.map(Arc::as_ref), manifest);
     // Only an environment that exists has its requirement of microVMs, and so their overhead.
     spare_host::check(&applied(state, &events, context), env, Demand { manifest, counts })?;
-    let content = compat::release_content(&draft.declared, &draft.images);
+    let content = draft.content_hash();
     let is_same = |id: &ReleaseId| state.releases.get(id).is_some_and(|known| known.content == content);
     let same = existing.and_then(|found| found.releases.iter().rev().copied().find(is_same));
     let release = same.unwrap_or_else(|| ReleaseId::from_parts(context.now, context.random_bits(2)));
@@ -112,24 +108,16 @@ fn apply(state: &State, request: ApplyRequest<'_>, context: &Context) -> Result<
         None => existing.map_or(0, |found| found.releases.len() as u32) + 1,
     };
     if same.is_none() {
-        events.push(compat::release_event(state, release, NewRelease { env, number, content }, draft)?);
+        let manifest = Box::new(draft.declared.clone());
+        let images = draft.images.clone();
+        events.push(Event::ReleaseCreated { release, env, number, manifest, images, content });
         events.push(Event::ReleaseAvailable { release });
     }
     let routes = RouteRequest { org, env, env_name, manifest, ports, kind: DeployKind::Apply };
     events.extend(new_routes(state, routes, context)?);
     Tenant { org, app, env }.check(state, &events, ports.range, context.actor)?;
     let confirmed = ports.confirmed_by(&events);
-    let scaled = if state.supports(Feature::DeployScale) {
-        scaled(state, existing, manifest)
-    } else {
-        // A server of before would not know the numbers that a deploy begins with.
-
-        let differs = |name| existing.and_then(|found| found.scale.get(name));
-        let changed = manifest.processes.iter().filter(|(name, own)| differs(*name) != Some(&own.replicas));
-        let set = |(process, own): (&Name, &Process)| (process.clone(), own.replicas);
-        events.extend(changed.map(set).map(|(process, replicas)| Event::ScaleSet { env, process, replicas }));
-        String::new()
-    };
+    let scaled = scaled(state, existing, manifest);
     let made =
         |deploy| Done { app: Some(app), env: Some(env), release: Some(release), deploy, ..Done::default() };
     // What serves is not all that is wanted after something newer has failed: of that, instances may
@@ -303,10 +291,6 @@ fn redeploy(
     Tenant { org, app: env.app, env: id }.check(state, &events, ports.range, context.actor)?;
     requirements::room(state, id, env, known.spec(), kind)?;
     migration::check(state, id, (release, &known.manifest), kind)?;
-    let unknown = known.manifest.processes.iter().filter(|(name, _)| !env.scale.contains_key(*name));
-    for (name, process) in unknown.filter(|_| !state.supports(Feature::DeployScale)) {
-        events.push(Event::ScaleSet { env: id, process: name.clone(), replicas: process.replicas });
-    }
     let deploy = start(state, id, release, &known.manifest, kind, &mut events, context);
     events.extend(schedule(state, id, &known.manifest, deploy));
     let word = match kind {

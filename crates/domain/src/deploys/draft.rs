@@ -2,16 +2,16 @@
 
 use super::releases::ReleaseSpec;
 use crate::{
-    compat::Feature,
     rejection::Rejection,
     routes::{generated::Names, ports::EdgePorts},
     state::State,
 };
 use holdfast_types::{
-    EnvId, Name, OrgId,
+    Name, OrgId,
     image::{Pins, ResolvedImage},
     manifest::{HealthKind, Manifest, Route, RouteMode, Scheme},
 };
+use sha2::{Digest, Sha256};
 use std::sync::Arc;
 
 /// A release before it is decided.
@@ -30,6 +30,14 @@ impl Draft {
     pub(crate) fn spec(&self) -> ReleaseSpec<'_> {
         ReleaseSpec { manifest: &self.manifest, images: &self.images }
     }
+
+    /// The address of the release: SHA-256 over its declared manifest and the digests of its images.
+    pub(crate) fn content_hash(&self) -> [u8; 32] {
+        let manifest = serde_json::to_vec(&self.declared).expect("the keys of a manifest are texts");
+        let mut hash = Sha256::new_with_prefix(manifest);
+        self.images.all().for_each(|image| hash.update(image.pinned.digest.as_str()));
+        hash.finalize().into()
+    }
 }
 
 impl State {
@@ -47,56 +55,29 @@ impl State {
     ) -> Result<Draft, Rejection> {
         let names = Names::of(self, org, &manifest.app, env);
         let mut declared = self.with_ceilings(org, env, manifest);
-        let app = self.app_names.get(&(org, declared.app.clone()));
-        let env = app.and_then(|app| self.env_names.get(&(*app, env.clone()))).copied();
         let routes = declared.routes.iter_mut();
-        let mut warnings: Vec<String> =
-            routes.filter_map(|route| self.fill_mode(env, manifest, route)).collect();
+        let mut warnings: Vec<String> = routes.filter_map(|route| fill_mode(manifest, route)).collect();
         declared.check()?;
         warnings.extend(names.fill(&mut declared, images, ports)?);
-        let ids = env.and_then(|id| self.envs.get(&id)).into_iter().flat_map(|env| &env.releases);
-        let releases = ids.filter_map(|id| self.releases.get(id));
-        let earlier = releases.flat_map(|release| release.images.all());
-        let unchecked: Vec<_> = earlier.filter(|it| it.defaults.health.is_none()).collect();
-        let images = Pins::new(&declared, |name, _| {
-            let mut image = ResolvedImage::clone(images.get(name));
-            // An image that was deployed before its check was read stays without it: else a change to one process
-            // would replace the others.
-            if !self.supports(Feature::ImageDefaults)
-                || unchecked.iter().any(|it| it.pinned.digest == image.pinned.digest)
-            {
-                image.defaults.health = None;
-            }
-            Arc::new(image)
-        });
+        let images = Pins::new(&declared, |name, _| Arc::new(ResolvedImage::clone(images.get(name))));
         Ok(Draft { manifest: declared.with_image_defaults(&images)?, declared, images, warnings })
     }
+}
 
-    /// Gives a route without a mode the default one. That was `tls` once, unless its port was known to speak HTTP. So
-    /// such a route that is deployed as `tls` stays so, with a warning.
-    fn fill_mode(&self, env: Option<EnvId>, manifest: &Manifest, route: &mut Route) -> Option<String> {
-        let has_http_keys =
-            !route.path.is_root() || route.http != Default::default() || route.redirect_to.is_some();
-        let could_be_tls = route.mode.is_none() && !has_http_keys && !speaks_http(manifest, route);
-        let key = Route { mode: Some(RouteMode::Tls), ..route.clone() }.key();
-        let key = key.filter(|_| could_be_tls && route.mode() == RouteMode::Http);
-        let deployed = key.as_ref().and_then(|key| self.routes.get(self.route_keys.get(key)?));
-        let stays = deployed.is_some_and(|deployed| Some(deployed.env) == env);
-        route.mode = Some(if stays { RouteMode::Tls } else { route.mode() });
-        let key = key?;
-        if stays {
-            return Some(format!(
-                "the route {key} stays tls, as it is deployed, but the default is http: write mode = \"tls\" to keep it, \
-                 or mode = \"http\" to change it"
-            ));
-        }
-        seems_to_speak_tls(manifest, route).then(|| {
-            format!(
-                "the route {key} is http by default, but its port seems to speak TLS: write mode = \"tls\" to pass TLS \
-                 through, or mode = \"http\" if the port speaks plain HTTP"
-            )
-        })
-    }
+/// Gives a route without a mode the default one. Returns a warning if that is `http` and the port seems to speak TLS.
+fn fill_mode(manifest: &Manifest, route: &mut Route) -> Option<String> {
+    let has_http_keys =
+        !route.path.is_root() || route.http != Default::default() || route.redirect_to.is_some();
+    let could_be_tls = route.mode.is_none() && !has_http_keys && !speaks_http(manifest, route);
+    let key = Route { mode: Some(RouteMode::Tls), ..route.clone() }.key();
+    route.mode = Some(route.mode());
+    let key = key.filter(|_| could_be_tls && route.mode() == RouteMode::Http)?;
+    seems_to_speak_tls(manifest, route).then(|| {
+        format!(
+            "the route {key} is http by default, but its port seems to speak TLS: write mode = \"tls\" to pass TLS \
+             through, or mode = \"http\" if the port speaks plain HTTP"
+        )
+    })
 }
 
 /// Whether the name, the number or the check of a route's port suggests TLS.

@@ -2,7 +2,6 @@
 //! it does not count against the deadline of a deploy, which may be waiting for their memory.
 
 use crate::{
-    compat::Feature,
     event::Envelope,
     state::{Instance, InstanceState, State},
 };
@@ -29,8 +28,7 @@ impl State {
 
     /// The old instances that may still have requests, each with the time from which it counts for the deploy.
     fn request_drains(&self, env: EnvId) -> impl Iterator<Item = (InstanceId, Timestamp)> {
-        let rolling =
-            self.envs.get(&env).and_then(|env| env.rolling).filter(|_| self.supports(Feature::DrainTime));
+        let rolling = self.envs.get(&env).and_then(|env| env.rolling);
         let deploy = rolling.and_then(|id| Some((id, self.deploys.get(&id)?.started)));
         deploy.into_iter().flat_map(move |(deploy, started)| {
             self.replicas_of(env)

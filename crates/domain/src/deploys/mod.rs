@@ -51,12 +51,10 @@ pub enum DeployFailure {
         waiting: String,
     },
     /// Another deploy of the environment took its place.
-    Superseded {
-        by: DeployId,
-    },
+    Superseded { by: DeployId },
     /// Its environment was deleted.
     Deleted,
-    /// A task with `when = "deploy"` did not succeed. Since format 7.
+    /// A task with `when = "deploy"` did not succeed.
     Task {
         task: Name,
         /// Its run. Its output says more.

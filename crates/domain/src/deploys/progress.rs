@@ -1,10 +1,7 @@
 //! Progress of deploys: what their events change, how many instances are wanted, and which instances stay.
 
 use super::{DeployFailure, DeployKind};
-use crate::{
-    compat::Feature,
-    state::{Deploy, DeployState, Environment, Failure, Instance, InstanceState, Release, State},
-};
+use crate::state::{Deploy, DeployState, Environment, Failure, Instance, InstanceState, Release, State};
 use crate::{
     event::{Envelope, Event},
     node_plans::has_same_spec,
@@ -129,10 +126,10 @@ impl State {
         env.promoted.iter().rev().copied().find(|release| Some(*release) != serving && worked(release))
     }
 
-    /// The numbers that a deploy begins with. Until format 2 they were written as events of their own.
+    /// The numbers that a deploy begins with.
     fn first_scale(&self, env: EnvId, release: ReleaseId) -> BTreeMap<Name, u32> {
         let env = self.envs.get(&env).map(Arc::as_ref);
-        match self.releases.get(&release).filter(|_| self.supports(Feature::DeployScale)) {
+        match self.releases.get(&release) {
             Some(release) => self.replicas(env, &release.manifest),
             None => env.map(|env| env.scale.clone()).unwrap_or_default(),
         }

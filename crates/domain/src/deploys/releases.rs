@@ -3,17 +3,15 @@
 use super::DeployFailure;
 use crate::{
     codec::as_text,
-    compat::{self, CreatedRelease, Feature, NewRelease},
     event::{Actor, Envelope, Event},
     node_plans,
     state::State,
 };
 use holdfast_types::{
     DurationMs, EnvId, Name, ReleaseId, SecretKey, Timestamp,
-    compat::Behaviour,
     image::Pins,
     manifest::{self, Manifest},
-    plan::{Defaults, PinnedImage, registry_of},
+    plan::{PinnedImage, registry_of},
     registry::Repository,
 };
 use serde::{Deserialize, Serialize};
@@ -62,8 +60,6 @@ pub struct Release {
     pub(crate) declared: Option<Box<Manifest>>,
     /// [`Manifest::secret_names`], which planners need for each instance.
     pub secret_names: BTreeMap<Name, BTreeSet<SecretKey>>,
-    /// The defaults for what the manifest leaves out.
-    pub defaults: Defaults,
     /// The image of each process and task.
     #[serde(with = "as_text")]
     pub images: Pins,
@@ -120,8 +116,7 @@ impl Release {
     pub fn settling(&self, process: &Name) -> DurationMs {
         let has_no_probe =
             |process: &manifest::Process| process.probe().is_none() && process.ports.is_empty();
-        let has_settled = self.defaults.has(Behaviour::ImplicitReadiness)
-            && self.manifest.processes.get(process).is_some_and(has_no_probe);
+        let has_settled = self.manifest.processes.get(process).is_some_and(has_no_probe);
         if has_settled { DurationMs::from_ms(0) } else { self.manifest.deploy.settling() }
     }
 
@@ -137,10 +132,8 @@ const PROMOTED_KEPT: usize = 64;
 
 impl State {
     pub(crate) fn apply_release(&mut self, envelope: &Envelope, id: ReleaseId) {
-        if let Some(created) = compat::created_release(&envelope.event) {
-            return self.add_release(envelope, id, created);
-        }
         let to = match envelope.event {
+            Event::ReleaseCreated { .. } => return self.add_release(envelope, id),
             Event::ReleaseAvailable { .. } => ReleaseState::Available,
             Event::ReleasePromoted { .. } => ReleaseState::Promoted,
             Event::ReleaseSuperseded { .. } => ReleaseState::Superseded,
@@ -163,9 +156,12 @@ impl State {
         }
     }
 
-    fn add_release(&mut self, envelope: &Envelope, id: ReleaseId, created: CreatedRelease) {
-        let CreatedRelease { new, declared, images, defaults } = created.with_literal_text(self);
-        let NewRelease { env, number, content } = new;
+    fn add_release(&mut self, envelope: &Envelope, id: ReleaseId) {
+        let Event::ReleaseCreated { env, number, manifest: declared, images, content, .. } =
+            envelope.event.clone()
+        else {
+            return;
+        };
         let (manifest, declared) = match declared.with_image_defaults(&images) {
             Ok(completed) if completed != *declared => (Box::new(completed), Some(declared)),
             _ => (declared, None),
@@ -176,7 +172,6 @@ impl State {
             secret_names: manifest.secret_names(),
             manifest,
             declared,
-            defaults,
             restricted: self.restricted_images(envelope.actor, env, &images),
             images,
             content,
@@ -191,7 +186,7 @@ impl State {
     }
 
     /// The images of a new release that are restricted. An operator who keeps a developer's image, to attach a volume
-    /// for example, does not vouch for it. Releases before format 6 run from the cache as they did.
+    /// for example, does not vouch for it.
     pub fn restricted_images(&self, author: Actor, env: EnvId, images: &Pins) -> Vec<PinnedImage> {
         let is_operator = author == Actor::System || self.operates_cluster(author);
         let earlier = || {
@@ -200,10 +195,8 @@ impl State {
         };
         let is_restricted = |image: &&PinnedImage| {
             // Any developer of the app may have pushed it.
-            let is_pushed =
-                self.supports(Feature::PushedImages) && Repository::of(&image.reference).is_some();
-            self.supports(Feature::RestrictedImages)
-                && (!is_operator || is_pushed || earlier().any(|known| known.restricted.contains(image)))
+            let is_pushed = Repository::of(&image.reference).is_some();
+            !is_operator || is_pushed || earlier().any(|known| known.restricted.contains(image))
         };
         images.all().map(|image| &image.pinned).filter(is_restricted).cloned().collect()
     }

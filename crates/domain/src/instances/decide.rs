@@ -291,9 +291,7 @@ fn report(state: &State, node: NodeId, transitions: &[Transition]) -> Decision {
         else {
             continue;
         };
-        if !state.can_record(&transition.change)
-            || (matches!(transition.change, Change::Ended(_)) && !instance.is_run)
-        {
+        if matches!(transition.change, Change::Ended(_)) && !instance.is_run {
             continue;
         }
         let last = newest.entry(transition.instance).or_insert(instance.report);

@@ -6,7 +6,6 @@
 //! docs/decisions/0087-hosts-are-closed.md.
 
 use crate::{
-    compat::Feature,
     decide::{Decision, at_most, done},
     event::{Envelope, Event},
     observed::Observed,
@@ -97,9 +96,7 @@ pub fn changes(
     });
     let of_servers: Vec<(NodeId, Host)> = of_servers.collect();
     wanted.extend(of_servers);
-    if !state.supports(Feature::HostAddresses)
-        || (recorded.is_empty() && !may_begin(state, observed, &wanted, now))
-    {
+    if recorded.is_empty() && !may_begin(state, observed, &wanted, now) {
         return Vec::new();
     }
     let gone = recorded.keys().filter(|id| !state.nodes.contains_key(*id) && !servers.contains_key(*id));
@@ -162,8 +159,7 @@ fn routable<'a>(addresses: impl IntoIterator<Item = &'a IpAddr>) -> BTreeSet<IpA
 }
 
 /// Records the result of [`changes`].
-pub(crate) fn record(state: &State, hosts: &[(NodeId, Option<Host>)]) -> Result<Decision, Rejection> {
-    state.require(Feature::HostAddresses)?;
+pub(crate) fn record(hosts: &[(NodeId, Option<Host>)]) -> Result<Decision, Rejection> {
     at_most("hosts in one event", hosts.len(), CHANGES_MAX)?;
     let event = Event::Overlay(OverlayEvent::AddressesChanged { hosts: hosts.to_vec() });
     Ok(done(vec![event], format!("recorded the addresses of {} hosts", hosts.len())))

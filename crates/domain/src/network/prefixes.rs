@@ -2,7 +2,6 @@
 
 use crate::{
     command::Context,
-    compat::Feature,
     event::{Envelope, Event},
     rejection::Rejection,
     state::{Instance, Node, State},
@@ -26,7 +25,7 @@ const HOST_NUMBERS: u16 = (1 << (32 - NODE_IPV4_BITS)) - 2;
 pub struct Addressing {
     /// The ranges that the server is configured with. They replace the recorded ones.
     pub ranges: Ranges,
-    /// The networks that the host uses, each with its interface. `None` from earlier versions: nothing can be
+    /// The networks that the host uses, each with its interface. If the host names none, nothing can be
     /// checked, so no IPv4 prefix is assigned.
     pub host_networks: Option<BTreeMap<IpPrefix, String>>,
 }
@@ -92,11 +91,10 @@ pub(crate) fn assign(
     let recorded = state.network.ranges;
     let mut ranges =
         Ranges { ipv4: configured.ipv4.or(recorded.ipv4), ipv6: configured.ipv6.or(recorded.ipv6) };
-    let may_record = state.supports(Feature::Prefixes);
     let agents = state.nodes.iter().filter(|(_, node)| node.roles.contains(&NodeRole::Agent));
     let new = roles.contains(&NodeRole::Agent).then_some((id, None));
     let agents: Vec<_> = agents.map(|(id, node)| (*id, node.ipv4)).chain(new).collect();
-    let needs_ipv4 = may_record && agents.len() > 1 && addressing.host_networks.is_some();
+    let needs_ipv4 = agents.len() > 1 && addressing.host_networks.is_some();
     if needs_ipv4 && ranges.ipv4.is_none() {
         let unused = IPV4_RANGES.into_iter().find(|range| addressing.overlap(*range).is_none());
         ranges.ipv4 = unused.or(Some(IPV4_RANGES[0]));
@@ -116,7 +114,7 @@ pub(crate) fn assign(
     else {
         return Err(RangeRefusal::Exhausted { range }.into());
     };
-    let is_new = may_record && (ranges != recorded || !ipv4.is_empty());
+    let is_new = ranges != recorded || !ipv4.is_empty();
     Ok((prefix, is_new.then_some(Event::PrefixesAssigned { ranges, ipv4 })))
 }
 

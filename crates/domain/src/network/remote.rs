@@ -5,7 +5,6 @@
 //! the size of an environment. [`State::plan_generation`] collects the marks.
 
 use crate::{
-    compat::Feature,
     event::Envelope,
     state::{InstanceState, State},
 };
@@ -148,15 +147,14 @@ impl State {
         }
         let before: BTreeSet<EnvLabel> = self.allows(env).into_iter().cloned().collect();
         self.change_grants(envelope, env, &before, &BTreeSet::new());
-        // Grants within one node end too. Servers of earlier formats do not count that as a new plan.
-        if self.supports(Feature::LocalGrantPlans) && !before.is_empty() {
+        // Grants within one node end too.
+        if !before.is_empty() {
             let nodes: BTreeSet<NodeId> = self.instances_of(env).map(|(_, instance)| instance.node).collect();
             nodes.into_iter().for_each(|node| self.touch_node(envelope, node));
         }
     }
 
-    /// Notes that a node has entered the overlay: names resolve to more instances. Its agent may also have stored its
-    /// plan with an earlier version, without the edges that now come through the tunnel.
+    /// Notes that a node has entered the overlay: names resolve to more instances.
     pub(crate) fn note_announced(&mut self, envelope: &Envelope) {
         self.network.all_changed = self.generation_of(envelope.id);
     }

@@ -1,7 +1,7 @@
 //! The names of processes in a node's plan, and when they change. The reasons are in
 //! docs/decisions/0095-service-addresses.md.
 
-use crate::{compat::Feature, event::Envelope, state::State};
+use crate::{event::Envelope, state::State};
 use holdfast_types::{
     EnvId, Name, NodeId,
     network::{EnvServices, Services},
@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 impl State {
     /// The process that each name of an environment leads to. A name moves to another when the deploy has succeeded.
     pub(crate) fn service_names(&self, env: EnvId) -> BTreeMap<String, Name> {
-        let env = self.envs.get(&env).filter(|_| self.supports(Feature::Services));
+        let env = self.envs.get(&env);
         // Later ones replace earlier ones. A failed deploy may have left instances that serve.
         let deploys = env.into_iter().flat_map(|env| [env.latest, env.serving]);
         deploys.filter_map(|id| self.release_of(id)).flat_map(|release| release.manifest.names()).collect()
@@ -29,9 +29,7 @@ impl State {
 
     /// Notes that the instances of these environments may use other names.
     pub(crate) fn touch_services(&mut self, envelope: &Envelope, envs: &[EnvId]) {
-        if self.supports(Feature::Services) {
-            self.nodes_of(envs).into_iter().for_each(|node| self.touch_node(envelope, node));
-        }
+        self.nodes_of(envs).into_iter().for_each(|node| self.touch_node(envelope, node));
     }
 }
 

@@ -6,7 +6,6 @@
 use super::{NodeHealth, decide::find};
 use crate::{
     command::Context,
-    compat::Feature,
     confirmation::Confirmed,
     decide::{Decision, at_most, done},
     event::{Envelope, Event, Role, Subject},
@@ -117,12 +116,10 @@ impl NodeAccess {
 
 /// Makes a join token with limits.
 pub(super) fn create_limited_join(
-    state: &State,
     new: &NewToken,
     fixed: &JoinLimits,
     context: &Context,
 ) -> Result<Decision, Rejection> {
-    state.require(Feature::NodeAccess)?;
     at_most("labels of a node", fixed.labels.as_ref().map_or(0, Labels::len), limits::NODE_LABELS)?;
     let mut decision = create(None, Role::Join, new, context);
     let token = decision.done.token.expect("a new token is named in its decision");
@@ -134,7 +131,6 @@ pub(super) fn create_limited_join(
 pub(super) fn revoke(state: &State, id: NodeId, confirmed: &Confirmed) -> Result<Decision, Rejection> {
     let node = find(state, id)?;
     confirmed.check()?;
-    state.require(Feature::NodeAccess)?;
     if node.is_revoked {
         return Ok(done(Vec::new(), "already revoked").with_node(id));
     }

@@ -3,7 +3,6 @@
 use super::{NodeCommand, NodeHealth, access};
 use crate::{
     command::Context,
-    compat::Feature,
     confirmation::{Confirmed, Content},
     decide::{Decision, at_most, conflict, done, missing},
     event::{Event, Role},
@@ -28,14 +27,14 @@ pub(crate) fn decide(state: &State, command: &NodeCommand, context: &Context) ->
     match command {
         NodeCommand::CreateJoin { token } => Ok(create(None, Role::Join, token, context)),
         NodeCommand::CreateLimitedJoin { token, limits } => {
-            access::create_limited_join(state, token, limits, context)
+            access::create_limited_join(token, limits, context)
         }
         NodeCommand::Enrol { join, name, roles, capacity, labels, addressing, credential } => {
             let new = NewNode { name, roles, capacity: *capacity, credential: *credential };
             let mut decision = enrol(state, *join, new, addressing, context)?;
             let labels = state.node_access.admit(*join, roles, labels)?;
             if let Some(node) = decision.done.node.filter(|_| !labels.is_empty()) {
-                decision.events.push(configured(state, node, labels, DRAIN_PARALLEL)?);
+                decision.events.push(configured(node, labels, DRAIN_PARALLEL)?);
             }
             Ok(decision)
         }
@@ -83,6 +82,7 @@ fn enrol(
             name: name.clone(),
             role: Role::Node,
             node: Some(node),
+            holder: None,
             hash: credential,
             expires: None,
         },
@@ -97,13 +97,12 @@ pub(super) fn find(state: &State, id: NodeId) -> Result<&Arc<Node>, Rejection> {
 }
 
 /// The event that gives a node these labels and this drain limit.
-fn configured(state: &State, node: NodeId, labels: Labels, drain_parallel: u32) -> Result<Event, Rejection> {
+fn configured(node: NodeId, labels: Labels, drain_parallel: u32) -> Result<Event, Rejection> {
     at_most("labels of a node", labels.len(), limits::NODE_LABELS)?;
     at_most("instances that move at a time", drain_parallel, DRAIN_PARALLEL_MAX)?;
     if drain_parallel == 0 {
         return Err(Rejection::Invalid { what: "the drain limit".to_owned(), why: "must be at least 1" });
     }
-    state.require(Feature::NodeLabels)?;
     Ok(Event::NodeConfigured { node, labels, drain_parallel })
 }
 
@@ -131,7 +130,7 @@ fn configure(
     let events = if (&labels, drain_parallel) == (&node.labels, node.drain_parallel) {
         Vec::new()
     } else {
-        vec![configured(state, id, labels, drain_parallel)?]
+        vec![configured(id, labels, drain_parallel)?]
     };
     Ok(done(events, summary).with_node(id))
 }

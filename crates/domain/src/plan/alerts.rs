@@ -5,7 +5,6 @@ use super::{Observed, Step, liveness};
 use crate::{
     alert_kinds::Alert,
     command::Command,
-    compat::Feature,
     node_loss::SchedulerCommand,
     nodes::NodeHealth,
     state::{NodeState, State},
@@ -31,9 +30,7 @@ pub fn alerts(state: &State, observed: &Observed, now: Timestamp) -> Vec<Step> {
     // A new leader knows too little to raise or clear these.
     if now >= observed.since.plus(observed.lease().max(limits::LEASE_OFFLINE)) {
         steps.push(alert(state, Alert::EdgeDown, edges_down(state, observed, now)));
-        if state.supports(Feature::DiskAlerts) {
-            steps.push(alert(state, Alert::DiskPressure, full_disks(state, observed)));
-        }
+        steps.push(alert(state, Alert::DiskPressure, full_disks(state, observed)));
     }
     let of_volumes = volumes::alerts::steps(state, observed, now);
     steps.into_iter().flatten().chain(of_volumes).take(PLAN_STEPS).collect()
@@ -42,7 +39,6 @@ pub fn alerts(state: &State, observed: &Observed, now: Timestamp) -> Vec<Step> {
 /// Raises an alert if there are findings, and clears it if there are none. `None` if nothing changes.
 pub fn alert(state: &State, alert: Alert, findings: impl IntoIterator<Item = String>) -> Option<Step> {
     let command = match (listed(findings.into_iter()), state.scheduler.alerts.contains_key(&alert)) {
-        _ if !state.supports(Feature::Scheduler) => return None,
         (Some(text), false) => SchedulerCommand::Raise { alert, text },
         (None, true) => SchedulerCommand::Clear { alert },
         _ => return None,

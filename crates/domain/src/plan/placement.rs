@@ -1,7 +1,7 @@
 //! Where instances go.
 //!
-//! Hard rules exclude a node: memory (`memory_is_never_oversubscribed`), required labels, one per host, an agent that
-//! is too old for the process, and one that cannot run its microVM. The other nodes are ordered by:
+//! Hard rules exclude a node: memory (`memory_is_never_oversubscribed`), required labels, one per host, and an agent
+//! that cannot run its microVM. The other nodes are ordered by:
 //!
 //! 1. the most preferred labels
 //! 2. the fewest instances of the process in the node's zone, then on the node
@@ -21,9 +21,7 @@ use crate::{
     state::{Instance, Node, NodeState, State},
 };
 use holdfast_types::{
-    ByteSize, EnvId, LabelValue, MilliCpu, Name, NodeId, Timestamp, ZONE_LABEL,
-    compat::Need,
-    labels_text,
+    ByteSize, EnvId, LabelValue, MilliCpu, Name, NodeId, Timestamp, ZONE_LABEL, labels_text,
     manifest::{Placement, Process},
     microvm::{MicroVm, Support},
     plan::NodeRole,
@@ -53,8 +51,6 @@ pub struct Ask {
     pub rules: Placement,
     /// The node of each instance of the process that stays.
     pub kept: Vec<NodeId>,
-    /// What the agent must read.
-    pub need: Need,
     pub count: u32,
 }
 
@@ -70,7 +66,6 @@ impl Ask {
             cpu: process.cpu,
             rules: process.placement.clone(),
             kept: Vec::new(),
-            need: Need::default(),
             count,
         }
     }
@@ -125,7 +120,6 @@ pub(super) struct Slot {
     pub(super) node: Arc<Node>,
     /// Free memory in bytes.
     pub(super) free: u64,
-    old_format: Option<u32>,
     microvms: Option<Arc<Support>>,
     zone: usize,
     cpu_used: u64,
@@ -135,21 +129,11 @@ pub(super) struct Slot {
 
 impl Slot {
     fn new(id: NodeId, node: &Arc<Node>, zone: usize) -> Self {
-        Self {
-            id,
-            node: Arc::clone(node),
-            free: 0,
-            old_format: None,
-            microvms: None,
-            zone,
-            cpu_used: 0,
-            share: 0,
-        }
+        Self { id, node: Arc::clone(node), free: 0, microvms: None, zone, cpu_used: 0, share: 0 }
     }
 
     /// Notes what its agent can run.
     fn set_agent(&mut self, agent: Option<&RoleStatus>) {
-        self.old_format = agent.and_then(|seen| seen.old_format);
         self.microvms = agent.and_then(|seen| seen.microvms.clone());
     }
 
@@ -166,10 +150,8 @@ impl Slot {
 
     /// The hard rule that forbids another instance here, beside `kept` of its process.
     pub(super) fn obstacle(&self, ask: &Ask, kept: u32) -> Option<Obstacle> {
-        if !ask.need.is_met_by(self.old_format) {
-            Some(Obstacle::OldAgent)
-        } else if let Some(microvm) = ask.microvm
-            && let Some(why) = microvm_obstacle(self.microvms.as_deref(), self.old_format, microvm)
+        if let Some(microvm) = ask.microvm
+            && let Some(why) = microvm_obstacle(self.microvms.as_deref(), microvm)
         {
             Some(Obstacle::Microvm(why))
         } else if !ask.rules.require.is_empty() && !ask.rules.allows(&self.node.labels) {
@@ -184,7 +166,6 @@ impl Slot {
     /// The same in words, to follow the node's name.
     fn obstacle_text(&self, ask: &Ask, kept: u32) -> Option<String> {
         Some(match self.obstacle(ask, kept)? {
-            Obstacle::OldAgent => old_agent(&ask.need),
             Obstacle::Microvm(why) => why,
             Obstacle::Labels => {
                 format!("lacks the required {}", labels_text(ask.rules.missing_required(&self.node.labels)))
@@ -201,14 +182,8 @@ impl Slot {
     }
 }
 
-/// Why a node cannot run what has this need, to follow its name.
-pub(super) fn old_agent(need: &Need) -> String {
-    format!("needs an upgrade of its agent for {}", need.path)
-}
-
 /// A hard rule.
 pub(super) enum Obstacle {
-    OldAgent,
     Microvm(String),
     Labels,
     OnePerHost,

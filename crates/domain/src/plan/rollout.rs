@@ -299,8 +299,7 @@ impl Pass<'_, '_> {
             return;
         }
         let kept = group.keep.iter().chain(&group.old).map(|replica| replica.instance.node).collect();
-        let need = manifest.agent_need(name);
-        let ask = Ask { kept, need, ..Ask::new(state, env, name, &manifest.processes[name], count) };
+        let ask = Ask { kept, ..Ask::new(state, env, name, &manifest.processes[name], count) };
         let fleet = self.round.fleet.get_or_insert_with(|| Fleet::new(state, observed, now));
         let Placed { nodes, .. } = fleet.place(state, &ask);
         for node in nodes {
@@ -473,12 +472,7 @@ impl Pass<'_, '_> {
 /// The first instance of `count` to be placed of a process of the target.
 pub(super) fn ask(inventory: &Inventory<'_>, name: &Name, count: u32) -> Option<Ask> {
     let kept = inventory.groups.get(name)?.keep.iter().map(|replica| replica.instance.node).collect();
-    let need = inventory.release?.manifest.agent_need(name);
-    Some(Ask {
-        kept,
-        need,
-        ..Ask::new(inventory.state, inventory.env_id, name, inventory.process(name)?, count)
-    })
+    Some(Ask { kept, ..Ask::new(inventory.state, inventory.env_id, name, inventory.process(name)?, count) })
 }
 
 fn failure_of(inventory: &Inventory<'_>, deploy: &Deploy) -> Option<DeployFailure> {

@@ -10,7 +10,6 @@ use super::{
 };
 use crate::{
     command::Command,
-    compat::Feature,
     deploys::DeployFailure,
     runs::{Cause, Run, RunCommand, migration::Migration},
     state::State,
@@ -218,9 +217,7 @@ fn choose_node(
     let release = state.target_of(run).and_then(|(_, release)| state.releases.get(&release));
     let manifest = &release.ok_or("it is not declared")?.manifest;
     let workload = manifest.workload(&run.of.name).ok_or("it is not declared")?;
-    let mut need = manifest.agent_need(&run.of.name);
-    need.raise(Feature::Runs.format(), "runs");
-    let ask = Ask { need, ..Ask::new(state, run.of.env, &run.of.name, workload, 1) };
+    let ask = Ask::new(state, run.of.env, &run.of.name, workload, 1);
     let placed = fleet.place_workload(state, manifest, &ask);
     placed.nodes.first().copied().ok_or_else(|| placed.unplaced.map(|it| it.to_string()).unwrap_or_default())
 }

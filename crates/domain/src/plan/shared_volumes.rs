@@ -83,9 +83,7 @@ impl<'a> Colocation<'a> {
         let workloads = || self.manifest.workloads().filter(|(name, _)| self.users.contains(name));
         let (name, largest) = workloads().max_by_key(|(_, it)| it.memory).expect("a volume has a user");
         let mut ask = Ask::new(state, self.env, name, largest, 1);
-        for (name, workload) in workloads() {
-            let need = self.manifest.agent_need(name);
-            ask.need.raise(need.format, &need.path);
+        for (_, workload) in workloads() {
             ask.rules.require.extend(workload.placement.require.clone());
             ask.rules.prefer.extend(workload.placement.prefer.clone());
         }

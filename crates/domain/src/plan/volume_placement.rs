@@ -7,21 +7,20 @@ use super::{
     ALERT_LISTED_NODES_MAX, Observed,
     environment_inventory::Inventory,
     fresh,
-    placement::{Ask, Fleet, Unplaced, old_agent},
+    placement::{Ask, Fleet, Unplaced},
     shared_volumes::Colocation,
 };
 use crate::{
     instances::handover::{ReplicaSlot, VolumeAffinity, check_node},
     rejection::Rejection,
     state::State,
-    volumes::{Rooms, VolumeRefusal, check_policy, decide::may_create},
+    volumes::{Rooms, VolumeRefusal, decide::may_create},
 };
 use holdfast_types::{
     ByteSize, EnvId, InstanceId, Name, NodeId, OrgId, limits,
     manifest::{self, Manifest, Placement},
     plan::NodeRole,
     volume::Condition,
-    volume::DesiredVolume,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -71,8 +70,7 @@ impl VolumePlacer {
             may_create(state, replica_slot.env, limits::VOLUME_MIN).map_err(text)?;
         }
         let ReplicaSlot { env, manifest, process, .. } = replica_slot;
-        let need = manifest.agent_need(process);
-        let ask = Ask { need, ..Ask::new(state, env, process, &manifest.processes[process], 1) };
+        let ask = Ask::new(state, env, process, &manifest.processes[process], 1);
         if let Some(node) = affinity.node {
             let bound =
                 |why| format!("it runs only on the node of volume {}: {why}", volumes[0].1.short_name());
@@ -157,9 +155,6 @@ fn check_agent(
     let name = inventory.state.node_name(node);
     match agent.and_then(|seen| seen.pressure) {
         _ if !fresh(agent, inventory.now) => Err(format!("{name} has not reported recently")),
-        _ if !ask.need.is_met_by(agent.and_then(|seen| seen.old_format)) => {
-            Err(format!("{name} {}", old_agent(&ask.need)))
-        }
         Some(pressure) if blockers.iter().any(|id| inventory.state.instances[id].is_live()) => {
             Err(format!("{name} is short of resources ({pressure})"))
         }
@@ -191,11 +186,6 @@ pub fn check_volumes(
     for declared in &manifest.volumes {
         (0..declared.count(&counts))
             .try_for_each(|replica| placer.check_size(state, observed, env, declared, replica))?;
-        let mut existing = state
-            .volumes
-            .of_env(env)
-            .filter(|(_, it)| it.name == declared.name && it.desired == DesiredVolume::Active);
-        existing.try_for_each(|(_, it)| check_policy(state, observed, it.node, declared))?;
     }
     let mut colocated = BTreeSet::new();
     for declared in manifest.volumes.iter().filter(|it| it.is_shared()) {

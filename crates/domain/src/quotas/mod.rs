@@ -11,7 +11,6 @@ pub use usage::usage;
 
 use crate::{
     command::Context,
-    compat::Feature,
     decide::{Decision, done},
     event::{Actor, Envelope, Event},
     plan::spare_host::Demand,
@@ -101,8 +100,6 @@ pub(crate) fn decide(
     let app = command.app.as_ref();
     let actor = context.actor;
     state.has_org(org)?;
-    let is_of_images = command.limits.contains_key(&Resource::ImageSpace);
-    state.require(if is_of_images { Feature::PushedImages } else { Feature::Quotas })?;
     let (is_operator, of) = match app {
         Some(_) => (state.operates_org(actor, org), "the whole org"),
         None => (state.operates_cluster(actor), "the cluster"),

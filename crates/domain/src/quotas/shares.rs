@@ -35,7 +35,7 @@ impl Tenant {
     ) -> Result<(), QuotaRefusal> {
         self.check_environments(state, events)?;
         let new_routes = events.iter().filter_map(|event| match event {
-            Event::RouteRequested { matches, .. } | Event::RedirectRequested { matches, .. } => Some(matches),
+            Event::RouteRequested { matches, .. } => Some(matches),
             _ => None,
         });
         let held = state.routes_of(self.env).count();

@@ -63,5 +63,5 @@ fn move_horizon(state: &State, to: Timestamp, context: &Context) -> Decision {
     if context.actor != Actor::System || to <= state.requests.horizon() || to > context.now {
         return Decision::default();
     }
-    done(vec![Event::HorizonMoved { to }], "horizon moved")
+    done(vec![Event::RequestHorizonMoved { to }], "horizon moved")
 }

@@ -12,7 +12,6 @@ use super::{
 use crate::{command::Context, deploys::DeployKind, event::Event, rejection::Rejection, state::State};
 use holdfast_types::{
     EnvId, Name, OrgId, RouteId,
-    compat::edge_routes::needs_new_edge,
     manifest::{EnvLabel, HttpOptions, Manifest, Route as Declared, RouteRules},
     plan::RouteMatch,
 };
@@ -43,12 +42,6 @@ pub(crate) fn new_routes(
         let Some(key) = declared.key() else { continue };
         let own = state.route_keys.get(&key).and_then(|id| Some((*id, state.routes.get(id)?)));
         let own = own.filter(|(_, own)| own.env == env);
-        if let Some(node) = &ports.old_edge
-            && needs_new_edge(key.mode(), &declared.http, &declared.rules())
-            && own.is_none_or(|(_, own)| !own.needs_new_edge())
-        {
-            return Err(Rejection::EdgeNotUpgraded { node: node.clone() });
-        }
         if let Some((route, own)) = own {
             if declared.allow_from.is_some() && declared.allow_from != own.rules.allow_from {
                 let rules = RouteRules { allow_from: declared.allow_from.clone(), ..own.rules.clone() };
@@ -69,14 +62,8 @@ pub(crate) fn new_routes(
         if is_checked {
             server_names::check(&ports.server_names, state, context.actor, index, &key)?;
         }
-        match (&key, &ports.without_http) {
-            (RouteMatch::Tcp { .. } | RouteMatch::Udp { .. }, _) if is_checked => {
-                ports.check(state, context.actor, index, &key)?
-            }
-            (RouteMatch::Http { .. }, Some(node)) => {
-                return Err(Rejection::EdgeNotUpgraded { node: node.clone() });
-            }
-            _ => {}
+        if is_checked && key.listen().is_some() {
+            ports.check(state, context.actor, index, &key)?;
         }
         let route = RouteId::from_parts(context.now, context.random_bits(16 + index as u64));
         events.extend(created(route, env, key, declared));
@@ -87,13 +74,11 @@ pub(crate) fn new_routes(
 /// The events that create a route.
 fn created(route: RouteId, env: EnvId, matches: RouteMatch, declared: &Declared) -> Vec<Event> {
     let proxy_protocol = declared.proxy_protocol;
-    let requested = match declared.process.clone().zip(declared.port.clone()) {
-        Some((process, port)) => Event::RouteRequested { route, env, matches, process, port, proxy_protocol },
-        None => Event::RedirectRequested { route, env, matches },
-    };
+    let (process, port) = declared.process.clone().zip(declared.port.clone()).unzip();
+    let requested = Event::RouteRequested { route, env, matches, process, port, proxy_protocol };
     let mut events = vec![requested, Event::RouteValidated { route }];
     if declared.http != HttpOptions::default() {
-        events.push(Event::RouteConfigured { route, http: declared.http });
+        events.push(Event::RouteHttpOptionsSet { route, http: declared.http });
     }
     if declared.rules() != RouteRules::default() {
         events.push(Event::RouteRulesSet { route, rules: declared.rules() });
@@ -131,10 +116,10 @@ pub(crate) fn changed_routes(state: &State, env: EnvId, manifest: &Manifest) -> 
         if (process, port, proxy_protocol) != (&current.process, &current.port, &current.proxy_protocol)
             && let Some((process, port)) = process.clone().zip(port.clone())
         {
-            events.push(Event::RouteUpdating { route, process, port, proxy_protocol: *proxy_protocol });
+            events.push(Event::RouteTargetChanged { route, process, port, proxy_protocol: *proxy_protocol });
         }
         if *http != current.http {
-            events.push(Event::RouteConfigured { route, http: *http });
+            events.push(Event::RouteHttpOptionsSet { route, http: *http });
         }
         if declared.rules() != current.rules {
             events.push(Event::RouteRulesSet { route, rules: declared.rules() });

@@ -13,7 +13,6 @@
 
 use super::{owners::NameRefusal, ports::EdgePorts};
 use crate::{
-    compat::Feature,
     decide::{Decision, conflict, done},
     event::Event,
     rejection::Rejection,
@@ -95,7 +94,6 @@ impl<'a> Names<'a> {
             format!("{path}: there is no process {name}, so ${{routes.{name}.…}} stays as it is")
         });
         if has_references || manifest.routes.iter().any(Route::needs_host) {
-            self.state.require(Feature::AppDomain)?;
             self.fill_hosts(manifest, images)?;
             manifest.fill_route_references(|host| ports.url(host));
             manifest.check()?;
@@ -165,7 +163,6 @@ pub fn wildcard(domain: &HostName) -> Option<HostPattern> {
 
 /// Decides a change of the domain. Routes keep their names: releases have them.
 pub(crate) fn decide(state: &State, domain: &HostName) -> Result<Decision, Rejection> {
-    state.require(Feature::AppDomain)?;
     let summary = format!("generated host names are below {domain}");
     if state.domain() == *domain {
         return Ok(done(Vec::new(), summary));
@@ -204,6 +201,6 @@ impl State {
     /// The label before the domain, if a host is below that; `*` for its wildcard.
     pub(crate) fn reserved_label<'a>(&self, host: &'a HostPattern) -> Option<&'a str> {
         let below = host.as_str().strip_suffix(self.domain().as_str())?.strip_suffix('.')?;
-        below.rsplit('.').next().filter(|_| self.supports(Feature::AppDomain))
+        below.rsplit('.').next()
     }
 }

@@ -3,11 +3,10 @@
 //! The first environment that routes a name owns it, for as long as it routes the name or has a grant for it. Another
 //! environment needs a grant for a path of the name, a wildcard over it, or a name below its wildcard.
 //!
-//! Only new routes are checked, so routes that shared a name before there were grants keep it. Withdrawing a grant
+//! Only new routes are checked. Withdrawing a grant
 //! removes only the routes that needed one.
 
 use crate::{
-    compat::Feature,
     decide::{Decision, at_most, done, missing},
     deploys::decide::find_env,
     event::{Envelope, Event, Subject},
@@ -56,7 +55,12 @@ impl Grant {
 pub enum GrantEvent {
     Given(Grant),
     /// The grants for this host and grantee were withdrawn, for all paths.
-    Withdrawn { owner: EnvId, host: HostPattern, app: Name, env: Name },
+    Withdrawn {
+        owner: EnvId,
+        host: HostPattern,
+        app: Name,
+        env: Name,
+    },
 }
 
 impl GrantEvent {
@@ -153,7 +157,6 @@ impl HostNames {
 
 /// Decides a command about grants.
 pub(crate) fn decide(state: &State, command: &GrantCommand) -> Result<Decision, Rejection> {
-    state.require(Feature::HostGrants)?;
     match command {
         GrantCommand::Give(grant) => give(state, grant),
         GrantCommand::Withdraw { owner, host, to } => withdraw(state, *owner, host, to),

@@ -17,7 +17,6 @@ use crate::{
 };
 use holdfast_types::{
     HostName, Name, NodeId, PortRange,
-    compat::{ROUTE_RULES_FORMAT, edge_routes::needs_new_edge},
     limits::{HOLDFAST_PORTS, HOLDFAST_UDP_PORTS},
     manifest::{Manifest, RouteMode},
     plan::{HttpListeners, Listening, NodeRole, RouteMatch},
@@ -39,10 +38,6 @@ pub struct Ports {
     /// Those of them that the request takes all the same.
     pub confirmed: BTreeSet<u16>,
     pub server_names: BTreeSet<HostName>,
-    /// A node whose edge is too old for HTTP routes: it could not read a plan that has one.
-    pub without_http: Option<Name>,
-    /// A node whose edge would close the routes that [need a new one](needs_new_edge).
-    pub old_edge: Option<Name>,
     /// Where edges serve HTTP routes.
     pub edges: EdgePorts,
 }
@@ -125,8 +120,6 @@ impl Ports {
         let mut reserved = of_servers(state, observed);
         reserved.extend(nodes().flat_map(|(_, seen)| seen.own_ports()));
         let edges = nodes().filter_map(|(node, seen)| Some((node, seen.edge.as_ref()?)));
-        let without_http =
-            edges.clone().find(|(_, edge)| edge.ports.http.is_none()).map(|(node, _)| node.name.clone());
         let in_use = edges.flat_map(|(node, edge)| {
             let tcp = edge.ports.others.iter().map(|port| RouteMatch::Tcp { listen: *port });
             let udp = edge.ports.others_udp.iter().map(|port| RouteMatch::Udp { listen: *port });
@@ -138,8 +131,6 @@ impl Ports {
             in_use: in_use.collect(),
             confirmed: BTreeSet::new(),
             server_names: observed.server_names.clone(),
-            without_http,
-            old_edge: old_edge(state, observed),
             edges: EdgePorts::known(state, observed),
         }
     }
@@ -151,11 +142,9 @@ impl Ports {
         new.filter_map(|(index, key)| self.check(state, actor, index, &key).err()).collect()
     }
 
-    /// Whether a manifest asks for a port that no route has, for the first HTTP route, for new edges, or for a URL.
+    /// Whether a manifest asks for a port that no route has, or for a URL.
     pub fn are_needed_for(state: &State, manifest: &Manifest) -> bool {
         manifest.routes.iter().any(|route| new_port(state, route).is_some())
-            || (manifest.has_http() && state.http_hosts().next().is_none())
-            || manifest.routes.iter().any(|route| needs_new_edge(route.mode(), &route.http, &route.rules()))
             || manifest.route_references().next().is_some()
     }
 
@@ -207,14 +196,6 @@ fn is_own_udp(state: &State, key: &RouteMatch) -> bool {
     let RouteMatch::Udp { listen } = key else { return false };
     let mut announced = state.nodes.keys().filter_map(|id| state.overlay.announced(*id));
     HOLDFAST_UDP_PORTS.contains(listen) || announced.any(|node| node.endpoint.port() == *listen)
-}
-
-/// A node whose edge is older than [`ROUTE_RULES_FORMAT`].
-fn old_edge(state: &State, observed: &Observed) -> Option<Name> {
-    observed.nodes.iter().filter(|(id, _)| !state.is_disabled(**id)).find_map(|(id, seen)| {
-        seen.edge.as_ref()?.old_format.filter(|format| *format < ROUTE_RULES_FORMAT)?;
-        Some(state.nodes.get(id)?.name.clone())
-    })
 }
 
 /// Whether a port outside of the range may be taken: by those who may work on the machines.
@@ -293,11 +274,6 @@ fn loopback_error(state: &State, observed: &Observed) -> Option<String> {
 pub fn closed(state: &State, observed: &Observed, route: &Route) -> Option<String> {
     if let Some(why) = server_names::closed(&observed.server_names, &route.matches) {
         return Some(why);
-    }
-    if let Some(node) = route.needs_new_edge().then(|| old_edge(state, observed)).flatten() {
-        return Some(format!(
-            "the edge of node {node} is too old for this route, and keeps it closed; upgrade it"
-        ));
     }
     let listen = match route.matches {
         RouteMatch::Tcp { listen } | RouteMatch::Udp { listen } => listen,

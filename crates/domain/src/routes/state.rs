@@ -6,7 +6,6 @@ use crate::{
 };
 use holdfast_types::{
     EnvId, Generation, Name, RouteId,
-    compat::edge_routes::needs_new_edge,
     manifest::{HttpOptions, ProxyProtocol, RouteRules},
     plan::RouteMatch,
 };
@@ -73,11 +72,6 @@ impl Route {
         self.process.as_ref() == Some(process)
     }
 
-    /// See [`needs_new_edge`].
-    pub(crate) fn needs_new_edge(&self) -> bool {
-        needs_new_edge(self.matches.mode(), &self.http, &self.rules)
-    }
-
     pub(crate) fn go(&mut self, to: RouteState) {
         if TRANSITIONS.contains(&(self.state, to)) {
             self.state = to;
@@ -90,12 +84,12 @@ impl State {
         let generation = self.generation_of(envelope.id);
         match envelope.event.clone() {
             Event::RouteRequested { env, matches, process, port, proxy_protocol, .. } => {
-                self.add_route(envelope, id, env, matches, Some((process, port, proxy_protocol)));
+                let target = process.zip(port).map(|(process, port)| (process, port, proxy_protocol));
+                self.add_route(envelope, id, env, matches, target);
             }
-            Event::RedirectRequested { env, matches, .. } => self.add_route(envelope, id, env, matches, None),
             Event::RouteValidated { .. } => self.step_route(envelope, id, Validated),
             Event::RouteActivated { .. } => self.step_route(envelope, id, Active),
-            Event::RouteUpdating { process, port, proxy_protocol, .. } => {
+            Event::RouteTargetChanged { process, port, proxy_protocol, .. } => {
                 if let Some(found) = self.routes.get_mut(&id) {
                     (found.process, found.port, found.proxy_protocol) =
                         (Some(process), Some(port), proxy_protocol);
@@ -104,7 +98,7 @@ impl State {
                 }
                 self.step_route(envelope, id, Updating);
             }
-            Event::RouteConfigured { http, .. } => {
+            Event::RouteHttpOptionsSet { http, .. } => {
                 if let Some(found) = self.routes.get_mut(&id) {
                     found.http = http;
                 }

@@ -3,7 +3,6 @@
 use super::{Cause, NewRun, Run, RunCommand, RunEvent, RunRefusal, migration::Migration, schedule::Due};
 use crate::{
     command::Context,
-    compat::Feature,
     decide::{Decision, at_most, conflict, done, missing},
     deploys::decide::find_env,
     event::Event,
@@ -25,7 +24,6 @@ const COMMAND_BYTES: usize = 16 << 10;
 
 /// Decides a command about runs.
 pub(crate) fn decide(state: &State, command: &RunCommand, context: &Context) -> Result<Decision, Rejection> {
-    state.require(Feature::Runs)?;
     let events = match command {
         RunCommand::Start { env, name, command, timeout, attached } => {
             return start(state, *env, name, (command, *timeout, *attached), context);

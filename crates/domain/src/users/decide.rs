@@ -44,7 +44,7 @@ fn add(
     at_most("users of an org", users.count() + 1, USERS_MAX)?;
     check_role(role, hash)?;
     let person = PersonId::from_parts(context.now, context.random_bits(0));
-    let added = Event::PersonAdded { person, org, name: name.clone(), role, hash: hash.to_owned() };
+    let added = Event::UserAdded { person, org, name: name.clone(), role, hash: hash.to_owned() };
     Ok(done(vec![added], format!("added user {name}")))
 }
 
@@ -69,9 +69,9 @@ fn set(
         keeps_owners(state, Actor::Person(id), &person.with_role(role), context.now)?;
     }
     let mut events = Vec::new();
-    events.extend(role.map(|role| Event::PersonRoleChanged { person: id, role }));
+    events.extend(role.map(|role| Event::UserRoleChanged { person: id, role }));
     if let Some(hash) = hash {
-        events.push(Event::PersonPasswordChanged { person: id, hash: hash.to_owned() });
+        events.push(Event::UserPasswordChanged { person: id, hash: hash.to_owned() });
         events.extend(revoke_tokens(state, id, context));
     }
     Ok(done(events, format!("changed user {}", person.name)))
@@ -82,7 +82,7 @@ fn remove(state: &State, id: PersonId, context: &Context) -> Result<Decision, Re
     let person = find_user(state, id)?;
     check_user_unchanged(person, context)?;
     keeps_owners(state, Actor::Person(id), &Roles::new(), context.now)?;
-    Ok(done(vec![Event::PersonRemoved { person: id }], format!("removed user {}", person.name)))
+    Ok(done(vec![Event::UserRemoved { person: id }], format!("removed user {}", person.name)))
 }
 
 /// Lets a user log in as an identity of a provider. An identity belongs to one user at most. Replacing an
@@ -109,7 +109,7 @@ fn link(state: &State, id: PersonId, identity: &Identity, context: &Context) -> 
         }
         None => {}
     }
-    let mut events = vec![Event::PersonLinked { person: id, identity: identity.clone() }];
+    let mut events = vec![Event::UserLinked { person: id, identity: identity.clone() }];
     if person.link.is_some() {
         events.extend(revoke_tokens(state, id, context));
     }
@@ -122,7 +122,7 @@ fn unlink(state: &State, id: PersonId, context: &Context) -> Result<Decision, Re
     check_user_unchanged(person, context)?;
     let mut events = Vec::new();
     if person.link.is_some() {
-        events.push(Event::PersonUnlinked { person: id });
+        events.push(Event::UserUnlinked { person: id });
         events.extend(revoke_tokens(state, id, context));
     }
     Ok(done(events, format!("user {} is not linked to a provider", person.name)))

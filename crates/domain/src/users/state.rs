@@ -153,7 +153,7 @@ pub enum Holder {
 
 impl State {
     pub(crate) fn apply_person(&mut self, envelope: &Envelope, id: PersonId) {
-        if let Event::PersonAdded { org, name, role, hash, .. } = envelope.event.clone() {
+        if let Event::UserAdded { org, name, role, hash, .. } = envelope.event.clone() {
             self.person_names.insert(name.clone(), id);
             let password = envelope.id;
             let changed = envelope.id;
@@ -168,27 +168,27 @@ impl State {
         let Some(person) = self.people.get_mut(&id) else { return };
         (person.changed, person.sequence) = (envelope.id, envelope.sequence);
         match envelope.event.clone() {
-            Event::PersonRoleChanged { role, .. } => {
+            Event::UserRoleChanged { role, .. } => {
                 person.granted.set(person.with_role(role), envelope.id);
                 person.role = role;
             }
             Event::RolesSet { roles, .. } => {
                 person.role = person.granted.set(roles, envelope.id).unwrap_or(person.role);
             }
-            Event::PersonPasswordChanged { hash, .. } => {
+            Event::UserPasswordChanged { hash, .. } => {
                 (person.hash, person.password) = (hash, envelope.id);
             }
-            Event::PersonLinked { identity, .. } => {
+            Event::UserLinked { identity, .. } => {
                 let link = Link { identity: identity.clone(), event: envelope.id };
                 let before = person.link.replace(link);
                 before.map(|before| self.identities.remove(&before.identity));
                 self.identities.insert(identity, id);
             }
-            Event::PersonUnlinked { .. } => {
+            Event::UserUnlinked { .. } => {
                 let before = person.link.take();
                 before.map(|before| self.identities.remove(&before.identity));
             }
-            Event::PersonRemoved { .. } => {
+            Event::UserRemoved { .. } => {
                 person.removed = Some(envelope.id);
                 person.hash.clear();
                 let link = person.link.take();

@@ -1,9 +1,7 @@
 //! Alerts about volumes. Each volume has its own, so that one failure hides no other and each goes to its own org.
 
 use super::{Volume, VolumeCommand};
-use crate::{
-    alert_kinds::Alert, command::Command, compat::Feature, observed::Observed, plan::Step, state::State,
-};
+use crate::{alert_kinds::Alert, command::Command, observed::Observed, plan::Step, state::State};
 use holdfast_types::{DurationMs, Timestamp, VolumeId, limits, volume::Condition};
 
 /// How late the proof of a volume's backup may be, beyond twice its schedule.
@@ -14,7 +12,7 @@ const VOLUME_FULL_HYSTERESIS_PERCENT: u64 = 2;
 /// The alerts of volumes to raise and to clear.
 pub(crate) fn steps(state: &State, observed: &Observed, now: Timestamp) -> Vec<Step> {
     let mut steps = Vec::new();
-    for (&id, volume) in state.volumes.all.iter().filter(|_| state.supports(Feature::Volumes)) {
+    for (&id, volume) in state.volumes.all.iter() {
         if !volume.is_current() && volume.alerts.is_empty() {
             continue;
         }

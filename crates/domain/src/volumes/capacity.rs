@@ -58,7 +58,7 @@ impl Rooms {
             _ if node.health != crate::NodeHealth::Reachable => "it is offline",
             Some(Some(NodeVolumes { unsupported: Some(why), .. })) => why,
             Some(Some(seen)) => return Ok(room(state, id, seen)),
-            Some(None) => "its agent is too old for volumes; upgrade it",
+            Some(None) => "its agent has not reported its room for volumes yet; try again",
             None => "its agent has not renewed its lease with this server yet; try again",
         };
         Err(VolumeRefusal::Node { node: node.name.clone(), why: why.to_owned() })

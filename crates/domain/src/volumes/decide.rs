@@ -5,7 +5,6 @@ use super::{
 };
 use crate::{
     command::Context,
-    compat::Feature,
     confirmation::{Confirmed, Content},
     decide::{Decision, at_most, conflict, done, missing},
     deploys::decide::{Target, find_env, resolve_target},
@@ -31,7 +30,6 @@ pub(crate) fn decide(
     command: &VolumeCommand,
     context: &Context,
 ) -> Result<Decision, Rejection> {
-    state.require(Feature::Volumes)?;
     match command {
         VolumeCommand::Create { env, name, replica, size, node, rooms } => {
             let new = NewVolume { env: *env, name, replica: *replica, size: *size, node: *node };
@@ -67,8 +65,8 @@ pub(crate) fn decide(
             let event = VolumeEvent::StoreSet { org: *org, url: url.clone(), sealed: sealed.clone() };
             Ok(done(vec![Event::Volume(event)], format!("volumes are backed up to {url}")))
         }
-        VolumeCommand::SetClusterStore { url, sealed } => recovery::set_store(state, url, sealed),
-        VolumeCommand::Rehearse { of } => recovery::rehearse(state, of),
+        VolumeCommand::SetClusterStore { url, sealed } => recovery::set_store(url, sealed),
+        VolumeCommand::Rehearse { of } => Ok(recovery::rehearse(of)),
         VolumeCommand::AbandonNode { node, confirmed } => recovery::abandon_node(state, *node, confirmed),
         VolumeCommand::Recover { volume, node, found, failed, confirmed } => {
             recovery::recover(state, *volume, *node, (found.as_slice(), failed), confirmed, context)
@@ -121,7 +119,6 @@ fn check_size(size: ByteSize) -> Result<(), Rejection> {
 
 /// Rejects one more volume of this size in an environment, wherever it would be.
 pub(crate) fn may_create(state: &State, env: EnvId, size: ByteSize) -> Result<(), Rejection> {
-    state.require(Feature::Volumes)?;
     find_env(state, env)?;
     check_size(size)?;
     let kept = state.volumes.of_env(env).filter(|(_, volume)| volume.desired != DesiredVolume::Deleted);

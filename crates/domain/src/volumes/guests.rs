@@ -6,7 +6,6 @@ use super::{
 };
 use crate::{
     command::Context,
-    compat::Feature,
     confirmation::{Confirmed, Content},
     decide::{Decision, conflict},
     event::{Envelope, Event},
@@ -28,7 +27,6 @@ pub(super) fn trust(
     confirmed: &Confirmed,
     context: &Context,
 ) -> Result<Decision, Rejection> {
-    state.require(Feature::Microvms)?;
     check_operator(state, context.actor, "trust a volume")?;
     confirmed.check()?;
     let volume = find(state, id)?;

@@ -4,16 +4,14 @@
 //! those that have expired, and reports that.
 
 use super::{
-    Volume, VolumeChange, VolumeEvent, VolumeRefusal,
+    Volume, VolumeChange, VolumeEvent,
     decide::{busy, find},
     restore::LATEST,
 };
-use crate::{
-    compat::Feature, decide::missing, event::Event, observed::Observed, rejection::Rejection, state::State,
-};
+use crate::{decide::missing, event::Event, rejection::Rejection, state::State};
 use holdfast_types::{
-    NodeId, VolumeId,
-    manifest::{self, expired_backups},
+    VolumeId,
+    manifest::expired_backups,
     volume::{Backup, DesiredVolume, Origin, RepositoryName},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,8 +23,8 @@ const RESTORES_MAX: usize = 32;
 type Owned<'a> = (VolumeId, &'a Backup);
 
 impl State {
-    /// The volumes that had the name of this one, newest first, through restores of this format or later.
-    fn predecessors(&self, id: VolumeId, format: u32) -> Vec<(VolumeId, &Volume)> {
+    /// The volumes that had the name of this one, newest first.
+    fn predecessors(&self, id: VolumeId) -> Vec<(VolumeId, &Volume)> {
         let before = |volume: &Volume| {
             let id = volume.replaces.or_else(|| match &volume.origin {
                 Origin::Backup { repository, .. } => Some(RepositoryName::of(repository)?.volume),
@@ -34,7 +32,7 @@ impl State {
             })?;
             let old = &**self.volumes.get(id)?;
             let is_same = (old.env, &old.name, old.replica) == (volume.env, &volume.name, volume.replica);
-            (is_same && old.desired != DesiredVolume::Active && volume.format >= format).then_some((id, old))
+            (is_same && old.desired != DesiredVolume::Active).then_some((id, old))
         };
         let first = self.volumes.get(id).and_then(|volume| before(volume));
         std::iter::successors(first, |(_, volume)| before(volume)).take(RESTORES_MAX).collect()
@@ -42,7 +40,7 @@ impl State {
 
     /// The backups of the volumes that had the name of this one before restores, oldest first.
     pub fn earlier_backups(&self, id: VolumeId) -> Vec<Owned<'_>> {
-        backups_of(&self.predecessors(id, 0))
+        backups_of(&self.predecessors(id))
     }
 
     /// Those and its own.
@@ -55,8 +53,7 @@ impl State {
     /// last proven copy of a volume that is not deleted never expires, nor does a backup that is being restored.
     pub fn expired_earlier_backups(&self, id: VolumeId) -> Vec<Owned<'_>> {
         let is_proven = |it: &Volume| it.report.backups.iter().any(|backup| backup.proof.is_some());
-        // An upgrade deletes nothing that an older release promised to keep.
-        let predecessors = self.predecessors(id, Feature::VolumeHistory.format());
+        let predecessors = self.predecessors(id);
         let volume =
             self.volumes.get(id).filter(|it| it.is_current() && is_proven(it) && !predecessors.is_empty());
         // Without a manifest its policy may be the cluster's default, which keeps less than the earlier volumes' did.
@@ -130,21 +127,4 @@ pub(super) fn forgotten(state: &State, id: VolumeId, ids: &[String]) -> Vec<Even
         Event::Volume(VolumeEvent::Changed { volume, report, change: VolumeChange::BackupsRemoved(ids) })
     };
     removed.into_iter().map(event).collect()
-}
-
-/// Rejects policies that the agent of a node cannot read. They reach its plan also without a new instance.
-///
-/// # Errors
-/// The agent is too old.
-pub fn check_policy(
-    state: &State,
-    observed: &Observed,
-    node: NodeId,
-    declared: &manifest::Volume,
-) -> Result<(), Rejection> {
-    let need = declared.policy_need();
-    let format = observed.agent(node).and_then(|agent| agent.old_format);
-    let Some(node) = state.nodes.get(&node).filter(|_| !need.is_met_by(format)) else { return Ok(()) };
-    let why = format!("its agent is too old for {}; upgrade it", need.path);
-    Err(VolumeRefusal::Node { node: node.name.clone(), why }.into())
 }

@@ -6,7 +6,7 @@
 //!       └──────── deleted: the restore is abandoned ─────────────┘
 //! ```
 //! A restore makes a new volume. The old one keeps the name and its writer until the new one is ready, so a restore
-//! that fails changes nothing. Events are of format 5, unless they name another.
+//! that fails changes nothing.
 //!
 //! Invariant `one_writer`: a plan names one writer of a volume at most, or else instances that all declare it as shared;
 //! and none for a fenced one.
@@ -24,7 +24,6 @@ pub(crate) mod state;
 
 pub use capacity::{Rooms, room};
 pub use decide::deletion;
-pub use history::check_policy;
 pub use restore::{Loss, Restoration, Restore, Source};
 pub use state::{Store, Volume, Volumes};
 
@@ -81,12 +80,11 @@ pub enum VolumeEvent {
     AlertCleared { volume: VolumeId, alert: Alert },
     /// An instance starts only after these have stopped. Written with its allocation, for one of its volumes.
     Queued { volume: VolumeId, instance: InstanceId, predecessors: crate::state::Predecessors },
-    /// An operator lets the host mount it for a container, although a guest may have written it. Since format 8.
+    /// An operator lets the host mount it for a container, although a guest may have written it.
     Trusted { volume: VolumeId, confirmed: Confirmed },
-    /// The log, pushed images, and the volumes of orgs without a store are backed up to this one from now on. Since
-    /// format 10.
+    /// The log, pushed images, and the volumes of orgs without a store are backed up to this one from now on.
     ClusterStoreSet { url: String, sealed: Sealed },
-    /// This cluster is a copy of that one, made to try a recovery. Since format 10.
+    /// This cluster is a copy of that one, made to try a recovery.
     RehearsalStarted { of: String },
 }
 

@@ -1,10 +1,9 @@
 //! Volumes in the plans of nodes.
 
-use super::recovery::default_policy;
 use crate::state::State;
 use holdfast_types::{
     InstanceId, Name, NodeId, VolumeId,
-    manifest::{BackupPolicy, Manifest},
+    manifest::Manifest,
     volume::{DesiredVolume, Mount, Origin, Sharing, VolumePlan},
 };
 use std::collections::BTreeMap;
@@ -16,8 +15,6 @@ impl State {
         let is_active = volume.desired == DesiredVolume::Active;
         let origin: Option<&Origin> = (is_active && volume.ready.is_none()).then_some(&volume.origin);
         let backup = volume.backup.clone().filter(|_| is_active && !self.volumes.is_rehearsal);
-        let retention = backup.clone().filter(|policy| *policy == default_policy());
-        let by_count = retention.clone().map(|it| BackupPolicy { keep_weekly: 0, keep_monthly: 0, ..it });
         Some(VolumePlan {
             env: volume.env,
             label: format!("{}/{}", self.orgs.get(&volume.org)?.name, volume.label),
@@ -27,8 +24,7 @@ impl State {
             writer: volume.writer,
             sharers: volume.sharers.clone(),
             snapshot: volume.snapshot.clone(),
-            backup: by_count.or(backup),
-            retention,
+            backup,
             tasks: volume.tasks.clone(),
             microvm: self.required_microvm(volume.env).filter(|_| volume.desired != DesiredVolume::Deleted),
             is_trusted: volume.is_trusted,

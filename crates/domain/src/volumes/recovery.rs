@@ -9,7 +9,6 @@ use super::{
 };
 use crate::{
     command::Context,
-    compat::Feature,
     confirmation::Confirmed,
     decide::{Decision, at_most, conflict, done, missing},
     event::{Envelope, Event},
@@ -28,7 +27,7 @@ use std::collections::BTreeSet;
 const URL_BYTES: usize = limits::BACKUP_TEXT_CHARS - 100;
 
 /// The policy of a volume that declares none, once the cluster has a store. Folded into the state: it must not change.
-pub(super) fn default_policy() -> BackupPolicy {
+fn default_policy() -> BackupPolicy {
     let every = DurationMs::from_secs(24 * 3600);
     BackupPolicy { every, keep: 7, keep_weekly: 4, keep_monthly: 6, ..BackupPolicy::default() }
 }
@@ -77,18 +76,16 @@ impl State {
     }
 }
 
-pub(super) fn set_store(state: &State, url: &str, sealed: &Sealed) -> Result<Decision, Rejection> {
-    state.require(Feature::ClusterStore)?;
+pub(super) fn set_store(url: &str, sealed: &Sealed) -> Result<Decision, Rejection> {
     check_url("the store's URL", url)?;
     at_most("bytes of the store's URL", url.len(), URL_BYTES)?;
     let event = VolumeEvent::ClusterStoreSet { url: url.to_owned(), sealed: sealed.clone() };
     Ok(done(vec![Event::Volume(event)], format!("the cluster is backed up to {url}")))
 }
 
-pub(super) fn rehearse(state: &State, of: &str) -> Result<Decision, Rejection> {
-    state.require(Feature::ClusterStore)?;
+pub(super) fn rehearse(of: &str) -> Decision {
     let event = VolumeEvent::RehearsalStarted { of: of.to_owned() };
-    Ok(done(vec![Event::Volume(event)], format!("this is a rehearsal of cluster {of}")))
+    done(vec![Event::Volume(event)], format!("this is a rehearsal of cluster {of}"))
 }
 
 pub(super) fn abandon_node(

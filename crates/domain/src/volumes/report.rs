@@ -2,7 +2,6 @@
 
 use super::{Volume, VolumeChange, VolumeEvent, history};
 use crate::{
-    compat::Feature,
     decide::{Decision, at_most, done},
     event::Event,
     rejection::Rejection,
@@ -11,7 +10,6 @@ use crate::{
 };
 use holdfast_types::{
     NodeId, Timestamp, VolumeId, limits,
-    plan::{Change, Reason},
     volume::{Backup, Condition, DesiredVolume, Failure, Task, TaskResult, VolumeReport},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -174,23 +172,6 @@ fn backups(old: &VolumeReport, new: &VolumeReport, add: &mut impl FnMut(bool, Vo
     let gone = known.iter().filter(|(id, proof)| !listed.contains_key(*id) && may_go(proof));
     let gone: Vec<String> = gone.map(|(id, _)| (*id).to_owned()).collect();
     add(!gone.is_empty(), VolumeChange::BackupsRemoved(gone));
-}
-
-impl State {
-    /// Whether every member can read a change of an instance: reasons about volumes and guests came with their formats.
-    pub(crate) fn can_record(&self, change: &Change) -> bool {
-        use Reason::{GuestHung, GuestPanicked, VolumeDamaged, VolumeInUse, VolumeUnavailable};
-        match change {
-            Change::Waiting { reason, .. }
-            | Change::Crashed { reason, .. }
-            | Change::Failed { reason, .. } => match reason {
-                VolumeInUse | VolumeUnavailable | VolumeDamaged => self.supports(Feature::Volumes),
-                GuestPanicked | GuestHung => self.supports(Feature::Microvms),
-                _ => true,
-            },
-            _ => true,
-        }
-    }
 }
 
 impl Volume {

@@ -88,8 +88,6 @@ pub struct Volume {
     /// The volume that took its name.
     pub replaced_by: Option<VolumeId>,
     pub created: Timestamp,
-    /// The format of events at that time.
-    pub format: u32,
     /// The request that created it.
     pub request: Option<RequestId>,
     /// When it was first fenced or deleted.
@@ -415,7 +413,6 @@ impl State {
             is_declared_off,
             replaced_by: None,
             created: envelope.at,
-            format: self.format,
             request: envelope.request,
             ended: None,
             snapshot,

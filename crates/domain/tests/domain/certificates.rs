@@ -1,9 +1,6 @@
 //! Certificates: selection for a host, expiry, and the storage encoding of their events.
 
-use crate::{
-    codec::decode_golden,
-    sim_cluster::{SimCluster, assert_refused, confirmed, kinds, manifest, name},
-};
+use crate::sim_cluster::{SimCluster, assert_refused, confirmed, kinds, manifest, name};
 use holdfast_domain::{
     Command, Event, Rejection, Subject,
     certificates::{Age, Certificate, CertificateCommand, CertificateEvent, NO_ORG, needs_cleanup},
@@ -141,7 +138,7 @@ fn upload_replaces_per_name_and_is_deleted_whole() {
     let foreign = delete(OrgId::from_u128(99));
     let own = delete(sim.org);
     assert!(matches!(run(&mut sim, foreign), Err(Rejection::NotFound { .. })));
-    assert_eq!(run(&mut sim, own).expect("deleted"), ["act.confirmed", "certificate.deleted"]);
+    assert_eq!(run(&mut sim, own).expect("deleted"), ["action.confirmed", "certificate.deleted"]);
     assert_eq!(served(&sim, "blog.acme.example"), Some(fingerprint(3)));
     upload(&mut sim, 4, &["*.acme.example"], 90);
     assert_eq!(served(&sim, SHOP), Some(fingerprint(4)), "a wildcard replaces what it covers");
@@ -236,11 +233,6 @@ pub fn events_of_console() -> Vec<Event> {
     vec![Event::Certificate(CertificateEvent::ConsoleNamed { host: Some(host("console.example")) })]
 }
 
-#[test]
-fn decodes_format_6_console() {
-    assert_eq!(decode_golden("events-v6-console", &events_of_console()), [57].into());
-}
-
 /// One of each kind.
 pub fn events() -> Vec<Event> {
     use CertificateEvent as E;
@@ -268,10 +260,4 @@ pub fn events() -> Vec<Event> {
         E::LimitsUsed { spent: Ledger([("orders".to_owned(), at)].into()) },
     ];
     all.map(Event::Certificate).into()
-}
-
-/// The golden file dates from when certificates were added to format 4.
-#[test]
-fn decodes_format_4_certificates() {
-    assert_eq!(decode_golden("events-v4-certificates", &events()), [57].into());
 }

@@ -1,9 +1,6 @@
 //! Notification channels: queued alerts, validation, and the storage encoding of their event.
 
-use crate::{
-    codec::decode_golden,
-    sim_cluster::{SimCluster, manifest, name},
-};
+use crate::sim_cluster::{SimCluster, manifest, name};
 use holdfast_domain::{
     BackupNote, BackupStep, Command, DeployCommand, DeployFailure, Event, NodeCommand, NodeHealth, Rejection,
     config::Who,
@@ -71,13 +68,11 @@ fn rejects_unsupported_alerts_and_duplicate_names() {
     let channel = create(&mut sim, "ops", &["node.offline"]).expect("created");
     let again = create(&mut sim, "ops", &["node.offline"]);
     assert!(matches!(again, Err(Rejection::NameTaken { what: "notification channel", .. })));
-    sim.state.format = 2;
-    assert_eq!(create(&mut sim, "other", &["node.offline"]), Err(Rejection::NotUpgraded));
 
     let confirmed = sim.confirmed(&[]);
     let events = sim.ok(Command::Webhook(WebhookCommand::DeleteChannel { webhook: channel, confirmed }));
     assert!(
-        matches!(&events[0], Event::ActConfirmed { act, target, .. } if act == "channels delete" && target == "ops")
+        matches!(&events[0], Event::ActionConfirmed { act, target, .. } if act == "channels delete" && target == "ops")
     );
     assert!(sim.state.webhooks.all.is_empty());
 }
@@ -94,10 +89,4 @@ pub fn events() -> Vec<Event> {
         channel: slack(),
     };
     vec![Event::Webhook(created)]
-}
-
-/// The golden file dates from the start of format 3.
-#[test]
-fn decodes_initial_format_3() {
-    decode_golden("events-v3", &events());
 }

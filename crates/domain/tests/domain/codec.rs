@@ -1,18 +1,15 @@
-//! The storage encoding: every variant round-trips, and events from earlier releases still decode.
+//! The storage encoding: every variant round-trips, and a golden file shows every change of the bytes.
 
-mod variant_indexes;
-
-use self::variant_indexes::variant_index;
 use crate::{
     channels,
     config::key,
-    format_2,
     sim_cluster::{image, manifest, name},
 };
 use holdfast_domain::{
     Actor, BackupNote, BackupStep, Confirmation, Confirmed, DeployFailure, DeployKind, Done, Envelope, Event,
     NodeHealth, Role, Verdict, codec,
     config::{Based, ConfigEvent as Config, Put, Reviewers, Settings, Stage, Value, Who},
+    registries::RegistryEvent,
     secrets::{KeyName, SecretEvent, Wrapped},
     state::{Holder, Identity, Taken},
     webhooks::{GivenUp, WebhookEvent},
@@ -24,7 +21,7 @@ use holdfast_types::{
     manifest::ProxyProtocol,
     plan::{Capacity, Change, NodeRole, Reason, RouteMatch},
 };
-use std::{collections::BTreeSet, net::Ipv6Addr, path::PathBuf};
+use std::{collections::BTreeSet, net::Ipv6Addr};
 
 const AT: Timestamp = Timestamp::from_ms(1_800_000_000_000);
 const TOKEN: Actor = Actor::Token(TokenId::from_u128(10));
@@ -56,19 +53,16 @@ fn verdicts() -> Vec<Verdict> {
     vec![Verdict::Executed(done), refused, Verdict::Voided]
 }
 
-/// The user roles that were added to format 1 after owner and viewer.
-const LATER_ROLES: [Role; 4] = [Role::Admin, Role::Operator, Role::Developer, Role::Auditor];
-
 fn token_created(role: Role) -> Event {
     let token = TokenId::from_u128(10);
     let joins = matches!(role, Role::Join | Role::MemberJoin);
     let org = (role == Role::Owner).then_some(OrgId::from_u128(2));
     let expires = joins.then_some(AT);
     let node = (role == Role::Node).then_some(NodeId::from_u128(9));
-    Event::TokenCreated { token, org, name: name("t"), role, node, hash: [7; 32], expires }
+    Event::TokenCreated { token, org, name: name("t"), role, node, holder: None, hash: [7; 32], expires }
 }
 
-/// The events added to format 1 for cluster members.
+/// The events of cluster members.
 fn of_members() -> Vec<Event> {
     let node = NodeId::from_u128(12);
     let join = TokenId::from_u128(13);
@@ -81,7 +75,7 @@ fn of_members() -> Vec<Event> {
         join,
     };
     let confirmed = |kind| confirmation(TOKEN, kind, &["acked_is_durable"], "größer");
-    let act = |kind| Event::ActConfirmed {
+    let act = |kind| Event::ActionConfirmed {
         act: "cluster handover".into(),
         target: "m1".into(),
         confirmed: confirmed(kind),
@@ -95,7 +89,7 @@ fn of_members() -> Vec<Event> {
     events
 }
 
-/// The events added to format 1 for automatic server backups.
+/// The events of automatic server backups.
 fn of_backups() -> Vec<Event> {
     let id = "0000000000000042-0000000000000041-000001800000000-0000abcd".to_owned();
     let event = EventId::new(41);
@@ -103,11 +97,11 @@ fn of_backups() -> Vec<Event> {
         BackupNote::Made { id: id.clone(), place: "s3://bucket/log".into(), event },
         BackupNote::Drilled { id, event, fingerprint: "ab".repeat(32) },
     ];
-    for step in BackupStep::ALL.into_iter().filter(|step| *step < BackupStep::Images) {
+    for step in BackupStep::ALL {
         notes.push(BackupNote::Failed { step, why: "größer".into() });
         notes.push(BackupNote::Recovered { step });
     }
-    notes.into_iter().map(|note| Event::BackupNoted { note }).collect()
+    notes.into_iter().map(|note| Event::BackupStepRecorded { note }).collect()
 }
 
 fn adoption() -> Event {
@@ -121,7 +115,7 @@ fn adoption() -> Event {
     Event::ClusterAdopted { cluster: "b1b2".into(), taken: taken.to_vec(), absent, confirmed }
 }
 
-/// The events added to format 1 for secrets.
+/// The events of secrets.
 fn of_secrets() -> Vec<Event> {
     let env = EnvId::from_u128(4);
     let version = 2;
@@ -150,34 +144,35 @@ fn of_secrets() -> Vec<Event> {
     events.map(Event::Secrets).into_iter().chain([started, Event::Config(revealed)]).collect()
 }
 
-/// The events added to format 1 for users.
+/// The events of users.
 fn of_people() -> Vec<Event> {
     let person = PersonId::from_u128(14);
     let org = OrgId::from_u128(2);
     let hash = "$argon2id$v=19$m=19456,t=2,p=1$c2FsdHNhbHRzYWx0c2E$aGFzaA".to_owned();
     let scopes = ["confirm:cluster.promote".parse().expect("a scope")];
-    let issued = |holder| Event::TokenIssued {
+    let issued = |holder| Event::TokenCreated {
         token: TokenId::from_u128(10),
-        org,
+        org: Some(org),
         name: name("laptop"),
         role: Role::Operator,
-        holder,
+        node: None,
+        holder: Some(holder),
         hash: [7; 32],
         expires: Some(AT),
     };
     let confirmed = confirmation(Actor::Person(person), Confirmation::Service, &[], "planned");
     vec![
-        Event::PersonAdded { person, org, name: name("ann"), role: Role::Owner, hash: hash.clone() },
-        Event::PersonRoleChanged { person, role: Role::Auditor },
-        Event::PersonPasswordChanged { person, hash },
-        Event::PersonRemoved { person },
+        Event::UserAdded { person, org, name: name("ann"), role: Role::Owner, hash: hash.clone() },
+        Event::UserRoleChanged { person, role: Role::Auditor },
+        Event::UserPasswordChanged { person, hash },
+        Event::UserRemoved { person },
         issued(Holder::Person(person)),
         issued(Holder::Service(scopes.into())),
-        Event::ActConfirmed { act: "cluster handover".into(), target: "m1".into(), confirmed },
+        Event::ActionConfirmed { act: "cluster handover".into(), target: "m1".into(), confirmed },
     ]
 }
 
-/// The events added to format 1 for deletions and node removal.
+/// The events of deletions and node removal.
 fn of_deletions() -> Vec<Event> {
     let org = OrgId::from_u128(2);
     let app = AppId::from_u128(3);
@@ -194,7 +189,7 @@ fn of_deletions() -> Vec<Event> {
     ]
 }
 
-/// The events added to format 1 for configuration: every variant, including nested ones.
+/// The events of configuration: every variant, including nested ones.
 fn of_config() -> Vec<Event> {
     let stages =
         [Stage::Draft, Stage::InReview, Stage::Approved, Stage::Rejected, Stage::Published, Stage::Withdrawn];
@@ -292,7 +287,7 @@ fn of_changes() -> Vec<Config> {
     ]
 }
 
-/// The events added to format 1 for staged rollouts.
+/// The events of staged rollouts.
 fn of_stages() -> Vec<Event> {
     let namespace = NAMESPACE;
     let by = Who::Person(PersonId::from_u128(12));
@@ -301,7 +296,7 @@ fn of_stages() -> Vec<Event> {
     let events = [
         Config::StagesSet { namespace, stages: Some(stages.clone()) },
         Config::StagesSet { namespace, stages: None },
-        Config::RolloutBegun { namespace, by, release: 2, stages },
+        Config::RolloutStarted { namespace, by, release: 2, stages },
         Config::RolloutAdvanced { namespace, by: Who::Platform, release: 2, stage: 1 },
         Config::RolloutPaused { namespace, by, release: 2, why: Some(why.clone()) },
         Config::RolloutPaused { namespace, by, release: 2, why: None },
@@ -311,7 +306,7 @@ fn of_stages() -> Vec<Event> {
     events.map(Event::Config).into()
 }
 
-/// The events added to format 1 for namespace writers.
+/// The events of namespace writers.
 fn of_writers() -> Vec<Event> {
     let roles = [Role::Owner, Role::Developer].into();
     let writers = Reviewers { roles, people: [PersonId::from_u128(12)].into() };
@@ -319,7 +314,7 @@ fn of_writers() -> Vec<Event> {
     [Some(writers), None].map(set).into()
 }
 
-/// The events added to format 1 for webhooks.
+/// The events of webhooks.
 fn of_webhooks() -> Vec<Event> {
     let webhook = WebhookId::from_u128(30);
     let by = Who::Person(PersonId::from_u128(12));
@@ -344,11 +339,11 @@ fn of_webhooks() -> Vec<Event> {
     events.map(Event::Webhook).into()
 }
 
-/// The events added to format 1 for OIDC logins.
+/// The events of OIDC logins.
 fn of_identities() -> Vec<Event> {
     let person = PersonId::from_u128(14);
     let identity = Identity { issuer: "https://login.example".into(), subject: "248289761001".into() };
-    vec![Event::PersonLinked { person, identity }, Event::PersonUnlinked { person }]
+    vec![Event::UserLinked { person, identity }, Event::UserUnlinked { person }]
 }
 
 /// The platform events that need only one sample each.
@@ -379,7 +374,7 @@ fn of_platform() -> Vec<Event> {
             env,
             number: 1,
             manifest: Box::new(declared),
-            image: image("registry.test/shop:1.4"),
+            images: image("registry.test/shop:1.4").into(),
             content: [9; 32],
         },
         Event::ReleaseAvailable { release },
@@ -397,7 +392,7 @@ fn of_platform() -> Vec<Event> {
         Event::RouteValidated { route },
         Event::RouteActivated { route },
         Event::RouteRemoved { route },
-        Event::RouteUpdating {
+        Event::RouteTargetChanged {
             route,
             process: process.clone(),
             port: port.clone(),
@@ -407,7 +402,18 @@ fn of_platform() -> Vec<Event> {
         Event::NodeActivated { node },
         Event::NodeDraining { node },
         Event::TokenRevoked { token },
-        Event::HorizonMoved { to: AT },
+        Event::RequestHorizonMoved { to: AT },
+    ]
+}
+
+fn of_registries() -> Vec<Event> {
+    let org = OrgId::from_u128(2);
+    let registry = text("registry.test");
+    let username = "ci".into();
+    let sealed = vec![1, 2, 3].into();
+    vec![
+        Event::Registry(RegistryEvent::LoggedIn { org, registry: registry.clone(), username, sealed }),
+        Event::Registry(RegistryEvent::LoggedOut { org, registry }),
     ]
 }
 
@@ -446,23 +452,25 @@ fn every_event() -> Vec<Event> {
     let started = |kind| Event::DeployStarted { deploy, env, release, kind, deadline: AT, attempts: 3 };
     events.extend([DeployKind::Apply, DeployKind::Rollback, DeployKind::Restart].map(started));
     events.extend([host, RouteMatch::Tcp { listen: 5432 }].map(|matches| {
-        let process = process.clone();
-        let port = port.clone();
+        let process = Some(process.clone());
+        let port = Some(port.clone());
         let proxy_protocol = ProxyProtocol::Off;
         Event::RouteRequested { route, env, matches, process, port, proxy_protocol }
     }));
     events.extend(
         [NodeHealth::Reachable, NodeHealth::Offline].map(|health| Event::NodeHealthChanged { node, health }),
     );
-    let roles = [Role::Owner, Role::Viewer, Role::Join, Role::Node, Role::MemberJoin];
-    events.extend(roles.into_iter().chain(LATER_ROLES).map(token_created));
+    events.extend(
+        Role::PEOPLE.into_iter().chain([Role::Join, Role::Node, Role::MemberJoin]).map(token_created),
+    );
     let changed =
         |(nth, change)| Event::InstanceChanged { instance, report: nth as u64 + 1, seen: AT, change };
     events.extend(changes().into_iter().enumerate().map(changed));
     let decided =
         |verdict| Event::RequestDecided { request, principal: Actor::Token(token), body: [1; 32], verdict };
     events.extend(verdicts().into_iter().map(decided).chain(of_identities()).chain(of_writers()));
-    events.extend(format_2::events());
+    events.extend(of_registries());
+    events.push(Event::FormatRaised { format: 2 });
     events.extend(channels::events());
     events.extend(crate::certificates::events());
     events.extend(crate::http_routes::events());
@@ -502,51 +510,44 @@ fn envelopes() -> Vec<Envelope> {
         .collect()
 }
 
-const VARIANTS: usize = 75;
-/// The number of variants at the start of format 1.
-const BEGAN_WITH: usize = 33;
+#[test]
+fn every_variant_has_a_sample() {
+    let index = |event: &Event| postcard::to_allocvec(event).expect("encoded")[0];
+    let sampled: BTreeSet<u8> = every_event().iter().map(index).collect();
+    // Every variant has fields, so the decoder wants more bytes after the index of one that exists.
+    let exists = |index: &u8| {
+        postcard::from_bytes::<Event>(&[*index]) == Err(postcard::Error::DeserializeUnexpectedEnd)
+    };
+    assert_eq!(sampled, (0..0x80).take_while(exists).collect());
+    let kinds: BTreeSet<&str> = every_event().iter().map(Event::kind).collect();
+    assert!(Config::KINDS.iter().all(|kind| kinds.contains(kind)));
+}
+
+/// Only a release freezes the format. Until then `UPDATE_GOLDEN=1` rewrites the file.
+#[test]
+fn stored_events_match_the_golden_file() {
+    let line = |envelope: &Envelope| {
+        format!("{} {}\n", envelope.event.kind(), holdfast_types::hex::encode(codec::encode(envelope)))
+    };
+    let encoded: String = envelopes().iter().map(line).collect();
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/events.txt");
+    if std::env::var_os("UPDATE_GOLDEN").is_some() {
+        std::fs::write(path, &encoded).expect("the golden file can be written");
+    }
+    let golden = std::fs::read_to_string(path).expect("the golden file exists");
+    let hint = "the stored form has changed; if no release has this format, set UPDATE_GOLDEN=1";
+    assert_eq!(encoded.lines().zip(golden.lines()).find(|(new, old)| new != old), None, "{hint}");
+    assert_eq!(encoded.lines().count(), golden.lines().count(), "{hint}");
+}
 
 #[test]
 fn every_variant_round_trips() {
-    let seen: BTreeSet<usize> = every_event().iter().map(variant_index).collect();
-    assert_eq!(seen, (0..VARIANTS).collect(), "every variant is tried");
     for envelope in envelopes() {
         let bytes = codec::encode(&envelope);
         assert_eq!(codec::decode(envelope.id, envelope.epoch, &bytes).expect("written by us"), envelope);
         let json = serde_json::to_string(&envelope).expect("json");
         assert_eq!(serde_json::from_str::<Envelope>(&json).expect("json"), envelope);
     }
-}
-
-#[test]
-fn variant_kinds_are_unique() {
-    let kinds: BTreeSet<&str> = every_event().iter().map(Event::kind).collect();
-    // Instance changes, backup notes, and configuration, webhook and secret events each have their own kind.
-    // Releases have one kind in all formats.
-    let of_certificates =
-        crate::certificates::events().len() + crate::certificates::events_of_console().len();
-    assert_eq!(
-        kinds.len(),
-        VARIANTS - 7
-            + of_certificates
-            + (crate::overlay::events().len() - 1)
-            + crate::host_addresses::events().len()
-            + changes().len()
-            + 4
-            + Config::KINDS.len()
-            + 8
-            + 5
-            + 1
-            + (crate::node_access::events().len() - 1)
-            + (crate::node_loss::events().len() - 1)
-            + (crate::host_owners::events().len() - 1)
-            // Of the events of runs, alerts and the failure of a deploy have kinds that others have.
-            + (crate::runs::events().len() - 4)
-            + (crate::microvms::events().len() - 1)
-            // Alerts of volumes have the two kinds that all alerts have.
-            + (crate::volumes::event_encoding::events().len() - 3)
-    );
-    assert!(Config::KINDS.iter().all(|kind| kinds.contains(kind)));
 }
 
 #[test]
@@ -561,132 +562,4 @@ fn distinguishes_newer_format_from_corrupt_bytes() {
         let broken = codec::decode(envelope.id, envelope.epoch, &bytes[..cut]).expect_err("cut short");
         assert_eq!(broken.to_string(), "event 1 cannot be decoded");
     }
-}
-
-fn compat(file: &str) -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/compat").join(file)
-}
-
-/// Decodes a golden file, which is never rewritten: each event as a 4-byte big-endian length and its
-/// encoding, with a companion JSON file. `BEGIN_COMPAT=1` writes `events` only if the files are missing.
-/// Returns the variants in the file.
-pub fn decode_golden(file: &str, events: &[Event]) -> BTreeSet<usize> {
-    let mut began = envelopes();
-    began.retain(|envelope| events.contains(&envelope.event));
-    assert_eq!(began.len(), events.len(), "each event is in `every_event` once");
-    let stored = compat(&format!("{file}.bin"));
-    let twin = compat(&format!("{file}.json"));
-    if std::env::var_os("BEGIN_COMPAT").is_some() && !stored.exists() {
-        let mut bytes = Vec::new();
-        for encoded in began.iter().map(codec::encode) {
-            bytes.extend((encoded.len() as u32).to_be_bytes());
-            bytes.extend(encoded);
-        }
-        std::fs::write(&stored, bytes).expect("tests/compat can be written");
-        let lines: Vec<String> = began.iter().map(|e| serde_json::to_string(e).expect("json")).collect();
-        std::fs::write(&twin, format!("[\n{}\n]\n", lines.join(",\n"))).expect("tests/compat can be written");
-    }
-    let twin = std::fs::read_to_string(&twin).unwrap_or_else(|error| panic!("{file}.json: {error}"));
-    let twin: Vec<Envelope> = serde_json::from_str(&twin).expect("the twin is readable");
-    let stored = std::fs::read(&stored).unwrap_or_else(|error| panic!("{file}.bin: {error}"));
-    let mut rest = &stored[..];
-    let mut count = 0;
-    while let Some((length, after)) = rest.split_first_chunk::<4>() {
-        let (bytes, after) = after.split_at(u32::from_be_bytes(*length) as usize);
-        let expected = &twin[count];
-        let read = codec::decode(expected.id, expected.epoch, bytes).expect("format 1 is read for ever");
-        assert_eq!(read, *expected);
-        assert_eq!(codec::encode(&read), bytes, "format 1 is still what is written");
-        count += 1;
-        rest = after;
-    }
-    assert_eq!(count, twin.len());
-    twin.iter().map(|envelope| variant_index(&envelope.event)).collect()
-}
-
-/// The golden file dates from the start of format 1.
-#[test]
-fn decodes_format_1() {
-    let seen = decode_golden("events-v1", &[]);
-    assert_eq!(seen, (0..BEGAN_WITH).collect(), "the file has every variant that format 1 began with");
-}
-
-/// The golden file dates from the addition of members and the role of their join tokens.
-#[test]
-fn decodes_format_1_members() {
-    let events = [of_members(), vec![token_created(Role::MemberJoin)]].concat();
-    let seen = decode_golden("events-v1-members", &events);
-    assert_eq!(seen, (BEGAN_WITH..36).chain([29]).collect(), "every variant that came then");
-}
-
-/// The golden file dates from the addition of server backup notes.
-#[test]
-fn decodes_format_1_backups() {
-    assert_eq!(decode_golden("events-v1-backups", &of_backups()), [36].into());
-}
-
-/// The golden file dates from the addition of adoption.
-#[test]
-fn decodes_format_1_adoption() {
-    assert_eq!(decode_golden("events-v1-adoption", &[adoption()]), [37].into());
-}
-
-/// The golden file dates from the addition of more user roles.
-#[test]
-fn decodes_format_1_roles() {
-    assert_eq!(decode_golden("events-v1-roles", &LATER_ROLES.map(token_created)), [29].into());
-}
-
-/// The golden file dates from the addition of users.
-#[test]
-fn decodes_format_1_users() {
-    assert_eq!(decode_golden("events-v1-people", &of_people()), [35, 38, 39, 40, 41, 42].into());
-}
-
-/// The golden file dates from the addition of deletions.
-#[test]
-fn decodes_format_1_deletions() {
-    assert_eq!(decode_golden("events-v1-deletions", &of_deletions()), [13, 43, 44, 45, 46].into());
-}
-
-/// The golden file dates from the addition of configuration.
-#[test]
-fn decodes_format_1_configuration() {
-    assert_eq!(decode_golden("events-v1-config", &of_config()), [47].into());
-}
-
-/// The golden file dates from the addition of OIDC logins.
-#[test]
-fn decodes_format_1_identities() {
-    assert_eq!(decode_golden("events-v1-identities", &of_identities()), [48, 49].into());
-}
-
-/// The golden file dates from the addition of staged rollouts.
-#[test]
-fn decodes_format_1_stages() {
-    assert_eq!(decode_golden("events-v1-stages", &of_stages()), [47].into());
-}
-
-/// The golden file dates from the addition of namespace writers.
-#[test]
-fn decodes_format_1_writers() {
-    assert_eq!(decode_golden("events-v1-writers", &of_writers()), [47].into());
-}
-
-/// The golden file dates from the addition of webhooks.
-#[test]
-fn decodes_format_1_webhooks() {
-    assert_eq!(decode_golden("events-v1-webhooks", &of_webhooks()), [50].into());
-}
-
-/// The golden file dates from the addition of secrets.
-#[test]
-fn decodes_format_1_secrets() {
-    assert_eq!(decode_golden("events-v1-secrets", &of_secrets()), [9, 47, 51].into());
-}
-
-/// The golden file dates from the addition of clock corrections.
-#[test]
-fn decodes_format_1_corrections() {
-    assert_eq!(decode_golden("events-v1-correction", &[correction()]), [52].into());
 }

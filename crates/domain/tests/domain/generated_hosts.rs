@@ -2,7 +2,6 @@
 
 use crate::{
     certificates::certificate,
-    codec::decode_golden,
     host_owners::grant,
     http_routes::app,
     sim_cluster::{SimCluster, apply_command, assert_refused, manifest, name, pins},
@@ -24,12 +23,6 @@ use std::collections::BTreeSet;
 /// The events of the domain.
 pub fn events() -> Vec<Event> {
     vec![Event::DomainSet { domain: "apps.example".parse().expect("a host name") }]
-}
-
-/// The golden file dates from the start of format 9.
-#[test]
-fn decodes_initial_domain_events() {
-    decode_golden("events-v9-domain", &events());
 }
 
 /// A cluster with a host, and its second org.
@@ -231,13 +224,4 @@ fn references_to_routes_are_filled_in_once() {
     }
     assert_refused(with("${routes.db.url}"), "processes.db.args[0]: db has no URL");
     assert_refused(with(&"${routes.web.url}".repeat(513)), "at most 512 references");
-}
-
-#[test]
-fn generated_names_wait_for_all_servers() {
-    let (mut sim, _) = cluster();
-    sim.state.format = 8;
-    assert_eq!(sim.apply(unnamed("shop", "web")), Err(Rejection::NotUpgraded));
-    assert_eq!(set_domain(&mut sim, "apps.test"), Err(Rejection::NotUpgraded));
-    sim.apply(app("shop", RouteMode::Http, "blog.localhost")).expect("as before");
 }

@@ -41,12 +41,6 @@ pub fn events() -> Vec<Event> {
     vec![Event::Overlay(OverlayEvent::AddressesChanged { hosts })]
 }
 
-/// The golden file dates from when this event was added to format 6.
-#[test]
-fn decodes_format_6_addresses() {
-    assert_eq!(crate::codec::decode_golden("events-v6-addresses", &events()), [59].into());
-}
-
 fn listening(last: u8) -> Arc<Listening> {
     let http = HttpListeners { tls: Some(([0, 0, 0, 0], 8443).into()), ..HttpListeners::default() };
     let addresses = [ip(last), IpAddr::from([127, 0, 0, 1])].into();
@@ -87,9 +81,6 @@ fn cluster() -> (SimCluster, NodeId, BTreeMap<NodeId, Host>) {
 #[test]
 fn hosts_are_closed_except_for_listeners_of_edges() {
     let (mut sim, agent, mut servers) = cluster();
-    let format = std::mem::replace(&mut sim.state.format, 5);
-    assert_eq!(record(&mut sim, &servers), 0);
-    sim.state.format = format;
     assert_eq!([record(&mut sim, &servers), record(&mut sim, &servers)], [3, 0]);
     let ports = [1, 2, 3, 4].map(|last| open(&sim, agent, ip(last)));
     assert_eq!(ports, [Some(vec![]), Some(vec![8443]), Some(vec![443, 8443]), None]);

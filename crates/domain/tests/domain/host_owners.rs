@@ -2,7 +2,6 @@
 
 use crate::{
     certificates::certificate,
-    codec::decode_golden,
     http_routes::app,
     sim_cluster::{SimCluster, kinds, name, new_token},
 };
@@ -14,8 +13,8 @@ use holdfast_domain::{
     state::Holder,
 };
 use holdfast_types::{
-    EnvId, HostPattern, RoleScope, RouteId,
-    manifest::{EnvLabel, ProxyProtocol, RouteMode},
+    EnvId, HostPattern, RoleScope,
+    manifest::{EnvLabel, RouteMode},
 };
 use std::sync::Arc;
 
@@ -99,8 +98,6 @@ fn grantee_stays_below_its_path_and_grants_nothing() {
     route(&mut sim, "blog", "a.bank.test/blog/new").expect("below its path");
     assert_eq!(route(&mut sim, "blog", "a.bank.test/login"), TAKEN);
     assert_eq!(grant(&mut sim, "blog", "a.bank.test", "third"), Err("conflict"));
-    sim.state.format = 5;
-    assert_eq!(grant(&mut sim, "bank", "b.bank.test", "blog"), Err("conflict"), "not upgraded");
 }
 
 #[test]
@@ -157,38 +154,6 @@ fn deploy_holds_a_new_name_until_it_fails() {
     let failure = DeployFailure::Deadline { waiting: String::new() };
     sim.ok(Command::Deploy(DeployCommand::Fail { deploy, failure }));
     route(&mut sim, "other", "new.test/login").expect("free again");
-}
-
-#[test]
-fn routes_from_before_grants_keep_a_shared_name() {
-    let mut sim = sim();
-    route(&mut sim, "bank", "bank.test").expect("free");
-    route(&mut sim, "blog", "blog.test").expect("free");
-    let mut manifest = app("blog", RouteMode::Http, "bank.test/blog");
-    let earlier = sim.envelope(Event::RouteRequested {
-        route: RouteId::from_u128(1),
-        env: sim.env("blog", "prod"),
-        matches: manifest.routes[0].key().expect("a key"),
-        process: name("web"),
-        port: name("http"),
-        proxy_protocol: ProxyProtocol::Off,
-    });
-    sim.state.apply(&earlier);
-    manifest.image.reference.push('2');
-    let decided = |sim: &SimCluster, manifest| {
-        let command = crate::sim_cluster::apply_command(sim.org, manifest, Ports::default());
-        outcome(crate::sim_cluster::decision(sim, &command))
-    };
-    assert_eq!(decided(&sim, manifest), Ok(()));
-    assert_eq!(decided(&sim, app("blog", RouteMode::Http, "bank.test/login")), TAKEN);
-
-    let owner = sim.env("bank", "prod");
-    let given = sim.envelope(Event::Grant(GrantEvent::Given(grant_of(owner, "bank.test", "blog"))));
-    sim.state.apply(&given);
-    let to = EnvLabel { app: name("blog"), env: name("prod") };
-    let command = Command::Grant(GrantCommand::Withdraw { owner, host: host("bank.test"), to });
-    let events = crate::sim_cluster::decision(&sim, &command).expect("withdrawn").events;
-    assert_eq!(kinds(&events), ["route.grant_withdrawn"], "the route needed no grant");
 }
 
 fn upload(sim: &mut SimCluster, actor: Actor, names: &[&str]) -> Outcome {
@@ -312,10 +277,4 @@ pub fn events() -> Vec<Event> {
     let given = grant_of(EnvId::from_u128(4), "shop.example/blog", "blog");
     let Grant { owner, host, app, env, .. } = given.clone();
     [GrantEvent::Given(given), GrantEvent::Withdrawn { owner, host, app, env }].map(Event::Grant).into()
-}
-
-/// The golden file dates from the start of format 6.
-#[test]
-fn decodes_format_6_grants() {
-    assert_eq!(decode_golden("events-v6-names", &events()).len(), 1);
 }

@@ -1,7 +1,6 @@
 //! HTTP routes: host ownership, edge plans, and when a cluster supports them.
 
 use crate::{
-    codec::decode_golden,
     host_owners::grant,
     sim_cluster::{SimCluster, apply_command, manifest, name, scale},
 };
@@ -30,8 +29,15 @@ pub fn events() -> Vec<Event> {
         HttpOptions { hsts: Some(DurationMs::from_secs(60)), access_log: true, ..HttpOptions::default() };
     let matches = RouteMatch::Http { host, path };
     vec![
-        Event::RouteRequested { route, env, matches, process, port, proxy_protocol },
-        Event::RouteConfigured { route, http },
+        Event::RouteRequested {
+            route,
+            env,
+            matches,
+            process: Some(process),
+            port: Some(port),
+            proxy_protocol,
+        },
+        Event::RouteHttpOptionsSet { route, http },
     ]
 }
 
@@ -42,7 +48,14 @@ pub fn events_of_rules() -> Vec<Event> {
     let redirect =
         Route { allow_from: only_from("192.0.2.0/24"), ..redirect("www.shop.example", "shop.example") };
     vec![
-        Event::RedirectRequested { route, env, matches: redirect.key().expect("a key") },
+        Event::RouteRequested {
+            route,
+            env,
+            matches: redirect.key().expect("a key"),
+            process: None,
+            port: None,
+            proxy_protocol: redirect.proxy_protocol,
+        },
         Event::RouteRulesSet { route, rules: redirect.rules() },
     ]
 }
@@ -53,12 +66,6 @@ fn redirect(host: &str, target: &str) -> Route {
 
 fn only_from(range: &str) -> Option<BTreeSet<ClientRange>> {
     Some([range.parse().expect("a range")].into())
-}
-
-/// The golden file dates from the start of format 4.
-#[test]
-fn decodes_initial_http_route_events() {
-    decode_golden("events-v4-routes", &events());
 }
 
 /// An app with one route: `shop.example/api` is a host and a path.
@@ -262,18 +269,6 @@ fn host_mode_change_never_routes_to_old_mode_instances() {
 }
 
 #[test]
-fn http_routes_wait_until_servers_and_edges_are_upgraded() {
-    let mut sim = sim();
-    let org = sim.org;
-    let manifest = app("shop", RouteMode::Http, "shop.example");
-    let old_edge = Ports { without_http: Some(name("two")), ..Ports::default() };
-    let refused = apply(&mut sim, org, manifest.clone(), old_edge);
-    assert_eq!(refused, Err(Rejection::EdgeNotUpgraded { node: name("two") }));
-    sim.state.format = 3;
-    assert_eq!(apply(&mut sim, org, manifest, Ports::default()), Err(Rejection::NotUpgraded));
-}
-
-#[test]
 fn new_route_overrides_wider_one_once_it_has_a_backend() {
     let mut sim = sim();
     sim.apply(app("shop", RouteMode::Http, "*.shop.example")).expect("applied");
@@ -319,10 +314,6 @@ fn ranges_close_before_a_deploy_and_open_after_it() {
     };
     sim.apply(open.clone()).expect("applied");
     settle(&mut sim, |_, _| ());
-    let org = sim.org;
-    let old_edge = Ports { old_edge: Some(name("two")), ..Ports::default() };
-    let refused = apply(&mut sim, org, closed.clone(), old_edge);
-    assert_eq!(refused, Err(Rejection::EdgeNotUpgraded { node: name("two") }));
     sim.apply(closed).expect("applied");
     assert!(!is_open(&sim));
     settle(&mut sim, |sim, _| assert!(!is_open(sim)));

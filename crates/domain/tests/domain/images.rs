@@ -1,9 +1,6 @@
 //! An image per process, and what images supply.
 
-use crate::{
-    codec::decode_golden,
-    sim_cluster::{SimCluster, apply_command, assert_refused, image, manifest, name},
-};
+use crate::sim_cluster::{SimCluster, apply_command, assert_refused, image, manifest, name};
 use holdfast_domain::{
     Actor, Command, DeployCommand, Event, Ports, Role,
     node_plans::{edge_plan, node_plan},
@@ -72,12 +69,7 @@ pub fn events() -> Vec<Event> {
     let env = EnvId::from_u128(4);
     let manifest = Box::new(stack("1"));
     let images = pins_with(&manifest, &defaults(&[80]));
-    vec![Event::ReleasePinned { release, env, number: 3, manifest, images, content: [9; 32] }]
-}
-
-#[test]
-fn decodes_release_with_several_images() {
-    decode_golden("events-v7-images", &events());
+    vec![Event::ReleaseCreated { release, env, number: 3, manifest, images, content: [9; 32] }]
 }
 
 #[test]
@@ -131,30 +123,6 @@ fn each_image_is_pulled_with_the_rights_of_who_chose_it() {
     sim.submit_by(developer, apply_command(sim.org, alone, Ports::default())).expect("applied");
     deploy(&mut sim, &stack("1"), &ImageDefaults::default());
     assert_eq!(["web", "db"].map(|name| running(&sim, node, name).1.restricted_pull), [true, false]);
-}
-
-#[test]
-fn older_servers_get_one_image_and_named_ports() {
-    let (mut sim, node) = cluster();
-    sim.state.format = 6;
-    let mut plain = manifest("shop", "1", &[("web", 1, 64)], Some("shop.test"));
-    let mut portless = plain.clone();
-    portless.routes[0].port = None;
-    for new in [stack("1"), portless] {
-        assert_refused(sim.submit_by(Actor::System, apply_with(&sim, &new, &defaults(&[]))), "upgrade");
-    }
-    deploy(&mut sim, &plain, &defaults(&[]));
-    let web = running(&sim, node, "web");
-    assert_eq!(web.1.health, None);
-
-    // After the upgrade the check comes with the next image, and restarts nothing before.
-    sim.state.format = 7;
-    plain.deploy.attempts += 1;
-    deploy(&mut sim, &plain, &defaults(&[]));
-    assert_eq!(running(&sim, node, "web"), web);
-    plain.image.reference.push('1');
-    deploy(&mut sim, &plain, &defaults(&[]));
-    assert_eq!(running(&sim, node, "web").1.health, defaults(&[]).health);
 }
 
 #[test]

@@ -11,7 +11,6 @@ mod codec;
 mod config;
 mod deletion;
 mod dependencies;
-mod format_2;
 mod generated_hosts;
 mod host_addresses;
 mod host_owners;

@@ -196,7 +196,7 @@ fn guarded_action_writes_bounded_audit_record() {
     };
     let before = sim.state.cluster_sequence;
     let events = sim.ok(record("cluster handover", "planned"));
-    assert!(matches!(&events[..], [Event::ActConfirmed { target, .. }] if target == "one"));
+    assert!(matches!(&events[..], [Event::ActionConfirmed { target, .. }] if target == "one"));
     assert_eq!(sim.state.cluster_sequence, before + 1);
     let long = "x".repeat(limits::REASON_CHARS + 1);
     assert_eq!(sim.submit(record("cluster handover", &long)).expect_err("too long").code(), "too_many");

@@ -1,12 +1,11 @@
 //! MicroVMs: their placement and memory, and the operator's requirement. With volumes: `volume_deploys/microvms.rs`.
 
 use crate::{
-    codec::decode_golden,
     quotas,
-    sim_cluster::{SimCluster, assert_refused, confirmed, crashed, manifest, name, scale},
+    sim_cluster::{SimCluster, assert_refused, confirmed, manifest, name, scale},
 };
 use holdfast_domain::{
-    Actor, Command, DeployCommand, Event, Handled, InstanceCommand, Ports, Rejection, Role,
+    Actor, Command, DeployCommand, Event, Handled, InstanceCommand, Ports, Role,
     microvms::{MicrovmCommand, placed_before},
     node_plans::node_plan,
     runs::RunCommand,
@@ -17,7 +16,7 @@ use holdfast_types::{
     ByteSize, EnvId, InstanceId, NodeId, OrgId, VolumeId,
     manifest::{Manifest, Process, Runtime, Strategy, Task},
     microvm::{MicroVm, Support, host_memory},
-    plan::{InstanceSpec, Reason},
+    plan::InstanceSpec,
     quota::Resource,
 };
 use std::collections::BTreeMap;
@@ -35,12 +34,6 @@ pub fn events() -> Vec<Event> {
         Event::MicrovmsSet { org, env: None, required: None },
         Event::Volume(VolumeEvent::Trusted { volume: VolumeId::from_u128(40), confirmed: confirmed("ours") }),
     ]
-}
-
-/// The golden file dates from the start of format 8.
-#[test]
-fn decodes_initial_microvm_events() {
-    decode_golden("events-v8-microvms", &events());
 }
 
 pub fn require(sim: &SimCluster, env: Option<&str>, required: Option<MicroVm>) -> Command {
@@ -231,22 +224,13 @@ fn placement_from_before_a_requirement_is_refused() {
     let handled = sim.submit_as(Actor::System, &step.command, None, Some(step.cause));
     let Handled::Decided { outcome, .. } = handled else { panic!("{handled:?}") };
     assert_refused(outcome, "older than a requirement of microVMs");
-    let one = sim.node_named("one");
-    sim.agent_status(one).old_format = Some(7);
-    assert!(sim.rollout(env).is_empty());
-    assert_explains(&sim, env, "one needs an upgrade of its agent for microVMs");
 }
 
 #[test]
-fn microvms_need_upgraded_servers_and_an_operator() {
-    let (mut sim, _, node) = serving(Some(Support::Kvm));
+fn requiring_microvms_needs_an_operator() {
+    let (mut sim, _, _) = serving(Some(Support::Kvm));
     let developer = Actor::Token(sim.create_token(100, Role::Developer, None));
     assert_refused(sim.submit_by(developer, require(&sim, None, ANY)), "only an operator of the cluster");
-    sim.state.format = 7;
-    assert_eq!(sim.submit(require(&sim, None, ANY)), Err(Rejection::NotUpgraded));
-    assert_eq!(sim.apply(in_microvm(shop(), "web")), Err(Rejection::NotUpgraded));
-    let instance = specs(&sim, node).into_keys().next().expect("an instance");
-    assert!(sim.report(instance, crashed(Reason::GuestHung)).is_empty());
 }
 
 #[test]

@@ -5,8 +5,8 @@ use crate::{
     sim_cluster::{SimCluster, assert_refused, manifest, name},
 };
 use holdfast_domain::{
-    Addressing, ClusterCommand, Command, Event, NewToken, NodeCommand, Rejection, State,
-    node_plans::node_plan, overlay::OverlayCommand,
+    Addressing, Command, Event, NewToken, NodeCommand, Rejection, State, node_plans::node_plan,
+    overlay::OverlayCommand,
 };
 use holdfast_types::{
     ByteSize, Generation, MilliCpu, NodeId,
@@ -24,13 +24,6 @@ fn net(text: &str) -> IpPrefix {
 pub fn events() -> Vec<Event> {
     let ranges = Ranges { ipv4: Some(net("10.64.0.0/12")), ipv6: None };
     vec![Event::PrefixesAssigned { ranges, ipv4: vec![(NodeId::from_u128(9), net("10.64.4.0/22"))] }]
-}
-
-fn upgraded() -> SimCluster {
-    let mut sim = SimCluster::new();
-    let _already = sim.submit(Command::Cluster(ClusterCommand::RaiseFormat { format: 4 }));
-    assert!(sim.state.format >= 4);
-    sim
 }
 
 /// Enrols an agent that never runs anything, and returns its prefixes.
@@ -67,7 +60,7 @@ fn remove(sim: &mut SimCluster, text: &str) {
 
 #[test]
 fn prefixes_come_from_the_recorded_ranges_and_are_never_reused() {
-    let mut sim = upgraded();
+    let mut sim = SimCluster::new();
     let unset = Ranges::default();
     let ranges = Ranges { ipv4: Some(net("10.9.0.0/20")), ipv6: Some(net("fd12::/62")) };
     let mut all = join(&mut sim, "a", ranges, &[]).expect("enrolled");
@@ -96,7 +89,7 @@ fn prefixes_come_from_the_recorded_ranges_and_are_never_reused() {
 
 #[test]
 fn a_host_whose_network_overlaps_is_refused_with_the_cause() {
-    let mut sim = upgraded();
+    let mut sim = SimCluster::new();
     let unset = Ranges::default();
     join(&mut sim, "a", unset, &["10.0.0.0/8"]).expect("the first host is not affected by a default");
     let prefixes = join(&mut sim, "b", unset, &["10.0.0.0/8"]).expect("another default is taken");
@@ -154,7 +147,7 @@ pub fn assert_generations_follow_content(sim: &SimCluster) {
 
 #[test]
 fn plan_lists_related_instances_and_changes_only_with_them() {
-    let mut sim = upgraded();
+    let mut sim = SimCluster::new();
     let [a, b, c, d] = [("a", "x"), ("b", "x"), ("c", "y"), ("d", "z")].map(|(text, rack)| {
         let node = sim.add_agent(text, 1024);
         let set = [(name("rack"), rack.parse().expect("a value"))].into();
@@ -208,8 +201,8 @@ fn plan_lists_related_instances_and_changes_only_with_them() {
 }
 
 #[test]
-fn names_reach_upgraded_hosts_only_if_both_are_in_overlay() {
-    let mut sim = upgraded();
+fn names_reach_other_hosts_only_if_both_are_in_overlay() {
+    let mut sim = SimCluster::new();
     let [a, b] = ["a", "b"].map(|text| sim.add_agent(text, 1024));
     sim.apply(manifest("shop", "1", &[("web", 2, 64)], None)).expect("applied");
     sim.run(40);
@@ -219,14 +212,14 @@ fn names_reach_upgraded_hosts_only_if_both_are_in_overlay() {
         assert!(!before.remote.envs[&shop].instances[0].ready);
         let announcement = announcement(key, 1);
         sim.ok(Command::Overlay(OverlayCommand::Announce { node, announcement }));
-        assert!(plan(&sim.state, node).generation > before.generation, "an earlier version stored less");
+        assert!(plan(&sim.state, node).generation > before.generation);
     }
     assert!(plan(&sim.state, a).remote.envs[&shop].instances[0].ready);
 }
 
 #[test]
 fn host_numbers_wrap_and_skip_used() {
-    let mut sim = upgraded();
+    let mut sim = SimCluster::new();
     let node = sim.add_agent("a", 1024);
     let mut numbers = Vec::new();
     for app in ["shop", "blog", "wiki"] {
@@ -243,11 +236,4 @@ fn host_numbers_wrap_and_skip_used() {
 /// Events of labels, the overlay, the scheduler and prefixes.
 pub fn events_of_hosts() -> Vec<Event> {
     [crate::placement::events(), crate::overlay::events(), crate::node_loss::events(), events()].concat()
-}
-
-/// The golden file dates from when these events were added to format 4.
-#[test]
-fn decodes_format_4_hosts() {
-    let seen = crate::codec::decode_golden("events-v4-hosts", &events_of_hosts());
-    assert!(seen.is_superset(&[58, 59, 60, 61].into()), "{seen:?}");
 }

@@ -1,12 +1,9 @@
 //! Revoked and disabled nodes, and the limits of join tokens.
 
-use crate::{
-    codec::decode_golden,
-    sim_cluster::{SimCluster, assert_refused, confirmed, kinds, manifest, name, new_token},
-};
+use crate::sim_cluster::{SimCluster, assert_refused, confirmed, kinds, manifest, name, new_token};
 use holdfast_domain::{
-    Actor, ClusterCommand, Command, Content, Event, InstanceCommand, JoinLimits, NodeCommand, NodeEvent,
-    NodeHealth, PARTIAL_VIEW_REMOVES_NOTHING, Rejection, SchedulerCommand, overlay, plan::Severity,
+    Actor, Command, Content, Event, InstanceCommand, JoinLimits, NodeCommand, NodeEvent, NodeHealth,
+    PARTIAL_VIEW_REMOVES_NOTHING, Rejection, SchedulerCommand, overlay, plan::Severity,
 };
 use holdfast_types::{
     ByteSize, Labels, MilliCpu, NodeId, TokenId, parse_label,
@@ -102,14 +99,6 @@ fn disabled_node_is_no_peer_until_it_is_activated() {
     sim.ok(Command::Node(NodeCommand::Activate { node: two }));
     let again = plan(&sim, one);
     assert!(again.follows(&without) && again.peers == first.peers);
-
-    // Older servers make the same plans until the format is raised.
-    let format = std::mem::replace(&mut sim.state.format, 5);
-    sim.disable(two).expect("disabled");
-    assert_eq!(plan(&sim, one), again);
-    sim.ok(Command::Cluster(ClusterCommand::RaiseFormat { format }));
-    let raised = plan(&sim, one);
-    assert!(raised.follows(&again) && raised.peers.is_empty());
 }
 
 #[test]
@@ -149,10 +138,4 @@ fn foreign_plan_of_unrelated_agent_is_no_problem_of_an_app() {
         let is_apart = lines.iter().any(|line| line.actual == "apart" && line.severity == Severity::Problem);
         assert_eq!(is_apart, is_problem, "{lines:?}");
     }
-}
-
-/// The golden file dates from the start of format 6.
-#[test]
-fn decodes_format_6_node_access() {
-    assert_eq!(decode_golden("events-v6-node-access", &events()).len(), 1);
 }

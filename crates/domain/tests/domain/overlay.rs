@@ -40,9 +40,6 @@ fn sim() -> (SimCluster, NodeId, NodeId) {
     let mut sim = SimCluster::new();
     let one = sim.add_host("one", 1024);
     let two = sim.add_edge("two");
-    let format = std::mem::replace(&mut sim.state.format, 3);
-    assert_eq!(announce(&mut sim, one, 'a', 1), Err(Rejection::NotUpgraded));
-    sim.state.format = format;
     (sim, one, two)
 }
 
@@ -77,8 +74,6 @@ fn overlay_plans_have_other_addresses_with_public_ones_first() {
     let after = plan(&sim, one);
     assert!(after.follows(&before));
     assert_eq!(after.peers[&two].other_addresses, [public, global, private]);
-    sim.state.format = 9;
-    assert_eq!(plan(&sim, one).peers, before.peers, "as servers of that format make it");
 }
 
 #[test]

@@ -123,39 +123,6 @@ fn labels_are_set_removed_and_bounded() {
     ] {
         assert_refused(sim.submit(command), why);
     }
-    sim.state.format = 3;
-    assert_eq!(sim.submit(configure(a, "disk=ssd", &[], None)), Err(Rejection::NotUpgraded));
-    assert_eq!(sim.apply(app("shop", "1", 1, 64, &one_per_host())), Err(Rejection::NotUpgraded));
-}
-
-#[test]
-fn old_agents_get_only_instances_that_they_can_run() {
-    let mut sim = cluster(&[("a", 512, ""), ("b", 512, "")]);
-    let a = sim.node_named("a");
-    let b = sim.node_named("b");
-    let mut manifest = manifest("shop", "1", &[("web", 2, 64), ("db", 2, 64)], None);
-    manifest.processes.get_mut("web").expect("declared").user = Some("app".into());
-    let format = std::mem::replace(&mut sim.state.format, 6);
-    assert_eq!(sim.apply(manifest.clone()), Err(Rejection::NotUpgraded));
-    sim.state.format = format;
-    sim.apply(manifest).expect("accepted");
-    let env = *sim.state.envs.keys().next().expect("an environment");
-    let placed = |sim: &SimCluster, name: &str| -> BTreeSet<NodeId> {
-        let on = |step: holdfast_domain::plan::Step| match step.command {
-            Command::Instance(holdfast_domain::InstanceCommand::Allocate { process, node, .. }) => {
-                (process.as_str() == name).then_some(node)
-            }
-            _ => None,
-        };
-        sim.rollout(env).into_iter().filter_map(on).collect()
-    };
-    sim.lease_all();
-    sim.agent_status(a).old_format = Some(6);
-    assert_eq!((placed(&sim, "web"), placed(&sim, "db")), ([b].into(), [a, b].into()));
-    sim.agent_status(b).old_format = Some(6);
-    assert_eq!(placed(&sim, "web"), [].into());
-    let explained = format!("{:?}", sim.explain(env));
-    assert!(explained.contains("a needs an upgrade of its agent for processes.web.user"), "{explained}");
 }
 
 #[test]

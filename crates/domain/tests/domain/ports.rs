@@ -171,8 +171,7 @@ fn port_used_by_other_program_needs_confirmation() {
     assert_eq!(done.summary, "deploying release 2 of db");
 }
 
-/// The server is configured with another port than when the route was made, or an older version allowed the
-/// route.
+/// The server is configured with another port than when the route was made.
 #[test]
 fn route_on_port_now_used_by_holdfast_shows_closed() {
     let mut sim = SimCluster::new();

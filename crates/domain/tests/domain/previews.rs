@@ -1,7 +1,6 @@
 //! Previews: how they come to be, when they expire, and what a role on them cannot take.
 
 use crate::{
-    codec::decode_golden,
     quotas::{self, MIB},
     sim_cluster::{SimCluster, assert_refused, kinds, manifest, name, new_token, pins, scale},
 };
@@ -19,12 +18,6 @@ const YEAR: DurationMs = DurationMs::from_secs(365 * 86_400);
 /// The events of previews.
 pub fn events() -> Vec<Event> {
     vec![Event::ExpirySet { env: EnvId::from_u128(4), left: HOURS_3 }]
-}
-
-/// The golden file dates from the start of format 9.
-#[test]
-fn decodes_initial_preview_events() {
-    decode_golden("events-v9-previews", &events());
 }
 
 fn shop(host: Option<&str>) -> Manifest {

@@ -1,9 +1,6 @@
 //! Pushed images: who may deploy them, and which are kept.
 
-use crate::{
-    codec::decode_golden,
-    sim_cluster::{SimCluster, assert_refused, kinds, manifest, name},
-};
+use crate::sim_cluster::{SimCluster, assert_refused, kinds, manifest, name};
 use holdfast_domain::{
     Command, DeployCommand, Event, Ports, Rejection,
     images::{ImageCommand, ImageEvent, PUSH_GRACE, Push},
@@ -21,12 +18,6 @@ pub fn events() -> Vec<Event> {
     let push = Push { children: vec![digest(2)], ..image(1, Some(("1.4", APP))) };
     let pushed = ImageEvent::Pushed { org, app: app.clone(), push };
     vec![Event::Image(pushed), Event::Image(ImageEvent::Removed { org, app, digests: vec![digest(1)] })]
-}
-
-/// The golden file dates from the start of format 9.
-#[test]
-fn decodes_initial_image_events() {
-    decode_golden("events-v9-images", &events());
 }
 
 fn digest(number: u8) -> Digest {

@@ -1,11 +1,8 @@
 //! Quotas and ceilings of orgs and apps, and shares of the cluster's ports.
 
-use crate::{
-    codec::decode_golden,
-    sim_cluster::{SimCluster, apply_command, assert_refused, crashed, manifest, name, pins, scale},
-};
+use crate::sim_cluster::{SimCluster, apply_command, assert_refused, crashed, manifest, name, pins, scale};
 use holdfast_domain::{
-    Actor, Command, DeployCommand, Event, NodeCommand, Ports, Rejection, Role,
+    Actor, Command, DeployCommand, Event, NodeCommand, Ports, Role,
     quotas::{QuotaCommand, usage},
     state::Org,
 };
@@ -22,12 +19,6 @@ pub const MIB: u64 = 1 << 20;
 pub fn events() -> Vec<Event> {
     let limits = [(Memory, MIB), (VolumeSpace, 2 * MIB), (Instances, 3), (Cpu, 500), (PidsLimit, 64)].into();
     vec![Event::QuotaSet { org: OrgId::from_u128(2), app: Some(name("shop")), limits }]
-}
-
-/// The golden file dates from the start of format 6.
-#[test]
-fn decodes_initial_quota_events() {
-    decode_golden("events-v6-quotas", &events());
 }
 
 fn change(sim: &SimCluster, app: Option<&str>, resource: Resource, limit: Option<u64>) -> Command {
@@ -193,9 +184,6 @@ fn app_quota_needs_an_operator_and_outlives_the_app() {
     let [limit, lift] = [Some(1), None].map(|limit| change(&sim, Some("shop"), Instances, limit));
     let early = sim.clone().submit(change(&sim, Some("shpo"), Instances, Some(1)));
     assert_eq!(early.expect("set before the app exists").len(), 1);
-    let mut old = sim.clone();
-    old.state.format = 5;
-    assert_eq!(old.submit(limit.clone()), Err(Rejection::NotUpgraded));
     sim.ok(limit);
     let developer = Actor::Token(sim.create_token(100, Role::Developer, None));
     assert_refused(sim.submit_by(developer, lift.clone()), "only an operator");

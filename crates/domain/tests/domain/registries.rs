@@ -60,16 +60,13 @@ fn developer_releases_are_pulled_with_restricted_rights() {
     let node = sim.add_host("one", 4096);
     let [developer, operator] = [(10, Role::Developer), (11, Role::Operator)]
         .map(|(hash, role)| Actor::Token(sim.create_token(hash, role, None)));
-    let format = sim.state.format;
-    for (format, actor, tag, memory, is_restricted) in [
-        (5, developer, "0", 64, false),
-        (format, operator, "1", 64, false),
-        (format, developer, "2", 64, true),
+    for (actor, tag, memory, is_restricted) in [
+        (operator, "1", 64, false),
+        (developer, "2", 64, true),
         // An operator who keeps a developer's image does not vouch for it.
-        (format, operator, "2", 32, true),
-        (format, operator, "3", 32, false),
+        (operator, "2", 32, true),
+        (operator, "3", 32, false),
     ] {
-        sim.state.format = format;
         let command =
             apply_command(sim.org, manifest("shop", tag, &[("web", 1, memory)], None), Ports::default());
         sim.submit_by(actor, command).expect("applied");

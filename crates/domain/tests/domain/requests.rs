@@ -161,7 +161,7 @@ fn sustained_writes_are_accepted_and_never_reexecuted() {
     sim.now = id(last).time();
     let step = garbage(&sim.state, sim.now).pop().expect("it is full");
     let Command::Request(RequestCommand::MoveHorizon { to }) = step.command else { panic!("{step:?}") };
-    let moved = sim.envelope(Event::HorizonMoved { to });
+    let moved = sim.envelope(Event::RequestHorizonMoved { to });
     sim.state.apply(&moved);
     assert_eq!(sim.state.requests.len(), holdfast_domain::VERDICTS / 10 * 9);
     assert_eq!(garbage(&sim.state, sim.now), [], "there is room for a while");

@@ -1,9 +1,6 @@
 //! Roles on scopes. Most of their rules are tested through the API.
 
-use crate::{
-    codec::decode_golden,
-    sim_cluster::{SimCluster, assert_refused, name},
-};
+use crate::sim_cluster::{SimCluster, assert_refused, name};
 use holdfast_domain::{AccessCommand, Actor, Command, Event, NewToken, Role, TokenCommand};
 use holdfast_types::{DurationMs, RoleScope, TokenId};
 
@@ -12,12 +9,6 @@ pub fn events() -> Vec<Event> {
     let scopes = ["cluster", "org:main", "app:main/shop", "env:main/shop/prod", "namespace:main/shop/prod"];
     let roles = scopes.map(|scope| (scope.parse().expect("a scope"), Role::Viewer)).into();
     vec![Event::RolesSet { holder: Actor::Token(TokenId::from_u128(10)), roles }]
-}
-
-/// The golden file dates from the start of format 6.
-#[test]
-fn decodes_initial_role_events() {
-    decode_golden("events-v6-roles", &events());
 }
 
 #[test]

@@ -1,12 +1,9 @@
 //! Runs of tasks: in deploys, on schedules and on request, and the storage encoding of their events.
 
-use crate::{
-    codec::decode_golden,
-    sim_cluster::{SimCluster, assert_refused, manifest, name},
-};
+use crate::sim_cluster::{SimCluster, assert_refused, manifest, name};
 use holdfast_domain::{
-    Alert, ClusterCommand, Command, Content, DeployCommand, DeployFailure, Event,
-    PARTIAL_VIEW_REMOVES_NOTHING, Ports, SchedulerCommand, Subject, node_plans,
+    Alert, Command, Content, DeployCommand, DeployFailure, Event, PARTIAL_VIEW_REMOVES_NOTHING, Ports,
+    SchedulerCommand, Subject, node_plans,
     quotas::QuotaCommand,
     runs::{Cause, NewRun, RUNS_KEPT, Run, RunCommand, RunEvent},
     state::{DeployState, InstanceState},
@@ -281,13 +278,10 @@ fn returning_host_tells_how_an_unknown_run_ended() {
 fn scheduled_failure_alerts_after_its_retries_and_resolves() {
     let mut it = Fixture::new(Task { retries: 1, ..scheduled("0 * * * *") });
     let channel = Channel { kind: ChannelKind::Slack, target: vec![1].into() };
-    // The channel is older than tasks.
-    let format = std::mem::replace(&mut it.sim.state.format, 6);
     let org = it.sim.org;
-    let alerts = vec!["deploy.failed".into()];
+    let alerts = vec!["task.failed".into()];
     let create = WebhookCommand::CreateChannel { org, name: name("ops"), url: "u".into(), alerts, channel };
     it.sim.ok(Command::Webhook(create));
-    it.sim.ok(Command::Cluster(ClusterCommand::RaiseFormat { format }));
     it.pause(3600);
     it.exit(it.last(), 1);
     assert_eq!((it.alert(), it.outcomes()), (None, vec![Some(Outcome::Failed), None]));
@@ -492,9 +486,4 @@ pub fn events() -> Vec<Event> {
     let failure = DeployFailure::Task { task: name("job"), run, end };
     let failed = Event::DeployFailed { deploy: DeployId::from_u128(6), failure };
     of_runs.into_iter().map(Event::Run).chain([ended, failed]).collect()
-}
-
-#[test]
-fn decodes_format_7_runs() {
-    assert_eq!(decode_golden("events-v7-runs", &events()).len(), 3);
 }

@@ -367,8 +367,8 @@ fn first_reference_takes_the_other_secrets_away() {
     let env = EnvId::from_u128(7);
     sim.ok(preparation(&sim, env, &["A", "B"], None));
     let mut plain = referring();
-    plain.escape_references();
-    set_variable(&mut plain, "cache", "$${secrets.A}");
+    set_variable(&mut plain, "web", "db://$${secrets.A|url}@db");
+    plain.processes.get_mut("db").expect("a process").files[0].content = "$${secrets.B}".into();
     replaced_by(&mut sim, |sim| drop(sim.apply(plain)));
     assert_eq!(planned(&sim)["cache"].1.secrets, Some(1));
     assert_eq!(replaced_by(&mut sim, |sim| drop(sim.apply(referring()))), ["cache", "db", "web"]);
@@ -402,29 +402,6 @@ fn generated_secrets_and_their_apply_are_one_decision() {
     }
     sim.run(30);
     assert_eq!((planned(&sim).len(), sim.state.secrets.bundles[&env].newest()), (3, 1));
-}
-
-#[test]
-fn release_from_before_references_keeps_their_text() {
-    let mut sim = machines();
-    let mut old = manifest("shop", "1", &[("web", 1, 64)], None);
-    set_variable(&mut old, "web", "${secrets.A} $${secrets.b");
-    let env = EnvId::from_u128(7);
-    sim.ok(preparation(&sim, env, &["A"], None));
-    // The events of this apply, as a server of format 6 wrote them.
-    let mut writer = machines();
-    writer.state = sim.state.clone();
-    let events = writer.ok(apply_command(sim.org, old.clone(), Ports::default()));
-    sim.state.format = 6;
-    assert_eq!(sim.apply(old.clone()).expect_err("not every server reads them"), Rejection::NotUpgraded);
-    for event in events {
-        sim.state.apply(&sim.envelope(event));
-    }
-    sim.state.format = 7;
-    sim.run(30);
-    let spec = planned(&sim)["web"].1.clone();
-    assert_eq!((&spec.variables, spec.secret_names.len()), (&old.processes[&name("web")].env, 0));
-    assert_eq!(replaced_by(&mut sim, |sim| drop(sim.apply(old))), ["web"], "now it is a reference");
 }
 
 #[derive(Clone, Debug)]

@@ -111,9 +111,7 @@ impl Runner {
 
     fn learn(&mut self, event: &Event) {
         match event {
-            Event::ReleaseCreated { release, .. }
-            | Event::ReleaseDeclared { release, .. }
-            | Event::ReleasePinned { release, .. } => {
+            Event::ReleaseCreated { release, .. } => {
                 drop(self.call(release, "release"));
             }
             Event::DeployStarted { deploy, .. } => drop(self.call(deploy, "deploy")),
@@ -471,9 +469,7 @@ fn change(words: &[&str]) -> Change {
 fn render(event: &Event) -> String {
     let kind = event.kind();
     match event {
-        Event::ReleaseCreated { release, number, .. }
-        | Event::ReleaseDeclared { release, number, .. }
-        | Event::ReleasePinned { release, number, .. } => {
+        Event::ReleaseCreated { release, number, .. } => {
             format!("{kind} {release} number {number}")
         }
         Event::ReleaseAvailable { release }
@@ -507,8 +503,8 @@ fn render(event: &Event) -> String {
         Event::InstanceReleased { instance, forced } => {
             format!("{kind} {instance}{}", if *forced { " (forced)" } else { "" })
         }
-        Event::RouteRequested { route, process, .. } => format!("{kind} {route} to {process}"),
-        Event::RouteUpdating { route, process, .. } => format!("{kind} {route} to {process}"),
+        Event::RouteRequested { route, process: Some(process), .. } => format!("{kind} {route} to {process}"),
+        Event::RouteTargetChanged { route, process, .. } => format!("{kind} {route} to {process}"),
         Event::RouteValidated { route } | Event::RouteActivated { route } | Event::RouteRemoved { route } => {
             format!("{kind} {route}")
         }

@@ -381,9 +381,11 @@ fn volumes_are_created_only_on_eligible_nodes() {
     fixture.pools.insert(small, 150);
     let app = Manifest { volumes: vec![volume("data", 100), volume("wal", 100)], ..db("1", 1) };
     let refusal = fixture.refusal(&app);
-    for words in
-        ["too old for volumes", "its disk is nearly full", "c has room for 150Mi of volumes, and 200Mi"]
-    {
+    for words in [
+        "has not reported its room for volumes",
+        "its disk is nearly full",
+        "c has room for 150Mi of volumes, and 200Mi",
+    ] {
         assert!(refusal.contains(words), "{refusal}");
     }
     fixture.sim.apply(app).expect("the log does not know");

@@ -286,7 +286,7 @@ fn reserved_space_is_not_allocated_twice() {
     fixture.sim.agent_status(other).pressure = Some(Reason::DiskFull);
     assert_refused(fixture.create("more", 64, Some(other)), "its disk is nearly full");
     fixture.sim.lease(other);
-    assert_refused(fixture.create("more", 64, Some(other)), "too old for volumes");
+    assert_refused(fixture.create("more", 64, Some(other)), "has not reported its room for volumes");
 }
 
 #[test]
@@ -353,19 +353,6 @@ fn a_node_with_a_volume_is_not_removed() {
 }
 
 #[test]
-fn volume_events_wait_until_all_members_support_them() {
-    let mut fixture = Fixture::new();
-    fixture.sim.state.format = 4;
-    assert_eq!(fixture.create("more", 64, None), Err(Rejection::NotUpgraded));
-    let mut next = database();
-    next.image.reference.push('1');
-    assert_eq!(fixture.sim.apply(next), Err(Rejection::NotUpgraded));
-    let instance = fixture.sim.state.writer(fixture.data).expect("runs");
-    let waiting = Change::Waiting { reason: Reason::VolumeInUse, detail: String::new() };
-    assert_eq!(fixture.sim.report(instance, waiting), []);
-}
-
-#[test]
 fn alerts_begin_and_end_with_their_conditions() {
     let mut fixture = Fixture::new();
     let data = fixture.data;
@@ -415,16 +402,4 @@ fn the_alert_of_one_volume_does_not_hide_that_of_another() {
         fixture.seconds(3);
     }
     assert_eq!(fixture.sim.state.webhooks.all.values().map(|it| it.waiting.len()).sum::<usize>(), 2);
-}
-
-#[test]
-fn new_policy_is_refused_on_an_agent_that_cannot_read_it() {
-    let mut fixture = Fixture::new();
-    let mut next = database();
-    fixture.sim.agent_status(fixture.home).old_format = Some(9);
-    let SimCluster { state, observed, org, .. } = &fixture.sim;
-    assert_eq!(plan::check_volumes(state, observed, *org, &name("prod"), &next), Ok(()));
-    next.volumes[0].backup.as_mut().expect("a policy").keep_daily = 7;
-    let refusal = plan::check_volumes(state, observed, *org, &name("prod"), &next).expect_err("too old");
-    assert!(refusal.to_string().contains("volumes.data.backup.keep_daily"), "{refusal}");
 }

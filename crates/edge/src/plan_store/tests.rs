@@ -72,21 +72,6 @@ fn generation_never_falls() {
 }
 
 #[test]
-fn upgraded_edge_replaces_stand_ins_once() {
-    let mut closed = plan(5);
-    closed.routes.values_mut().for_each(|route| route.backends.clear());
-    let disk = SimDisk::new(1);
-    open(&disk).expect("an empty disk").store(&closed, 0).expect("a good disk");
-    open(&disk).expect("a good disk").reserve(Reserved::default()).expect("room");
-    let mut store = open(&disk).expect("a good disk");
-    assert_eq!((store.newer_than(), store.name()), (Held::default(), closed.name()));
-    assert!(matches!(store.accept(plan(4)), Err(Refused::Misfit(_))));
-    assert!(matches!(store.accept(plan(5)), Ok(Accepted::New(_))));
-    assert!(matches!(store.accept(closed), Err(Refused::Differs { .. })));
-    assert_eq!(store.newer_than(), store.name());
-}
-
-#[test]
 fn full_disk_rejects_new_plan_and_keeps_current() {
     let (disk, mut store) = store_with(1);
     disk.set_capacity(Some(disk.used() + 100));
@@ -112,14 +97,6 @@ fn a_damaged_plan_falls_back_to_the_previous_one() {
     store.accept(plan(2)).expect("a good disk");
     disk.damage(&Path::new(DIR).join(FILE), |bytes| bytes[200] ^= 1);
     assert_eq!(open(&disk).expect("the one before is whole").name().generation, Generation::new(1));
-}
-
-#[test]
-fn the_stored_form_of_format_1_is_read() {
-    let stored = include_bytes!("../../tests/compat/edge-plan.format-1.json");
-    let plan = decode(stored, Path::new(FILE)).expect("format 1 is known for ever").plan;
-    assert_eq!(plan.generation, Generation::new(17));
-    assert_eq!(plan.routes.len(), 2);
 }
 
 /// Power failures at any operation, failed syncs, torn writes: afterwards the accepted plan is stored,

@@ -147,7 +147,7 @@ async fn recovered(by: &Client, state: RequestState, since: Instant) -> Executed
             "token" => result.token = subject.parse().ok(),
             _ => {}
         }
-        if ["token.created", "token.issued"].contains(&event.kind.as_str()) {
+        if event.kind == "token.created" {
             result.unchanged = Some(
                 "executed; the response with its secret was lost, and the secret cannot be recovered"
                     .to_owned(),

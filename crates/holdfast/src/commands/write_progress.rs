@@ -202,7 +202,7 @@ fn outcome_text(done: &Done<'_>) -> String {
         lines.push(format!("release {release}{image}"));
         lines.extend(result.images.iter().map(|(name, image)| format!("  {name}  {}", image.digest)));
     }
-    let in_stages = if receipt.events.iter().any(|event| event.kind == "rollout.begun") {
+    let in_stages = if receipt.events.iter().any(|event| event.kind == "rollout.started") {
         ", which goes out in stages"
     } else {
         ""

@@ -398,9 +398,7 @@ fn volume_errors_include_location() {
         assert_eq!(VOLUMES.matches(from).count(), 1, "{from:?} is there once");
         parse("holdfast.toml", &format!("{GOOD}{}", VOLUMES.replacen(from, to, 1)))
     };
-    let manifest =
-        with("'db'\npath = \"/var/lib/db-wal", "'web'\npath = \"/var/lib/db").expect("another process");
-    assert!(!holdfast_types::compat::manifest_v1::fits(&manifest));
+    with("'db'\npath = \"/var/lib/db-wal", "'web'\npath = \"/var/lib/db").expect("another process");
     with("db-wal", "db2").expect("a path beside another");
     with("keep = 7", "keep_daily = 7").expect("retention by time alone");
     let wal = "\"/var/lib/db-wal\"";

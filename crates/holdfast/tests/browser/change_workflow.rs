@@ -76,7 +76,7 @@ fn change_is_scheduled_postponed_and_released_in_stages() {
     ann.wait_text("Publish in stages: executed");
     ann.click("#state a[href$=\"/rollout\"]");
     ann.wait_text("1 of 2");
-    assert_eq!(events(&console, "rollout.begun").len(), 1);
+    assert_eq!(events(&console, "rollout.started").len(), 1);
     assert_eq!(read(&console, "web-1"), "20");
     assert_eq!(read(&console, "web-2"), "10");
 }

@@ -95,6 +95,6 @@ fn staged_release_survives_failover_and_full_restart() {
     }
     let events = cluster.assert_consistent(&ALL);
     let count = |kind: &str| events.iter().filter(|event| event["kind"] == kind).count();
-    let kinds = ["rollout.begun", "rollout.advanced", "rollout.paused", "rollout.aborted"];
+    let kinds = ["rollout.started", "rollout.advanced", "rollout.paused", "rollout.aborted"];
     assert_eq!(kinds.map(count), [1; 4], "each step once, under any leader");
 }

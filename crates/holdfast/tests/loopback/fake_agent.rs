@@ -72,7 +72,6 @@ async fn renew_lease(agent: NodeClient, volumes: Option<NodeVolumes>) {
         ports: Default::default(),
         images: None,
         volumes,
-        format: Some(holdfast_types::limits::EVENT_FORMAT),
         microvms: None,
     };
     loop {

@@ -101,8 +101,7 @@ pub(crate) async fn contents(store: &Store, url: &str) -> Result<Contents, Error
     let url = url.to_owned();
     let work = move || {
         let _turn = turn;
-        let former = store.former_passwords.iter().chain(&store.shared_password);
-        for password in std::iter::once(&store.password).chain(former) {
+        for password in std::iter::once(&store.password).chain(&store.former_passwords) {
             let password = password.clone();
             let variables = store.variables.clone();
             let access = BackupStore { url: url.clone(), password, variables };

@@ -35,13 +35,12 @@ impl Settings {
 }
 
 impl Cluster {
-    /// The URLs of all members: the first of each, then the second, and so on up to `each`. `pin` is for those that
+    /// The URLs of all members: the first of each, then the second, and so on. `pin` is for those that
     /// have not answered.
-    pub(crate) fn api_addresses(&self, pin: Option<Fingerprint>, each: usize) -> Vec<String> {
+    pub(crate) fn api_addresses(&self, pin: Option<Fingerprint>) -> Vec<String> {
         let members = self.log().status().members;
         let of_each = members.iter().map(|(node, member)| self.urls(*node, &member.api, pin));
-        let mut all: Vec<(usize, String)> =
-            of_each.flat_map(|urls| urls.into_iter().take(each).enumerate()).collect();
+        let mut all: Vec<(usize, String)> = of_each.flat_map(|urls| urls.into_iter().enumerate()).collect();
         all.sort_by_key(|(rank, _)| *rank);
         all.into_iter().map(|(_, url)| url).take(limits::SERVER_ADDRESSES).collect()
     }

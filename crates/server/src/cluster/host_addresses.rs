@@ -4,7 +4,7 @@
 use super::{Cluster, PEER_HEALTH_REPORT_TIMEOUT, RpcRequest, RpcResponse};
 use crate::{core::Core, http::layers::rate_limit::Announcements, peer::host_of};
 use holdfast_domain::{
-    Actor, ClusterCommand, Command, Feature,
+    Actor, ClusterCommand, Command,
     hosts::{self, Host},
 };
 use holdfast_log::cluster::Member;
@@ -27,9 +27,7 @@ impl Cluster {
         // Each change is a new plan for every agent.
         let rate_limit = Announcements::default();
         while shutdown.run_until_cancelled(tokio::time::sleep(INTERVAL)).await.is_some() {
-            // Members of earlier versions do not know the request.
-            if core.leads() && core.state().supports(Feature::HostAddresses) && !core.state().nodes.is_empty()
-            {
+            if core.leads() && !core.state().nodes.is_empty() {
                 shutdown.run_until_cancelled(self.record_addresses(&core, &rate_limit)).await;
             }
         }

@@ -81,7 +81,7 @@ mod tests {
     const NODES: [(NodeId, &str); 2] = [(NodeId::from_u128(1), "a"), (NodeId::from_u128(2), "b")];
 
     fn enrolled() -> State {
-        let mut state = State { format: 4, ..State::default() };
+        let mut state = State::default();
         for (node, name) in NODES {
             let event = Event::NodeEnrolled {
                 node,

@@ -4,11 +4,11 @@
 
 use holdfast_domain::State;
 use holdfast_log::Log;
-use holdfast_types::{EventId, limits};
+use holdfast_types::EventId;
 use std::io;
 
-/// Incremented whenever the shape of [`State`] changes. A new format of events usually comes with new state.
-const VERSION: u8 = 14 + limits::EVENT_FORMAT as u8;
+/// Incremented when the shape of [`State`] differs from that of the last release.
+const VERSION: u8 = 1;
 
 /// Writes a state.
 ///

@@ -345,7 +345,6 @@ impl Heartbeats {
                 draining_requests: lease.draining_requests.iter().take(LEASE_INSTANCES_MAX).copied().collect(),
                 ports: Arc::new(limit_ports(&lease.ports)),
                 volumes: lease.volumes.as_ref().map(|all| Arc::new(limit_volumes(all, node, log_ref.state))),
-                old_format: lease.old_format(),
                 microvms: lease.microvms.as_ref().map(|support| Arc::new(limit_support(support))),
             };
             let slot: &mut NodeStatus = known.observed.nodes.entry(node).or_default();
@@ -355,8 +354,8 @@ impl Heartbeats {
             };
             // Planners do not use ports and notes, and one that lacks room for a volume tries again by itself.
             let changed = slot.as_ref().is_none_or(|old| {
-                (old.generation, old.pressure, old.old_format, &old.running, &old.draining)
-                    != (fresh.generation, fresh.pressure, fresh.old_format, &fresh.running, &fresh.draining)
+                (old.generation, old.pressure, &old.running, &old.draining)
+                    != (fresh.generation, fresh.pressure, &fresh.running, &fresh.draining)
                     || old.draining_requests != fresh.draining_requests
                     || old.microvms != fresh.microvms
             });

@@ -223,9 +223,9 @@ impl Shared {
         &self.core
     }
 
-    /// The URLs of all servers, with their fingerprint; at most `each` of one.
-    pub(crate) fn api_addresses(&self, each: usize) -> Vec<String> {
-        self.cluster.as_ref().map(|cluster| cluster.api_addresses(self.pin, each)).unwrap_or_default()
+    /// The URLs of all servers, with their fingerprint.
+    pub(crate) fn api_addresses(&self) -> Vec<String> {
+        self.cluster.as_ref().map(|cluster| cluster.api_addresses(self.pin)).unwrap_or_default()
     }
 
     pub(crate) fn pushed_images(&self) -> Result<&PushedImages> {

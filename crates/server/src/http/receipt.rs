@@ -31,8 +31,7 @@ pub(crate) async fn receipt(
         Event::Run(RunEvent::Created { run, .. }) => Some(run),
         _ => None,
     });
-    let is_token =
-        |summary: &EventSummary| ["token.created", "token.issued"].contains(&summary.kind.as_str());
+    let is_token = |summary: &EventSummary| summary.kind == "token.created";
     if events.iter().all(|summary| summary.kind == DECIDED) {
         result.unchanged = Some(done.summary);
     }

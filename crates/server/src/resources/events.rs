@@ -303,7 +303,6 @@ fn row(visible: &Visibility, envelope: &Envelope) -> EventRow {
         id: envelope.id,
         at: envelope.at,
         kind: envelope.event.kind().to_owned(),
-        version: envelope.event.version(),
         subject: Row { kind: kind.to_owned(), id, sequence: envelope.sequence },
         actor: envelope.actor.to_string(),
         actor_name: actor_name(&visible.state, &visible.caller, envelope.actor, scope)

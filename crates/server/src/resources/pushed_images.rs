@@ -25,7 +25,7 @@ use axum::{
 use futures_util::StreamExt as _;
 use holdfast_api::{Code, PushedImageRow, UPLOAD_OFFSET, UPLOAD_STALL, routes};
 use holdfast_domain::{
-    Command, Feature, State,
+    Command, State,
     images::{ImageCommand, PUSH_GRACE, Push},
 };
 use holdfast_oci::{ClusterImages as _, Platform, References, digest_of};
@@ -71,7 +71,6 @@ impl FromRequestParts<Http> for Call {
         let path = PathParams::from_request_parts(parts, http).await?;
         let state = http.core.state();
         let repository = Repository::find(&state, &caller, &path)?;
-        state.require(Feature::PushedImages).map_err(|old| submission::would_be_refused(&old))?;
         // It might not know that a token was revoked.
         if forwarding::cut_off(http).is_some() {
             return Err(refused(Code::NoQuorum, "this server has no recent contact with a leader"));
@@ -115,7 +114,6 @@ fn quota(state: &State, repository: &Repository) -> Quota {
 pub(crate) async fn list(read: Read, repository: Repository) -> Result<holdfast_api::PushedImages> {
     let state = &read.state;
     let Repository { org, app } = &repository;
-    state.require(Feature::PushedImages).map_err(|old| submission::would_be_refused(&old))?;
     let known = state.images.get(&repository).cloned().unwrap_or_default();
     let released = state.released_images(&repository);
     let org = read.caller.org(state, org.as_str())?;

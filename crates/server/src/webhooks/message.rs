@@ -120,7 +120,7 @@ fn stage(event: &ConfigEvent) -> Option<Stage> {
 
 fn release(event: &ConfigEvent) -> Option<u32> {
     match event {
-        ConfigEvent::RolloutBegun { release, .. }
+        ConfigEvent::RolloutStarted { release, .. }
         | ConfigEvent::RolloutAdvanced { release, .. }
         | ConfigEvent::RolloutPaused { release, .. }
         | ConfigEvent::RolloutFinished { release, .. } => Some(*release),
@@ -157,7 +157,7 @@ fn text(core: &Core, event: &Event) -> (&'static str, String) {
             let label = env.map_or_else(|| deploy.to_string(), |env| state.env_label(env));
             ("deploy.failed", format!("Deploy of {label} failed: {}", failure.description()))
         }
-        Event::BackupNoted { note: BackupNote::Failed { step, why } } => {
+        Event::BackupStepRecorded { note: BackupNote::Failed { step, why } } => {
             ("backup.failed", format!("Backups of cluster {} fail ({}): {why}", state.cluster, step.as_str()))
         }
         Event::NodeHealthChanged { node, .. } => {

@@ -2,10 +2,7 @@
 
 use crate::http_api::test_server::*;
 use holdfast_api::{EnrolRequest, NodeClient, NodeRow, NodeSettings, routes};
-use holdfast_types::{
-    Generation, Labels,
-    plan::{Lease, NodeRole},
-};
+use holdfast_types::{Labels, plan::NodeRole};
 
 fn labels(text: &str) -> Labels {
     text.split_whitespace().map(|label| holdfast_types::parse_label(label).expect("a label")).collect()
@@ -49,18 +46,12 @@ async fn plan_shows_rule_changes_and_warns_if_unsatisfiable() {
 }
 
 #[tokio::test]
-async fn plan_shows_a_new_key_and_warns_of_old_agents() {
+async fn plan_shows_a_new_key() {
     let api = TestServer::with_shop().await;
-    let current = lease(NodeRole::Agent, Generation::ZERO);
-    api.node(NODE_ONE).renew(&current).await.expect("renewed");
-    api.node(NODE_TWO).renew(&Lease { format: None, ..current }).await.expect("renewed");
     let mut request = shop(IMAGE);
     request.manifest.processes.get_mut("web").expect("declared").user = Some("app".into());
     let plan = api.owner().plan(&name("main"), &request).await.expect("a plan");
     assert_eq!(plan.changes.iter().map(|change| &change.path).collect::<Vec<_>>(), ["processes.web.user"]);
-    let warning =
-        "processes.web.user needs a newer agent: web is not placed on node two until you upgrade it";
-    assert!(plan.warnings.iter().any(|it| it == warning), "{plan:?}");
 }
 
 #[tokio::test]

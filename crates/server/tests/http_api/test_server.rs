@@ -148,7 +148,7 @@ fn token(
 ) -> Event {
     let hash = Secret::from_text(secret).hash();
     let name = name(secret.trim_start_matches("hf_"));
-    Event::TokenCreated { token: TokenId::from_u128(id), org, name, role, node, hash, expires }
+    Event::TokenCreated { token: TokenId::from_u128(id), org, name, role, node, holder: None, hash, expires }
 }
 
 pub fn capacity() -> Capacity {
@@ -597,7 +597,6 @@ pub fn lease(role: NodeRole, generation: Generation) -> Lease {
         ports: Default::default(),
         images: None,
         volumes: None,
-        format: Some(holdfast_types::limits::EVENT_FORMAT),
         microvms: None,
     }
 }

@@ -196,7 +196,7 @@ async fn stream_ends_with_its_session() {
     api.order(routes::MEMBER_REMOVE, &[&name("ann")]).await.expect("removed");
     let ended = async {
         while let Ok(Some(bytes)) = stream.chunk().await {
-            assert!(!String::from_utf8_lossy(&bytes).contains("person.removed"), "nothing is shown after it");
+            assert!(!String::from_utf8_lossy(&bytes).contains("user.removed"), "nothing is shown after it");
         }
     };
     soon("the stream ends", ended).await;
@@ -292,7 +292,7 @@ async fn log_contains_no_password_or_fast_hash() {
     let person = state.people.values().next().expect("a person");
     assert!(person.hash.starts_with("$argon2id$"), "{}", person.hash);
     let shown = serde_json::to_string(&all_events(&api.owner()).await).expect("JSON");
-    assert!(shown.contains("person.added") && !shown.contains("argon2") && !shown.contains(PASSWORD));
+    assert!(shown.contains("user.added") && !shown.contains("argon2") && !shown.contains(PASSWORD));
 }
 
 #[tokio::test]

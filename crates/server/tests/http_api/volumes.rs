@@ -494,7 +494,7 @@ async fn volume_is_isolated_from_other_orgs_and_nodes() {
     assert_eq!(api.node(NODE_ONE).backup_store(id).await.expect("its own"), None);
     fixture.back_up().await;
     let store = api.node(NODE_ONE).backup_store(id).await.expect("its own").expect("a store");
-    assert_eq!(store.repository(id), format!("{STORE}/{id}"));
+    assert_eq!(store.repository, format!("{STORE}/{id}"));
     assert_eq!(api.node(NODE_TWO).backup_store(id).await.expect_err("not its").code(), Some(Code::NotFound));
     let before = fixture.row("data").await;
     fixture
@@ -619,10 +619,7 @@ async fn store_password_is_generated_once_and_survives_updates() {
     let second = json!({ "credentials": { "AWS_ACCESS_KEY_ID": "d", "AWS_SECRET_ACCESS_KEY": "e" } });
     assert_eq!(fixture.set_store(second).await.expect("set").result.secret, None);
     let store = store().await;
-    assert_eq!(
-        (store.repository(fixture.data), &store.password),
-        (format!("{STORE}/{}", fixture.data), &password)
-    );
+    assert_eq!((store.repository.clone(), &store.password), (format!("{STORE}/{}", fixture.data), &password));
     assert_eq!(
         json!(store.variables),
         json!({ "AWS_ACCESS_KEY_ID": "d", "AWS_SECRET_ACCESS_KEY": "e", "AWS_REGION": "north" })

@@ -128,13 +128,6 @@ impl Manifest {
     pub fn process_of(&self, route: &Route) -> Option<&Process> {
         self.processes.get(route.process.as_ref()?)
     }
-
-    /// Whether it has an HTTP route, or a port that names its protocol.
-    pub fn has_http(&self) -> bool {
-        let mut ports = self.processes.values().flat_map(|process| &process.ports);
-        self.routes.iter().any(|route| route.mode() == RouteMode::Http)
-            || ports.any(|port| port.protocol.is_some())
-    }
 }
 
 /// How connections find a route.

@@ -44,16 +44,6 @@ impl Manifest {
         })
     }
 
-    /// Whether it has a reference or an escaped one.
-    pub fn has_reference_syntax(&self) -> bool {
-        self.templates().any(|(_, text)| secret_reference::is_special(text))
-    }
-
-    /// Escapes all that looks like a reference, in a manifest from before there were any.
-    pub fn escape_references(&mut self) {
-        self.processes.values_mut().for_each(|process| process.rewrite(secret_reference::escape));
-    }
-
     /// `processes.NAME` or `tasks.NAME`.
     pub fn workload_path(&self, name: &Name) -> String {
         format!("{}.{name}", if self.processes.contains_key(name) { "processes" } else { "tasks" })

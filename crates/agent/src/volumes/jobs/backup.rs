@@ -9,7 +9,7 @@ use crate::volumes::{Record, RecordError, Volume};
 use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{
     DurationMs, Timestamp,
-    volume::{Backup, BackupStore, Destination, Failure, Origin, TaskResult},
+    volume::{Backup, BackupStore, Failure, Origin, TaskResult},
 };
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, sync::Arc};
@@ -78,15 +78,15 @@ impl Repository {
     ) -> Result<Self, Failed> {
         let access = store::get(volume).await?;
         let cancel = cancel.clone();
-        let passwords = match (url, &access.destination) {
-            (Some(url), Destination::Own(own)) => {
+        let passwords = match url {
+            Some(url) => {
                 let earlier = access.earlier.iter().find(|it| it.url == url).map(|it| it.passwords.clone());
-                let own = (url == own.as_str()).then(|| vec![access.password.clone()]);
+                let own = (url == access.repository).then(|| vec![access.password.clone()]);
                 [access.source_passwords.clone(), own.or(earlier).unwrap_or_default()].concat()
             }
-            _ => vec![access.password.clone()],
+            None => vec![access.password.clone()],
         };
-        let url = url.map_or_else(|| access.repository(volume.id), str::to_owned);
+        let url = url.unwrap_or(&access.repository).to_owned();
         let work = move || {
             let mut failure = Failed::from(NO_PASSWORD);
             for password in passwords {
@@ -156,8 +156,7 @@ pub(super) async fn run(
     tracing::info!(volume = %volume.id, id = backup.id, added = %backup.added, took = %backup.took, "backed up");
     let result = task.map(|task| (task, TaskResult::Backup(backup.id.clone())));
     let warning = warning.map(|error| Failed::from(format!("the backup was made, but {error}")).report());
-    let plan = volume.plan.borrow().clone();
-    let policy = plan.retention.or(plan.backup);
+    let policy = volume.plan.borrow().backup.clone();
     let wanted = wanted(volume);
     let failure = warning.clone();
     let record = move |record: &mut Record| {

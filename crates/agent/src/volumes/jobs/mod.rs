@@ -318,7 +318,7 @@ impl Planner {
             self.refresh(volume).await;
         }
         let record = volume.record();
-        let repository = self.store.as_ref().map(|store| store.repository(volume.id));
+        let repository = self.store.as_ref().map(|store| store.repository.clone());
         let facts = ScheduleInput {
             policy,
             report: &record.report,

@@ -3,7 +3,7 @@
 use super::{Failed, blocking};
 use crate::{volumes::REGISTRY_LOGIN_FETCH_TIMEOUT, volumes::Volume};
 use holdfast_rt::{DiskError, OsRandom, SealingKey, if_exists, replace_file};
-use holdfast_types::volume::{BackupStore, Destination, RepositoryAccess};
+use holdfast_types::volume::{BackupStore, RepositoryAccess};
 use parking_lot::Mutex;
 use std::{path::PathBuf, sync::Arc};
 
@@ -20,7 +20,7 @@ pub(super) async fn get(volume: &Arc<Volume>) -> Result<RepositoryAccess, Failed
     let own = Arc::clone(volume);
     let store = blocking(move || match answer {
         Ok(store) => {
-            if let Err(error) = write(&own, store.clone().and_then(lasting).as_ref()) {
+            if let Err(error) = write(&own, store.clone().map(lasting).as_ref()) {
                 tracing::warn!(volume = %own.id, %error, "cannot keep a copy of the backup store; backups need a server");
             }
             Ok(store)
@@ -36,15 +36,9 @@ pub(super) async fn get(volume: &Arc<Volume>) -> Result<RepositoryAccess, Failed
         .ok_or_else(|| "the org has no backup store; set one with `holdfast volumes store set`".into())
 }
 
-/// What may be used without a server: only the volume's own password. The org's may have been replaced since.
-fn lasting(access: RepositoryAccess) -> Option<RepositoryAccess> {
-    let is_own = matches!(access.destination, Destination::Own(_));
-    is_own.then(|| RepositoryAccess {
-        source_passwords: Vec::new(),
-        recorded: Vec::new(),
-        earlier: Vec::new(),
-        ..access
-    })
+/// What may be used without a server: only the volume's own password.
+fn lasting(access: RepositoryAccess) -> RepositoryAccess {
+    RepositoryAccess { source_passwords: Vec::new(), recorded: Vec::new(), earlier: Vec::new(), ..access }
 }
 
 /// Removes the credentials of a store from an error: some S3 servers repeat them in their answers.
@@ -70,7 +64,7 @@ pub(super) fn write(volume: &Volume, store: Option<&RepositoryAccess>) -> Result
 fn read(volume: &Volume) -> Result<Option<RepositoryAccess>, DiskError> {
     let Some(sealed) = if_exists(volume.context.disk.read(&path(volume)))? else { return Ok(None) };
     let plain = with_key(volume, |key| key.unseal(&context(volume), &sealed))?;
-    Ok(plain.and_then(|plain| serde_json::from_slice(&plain).ok()).and_then(lasting))
+    Ok(plain.and_then(|plain| serde_json::from_slice(&plain).ok()).map(lasting))
 }
 
 fn with_key<T>(volume: &Volume, work: impl FnOnce(&SealingKey) -> T) -> Result<T, DiskError> {
@@ -99,10 +93,8 @@ mod tests {
     #[test]
     fn only_own_password_is_used_without_a_server() {
         let parse = |json| serde_json::from_str::<RepositoryAccess>(json).expect("an answer");
-        let shared = parse(r#"{"url":"/s","password":"of the org","variables":{}}"#);
-        assert_eq!((shared.destination.clone(), lasting(shared)), (Destination::Shared("/s".into()), None));
         let own = parse(r#"{"repository":"/s/v","password":"p","variables":{},"source_passwords":["q"]}"#);
-        assert_eq!(lasting(own), Some(parse(r#"{"repository":"/s/v","password":"p","variables":{}}"#)));
+        assert_eq!(lasting(own), parse(r#"{"repository":"/s/v","password":"p","variables":{}}"#));
     }
 
     #[test]

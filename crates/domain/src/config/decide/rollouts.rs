@@ -25,7 +25,7 @@ pub(super) fn rollout_event(
 ) -> Option<Event> {
     let release = found.release + 1;
     let stages = stages.clone();
-    (!stages.is_empty()).then(|| event(ConfigEvent::RolloutBegun { namespace, by, release, stages }))
+    (!stages.is_empty()).then(|| event(ConfigEvent::RolloutStarted { namespace, by, release, stages }))
 }
 
 /// Says how the releases of a namespace go out.

@@ -273,7 +273,7 @@ impl Config {
                     Arc::make_mut(found).sequence = envelope.sequence;
                 }
             }
-            ConfigEvent::RolloutBegun { .. }
+            ConfigEvent::RolloutStarted { .. }
             | ConfigEvent::RolloutAdvanced { .. }
             | ConfigEvent::RolloutPaused { .. }
             | ConfigEvent::RolloutFinished { .. }

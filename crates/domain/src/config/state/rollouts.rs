@@ -99,7 +99,7 @@ impl Config {
         let id = event.namespace();
         let Some(found) = self.namespaces.get_mut(&id).map(Arc::make_mut) else { return };
         found.sequence = envelope.sequence;
-        if let ConfigEvent::RolloutBegun { by, release, stages, .. } = event {
+        if let ConfigEvent::RolloutStarted { by, release, stages, .. } = event {
             let begun = Rollout {
                 release: *release,
                 older: (found.release, found.released),

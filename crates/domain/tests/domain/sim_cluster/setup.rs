@@ -99,14 +99,14 @@ impl SimCluster {
     pub fn issue_token(&mut self, hash: u8, role: Role, holder: Holder) -> TokenId {
         let token = new_token(hash);
         let events = self.ok(Command::Token(TokenCommand::Issue { org: self.org, role, holder, token }));
-        let Event::TokenIssued { token, .. } = events[0] else { panic!("{events:?}") };
+        let Event::TokenCreated { token, .. } = events[0] else { panic!("{events:?}") };
         token
     }
 
     pub fn add_user(&mut self, user: &str, role: Role) -> PersonId {
         let add = UserCommand::Add { org: self.org, name: name(user), role, hash: "hash".into() };
         let events = self.ok(Command::User(add));
-        let Event::PersonAdded { person, .. } = events[0] else { panic!("{events:?}") };
+        let Event::UserAdded { person, .. } = events[0] else { panic!("{events:?}") };
         person
     }
 

@@ -1,10 +1,7 @@
 //! The storage encoding of volume events.
 
 use super::{backup, proven, snapshot};
-use crate::{
-    codec::decode_golden,
-    sim_cluster::{SimCluster, name},
-};
+use crate::sim_cluster::{SimCluster, name};
 use holdfast_domain::{
     Alert, Event,
     state::Predecessors,
@@ -81,10 +78,4 @@ pub fn events() -> Vec<Event> {
     ];
     let changed = changes().into_iter().map(|change| VolumeEvent::Changed { volume, report: 5, change });
     all.into_iter().chain(changed).map(Event::Volume).collect()
-}
-
-/// The golden file dates from the start of format 5.
-#[test]
-fn decodes_initial_format_5() {
-    assert_eq!(decode_golden("events-v5-volumes", &events()), [62].into());
 }

@@ -52,7 +52,7 @@ pub enum RolloutVerb {
 
 /// Whether a write has started a rollout.
 pub fn has_started(done: &Executed) -> bool {
-    done.receipt.events.iter().any(|event| event.kind == "rollout.begun")
+    done.receipt.events.iter().any(|event| event.kind == "rollout.started")
 }
 
 /// `holdfast config rollout`

@@ -215,7 +215,6 @@ fn row(envelope: &Envelope) -> EventRow {
         id: *id,
         at: *at,
         kind: event.kind().to_owned(),
-        version: event.version(),
         subject: Subject { kind, id: subject_id, sequence: *sequence },
         actor,
         actor_name: None,

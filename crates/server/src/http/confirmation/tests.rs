@@ -146,7 +146,7 @@ fn owner(id: u128, secret: &str, role: Role) -> Event {
     let token = TokenId::from_u128(id);
     let org = Some(ORG);
     let name = secret.trim_start_matches("hf_").parse().expect("a name");
-    Event::TokenCreated { token, org, name, role, node: None, hash, expires: None }
+    Event::TokenCreated { token, org, name, role, node: None, holder: None, hash, expires: None }
 }
 
 fn service(id: u128, secret: &str, scopes: &[&str]) -> Event {
@@ -155,7 +155,16 @@ fn service(id: u128, secret: &str, scopes: &[&str]) -> Event {
     let org = ORG;
     let name = secret.trim_start_matches("hf_").parse().expect("a name");
     let holder = Holder::Service(scopes.iter().map(|scope| scope.parse().expect("a scope")).collect());
-    Event::TokenIssued { token, org, name, role: Role::Operator, holder, hash, expires: None }
+    Event::TokenCreated {
+        token,
+        org: Some(org),
+        name,
+        role: Role::Operator,
+        node: None,
+        holder: Some(holder),
+        hash,
+        expires: None,
+    }
 }
 
 fn initial_events() -> Vec<Event> {

@@ -259,7 +259,7 @@ pub(crate) async fn authorize(http: &Http, call: &error::Call, mut request: Requ
     if let Some(age) = forwarding::age(http, current) {
         response.headers_mut().insert(routes::HOLDFAST_AGE, age);
     }
-    if wants_servers && let Ok(servers) = HeaderValue::from_str(&http.api_addresses(usize::MAX).join(",")) {
+    if wants_servers && let Ok(servers) = HeaderValue::from_str(&http.api_addresses().join(",")) {
         response.headers_mut().insert(routes::HOLDFAST_SERVERS, servers);
     }
     response

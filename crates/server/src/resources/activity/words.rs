@@ -33,7 +33,7 @@ const DETAIL_FIELDS: [&str; 6] = ["why", "reason", "text", "note", "message", "r
 
 /// Kinds whose name makes no good sentence. `{}` is the name of the subject, `{x}` a field of the event or else that name.
 const TEMPLATES: &[(&str, &str)] = &[
-    ("act.confirmed", "confirmed {act} {target}"),
+    ("action.confirmed", "confirmed {act} {target}"),
     ("alert.raised", "raised an alert"),
     ("backup.failed", "could not back up the cluster"),
     ("backup.recovered", "can back up the cluster again"),
@@ -61,20 +61,19 @@ const TEMPLATES: &[(&str, &str)] = &[
     ("microvms.required", "required microVMs for {env}"),
     ("namespace.set", "changed namespace {}"),
     ("node.draining", "drained host {}"),
-    ("person.linked", "linked user {} to a login provider"),
-    ("person.unlinked", "unlinked user {} from the login provider"),
     ("quota.set", "set the quota of {app}"),
     ("registry.logged_in", "logged in at {registry} as {username}"),
     ("registry.logged_out", "logged out at {registry}"),
     ("roles.set", "set the roles of {}"),
     ("route.grant_given", "let {app}/{env} route {host}"),
     ("route.grant_withdrawn", "no longer lets {app}/{env} route {host}"),
-    ("route.redirect_requested", "requested route {}"),
-    ("route.updating", "changed route {}"),
+    ("route.target_changed", "changed route {}"),
     ("run.judged", "confirmed how task {} ended"),
     ("run.withdrawn", "stopped task {}"),
     ("secrets.revealed", "revealed the secret {name}"),
     ("secrets.rollout_scheduled", "rolled out version {version} of the secrets"),
+    ("user.linked", "linked user {} to a login provider"),
+    ("user.unlinked", "unlinked user {} from the login provider"),
     ("volume.failed", "could not create volume {}"),
     ("volume.resized", "resized volume {} to {size}"),
     ("volume.store_set", "set the backup store of org {}"),
@@ -186,7 +185,6 @@ fn generic(kind: &str, name: &str, data: &Value) -> String {
     let noun = match noun {
         "node" => "host",
         "member" => "server",
-        "person" => "user",
         "rollout" => "the rollout of",
         other => other,
     };
@@ -274,7 +272,7 @@ mod tests {
         let data = json!({ "given": { "host": "{app}.test", "app": "blog", "env": "prod", "serves": null } });
         for (kind, sentence) in [
             ("node.disabled", "disabled host x"),
-            ("person.password_changed", "changed the password of user x"),
+            ("user.password_changed", "changed the password of user x"),
             ("rollout.paused", "paused the rollout of x"),
             ("change.approved", "approved change “x”"),
             ("change.withdrawn", "withdrew change “x”"),

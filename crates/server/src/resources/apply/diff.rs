@@ -4,7 +4,6 @@ use super::leaves::{self, Flat};
 use holdfast_api::Difference;
 use holdfast_domain::{
     State,
-    plan::Observed,
     state::{Environment, Release},
 };
 use holdfast_types::{
@@ -116,27 +115,6 @@ pub(crate) fn declared_changes(before: &Manifest, after: &Manifest) -> Vec<Diffe
         before: None,
         after: Some("the same in another order".into()),
     }]
-}
-
-/// Processes and tasks that some agents are too old for.
-pub(crate) fn agent_warnings(state: &State, observed: &Observed, manifest: &Manifest) -> Vec<String> {
-    let old = observed
-        .nodes
-        .iter()
-        .filter_map(|(id, seen)| Some((state.nodes.get(id)?, seen.agent.as_ref()?.old_format?)));
-    let old: Vec<_> = old.collect();
-    let warning = |(name, _): (&Name, &Process)| {
-        let need = manifest.agent_need(name);
-        let mut nodes = old.iter().filter(|(_, format)| *format < need.format);
-        let first = &nodes.next()?.0.name;
-        let more = nodes.count();
-        let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-        Some(format!(
-            "{} needs a newer agent: {name} is not placed on node {first}{more} until you upgrade it",
-            need.path
-        ))
-    };
-    manifest.workloads().filter_map(warning).collect()
 }
 
 /// Rules that too few of the present nodes satisfy.

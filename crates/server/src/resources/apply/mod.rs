@@ -123,7 +123,6 @@ async fn plan(
     changes.extend(expiry);
     warnings.extend(is_preview);
     warnings.extend(port_warnings);
-    warnings.extend(diff::agent_warnings(&state, &observed, &manifest));
     let image = images.main().clone();
     let images = images.by_workload(&manifest);
     let answer = PlanAnswer { changes, image, images, release_exists, rolling, ports_in_use, warnings };

@@ -97,7 +97,7 @@ pub(crate) async fn rotate_key(_: Write, node: NodeId) -> Result<Command> {
 pub(crate) fn tunnel(core: &Core, state: &Decided, node: NodeId) -> OverlayReport {
     let is_reachable = state.nodes.get(&node).is_some_and(|node| node.health == NodeHealth::Reachable);
     let mut report = core.heartbeats().tunnel(node).filter(|_| is_reachable).unwrap_or_default();
-    let is_peer = |id: &NodeId| state.nodes.get(id).is_some_and(|node| overlay::is_peer(state, node));
+    let is_peer = |id: &NodeId| state.nodes.get(id).is_some_and(|node| overlay::is_peer(node));
     report.links.retain(|link| is_peer(&node) && state.node_names.get(&link.peer).is_some_and(is_peer));
     report
 }

@@ -15,9 +15,6 @@ use holdfast_types::{
 };
 use std::collections::BTreeMap;
 
-/// Nodes of earlier formats try addresses one by one, and two that drop packets would outlast a lease.
-const PROBING_FORMAT: u32 = 10;
-
 /// `POST /v1/node/lease`: a heartbeat, kept in memory only.
 pub(crate) async fn lease(
     State(http): State<Http>,
@@ -39,7 +36,7 @@ pub(crate) async fn lease(
     let measurements: Measurements = serde_json::from_slice(&request.body).unwrap_or_default();
     http.graphs.record(&http.core, &state, node, &lease, &measurements);
     let generation = plans::newest(&state, node, lease.role).unwrap_or_default();
-    let servers = http.api_addresses(if lease.format >= Some(PROBING_FORMAT) { usize::MAX } else { 1 });
+    let servers = http.api_addresses();
     let is_edge = lease.role == NodeRole::Edge;
     let reserved = is_edge.then(|| http.core.heartbeats().reserved_on(&state, node)).flatten();
     let server_names = is_edge.then(|| http.core.heartbeats().with_leases(|all| all.server_names.clone()));

@@ -14,7 +14,7 @@ use crate::{
     core::Core,
     http::{
         ActionPreview, ApiError, GuardedAction, Http, Order, Prepared, Read, Result, Write, missing, page,
-        refused, submission::would_be_refused,
+        refused,
     },
     resources::{nodes, secrets::name_of},
 };
@@ -25,10 +25,10 @@ use holdfast_api::{
     Page, PageQuery, Problem, SecretText, StoredVolume,
 };
 use holdfast_domain::{
-    Command, Feature, Rejection, State,
+    Command, State,
     volumes::{Volume, VolumeCommand},
 };
-use holdfast_types::{ByteSize, NodeId, OrgId, hex, limits};
+use holdfast_types::{ByteSize, NodeId, OrgId, limits};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -47,7 +47,7 @@ const CLUSTER: OrgId = OrgId::from_u128(0);
 /// Repositories in one page of a list. Opening one takes two derivations of keys.
 const LISTED_REPOSITORIES: usize = 8;
 
-/// A store with its secrets. Sealed as JSON; before [`Feature::BackupPasswords`] with only the first three fields.
+/// A store with its secrets. It is sealed as JSON.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Store {
@@ -55,14 +55,10 @@ pub(crate) struct Store {
     /// The org's password.
     pub(crate) password: String,
     pub(crate) variables: BTreeMap<String, String>,
-    /// How often the password has changed. `None` while servers may give it to nodes.
-    pub(super) generation: Option<u32>,
-    /// The password that nodes were given before [`Feature::BackupPasswords`]. It opens the repositories of that time.
-    pub(crate) shared_password: Option<String>,
-    /// Passwords since then, newest first.
+    /// How often the password has changed.
+    pub(super) generation: u32,
+    /// Earlier passwords, newest first.
     pub(crate) former_passwords: Vec<String>,
-    /// The upgrade has replaced the password, and no operator has the new one yet.
-    pub(super) is_password_unseen: bool,
     /// The access keys of nodes that have their own.
     node_keys: BTreeMap<NodeId, BTreeMap<String, String>>,
     /// It forbade deleting when it was tried.
@@ -103,12 +99,11 @@ impl Store {
 
     /// Changes the password, which gives every volume a new repository.
     fn set_password(&mut self, password: String) {
-        self.is_password_unseen = false;
         if password != self.password {
             self.former_passwords.retain(|former| *former != password);
             self.former_passwords.insert(0, std::mem::replace(&mut self.password, password));
             self.former_passwords.truncate(FORMER_PASSWORDS);
-            self.generation = self.generation.map(|generation| generation + 1);
+            self.generation += 1;
         }
     }
 }
@@ -190,7 +185,7 @@ async fn set_of(write: Write<BackupStoreRequest>, org: Option<OrgId>) -> Result<
             Some(STANDARD.encode([(); 2].map(|()| http.core.random().u128().to_le_bytes()).concat()))
         }
         None => Some(Secret::make(http.core.random()).reveal().to_owned()),
-        Some(old) => old.is_password_unseen.then(|| old.password.clone()),
+        Some(_) => None,
     };
     request.password = request.password.or(generated.clone().map(SecretText::new));
     let node = request.node.as_ref().map(|text| nodes::named(&state, text)).transpose()?;
@@ -260,14 +255,8 @@ pub(crate) async fn decrypt(core: &Core, state: &State, of: Option<OrgId>) -> Re
     let Some(store) = state.volumes.store_of(org) else { return Ok(None) };
     let text = core.decrypt_password(org, ENCRYPTION_CONTEXT, &store.sealed).await.map_err(Problem::from)?;
     // The error of the parser could quote a secret.
-    let mut store: Store = serde_json::from_str(&text)
+    let store: Store = serde_json::from_str(&text)
         .map_err(|_| refused(Code::Internal, "the backup store cannot be read"))?;
-    if store.generation.is_none() && state.supports(Feature::BackupPasswords) {
-        // Derived, so that every server has the same one at once, also after a restore of the log.
-        let key = core.derive_key("backup store", &org.to_string()).await.map_err(Problem::from)?;
-        let shared = std::mem::replace(&mut store.password, format!("hf_{}", hex::encode(key)));
-        (store.shared_password, store.generation, store.is_password_unseen) = (Some(shared), Some(1), true);
-    }
     Ok(Some(if of.is_some() && org == CLUSTER { store.of_volumes() } else { store }))
 }
 
@@ -275,10 +264,6 @@ pub(crate) async fn decrypt(core: &Core, state: &State, of: Option<OrgId>) -> Re
 pub(crate) async fn command(core: &Core, org: Option<OrgId>, store: &Store) -> Result<Command> {
     if org.is_none() {
         catalog::key_of(store).map_err(|why| invalid("password", why))?;
-    }
-    // An older server that leads would give the password to nodes.
-    if store.generation.is_none() || !core.state().supports(Feature::BackupPasswords) {
-        return Err(would_be_refused(&Rejection::NotUpgraded));
     }
     let text = serde_json::to_string(store).expect("a store is plain data");
     let sealed = core.encrypt_password(org.unwrap_or(CLUSTER), ENCRYPTION_CONTEXT, &text).await;
@@ -338,16 +323,14 @@ fn merged(old: Option<&Store>, request: BackupStoreRequest, node: Option<NodeId>
     let url = url.ok_or_else(|| invalid("url", "the first store needs a URL"))?;
     check_url("url", &url)?;
     let password = request.password.map(|text| text.reveal().to_owned());
-    let mut new = old.cloned().unwrap_or_else(|| Store {
-        password: password.clone().unwrap_or_default(),
-        generation: Some(0),
-        ..Store::default()
-    });
+    let mut new = old
+        .cloned()
+        .unwrap_or_else(|| Store { password: password.clone().unwrap_or_default(), ..Store::default() });
     new.url = url;
     if let Some(password) = password {
         new.set_password(password);
     }
-    check_password(&new)?;
+    check_password(&new.password)?;
     let mut given = request.credentials;
     if let Some(node) = node {
         let key: BTreeMap<String, SecretText> =
@@ -363,16 +346,12 @@ fn merged(old: Option<&Store>, request: BackupStoreRequest, node: Option<NodeId>
     Ok(new)
 }
 
-fn check_password(Store { password, shared_password, .. }: &Store) -> Result<()> {
-    if shared_password.as_ref() == Some(password) {
-        let detail = "nodes were given this password before the upgrade; leave it out, or set another one";
-        return Err(invalid("password", detail));
-    }
+fn check_password(password: &str) -> Result<()> {
     // restic trims the password that it reads from a file.
     if password.is_empty()
         || password.len() > limits::REGISTRY_SECRET_BYTES
         || password.contains(char::is_control)
-        || password.trim() != password.as_str()
+        || password.trim() != password
     {
         let max = limits::REGISTRY_SECRET_BYTES;
         return Err(invalid(

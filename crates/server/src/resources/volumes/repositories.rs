@@ -9,10 +9,10 @@ use crate::{
     resources::ADOPT_LISTED_NAMES_MAX,
 };
 use holdfast_api::{Code, VolumeProblem};
-use holdfast_domain::{Feature, State, volumes::Volume};
+use holdfast_domain::{State, volumes::Volume};
 use holdfast_types::{
     NodeId, OrgId, VolumeId, hex,
-    volume::{Destination, EarlierRepository, Origin, RepositoryAccess, RepositoryName},
+    volume::{EarlierRepository, Origin, RepositoryAccess, RepositoryName},
 };
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
@@ -38,32 +38,22 @@ pub(super) async fn access(
     volume: &Volume,
 ) -> Result<RepositoryAccess> {
     let (url, variables) = store.for_node(volume.node);
-    let (destination, password, source_passwords) = match current(store, &lent(state, volume.org), id) {
-        None => (Destination::Shared(url), store.password.clone(), Vec::new()),
-        Some(name) => (
-            Destination::Own(format!("{url}/{name}")),
-            derive(&store.password, name).await?,
-            source_passwords(state, store, volume).await?,
-        ),
-    };
+    let name = current(store, &lent(state, volume.org), id);
+    let repository = format!("{url}/{name}");
+    let password = derive(&store.password, name).await?;
+    let source_passwords = source_passwords(state, store, volume).await?;
     let recorded = volume.report.backups.iter().map(|backup| backup.id.clone()).collect();
-    let earlier = earlier(state, store, id, &destination).await?;
-    Ok(RepositoryAccess { destination, password, variables, source_passwords, recorded, earlier })
+    let earlier = earlier(state, store, id, &repository).await?;
+    Ok(RepositoryAccess { repository, password, variables, source_passwords, recorded, earlier })
 }
 
 /// The other repositories in the history of a volume. None of them gets a new backup.
-async fn earlier(
-    state: &State,
-    store: &Store,
-    id: VolumeId,
-    own: &Destination,
-) -> Result<Vec<EarlierRepository>> {
-    let Destination::Own(own) = own else { return Ok(Vec::new()) };
+async fn earlier(state: &State, store: &Store, id: VolumeId, own: &str) -> Result<Vec<EarlierRepository>> {
     let mut all = Vec::<EarlierRepository>::new();
     let expired = state.expired_earlier_backups(id);
     for (owner, backup) in state.backup_history(id).into_iter().rev() {
         let url = backup.repository.clone();
-        let is_new = url != *own && all.len() < EARLIER_REPOSITORIES && all.iter().all(|it| it.url != url);
+        let is_new = url != own && all.len() < EARLIER_REPOSITORIES && all.iter().all(|it| it.url != url);
         let Some(name) = RepositoryName::of(&url).filter(|name| is_new && name.volume == owner) else {
             continue;
         };
@@ -83,9 +73,9 @@ async fn passwords_of(store: &Store, name: RepositoryName) -> Result<Vec<String>
     Ok(passwords)
 }
 
-/// The repository for new backups of a volume; `None` until all servers are upgraded.
-fn current(store: &Store, lent: &BTreeMap<VolumeId, u32>, volume: VolumeId) -> Option<RepositoryName> {
-    Some(RepositoryName { volume, generation: store.generation? + lent.get(&volume).copied().unwrap_or(0) })
+/// The repository for new backups of a volume.
+fn current(store: &Store, lent: &BTreeMap<VolumeId, u32>, volume: VolumeId) -> RepositoryName {
+    RepositoryName { volume, generation: store.generation + lent.get(&volume).copied().unwrap_or(0) }
 }
 
 /// For each volume of an org, how often another node was given one of its passwords for a restore. No count ever falls,
@@ -111,20 +101,10 @@ async fn source_passwords(state: &State, store: &Store, volume: &Volume) -> Resu
         || name
             .and_then(|name| state.volumes.get(name.volume))
             .is_some_and(|owner| owner.report.backups.iter().any(|backup| backup.id == *id));
-    let mut passwords = Vec::new();
-    if volume.ready.is_some() || !is_vouched {
-        return Ok(passwords);
+    match name {
+        Some(name) if volume.ready.is_none() && is_vouched => passwords_of(store, name).await,
+        _ => Ok(Vec::new()),
     }
-    if let Some(name) = name {
-        passwords = passwords_of(store, name).await?;
-    }
-    // A later volume has no such repository, whatever its node reports.
-    let is_old =
-        |id| state.volumes.get(id).is_none_or(|owner| owner.format < Feature::BackupPasswords.format());
-    if name.is_none_or(|name| name.generation == 0 && is_old(name.volume)) {
-        passwords.extend(store.shared_password.clone());
-    }
-    Ok(passwords)
 }
 
 /// The password of a repository: see [`RepositoryName`].
@@ -160,32 +140,21 @@ async fn derive(org_password: &str, name: RepositoryName) -> Result<String> {
         .map_err(|error| refused(Code::Internal, format!("cannot derive a backup password: {error}")))
 }
 
-/// What leaves the backups of an org open to other nodes, or closed to its operators.
+/// What leaves the backups of an org open to other nodes.
 pub(super) fn problems(state: &State, org: OrgId, store: &Store) -> Vec<VolumeProblem> {
     let mut problems = Vec::new();
     let mut add = |what: String, hint: &str| problems.push(VolumeProblem { what, hint: hint.to_owned() });
     let set = format!("holdfast volumes store set {}", store.url);
-    if store.generation.is_none() {
-        add(
-            "nodes get the org's backup password until all servers are upgraded".into(),
-            "holdfast cluster status",
-        );
-    }
-    if store.is_password_unseen {
-        let what = "nodes were given the org's backup password, so new backups have another one; print it, and keep \
-                    both outside the cluster";
-        add(what.into(), &set);
-    }
     let volumes = || state.volumes.all.iter().filter(|(_, volume)| volume.org == org && !volume.is_gone());
     let lent = lent(state, org);
     let behind = volumes().filter_map(|(id, volume)| {
         let newest = RepositoryName::of(&volume.report.backups.last()?.repository)?;
-        (volume.is_current() && newest != current(store, &lent, *id)?).then(|| volume.label.clone())
+        (volume.is_current() && newest != current(store, &lent, *id)).then(|| volume.label.clone())
     });
     if let Some(labels) = listed(behind) {
         let what =
             format!("the newest backup of {labels} opens with a former password, which other nodes may have");
-        add(what, "holdfast volumes backup NAME, once its node is upgraded and online");
+        add(what, "holdfast volumes backup NAME, once its node is online");
     }
     let nodes: BTreeSet<NodeId> = volumes().map(|(_, volume)| volume.node).collect();
     let sharing = nodes.iter().filter(|node| state.nodes.len() > 1 && store.key_of(**node).is_none());

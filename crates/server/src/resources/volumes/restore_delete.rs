@@ -14,7 +14,7 @@ use crate::{
 };
 use holdfast_api::{Code, Override, VolumeDeleteRequest, VolumeRestoreRequest};
 use holdfast_domain::{
-    Command, Content, Feature, PARTIAL_VIEW_REMOVES_NOTHING, State,
+    Command, Content, PARTIAL_VIEW_REMOVES_NOTHING, State,
     plan::Observed,
     volumes::{self, Loss, Restoration, Restore, Restored, Source, Volume, VolumeCommand, replica_name},
 };
@@ -45,28 +45,8 @@ pub(crate) async fn restore(write: Write<VolumeRestoreRequest>, volume: VolumeNa
     let command =
         move |confirmed| Command::Volume(VolumeCommand::Restore { restore, rooms, shown, confirmed });
     let observed = write.http.core.heartbeats().snapshot();
-    let explained = planned.and_then(|planned| {
-        check_agent(state, &observed, &planned.new).map(|()| restoring(state, &observed, &planned))
-    });
+    let explained = planned.map(|planned| restoring(state, &observed, &planned));
     Ok(GuardedAction::new(act, explained, command))
-}
-
-/// Refuses to give what a guest may have written to an agent that does not know the mark, and would mount it. Under a
-/// requirement that is every copy, whatever the log knows of it.
-fn check_agent(state: &State, observed: &Observed, new: &Restored) -> Result<()> {
-    if let Some(declared) = state.declared_volume(new.env, &new.name) {
-        volumes::check_policy(state, observed, new.node, declared).map_err(|why| would_be_refused(&why))?;
-    }
-    let format = observed.nodes.get(&new.node).and_then(|node| node.agent.as_ref()?.old_format);
-    let needs_mark = state.required_microvm(new.env).is_some() || state.is_guest_written(new);
-    if format.is_none_or(|format| format >= Feature::Microvms.format()) || !needs_mark {
-        return Ok(());
-    }
-    let detail = format!(
-        "a microVM may have written this copy, and the agent of {} is too old for it",
-        node_name(state, new.node)
-    );
-    Err(refused(Code::Conflict, detail).with_hint("upgrade that agent, or name another node with --to"))
 }
 
 fn source(request: &VolumeRestoreRequest, cluster: String) -> Result<Source> {

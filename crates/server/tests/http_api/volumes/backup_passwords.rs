@@ -1,7 +1,6 @@
 //! What nodes are given for backups: invariant `backup_password_has_one_node`.
 
 use super::*;
-use holdfast_domain::volumes::VolumeCommand;
 use holdfast_types::volume::{BackupStore, RepositoryAccess};
 
 impl VolumeFixture {
@@ -54,7 +53,7 @@ async fn restore_elsewhere_gives_the_source_a_new_repository() {
     // Node two keeps what it was given, also if the restore is abandoned.
     fixture.act(&(DATA.replace("data", &new.to_string()) + "/delete"), json!({})).await;
     let after = fixture.access(NODE_ONE, data).await;
-    assert_eq!(after.repository(data), format!("{STORE}/{data}.1"));
+    assert_eq!(after.repository, format!("{STORE}/{data}.1"));
     assert_ne!(after.password, before.password);
     assert_has(&fixture.store_problems().await, &["the newest backup of shop/prod/data"]);
 
@@ -77,34 +76,6 @@ async fn node_cannot_report_backup_of_another_volume() {
 }
 
 #[tokio::test]
-async fn upgrade_replaces_the_password_that_nodes_were_given() {
-    let fixture = VolumeFixture::start().await;
-    fixture.back_up().await;
-    let api = &fixture.api;
-    let data = fixture.data;
-    // As the last release sealed it.
-    let org = api.core.state().volumes.all[&data].org;
-    let text = json!({ "url": STORE, "password": "shared", "variables": {} });
-    let sealed = api.core.encrypt_password(org, "backup store of volumes", &text.to_string()).await;
-    let set = VolumeCommand::SetStore { org, url: STORE.into(), sealed: sealed.expect("sealed") };
-    api.submit(Command::Volume(set)).await;
-
-    let access = fixture.access(NODE_ONE, data).await;
-    assert_eq!(access.repository(data), format!("{STORE}/{data}.1"));
-    assert_has(&fixture.store_problems().await, &["print it", "the newest backup of shop/prod/data"]);
-    let again = fixture.set_store(json!({ "password": "shared" })).await;
-    assert_eq!(again.expect_err("nodes have it").code, Code::InvalidValue);
-    let password = fixture.set_store(json!({})).await.expect("set").result.secret.expect("shown once");
-    assert_eq!(access.password, derived(&password, &format!("{data}.1")));
-    assert_eq!(fixture.set_store(json!({})).await.expect("set").result.secret, None);
-    assert_eq!(fixture.access(NODE_ONE, data).await, access);
-
-    let new = fixture.restore_on_two().await;
-    let given = fixture.access(NODE_TWO, new).await.source_passwords;
-    assert_eq!(given, [derived(&password, &data.to_string())], "the volume is from after the upgrade");
-}
-
-#[tokio::test]
 async fn store_warns_until_each_node_has_its_own_key() {
     let fixture = VolumeFixture::start().await;
     fixture.back_up().await;
@@ -120,7 +91,7 @@ async fn store_warns_until_each_node_has_its_own_key() {
         fixture.set_store(json!({ "node": node, "credentials": key(node) })).await.expect("set");
     }
     let access = fixture.access(NODE_TWO, other).await;
-    assert_eq!(access.repository(other), format!("{STORE}/{TWO}/{other}"));
+    assert_eq!(access.repository, format!("{STORE}/{TWO}/{other}"));
     assert_eq!(json!(access.variables), key("two"));
     assert_eq!(fixture.store_problems().await, [""; 0]);
 }

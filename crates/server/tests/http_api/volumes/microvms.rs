@@ -1,15 +1,14 @@
 //! Volumes that a microVM has written.
 
-use super::{DATA, VolumeFixture, assert_has, mib, ready, shop_with};
+use super::{DATA, VolumeFixture, assert_has, ready, shop_with};
 use crate::http_api::test_server::*;
-use holdfast_api::{ApplyRequest, Code, MicrovmsRequest, TokenRequest, TokenRole, routes};
+use holdfast_api::{ApplyRequest, Code, TokenRequest, TokenRole, routes};
 use holdfast_domain::{Command, InstanceCommand};
 use holdfast_rt::Clock as _;
 use holdfast_types::{
-    DurationMs, Generation,
+    DurationMs,
     manifest::Runtime,
-    plan::{Change, Lease, NodeRole, Transition},
-    volume::NodeVolumes,
+    plan::{Change, Transition},
 };
 use serde_json::json;
 
@@ -36,13 +35,6 @@ async fn written() -> VolumeFixture {
     fixture
 }
 
-/// Node two has an agent from before microVMs.
-async fn report_old_agent(fixture: &VolumeFixture) {
-    let volumes = Some(NodeVolumes { room: mib(1000), unsupported: None, usage: [].into() });
-    let old = Lease { volumes, format: Some(7), ..lease(NodeRole::Agent, Generation::ZERO) };
-    fixture.api.node(NODE_TWO).renew(&old).await.expect("renewed");
-}
-
 #[tokio::test]
 async fn only_an_operator_of_the_cluster_trusts_a_volume() {
     let fixture = written().await;
@@ -67,7 +59,7 @@ async fn only_an_operator_of_the_cluster_trusts_a_volume() {
 }
 
 #[tokio::test]
-async fn copy_of_a_guest_is_not_restored_to_an_old_agent() {
+async fn restore_of_a_guest_warns_of_a_node_without_microvms() {
     let fixture = written().await;
     fixture.api.clock.advance(DurationMs::from_secs(1));
     fixture.back_up().await;
@@ -75,21 +67,4 @@ async fn copy_of_a_guest_is_not_restored_to_an_old_agent() {
     let body = json!({ "to": "two" });
     let explained = fixture.explain(&path, &body).await.expect("explained");
     assert_has(&explained.will, &["its process cannot start for now: two has not found out yet"]);
-    report_old_agent(&fixture).await;
-    let refused = fixture.explain(&path, &body).await.expect_err("refused");
-    assert!(refused.detail.contains("the agent of two is too old"), "{refused:?}");
-}
-
-#[tokio::test]
-async fn no_copy_is_restored_to_an_old_agent_under_a_requirement() {
-    let fixture = VolumeFixture::start().await;
-    fixture.back_up().await;
-    report_old_agent(&fixture).await;
-    let path = format!("{DATA}/restore");
-    let body = json!({ "to": "two" });
-    fixture.explain(&path, &body).await.expect("explained");
-    let request = MicrovmsRequest { org: name("main"), env: None, required: true, allow_emulation: false };
-    fixture.api.write(routes::MICROVMS_SET, &[], &request).await.expect("set");
-    let refused = fixture.explain(&path, &body).await.expect_err("refused");
-    assert!(refused.detail.contains("the agent of two is too old"), "{refused:?}");
 }

@@ -95,7 +95,7 @@ async fn recovery_key_is_shown_once_and_given_to_no_node() {
     assert_eq!(api.write(routes::BACKUPS_SET, &[], &request).await.expect("set").result.secret, None);
 
     let access = api.node(NODE_ONE).backup_store(fixture.data).await.expect("its own").expect("a store");
-    assert_eq!(access.repository(fixture.data), format!("{url}/volumes/{}", fixture.data));
+    assert_eq!(access.repository, format!("{url}/volumes/{}", fixture.data));
     assert_eq!(access.password, derived(&key, &fixture.data.to_string()));
     assert!(!json!([json!(access), json!(all_events(&api.owner()).await)]).to_string().contains(&key));
     let status = api.owner().read(routes::BACKUPS, &[]).await.expect("the status");
