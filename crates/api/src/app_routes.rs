@@ -1,10 +1,38 @@
 //! Routes of apps: how connections reach their instances.
 
 use crate::pagination::{Cell, Column, Listed};
-use holdfast_types::{HostName, HostPattern, InstanceId, Name, PathPrefix, RouteId, manifest::RouteMode};
+use crate::state_label::{StateClass, StateLabel};
+use holdfast_types::{
+    HostName, HostPattern, InstanceId, Name, PathPrefix, RouteId, manifest::RouteMode, named_enum,
+};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use utoipa::ToSchema;
+
+named_enum! {
+    /// The lifecycle state of a route.
+    #[derive(ToSchema)]
+    pub enum RouteState {
+        /// A deploy has asked for it.
+        Requested = "requested",
+        /// It is accepted, and not every edge has it yet.
+        Validated = "validated",
+        /// Every edge has it.
+        Active = "active",
+        /// It has changed, and not every edge has the change yet.
+        Updating = "updating",
+    }
+}
+
+impl From<RouteState> for StateLabel {
+    fn from(state: RouteState) -> Self {
+        let class = match state {
+            RouteState::Active => StateClass::Good,
+            RouteState::Requested | RouteState::Validated | RouteState::Updating => StateClass::Busy,
+        };
+        Self { word: state.as_str(), class }
+    }
+}
 
 /// A route.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -38,7 +66,7 @@ pub struct RouteRow {
     /// For `tcp` and `udp`: the port that edges listen on.
     pub listen: Option<u16>,
     /// Its lifecycle state.
-    pub state: String,
+    pub state: RouteState,
     /// The backends that currently accept its connections.
     pub backends: Vec<BackendRow>,
     /// Why some edges do not listen for it, if any do not.
@@ -154,7 +182,7 @@ impl Listed for RouteRow {
         ("Route", |route, _| Cell::text(route.label())),
         ("Environment", |route, _| Cell::Environments(vec![(route.app.clone(), route.env.clone())])),
         ("Port", |route, _| Cell::text(route.target())),
-        ("State", |route, _| Cell::text(&route.state)),
+        ("State", |route, _| Cell::state(route.state)),
         ("Backends", |route, _| Cell::text(route.backends.len())),
         ("Shared", |route, _| Cell::text(route.sharing())),
         ("Why", |route, _| Cell::maybe(route.why.as_ref().or(route.warning.as_ref()))),

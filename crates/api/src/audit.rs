@@ -2,7 +2,7 @@
 
 use crate::{Client, ClientError, Outcome, routes};
 use futures_util::{Stream, StreamExt};
-use holdfast_types::{Epoch, EventId, NodeId, RequestId, Timestamp};
+use holdfast_types::{Epoch, EventId, NodeId, RequestId, Timestamp, named_enum};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
@@ -91,12 +91,27 @@ pub struct AuditRequest {
     pub cut: Option<String>,
 }
 
+named_enum! {
+    /// Who confirmed a guarded act.
+    #[derive(ToSchema)]
+    pub enum ConfirmationKind {
+        /// A person who was shown the explanation.
+        Person = "person",
+        /// A program that was given the token.
+        Script = "script",
+        /// A user of the machine, with access to the data directory.
+        Offline = "offline",
+        /// A service principal with a scope for the act.
+        Service = "service",
+    }
+}
+
 /// How a guarded act was confirmed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AuditConfirmation {
-    /// `person`, `script` or `offline`.
-    pub kind: String,
+    /// Who confirmed it.
+    pub kind: ConfirmationKind,
     /// The invariants that it overrides, each acknowledged.
     #[serde(default)]
     pub acknowledged: Vec<String>,

@@ -1,6 +1,6 @@
 //! Automatic backups.
 
-use holdfast_types::{ByteSize, EventId, Timestamp};
+use holdfast_types::{BackupStep, ByteSize, EventId, Timestamp};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -21,7 +21,7 @@ pub struct BackupStatus {
     pub archive: Option<ArchiveRow>,
     /// The step in progress: `backup`, `prune` or `drill`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub busy: Option<String>,
+    pub busy: Option<BackupStep>,
     /// The last failure of each step, including ongoing failures.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failures: Vec<BackupFailure>,
@@ -55,7 +55,7 @@ pub struct ArchiveRow {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BackupFailure {
     /// The step: `backup`, `archive`, `prune`, `drill` or `images`.
-    pub step: String,
+    pub step: BackupStep,
     /// The error.
     pub why: String,
     /// The time of the latest failure.

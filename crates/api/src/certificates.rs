@@ -1,5 +1,6 @@
 //! Certificates for the hosts of HTTP routes.
 
+use crate::state_label::{StateClass, StateLabel};
 use crate::{
     ClientError, NodeClient, SecretText,
     pagination::{Cell, Column, Listed},
@@ -34,6 +35,18 @@ pub enum CertificateState {
     Missing,
     /// It has a certificate that no route uses.
     Unused,
+}
+
+impl From<CertificateState> for StateLabel {
+    fn from(state: CertificateState) -> Self {
+        let class = match state {
+            CertificateState::Valid => StateClass::Good,
+            CertificateState::Unused => StateClass::Idle,
+            CertificateState::Expiring | CertificateState::Missing => StateClass::Warning,
+            CertificateState::Expired => StateClass::Bad,
+        };
+        Self { word: state.as_str(), class }
+    }
 }
 
 impl CertificateState {
@@ -134,7 +147,7 @@ impl Listed for CertificateRow {
     const EMPTY: &'static str = "no certificates; a route with mode = \"http\" gets one automatically";
     const COLUMNS: &'static [Column<Self>] = &[
         ("Name", |row, _| Cell::text(&row.name)),
-        ("State", |row, _| Cell::text(row.state.as_str())),
+        ("State", |row, _| Cell::state(row.state)),
         ("Issuer", |row, _| match &row.certificate {
             Some(found) if found.uploaded => Cell::text(format!("{} (uploaded)", found.issuer)),
             found => Cell::maybe(found.as_ref().map(|found| &found.issuer)),

@@ -1,15 +1,18 @@
 //! Releases and deploys.
 
+use crate::state_label::{StateClass, StateLabel};
+use crate::tasks::RunState;
 use crate::{
     Difference,
     pagination::{Cell, Column, Listed},
 };
 use holdfast_types::{
-    DeployId, DurationMs, InstanceId, Name, ReleaseId, Timestamp,
+    DeployId, DurationMs, InstanceId, Name, ReleaseId, SecretKey, Timestamp, named_enum,
     plan::{PinnedImage, Reason},
+    wait::DeployWait,
 };
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, fmt};
 use utoipa::ToSchema;
 
 /// A release.
@@ -30,7 +33,7 @@ pub struct ReleaseRow {
     #[serde(default)]
     pub author: String,
     /// Its lifecycle state.
-    pub state: String,
+    pub state: ReleaseState,
     /// Why a deploy of it has failed, if one has since it last served.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
@@ -40,8 +43,8 @@ pub struct ReleaseRow {
 
 impl ReleaseRow {
     /// Its state, or `failed`.
-    pub fn state_text(&self) -> &str {
-        if self.failure.is_some() { "failed" } else { &self.state }
+    pub fn label(&self) -> StateLabel {
+        if self.failure.is_some() { DeployState::Failed.into() } else { self.state.into() }
     }
 
     /// Its images, each once.
@@ -61,20 +64,66 @@ impl ReleaseRow {
     }
 }
 
-/// The lifecycle state of a deploy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum DeployState {
-    /// Accepted.
-    Started,
-    /// Instances are being replaced.
-    Rolling,
-    /// The new instances are ready; the old ones drain.
-    Cutover,
-    /// Done.
-    Succeeded,
-    /// Failed; see `reason` and `way_back`.
-    Failed,
+named_enum! {
+    /// The lifecycle state of a release.
+    #[derive(ToSchema)]
+    pub enum ReleaseState {
+        /// It is recorded.
+        Created = "created",
+        /// It can be deployed.
+        Available = "available",
+        /// A deploy of it has succeeded, and it serves.
+        Promoted = "promoted",
+        /// A newer release serves.
+        Superseded = "superseded",
+        /// A rollback has replaced it.
+        RolledBack = "rolled_back",
+    }
+}
+
+impl From<ReleaseState> for StateLabel {
+    fn from(state: ReleaseState) -> Self {
+        let class = match state {
+            ReleaseState::Promoted => StateClass::Good,
+            ReleaseState::Created
+            | ReleaseState::Available
+            | ReleaseState::Superseded
+            | ReleaseState::RolledBack => StateClass::Idle,
+        };
+        Self { word: state.as_str(), class }
+    }
+}
+
+named_enum! {
+    /// What started a deploy.
+    #[derive(ToSchema)]
+    pub enum DeployKind {
+        /// A manifest was applied, or an image was deployed.
+        Deploy = "deploy",
+        /// It goes back to an earlier release.
+        Rollback = "rollback",
+        /// It replaces the instances of the same release.
+        Restart = "restart",
+        /// It gives the same release new secrets.
+        Secrets = "secrets",
+    }
+}
+
+named_enum! {
+    /// The lifecycle state of a deploy.
+    #[derive(ToSchema)]
+    pub enum DeployState {
+        /// Accepted.
+        Started = "started",
+        /// Instances are being replaced.
+        Rolling = "rolling",
+        /// The new instances are ready; the old ones drain.
+        Cutover = "cutover",
+        /// Done.
+        Succeeded = "succeeded",
+        /// Failed; see `reason` and `way_back`.
+        Failed = "failed",
+    }
 }
 
 impl DeployState {
@@ -82,22 +131,16 @@ impl DeployState {
     pub const fn is_final(self) -> bool {
         matches!(self, Self::Succeeded | Self::Failed)
     }
-
-    /// Its name in the API.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Started => "started",
-            Self::Rolling => "rolling",
-            Self::Cutover => "cutover",
-            Self::Succeeded => "succeeded",
-            Self::Failed => "failed",
-        }
-    }
 }
 
-impl std::fmt::Display for DeployState {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.as_str())
+impl From<DeployState> for StateLabel {
+    fn from(state: DeployState) -> Self {
+        let class = match state {
+            DeployState::Started | DeployState::Rolling | DeployState::Cutover => StateClass::Busy,
+            DeployState::Succeeded => StateClass::Good,
+            DeployState::Failed => StateClass::Bad,
+        };
+        Self { word: state.as_str(), class }
     }
 }
 
@@ -106,8 +149,8 @@ impl std::fmt::Display for DeployState {
 pub struct DeployRow {
     /// Its id.
     pub id: DeployId,
-    /// What started it: `deploy`, `rollback`, `restart` or `scale`.
-    pub kind: String,
+    /// What started it.
+    pub kind: DeployKind,
     /// The user or token that started it; empty if this server does not know yet.
     #[serde(default)]
     pub by: String,
@@ -135,8 +178,111 @@ pub struct DeployRow {
     /// The instance that failed last. Its log has details.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_failed: Option<FailedInstance>,
-    /// Progress so far and the next step, as readable lines.
-    pub steps: Vec<String>,
+    /// The newer deploy that took its place, if that is why it failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub superseded_by: Option<DeployId>,
+    /// Progress so far, and the next step.
+    pub steps: Vec<DeployStep>,
+    /// What it waits for now, a cause before what depends on it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub waits: Vec<DeployWait>,
+}
+
+/// Something that a deploy has done, or does next.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(tag = "step", rename_all = "snake_case")]
+pub enum DeployStep {
+    /// The deploy was accepted.
+    Decided {
+        /// When it was accepted.
+        at: Timestamp,
+    },
+    /// A task of the deploy has a run. Each attempt is a step.
+    Task {
+        /// The task.
+        task: Name,
+        /// The run.
+        run: InstanceId,
+        /// The state of the run.
+        state: RunState,
+    },
+    /// New instances are being started.
+    Instances {
+        /// The new instances that are ready.
+        ready: u32,
+        /// The instances that the deploy needs.
+        desired: u32,
+        /// The new instances that have a node.
+        placed: u32,
+    },
+    /// Instances of the deploy have failed.
+    Failures {
+        /// The failures so far.
+        failures: u32,
+        /// The number of failures at which the deploy fails.
+        attempts: u32,
+    },
+    /// Old instances are draining.
+    Draining {
+        /// How many are draining.
+        count: u32,
+    },
+    /// A volume has passed to a new instance.
+    HandedOver {
+        /// The name of the volume, with its replica.
+        volume: String,
+        /// How long no instance had the volume.
+        gap: DurationMs,
+    },
+    /// The deploy goes on when a user has set secrets.
+    SetSecrets {
+        /// The missing secrets.
+        names: Vec<SecretKey>,
+    },
+    /// Next, the first new instances are placed.
+    Place,
+    /// Next, routes switch to the new instances.
+    CutOver {
+        /// How long those must have been ready.
+        stable: DurationMs,
+    },
+    /// Next, edges let go of the old instances.
+    Drain,
+    /// The deploy has succeeded.
+    Done,
+    /// The deploy has failed.
+    GivenUp {
+        /// What serves now, for people.
+        detail: String,
+    },
+}
+
+impl fmt::Display for DeployStep {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Decided { at } => write!(f, "decided at {at}"),
+            Self::Task { task, run, state } => write!(f, "task {task} ({run}): {state}"),
+            Self::Instances { ready, desired, placed } => {
+                write!(f, "{ready} of {desired} instances are ready, {placed} placed")
+            }
+            Self::Failures { failures, attempts } => write!(f, "{failures} of {attempts} attempts failed"),
+            Self::Draining { count } => write!(f, "{count} old instances are draining"),
+            Self::HandedOver { volume, gap } => {
+                write!(f, "volume {volume} was handed over with a gap of {gap}")
+            }
+            Self::SetSecrets { names } => {
+                let names: Vec<&str> = names.iter().map(SecretKey::as_str).collect();
+                write!(f, "waits for: holdfast secrets set {}", names.join(" "))
+            }
+            Self::Place => f.write_str("next: place the first new instances"),
+            Self::CutOver { stable } => {
+                write!(f, "next: cut over when all new instances have stayed ready for {stable}")
+            }
+            Self::Drain => f.write_str("next: done when every edge has drained the old instances"),
+            Self::Done => f.write_str("done"),
+            Self::GivenUp { detail } => write!(f, "given up; {detail}"),
+        }
+    }
 }
 
 /// The deploy that brought the release which serves. Later restarts and new secrets do not count.
@@ -192,11 +338,34 @@ pub struct TimelineBar {
     pub reason: Option<String>,
 }
 
+named_enum! {
+    /// What an instance or run does in a phase of a deploy.
+    #[derive(ToSchema)]
+    pub enum PhaseKind {
+        /// It is placed, and its node has not begun.
+        Waiting = "waiting",
+        /// Its node fetches the image.
+        Pulling = "pulling",
+        /// Its program runs and is not ready.
+        Starting = "starting",
+        /// The program of a task runs.
+        Running = "running",
+        /// It answers its probe.
+        Ready = "ready",
+        /// It has been ready for long enough.
+        Stable = "stable",
+        /// It has crashed or cannot start.
+        Failed = "failed",
+        /// It takes no new connections.
+        Draining = "draining",
+    }
+}
+
 /// One phase of an instance or run, by the time at which its reports were recorded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TimelinePhase {
-    /// `waiting`, `pulling`, `starting`, `ready`, `stable`, `running` (a task), `failed` or `draining`.
-    pub name: String,
+    /// What the instance or run did.
+    pub name: PhaseKind,
     /// When it began.
     pub from: Timestamp,
     /// When it ended, or the timeline does.
@@ -278,7 +447,7 @@ impl Listed for ReleaseRow {
         ("Release", |release, _| {
             Cell::text(format!("{}{}", release.number, if release.current { "*" } else { "" }))
         }),
-        ("State", |release, _| Cell::text(release.state_text())),
+        ("State", |release, _| Cell::State(release.label())),
         ("Created", |release, _| Cell::Time(release.created)),
         ("By", |release, _| Cell::text(&release.author)),
         ("Image", |release, _| Cell::text(release.references())),

@@ -4,7 +4,7 @@ use crate::{
     DeployRow, DeployState, FaultKind, ReleaseRow, RouteRow,
     pagination::{Cell, Column, Listed},
 };
-use holdfast_types::{ByteSize, EnvHealth, EnvId, EventId, Name, Timestamp};
+use holdfast_types::{ByteSize, EnvHealth, EnvId, EventId, Name, Timestamp, wait::ProcessWait};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
@@ -102,6 +102,9 @@ pub struct ProcessStatus {
     pub microvm_overhead: Option<ByteSize>,
     /// Why it is not as declared.
     pub why: Option<String>,
+    /// What it waits for.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub waits: Vec<ProcessWait>,
 }
 
 /// The verdict on an environment, with its reasons.

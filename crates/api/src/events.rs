@@ -2,7 +2,7 @@
 
 use crate::{Client, ClientError, routes};
 use futures_util::{Stream, StreamExt};
-use holdfast_types::{Epoch, EventId, Name, RequestId, Timestamp};
+use holdfast_types::{Epoch, EventId, Name, RequestId, ResourceKind, Timestamp};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -69,7 +69,7 @@ pub struct EventRow {
 pub struct Subject {
     /// The type of aggregate, as in `deploy`.
     #[serde(rename = "type")]
-    pub kind: String,
+    pub kind: ResourceKind,
     /// Its id.
     pub id: String,
     /// 1, 2, 3, … within the aggregate.

@@ -1,10 +1,12 @@
 //! Instances.
 
+use crate::state_label::{StateClass, StateLabel};
+use crate::tasks::RunState;
 use crate::{
     pagination::{Cell, Column, Listed},
     rounded_size,
 };
-use holdfast_types::{ByteSize, InstanceId, InstanceUsage, Name, Timestamp, plan::Reason};
+use holdfast_types::{ByteSize, InstanceId, InstanceUsage, Name, Timestamp, named_enum, plan::Reason};
 use serde::{Deserialize, Serialize};
 use std::net::Ipv6Addr;
 use utoipa::ToSchema;
@@ -28,7 +30,7 @@ pub struct InstanceRow {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_microvm: bool,
     /// Its lifecycle state.
-    pub state: String,
+    pub state: InstanceState,
     /// Why it does not run, if it does not.
     pub reason: Option<Reason>,
     /// More about the reason.
@@ -48,6 +50,72 @@ pub struct InstanceRow {
     /// What it uses, measured within the last seconds. Absent unless it runs on a node that is online.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub usage: Option<InstanceUsage>,
+}
+
+named_enum! {
+    /// The lifecycle state of an instance. The live instance of a run has the state of that run.
+    #[derive(ToSchema)]
+    pub enum InstanceState {
+        /// It is placed on a node.
+        Allocated = "allocated",
+        /// Its node fetches the image.
+        Preparing = "preparing",
+        /// Its program runs, or is started again, and is not ready.
+        Booting = "booting",
+        /// It answers its probe.
+        Ready = "ready",
+        /// It takes no new connections, and is then stopped.
+        Draining = "draining",
+        /// Its program is gone.
+        Stopped = "stopped",
+        /// It can never run, or its run has failed.
+        Failed = "failed",
+        /// Its run waits for a node.
+        Pending = "pending",
+        /// Its node prepares its run.
+        Starting = "starting",
+        /// The program of its run runs.
+        Running = "running",
+        /// Its run has succeeded.
+        Succeeded = "succeeded",
+        /// The outcome of its run is not known.
+        Unknown = "unknown",
+        /// The scheduled instant of its run has passed.
+        Missed = "missed",
+    }
+}
+
+impl From<RunState> for InstanceState {
+    fn from(state: RunState) -> Self {
+        match state {
+            RunState::Pending => Self::Pending,
+            RunState::Starting => Self::Starting,
+            RunState::Running => Self::Running,
+            RunState::Succeeded => Self::Succeeded,
+            RunState::Failed => Self::Failed,
+            RunState::Unknown => Self::Unknown,
+            RunState::Missed => Self::Missed,
+        }
+    }
+}
+
+impl From<InstanceState> for StateLabel {
+    fn from(state: InstanceState) -> Self {
+        let class = match state {
+            InstanceState::Allocated
+            | InstanceState::Preparing
+            | InstanceState::Booting
+            | InstanceState::Draining
+            | InstanceState::Pending
+            | InstanceState::Starting
+            | InstanceState::Running => StateClass::Busy,
+            InstanceState::Ready | InstanceState::Succeeded => StateClass::Good,
+            InstanceState::Stopped => StateClass::Idle,
+            InstanceState::Failed => StateClass::Bad,
+            InstanceState::Unknown | InstanceState::Missed => StateClass::Warning,
+        };
+        Self { word: state.as_str(), class }
+    }
 }
 
 /// The instances of a node that hold memory, as far as the caller may read their environments.
@@ -77,7 +145,7 @@ impl Listed for InstanceRow {
         ("Process", |instance, _| Cell::text(&instance.process)),
         ("Release", |instance, _| Cell::text(instance.release)),
         ("Node", |instance, _| Cell::text(&instance.node)),
-        ("State", |instance, _| Cell::text(&instance.state)),
+        ("State", |instance, _| Cell::state(instance.state)),
         ("Restarts", |instance, _| Cell::text(instance.restarts)),
         ("CPU", |instance, _| Cell::maybe(instance.usage.map(|usage| percent(usage.cpu_millicores, 1000)))),
         ("Memory", |instance, _| {

@@ -56,6 +56,7 @@ mod secrets;
 mod server_address;
 pub mod shell;
 mod sse;
+mod state_label;
 mod system;
 mod tasks;
 mod tokens;
@@ -66,14 +67,14 @@ mod write_outcome;
 
 pub use crate::pagination::{Page, PageQuery};
 pub use activity::{ActivityQuery, ActivityRow};
-pub use app_routes::{AppDomain, BackendRow, RouteGrant, RouteGrantWithdrawal, RouteRow};
+pub use app_routes::{AppDomain, BackendRow, RouteGrant, RouteGrantWithdrawal, RouteRow, RouteState};
 pub use apply::{
     ApplyRequest, Difference, EventSummary, PlanAnswer, PlanQuery, Receipt, ReleaseManifest, ResultBody,
 };
 pub use apps::AppRow;
 pub use audit::{
     AuditConfirmation, AuditJournal, AuditMore, AuditNews, AuditPage, AuditQuery, AuditRequest, AuditRow,
-    AuditType, AuditVerified, UnknownAuditType,
+    AuditType, AuditVerified, ConfirmationKind, UnknownAuditType,
 };
 pub use backups::{
     ArchiveRow, BackupAsked, BackupFailure, BackupRow, BackupStatus, RecoveryStatus, StoredVolume,
@@ -89,9 +90,9 @@ pub use cluster::{
     MemberJoinRequest, MemberJoinSecret, MemberRow, PeerRefused, SnapshotDone,
 };
 pub use config::changes::{
-    AffectedRow, ApproveRequest, ChangeEdit, ChangeQuery, ChangeRow, ChangeStage, ChangeStepRow, ChangeView,
-    ChangesQuery, CommentRequest, DraftRequest, OpenStepRow, RejectRequest, ScheduleRequest, ThreeWayRow,
-    WithdrawRequest,
+    AffectedRow, ApproveRequest, ChangeAction, ChangeEdit, ChangeQuery, ChangeRow, ChangeStage,
+    ChangeStepRow, ChangeView, ChangesQuery, CommentRequest, DraftRequest, OpenStepRow, RejectRequest,
+    ScheduleRequest, ThreeWayRow, WithdrawRequest,
 };
 pub use config::namespaces::{
     NamespaceChange, NamespaceRequest, NamespaceRow, NamespaceSettings, ReviewersBody, SettingName,
@@ -104,19 +105,20 @@ pub use config::rollouts::{
 pub use config::schema::{SchemaAnswer, SchemaRequest};
 pub use config::values::{
     ByWhom, ConditionBody, EditBody, ExplainQuery, LayerRow, LayerSays, PutBody, SearchQuery, ValueBody,
-    ValueQuery, ValueRow, ValueWriteQuery, ValuesQuery, VersionRow, WriteRequest,
+    ValueQuery, ValueRow, ValueWriteQuery, ValuesQuery, VersionKind, VersionRow, WriteRequest,
 };
 pub use config::watch::{AGE_UNKNOWN, ConfigNews, ConfigNewsPage, WatchQuery};
 pub use confirmation::{ActRequest, ConfirmedBy, Explained, Override, Proof, UnknownConfirmedBy};
 pub use deploys::{
-    DeployRequest, DeployRow, DeployState, DeployTimeline, Deployed, FailedInstance, ReleaseRow,
-    RestartRequest, RollbackPlan, RollbackQuery, RollbackRequest, ScaleRequest, TimelineBar, TimelinePhase,
+    DeployKind, DeployRequest, DeployRow, DeployState, DeployStep, DeployTimeline, Deployed, FailedInstance,
+    PhaseKind, ReleaseRow, ReleaseState, RestartRequest, RollbackPlan, RollbackQuery, RollbackRequest,
+    ScaleRequest, TimelineBar, TimelinePhase,
 };
 pub use dns::{DnsEdge, DnsName, DnsQuery, DnsStatus, TestConnection};
 pub use environments::{EnvRow, EnvStatus, Explanation, ExplanationLine, PlacementRow, ProcessStatus};
 pub use events::{EventPage, EventRow, EventsQuery, Subject};
 pub use images::{ImageNeed, ImageRow, NodeImage, NodeImages, whole_mib};
-pub use instances::{InstanceRow, NodeInstances, PlacedInstance, percent};
+pub use instances::{InstanceRow, InstanceState, NodeInstances, PlacedInstance, percent};
 pub use logs::{
     LogLine, LogList, LogRow, LogSelect, LogStream, LogsAsk, LogsQuery, RemoteLogsAsk, log_lines,
 };
@@ -124,7 +126,7 @@ pub use microvms::{MicrovmsRequest, MicrovmsRow};
 pub use node_client::NodeClient;
 pub use nodes::{
     DrainStatus, EnrolRequest, Enrolled, JoinTokenRequest, LeaseAnswer, MachineTokenRequest, NodeMessage,
-    NodeRow, NodeSettings, NodeStreamQuery, ReportAnswer, ReportRequest,
+    NodeRow, NodeSettings, NodeState, NodeStreamQuery, ReportAnswer, ReportRequest,
 };
 pub use operation::declarations as routes;
 pub use org_status::{EnvFault, EnvSummary, EnvUsage, FaultKind, StatusDigest};
@@ -142,10 +144,11 @@ pub use secrets::{
 };
 pub use server_address::{Fingerprint, PINNED_PROTOCOL, ServerAddress};
 pub use sse::{SseError, SseMessage, SseParser};
+pub use state_label::{StateClass, StateLabel};
 pub use system::{
     Live, Ready, RebuildAnswer, VIEW_VERIFY_TIMEOUT, Version, ViewRow, ViewVerdict, ViewVerified, Whoami,
 };
-pub use tasks::{RunConfirmRequest, RunRequest, RunRow, RunState, TaskRow};
+pub use tasks::{RunCause, RunConfirmRequest, RunRequest, RunRow, RunState, TaskRow, TaskTrigger};
 pub use tokens::{OwnTokenRequest, TokenRequest, TokenRole, TokenRow};
 pub use users::{
     LoginAnswer, LoginRequest, Password, PasswordChange, PersonChange, PersonIdentity, PersonRequest,

@@ -3,6 +3,7 @@
 //! A stream is a sequence of whole plans, each newer than the one before. A client that loses it opens it again with
 //! the generation it holds.
 
+use crate::state_label::{StateClass, StateLabel};
 use crate::{
     LogsAsk,
     pagination::{Cell, Column, Listed},
@@ -10,6 +11,7 @@ use crate::{
 use holdfast_types::{
     DurationMs, Epoch, EventId, Generation, InstanceId, Labels, Name, NodeId, Timestamp, limits,
     microvm::Support,
+    named_enum,
     plan::{Capacity, NodePlan, NodeRole, Reason, Transition},
     plan_lineage::Held,
 };
@@ -28,7 +30,7 @@ pub struct NodeRow {
     /// Its name.
     pub name: Name,
     /// Its lifecycle state.
-    pub state: String,
+    pub state: NodeState,
     /// Its roles.
     pub roles: Vec<NodeRole>,
     /// Its capacity.
@@ -93,6 +95,42 @@ pub struct NodeRow {
     /// The progress of its drain, while it is draining.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain: Option<DrainStatus>,
+}
+
+named_enum! {
+    /// The lifecycle state of a node. Missing heartbeats hide the first four.
+    #[derive(ToSchema)]
+    pub enum NodeState {
+        /// It has joined and takes no instances yet.
+        Enrolled = "enrolled",
+        /// It takes instances.
+        Active = "active",
+        /// Its instances move to other nodes.
+        Draining = "draining",
+        /// An operator has taken it out of service.
+        Disabled = "disabled",
+        /// Its heartbeat is overdue.
+        Suspected = "suspected",
+        /// Its lease is over.
+        Offline = "offline",
+        /// An operator has confirmed that it is off.
+        Lost = "lost",
+        /// Its credential is no longer accepted.
+        Revoked = "revoked",
+    }
+}
+
+impl From<NodeState> for StateLabel {
+    fn from(state: NodeState) -> Self {
+        let class = match state {
+            NodeState::Enrolled | NodeState::Draining => StateClass::Busy,
+            NodeState::Active => StateClass::Good,
+            NodeState::Disabled => StateClass::Idle,
+            NodeState::Suspected => StateClass::Warning,
+            NodeState::Offline | NodeState::Lost | NodeState::Revoked => StateClass::Bad,
+        };
+        Self { word: state.as_str(), class }
+    }
 }
 
 /// The progress of a drain.
@@ -337,11 +375,15 @@ impl NodeRow {
 
     /// Why it is not ready, unless an operator has taken it out of service.
     pub fn fault(&self) -> Option<String> {
-        let silent =
-            self.silent_roles().next().filter(|_| self.unknown.is_none() && self.state != "disabled");
-        Some(match (self.state.as_str(), silent) {
-            ("revoked", _) => "it is revoked: rotate what it knew, then remove it".to_owned(),
-            (state @ ("offline" | "lost" | "suspected"), _) => format!("it is {state}"),
+        let silent = self
+            .silent_roles()
+            .next()
+            .filter(|_| self.unknown.is_none() && self.state != NodeState::Disabled);
+        Some(match (self.state, silent) {
+            (NodeState::Revoked, _) => "it is revoked: rotate what it knew, then remove it".to_owned(),
+            (state @ (NodeState::Offline | NodeState::Lost | NodeState::Suspected), _) => {
+                format!("it is {state}")
+            }
             _ if self.apart.is_some() => return self.apart.clone(),
             (_, silent) => match silent? {
                 NodeRole::Agent => "its agent is silent: nothing is started or restarted there".to_owned(),
@@ -352,7 +394,7 @@ impl NodeRow {
 
     /// Whether its lease is over, so that what it has reported is outdated.
     pub fn is_offline(&self) -> bool {
-        matches!(self.state.as_str(), "offline" | "lost" | "revoked")
+        matches!(self.state, NodeState::Offline | NodeState::Lost | NodeState::Revoked)
     }
 
     /// Whether it can run microVMs, for people.
@@ -366,7 +408,7 @@ impl NodeRow {
 
     /// Whether it is active, and all its roles run.
     pub fn is_ready(&self) -> bool {
-        self.state == "active" && self.apart.is_none() && self.silent_roles().next().is_none()
+        self.state == NodeState::Active && self.apart.is_none() && self.silent_roles().next().is_none()
     }
 }
 
@@ -374,7 +416,7 @@ impl Listed for NodeRow {
     const EMPTY: &'static str = "no nodes yet; create a join token with: holdfast nodes join-token";
     const COLUMNS: &'static [Column<Self>] = &[
         ("Node", |node, _| Cell::text(&node.name)),
-        ("State", |node, _| Cell::text(&node.state)),
+        ("State", |node, _| Cell::state(node.state)),
         ("Ready", |node, _| match node.unknown {
             Some(_) => Cell::text("unknown"),
             None => Cell::text(if node.is_ready() { "ready" } else { "no" }),

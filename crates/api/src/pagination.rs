@@ -1,5 +1,6 @@
 //! Lists: their pages, and the columns that people see.
 
+use crate::state_label::StateLabel;
 use holdfast_types::{EventId, Name, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::fmt::Display;
@@ -47,6 +48,8 @@ pub enum Cell {
     None,
     /// Text.
     Text(String),
+    /// A lifecycle state: the console colours it.
+    State(StateLabel),
     /// An id, a digest or an address: the console sets it in a fixed width.
     Id(String),
     /// An absolute time; the console adds how long ago it was.
@@ -64,6 +67,11 @@ impl Cell {
             text if text.is_empty() => Self::None,
             text => Self::Text(text),
         }
+    }
+
+    /// A lifecycle state.
+    pub fn state(state: impl Into<StateLabel>) -> Self {
+        Self::State(state.into())
     }
 
     /// An id, a digest or an address.

@@ -1,6 +1,6 @@
 //! Search for resources by name, address or id.
 
-use holdfast_types::{Name, NamespacePath};
+use holdfast_types::{Name, NamespacePath, ResourceKind};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -9,7 +9,7 @@ use utoipa::ToSchema;
 pub struct ResourceRef {
     /// The type of an event's subject, or `run`, `channel`, `key` or `event`.
     #[serde(rename = "type")]
-    pub kind: String,
+    pub kind: ResourceKind,
     /// Its id; the name of a key, the number of an event.
     pub id: String,
     /// What users call it.
@@ -36,7 +36,7 @@ pub struct OrgSearchQuery {
     pub q: String,
     /// Only resources of this type.
     #[serde(default, rename = "type", skip_serializing_if = "Option::is_none")]
-    pub kind: Option<String>,
+    pub kind: Option<ResourceKind>,
     /// At most this many of each type.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<usize>,
@@ -54,7 +54,7 @@ pub struct SearchResults {
 pub struct SearchGroup {
     /// The type.
     #[serde(rename = "type")]
-    pub kind: String,
+    pub kind: ResourceKind,
     /// The number of all matches.
     pub total: u64,
     /// The best of them, best first.

@@ -1,5 +1,6 @@
 //! The secrets of an environment. Users can read a value only with a reveal request.
 
+use crate::instances::InstanceState;
 use crate::pagination::{Cell, Column, Listed};
 use holdfast_types::{DeployId, EnvId, InstanceId, Name, SecretKey, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -102,7 +103,7 @@ pub struct SecretsInstance {
     /// The node it is on.
     pub node: Name,
     /// Its lifecycle state.
-    pub state: String,
+    pub state: InstanceState,
     /// The newest version that gives it the secrets that it has; absent if it was placed before there was one.
     pub version: Option<u32>,
 }
@@ -174,7 +175,7 @@ impl Listed for SecretsInstance {
         ("Instance", |instance, _| Cell::id(instance.id)),
         ("Process", |instance, _| Cell::text(&instance.process)),
         ("Node", |instance, _| Cell::text(&instance.node)),
-        ("State", |instance, _| Cell::text(&instance.state)),
+        ("State", |instance, _| Cell::state(instance.state)),
         ("Version", |instance, _| Cell::maybe(instance.version)),
     ];
 }

@@ -4,7 +4,7 @@ use crate::{
     Outcome, TokenRole,
     pagination::{Cell, Column, Listed},
 };
-use holdfast_types::{DurationMs, Epoch, EventId, Name, Timestamp, TokenId};
+use holdfast_types::{DurationMs, Epoch, EventId, MemberRole, Name, Timestamp, TokenId};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -104,13 +104,16 @@ pub struct Ready {
     /// Whether it accepts writes.
     pub ready: bool,
     /// Its role in the cluster; `leader` for a standalone server.
-    pub role: String,
+    pub role: MemberRole,
     /// Its current epoch.
     pub epoch: Epoch,
     /// The last event that is durable.
     pub head: EventId,
     /// The last event that every view has.
     pub applied: EventId,
+    /// Whether it cannot decrypt secrets, because it lacks the master key.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_sealed: bool,
     /// Why it is not ready, or a warning if it is.
     pub reason: Option<String>,
 }

@@ -1,7 +1,8 @@
 //! Tasks and their runs.
 
 use crate::pagination::{Cell, Column, Listed};
-use holdfast_types::{DurationMs, InstanceId, Name, Timestamp};
+use crate::state_label::{StateClass, StateLabel};
+use holdfast_types::{DurationMs, InstanceId, Name, Timestamp, named_enum};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -10,8 +11,8 @@ use utoipa::ToSchema;
 pub struct TaskRow {
     /// Its name.
     pub name: Name,
-    /// What starts it: `deploy`, `request`, or its schedule with the time zone.
-    pub trigger: String,
+    /// What starts it.
+    pub trigger: TaskTrigger,
     /// The next instant of its schedule.
     pub next: Option<Timestamp>,
     /// Its newest run.
@@ -20,24 +21,65 @@ pub struct TaskRow {
     pub alert: Option<String>,
 }
 
-/// The lifecycle state of a run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+/// What starts a task.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
-pub enum RunState {
-    /// It waits for a node.
-    Pending,
-    /// Its node prepares it.
-    Starting,
-    /// Its program runs.
-    Running,
-    /// Its program exited with 0.
-    Succeeded,
-    /// Its program ended in another way, or was never started.
-    Failed,
-    /// Its program may have run. Its host may still tell how it ended.
-    Unknown,
-    /// Its scheduled instant has passed without it.
-    Missed,
+pub enum TaskTrigger {
+    /// It runs in each deploy, before the release serves.
+    Deploy,
+    /// It runs only when a user asks.
+    Request,
+    /// It runs on a schedule.
+    Schedule {
+        /// The schedule, as the manifest has it.
+        cron: String,
+        /// The time zone of the schedule.
+        timezone: String,
+    },
+}
+
+impl std::fmt::Display for TaskTrigger {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Deploy => f.write_str("deploy"),
+            Self::Request => f.write_str("request"),
+            Self::Schedule { cron, timezone } => write!(f, "{cron} {timezone}"),
+        }
+    }
+}
+
+named_enum! {
+    /// Why a run exists.
+    #[derive(ToSchema)]
+    pub enum RunCause {
+        /// A deploy waits for it.
+        Deploy = "deploy",
+        /// Its scheduled instant has come.
+        Schedule = "schedule",
+        /// A user has asked for it.
+        Request = "request",
+    }
+}
+
+named_enum! {
+    /// The lifecycle state of a run.
+    #[derive(ToSchema)]
+    pub enum RunState {
+        /// It waits for a node.
+        Pending = "pending",
+        /// Its node prepares it.
+        Starting = "starting",
+        /// Its program runs.
+        Running = "running",
+        /// Its program exited with 0.
+        Succeeded = "succeeded",
+        /// Its program ended in another way, or was never started.
+        Failed = "failed",
+        /// Its program may have run. Its host may still tell how it ended.
+        Unknown = "unknown",
+        /// Its scheduled instant has passed without it.
+        Missed = "missed",
+    }
 }
 
 impl RunState {
@@ -47,9 +89,15 @@ impl RunState {
     }
 }
 
-impl std::fmt::Display for RunState {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&format!("{self:?}").to_lowercase())
+impl From<RunState> for StateLabel {
+    fn from(state: RunState) -> Self {
+        let class = match state {
+            RunState::Pending | RunState::Starting | RunState::Running => StateClass::Busy,
+            RunState::Succeeded => StateClass::Good,
+            RunState::Failed => StateClass::Bad,
+            RunState::Unknown | RunState::Missed => StateClass::Warning,
+        };
+        Self { word: state.as_str(), class }
     }
 }
 
@@ -60,8 +108,8 @@ pub struct RunRow {
     pub id: InstanceId,
     /// The task or the process.
     pub name: Name,
-    /// Why it exists: `deploy`, `schedule` or `request`.
-    pub cause: String,
+    /// Why it exists.
+    pub cause: RunCause,
     /// The instant of its schedule.
     pub instant: Option<Timestamp>,
     /// 1, or more for a retry.
@@ -123,7 +171,7 @@ impl Listed for TaskRow {
         ("When", |task, _| Cell::text(&task.trigger)),
         ("Next", |task, _| task.next.map_or(Cell::None, Cell::Time)),
         ("Last run", |task, _| task.last.as_ref().map_or(Cell::None, |run| Cell::id(run.id))),
-        ("State", |task, _| Cell::maybe(task.last.as_ref().map(|run| run.state))),
+        ("State", |task, _| task.last.as_ref().map_or(Cell::None, |run| Cell::state(run.state))),
         ("Created", |task, _| task.last.as_ref().map_or(Cell::None, |run| Cell::Ago(run.created))),
         ("Alert", |task, _| Cell::maybe(task.alert.as_ref())),
         ("Why", |task, _| Cell::maybe(task.last.as_ref().and_then(|run| run.detail.as_ref()))),
@@ -136,12 +184,12 @@ impl Listed for RunRow {
         ("Run", |run, _| Cell::id(run.id)),
         ("Task", |run, _| Cell::text(format!("{} {}", run.name, run.command.join(" ")).trim_end())),
         ("Cause", |run, _| match run.attempt {
-            1 => Cell::text(&run.cause),
+            1 => Cell::text(run.cause),
             attempt => Cell::text(format!("{}, attempt {attempt}", run.cause)),
         }),
         ("Release", |run, _| Cell::text(run.release)),
         ("Node", |run, _| Cell::maybe(run.node.as_ref())),
-        ("State", |run, _| Cell::text(run.state)),
+        ("State", |run, _| Cell::state(run.state)),
         ("Created", |run, _| Cell::Ago(run.created)),
         ("Took", |run, now| Cell::maybe(run.started.map(|at| run.ended.unwrap_or(now).since(at).roughly()))),
         ("Why", |run, _| Cell::maybe(run.detail.as_ref())),

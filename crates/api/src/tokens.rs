@@ -1,5 +1,6 @@
 //! Tokens, and the roles that they have.
 
+use crate::state_label::{StateClass, StateLabel};
 use crate::{
     RoleRow,
     pagination::{Cell, Column, Listed},
@@ -138,18 +139,18 @@ impl Listed for TokenRow {
         }),
         ("Created", |token, _| Cell::Time(token.created)),
         ("Expires", |token, _| token.expires.map_or(Cell::text("never"), Cell::Time)),
-        ("State", |token, now| Cell::text(token.state(now))),
+        ("State", |token, now| Cell::State(token.state(now))),
         ("Id", |token, _| Cell::id(token.id)),
     ];
 }
 
 impl TokenRow {
     /// Whether it is accepted at this time.
-    pub fn state(&self, now: Timestamp) -> &'static str {
+    pub fn state(&self, now: Timestamp) -> StateLabel {
         match self.expires {
-            _ if self.revoked => "revoked",
-            Some(end) if end <= now => "expired",
-            _ => "valid",
+            _ if self.revoked => StateLabel { word: "revoked", class: StateClass::Bad },
+            Some(end) if end <= now => StateLabel { word: "expired", class: StateClass::Bad },
+            _ => StateLabel { word: "valid", class: StateClass::Good },
         }
     }
 }

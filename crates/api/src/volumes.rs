@@ -2,6 +2,7 @@
 //!
 //! In paths, `{volume}` is `NAME`, `NAME.REPLICA` or the id of a volume. A name means the volume that has it now.
 
+use crate::state_label::{StateClass, StateLabel};
 use crate::{
     ClientError, NodeClient, PageQuery, SecretText,
     pagination::{Cell, Column, Listed},
@@ -139,6 +140,18 @@ pub enum VolumeState {
     Deleting,
     /// It is gone from its node. Its backups stay.
     Deleted,
+}
+
+impl From<VolumeState> for StateLabel {
+    fn from(state: VolumeState) -> Self {
+        let class = match state {
+            VolumeState::Creating | VolumeState::Restoring | VolumeState::Deleting => StateClass::Busy,
+            VolumeState::Attached | VolumeState::InUse => StateClass::Good,
+            VolumeState::Detached | VolumeState::Fenced | VolumeState::Deleted => StateClass::Idle,
+            VolumeState::Failed | VolumeState::Damaged | VolumeState::NodeLost => StateClass::Bad,
+        };
+        Self { word: state.as_str(), class }
+    }
 }
 
 impl VolumeState {
@@ -511,7 +524,7 @@ impl Listed for VolumeRow {
         ("Volume", |volume, _| Cell::text(&volume.name)),
         ("Environment", |volume, _| Cell::Environments(vec![(volume.app.clone(), volume.env.clone())])),
         ("Node", |volume, _| Cell::text(&volume.node)),
-        ("State", |volume, _| Cell::text(volume.state)),
+        ("State", |volume, _| Cell::state(volume.state)),
         ("Size", |volume, _| Cell::text(volume.size)),
         ("Used", |volume, _| Cell::maybe(volume.usage())),
         ("Full in", |volume, now| Cell::maybe(volume.full_at.map(|at| rounded_duration(at.since(now))))),

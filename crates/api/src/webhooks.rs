@@ -1,5 +1,6 @@
 //! Webhooks: external receivers of configuration events, and their messages.
 
+use crate::state_label::{StateClass, StateLabel};
 use crate::{
     ByWhom,
     pagination::{Cell, Column, Listed},
@@ -143,18 +144,22 @@ impl Listed for WebhookRow {
     ];
 }
 
+impl From<DeliveryState> for StateLabel {
+    fn from(state: DeliveryState) -> Self {
+        match state {
+            DeliveryState::Waiting => Self { word: "waiting", class: StateClass::Busy },
+            DeliveryState::Arrived => Self { word: "arrived", class: StateClass::Good },
+            DeliveryState::Failed => Self { word: "failed", class: StateClass::Bad },
+            DeliveryState::GivenUp => Self { word: "given up", class: StateClass::Bad },
+        }
+    }
+}
+
 impl Listed for DeliveryRow {
     const EMPTY: &'static str = "no deliveries since this leader started";
     const COLUMNS: &'static [Column<Self>] = &[
         ("Event", |delivery, _| Cell::text(delivery.event)),
-        ("State", |delivery, _| {
-            Cell::text(match delivery.state {
-                DeliveryState::Waiting => "waiting",
-                DeliveryState::Arrived => "arrived",
-                DeliveryState::Failed => "failed",
-                DeliveryState::GivenUp => "given up",
-            })
-        }),
+        ("State", |delivery, _| Cell::state(delivery.state)),
         ("Tries", |delivery, _| Cell::text(delivery.tries)),
         ("Sent", |delivery, _| delivery.at.map_or(Cell::None, Cell::Time)),
         ("Why", |delivery, _| Cell::maybe(delivery.why.as_ref())),

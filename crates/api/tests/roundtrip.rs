@@ -1,13 +1,14 @@
 //! Every API type, filled with arbitrary values, round-trips through JSON.
 
-use holdfast_api::*;
+use holdfast_api::{DeployStep, InstanceState, NodeState, *};
 use holdfast_types::{
-    AppId, ByteSize, ChangeId, DeployId, Digest, DurationMs, EnvId, Epoch, EventId, Generation, Index,
-    InstanceId, MilliCpu, Name, NamespaceId, NodeId, PersonId, ReleaseId, RequestId, RouteId, Term,
-    Timestamp, TokenId,
+    AppId, BackupStep, ByteSize, ChangeId, DeployId, Digest, DurationMs, EnvId, Epoch, EventId, Generation,
+    Index, InstanceId, MemberRole, MilliCpu, Name, NamespaceId, NodeId, PersonId, ReleaseId, RequestId,
+    ResourceKind, RouteId, Term, Timestamp, TokenId,
     manifest::{Manifest, RouteMode},
     plan::{Capacity, Change, NodeRole, PinnedImage, Reason, Transition},
     plan_lineage::Held,
+    wait::{DeployWait, ProcessWait, TaskWait},
 };
 use proptest::prelude::*;
 use serde::{Serialize, de::DeserializeOwned};
@@ -61,7 +62,7 @@ impl Seed {
             images: [(self.name.clone(), self.image())].into(),
             created: Timestamp::from_ms(self.n),
             author: self.text.clone(),
-            state: self.text.clone(),
+            state: holdfast_api::ReleaseState::RolledBack,
             failure: self.maybe(self.text.clone()),
             current: self.some,
         }
@@ -76,7 +77,7 @@ impl Seed {
         ];
         DeployRow {
             id: DeployId::from_u128(self.bits),
-            kind: self.text.clone(),
+            kind: holdfast_api::DeployKind::Rollback,
             by: self.text.clone(),
             release: self.n,
             state: states[(self.n % 5) as usize],
@@ -93,7 +94,16 @@ impl Seed {
                 reason: Reason::Exited,
                 detail: self.text.clone(),
             }),
-            steps: vec![self.text.clone()],
+            superseded_by: self.maybe(DeployId::from_u128(self.bits)),
+            steps: vec![
+                DeployStep::Decided { at: Timestamp::from_ms(self.n) },
+                DeployStep::CutOver { stable: DurationMs::from_ms(self.n) },
+                DeployStep::Done,
+            ],
+            waits: vec![DeployWait::Task {
+                task: self.name.clone(),
+                wait: TaskWait::Running { run: InstanceId::from_u128(self.bits) },
+            }],
         }
     }
     fn route(&self) -> RouteRow {
@@ -113,7 +123,7 @@ impl Seed {
             path: self.maybe("/api".parse().expect("valid")),
             url: self.maybe(self.text.clone()),
             listen: self.maybe(self.n as u16),
-            state: self.text.clone(),
+            state: holdfast_api::RouteState::Updating,
             backends: vec![BackendRow {
                 instance: InstanceId::from_u128(self.bits),
                 address: (self.address(), self.n as u16).into(),
@@ -195,6 +205,7 @@ proptest! {
             processes: vec![ProcessStatus {
                 process: seed.name.clone(), desired: seed.small(), placed: 1, ready: 2, current: 3, starting: 4,
                 draining: 5, failing: 6, routed: 7, why: seed.maybe(seed.text.clone()),
+                waits: vec![ProcessWait::Backoff { failures: 2, until: Timestamp::from_ms(seed.n) }],
                 microvm_overhead: seed.maybe(ByteSize::from_mib(212)),
             }],
             routes: vec![seed.route()], converged: seed.some, why: vec![seed.text.clone()], notes: vec![seed.text.clone()],
@@ -203,7 +214,7 @@ proptest! {
         same(InstanceRow {
             usage: seed.maybe(holdfast_types::InstanceUsage::default()),
             id: InstanceId::from_u128(seed.bits), app: seed.name.clone(), env: seed.name.clone(),
-            process: seed.name.clone(), release: seed.n, node: seed.name.clone(), state: seed.text.clone(),
+            process: seed.name.clone(), release: seed.n, node: seed.name.clone(), state: InstanceState::Booting,
             reason: seed.maybe(Reason::OomKilled), detail: seed.maybe(seed.text.clone()), restarts: seed.small(),
             address: seed.address(), since: Timestamp::from_ms(seed.n),
             secrets: Some(3), is_microvm: seed.some, notes: vec![seed.text.clone()],
@@ -218,7 +229,7 @@ proptest! {
             throttled: None,
             silent: vec![NodeRole::Edge],
             microvms: seed.maybe(holdfast_types::microvm::Support::Unavailable(seed.text.clone())),
-            id: NodeId::from_u128(seed.bits), name: seed.name.clone(), state: seed.text.clone(),
+            id: NodeId::from_u128(seed.bits), name: seed.name.clone(), state: NodeState::Suspected,
             roles: vec![NodeRole::Agent, NodeRole::Edge], capacity: seed.capacity(), used: seed.capacity(),
             last_seen: seed.maybe(Timestamp::from_ms(seed.n)), generation: Generation::new(seed.n),
             acknowledged: seed.maybe(Generation::new(seed.n)), edge_acknowledged: None,
@@ -282,7 +293,7 @@ proptest! {
             app: seed.some.then(|| "shop".parse().expect("a name")),
             env: None, actor_name: seed.maybe(seed.text.clone()),
             id: EventId::new(seed.n), at: Timestamp::from_ms(seed.n), kind: seed.text.clone(),
-            subject: Subject { kind: seed.text.clone(), id: seed.text.clone(), sequence: seed.n },
+            subject: Subject { kind: ResourceKind::Deploy, id: seed.text.clone(), sequence: seed.n },
             actor: seed.text.clone(), request_id: seed.maybe(RequestId::from_u128(seed.bits)),
             epoch: Epoch::new(seed.n), cause: seed.maybe(EventId::new(seed.n)),
             data: serde_json::json!({ "text": seed.text, "n": seed.n, "list": [null, true] }),
@@ -314,7 +325,7 @@ proptest! {
             events: seed.n, quarantined: seed.maybe(seed.text.clone()),
         });
         same(Ready {
-            ready: seed.some, role: seed.text.clone(), epoch: Epoch::new(seed.n), head: EventId::new(seed.n),
+            ready: seed.some, is_sealed: seed.some, role: MemberRole::Learner, epoch: Epoch::new(seed.n), head: EventId::new(seed.n),
             applied: EventId::new(seed.n), reason: seed.maybe(seed.text.clone()),
         });
         same(Live { live: true });
@@ -411,11 +422,11 @@ proptest! {
         let at = Timestamp::from_ms(seed.n);
         let row = BackupRow { id: seed.text.clone(), event, at, age_ms: seed.n };
         let failure =
-            BackupFailure { step: seed.text.clone(), why: seed.text.clone(), at, goes_on: seed.some };
+            BackupFailure { step: BackupStep::Archive, why: seed.text.clone(), at, goes_on: seed.some };
         let backup = same(BackupStatus {
             place: seed.maybe(seed.text.clone()), last: seed.maybe(row.clone()), drill: seed.maybe(row),
             archive: seed.maybe(ArchiveRow { event, behind_events: seed.n, age_ms: seed.n }),
-            busy: seed.maybe(seed.text.clone()), failures: vec![failure],
+            busy: seed.maybe(BackupStep::Drill), failures: vec![failure],
         });
         let apart = same(ApartRow {
             node, name: seed.name.clone(), role: NodeRole::Edge, holds: seed.held(), here: seed.held(),

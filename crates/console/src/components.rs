@@ -2,7 +2,7 @@
 
 use crate::pages::env_link;
 use holdfast_api::{
-    Difference, InstanceRow, Outcome, Problem,
+    Difference, InstanceRow, InstanceState, Outcome, Problem, StateClass, StateLabel,
     pagination::{Cell, Listed},
     rounded_size,
 };
@@ -113,18 +113,14 @@ impl Tone {
         }
     }
 
-    /// Of the lifecycle state of anything, as the API names it.
-    pub(crate) fn of_state(state: &str) -> Self {
-        match state.replace('_', " ").as_str() {
-            "ready" | "succeeded" | "active" | "promoted" | "valid" | "attached" | "in use" | "approved"
-            | "published" | "executed" | "arrived" => Self::Ok,
-            "failed" | "offline" | "revoked" | "expired" | "lost" | "node lost" | "damaged" | "rejected"
-            | "refused" | "given up" => Self::Bad,
-            "unknown" | "missed" | "suspected" | "expiring" | "missing" => Self::Warn,
-            "pending" | "allocated" | "preparing" | "booting" | "starting" | "running" | "started"
-            | "rolling" | "cutover" | "draining" | "creating" | "restoring" | "deleting" | "enrolled"
-            | "requested" | "validated" | "updating" | "waiting" | "in review" => Self::Busy,
-            _ => Self::Idle,
+    /// The tone of a lifecycle state.
+    pub(crate) fn of_state(state: impl Into<StateLabel>) -> Self {
+        match state.into().class {
+            StateClass::Good => Self::Ok,
+            StateClass::Idle => Self::Idle,
+            StateClass::Busy => Self::Busy,
+            StateClass::Warning => Self::Warn,
+            StateClass::Bad => Self::Bad,
         }
     }
 }
@@ -140,18 +136,23 @@ pub(crate) fn health(health: EnvHealth) -> Markup {
 }
 
 /// A lifecycle state as a badge.
-pub(crate) fn state(state: impl std::fmt::Display) -> Markup {
-    let word = state.to_string();
-    badge(Tone::of_state(&word), word.replace('_', " "))
+pub(crate) fn state(state: impl Into<StateLabel>) -> Markup {
+    let label: StateLabel = state.into();
+    badge(Tone::of_state(label), label.word.replace('_', " "))
 }
 
 /// The colour and word of an instance's state. One that crashes is `booting` like a new one, and must not look like it.
 pub(crate) fn instance_state(row: &InstanceRow) -> (Tone, &str) {
-    match row.state.as_str() {
-        "allocated" | "preparing" | "booting" | "running" if row.reason.is_some() => {
+    match row.state {
+        InstanceState::Allocated
+        | InstanceState::Preparing
+        | InstanceState::Booting
+        | InstanceState::Running
+            if row.reason.is_some() =>
+        {
             (Tone::Bad, if row.restarts > 0 { "crashing" } else { "failing" })
         }
-        state => (Tone::of_state(state), state),
+        state => (Tone::of_state(state), state.as_str()),
     }
 }
 
@@ -260,10 +261,8 @@ pub(crate) fn list_with<'a, T: Listed>(
     now: Timestamp,
     last: Option<Column<'_, T>>,
 ) -> Markup {
-    let cells: Vec<_> = T::COLUMNS
-        .iter()
-        .map(|(heading, value)| move |row: &T| cell(heading, &value(row, now), now))
-        .collect();
+    let cells: Vec<_> =
+        T::COLUMNS.iter().map(|(_, value)| move |row: &T| cell(&value(row, now), now)).collect();
     let mut columns: Vec<Column<'_, T>> =
         T::COLUMNS.iter().zip(&cells).map(|((heading, _), cell)| (*heading, cell as _)).collect();
     if let Some(last) = last {
@@ -272,10 +271,10 @@ pub(crate) fn list_with<'a, T: Listed>(
     table(id, caption, T::EMPTY, rows, &columns)
 }
 
-fn cell(heading: &str, cell: &Cell, now: Timestamp) -> Markup {
+fn cell(cell: &Cell, now: Timestamp) -> Markup {
     match cell {
         Cell::None => or_dash(None::<u8>),
-        Cell::Text(text) if heading == "State" && !text.contains(' ') => state(text),
+        Cell::State(label) => state(*label),
         Cell::Text(text) => html! { (text) },
         Cell::Id(id) => html! { span .id { (id) } },
         Cell::Time(at) | Cell::Ago(at) => time(*at, now),

@@ -7,40 +7,9 @@ use crate::{
     rejection::Rejection,
     state::State,
 };
-use holdfast_types::{EventId, Timestamp, limits};
+use holdfast_types::{BackupStep, EventId, Timestamp, limits};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
-
-/// What keeps a log restorable, each part on its own schedule.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum BackupStep {
-    /// Making a whole backup and reading it back.
-    Backup,
-    /// Sending the log as it grows.
-    Archive,
-    /// Taking old backups away.
-    Prune,
-    /// Restoring the last backup aside and folding it.
-    Drill,
-    /// Copying pushed images.
-    Images,
-}
-
-impl BackupStep {
-    pub const ALL: [Self; 5] = [Self::Backup, Self::Archive, Self::Prune, Self::Drill, Self::Images];
-
-    /// As people read it.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Backup => "backup",
-            Self::Archive => "archive",
-            Self::Prune => "prune",
-            Self::Drill => "drill",
-            Self::Images => "images",
-        }
-    }
-}
 
 /// The result of a step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -20,7 +20,7 @@ use crate::{
 };
 use holdfast_types::{
     AppId, ChangeId, DeployId, EnvId, Epoch, EventId, InstanceId, Labels, Name, NamespaceId, NodeId, OrgId,
-    PersonId, ReleaseId, RequestId, RouteId, Timestamp, TokenId, VolumeId, WebhookId,
+    PersonId, ReleaseId, RequestId, ResourceKind, RouteId, Timestamp, TokenId, VolumeId, WebhookId,
     manifest::{HttpOptions, Manifest, ProxyProtocol},
     network::{IpPrefix, Ranges},
     plan::{Capacity, Change, NodeRole, RouteMatch},
@@ -157,6 +157,31 @@ pub enum Subject {
     /// Those of this environment.
     Secrets(EnvId),
     Volume(VolumeId),
+}
+
+impl Subject {
+    pub const fn kind(self) -> ResourceKind {
+        match self {
+            Self::Cluster => ResourceKind::Cluster,
+            Self::Org(_) => ResourceKind::Org,
+            Self::App(_) => ResourceKind::App,
+            Self::Environment(_) => ResourceKind::Environment,
+            Self::Release(_) => ResourceKind::Release,
+            Self::Deploy(_) => ResourceKind::Deploy,
+            Self::Instance(_) => ResourceKind::Instance,
+            Self::Route(_) => ResourceKind::Route,
+            Self::Node(_) => ResourceKind::Node,
+            Self::Member(_) => ResourceKind::Member,
+            Self::Token(_) => ResourceKind::Token,
+            Self::Person(_) => ResourceKind::Person,
+            Self::Namespace(_) => ResourceKind::Namespace,
+            Self::Change(_) => ResourceKind::Change,
+            Self::Volume(_) => ResourceKind::Volume,
+            Self::Webhook(_) => ResourceKind::Webhook,
+            Self::Secrets(_) => ResourceKind::Secrets,
+            Self::Request(_) => ResourceKind::Request,
+        }
+    }
 }
 
 /// All events.

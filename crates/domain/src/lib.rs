@@ -72,7 +72,7 @@ pub mod webhooks;
 pub use access::{AccessCommand, Roles};
 pub use alert_kinds::Alert;
 pub use apps::{AppCommand, decide::deletion_events};
-pub use backups::{BackupNote, BackupStep};
+pub use backups::BackupNote;
 pub use cluster::{ClusterCommand, NewMember, Spent};
 pub use command::{Command, Context};
 pub use config::decide::{approvals, author_of, can_approve};

@@ -578,7 +578,7 @@ fn fm_cfg10_leader_with_hung_disk_learns_of_new_leader() {
     next.append(EventId::new(2), event("after")).wait().expect("the others are a majority");
     assert_eq!(texts(&next), ["before", "under way", "after"], "the others had it");
     wait_until("the old leader to learn of the new one", || old.status().leader == Some(next.node()));
-    assert!(old.unfit().has(Unfit::DISK) && old.status().state == "follower");
+    assert!(old.unfit().has(Unfit::DISK) && old.status().state == holdfast_types::MemberRole::Follower);
     assert_eq!(texts(&old), ["before"], "reads return what is durable locally");
     drop(hangs);
     wait_until("the old leader to catch up", || old.head() == next.head());

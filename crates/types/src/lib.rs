@@ -4,7 +4,9 @@
 //! these types or refused with a [`ParseError`].
 
 pub mod access_log;
+mod backup_step;
 pub mod certificate;
+mod change_step;
 mod config;
 pub mod cookie;
 mod counter;
@@ -16,8 +18,10 @@ mod label;
 pub mod limits;
 #[warn(missing_docs)]
 pub mod manifest;
+mod member_role;
 pub mod microvm;
 mod name;
+mod named_enum;
 pub mod network;
 pub mod overlay;
 pub mod plan;
@@ -26,6 +30,7 @@ mod port;
 pub mod proxy_header;
 pub mod quota;
 pub mod registry;
+mod resource_kind;
 mod role_scope;
 mod rollout_stages;
 mod route;
@@ -39,6 +44,8 @@ mod usage;
 pub mod volume;
 pub mod wait;
 
+pub use backup_step::BackupStep;
+pub use change_step::ChangeStepKind;
 pub use config::{ClientId, ConfigKey, LONG_NUMBER, NamespacePath, ValueKind, json_numbers, long_numbers};
 pub use counter::{Epoch, EventId, Generation, Index, Term};
 pub use env_health::EnvHealth;
@@ -47,8 +54,10 @@ pub use id::{
     ReleaseId, RequestId, RouteId, TokenId, VolumeId, WebhookId,
 };
 pub use label::{LabelValue, Labels, ZONE_LABEL, labels_text, parse_label};
+pub use member_role::MemberRole;
 pub use name::{Digest, HostName, Name, ParseError, SecretKey};
 pub use port::PortRange;
+pub use resource_kind::ResourceKind;
 pub use role_scope::RoleScope;
 pub use rollout_stages::{RolloutStage, Stages};
 pub use route::{HostPattern, PathPrefix};

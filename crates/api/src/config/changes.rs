@@ -1,7 +1,10 @@
 //! Configuration changes: drafted, reviewed, published.
 
+use crate::state_label::{StateClass, StateLabel};
 use crate::{ByWhom, EditBody, PutBody, ValueRow};
-use holdfast_types::{ChangeId, ConfigKey, EventId, Name, NamespacePath, Timestamp};
+use holdfast_types::{
+    ChangeId, ChangeStepKind, ConfigKey, EventId, Name, NamespacePath, Timestamp, named_enum,
+};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -115,6 +118,18 @@ pub enum ChangeStage {
     Withdrawn,
 }
 
+impl From<ChangeStage> for StateLabel {
+    fn from(state: ChangeStage) -> Self {
+        let class = match state {
+            ChangeStage::Draft | ChangeStage::Withdrawn => StateClass::Idle,
+            ChangeStage::InReview => StateClass::Busy,
+            ChangeStage::Approved | ChangeStage::Published => StateClass::Good,
+            ChangeStage::Rejected => StateClass::Bad,
+        };
+        Self { word: state.as_str(), class }
+    }
+}
+
 impl ChangeStage {
     /// Its display name.
     pub const fn as_str(self) -> &'static str {
@@ -206,8 +221,8 @@ pub struct ThreeWayRow {
 /// An entry in the history of a change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ChangeStepRow {
-    /// The step: `drafted`, `edited`, `submitted`, `approved`, `commented`, …
-    pub what: String,
+    /// The step.
+    pub what: ChangeStepKind,
     /// The event.
     pub event: EventId,
     /// The time.
@@ -223,16 +238,34 @@ pub struct ChangeStepRow {
 impl ChangeStepRow {
     /// The display name of the step, such as `break-glass`.
     pub fn label(&self) -> String {
-        self.what.replace('_', "-")
+        self.what.as_str().replace('_', "-")
+    }
+}
+
+named_enum! {
+    /// A step that a user can take on a change, named as in the last segment of its path.
+    #[derive(ToSchema)]
+    pub enum ChangeAction {
+        /// Ask for a review.
+        Submit = "submit",
+        /// Approve the present revision.
+        Approve = "approve",
+        /// Reject the present revision.
+        Reject = "reject",
+        /// Set the time at which it is published.
+        Schedule = "schedule",
+        /// Publish it now.
+        Publish = "publish",
+        /// Give it up.
+        Withdraw = "withdraw",
     }
 }
 
 /// A possible next step of a change, and whether the caller may take it now.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct OpenStepRow {
-    /// The step, as in the last segment of its path: `submit`, `approve`, `reject`, `schedule`, `publish` or
-    /// `withdraw`.
-    pub step: String,
+    /// The step.
+    pub step: ChangeAction,
     /// Why the caller cannot take it; absent if the caller can.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why_not: Option<String>,

@@ -1,6 +1,6 @@
 //! Values: reads, writes and their history.
 
-use holdfast_types::{ClientId, ConfigKey, EventId, Name, NamespacePath, Timestamp, ValueKind};
+use holdfast_types::{ClientId, ConfigKey, EventId, Name, NamespacePath, Timestamp, ValueKind, named_enum};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -251,6 +251,19 @@ pub struct ByWhom {
     pub name: String,
 }
 
+named_enum! {
+    /// What a version did to its key.
+    #[derive(ToSchema)]
+    pub enum VersionKind {
+        /// It gave the key a value.
+        Set = "set",
+        /// It deleted the key.
+        Deleted = "deleted",
+        /// It made the key inherit from the parent namespace.
+        Inherited = "inherited",
+    }
+}
+
 /// One version of a key of a namespace.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct VersionRow {
@@ -258,8 +271,8 @@ pub struct VersionRow {
     pub version: u32,
     /// The release that published it.
     pub release: u32,
-    /// The operation: `set`, `deleted` or `inherited`.
-    pub became: String,
+    /// The operation.
+    pub became: VersionKind,
     /// The type of the value, if one was set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kind: Option<ValueKind>,

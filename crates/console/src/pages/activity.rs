@@ -8,6 +8,7 @@ use crate::{
 };
 use axum::response::Response;
 use holdfast_api::{ActivityRow, ResourceRef, routes};
+use holdfast_types::ResourceKind;
 use maud::{Markup, html};
 
 /// Entries on a page.
@@ -77,11 +78,11 @@ fn entry(page: &PageContext, row: &ActivityRow, is_on_app_page: bool) -> Markup 
 /// The environment or namespace of an entry, unless its text ends with that.
 fn location(page: &PageContext, row: &ActivityRow) -> Markup {
     let (kind, name) = match (&row.subject.app, &row.subject.env, &row.subject.namespace) {
-        (Some(app), Some(env), _) => ("environment", format!("{app}/{env}")),
-        (_, _, Some(path)) => ("namespace", path.to_string()),
+        (Some(app), Some(env), _) => (ResourceKind::Environment, format!("{app}/{env}")),
+        (_, _, Some(path)) => (ResourceKind::Namespace, path.to_string()),
         _ => return html! {},
     };
-    let target = url(page, &ResourceRef { kind: kind.to_owned(), ..row.subject.clone() });
+    let target = url(page, &ResourceRef { kind, ..row.subject.clone() });
     html! {
         @if !row.text.ends_with(&format!("{kind} {name}")) {
             span .quiet { " in " @match target { Some(target) => a href=(target) { (name) }, None => (name) } }

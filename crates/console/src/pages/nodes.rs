@@ -14,7 +14,7 @@ use crate::{
     page_context::{ApiResult, PageContext, query},
 };
 use axum::{extract::Path, response::Response};
-use holdfast_api::{Code, NodeInstances, NodeRow, Page, PlacedInstance, Problem, routes};
+use holdfast_api::{Code, NodeInstances, NodeRow, NodeState, Page, PlacedInstance, Problem, routes};
 use holdfast_types::{Timestamp, plan::NodeRole};
 use maud::{Markup, html};
 
@@ -134,12 +134,12 @@ fn host(node: &NodeRow, instances: &[PlacedInstance], org: &str, blocks: usize, 
 
 /// The colour and word of a host's state.
 pub(super) fn state(node: &NodeRow) -> (Tone, &str) {
-    match node.state.as_str() {
-        "active" if node.unknown.is_some() => (Tone::Warn, "unknown"),
-        "active" if !node.is_ready() => (Tone::Warn, "not ready"),
-        "active" if node.pressure.is_some() => (Tone::Warn, "under pressure"),
-        "active" => (Tone::Ok, "ready"),
-        other => (Tone::of_state(other), other),
+    match node.state {
+        NodeState::Active if node.unknown.is_some() => (Tone::Warn, "unknown"),
+        NodeState::Active if !node.is_ready() => (Tone::Warn, "not ready"),
+        NodeState::Active if node.pressure.is_some() => (Tone::Warn, "under pressure"),
+        NodeState::Active => (Tone::Ok, "ready"),
+        other => (Tone::of_state(other), other.as_str()),
     }
 }
 
@@ -240,8 +240,11 @@ async fn details(page: &PageContext, name: &str) -> ApiResult<Markup> {
     let forms = Forms::default().hidden("node", name);
     // Missing heartbeats hide whether it is active or draining: then it has both buttons.
     let buttons = ACTIONS[1..3].iter().filter(|action| match action.key {
-        "drain" => !matches!(node.state.as_str(), "draining" | "enrolled" | "disabled" | "revoked"),
-        _ => !matches!(node.state.as_str(), "active" | "revoked"),
+        "drain" => !matches!(
+            node.state,
+            NodeState::Draining | NodeState::Enrolled | NodeState::Disabled | NodeState::Revoked
+        ),
+        _ => !matches!(node.state, NodeState::Active | NodeState::Revoked),
     });
     Ok(html! {
         div #host data-renewed {

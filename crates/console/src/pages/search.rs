@@ -6,7 +6,7 @@ use crate::{
 };
 use axum::response::Response;
 use holdfast_api::{ResourceRef, SearchGroup, SearchResults, routes};
-use holdfast_types::{RequestId, limits};
+use holdfast_types::{RequestId, ResourceKind, limits};
 use maud::{Markup, html};
 
 /// One link in the results.
@@ -19,7 +19,9 @@ struct Hit {
 
 /// The results of one type.
 struct Group {
-    kind: String,
+    /// The value of `type` in URLs.
+    kind: &'static str,
+    heading: &'static str,
     total: u64,
     hits: Vec<Hit>,
 }
@@ -41,7 +43,7 @@ fn render(page: &PageContext, text: &str, results: SearchResults) -> Markup {
         let hits = pages(page, text);
         let is_best = hits.iter().any(|hit| hit.name.eq_ignore_ascii_case(text));
         let index = if is_best { 0 } else { groups.len() };
-        groups.insert(index, Group { kind: "page".to_owned(), total: hits.len() as u64, hits });
+        groups.insert(index, Group { kind: "page", heading: "Pages", total: hits.len() as u64, hits });
     }
     groups.retain(|group| !group.hits.is_empty());
     html! {
@@ -57,7 +59,7 @@ fn render(page: &PageContext, text: &str, results: SearchResults) -> Markup {
             }
             @for (nth, group) in groups.iter().enumerate() {
                 section .card.hits id={ "results-" (group.kind) } {
-                    h2 { (heading(&group.kind)) " " span .quiet { (group.total) } }
+                    h2 { (group.heading) " " span .quiet { (group.total) } }
                     ul {
                         @for (index, hit) in group.hits.iter().enumerate() {
                             li { a href=(hit.url) autofocus[nth == 0 && index == 0] {
@@ -70,7 +72,7 @@ fn render(page: &PageContext, text: &str, results: SearchResults) -> Markup {
                     @if more > 0 && is_one_type {
                         p .note { (more) " more. Type more of the name to find them." }
                     } @else if more > 0 {
-                        p { a href=(page.url.with("type", &group.kind)) { (more) " more" } }
+                        p { a href=(page.url.with("type", group.kind)) { (more) " more" } }
                     }
                 }
             }
@@ -79,38 +81,50 @@ fn render(page: &PageContext, text: &str, results: SearchResults) -> Markup {
 }
 
 fn group(page: &PageContext, SearchGroup { kind, total, rows }: SearchGroup) -> Group {
-    let has_id = ["instance", "run", "deploy", "release", "token", "change"].contains(&kind.as_str());
+    let has_id = [
+        ResourceKind::Instance,
+        ResourceKind::Run,
+        ResourceKind::Deploy,
+        ResourceKind::Release,
+        ResourceKind::Token,
+        ResourceKind::Change,
+    ]
+    .contains(&kind);
     let hit = |row: ResourceRef| {
         let location = match (&row.app, &row.env, &row.namespace) {
-            _ if ["environment", "namespace"].contains(&row.kind.as_str()) => String::new(),
+            _ if [ResourceKind::Environment, ResourceKind::Namespace].contains(&row.kind) => String::new(),
             (Some(app), Some(env), _) => format!("{app}/{env}"),
             (_, _, Some(path)) => path.to_string(),
             _ => String::new(),
         };
         Some(Hit { url: url(page, &row)?, name: row.name, location, id: has_id.then_some(row.id) })
     };
-    Group { hits: rows.into_iter().filter_map(hit).collect(), kind, total }
+    Group {
+        hits: rows.into_iter().filter_map(hit).collect(),
+        kind: kind.as_str(),
+        heading: heading(kind),
+        total,
+    }
 }
 
-fn heading(kind: &str) -> &str {
+fn heading(kind: ResourceKind) -> &'static str {
     match kind {
-        "environment" => "Apps",
-        "route" => "Routes",
-        "node" => "Hosts",
-        "member" => "Servers",
-        "namespace" => "Namespaces",
-        "key" => "Configuration keys",
-        "volume" => "Volumes",
-        "person" => "Users",
-        "token" => "Tokens",
-        "change" => "Changes",
-        "instance" => "Instances",
-        "run" => "Runs",
-        "deploy" => "Deploys",
-        "release" => "Releases",
-        "event" => "Events",
-        "page" => "Pages",
-        other => other,
+        ResourceKind::Environment => "Apps",
+        ResourceKind::Route => "Routes",
+        ResourceKind::Node => "Hosts",
+        ResourceKind::Member => "Servers",
+        ResourceKind::Namespace => "Namespaces",
+        ResourceKind::Key => "Configuration keys",
+        ResourceKind::Volume => "Volumes",
+        ResourceKind::Person => "Users",
+        ResourceKind::Token => "Tokens",
+        ResourceKind::Change => "Changes",
+        ResourceKind::Instance => "Instances",
+        ResourceKind::Run => "Runs",
+        ResourceKind::Deploy => "Deploys",
+        ResourceKind::Release => "Releases",
+        ResourceKind::Event => "Events",
+        other => other.as_str(),
     }
 }
 
@@ -147,22 +161,24 @@ pub(super) fn url(page: &PageContext, resource: &ResourceRef) -> Option<String> 
     // A list begins after its cursor, so it begins with this row or shortly before it.
     let list =
         |path: &str, key: &str| Some(format!("{path}?cursor={}", key.get(..key.len().checked_sub(1)?)?));
-    match kind.as_str() {
+    match kind {
         _ if *deleted => None,
-        "environment" | "route" => of_env(""),
-        "secrets" => of_env("/settings"),
-        "release" => of_env("/deploys"),
-        "deploy" | "instance" | "run" | "volume" => of_env(&format!("/{kind}s/{id}")),
-        "namespace" => of_namespace(""),
-        "key" => of_namespace(&format!("/values/{}", encoded(name))),
-        "change" => Some(format!("/changes/{id}")),
-        "node" => Some(format!("/nodes/{name}")),
-        "member" => Some("/cluster".to_owned()),
-        "token" if page.may(&routes::TOKENS) => list("/tokens", id),
-        "token" => Some("/members".to_owned()),
-        "person" => list("/members", name),
-        "channel" => Some("/channels".to_owned()),
-        "event" => Some(format!("/events?after={}", id.parse::<u64>().ok()?.saturating_sub(1))),
+        ResourceKind::Environment | ResourceKind::Route => of_env(""),
+        ResourceKind::Secrets => of_env("/settings"),
+        ResourceKind::Release => of_env("/deploys"),
+        ResourceKind::Deploy | ResourceKind::Instance | ResourceKind::Run | ResourceKind::Volume => {
+            of_env(&format!("/{kind}s/{id}"))
+        }
+        ResourceKind::Namespace => of_namespace(""),
+        ResourceKind::Key => of_namespace(&format!("/values/{}", encoded(name))),
+        ResourceKind::Change => Some(format!("/changes/{id}")),
+        ResourceKind::Node => Some(format!("/nodes/{name}")),
+        ResourceKind::Member => Some("/cluster".to_owned()),
+        ResourceKind::Token if page.may(&routes::TOKENS) => list("/tokens", id),
+        ResourceKind::Token => Some("/members".to_owned()),
+        ResourceKind::Person => list("/members", name),
+        ResourceKind::Channel => Some("/channels".to_owned()),
+        ResourceKind::Event => Some(format!("/events?after={}", id.parse::<u64>().ok()?.saturating_sub(1))),
         _ => None,
     }
 }

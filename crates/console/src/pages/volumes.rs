@@ -103,7 +103,7 @@ pub(super) fn volumes_table(
 
 /// The colour of a volume's state, which is at least a warning if it has a problem.
 pub(super) fn tone(volume: &VolumeRow) -> Tone {
-    Tone::of_state(volume.state.as_str()).max(if volume.problems.is_empty() { Tone::Ok } else { Tone::Warn })
+    Tone::of_state(volume.state).max(if volume.problems.is_empty() { Tone::Ok } else { Tone::Warn })
 }
 
 /// The bar leaves out what the file system itself takes.

@@ -6,7 +6,8 @@ use super::{Based, ConfigEvent, Put, Rules, Settings, Stage, Who};
 use crate::event::{Envelope, Event};
 use crate::view::{Fault, Mark, View, missing};
 use holdfast_types::{
-    ChangeId, ConfigKey, EventId, NamespaceId, NamespacePath, OrgId, Stages, Timestamp, ValueKind, limits,
+    ChangeId, ChangeStepKind, ConfigKey, EventId, NamespaceId, NamespacePath, OrgId, Stages, Timestamp,
+    ValueKind, limits,
 };
 use imbl::{OrdMap, OrdSet, Vector};
 use serde::{Deserialize, Serialize};
@@ -201,8 +202,7 @@ pub struct ProposedRow {
 /// Something that happened to a change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StepRow {
-    /// The kind of the event, as `approved`.
-    pub what: String,
+    pub what: ChangeStepKind,
     /// When, and by which event.
     pub mark: Mark,
     /// The actor; none for automatic steps.
@@ -336,7 +336,8 @@ impl Configs {
             return Err(missing(envelope, namespace));
         }
         let why = break_glass.as_ref().map_or("", |confirmed| confirmed.reason.as_str());
-        let row = self.step(*change, envelope, Some(*by), why)?;
+        let what = if break_glass.is_some() { ChangeStepKind::BreakGlass } else { ChangeStepKind::Published };
+        let row = self.step(*change, what, envelope, Some(*by), why)?;
         (row.stage, row.release) = (Stage::Published, Some(*release));
         let edits = row.edits.clone();
         let note = row.title.clone();
@@ -407,12 +408,12 @@ impl Configs {
     fn step(
         &mut self,
         id: ChangeId,
+        what: ChangeStepKind,
         envelope: &Envelope,
         by: Option<Who>,
         text: &str,
     ) -> Result<&mut ChangeRow, Fault> {
         let row = Arc::make_mut(self.changes.get_mut(&id).ok_or_else(|| missing(envelope, id))?);
-        let what = envelope.event.kind().trim_start_matches("change.").to_owned();
         row.steps.push_back(StepRow { what, mark: Mark::of(envelope), by, text: text.into() });
         row.changed = Mark::of(envelope);
         Ok(row)
@@ -460,7 +461,13 @@ impl Configs {
                 let is_open = |row: &ChangeRow| !matches!(row.stage, Stage::Published | Stage::Withdrawn);
                 let open = self.changes_of(*namespace).filter(|(_, row)| is_open(row));
                 for id in open.map(|(id, _)| id).collect::<Vec<_>>() {
-                    let row = self.step(id, envelope, None, "the namespace was deleted")?;
+                    let row = self.step(
+                        id,
+                        ChangeStepKind::NamespaceDeleted,
+                        envelope,
+                        None,
+                        "the namespace was deleted",
+                    )?;
                     row.stage = Stage::Withdrawn;
                 }
             }
@@ -493,10 +500,10 @@ impl Configs {
                 };
                 self.changes.insert(*change, Arc::new(made));
                 self.of_namespace.insert((*namespace, *change));
-                self.step(*change, envelope, Some(*by), "")?;
+                self.step(*change, ChangeStepKind::Drafted, envelope, Some(*by), "")?;
             }
             ConfigEvent::Edited { change, by, title, edits, dropped, rebased, .. } => {
-                let row = self.step(*change, envelope, Some(*by), "")?;
+                let row = self.step(*change, ChangeStepKind::Edited, envelope, Some(*by), "")?;
                 row.returns_to(Stage::Draft);
                 row.title = title.clone().unwrap_or_else(|| row.title.clone());
                 for key in dropped {
@@ -510,34 +517,50 @@ impl Configs {
                 row.edits.extend(edits.iter().map(|edit| (edit.key.clone(), proposed(edit, envelope))));
             }
             ConfigEvent::Submitted { change, by, revision, hash, stage, .. } => {
-                let row = self.step(*change, envelope, Some(*by), &format!("revision {revision}"))?;
+                let row = self.step(
+                    *change,
+                    ChangeStepKind::Submitted,
+                    envelope,
+                    Some(*by),
+                    &format!("revision {revision}"),
+                )?;
                 row.returns_to(*stage);
                 (row.revision, row.hash) = (*revision, *hash);
             }
             ConfigEvent::Approved { change, by, revision, stage, .. } => {
-                let row = self.step(*change, envelope, Some(*by), &format!("revision {revision}"))?;
+                let row = self.step(
+                    *change,
+                    ChangeStepKind::Approved,
+                    envelope,
+                    Some(*by),
+                    &format!("revision {revision}"),
+                )?;
                 row.stage = *stage;
                 row.approvals += 1;
             }
             ConfigEvent::Commented { change, by, text, .. } => {
-                self.step(*change, envelope, Some(*by), text)?;
+                self.step(*change, ChangeStepKind::Commented, envelope, Some(*by), text)?;
             }
             ConfigEvent::Rejected { change, by, reason, .. } => {
-                self.step(*change, envelope, Some(*by), reason)?.returns_to(Stage::Rejected);
+                self.step(*change, ChangeStepKind::Rejected, envelope, Some(*by), reason)?
+                    .returns_to(Stage::Rejected);
             }
             ConfigEvent::Withdrawn { change, by, reason, .. } => {
-                self.step(*change, envelope, Some(*by), reason)?.stage = Stage::Withdrawn;
+                self.step(*change, ChangeStepKind::Withdrawn, envelope, Some(*by), reason)?.stage =
+                    Stage::Withdrawn;
             }
             ConfigEvent::Reopened { change, release, keys, .. } => {
                 let keys: Vec<&str> = keys.iter().map(ConfigKey::as_str).collect();
                 let text = format!("release {release} moved {}: approvals are void", keys.join(", "));
-                self.step(*change, envelope, None, &text)?.returns_to(Stage::Draft);
+                self.step(*change, ChangeStepKind::Reopened, envelope, None, &text)?.returns_to(Stage::Draft);
             }
             ConfigEvent::Scheduled { change, by, at, .. } => {
                 let text = at.map_or("not any more".to_owned(), |at: Timestamp| at.to_string());
-                self.step(*change, envelope, Some(*by), &text)?;
+                self.step(*change, ChangeStepKind::Scheduled, envelope, Some(*by), &text)?;
             }
-            ConfigEvent::Suspended { change, why, .. } => drop(self.step(*change, envelope, None, why)?),
+            ConfigEvent::Suspended { change, why, .. } => {
+                drop(self.step(*change, ChangeStepKind::Suspended, envelope, None, why)?)
+            }
             _ => {}
         }
         Ok(())

@@ -1,8 +1,8 @@
 //! Backup notes in the log: written only by the platform, bounded, and only on a change.
 
 use crate::sim_cluster::SimCluster;
-use holdfast_domain::{Actor, BackupNote, BackupStep, Command, Event, Handled, Rejection};
-use holdfast_types::{EventId, TokenId, limits};
+use holdfast_domain::{Actor, BackupNote, Command, Event, Handled, Rejection};
+use holdfast_types::{BackupStep, EventId, TokenId, limits};
 
 fn note(sim: &mut SimCluster, note: BackupNote) -> Vec<Event> {
     sim.ok(Command::Backup(note))

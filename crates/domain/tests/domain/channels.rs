@@ -2,11 +2,11 @@
 
 use crate::sim_cluster::{SimCluster, manifest, name};
 use holdfast_domain::{
-    BackupNote, BackupStep, Command, DeployCommand, DeployFailure, Event, NodeCommand, NodeHealth, Rejection,
+    BackupNote, Command, DeployCommand, DeployFailure, Event, NodeCommand, NodeHealth, Rejection,
     config::Who,
     webhooks::{Channel, ChannelKind, WebhookCommand, WebhookEvent},
 };
-use holdfast_types::{DeployId, OrgId, WebhookId};
+use holdfast_types::{BackupStep, DeployId, OrgId, WebhookId};
 
 fn slack() -> Channel {
     Channel { kind: ChannelKind::Slack, target: vec![1, 2, 3].into() }

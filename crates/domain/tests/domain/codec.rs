@@ -6,8 +6,8 @@ use crate::{
     sim_cluster::{image, manifest, name},
 };
 use holdfast_domain::{
-    Actor, BackupNote, BackupStep, Confirmation, Confirmed, DeployFailure, DeployKind, Done, Envelope, Event,
-    NodeHealth, Role, Verdict, codec,
+    Actor, BackupNote, Confirmation, Confirmed, DeployFailure, DeployKind, Done, Envelope, Event, NodeHealth,
+    Role, Verdict, codec,
     config::{Based, ConfigEvent as Config, Put, Reviewers, Settings, Stage, Value, Who},
     registries::RegistryEvent,
     secrets::{KeyName, SecretEvent, Wrapped},
@@ -15,7 +15,7 @@ use holdfast_domain::{
     webhooks::{GivenUp, WebhookEvent},
 };
 use holdfast_types::{
-    AppId, ByteSize, ChangeId, DeployId, EnvId, Epoch, EventId, Generation, InstanceId, MilliCpu,
+    AppId, BackupStep, ByteSize, ChangeId, DeployId, EnvId, Epoch, EventId, Generation, InstanceId, MilliCpu,
     NamespaceId, NodeId, OrgId, PersonId, ReleaseId, RequestId, RouteId, SecretKey, Stages, Timestamp,
     TokenId, ValueKind, WebhookId,
     manifest::ProxyProtocol,

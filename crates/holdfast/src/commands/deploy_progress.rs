@@ -1,17 +1,41 @@
 //! The live progress of a deploy: a line for each process, and for each task from when it is next.
 //!
-//! It is made of what `status` and `ps` read, so it works with servers of earlier versions. Known sentences of the server
-//! are shortened, and others are shown as they are. The outcome of the command never depends on it.
+//! The lines are made from the steps and waits of the deploy, and from what `status` and `ps` read. The outcome of the
+//! command never depends on them.
 
 use crate::context::EnvironmentName;
-use holdfast_api::{Client, DeployRow, DeployState, InstanceRow, ProcessStatus, routes};
-use holdfast_types::DurationMs;
-use std::collections::BTreeMap;
+use holdfast_api::{
+    Client, DeployRow, DeployState, DeployStep, InstanceRow, InstanceState, ProcessStatus, RunState, routes,
+};
+use holdfast_types::{
+    DurationMs,
+    wait::{DeployWait, ProcessWait, TaskWait},
+};
+use std::{collections::BTreeMap, fmt};
 use tokio::time::{Instant, timeout_at};
 
 /// How long a refresh may take. After that the lines stay as they are.
 const REFRESH_TIMEOUT: DurationMs = DurationMs::from_secs(3);
-const DONE: &str = "done";
+/// The states of a new instance that is not ready.
+const STARTING: [InstanceState; 4] =
+    [InstanceState::Allocated, InstanceState::Preparing, InstanceState::Booting, InstanceState::Failed];
+
+/// How far a task or a process is in a deploy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Activity {
+    /// It is not done, and does what the text says.
+    Busy(String),
+    Done,
+}
+
+impl fmt::Display for Activity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Busy(text) => text,
+            Self::Done => "done",
+        })
+    }
+}
 
 /// What was last read of an environment.
 #[derive(Debug, Default)]
@@ -36,20 +60,25 @@ impl Table {
     }
 
     /// Whether the lines make a step of a deploy needless.
-    pub fn covers(step: &str) -> bool {
-        ["decided at ", "task ", "next: ", DONE].iter().any(|start| step.starts_with(start))
-            || step.contains(" instances are ")
+    pub const fn covers(step: &DeployStep) -> bool {
+        !matches!(
+            step,
+            DeployStep::Failures { .. }
+                | DeployStep::HandedOver { .. }
+                | DeployStep::SetSecrets { .. }
+                | DeployStep::GivenUp { .. }
+        )
     }
 
     /// The lines while a deploy runs. Those that are done come last, because a low window cuts the end off.
     pub fn lines(&self, deploy: &DeployRow, waited: &str) -> Vec<String> {
         let mut states = self.states(deploy);
-        states.sort_by_key(|(_, state)| state == DONE);
-        // Then no line says what it waits for.
-        let reason = deploy.reason.as_deref().filter(|_| states.iter().all(|(_, state)| state == DONE));
-        let head =
-            [format!("{} {waited}", deploy.state)].into_iter().chain(reason.and_then(without_instances));
-        [head.collect::<Vec<_>>().join(": ")].into_iter().chain(aligned(&states)).collect()
+        states.sort_by_key(|(_, state)| *state == Activity::Done);
+        // The heading gives the reason only if no other line shows what the deploy waits for.
+        let reason =
+            deploy.reason.as_deref().filter(|_| states.iter().all(|(_, state)| *state == Activity::Done));
+        let reason = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
+        [format!("{} {waited}{reason}", deploy.state)].into_iter().chain(aligned(&states)).collect()
     }
 
     /// The lines that stay when a deploy has ended. A failure has a message of its own.
@@ -57,67 +86,64 @@ impl Table {
         if deploy.state != DeployState::Succeeded {
             return Vec::new();
         }
-        let states = self.states(deploy).into_iter().map(|(name, _)| (name, DONE.to_owned()));
+        let states = self.states(deploy).into_iter().map(|(name, _)| (name, Activity::Done));
         aligned(&states.collect::<Vec<_>>())
     }
 
     /// Tasks and processes with their states.
-    fn states<'a>(&'a self, deploy: &'a DeployRow) -> Vec<(&'a str, String)> {
+    fn states<'a>(&'a self, deploy: &'a DeployRow) -> Vec<(&'a str, Activity)> {
         let mut tasks = BTreeMap::new();
         // A later attempt replaces an earlier one.
         for step in &deploy.steps {
-            let Some((name, rest)) = step.strip_prefix("task ").and_then(|rest| rest.split_once(' ')) else {
-                continue;
-            };
-            let state = match rest.split_once(": ").map_or(rest, |(_, state)| state) {
-                "succeeded" => DONE.to_owned(),
-                "starting" => {
-                    self.starting(name, deploy, &["starting"]).unwrap_or_else(|| "starting".to_owned())
+            let DeployStep::Task { task, state, .. } = step else { continue };
+            let activity = match state {
+                RunState::Succeeded => Activity::Done,
+                RunState::Starting => {
+                    let starting = self.starting(task.as_str(), deploy, &[InstanceState::Starting]);
+                    Activity::Busy(starting.unwrap_or_else(|| state.to_string()))
                 }
-                state => state.to_owned(),
+                _ => Activity::Busy(state.to_string()),
             };
-            tasks.insert(name, state);
+            tasks.insert(task.as_str(), activity);
         }
-        let next = deploy.reason.as_deref().and_then(|reason| reason.strip_prefix("task "));
-        if let Some((name, rest)) = next.and_then(|next| next.split_once(' ')) {
-            let wait = rest.split("; ").next().unwrap_or_default();
-            if let Some(other) = wait.strip_prefix("starts when ") {
-                tasks.insert(name, waiting_for(other));
-            } else if let Some((_, why)) = wait.split_once(") waits: ") {
-                tasks.insert(name, format!("waiting: {why}"));
-            }
+        for wait in &deploy.waits {
+            let DeployWait::Task { task, wait } = wait else { continue };
+            let text = match wait {
+                TaskWait::Dependency { on } => format!("waiting for {on}"),
+                TaskWait::Blocked { detail, .. } => format!("waiting: {detail}"),
+                _ => continue,
+            };
+            tasks.insert(task.as_str(), Activity::Busy(text));
         }
         let processes = self.processes.iter().filter(|_| self.release == Some(deploy.release));
         let processes = processes.map(|process| (process.process.as_str(), self.state(process, deploy)));
         tasks.into_iter().chain(processes).collect()
     }
 
-    fn state(&self, process: &ProcessStatus, deploy: &DeployRow) -> String {
-        let ProcessStatus { process: name, desired, current, placed, why, .. } = process;
-        let starting =
-            || self.starting(name.as_str(), deploy, &["allocated", "preparing", "booting", "failed"]);
+    fn state(&self, process: &ProcessStatus, deploy: &DeployRow) -> Activity {
+        let ProcessStatus { process: name, desired, current, placed, why, waits, .. } = process;
+        let starting = || self.starting(name.as_str(), deploy, &STARTING);
         let activity = if current < desired {
-            let why = || why.as_deref().and_then(without_instances).map(|why| shortened(&why));
-            Some(starting().or_else(why).unwrap_or_else(|| "waiting".to_owned()))
+            Some(starting().or_else(|| process_waits(waits)).unwrap_or_else(|| "waiting".to_owned()))
         } else if placed > current {
             Some(format!("{} old to stop", placed - current))
         } else {
             None
         };
         match activity {
-            Some(activity) if *current == 0 => activity,
-            Some(activity) => format!("{current}/{desired} ready, {activity}"),
+            Some(activity) if *current == 0 => Activity::Busy(activity),
+            Some(activity) => Activity::Busy(format!("{current}/{desired} ready, {activity}")),
             // Its instances are not stable yet.
-            None if why.is_some() => format!("{current}/{desired} ready"),
-            None => DONE.to_owned(),
+            None if why.is_some() => Activity::Busy(format!("{current}/{desired} ready")),
+            None => Activity::Done,
         }
     }
 
     /// What the newest instance of a process or task in one of these states does.
-    fn starting(&self, name: &str, deploy: &DeployRow, states: &[&str]) -> Option<String> {
+    fn starting(&self, name: &str, deploy: &DeployRow, states: &[InstanceState]) -> Option<String> {
         let own =
             self.instances.iter().filter(|row| row.process.as_str() == name && row.release == deploy.release);
-        let newest = own.filter(|row| states.contains(&row.state.as_str())).max_by_key(|row| row.id)?;
+        let newest = own.filter(|row| states.contains(&row.state)).max_by_key(|row| row.id)?;
         Some(match (newest.reason, &newest.detail, newest.notes.last()) {
             (Some(reason), Some(detail), _) => format!("{reason}: {detail}"),
             (Some(reason), None, _) => reason.to_string(),
@@ -127,27 +153,25 @@ impl Table {
     }
 }
 
-/// An explanation without its parts about single instances; none if nothing is left.
-fn without_instances(why: &str) -> Option<String> {
-    let parts =
-        why.split("; ").filter(|part| !part.starts_with("ins_") && !part.ends_with(" old to be replaced"));
-    Some(parts.collect::<Vec<_>>().join("; ")).filter(|rest| !rest.is_empty())
+/// What a process waits for, without what its line shows anyway; none if nothing is left.
+fn process_waits(waits: &[ProcessWait]) -> Option<String> {
+    let texts = waits.iter().filter_map(|wait| match wait {
+        ProcessWait::Task { task: other } | ProcessWait::Dependency { on: other } => {
+            Some(format!("waiting for {other}"))
+        }
+        ProcessWait::Instance { .. }
+        | ProcessWait::MoreInstances { .. }
+        | ProcessWait::HandOver { .. }
+        | ProcessWait::Predecessor { .. }
+        | ProcessWait::SharedHost { .. }
+        | ProcessWait::MissingLabels { .. }
+        | ProcessWait::OldInstances { .. } => None,
+        other => Some(other.to_string()),
+    });
+    Some(texts.collect::<Vec<_>>().join("; ")).filter(|text| !text.is_empty())
 }
 
-fn shortened(why: &str) -> String {
-    match why.strip_prefix("waits until ") {
-        Some(other) if other.ends_with("(depends_on)") => waiting_for(other),
-        Some(other) if other.ends_with(" has succeeded") => waiting_for(other.trim_start_matches("task ")),
-        _ => why.to_owned(),
-    }
-}
-
-/// Takes a sentence that begins with a name.
-fn waiting_for(sentence: &str) -> String {
-    format!("waiting for {}", sentence.split(' ').next().unwrap_or_default())
-}
-
-fn aligned(states: &[(&str, String)]) -> Vec<String> {
+fn aligned(states: &[(&str, Activity)]) -> Vec<String> {
     let width = states.iter().map(|(name, _)| name.len()).max().unwrap_or_default();
     states.iter().map(|(name, state)| format!("  {name:<width$}  {state}")).collect()
 }
@@ -159,18 +183,24 @@ pub mod tests {
     use serde_json::json;
 
     /// A deploy of release 2.
-    pub fn deploy(state: DeployState, steps: &[&str], reason: Option<&str>) -> DeployRow {
+    pub fn deploy(state: DeployState, steps: Vec<DeployStep>, waits: Vec<DeployWait>) -> DeployRow {
         let row = json!({
             "id": DeployId::from_u128(1), "kind": "deploy", "release": 2, "state": state, "started": Timestamp::ZERO,
-            "deadline": Timestamp::ZERO, "failures": 0, "attempts": 3, "steps": steps, "reason": reason,
+            "deadline": Timestamp::ZERO, "failures": 0, "attempts": 3, "steps": steps, "waits": waits,
+            "reason": waits.first().map(ToString::to_string),
         });
         serde_json::from_value(row).expect("a deploy")
     }
 
-    fn process(name: &str, [current, desired, placed]: [u32; 3], why: Option<&str>) -> ProcessStatus {
+    fn name(text: &str) -> holdfast_types::Name {
+        text.parse().expect("a name")
+    }
+
+    fn process(name: &str, [current, desired, placed]: [u32; 3], waits: &[ProcessWait]) -> ProcessStatus {
         let row = json!({
             "process": name, "desired": desired, "placed": placed, "ready": current, "current": current,
-            "starting": 0, "draining": 0, "failing": 0, "routed": 0, "why": why,
+            "starting": 0, "draining": 0, "failing": 0, "routed": 0, "waits": waits,
+            "why": waits.first().map(ToString::to_string),
         });
         serde_json::from_value(row).expect("a process")
     }
@@ -185,62 +215,68 @@ pub mod tests {
 
     #[test]
     fn process_line_says_what_it_does() {
-        let rolling = deploy(DeployState::Rolling, &[], None);
-        let held = "waits until db is deployed and ready (depends_on); 2 old to be replaced";
-        let unstable = "ins_…000001 ready on one: stable when ready for 10s, so far 1s";
+        let rolling = deploy(DeployState::Rolling, Vec::new(), Vec::new());
+        let held = [ProcessWait::Dependency { on: name("db") }, ProcessWait::OldInstances { count: 2 }];
+        let migration = [ProcessWait::Task { task: name("migrate") }];
+        let no_room = [ProcessWait::Room { detail: "no node has 2Gi free".into() }];
+        let unstable =
+            [ProcessWait::Instance { instance: InstanceId::from_u128(1), detail: "ready on one".into() }];
         let pulling = instance("web", "preparing", &["pulling its image: 12 of 80 MB"]);
         let booting = instance("web", "booting", &[]);
         let crashed =
             InstanceRow { reason: Some(Reason::Exited), detail: Some("code 1".into()), ..booting.clone() };
         let earlier = InstanceRow { release: 1, ..crashed.clone() };
-        for (counts, why, instance, expected) in [
-            ([0, 2, 2], Some(held), Some(earlier), "waiting for db"),
-            ([0, 2, 0], Some("waits until task migrate has succeeded"), None, "waiting for migrate"),
-            ([0, 2, 0], Some("no node has 2Gi free"), None, "no node has 2Gi free"),
-            ([0, 2, 1], None, Some(pulling), "pulling 12 of 80 MB"),
-            ([0, 2, 1], None, Some(crashed), "exited: code 1"),
-            ([1, 2, 2], Some(unstable), Some(booting), "1/2 ready, starting"),
-            ([1, 2, 3], Some(unstable), None, "1/2 ready, waiting"),
-            ([2, 2, 3], Some(unstable), None, "2/2 ready, 1 old to stop"),
-            ([2, 2, 2], Some(unstable), None, "2/2 ready"),
-            ([2, 2, 2], None, None, "done"),
+        for (counts, waits, instance, expected) in [
+            ([0, 2, 2], &held[..], Some(earlier), "waiting for db"),
+            ([0, 2, 0], &migration[..], None, "waiting for migrate"),
+            ([0, 2, 0], &no_room[..], None, "no node has 2Gi free"),
+            ([0, 2, 1], &[][..], Some(pulling), "pulling 12 of 80 MB"),
+            ([0, 2, 1], &[][..], Some(crashed), "exited: code 1"),
+            ([1, 2, 2], &unstable[..], Some(booting), "1/2 ready, starting"),
+            ([1, 2, 3], &unstable[..], None, "1/2 ready, waiting"),
+            ([2, 2, 3], &unstable[..], None, "2/2 ready, 1 old to stop"),
+            ([2, 2, 2], &unstable[..], None, "2/2 ready"),
+            ([2, 2, 2], &[][..], None, "done"),
         ] {
             let table = Table { instances: instance.into_iter().collect(), ..Table::default() };
-            assert_eq!(table.state(&process("web", counts, why), &rolling), expected);
+            assert_eq!(table.state(&process("web", counts, waits), &rolling).to_string(), expected);
         }
     }
 
     #[test]
     fn lines_show_tasks_and_put_unfinished_first() {
-        let processes = vec![process("db", [1, 1, 1], None), process("web", [0, 1, 0], None)];
+        let processes = vec![process("db", [1, 1, 1], &[]), process("web", [0, 1, 0], &[])];
         let instances = vec![instance("seed", "starting", &["pulling its image: 1 of 2 MB"])];
         let table = Table { release: Some(2), processes, instances };
-        let steps = [
-            "task migrate (ins_1): failed",
-            "task migrate (ins_2): succeeded",
-            "task seed (ins_3): starting",
+        let step = |task, state| DeployStep::Task { task: name(task), run: InstanceId::from_u128(1), state };
+        let steps = vec![
+            step("migrate", RunState::Failed),
+            step("migrate", RunState::Succeeded),
+            step("seed", RunState::Starting),
         ];
-        let rolling = deploy(DeployState::Rolling, &steps, Some("task seed (ins_3) starts; gives up in 9s"));
+        let next = DeployWait::Task { task: name("warm"), wait: TaskWait::Dependency { on: name("seed") } };
+        let rolling = deploy(DeployState::Rolling, steps, vec![next]);
         let expected = [
             "rolling 1.0s",
             "  seed     pulling 1 of 2 MB",
+            "  warm     waiting for seed",
             "  web      waiting",
             "  migrate  done",
             "  db       done",
         ];
         assert_eq!(table.lines(&rolling, "1.0s"), expected);
-        let succeeded = deploy(DeployState::Succeeded, &[], None);
+        let succeeded = deploy(DeployState::Succeeded, Vec::new(), Vec::new());
         assert_eq!(table.summary(&succeeded), ["  db   done", "  web  done"]);
     }
 
     #[test]
     fn deploy_that_waits_for_secrets_says_so() {
         let table =
-            Table { release: Some(1), processes: vec![process("web", [1, 1, 1], None)], ..Table::default() };
-        let waiting = deploy(DeployState::Started, &[], Some("it waits for the secrets A"));
+            Table { release: Some(1), processes: vec![process("web", [1, 1, 1], &[])], ..Table::default() };
+        let names = vec!["A".parse().expect("a name")];
+        let waiting =
+            deploy(DeployState::Started, Vec::new(), vec![DeployWait::Secrets { names: names.clone() }]);
         assert_eq!(table.lines(&waiting, "1.0s"), ["started 1.0s: it waits for the secrets A"]);
-        assert!(
-            !Table::covers("waits for: holdfast secrets set A") && !Table::covers("1 of 3 attempts failed")
-        );
+        assert!(!Table::covers(&DeployStep::SetSecrets { names }));
     }
 }

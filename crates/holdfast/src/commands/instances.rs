@@ -2,7 +2,9 @@
 
 use super::{apply::confirm, write_progress};
 use crate::{args::YesArgs, context::Context, failure::Failure, output};
-use holdfast_api::{EnvStatus, InstanceRow, RestartRequest, ScaleRequest, percent, rounded_size, routes};
+use holdfast_api::{
+    EnvStatus, InstanceRow, InstanceState, RestartRequest, ScaleRequest, percent, rounded_size, routes,
+};
 use holdfast_types::{ByteSize, Name, plan::LOST_AT_RESTART};
 use std::io::IsTerminal as _;
 
@@ -17,7 +19,7 @@ pub async fn ps(context: &Context, all: bool) -> Result<(), Failure> {
 /// Lists what running instances use, the largest in memory first.
 pub async fn top(context: &Context) -> Result<(), Failure> {
     let mut rows = context.rows(routes::INSTANCES, &context.environment()?.names()).await?;
-    rows.retain(|row| row.usage.is_some() || row.state == "ready");
+    rows.retain(|row| row.usage.is_some() || row.state == InstanceState::Ready);
     rows.sort_by_key(|row| std::cmp::Reverse(row.usage.map(|usage| usage.memory_bytes)));
     let size = |bytes| rounded_size(ByteSize::from_bytes(bytes));
     let cells = |row: &InstanceRow| {
@@ -43,7 +45,7 @@ pub async fn top(context: &Context) -> Result<(), Failure> {
 
 /// Whether an instance has not ended, or has failed.
 pub fn is_present(row: &InstanceRow) -> bool {
-    !matches!(row.state.as_str(), "stopped" | "collected")
+    row.state != InstanceState::Stopped
 }
 
 /// Parses `PROCESS=N`.

@@ -9,8 +9,8 @@ use crate::{
 };
 use clap::Subcommand;
 use holdfast_api::{
-    RevealRequest, SecretText, SecretsChange, SecretsInstance, SecretsRequest, SecretsRollbackRequest,
-    SecretsStatus, routes,
+    InstanceState, RevealRequest, SecretText, SecretsChange, SecretsInstance, SecretsRequest,
+    SecretsRollbackRequest, SecretsStatus, routes,
 };
 use holdfast_formats::{
     dotenv::{self, Variable},
@@ -268,7 +268,8 @@ async fn list(context: &Context, env: &EnvironmentName) -> Result<(), Failure> {
 
 /// The number of instances without the newest version, except those that are ending.
 fn behind(status: &SecretsStatus) -> usize {
-    let ends = |found: &SecretsInstance| matches!(found.state.as_str(), "draining" | "failed");
+    let ends =
+        |found: &SecretsInstance| matches!(found.state, InstanceState::Draining | InstanceState::Failed);
     status.instances.iter().filter(|found| !ends(found) && found.version != Some(status.version)).count()
 }
 

@@ -14,7 +14,7 @@ use holdfast_api::{
     routes,
 };
 use holdfast_rt::Failpoint;
-use holdfast_types::{DurationMs, EventId, RequestId, limits};
+use holdfast_types::{DurationMs, EventId, RequestId, ResourceKind, limits};
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -134,17 +134,17 @@ async fn recovered(by: &Client, state: RequestState, since: Instant) -> Executed
     let mut events = Vec::new();
     for event in page.into_iter().filter(|event| event.request_id == Some(id)) {
         let subject = &event.subject.id;
-        match event.subject.kind.as_str() {
-            "app" => result.app = subject.parse().ok(),
-            "env" | "environment" => result.env = subject.parse().ok(),
-            "release" => result.release = subject.parse().ok(),
-            "deploy" => result.deploy = subject.parse().ok(),
-            "node" => result.node = subject.parse().ok(),
-            "namespace" => result.namespace = subject.parse().ok(),
-            "change" => result.change = subject.parse().ok(),
-            "volume" => result.volume = subject.parse().ok(),
-            "instance" if event.kind == "run.created" => result.run = subject.parse().ok(),
-            "token" => result.token = subject.parse().ok(),
+        match event.subject.kind {
+            ResourceKind::App => result.app = subject.parse().ok(),
+            ResourceKind::Environment => result.env = subject.parse().ok(),
+            ResourceKind::Release => result.release = subject.parse().ok(),
+            ResourceKind::Deploy => result.deploy = subject.parse().ok(),
+            ResourceKind::Node => result.node = subject.parse().ok(),
+            ResourceKind::Namespace => result.namespace = subject.parse().ok(),
+            ResourceKind::Change => result.change = subject.parse().ok(),
+            ResourceKind::Volume => result.volume = subject.parse().ok(),
+            ResourceKind::Instance if event.kind == "run.created" => result.run = subject.parse().ok(),
+            ResourceKind::Token => result.token = subject.parse().ok(),
             _ => {}
         }
         if event.kind == "token.created" {

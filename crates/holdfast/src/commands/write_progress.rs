@@ -388,7 +388,7 @@ mod tests {
 
     #[test]
     fn receipt_has_ids_only_if_its_end_was_not_seen() {
-        let row = deploy(DeployState::Succeeded, &[], None);
+        let row = deploy(DeployState::Succeeded, Vec::new(), Vec::new());
         let text = |started, unread, deploy| {
             let result =
                 ResultBody { deploy: started, warnings: vec!["slow".into()], ..ResultBody::default() };

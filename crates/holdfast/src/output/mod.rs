@@ -248,6 +248,7 @@ pub fn table_of<T: Listed>(rows: &[T], now: Timestamp) {
 fn cell_text(cell: Cell, now: Timestamp) -> String {
     match cell {
         Cell::None => "-".to_owned(),
+        Cell::State(label) => label.word.to_owned(),
         Cell::Text(text) | Cell::Id(text) => text,
         Cell::Time(at) => time(at),
         Cell::Ago(at) => format!("{} ago", ago(at, now)),

@@ -376,8 +376,8 @@ fn applied() -> Value {
 
 fn deploy_row(state: &str) -> Value {
     let failed = state == "failed";
-    json!({ "id": DEPLOY, "kind": "apply", "release": 3, "state": state, "started": 1, "deadline": 2,
-        "ended": null, "failures": 0, "attempts": 3, "steps": ["placed web on one"],
+    json!({ "id": DEPLOY, "kind": "deploy", "release": 3, "state": state, "started": 1, "deadline": 2,
+        "ended": null, "failures": 0, "attempts": 3, "steps": [{ "step": "draining", "count": 2 }],
         "reason": failed.then_some("oom_killed: at its cap"),
         "way_back": failed.then_some("holdfast rollback 2 --app shop") })
 }
@@ -401,7 +401,7 @@ fn non_interactive_apply_without_yes_sends_nothing() {
 fn apply_waits_for_the_deploy_and_prints_a_receipt() {
     let fake = deploying("succeeded");
     let output = apply(&fake, &["--yes"]).success();
-    output.stderr_has(&["warning: mind the gap", "placed web on one"]);
+    output.stderr_has(&["warning: mind the gap", "2 old instances are draining"]);
     output.stdout_has(&["events 6–7 (release.created, …, deploy.started)"]);
     assert!(output.stdout.contains(&format!("release 3  sha256:{}", "a".repeat(64))), "{}", output.stdout);
     output.stdout_has(&[&format!("deploy {DEPLOY}  succeeded after ")]);

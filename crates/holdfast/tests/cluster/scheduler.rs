@@ -109,7 +109,8 @@ fn fm_h1_mass_host_loss_requires_operator_confirmation() {
             .map(|row| (row.state, row.held.is_some(), row.used.memory.bytes() >> 20))
             .collect::<Vec<_>>()
     };
-    let is_held = || states().iter().all(|(state, held, _)| state == "offline" && *held);
+    let is_held =
+        || states().iter().all(|(state, held, _)| *state == holdfast_api::NodeState::Offline && *held);
     wait_for("the suspicion", LONG_TIMEOUT, || is_held().then_some(())).expect("both are silent");
     FakeAgent::start(&cluster, "c");
 

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::wal::{NewCluster, Position, RecoverError, TruncatedEntries};
 use holdfast_rt::Disk;
-use holdfast_types::{Epoch, EventId, Index, NodeId, Term};
+use holdfast_types::{Epoch, EventId, Index, MemberRole, NodeId, Term};
 use openraft::{Membership, ServerState, async_runtime::watch::WatchReceiver as _};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -54,7 +54,7 @@ pub struct Status {
     /// Saved entries that were truncated here because they were never committed, oldest first.
     pub aside: Vec<TruncatedEntries>,
     /// The Raft role of this member.
-    pub state: &'static str,
+    pub state: MemberRole,
 }
 
 /// A completed membership change.
@@ -75,15 +75,11 @@ pub enum ChangeError {
     },
     /// The change may still complete.
     #[error("timed out after {timeout:?}; it may still complete, and can be repeated safely")]
-    NotInTime {
-        timeout: Duration,
-    },
+    NotInTime { timeout: Duration },
     /// Consensus refused it, for example because this node does not lead or another change is in
     /// progress.
     #[error("{why}")]
-    Refused {
-        why: String,
-    },
+    Refused { why: String },
 }
 
 /// Turns the log of a member whose cluster has lost its majority into the log of a new cluster, with this
@@ -146,11 +142,11 @@ impl ClusterLog {
             short_of_space: log.is_short_of_space(),
             aside: log.aside(),
             state: match metrics.state {
-                ServerState::Leader => "leader",
-                ServerState::Candidate => "candidate",
-                ServerState::Follower => "follower",
-                ServerState::Learner => "learner",
-                ServerState::Shutdown => "stopped",
+                ServerState::Leader => MemberRole::Leader,
+                ServerState::Candidate => MemberRole::Candidate,
+                ServerState::Follower => MemberRole::Follower,
+                ServerState::Learner => MemberRole::Learner,
+                ServerState::Shutdown => MemberRole::Stopped,
             },
         }
     }

@@ -4,7 +4,9 @@
 //! line (64 zeroes before the first) and of this line with an empty chain. It is computed over the bytes as stored,
 //! so that readers need not encode JSON like the writer.
 
-use holdfast_api::{AuditConfirmation, AuditMore, AuditRequest, AuditRow, AuditType, Code, Outcome};
+use holdfast_api::{
+    AuditConfirmation, AuditMore, AuditRequest, AuditRow, AuditType, Code, ConfirmationKind, Outcome,
+};
 use holdfast_types::{Epoch, EventId, NodeId, Timestamp, hex};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -64,7 +66,7 @@ impl Note {
         };
         let request = AuditRequest { path: command, ..AuditRequest::default() };
         let confirmation = (ended == AuditType::Confirmed)
-            .then(|| AuditConfirmation { kind: "offline".to_owned(), acknowledged: Vec::new() });
+            .then(|| AuditConfirmation { kind: ConfirmationKind::Offline, acknowledged: Vec::new() });
         Self { act: Some(act), reason, confirmation, ..Self::new(ended, actor, request, outcome) }
     }
 }

@@ -6,10 +6,10 @@ use super::worker::{StepError, Worker};
 use crate::images::{PushedImages, blocking};
 use futures_util::TryStreamExt as _;
 use holdfast_backup::{FILE_CHUNK, Files, ObjectError};
-use holdfast_domain::{BackupStep, State};
+use holdfast_domain::State;
 use holdfast_oci::{ClusterImages as _, FetchError};
 use holdfast_rt::{Clock as _, SystemClock};
-use holdfast_types::{Digest, DurationMs, limits, registry::Repository};
+use holdfast_types::{BackupStep, Digest, DurationMs, limits, registry::Repository};
 use std::collections::BTreeSet;
 
 /// The interval at which the leader looks for new images.

@@ -26,10 +26,12 @@ mod worker;
 
 use crate::{backups::scheduler::BACKUP_BACKOFF_MAX, core::Core, images::Store as ImageStore};
 use holdfast_backup::{Key, OpenStoreError, Store};
-use holdfast_domain::{BackupStep, State};
+use holdfast_domain::State;
 use holdfast_log::Log;
 use holdfast_rt::{Spawner, ThreadSpawner};
-use holdfast_types::{ByteSize, Digest, DurationMs, EventId, Timestamp, limits, registry::Repository};
+use holdfast_types::{
+    BackupStep, ByteSize, Digest, DurationMs, EventId, Timestamp, limits, registry::Repository,
+};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -78,9 +80,7 @@ pub enum SettingsError {
         "the location for backups is too long: {length} characters (maximum {})",
         limits::BACKUP_TEXT_CHARS
     )]
-    Long {
-        length: usize,
-    },
+    Long { length: usize },
     /// An interval is too short.
     #[error("{what} every {given} is too often (minimum {})", BACKUP_INTERVAL_MIN)]
     Often {

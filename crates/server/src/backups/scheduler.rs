@@ -5,9 +5,9 @@ use super::{
     worker::{StepError, Worker, backoff},
 };
 use holdfast_backup::{BackupError, Reuse};
-use holdfast_domain::{BackupNote, BackupStep, state::Backups};
+use holdfast_domain::{BackupNote, state::Backups};
 use holdfast_rt::SystemClock;
-use holdfast_types::{DurationMs, Timestamp, limits};
+use holdfast_types::{BackupStep, DurationMs, Timestamp, limits};
 use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;

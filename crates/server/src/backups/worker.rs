@@ -7,10 +7,10 @@ use crate::{
     resources::volumes::backup_store,
 };
 use holdfast_backup::{ArchiveError, Archiver, Key, Live, Source, Store, VerifyError};
-use holdfast_domain::{Actor, BackupNote, BackupStep, Command, state::BackupFailed};
+use holdfast_domain::{Actor, BackupNote, Command, state::BackupFailed};
 use holdfast_log::Log;
 use holdfast_rt::{Disk, RealDisk};
-use holdfast_types::{DurationMs, EventId, Timestamp, limits};
+use holdfast_types::{BackupStep, DurationMs, EventId, Timestamp, limits};
 use std::{error::Error, path::Path, sync::Arc};
 
 /// The first wait before a step of a backup that failed is tried again; doubles each time.

@@ -146,7 +146,7 @@ impl Cluster {
                     Ok(RpcResponse::Report(report))
                         if report.takes_part() && report.applied > EventId::ZERO =>
                     {
-                        report.is_standby().then_some((node, Hold::Standby))
+                        report.is_standby.then_some((node, Hold::Standby))
                     }
                     Ok(_) | Err(_) => Some((node, Hold::Silent)),
                 }
@@ -368,7 +368,7 @@ pub(super) mod tests {
             fenced: None,
             short_of_space: false,
             aside: Vec::new(),
-            state: "leader",
+            state: holdfast_types::MemberRole::Leader,
         }
     }
 

@@ -4,20 +4,18 @@ use super::Cluster;
 use crate::backups;
 use holdfast_log::Log;
 use holdfast_rt::{Disk, RealDisk};
-use holdfast_types::{Epoch, EventId, Index, Term, Timestamp};
+use holdfast_types::{Epoch, EventId, Index, MemberRole, Term, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
-
-/// The role of a learner with [`super::Settings::standby`].
-const STANDBY: &str = "standby";
 
 /// The status of a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberReport {
     /// Its release.
     pub version: String,
-    /// The role: leader, follower, learner, standby, candidate or stopped.
-    pub state: String,
+    pub role: MemberRole,
+    /// Whether it is a learner that votes when another server has joined ([`super::Settings::standby`]).
+    pub is_standby: bool,
     /// Whether it has the authority to write.
     pub sequences: bool,
     /// The last known term.
@@ -46,13 +44,6 @@ pub struct MemberReport {
     pub backup: Option<backups::Report>,
 }
 
-impl MemberReport {
-    /// Whether it waits for another server before it votes.
-    pub(crate) fn is_standby(&self) -> bool {
-        self.state == STANDBY
-    }
-}
-
 impl Cluster {
     /// The status of this member.
     pub fn report(&self) -> MemberReport {
@@ -63,11 +54,13 @@ impl Cluster {
         let applied = core.map_or(EventId::ZERO, |core| core.state().head.min(*core.viewed().borrow()));
         let dir = self.0.data_dir.join("log");
         // On PostgreSQL no majority is needed, so a second voter costs nothing.
-        let is_standby =
-            status.state == "learner" && self.settings().standby && self.settings().postgres.is_none();
+        let is_standby = status.state == MemberRole::Learner
+            && self.settings().standby
+            && self.settings().postgres.is_none();
         MemberReport {
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            state: if is_standby { STANDBY } else { status.state }.to_owned(),
+            role: status.state,
+            is_standby,
             sequences: log.authority().borrow().is_some(),
             term: status.term,
             epoch: head.epoch,

@@ -4,7 +4,7 @@ use crate::roles;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use holdfast_api::{
     ByWhom, NamespaceRow, NamespaceSettings, PublicationRow, PutBody, ReviewersBody, ValueBody, ValueRow,
-    VersionRow,
+    VersionKind, VersionRow,
 };
 use holdfast_domain::{
     State,
@@ -87,14 +87,14 @@ pub(crate) fn by_whom(state: &State, who: Who) -> ByWhom {
 /// A version of a key.
 pub(crate) fn version(state: &State, row: &view::VersionRow) -> VersionRow {
     let (became, kind, bytes, sha256) = match row.became {
-        Became::Set { kind, bytes, hash } => ("set", Some(kind), bytes, Some(hex::encode(hash))),
-        Became::Deleted => ("deleted", None, 0, None),
-        Became::Inherited => ("inherited", None, 0, None),
+        Became::Set { kind, bytes, hash } => (VersionKind::Set, Some(kind), bytes, Some(hex::encode(hash))),
+        Became::Deleted => (VersionKind::Deleted, None, 0, None),
+        Became::Inherited => (VersionKind::Inherited, None, 0, None),
     };
     VersionRow {
         version: row.version,
         release: row.release,
-        became: became.to_owned(),
+        became,
         kind,
         bytes,
         sha256,

@@ -85,33 +85,33 @@ fn summary(envelope: &Envelope, cluster: &str) -> EventSummary {
     EventSummary { id: *id, kind: event.kind().to_owned(), subject: subject_id(event, cluster) }
 }
 
-/// The type and id of the subject of an event.
-pub(crate) fn subject(subject: Subject, cluster: &str) -> (&'static str, String) {
+/// The id of a subject. That of the cluster is its name.
+pub(crate) fn id_of(subject: Subject, cluster: &str) -> String {
     match subject {
-        Subject::Cluster => ("cluster", cluster.to_owned()),
-        Subject::Org(id) => ("org", id.to_string()),
-        Subject::App(id) => ("app", id.to_string()),
-        Subject::Environment(id) => ("environment", id.to_string()),
-        Subject::Release(id) => ("release", id.to_string()),
-        Subject::Deploy(id) => ("deploy", id.to_string()),
-        Subject::Instance(id) => ("instance", id.to_string()),
-        Subject::Route(id) => ("route", id.to_string()),
-        Subject::Node(id) => ("node", id.to_string()),
-        Subject::Member(id) => ("member", id.to_string()),
-        Subject::Token(id) => ("token", id.to_string()),
-        Subject::Person(id) => ("person", id.to_string()),
-        Subject::Namespace(id) => ("namespace", id.to_string()),
-        Subject::Change(id) => ("change", id.to_string()),
-        Subject::Volume(id) => ("volume", id.to_string()),
-        Subject::Webhook(id) => ("webhook", id.to_string()),
-        Subject::Secrets(env) => ("secrets", env.to_string()),
-        Subject::Request(id) => ("request", id.to_string()),
+        Subject::Cluster => cluster.to_owned(),
+        Subject::Org(id) => id.to_string(),
+        Subject::App(id) => id.to_string(),
+        Subject::Environment(id) => id.to_string(),
+        Subject::Release(id) => id.to_string(),
+        Subject::Deploy(id) => id.to_string(),
+        Subject::Instance(id) => id.to_string(),
+        Subject::Route(id) => id.to_string(),
+        Subject::Node(id) => id.to_string(),
+        Subject::Member(id) => id.to_string(),
+        Subject::Token(id) => id.to_string(),
+        Subject::Person(id) => id.to_string(),
+        Subject::Namespace(id) => id.to_string(),
+        Subject::Change(id) => id.to_string(),
+        Subject::Volume(id) => id.to_string(),
+        Subject::Webhook(id) => id.to_string(),
+        Subject::Secrets(env) => env.to_string(),
+        Subject::Request(id) => id.to_string(),
     }
 }
 
 /// The id of what an event is about.
 pub(crate) fn subject_id(event: &Event, cluster: &str) -> String {
-    subject(event.subject(), cluster).1
+    id_of(event.subject(), cluster)
 }
 
 /// What a request did to configuration, and the event that `If-Match` names from then on.

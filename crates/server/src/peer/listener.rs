@@ -21,7 +21,7 @@ use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use holdfast_log::cluster::{ClusterLog, TransportError};
 use holdfast_rt::{Clock, ConnectionPermit, ConnectionPool};
-use holdfast_types::{NodeId, Timestamp};
+use holdfast_types::{MemberRole, NodeId, Timestamp};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -103,7 +103,8 @@ impl RequestHandler for ClusterLog {
         let status = self.status();
         let is_current = |silent: Duration| silent < Duration::from(MEMBER_LIST_TTL);
         let alone = status.voters.iter().eq([&status.own]);
-        let leads = status.state == "leader" && (alone || status.quorum_silent.is_some_and(is_current));
+        let leads =
+            status.state == MemberRole::Leader && (alone || status.quorum_silent.is_some_and(is_current));
         Membership {
             own: Some(status.own),
             leader: status.leader,

@@ -29,11 +29,9 @@ pub(crate) fn status<'a>(
         age_ms: now.since(complete).as_ms(),
     });
     let failing = live.iter().flat_map(|live| live.failing.clone());
-    let mut failures: Vec<BackupFailure> = failing
-        .map(|(step, why, at)| BackupFailure { step: step.as_str().to_owned(), why, at, goes_on: true })
-        .collect();
-    for (step, failed) in &known.failed {
-        let step = step.as_str().to_owned();
+    let mut failures: Vec<BackupFailure> =
+        failing.map(|(step, why, at)| BackupFailure { step, why, at, goes_on: true }).collect();
+    for (&step, failed) in &known.failed {
         let why = failed.why.clone();
         let at = failed.at;
         if !failures.iter().any(|other| other.step == step) {
@@ -45,7 +43,7 @@ pub(crate) fn status<'a>(
         last: known.made.as_ref().map(|made| row(&made.id, made.event, made.at)),
         drill: known.drilled.as_ref().map(|drilled| row(&drilled.id, drilled.event, drilled.at)),
         archive,
-        busy: live.and_then(|live| live.busy).map(|step| step.as_str().to_owned()),
+        busy: live.and_then(|live| live.busy),
         failures,
     })
 }

@@ -7,7 +7,7 @@ use holdfast_domain::{
     Subject,
     view::{self, Configs, DeployHistory},
 };
-use holdfast_types::RoleScope;
+use holdfast_types::{ResourceKind, RoleScope};
 
 /// The state, and views that are at least as new.
 pub(super) struct Catalog {
@@ -63,7 +63,7 @@ impl Catalog {
             _ => None,
         };
         let name = name.or_else(|| self.history.activity.name(subject).map(str::to_owned));
-        name.unwrap_or_else(|| receipt::subject(subject, &state.cluster).1)
+        name.unwrap_or_else(|| receipt::id_of(subject, &state.cluster))
     }
 
     pub(super) fn is_deleted(&self, subject: Subject) -> bool {
@@ -99,13 +99,13 @@ impl Catalog {
 
     pub(super) fn resource(&self, subject: Subject) -> ResourceRef {
         let state = &self.visible.state;
-        let (kind, id) = receipt::subject(subject, &state.cluster);
+        let id = receipt::id_of(subject, &state.cluster);
         let kind = match subject {
-            Subject::Instance(id) if state.runs.get(id).is_some() => "run",
+            Subject::Instance(id) if state.runs.get(id).is_some() => ResourceKind::Run,
             Subject::Webhook(id) if state.webhooks.all.get(&id).is_some_and(|it| it.channel.is_some()) => {
-                "channel"
+                ResourceKind::Channel
             }
-            _ => kind,
+            _ => subject.kind(),
         };
         let (app, env, namespace) = match self.scope(subject).cloned() {
             Some(RoleScope::App(_, app)) => (Some(app), None, None),
@@ -117,6 +117,6 @@ impl Catalog {
         };
         let name = self.name(subject);
         let deleted = self.is_deleted(subject);
-        ResourceRef { kind: kind.to_owned(), id, name, app, env, namespace, deleted }
+        ResourceRef { kind, id, name, app, env, namespace, deleted }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{apply::diff, deploys::started, environments::EnvironmentRef};
 use crate::http::{Read, Result, missing, read::fresh};
-use holdfast_api::{DeployTimeline, TimelineBar, TimelinePhase};
+use holdfast_api::{DeployTimeline, PhaseKind, TimelineBar, TimelinePhase};
 use holdfast_domain::{
     DeployFailure, State,
     state::DeployState,
@@ -51,25 +51,25 @@ fn to_api(state: &State, bar: &Bar, end: Timestamp) -> TimelineBar {
     let is_task = release.is_some_and(|release| release.manifest.tasks.contains_key(process));
     let settling = release.map(|release| release.settling(process)).unwrap_or_default();
     let mut phases = Vec::new();
-    let mut push = |name: &str, from, to| phases.push(TimelinePhase { name: name.to_owned(), from, to });
+    let mut push = |name, from, to| phases.push(TimelinePhase { name, from, to });
     for (index, &(phase, from)) in bar.phases.iter().enumerate() {
         let to = bar.phases.get(index + 1).map_or(end, |next| next.1).max(from);
         match phase {
-            Phase::Waiting => push("waiting", from, to),
-            Phase::Pulling => push("pulling", from, to),
-            Phase::Starting if is_task => push("running", from, to),
-            Phase::Starting => push("starting", from, to),
+            Phase::Waiting => push(PhaseKind::Waiting, from, to),
+            Phase::Pulling => push(PhaseKind::Pulling, from, to),
+            Phase::Starting if is_task => push(PhaseKind::Running, from, to),
+            Phase::Starting => push(PhaseKind::Starting, from, to),
             Phase::Ready => {
                 let stable = from.plus(settling);
                 if stable > from {
-                    push("ready", from, stable.min(to));
+                    push(PhaseKind::Ready, from, stable.min(to));
                 }
                 if stable <= to {
-                    push("stable", stable, to);
+                    push(PhaseKind::Stable, stable, to);
                 }
             }
-            Phase::Failed => push("failed", from, to),
-            Phase::Draining => push("draining", from, to),
+            Phase::Failed => push(PhaseKind::Failed, from, to),
+            Phase::Draining => push(PhaseKind::Draining, from, to),
             Phase::Ended => {}
         }
     }

@@ -2,7 +2,7 @@
 
 use super::{environments::EnvironmentRef, secrets::name_of};
 use crate::http::{Order, Read, Result, missing, page};
-use holdfast_api::{DeployRow, Deployed, FailedInstance, Page};
+use holdfast_api::{DeployKind as ApiKind, DeployRow, DeployStep, Deployed, FailedInstance, Page};
 use holdfast_domain::{
     DeployFailure, DeployKind, State,
     plan::{self, Observed},
@@ -10,7 +10,7 @@ use holdfast_domain::{
     state::{Deploy, DeployState, Instance, InstanceState},
     view::DeployHistory,
 };
-use holdfast_types::{DeployId, EnvId, SecretKey, Timestamp};
+use holdfast_types::{DeployId, EnvId, Timestamp};
 use std::{collections::BTreeSet, sync::Arc};
 
 /// Such lines in the status of an environment.
@@ -136,23 +136,23 @@ fn row_of(snapshot: &Snapshot, id: DeployId, deploy: &Deploy, ended: Option<Time
     let Snapshot { state, history, observed, now } = snapshot;
     let release = state.releases.get(&deploy.release);
     let kind = match deploy.kind {
-        DeployKind::Apply => "deploy",
-        DeployKind::Rollback => "rollback",
-        DeployKind::Restart => "restart",
-        DeployKind::Secrets => "secrets",
+        DeployKind::Apply => ApiKind::Deploy,
+        DeployKind::Rollback => ApiKind::Rollback,
+        DeployKind::Restart => ApiKind::Restart,
+        DeployKind::Secrets => ApiKind::Secrets,
     };
     let is_latest = state.envs.get(&deploy.env).is_some_and(|env| env.latest == Some(id));
     let reason = match &deploy.failure {
         Some(failure) => Some(failure.description()),
         None if deploy.state.is_active() && is_latest => {
             let lines = plan::explain(state, deploy.env, observed, *now);
-            lines.into_iter().find(|line| line.subject == "deploy").map(|line| line.why)
+            lines.into_iter().find(|line| line.about == plan::About::Deploy(id)).map(|line| line.why)
         }
         None => (deploy.crashes > 0).then(|| crashes(deploy)),
     };
     DeployRow {
         id,
-        kind: kind.to_owned(),
+        kind,
         by: history.deploys.get(&id).map(|kept| name_of(state, kept.by)).unwrap_or_default(),
         release: release.map_or(0, |release| u64::from(release.number)),
         state: state_to_api(deploy.state),
@@ -172,7 +172,12 @@ fn row_of(snapshot: &Snapshot, id: DeployId, deploy: &Deploy, ended: Option<Time
             reason: last.reason,
             detail: last.detail.clone(),
         }),
+        superseded_by: match deploy.failure {
+            Some(DeployFailure::Superseded { by }) => Some(by),
+            _ => None,
+        },
         steps: steps(state, id, deploy),
+        waits: plan::deploy_waits(state, id, observed, *now),
     }
 }
 
@@ -185,66 +190,61 @@ fn crashes(deploy: &Deploy) -> String {
 }
 
 /// The gaps in which volumes passed to the instances of a deploy.
-fn handovers(state: &State, id: DeployId, deploy: &Deploy) -> impl Iterator<Item = String> {
+fn handovers(state: &State, id: DeployId, deploy: &Deploy) -> impl Iterator<Item = DeployStep> {
     let handed = state.volumes.of_env(deploy.env).filter_map(move |(_, volume)| {
         let handover = volume.report.handover?;
         let is_own = state.instances.get(&handover.to)?.deploy == id;
-        is_own
-            .then(|| format!("volume {} was handed over with a gap of {}", volume.short_name(), handover.gap))
+        is_own.then(|| DeployStep::HandedOver { volume: volume.short_name(), gap: handover.gap })
     });
     handed.take(STATUS_NOTES)
 }
 
 /// The runs of the tasks that a deploy has waited for.
-fn migrations(state: &State, deploy: &Deploy) -> impl Iterator<Item = String> {
+fn migrations(state: &State, deploy: &Deploy) -> impl Iterator<Item = DeployStep> {
     let own = state.runs.of(deploy.env).filter(|(_, run)| {
         (run.of.cause, run.of.release) == (Cause::Deploy, deploy.release)
             && run.ended.is_none_or(|(at, _)| at >= deploy.started)
             && deploy.ended.is_none_or(|at| run.created <= at)
     });
-    own.map(|(id, run)| format!("task {} ({id}): {}", run.of.name, super::tasks::state_of(run)))
+    own.map(|(id, run)| DeployStep::Task {
+        task: run.of.name.clone(),
+        run: id,
+        state: super::tasks::state_of(run),
+    })
 }
 
 /// What has happened and what comes next.
-fn steps(state: &State, id: DeployId, deploy: &Deploy) -> Vec<String> {
+fn steps(state: &State, id: DeployId, deploy: &Deploy) -> Vec<DeployStep> {
     let of_env: Vec<&Arc<Instance>> = state.replicas_of(deploy.env).map(|(_, instance)| instance).collect();
     let new = of_env.iter().filter(|instance| instance.is_live() && state.is_as_of(instance, id));
-    let ready = new.clone().filter(|instance| instance.state == InstanceState::Ready).count();
-    let wanted: u32 = deploy.scale.values().sum();
-    let draining = of_env.iter().filter(|instance| instance.state == InstanceState::Draining).count();
-    let mut steps = vec![format!("decided at {}", deploy.started)];
+    let ready = new.clone().filter(|instance| instance.state == InstanceState::Ready).count() as u32;
+    let desired: u32 = deploy.scale.values().sum();
+    let draining = of_env.iter().filter(|instance| instance.state == InstanceState::Draining).count() as u32;
+    let mut steps = vec![DeployStep::Decided { at: deploy.started }];
     steps.extend(migrations(state, deploy));
     if deploy.state >= DeployState::Rolling {
-        steps.push(format!("{ready} of {wanted} instances are ready, {} placed", new.count()));
+        steps.push(DeployStep::Instances { ready, desired, placed: new.count() as u32 });
     }
     if deploy.failures > 0 {
-        steps.push(format!("{} of {} attempts failed", deploy.failures, deploy.attempts));
+        steps.push(DeployStep::Failures { failures: deploy.failures, attempts: deploy.attempts });
     }
     if draining > 0 {
-        steps.push(format!("{draining} old instances are draining"));
+        steps.push(DeployStep::Draining { count: draining });
     }
     steps.extend(handovers(state, id, deploy));
     let missing = state.missing_secrets(deploy);
-    if !missing.is_empty() {
-        let names: Vec<&str> = missing.iter().map(SecretKey::as_str).collect();
-        steps.push(format!("waits for: holdfast secrets set {}", names.join(" ")));
-        return steps;
-    }
-    let next = match deploy.state {
-        DeployState::Started => "next: place the first new instances",
+    steps.push(match deploy.state {
+        _ if !missing.is_empty() => DeployStep::SetSecrets { names: missing.into_iter().collect() },
+        DeployState::Started => DeployStep::Place,
         DeployState::Rolling => {
             let release = state.releases.get(&deploy.release);
-            let stable = release.map(|release| release.manifest.deploy.settling()).unwrap_or_default();
-            steps.push(format!("next: cut over when all new instances have stayed ready for {stable}"));
-            return steps;
+            DeployStep::CutOver {
+                stable: release.map(|release| release.manifest.deploy.settling()).unwrap_or_default(),
+            }
         }
-        DeployState::Cutover => "next: done when every edge has drained the old instances",
-        DeployState::Succeeded => "done",
-        DeployState::Failed => {
-            steps.push(format!("given up; {}", plan::serves(state, deploy.env)));
-            return steps;
-        }
-    };
-    steps.push(next.to_owned());
+        DeployState::Cutover => DeployStep::Drain,
+        DeployState::Succeeded => DeployStep::Done,
+        DeployState::Failed => DeployStep::GivenUp { detail: plan::serves(state, deploy.env) },
+    });
     steps
 }

@@ -5,7 +5,7 @@
 use super::secrets::name_of;
 use crate::http::{
     ApiError, Caller, Http, Permission, Producer, Query, Result, Stopping, StreamPermit, Versioned, read,
-    receipt::subject, refused, request_visibility::principal_org, streams,
+    receipt::id_of, refused, request_visibility::principal_org, streams,
 };
 use axum::{
     extract::State,
@@ -283,7 +283,7 @@ fn changed(verdict: &Verdict) -> Option<Subject> {
 }
 
 fn row(visible: &Visibility, envelope: &Envelope) -> EventRow {
-    let (kind, id) = subject(envelope.event.subject(), &visible.state.cluster);
+    let id = id_of(envelope.event.subject(), &visible.state.cluster);
     let mut data = data(&envelope.event);
     let has_verdict = visible.has_verdict(envelope);
     let scope = visible.scope_of(envelope.event.subject());
@@ -303,7 +303,7 @@ fn row(visible: &Visibility, envelope: &Envelope) -> EventRow {
         id: envelope.id,
         at: envelope.at,
         kind: envelope.event.kind().to_owned(),
-        subject: Row { kind: kind.to_owned(), id, sequence: envelope.sequence },
+        subject: Row { kind: envelope.event.subject().kind(), id, sequence: envelope.sequence },
         actor: envelope.actor.to_string(),
         actor_name: actor_name(&visible.state, &visible.caller, envelope.actor, scope)
             .filter(|_| has_verdict),

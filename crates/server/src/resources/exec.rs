@@ -3,7 +3,7 @@
 //! Invariants: an agent learns of a command only after it is in the audit journal; a grant is fetched once, by the node of
 //! its instance, while its client waits; a session ends with the credential of either end; nothing of it is stored.
 
-use super::{asks, environments::EnvironmentRef, instances::state_name, logs::AGENT_REQUEST_TIMEOUT};
+use super::{asks, environments::EnvironmentRef, instances::state_to_api, logs::AGENT_REQUEST_TIMEOUT};
 use crate::{
     cluster::Forwarded,
     http::{
@@ -275,7 +275,7 @@ fn choose<'a>(
         let is_it = |it: &Instance| request.process.as_ref().is_none_or(|process| *process == it.process);
         let found = all.find(|(other, instance)| *other == id && is_it(instance));
         let (_, instance) = found.ok_or_else(|| missing(format_args!("instance {id} in {label}")))?;
-        let detail = || format!("instance {id} is not running: it is {}", state_name(instance.state));
+        let detail = || format!("instance {id} is not running: it is {}", state_to_api(instance.state));
         return if runs(instance) { Ok((id, instance)) } else { Err(refused(Code::Conflict, detail())) };
     }
     let process = process_of(state, env, request.process.as_ref())?;

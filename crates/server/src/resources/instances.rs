@@ -2,7 +2,9 @@
 
 use super::environments::EnvironmentRef;
 use crate::http::{Read, Result};
-use holdfast_api::{InstanceRow, NodeInstances, Page, PlacedInstance, operation::Permission};
+use holdfast_api::{
+    InstanceRow, InstanceState as ApiState, NodeInstances, Page, PlacedInstance, operation::Permission,
+};
 use holdfast_domain::{
     NodeHealth, State,
     plan::Observed,
@@ -45,15 +47,15 @@ pub(crate) async fn by_node(read: Read, (): ()) -> Result<Page<NodeInstances>> {
     Ok(Page { rows: rows.collect(), next: nodes.next })
 }
 
-pub(crate) const fn state_name(state: InstanceState) -> &'static str {
+pub(crate) const fn state_to_api(state: InstanceState) -> ApiState {
     match state {
-        InstanceState::Allocated => "allocated",
-        InstanceState::Preparing => "preparing",
-        InstanceState::Booting => "booting",
-        InstanceState::Ready => "ready",
-        InstanceState::Draining => "draining",
-        InstanceState::Stopped => "stopped",
-        InstanceState::Failed => "failed",
+        InstanceState::Allocated => ApiState::Allocated,
+        InstanceState::Preparing => ApiState::Preparing,
+        InstanceState::Booting => ApiState::Booting,
+        InstanceState::Ready => ApiState::Ready,
+        InstanceState::Draining => ApiState::Draining,
+        InstanceState::Stopped => ApiState::Stopped,
+        InstanceState::Failed => ApiState::Failed,
     }
 }
 
@@ -84,8 +86,8 @@ fn row(read: &Read, observed: &Observed, id: InstanceId, instance: &Instance) ->
         node: node.name.clone(),
         is_microvm: instance.microvm.is_some(),
         state: match state.runs.get(id).filter(|_| instance.is_live()) {
-            Some(run) => super::tasks::state_of(run).to_string(),
-            None => state_name(instance.state).to_owned(),
+            Some(run) => super::tasks::state_of(run).into(),
+            None => state_to_api(instance.state),
         },
         reason,
         detail: detail.filter(|text| !text.is_empty()),
@@ -108,7 +110,7 @@ pub(crate) fn facts<'a>(
             "instance": id.to_string(),
             "of": format!("{}/{}", state.env_label(instance.env), instance.process),
             "node": state.nodes.get(&instance.node).map(|node| node.name.to_string()),
-            "state": state_name(instance.state),
+            "state": state_to_api(instance.state),
         })
     };
     let mut rows: Vec<Value> = instances.map(row).collect();

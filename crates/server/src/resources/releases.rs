@@ -2,7 +2,7 @@
 
 use super::{environments::EnvironmentRef, secrets::name_of};
 use crate::http::{Order, Read, Result, page};
-use holdfast_api::{Page, ReleaseRow};
+use holdfast_api::{Page, ReleaseRow, ReleaseState as ApiState};
 use holdfast_domain::{
     DeployFailure, State,
     state::{Environment, ReleaseState},
@@ -20,12 +20,12 @@ pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<Page<Release
 pub(crate) fn row(state: &State, env: &Environment, id: ReleaseId) -> Option<ReleaseRow> {
     let release = state.releases.get(&id)?;
     let target = env.target().and_then(|deploy| state.deploys.get(&deploy)).map(|deploy| deploy.release);
-    let state_name = match release.state {
-        ReleaseState::Created => "created",
-        ReleaseState::Available => "available",
-        ReleaseState::Promoted => "promoted",
-        ReleaseState::Superseded => "superseded",
-        ReleaseState::RolledBack => "rolled_back",
+    let release_state = match release.state {
+        ReleaseState::Created => ApiState::Created,
+        ReleaseState::Available => ApiState::Available,
+        ReleaseState::Promoted => ApiState::Promoted,
+        ReleaseState::Superseded => ApiState::Superseded,
+        ReleaseState::RolledBack => ApiState::RolledBack,
     };
     Some(ReleaseRow {
         id,
@@ -34,7 +34,7 @@ pub(crate) fn row(state: &State, env: &Environment, id: ReleaseId) -> Option<Rel
         images: release.images.by_workload(&release.manifest),
         created: release.created,
         author: name_of(state, release.author),
-        state: state_name.to_owned(),
+        state: release_state,
         failure: release.failure.as_ref().map(DeployFailure::description),
         current: target == Some(id),
     })

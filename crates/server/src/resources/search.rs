@@ -4,7 +4,7 @@ use super::{catalog::Catalog, events::unreadable, grants};
 use crate::http::{Permission, Read, Result, missing};
 use holdfast_api::{OrgSearchQuery, ResourceRef, SearchGroup, SearchResults};
 use holdfast_domain::{Actor, Subject, state::Route};
-use holdfast_types::{EventId, HostName, OrgId, RoleScope, limits, plan::RouteMatch};
+use holdfast_types::{EventId, HostName, OrgId, ResourceKind, RoleScope, limits, plan::RouteMatch};
 
 /// Matches of each type, unless the query has a limit.
 const DEFAULT_ROWS: usize = 8;
@@ -63,20 +63,27 @@ fn search(read: &Read<OrgSearchQuery>, catalog: &Catalog, org: OrgId) -> Result<
     let replicas = state.instances.iter().filter(|(_, instance)| !instance.is_run).map(|(id, _)| id);
     let runs = state.envs.keys().flat_map(|env| state.runs.of(*env)).map(|(id, _)| id);
     let groups = [
-        search.subjects("environment", state.envs.keys().copied().map(Subject::Environment)),
-        search.subjects("route", state.routes.keys().copied().map(Subject::Route)),
-        search.subjects("node", state.nodes.keys().copied().map(Subject::Node)),
-        search.subjects("member", state.members.keys().copied().map(Subject::Member)),
-        search.subjects("namespace", state.config.paths.values().copied().map(Subject::Namespace)),
+        search.subjects(ResourceKind::Environment, state.envs.keys().copied().map(Subject::Environment)),
+        search.subjects(ResourceKind::Route, state.routes.keys().copied().map(Subject::Route)),
+        search.subjects(ResourceKind::Node, state.nodes.keys().copied().map(Subject::Node)),
+        search.subjects(ResourceKind::Member, state.members.keys().copied().map(Subject::Member)),
+        search
+            .subjects(ResourceKind::Namespace, state.config.paths.values().copied().map(Subject::Namespace)),
         search.keys(),
-        search.subjects("volume", state.volumes.all.keys().copied().map(Subject::Volume)),
-        search.subjects("person", state.person_names.values().copied().map(Subject::Person)),
-        search.subjects("token", state.tokens.keys().copied().map(Subject::Token)),
-        search.subjects("change", catalog.configs.changes.keys().rev().copied().map(Subject::Change)),
-        search.subjects("instance", replicas.copied().map(Subject::Instance)),
-        search.subjects("run", runs.map(Subject::Instance)),
-        search.subjects("deploy", catalog.history.deploys.keys().rev().copied().map(Subject::Deploy)),
-        search.subjects("release", state.releases.keys().rev().copied().map(Subject::Release)),
+        search.subjects(ResourceKind::Volume, state.volumes.all.keys().copied().map(Subject::Volume)),
+        search.subjects(ResourceKind::Person, state.person_names.values().copied().map(Subject::Person)),
+        search.subjects(ResourceKind::Token, state.tokens.keys().copied().map(Subject::Token)),
+        search.subjects(
+            ResourceKind::Change,
+            catalog.configs.changes.keys().rev().copied().map(Subject::Change),
+        ),
+        search.subjects(ResourceKind::Instance, replicas.copied().map(Subject::Instance)),
+        search.subjects(ResourceKind::Run, runs.map(Subject::Instance)),
+        search.subjects(
+            ResourceKind::Deploy,
+            catalog.history.deploys.keys().rev().copied().map(Subject::Deploy),
+        ),
+        search.subjects(ResourceKind::Release, state.releases.keys().rev().copied().map(Subject::Release)),
         search.event(text)?,
     ];
     let mut groups: Vec<(Fit, SearchGroup)> = groups.into_iter().flatten().collect();
@@ -88,12 +95,12 @@ impl Search<'_> {
     /// The best matches of one type, and how well the first fits.
     fn group<T>(
         &self,
-        kind: &str,
+        kind: ResourceKind,
         matches: impl Iterator<Item = (Rank, T)>,
         resource: impl Fn(T) -> ResourceRef,
     ) -> Option<(Fit, SearchGroup)> {
         let query = &self.read.query;
-        if query.kind.as_deref().is_some_and(|wanted| wanted != kind) {
+        if query.kind.is_some_and(|wanted| wanted != kind) {
             return None;
         }
         let mut matches: Vec<_> = matches.collect();
@@ -102,10 +109,10 @@ impl Search<'_> {
         let total = matches.len() as u64;
         let limit = query.limit.unwrap_or(DEFAULT_ROWS).clamp(1, limits::PAGE_ROWS);
         let rows = matches.into_iter().take(limit).map(|(_, found)| resource(found)).collect();
-        Some((best, SearchGroup { kind: kind.to_owned(), total, rows }))
+        Some((best, SearchGroup { kind, total, rows }))
     }
 
-    fn subjects(&self, kind: &str, all: impl Iterator<Item = Subject>) -> Option<(Fit, SearchGroup)> {
+    fn subjects(&self, kind: ResourceKind, all: impl Iterator<Item = Subject>) -> Option<(Fit, SearchGroup)> {
         let matches = all.filter_map(|subject| Some((self.rank(subject)?, subject)));
         let shown = matches.filter(|(_, subject)| self.is_shown(*subject));
         self.group(kind, shown, |subject| self.catalog.resource(subject))
@@ -119,8 +126,8 @@ impl Search<'_> {
             let keys = namespace.entries.iter().filter(|(_, entry)| entry.value().is_some());
             keys.filter_map(move |(key, _)| Some((rank(&self.words, key.as_str())?, (&namespace.path, key))))
         });
-        self.group("key", matches, |(path, key)| ResourceRef {
-            kind: "key".to_owned(),
+        self.group(ResourceKind::Key, matches, |(path, key)| ResourceRef {
+            kind: ResourceKind::Key,
             id: key.to_string(),
             name: key.to_string(),
             namespace: Some(path.clone()),
@@ -139,14 +146,16 @@ impl Search<'_> {
         let events =
             self.read.http.core.events(EventId::new(number - 1), 1).map_err(|error| unreadable(&error))?;
         let matches = events.into_iter().filter(|event| visible.has(event));
-        Ok(self.group("event", matches.map(|event| ((Fit::WordPrefix, 0), event.event.kind())), |kind| {
-            ResourceRef {
-                kind: "event".to_owned(),
+        Ok(self.group(
+            ResourceKind::Event,
+            matches.map(|event| ((Fit::WordPrefix, 0), event.event.kind())),
+            |kind| ResourceRef {
+                kind: ResourceKind::Event,
                 id: number.to_string(),
                 name: format!("{number} {kind}"),
                 ..ResourceRef::default()
-            }
-        }))
+            },
+        ))
     }
 
     fn is_shown(&self, subject: Subject) -> bool {
@@ -194,7 +203,7 @@ impl Search<'_> {
 
     fn by_id(&self, subject: Subject) -> Option<Rank> {
         let part = self.id?;
-        let (_, id) = crate::http::receipt::subject(subject, "");
+        let id = crate::http::receipt::id_of(subject, "");
         rank(&[part], &id).map(|_| (Fit::Exact, 0))
     }
 

@@ -65,7 +65,7 @@ pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<SecretsStatu
                     id,
                     process: instance.process.clone(),
                     node: state.nodes.get(&instance.node)?.name.clone(),
-                    state: instances::state_name(instance.state).to_owned(),
+                    state: instances::state_to_api(instance.state),
                     version: state.secrets_version(instance),
                 })
             })

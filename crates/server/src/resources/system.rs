@@ -13,7 +13,7 @@ use holdfast_api::{
     ViewVerified, Whoami,
 };
 use holdfast_domain::view;
-use holdfast_types::OrgId;
+use holdfast_types::{MemberRole, OrgId};
 
 /// The version of the API that this server speaks.
 const API: &str = "v1";
@@ -120,9 +120,6 @@ pub(crate) async fn live() -> Json<Live> {
     Json(Live { live: true })
 }
 
-/// Part of the reason that a server without the master key reports.
-pub(crate) const SEALED: &str = "no secret opens here";
-
 /// The problem with the disk of this server's log, and what to do if operators decide who leads.
 fn disk(http: &Http) -> Option<String> {
     let cluster = http.cluster.as_ref();
@@ -170,7 +167,8 @@ pub(crate) async fn ready(State(http): State<Http>) -> Result<Versioned<Ready>> 
         .or_else(|| clock_warnings::warning(&times.all))
         .or_else(|| clock_warnings::of_log(times.log_ahead()));
     let closed = http.core.key_error().await;
-    let reason = match (reason, closed.map(|closed| format!("{SEALED}: {closed}"))) {
+    let is_sealed = closed.is_some();
+    let reason = match (reason, closed.map(|closed| format!("no secret opens here: {closed}"))) {
         (Some(reason), Some(closed)) => Some(format!("{reason}; {closed}")),
         (reason, closed) => reason.or(closed),
     };
@@ -180,12 +178,13 @@ pub(crate) async fn ready(State(http): State<Http>) -> Result<Versioned<Ready>> 
     let body = Ready {
         ready: true,
         role: match &http.cluster {
-            Some(cluster) if !http.core.leads() => cluster.log().status().state.to_owned(),
-            _ => "leader".to_owned(),
+            Some(cluster) if !http.core.leads() => cluster.log().status().state,
+            _ => MemberRole::Leader,
         },
         epoch: head.epoch,
         head: head.event,
         applied,
+        is_sealed,
         reason,
     };
     Ok(Versioned::new(applied, body))

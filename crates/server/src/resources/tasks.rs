@@ -2,7 +2,7 @@
 
 use super::{environments::EnvironmentRef, exec};
 use crate::http::{Caller, FromPath, Order, PathParams, Permission, Read, Result, Write, missing, page};
-use holdfast_api::{Page, RunConfirmRequest, RunRequest, RunRow, RunState, TaskRow};
+use holdfast_api::{Page, RunCause, RunConfirmRequest, RunRequest, RunRow, RunState, TaskRow, TaskTrigger};
 use holdfast_domain::{
     Command, State, plan,
     runs::{Cause, NewRun, Run, RunCommand},
@@ -37,9 +37,12 @@ pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<Page<TaskRow
     let task_row = |(name, task): (&Name, &Task)| {
         let last = state.runs.of(env.id).rfind(|(_, run)| run.of.name == *name && run.of.command.is_empty());
         let trigger = match (&task.schedule, task.when) {
-            (Some(schedule), _) => format!("{schedule} {}", task.timezone.as_deref().unwrap_or("UTC")),
-            (None, Some(_)) => "deploy".to_owned(),
-            (None, None) => "request".to_owned(),
+            (Some(schedule), _) => TaskTrigger::Schedule {
+                cron: schedule.to_string(),
+                timezone: task.timezone.as_deref().unwrap_or("UTC").to_owned(),
+            },
+            (None, Some(_)) => TaskTrigger::Deploy,
+            (None, None) => TaskTrigger::Request,
         };
         let row = TaskRow {
             name: name.clone(),
@@ -114,9 +117,9 @@ fn row(read: &Read, id: InstanceId, run: &Run) -> RunRow {
     let state = &read.state;
     let NewRun { name, release, cause, attempt, command, .. } = &run.of;
     let (cause, instant) = match cause {
-        Cause::Deploy => ("deploy", None),
-        Cause::Schedule(instant) => ("schedule", Some(*instant)),
-        Cause::Request => ("request", None),
+        Cause::Deploy => (RunCause::Deploy, None),
+        Cause::Schedule(instant) => (RunCause::Schedule, Some(*instant)),
+        Cause::Request => (RunCause::Request, None),
     };
     let waits = || {
         let (observed, now) = run.may_start().then(|| read.http.core.observed())?;
@@ -125,7 +128,7 @@ fn row(read: &Read, id: InstanceId, run: &Run) -> RunRow {
     RunRow {
         id,
         name: name.clone(),
-        cause: cause.to_owned(),
+        cause,
         instant,
         attempt: *attempt,
         release: state.releases.get(release).map_or(0, |release| u64::from(release.number)),

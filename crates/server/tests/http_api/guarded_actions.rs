@@ -204,7 +204,10 @@ async fn node_is_disabled_immediately_and_removed_when_empty() {
     done(&api, &path("disable")).await;
     assert_eq!(api.core.state().nodes[&ONE].state, NodeState::Disabled);
     let rows = api.owner().rows(routes::NODES, &[]).await.expect("rows");
-    assert_eq!(rows.iter().find(|row| row.id == ONE).expect("listed").state, "disabled");
+    assert_eq!(
+        rows.iter().find(|row| row.id == ONE).expect("listed").state,
+        holdfast_api::NodeState::Disabled
+    );
     let plan = api.node(NODE_ONE).edge_poll(Held::default()).await.expect("answered").expect("a plan");
     assert!(plan.routes.is_empty(), "its edge routes nothing");
 

@@ -67,7 +67,10 @@ async fn revoke_is_confirmed_whatever_the_node_does() {
     }
     let peers = api.node(NODE_TWO).overlay_poll(None).await.expect("answered").expect("a plan").peers;
     assert!(peers.is_empty(), "{peers:?}");
-    assert_eq!(api.owner().rows(routes::NODES, &[]).await.expect("nodes")[0].state, "revoked");
+    assert_eq!(
+        api.owner().rows(routes::NODES, &[]).await.expect("nodes")[0].state,
+        holdfast_api::NodeState::Revoked
+    );
     api.core.heartbeats().forget_revoked(&api.core.state());
     assert!(api.core.heartbeats().snapshot().nodes.is_empty());
 

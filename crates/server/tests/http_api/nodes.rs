@@ -112,7 +112,7 @@ async fn lease_renewal_returns_latest_generation() {
     assert_eq!((seen.acknowledged, seen.state.as_str()), (Some(held), "active"));
     assert!(seen.last_seen.is_some() && seen.used.memory.bytes() > 0);
     assert!(nodes.iter().any(|node| node.name == name("two") && node.last_seen.is_none()));
-    for state in ["active", "suspected"] {
+    for state in [holdfast_api::NodeState::Active, holdfast_api::NodeState::Suspected] {
         api.clock.advance(limits::LEASE_RENEW_MAX);
         assert_eq!(api.owner().rows(routes::NODES, &[]).await.expect("nodes")[0].state, state);
     }

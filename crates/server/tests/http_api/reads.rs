@@ -74,7 +74,7 @@ async fn deploy_list_includes_outcomes() {
         [(3, DeployState::Started, false), (2, DeployState::Failed, true), (1, DeployState::Failed, true)];
     assert_eq!(shown, expected);
     let oldest = &deploys[2];
-    assert!(oldest.reason.as_ref().expect("a reason").contains("superseded by deploy"), "{oldest:?}");
+    assert!(oldest.superseded_by.is_some(), "{oldest:?}");
     let one = api
         .owner()
         .read(routes::DEPLOY_ONE, &[&"main", &"shop", &"prod", &oldest.id])

@@ -250,7 +250,10 @@ async fn secret_rollout_does_not_count_old_instances_as_new() {
     api.submit(Command::Deploy(DeployCommand::StartRolling { deploy })).await;
     let status = api.owner().read(routes::ENV, SHOP_PROD).await.expect("a status");
     let steps = status.deploy.expect("it is under way").steps;
-    assert!(steps.iter().any(|step| step == "0 of 2 instances are ready, 0 placed"), "{steps:?}");
+    assert!(
+        steps.contains(&holdfast_api::DeployStep::Instances { ready: 0, desired: 2, placed: 0 }),
+        "{steps:?}"
+    );
 }
 
 #[tokio::test]

@@ -321,7 +321,11 @@ async fn attach_and_detach_deploy_pinned_image_and_show_downtime() {
     assert_eq!((row.state, row.attachment.and_then(|it| it.instance)), (VolumeState::InUse, Some(instance)));
     let deploy = attached.deploy.expect("a deploy to follow");
     let deploy = fixture.api.owner().read(routes::DEPLOY_ONE, &[&"main", &"shop", &"prod", &deploy]).await;
-    assert_has(&deploy.expect("a deploy").steps, &["volume data was handed over with a gap of 320ms"]);
+    let step = holdfast_api::DeployStep::HandedOver {
+        volume: "data".into(),
+        gap: holdfast_types::DurationMs::from_ms(320),
+    };
+    assert!(deploy.expect("a deploy").steps.contains(&step));
 
     let detached = fixture.write(routes::VOLUME_DETACH, Value::Null).await.expect("detached").result;
     let release = &fixture.api.core.state().releases[&detached.release.expect("a release")];

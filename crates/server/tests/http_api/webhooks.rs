@@ -17,10 +17,10 @@ use holdfast_api::{
     ActDone, ChannelKind, ChannelRequest, Client, ClientError, Code, ConfirmedBy, DeliveryState, SecretText,
     StagedWriteRequest, WebhookMessage, WebhookRequest, WebhookRow, routes,
 };
-use holdfast_domain::{Actor, BackupNote, BackupStep, Command};
+use holdfast_domain::{Actor, BackupNote, Command};
 use holdfast_egress::Policy;
 use holdfast_server::{Config, Core, webhooks::Settings};
-use holdfast_types::{DurationMs, EventId};
+use holdfast_types::{BackupStep, DurationMs, EventId};
 use std::{
     net::SocketAddr,
     path::Path,

@@ -375,8 +375,9 @@ async fn plan_detects_secret_or_namespace_change_and_missing_secret() {
     let deploy = receipt.result.deploy.expect("a deploy");
     let waits =
         api.owner().read(routes::DEPLOY_ONE, &[&"main", &"shop", &"prod", &deploy]).await.expect("its row");
-    let last = waits.steps.last().expect("a step");
-    assert!(last.ends_with("holdfast secrets set API_KEY"), "{waits:?}");
+    let names = vec!["API_KEY".parse().expect("a name")];
+    assert_eq!(waits.steps.last(), Some(&holdfast_api::DeployStep::SetSecrets { names: names.clone() }));
+    assert_eq!(waits.waits, [holdfast_types::wait::DeployWait::Secrets { names }]);
 }
 
 #[tokio::test]

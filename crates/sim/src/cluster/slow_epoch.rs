@@ -10,7 +10,7 @@ use super::{
 use crate::invariants::one_authority;
 use holdfast_log::{Log, cluster::Failover};
 use holdfast_rt::{SimRandom, SimTasks};
-use holdfast_types::{EventId, NodeId};
+use holdfast_types::{EventId, MemberRole, NodeId};
 use std::{
     sync::{Arc, Mutex},
     time::Duration,
@@ -56,7 +56,8 @@ async fn run(cluster: Arc<SimCluster>, lost: bool, outcome: Arc<Mutex<(bool, usi
     }
     tasks.spawn(faults::promote(Arc::clone(&cluster), candidate));
     let sequences = || cluster.running(candidate).is_some_and(|(_, log)| log.authority().borrow().is_some());
-    let leads = || cluster.running(candidate).is_some_and(|(_, log)| log.status().state == "leader");
+    let leads =
+        || cluster.running(candidate).is_some_and(|(_, log)| log.status().state == MemberRole::Leader);
     let deadline = Instant::now() + Duration::from_secs(4);
     while Instant::now() < deadline && !leads() {
         tokio::time::sleep(Duration::from_micros(200)).await;

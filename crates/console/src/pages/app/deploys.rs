@@ -8,7 +8,9 @@ use crate::{
     page_context::{ApiResult, PageContext, query},
 };
 use axum::{extract::Path, response::Response};
-use holdfast_api::{Code, DeployRow, DeployState, DeployTimeline, Page, ReleaseRow, RollbackPlan, routes};
+use holdfast_api::{
+    Code, DeployKind, DeployRow, DeployState, DeployTimeline, Page, ReleaseRow, RollbackPlan, routes,
+};
 use holdfast_types::{DeployId, InstanceId, Timestamp};
 use maud::{Markup, html};
 
@@ -84,7 +86,7 @@ fn releases_table(app: &AppPage, rows: &[ReleaseRow]) -> Markup {
             ),
             (
                 "State",
-                &|row| html! { span title=[row.failure.as_ref()] { (components::state(row.state_text())) } },
+                &|row| html! { span title=[row.failure.as_ref()] { (components::state(row.label())) } },
             ),
             ("By", &|row| html! { (row.author) }),
             ("Created", &|row| time(row.created, app.page.now)),
@@ -282,11 +284,11 @@ pub(super) fn url(app: &AppPage, deploy: DeployId) -> String {
 }
 
 pub(super) fn title(deploy: &DeployRow) -> String {
-    let what = match deploy.kind.as_str() {
-        "rollback" => "Rollback to",
-        "restart" => "Restart of",
-        "secrets" => "New secrets for",
-        _ => "Deploy of",
+    let what = match deploy.kind {
+        DeployKind::Rollback => "Rollback to",
+        DeployKind::Restart => "Restart of",
+        DeployKind::Secrets => "New secrets for",
+        DeployKind::Deploy => "Deploy of",
     };
     format!("{what} release {}", deploy.release)
 }
@@ -312,7 +314,7 @@ fn duration(deploy: &DeployRow, now: Timestamp) -> String {
 
 /// The API counts such a deploy as failed, although nothing went wrong.
 fn is_superseded(deploy: &DeployRow) -> bool {
-    deploy.reason.as_ref().is_some_and(|reason| reason.starts_with("superseded by "))
+    deploy.superseded_by.is_some()
 }
 
 fn is_latest(app: &AppPage, deploy: &DeployRow) -> bool {

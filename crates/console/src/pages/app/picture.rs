@@ -12,7 +12,9 @@ use crate::{
     components::{self, Tone, badge},
     pages::volumes,
 };
-use holdfast_api::{InstanceRow, ProcessStatus, RouteRow, TaskRow, VolumeRow, routes};
+use holdfast_api::{
+    InstanceRow, ProcessStatus, RouteRow, RouteState, TaskRow, TaskTrigger, VolumeRow, routes,
+};
 use holdfast_types::Name;
 use maud::{Markup, html};
 
@@ -122,10 +124,12 @@ fn link(url: &str, tone: Tone, (name, state): (&str, &str), facts: &Markup, rela
 }
 
 fn route(app: &AppPage, route: &RouteRow) -> Markup {
-    let (tone, state) = match route.state.as_str() {
-        "active" if route.why.is_some() => (Tone::Warn, "degraded"),
-        "active" if route.process.is_some() && route.backends.is_empty() => (Tone::Warn, "no backends"),
-        state => (Tone::of_state(state), state),
+    let (tone, state) = match route.state {
+        RouteState::Active if route.why.is_some() => (Tone::Warn, "degraded"),
+        RouteState::Active if route.process.is_some() && route.backends.is_empty() => {
+            (Tone::Warn, "no backends")
+        }
+        state => (Tone::of_state(state), state.as_str()),
     };
     let label = route.label();
     let name = label.strip_prefix("http ").unwrap_or(&label);
@@ -180,15 +184,15 @@ fn process(app: &AppPage, process: &ProcessStatus, instances: &[InstanceRow]) ->
 
 fn task(app: &AppPage, task: &TaskRow) -> Markup {
     let state = task.last.as_ref().map_or_else(|| "not run yet".to_owned(), |run| run.state.to_string());
-    let trigger = match task.trigger.as_str() {
-        "deploy" => "runs before a release serves",
-        "request" => "runs on request",
-        schedule => schedule,
+    let trigger = match &task.trigger {
+        TaskTrigger::Deploy => "runs before a release serves".to_owned(),
+        TaskTrigger::Request => "runs on request".to_owned(),
+        schedule @ TaskTrigger::Schedule { .. } => schedule.to_string(),
     };
     let facts = html! { span .quiet { "task · " (trigger) } };
     link(
         &app.url("/tasks"),
-        Tone::of_state(&state),
+        task.last.as_ref().map_or(Tone::Idle, |run| Tone::of_state(run.state)),
         (task.name.as_str(), &state),
         &facts,
         &needs(app, &task.name),

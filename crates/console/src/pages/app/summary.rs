@@ -8,7 +8,8 @@ use crate::{
 };
 use axum::response::Response;
 use holdfast_api::{
-    DeployRow, DeployState, DeployTimeline, ExplanationLine, FaultKind, InstanceRow, Page, TaskRow, routes,
+    DeployRow, DeployState, DeployTimeline, ExplanationLine, FaultKind, InstanceRow, InstanceState, Page,
+    TaskRow, routes,
 };
 use holdfast_types::{DurationMs, EnvHealth};
 use maud::{Markup, html};
@@ -142,7 +143,8 @@ fn structure(app: &AppPage, tasks: &ApiResult<Page<TaskRow>>, instances: &[Insta
 
 fn instances_table(app: &AppPage, instances: &Page<InstanceRow>) -> Markup {
     // Ended instances keep their pages.
-    let mut rows: Vec<&InstanceRow> = instances.rows.iter().filter(|row| row.state != "stopped").collect();
+    let mut rows: Vec<&InstanceRow> =
+        instances.rows.iter().filter(|row| row.state != InstanceState::Stopped).collect();
     rows.sort_by_key(|row| (row.reason.is_none(), row.process.clone()));
     html! {
         (table("", "Instances", "none is running", rows, &[

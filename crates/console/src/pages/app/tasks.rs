@@ -9,7 +9,7 @@ use crate::{
     pages::{host_link, next_page},
 };
 use axum::{extract::Path, response::Response};
-use holdfast_api::{Page, RunRow, RunState, TaskRow, routes};
+use holdfast_api::{Page, RunRow, RunState, TaskRow, TaskTrigger, routes};
 use holdfast_types::{InstanceId, Timestamp};
 use maud::{Markup, html};
 
@@ -71,10 +71,10 @@ fn tasks_table(app: &AppPage, tasks: &[TaskRow]) -> Markup {
     let now = app.page.now;
     let columns: [Column<'_, TaskRow>; 5] = [
         ("Task", &|task| html! { (task.name) }),
-        ("Runs", &|task| match task.trigger.as_str() {
-            "deploy" => html! { "at each deploy" },
-            "request" => html! { "on request" },
-            schedule => html! { code { (schedule) } },
+        ("Runs", &|task| match &task.trigger {
+            TaskTrigger::Deploy => html! { "at each deploy" },
+            TaskTrigger::Request => html! { "on request" },
+            schedule @ TaskTrigger::Schedule { .. } => html! { code { (schedule) } },
         }),
         ("Next", &|task| task.next.map_or_else(|| or_dash(None::<u8>), |at| time(at, now))),
         ("Last result", &|task| {
@@ -160,7 +160,7 @@ fn facts(app: &AppPage, run: &RunRow) -> Markup {
                 @if !run.state.has_ended() || is_unknown { div #stop-run { (forms.button(page, &ACTIONS[1], "Stop")) } }
             }
             @if let Some(detail) = run.detail.as_ref().filter(|detail| !detail.is_empty()) {
-                p class={ "notice " (Tone::of_state(&run.state.to_string()).class()) } { (detail) }
+                p class={ "notice " (Tone::of_state(run.state).class()) } { (detail) }
             }
             dl {
                 @if let Some(code) = run.exit_code { dt { "Exit code" } dd { (code) } }

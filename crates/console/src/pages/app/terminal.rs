@@ -19,7 +19,7 @@ use axum::{
     http::{Extensions, HeaderMap, HeaderValue, Request, StatusCode, header},
     response::{IntoResponse, Response},
 };
-use holdfast_api::{Code, InstanceRow, Problem, routes};
+use holdfast_api::{Code, InstanceRow, InstanceState, Problem, routes};
 use holdfast_server::browser::{Browser, FormOutcome};
 use holdfast_types::InstanceId;
 use maud::{Markup, html};
@@ -28,9 +28,10 @@ const TITLE: &str = "Shell";
 /// The subprotocol that `terminal.js` offers before its grant. Browsers want one in the answer.
 const PROTOCOL: &str = "holdfast-exec";
 /// The state of a task's run that can have a shell.
-const RUN: &str = "running";
+const RUN: InstanceState = InstanceState::Running;
 /// The states of instances that can have a shell, the best last.
-const STATES: [&str; 4] = [RUN, "draining", "booting", "ready"];
+const STATES: [InstanceState; 4] =
+    [RUN, InstanceState::Draining, InstanceState::Booting, InstanceState::Ready];
 
 /// The form that opens a shell in this instance, or else in the best one. Nothing without the permission, or if the
 /// instance does not run.
@@ -39,7 +40,7 @@ pub(crate) fn button(app: &AppPage, instance: Option<&InstanceRow>) -> Markup {
 }
 
 fn is_running(row: &InstanceRow) -> bool {
-    STATES.contains(&row.state.as_str())
+    STATES.contains(&row.state)
 }
 
 fn form(app: &AppPage, instance: Option<InstanceId>, label: &str) -> Markup {

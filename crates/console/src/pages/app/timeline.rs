@@ -5,21 +5,10 @@ use crate::{
     components::{short_id, span},
     page_context::ApiResult,
 };
-use holdfast_api::{DeployTimeline, TimelineBar, TimelinePhase, routes};
+use holdfast_api::{DeployTimeline, PhaseKind, TimelineBar, TimelinePhase, routes};
 use holdfast_types::{DeployId, Timestamp};
 use maud::{Markup, html};
 
-/// The phases in the order of the legend, each with the class of its colour.
-const PHASES: [(&str, &str); 8] = [
-    ("waiting", "phase-waiting"),
-    ("pulling", "phase-pulling"),
-    ("starting", "busy"),
-    ("running", "phase-running"),
-    ("ready", "phase-ready"),
-    ("stable", "ok"),
-    ("failed", "bad"),
-    ("draining", "phase-draining"),
-];
 /// Distances between the labels of the axis, in seconds. Their multiples are round numbers in [`span`].
 const STEPS_S: [u64; 13] = [1, 2, 5, 10, 20, 60, 120, 300, 600, 1200, 3600, 7200, 21_600];
 /// Steps on the axis; more labels do not fit on a phone.
@@ -86,20 +75,33 @@ pub(super) fn render(app: &AppPage, timeline: &DeployTimeline) -> Markup {
     }
     let axis = Axis::new(timeline.from, timeline.to);
     let occurs =
-        |name: &str| timeline.bars.iter().flat_map(|bar| &bar.phases).any(|phase| phase.name == name);
+        |name: PhaseKind| timeline.bars.iter().flat_map(|bar| &bar.phases).any(|phase| phase.name == name);
     html! {
         ol .deploy-bars { @for bar in &timeline.bars { (row(app, axis, bar)) } }
         (axis.labels())
         p .phases.note aria-hidden="true" {
-            @for (name, class) in PHASES { @if occurs(name) { span { i class=(class) {} " " (name) } } }
+            @for name in PhaseKind::ALL { @if occurs(name) { span { i class=(class(name)) {} " " (name) } } }
         }
         @if timeline.is_partial { p .note { "This deploy is too large to show whole. Its later steps are in the events." } }
     }
 }
 
+/// The CSS class with the colour of a phase.
+const fn class(phase: PhaseKind) -> &'static str {
+    match phase {
+        PhaseKind::Waiting => "phase-waiting",
+        PhaseKind::Pulling => "phase-pulling",
+        PhaseKind::Starting => "busy",
+        PhaseKind::Running => "phase-running",
+        PhaseKind::Ready => "phase-ready",
+        PhaseKind::Stable => "ok",
+        PhaseKind::Failed => "bad",
+        PhaseKind::Draining => "phase-draining",
+    }
+}
+
 fn row(app: &AppPage, axis: Axis, bar: &TimelineBar) -> Markup {
     let text = |phase: &TimelinePhase| format!("{} {}", phase.name, span(phase.to.since(phase.from).as_ms()));
-    let class = |phase: &TimelinePhase| PHASES.iter().find(|it| it.0 == phase.name).map_or("idle", |it| it.1);
     let at = bar.phases.last().map_or(axis.from, |phase| phase.from);
     html! {
         li data-instance=(bar.instance) {
@@ -117,7 +119,7 @@ fn row(app: &AppPage, axis: Axis, bar: &TimelineBar) -> Markup {
             svg height="14" aria-hidden="true" {
                 @for phase in &bar.phases {
                     @let (left, width) = axis.extent(phase);
-                    rect class=(class(phase)) x=(format!("{left:.1}%")) width=(format!("{width:.1}%")) height="14" {
+                    rect class=(class(phase.name)) x=(format!("{left:.1}%")) width=(format!("{width:.1}%")) height="14" {
                         title { (text(phase)) }
                     }
                 }

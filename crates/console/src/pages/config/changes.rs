@@ -17,9 +17,10 @@ use crate::{
 };
 use axum::{extract::Path, response::Response};
 use holdfast_api::{
-    AffectedRow, ChangeStage, ChangeStepRow, ChangeView, PutBody, ThreeWayRow, display::Side, routes,
+    AffectedRow, ChangeAction, ChangeStage, ChangeStepRow, ChangeView, PutBody, ThreeWayRow, display::Side,
+    routes,
 };
-use holdfast_types::{Stages, Timestamp, limits};
+use holdfast_types::{ChangeStepKind, Stages, Timestamp, limits};
 use maud::{Markup, html};
 use serde_json::json;
 
@@ -210,10 +211,14 @@ fn affected(view: &ChangeView) -> Markup {
 
 /// Who approved the present revision, and whose approval no longer counts.
 fn approvals(view: &ChangeView) -> Markup {
-    const RESETTING: [&str; 4] = ["edited", "submitted", "rejected", "reopened"];
-    let since =
-        view.steps.iter().rposition(|step| RESETTING.contains(&step.what.as_str())).unwrap_or_default();
-    let given = view.steps[since..].iter().filter(|step| step.what == "approved");
+    const RESETTING: [ChangeStepKind; 4] = [
+        ChangeStepKind::Edited,
+        ChangeStepKind::Submitted,
+        ChangeStepKind::Rejected,
+        ChangeStepKind::Reopened,
+    ];
+    let since = view.steps.iter().rposition(|step| RESETTING.contains(&step.what)).unwrap_or_default();
+    let given = view.steps[since..].iter().filter(|step| step.what == ChangeStepKind::Approved);
     let names: Vec<&str> = given.filter_map(|step| Some(step.by.as_ref()?.name.as_str())).collect();
     let is_open = !matches!(view.change.stage, ChangeStage::Published | ChangeStage::Withdrawn);
     html! {
@@ -307,7 +312,7 @@ fn proposed(stage: ChangeStage, row: &ThreeWayRow) -> Markup {
 /// notice that a newer page has hidden under its id.
 fn toolbar(page: &PageContext, view: &ChangeView, forms: &Forms, available: &[&Action]) -> Markup {
     let revision = view.change.revision;
-    let is_open = |action: &Action| view.open_steps.iter().any(|open| open.step == step_of(action));
+    let is_open = |action: &Action| view.open_steps.iter().any(|open| Some(open.step) == step_of(action));
     html! {
         div .toolbar.review id={ "review-" (revision) } data-renewed {
             @for action in TOOLBAR.into_iter().filter_map(crate::actions::find) {
@@ -330,24 +335,30 @@ fn toolbar(page: &PageContext, view: &ChangeView, forms: &Forms, available: &[&A
     }
 }
 
-/// The name that the API has for the step of an action.
-fn step_of(action: &Action) -> &'static str {
+/// The step of the API that an action takes, if the server lists it among the open ones.
+fn step_of(action: &Action) -> Option<ChangeAction> {
     match action.key {
-        "publish-in-stages" => "publish",
-        key => key.trim_end_matches("-change"),
+        "submit-change" => Some(ChangeAction::Submit),
+        "approve-change" => Some(ChangeAction::Approve),
+        "reject-change" => Some(ChangeAction::Reject),
+        "schedule-change" => Some(ChangeAction::Schedule),
+        "publish-change" | "publish-in-stages" => Some(ChangeAction::Publish),
+        "withdraw-change" => Some(ChangeAction::Withdraw),
+        _ => None,
     }
 }
 
 /// The actions that the user can take now.
 fn available(view: &ChangeView) -> Vec<&'static Action> {
-    let can = |step: &str| view.open_steps.iter().any(|open| open.step == step && open.why_not.is_none());
+    let can =
+        |step: ChangeAction| view.open_steps.iter().any(|open| open.step == step && open.why_not.is_none());
     let is_outdated = view.edits.iter().any(|row| row.base_version != row.now_version);
     let actions = ACTIONS.iter().filter(|action| match action.key {
         _ if view.open_steps.is_empty() => false,
         "comment-change" | "edit-change" | "leave-out" | "rename-change" => true,
         "rebase-change" => is_outdated,
-        "break-glass" => !can("publish"),
-        _ => can(step_of(action)),
+        "break-glass" => !can(ChangeAction::Publish),
+        _ => step_of(action).is_some_and(can),
     });
     actions.collect()
 }
@@ -369,7 +380,7 @@ fn forms(page: &PageContext, view: &ChangeView) -> Forms {
         forms = fill_in(forms.value("key", &key), Side::from(body));
     }
     for open in &view.open_steps {
-        let action = ACTIONS.iter().find(|action| step_of(action) == open.step);
+        let action = ACTIONS.iter().find(|action| step_of(action) == Some(open.step));
         if let (Some(why), Some(action)) = (&open.why_not, action) {
             forms = forms.unavailable(action.title, why);
         }

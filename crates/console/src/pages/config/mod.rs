@@ -32,7 +32,7 @@ fn author(who: &ByWhom) -> Markup {
 /// The state of a change and what it needs.
 fn stage(row: &ChangeRow, now: Timestamp) -> Markup {
     html! {
-        (components::state(row.stage.as_str()))
+        (components::state(row.stage))
         @if row.awaits_approvals() { " " (row.approvals) " of " (row.needed) " approvals" }
         @if let Some(release) = row.release { " as release " (release) }
         @if let Some(at) = row.scheduled { " due " (components::exact_time(at, now)) }

@@ -7,7 +7,7 @@ use crate::{
     output::{self, Progress},
 };
 use holdfast_api::{BackupAsked, BackupFailure, BackupStatus, Code, routes};
-use holdfast_types::{DurationMs, limits};
+use holdfast_types::{BackupStep, DurationMs, limits};
 
 /// The default time to wait for a requested backup.
 const WAIT: DurationMs = DurationMs::from_secs(600);
@@ -92,11 +92,13 @@ async fn wait(context: &Context, requested: &BackupAsked) -> Result<BackupStatus
             return Ok(status);
         }
         let since = |failure: &&BackupFailure| failure.goes_on && failure.at >= requested.at;
-        if let Some(failed) = status.failures.iter().filter(since).find(|failure| failure.step == "backup") {
+        if let Some(failed) =
+            status.failures.iter().filter(since).find(|failure| failure.step == BackupStep::Backup)
+        {
             let what = format!("the backup has failed and is retried: {}", failed.why);
             return Err(Failure::local(what).with_hint("holdfast cluster status"));
         }
-        progress.show(status.busy.as_deref().unwrap_or("waiting"));
+        progress.show(status.busy.map_or("waiting", BackupStep::as_str));
         if tokio::time::Instant::now() + limits::WAIT_POLL.into() > deadline {
             return Err(timed_out());
         }
@@ -126,8 +128,13 @@ mod tests {
             last: Some(row.clone()),
             drill: None,
             archive: Some(archive.clone()),
-            busy: Some("drill".into()),
-            failures: vec![BackupFailure { step: "archive".into(), why: "gone".into(), at, goes_on: true }],
+            busy: Some(BackupStep::Drill),
+            failures: vec![BackupFailure {
+                step: BackupStep::Archive,
+                why: "gone".into(),
+                at,
+                goes_on: true,
+            }],
         };
         let expected = "\
 backup   up to event 42, 1.5s ago, in s3://b/log

@@ -230,7 +230,7 @@ pub async fn versions(context: &Context, namespace: &NamespacePath, key: &Config
             row.release.to_string(),
             output::time(row.at),
             row.by.name.clone(),
-            row.became.clone(),
+            row.became.to_string(),
             or_dash(row.kind),
             row.bytes.to_string(),
             or_dash(row.sha256.as_deref().map(|hash| hash.chars().take(12).collect::<String>())),

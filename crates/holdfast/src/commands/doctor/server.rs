@@ -402,7 +402,7 @@ mod tests {
         let old = BackupStatus { last: Some(made(BACKUP_AGE_MAX.as_ms() + 1)), ..BackupStatus::default() };
         assert_eq!(backups(Some(&old)).verdict, Verdict::Attention);
         let failure = holdfast_api::BackupFailure {
-            step: "archive".into(),
+            step: holdfast_types::BackupStep::Archive,
             why: "no space".into(),
             at: Timestamp::ZERO,
             goes_on: true,

@@ -202,20 +202,14 @@ fn row(envelope: &Envelope) -> EventRow {
     let Envelope { id, epoch, at, actor, request, cause, sequence, event } = envelope;
     let actor = actor.to_string();
     let subject = serde_json::to_value(event.subject()).expect("a subject is plain data");
-    let (kind, subject_id) = match &subject {
-        serde_json::Value::Object(one) => one.iter().next().map_or_else(
-            || (String::new(), String::new()),
-            |(kind, id)| (kind.clone(), id.as_str().unwrap_or_default().to_owned()),
-        ),
-        other => (other.as_str().unwrap_or_default().to_owned(), String::new()),
-    };
+    let subject_id = subject.as_object().and_then(|one| one.values().next()?.as_str()).unwrap_or_default();
     EventRow {
         app: None,
         env: None,
         id: *id,
         at: *at,
         kind: event.kind().to_owned(),
-        subject: Subject { kind, id: subject_id, sequence: *sequence },
+        subject: Subject { kind: event.subject().kind(), id: subject_id.to_owned(), sequence: *sequence },
         actor,
         actor_name: None,
         request_id: *request,

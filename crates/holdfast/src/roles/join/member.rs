@@ -22,7 +22,7 @@ use holdfast_server::{
     cluster::{self, JoinError, Joiner, ServerToken, Settings, peer_port},
     encryption::Source,
 };
-use holdfast_types::{DurationMs, limits};
+use holdfast_types::{DurationMs, MemberRole, limits};
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket},
     path::Path,
@@ -62,8 +62,6 @@ const OWN: [&str; 8] = [
 const NOT_PASSED_ON: &str = "# not passed on: --";
 /// How long a server that is ready may take to get its vote.
 const VOTE_WAIT: Duration = Duration::from_secs(2);
-/// What a server without a vote calls itself.
-const LEARNER: &str = "learner";
 
 /// The content of [`OPTIONS_FILE`] for servers that join the one with this command line.
 pub fn passed_on(command_line: &ArgMatches) -> String {
@@ -196,7 +194,7 @@ pub(super) async fn wait(join: &Join<'_>, within: DurationMs) -> Result<Ready, F
         match client.read(routes::HEALTH_READY, &[]).await {
             Ok(ready) => {
                 let by = *vote_by.get_or_insert(Instant::now() + VOTE_WAIT);
-                if ready.role != LEARNER || Instant::now() >= by {
+                if ready.role != MemberRole::Learner || Instant::now() >= by {
                     return Ok(ready);
                 }
             }
@@ -217,7 +215,7 @@ pub(super) async fn wait(join: &Join<'_>, within: DurationMs) -> Result<Ready, F
 
 /// The result for people.
 pub(super) fn text(server: &Ready) -> String {
-    let role = if server.role == LEARNER {
+    let role = if server.role == MemberRole::Learner {
         "a standby, which votes when another server has joined"
     } else {
         "a voter"

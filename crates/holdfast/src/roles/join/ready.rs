@@ -1,7 +1,7 @@
 //! Waits until the cluster sees a node as ready.
 
 use crate::{context::servers, failure::Failure, node::role_name, roles::identity::Identity};
-use holdfast_api::{Client, Code, Link, NodeRow, routes};
+use holdfast_api::{Client, Code, Link, NodeRow, NodeState, routes};
 use holdfast_types::{DurationMs, limits};
 use std::{path::Path, time::Duration};
 use tokio::time::Instant;
@@ -28,7 +28,7 @@ pub(super) async fn wait(
                 let silent: Vec<&str> = node.silent_roles().map(role_name).collect();
                 why = format!("no heartbeat of its {}", silent.join(" and "));
             }
-            Ok(node) if node.is_offline() || node.state == "suspected" => {
+            Ok(node) if node.is_offline() || node.state == NodeState::Suspected => {
                 why = format!("it is {}", node.state);
             }
             Ok(node) => {
@@ -62,7 +62,7 @@ fn removed(identity: &Identity, data_dir: &Path) -> Failure {
 /// The result for people.
 pub(super) fn text(node: &NodeRow) -> String {
     let roles: Vec<&str> = node.roles.iter().copied().map(role_name).collect();
-    let state = if node.is_ready() { "ready" } else { node.apart.as_deref().unwrap_or(&node.state) };
+    let state = if node.is_ready() { "ready" } else { node.apart.as_deref().unwrap_or(node.state.as_str()) };
     let mut lines = vec![format!("node {} is {state}: {}", node.name, roles.join(", "))];
     let down = |link: &Link| Some(format!("warning: link to {}: {}", link.peer, link.error.as_ref()?));
     lines.extend(node.links.iter().filter_map(down));

@@ -2,8 +2,10 @@
 
 use super::{Audit, Journal, JournalError, Verified};
 use crate::core::{Core, StartError};
-use holdfast_api::{AuditConfirmation, AuditRequest, AuditRow, AuditType, AuditVerified, Outcome};
-use holdfast_domain::{Actor, Envelope, Event, Verdict, config::ConfigEvent, runs::RunEvent};
+use holdfast_api::{
+    AuditConfirmation, AuditRequest, AuditRow, AuditType, AuditVerified, ConfirmationKind, Outcome,
+};
+use holdfast_domain::{Actor, Confirmation, Envelope, Event, Verdict, config::ConfigEvent, runs::RunEvent};
 use holdfast_types::{EventId, RequestId, Timestamp, limits};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -325,8 +327,12 @@ fn confirmation(event: &Event) -> Option<AuditConfirmation> {
 
 /// A confirmation as shown in rows.
 pub(crate) fn confirmed_by(confirmed: &holdfast_domain::Confirmed) -> AuditConfirmation {
-    let kind = serde_json::to_value(confirmed.kind).expect("a kind is plain data");
-    let kind = kind.as_str().expect("and one word").to_owned();
+    let kind = match confirmed.kind {
+        Confirmation::Person => ConfirmationKind::Person,
+        Confirmation::Script => ConfirmationKind::Script,
+        Confirmation::Offline => ConfirmationKind::Offline,
+        Confirmation::Service => ConfirmationKind::Service,
+    };
     AuditConfirmation { kind, acknowledged: confirmed.acknowledged.clone() }
 }
 

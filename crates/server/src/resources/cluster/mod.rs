@@ -15,7 +15,7 @@ pub(crate) use promote::promote;
 pub(crate) use remove::remove;
 pub(crate) use restore_tail::restore_tail;
 
-use super::{backups, nodes::foreign_nodes, system::SEALED, tokens};
+use super::{backups, nodes::foreign_nodes, tokens};
 use crate::{
     bearer_secret::Secret,
     cluster::{Cluster, HttpRequest, Invitation, MemberReport, clock_warnings},
@@ -90,8 +90,7 @@ async fn wait_for_key(cluster: &Cluster, node: NodeId, member: &Member, sealed: 
         };
         let response = cluster.forward(node, member, request, PEER_HEALTH_REPORT_TIMEOUT.into()).await.ok();
         let ready = response.and_then(|response| serde_json::from_slice::<Ready>(&response.body).ok());
-        let is_closed = |ready: &Ready| ready.reason.as_ref().is_some_and(|why| why.contains(SEALED));
-        if ready.is_some_and(|ready| ready.applied >= sealed && !is_closed(&ready)) {
+        if ready.is_some_and(|ready| ready.applied >= sealed && !ready.is_sealed) {
             return;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -211,7 +210,7 @@ fn row(
         Err(TransportError::Refused(why)) => (None, Some(format!("refuses: {why}"))),
     };
     let known = report.as_ref();
-    let standby = known.filter(|report| report.is_standby()).map(|_| STANDBY.to_owned());
+    let standby = known.filter(|report| report.is_standby).map(|_| STANDBY.to_owned());
     MemberRow {
         node,
         name: member.name.parse().unwrap_or_else(|_| UNNAMED.parse().expect("a valid name")),

@@ -72,7 +72,7 @@ pub(crate) fn change(state: &State, past: &Configs, id: ChangeId, now: Timestamp
 /// The steps of a change, oldest first.
 pub(crate) fn steps(state: &State, stored: &view::ChangeRow) -> Vec<ChangeStepRow> {
     let step = |step: &view::StepRow| ChangeStepRow {
-        what: step.what.clone(),
+        what: step.what,
         event: step.mark.event,
         at: step.mark.at,
         by: step.by.map(|by| by_whom(state, by)),

@@ -1,7 +1,7 @@
 //! The next possible steps of a change, checked with the rules that decide them.
 
 use crate::http::{Caller, Http, Result, permissions::Permission};
-use holdfast_api::OpenStepRow;
+use holdfast_api::{ChangeAction, OpenStepRow};
 use holdfast_domain::{
     Command, Context, State as Decided,
     config::{ChangeStep, ConfigCommand},
@@ -17,38 +17,38 @@ const SCHEDULE_OFFSET: DurationMs = DurationMs::from_secs(3600);
 pub(crate) fn of(http: &Http, caller: &Caller, state: &Decided, id: ChangeId) -> Vec<OpenStepRow> {
     let Some(change) = state.config.changes.get(&id) else { return Vec::new() };
     let now = http.core.now();
-    let row = |(step, taken): (&str, ChangeStep)| {
+    let row = |(step, taken): (ChangeAction, ChangeStep)| {
         let command = Command::Config(ConfigCommand::Change { change: id, step: taken });
         let why_not = match check_permission(state, caller, change, step) {
             Err(refused) => Some(refused.problem.detail.clone()),
             Ok(()) => predicted_rejection(caller, state, &command, now),
         };
-        OpenStepRow { step: step.to_owned(), why_not }
+        OpenStepRow { step, why_not }
     };
     possible(state, change, now).into_iter().map(row).collect()
 }
 
 /// The permission that the route requires.
-fn check_permission(state: &Decided, caller: &Caller, change: &Change, step: &str) -> Result<()> {
-    let permission = if step == "submit" { Permission::Configure } else { Permission::Review };
+fn check_permission(state: &Decided, caller: &Caller, change: &Change, step: ChangeAction) -> Result<()> {
+    let permission = if step == ChangeAction::Submit { Permission::Configure } else { Permission::Review };
     Caller { permission, ..*caller }.must_reach(state, state.namespace_scope(change.namespace))
 }
 
 /// The steps that the life cycle allows now.
-fn possible(state: &Decided, change: &Change, now: Timestamp) -> Vec<(&'static str, ChangeStep)> {
+fn possible(state: &Decided, change: &Change, now: Timestamp) -> Vec<(ChangeAction, ChangeStep)> {
     let revision = change.revision;
     let hash = change.hash;
     let why = Arc::from("why");
-    let withdraw = ("withdraw", ChangeStep::Withdraw { reason: Arc::clone(&why) });
+    let withdraw = (ChangeAction::Withdraw, ChangeStep::Withdraw { reason: Arc::clone(&why) });
     if !change.stage.is_reviewed() {
-        return vec![("submit", ChangeStep::Submit), withdraw];
+        return vec![(ChangeAction::Submit, ChangeStep::Submit), withdraw];
     }
     let (has, needed) = holdfast_domain::approvals(state, change, now);
-    let approve = (has < needed).then_some(("approve", ChangeStep::Approve { revision, hash }));
+    let approve = (has < needed).then_some((ChangeAction::Approve, ChangeStep::Approve { revision, hash }));
     let others = [
-        ("reject", ChangeStep::Reject { revision, reason: why }),
-        ("publish", ChangeStep::Publish),
-        ("schedule", ChangeStep::Schedule { at: Some(now.plus(SCHEDULE_OFFSET)) }),
+        (ChangeAction::Reject, ChangeStep::Reject { revision, reason: why }),
+        (ChangeAction::Publish, ChangeStep::Publish),
+        (ChangeAction::Schedule, ChangeStep::Schedule { at: Some(now.plus(SCHEDULE_OFFSET)) }),
         withdraw,
     ];
     approve.into_iter().chain(others).collect()

@@ -120,13 +120,14 @@ fn depends_on(snapshot: &Snapshot, env: &EnvironmentRef) -> BTreeMap<Name, Vec<N
 }
 
 fn processes(
-    Snapshot { state, observed, .. }: &Snapshot,
+    Snapshot { state, observed, now, .. }: &Snapshot,
     env: &EnvironmentRef,
     lines: &[plan::Difference],
 ) -> Vec<ProcessStatus> {
     let release = diff::target(state, &env.record);
     let wanted = state.wanted(&env.record);
     let acknowledged = acknowledged(observed);
+    let waits = plan::process_waits(state, env.id, observed, *now);
     let instances: Vec<(InstanceId, &Arc<Instance>)> = state.replicas_of(env.id).collect();
     let mut names: BTreeSet<&Name> =
         release.iter().flat_map(|release| release.manifest.processes.keys()).collect();
@@ -161,6 +162,7 @@ fn processes(
                     && is_ready(instance)
                     && acknowledged.is_some_and(|generation| generation >= instance.routed)
             }),
+            waits: waits.get(name).cloned().unwrap_or_default(),
             microvm_overhead: in_microvm.map(microvms::overhead),
             why: lines
                 .iter()

@@ -6,17 +6,15 @@ use crate::{
     cluster::{Cluster, log_sizes::PARTS},
     http::Shared,
 };
+use holdfast_types::MemberRole;
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
-
-/// The roles of a member in consensus.
-const ROLES: [&str; 5] = ["leader", "follower", "candidate", "learner", "stopped"];
 
 pub(crate) fn authority(http: &Shared, page: &mut Page) {
     let head = http.core.head();
     let leads = http.core.leads();
     let status = http.cluster.as_ref().map(|cluster| cluster.log().status());
-    let state = status.as_ref().map_or("leader", |status| status.state);
-    let roles = ROLES.map(|role| (role, u8::from(role == state)));
+    let state = status.as_ref().map_or(MemberRole::Leader, |status| status.state);
+    let roles = MemberRole::ALL.map(|role| (role.as_str(), u8::from(role == state)));
     page.by("role", "gauge", "1 for the current role of this member.", "role", roles);
     page.gauge("leads", "1 if this member is the leader.", u8::from(leads));
     page.gauge("log_epoch", "The current epoch.", head.epoch);

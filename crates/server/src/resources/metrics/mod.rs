@@ -16,9 +16,9 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use holdfast_api::Code;
-use holdfast_domain::{BackupStep, view};
+use holdfast_domain::view;
 use holdfast_rt::metrics::{CONTENT_TYPE, Page};
-use holdfast_types::{Timestamp, limits};
+use holdfast_types::{BackupStep, Timestamp, limits};
 
 /// `GET /metrics`
 pub(crate) async fn show(State(http): State<Http>) -> Result<Response, ApiError> {

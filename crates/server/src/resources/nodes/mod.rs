@@ -15,7 +15,9 @@ use crate::http::{
     Write, missing, refused,
 };
 use axum::extract::State;
-use holdfast_api::{Code, EnrolRequest, Enrolled, NodeRow, NodeSettings, Outcome, Page, Problem};
+use holdfast_api::{
+    Code, EnrolRequest, Enrolled, NodeRow, NodeSettings, NodeState as ApiState, Outcome, Page, Problem,
+};
 use holdfast_domain::{
     Actor, Command, NodeCommand, NodeHealth, Role, State as Decided,
     plan::{Contact, NO_LEASES, Observed, RoleStatus},
@@ -90,10 +92,10 @@ pub(crate) async fn own(read: Read, (): ()) -> Result<NodeRow> {
 /// Adds what the scheduler does about an offline node. It is from the log, so that every server knows it.
 fn with_loss(state: &Decided, mut row: NodeRow) -> NodeRow {
     if state.is_revoked(row.id) {
-        row.state = "revoked".to_owned();
+        row.state = ApiState::Revoked;
     } else if state.scheduler.is_lost(row.id) {
-        row.state = "lost".to_owned();
-    } else if row.state == "offline" {
+        row.state = ApiState::Lost;
+    } else if row.state == ApiState::Offline {
         let raised = |alert| state.scheduler.alerts.get(&alert).map(|raised| raised.text.clone());
         row.held =
             raised(holdfast_domain::Alert::Suspicion).or_else(|| raised(holdfast_domain::Alert::MoveLimit));
@@ -110,13 +112,13 @@ fn row(state: &Decided, id: NodeId, node: &Node, observed: &Observed, now: Times
     // In a large cluster the next renewal is due only after half of the lease.
     let overdue = observed.lease().as_ms() / 2 + limits::LEASE_BATCH_INTERVAL.as_ms();
     let silent = last_seen.is_some_and(|last| now.since(last).as_ms() >= overdue);
-    let state_name = match (node.health, node.state) {
-        (NodeHealth::Offline, _) => "offline",
-        (NodeHealth::Reachable, _) if silent => "suspected",
-        (_, NodeState::Enrolled) => "enrolled",
-        (_, NodeState::Active) => "active",
-        (_, NodeState::Draining) => "draining",
-        (_, NodeState::Disabled) => "disabled",
+    let node_state = match (node.health, node.state) {
+        (NodeHealth::Offline, _) => ApiState::Offline,
+        (NodeHealth::Reachable, _) if silent => ApiState::Suspected,
+        (_, NodeState::Enrolled) => ApiState::Enrolled,
+        (_, NodeState::Active) => ApiState::Active,
+        (_, NodeState::Draining) => ApiState::Draining,
+        (_, NodeState::Disabled) => ApiState::Disabled,
     };
     let generation = |role: &RoleStatus| role.generation;
     let is_silent = |role: &NodeRole| observed.contact(state, id, *role, now) != Contact::Live;
@@ -124,7 +126,7 @@ fn row(state: &Decided, id: NodeId, node: &Node, observed: &Observed, now: Times
     NodeRow {
         id,
         name: node.name.clone(),
-        state: state_name.to_owned(),
+        state: node_state,
         roles: node.roles.iter().copied().collect(),
         capacity: node.capacity,
         labels: node.labels.clone(),

@@ -4,7 +4,9 @@ pub(crate) mod ports;
 
 use super::environments::EnvironmentRef;
 use crate::http::{Read, Result, Write};
-use holdfast_api::{AppDomain, BackendRow, Page, RouteGrant, RouteGrantWithdrawal, RouteRow};
+use holdfast_api::{
+    AppDomain, BackendRow, Page, RouteGrant, RouteGrantWithdrawal, RouteRow, RouteState as ApiState,
+};
 use holdfast_domain::{
     Command, State,
     node_plans::edge_plan,
@@ -88,11 +90,11 @@ pub(crate) fn row(
         RouteMatch::Tcp { listen } | RouteMatch::Udp { listen } => (None, Some(*listen)),
         RouteMatch::Http { path, .. } => (Some(path.clone()), None),
     };
-    let state_name = match route.state {
-        RouteState::Requested => "requested",
-        RouteState::Validated => "validated",
-        RouteState::Active => "active",
-        RouteState::Updating => "updating",
+    let route_state = match route.state {
+        RouteState::Requested => ApiState::Requested,
+        RouteState::Validated => ApiState::Validated,
+        RouteState::Active => ApiState::Active,
+        RouteState::Updating => ApiState::Updating,
     };
     let backends = plan.routes.get(&id).map(|planned| planned.backends.as_slice()).unwrap_or_default();
     let host = route.matches.host();
@@ -112,7 +114,7 @@ pub(crate) fn row(
         path,
         url: url(EdgePorts::known(state, observed), &route.matches),
         listen,
-        state: state_name.to_owned(),
+        state: route_state,
         backends: backends
             .iter()
             .map(|backend| BackendRow { instance: backend.instance, address: backend.address })

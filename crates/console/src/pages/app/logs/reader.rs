@@ -16,7 +16,7 @@ use futures_util::{
     future::join_all,
     stream::{BoxStream, FuturesUnordered},
 };
-use holdfast_api::{InstanceRow, LogLine, LogRow, LogStream, log_lines, routes};
+use holdfast_api::{InstanceRow, InstanceState, LogLine, LogRow, LogStream, log_lines, routes};
 use holdfast_types::{DurationMs, InstanceId, Name, NodeId, Timestamp};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -208,7 +208,10 @@ impl Instances {
             process: row.process.clone(),
             host: row.node.to_string(),
             node: None,
-            is_live: !matches!(row.state.as_str(), "stopped" | "failed" | "succeeded"),
+            is_live: !matches!(
+                row.state,
+                InstanceState::Stopped | InstanceState::Failed | InstanceState::Succeeded
+            ),
         });
         let removed = removed.into_iter().map(|row| Source {
             id: row.instance,
