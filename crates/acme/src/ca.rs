@@ -127,14 +127,13 @@ impl Ca {
     }
 
     async fn send_once(&self, request: &Request<Bytes>) -> Result<(Parts, Bytes), Error> {
-        let away = |error: &dyn std::error::Error| {
+        let away = |error: &(dyn std::error::Error + 'static)| {
+            let is_untrusted = holdfast_egress::Untrusted::of(error).is_some();
             let why = holdfast_egress::error_chain(error);
-            let hint = if why.contains(holdfast_egress::UNTRUSTED) {
-                "; if that is your CA, pass its root as --acme-ca-file"
-            } else {
-                ""
-            };
-            Error::new(Cause::Unavailable, format!("cannot reach the CA at {}: {why}{hint}", self.url))
+            let hint =
+                if is_untrusted { "; if that is your CA, pass its root as --acme-ca-file" } else { "" };
+            let message = format!("cannot reach the CA at {}: {why}{hint}", self.url);
+            Error { is_untrusted, ..Error::new(Cause::Unavailable, message) }
         };
         let url = Url::parse(&request.uri().to_string()).map_err(|error| away(&error))?;
         let builder =
@@ -164,7 +163,7 @@ impl Ca {
 /// Whether the same request may succeed in a moment.
 pub(crate) fn is_transient(error: &Error) -> bool {
     let is_soon = error.retry_after.is_none_or(|wait| wait <= ACME_REQUEST_BACKOFF_MAX);
-    error.cause == Cause::Unavailable && is_soon && !error.message.contains(holdfast_egress::UNTRUSTED)
+    error.cause == Cause::Unavailable && is_soon && !error.is_untrusted
 }
 
 fn refusal(head: &Parts, body: &[u8]) -> Option<Error> {

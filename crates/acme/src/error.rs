@@ -16,11 +16,13 @@ pub(crate) struct Error {
     pub problem: Option<String>,
     /// The CA's `Retry-After`.
     pub retry_after: Option<DurationMs>,
+    /// Whether this machine does not trust the certificate of the CA's server.
+    pub is_untrusted: bool,
 }
 
 impl Error {
     pub fn new(cause: Cause, message: impl Into<String>) -> Self {
-        Self { cause, message: message.into(), problem: None, retry_after: None }
+        Self { cause, message: message.into(), problem: None, retry_after: None, is_untrusted: false }
     }
 
     /// A problem document, word for word, after `context`.

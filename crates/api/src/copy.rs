@@ -273,7 +273,7 @@ impl NodeClient {
         let known = self.servers();
         let urls: Vec<String> =
             server.split(',').map(str::to_owned).filter(|url| known.contains(url)).collect();
-        let unknown = || ClientError::NotSent { server: server.clone(), why: "unknown to this node".into() };
+        let unknown = || ClientError::not_sent(server.clone(), "unknown to this node");
         let (first, others) = urls.split_first().ok_or_else(unknown)?;
         Ok(own.at(first)?.with_failover(others, None))
     }

@@ -36,6 +36,7 @@ pub mod graphs;
 mod images;
 mod instances;
 pub mod local_socket;
+mod log_merge;
 mod logs;
 mod microvms;
 mod node_client;
@@ -84,7 +85,7 @@ pub use certificates::{
     NodeCertificates, NodeCertificatesQuery,
 };
 pub use channels::{ChannelKind, ChannelMessage, ChannelRequest, ChannelRow};
-pub use client::{Client, ClientError, session::Session};
+pub use client::{Client, ClientError, ConnectObstacle, session::Session};
 pub use cluster::{
     ActDone, ApartRow, ClusterActRequest, ClusterStatus, DatabaseRow, Durability, Failover,
     MemberJoinRequest, MemberJoinSecret, MemberRow, PeerRefused, SnapshotDone,
@@ -119,8 +120,9 @@ pub use environments::{EnvRow, EnvStatus, Explanation, ExplanationLine, Placemen
 pub use events::{EventPage, EventRow, EventsQuery, Subject};
 pub use images::{ImageNeed, ImageRow, NodeImage, NodeImages, whole_mib};
 pub use instances::{InstanceRow, InstanceState, NodeInstances, PlacedInstance, percent};
+pub use log_merge::{MergedLines, OpenLog, merge_logs};
 pub use logs::{
-    LogLine, LogList, LogRow, LogSelect, LogStream, LogsAsk, LogsQuery, RemoteLogsAsk, log_lines,
+    LogEnding, LogLine, LogList, LogRow, LogSelect, LogStream, LogsAsk, LogsQuery, RemoteLogsAsk, log_lines,
 };
 pub use microvms::{MicrovmsRequest, MicrovmsRow};
 pub use node_client::NodeClient;

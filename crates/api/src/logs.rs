@@ -148,6 +148,9 @@ pub struct LogLine {
     /// The line is unterminated or too long, and continues in the next line of this stream.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub partial: bool,
+    /// The instance did not print this line: it says why the agent refuses to read the log.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_refusal: bool,
 }
 
 impl LogLine {
@@ -157,7 +160,7 @@ impl LogLine {
             Ok(text) => (text.to_owned(), None),
             Err(_) => (String::from_utf8_lossy(text).into_owned(), Some(STANDARD.encode(text))),
         };
-        Self { at, stream, text, bytes, partial: !ends }
+        Self { at, stream, text, bytes, partial: !ends, is_refusal: false }
     }
 
     /// Its bytes as they were printed.
@@ -223,7 +226,29 @@ pub struct LogRow {
     pub ended: Option<Timestamp>,
     /// How that run ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub how: Option<String>,
+    pub how: Option<LogEnding>,
+}
+
+/// How a run of an instance ended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum LogEnding {
+    /// Its agent stopped it.
+    Stopped,
+    /// It was the run of a task, which succeeded.
+    Succeeded,
+    /// It crashed or failed, for this reason.
+    Failed(String),
+}
+
+impl std::fmt::Display for LogEnding {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Stopped => "stopped",
+            Self::Succeeded => "succeeded",
+            Self::Failed(detail) => detail,
+        })
+    }
 }
 
 /// The logs of an environment that are stored on nodes.

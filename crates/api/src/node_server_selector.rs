@@ -70,7 +70,7 @@ impl Servers {
         let now = Instant::now();
         let named = each.map(|server| match server.parse::<ServerAddress>() {
             Ok(address) => Ok(address.to_string()),
-            Err(why) => Err(ClientError::NotSent { server: server.to_owned(), why }),
+            Err(why) => Err(ClientError::not_sent(server, why)),
         });
         Ok(Self {
             named: named.collect::<Result<_, _>>()?,

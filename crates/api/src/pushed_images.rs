@@ -161,7 +161,7 @@ impl NodeClient {
             let Some(found) = wire.first_ready(&left, limits::CLIENT_CONNECT_TIMEOUT.into()).await else {
                 if is_missing {
                     let why = "it does not answer, and the servers that do lack the image".to_owned();
-                    answer = Err(ClientError::NotSent { server: unasked, why });
+                    answer = Err(ClientError::not_sent(unasked, why));
                 }
                 break;
             };

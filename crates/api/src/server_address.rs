@@ -27,8 +27,6 @@ use std::{
     sync::Arc,
 };
 
-/// The text after the expected fingerprint in an error.
-pub(crate) const EXPECTED: &str = " is the pinned fingerprint";
 /// Offered by ALPN when a fingerprint is pinned, so that a server presents its own certificate also under the console's
 /// host name. It is never selected.
 pub const PINNED_PROTOCOL: &[u8] = b"holdfast-pinned";
@@ -167,6 +165,13 @@ pub(crate) fn pinned(pin: Fingerprint) -> Result<ClientConfig, Error> {
     Ok(config)
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("its certificate is {shown}, but {pinned} is the pinned fingerprint")]
+pub(crate) struct FingerprintMismatch {
+    shown: Fingerprint,
+    pinned: Fingerprint,
+}
+
 /// Trusts one authority or one certificate.
 #[derive(Debug)]
 struct PinVerifier {
@@ -188,7 +193,10 @@ impl ServerCertVerifier for PinVerifier {
         }
         let Some(authority) = others.iter().find(|other| Fingerprint::of(other) == self.pin) else {
             let shown = Fingerprint::of(others.last().unwrap_or(certificate));
-            return Err(Error::General(format!("its certificate is {shown}, but {}{EXPECTED}", self.pin)));
+            return Err(Error::Other(rustls::OtherError(Arc::new(FingerprintMismatch {
+                shown,
+                pinned: self.pin,
+            }))));
         };
         let mut roots = RootCertStore::empty();
         roots.add(authority.clone().into_owned())?;

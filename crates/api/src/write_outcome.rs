@@ -11,6 +11,7 @@
 //! - only a final state ends the search: a server that has not seen a request proves nothing, because it may still
 //!   arrive.
 
+use crate::client::ConnectObstacle;
 use crate::{Client, ClientError, Code, Outcome, Problem, RequestState, RequestVerdict, routes};
 use futures_util::future::select_all;
 use holdfast_types::{RequestId, limits};
@@ -100,14 +101,14 @@ impl WriteAttempt<'_> {
 impl ClientError {
     /// The hint for a server that could not be reached.
     pub fn unreachable_hint(&self) -> String {
-        let Self::NotSent { server, why } = self else { return "the same command".to_owned() };
+        let Self::NotSent { server, obstacle, .. } = self else { return "the same command".to_owned() };
         if self.is_clock_skew() {
             return "timedatectl (here and on the server, to find the unsynchronized clock)".to_owned();
         }
         let address = server.strip_prefix("http://").and_then(|address| address.parse::<SocketAddr>().ok());
         match address.filter(|address| address.ip().is_loopback()) {
             // The port belongs to another program, or to a server of another machine.
-            Some(address) if why.contains("does not prove") => format!(
+            Some(address) if *obstacle == ConnectObstacle::UnprovenListener => format!(
                 "the same command with --server https://{address}#sha256=… (a server shows its fingerprint at its start)"
             ),
             Some(address) => {

@@ -1,6 +1,6 @@
 //! Every API type, filled with arbitrary values, round-trips through JSON.
 
-use holdfast_api::{DeployStep, InstanceState, NodeState, *};
+use holdfast_api::{DeployStep, InstanceState, LogEnding, NodeState, *};
 use holdfast_types::{
     AppId, BackupStep, ByteSize, ChangeId, DeployId, Digest, DurationMs, EnvId, Epoch, EventId, Generation,
     Index, InstanceId, MemberRole, MilliCpu, Name, NamespaceId, NodeId, PersonId, ReleaseId, RequestId,
@@ -277,10 +277,11 @@ proptest! {
         let row = LogRow {
             instance, env, process: seed.name.clone(), release: seed.maybe(seed.n),
             node: seed.maybe(NodeId::from_u128(seed.bits)), began: Timestamp::from_ms(seed.n), runs: seed.small(),
-            running: seed.some, gone: seed.some, ended: since, how: seed.maybe(seed.text.clone()),
+            running: seed.some, gone: seed.some, ended: since, how: seed.maybe(LogEnding::Failed(seed.text.clone())),
         };
         same(LogList { rows: vec![row], nodes: vec![seed.name.clone()], silent: vec![seed.name.clone()] });
         same(LogLine {
+            is_refusal: seed.some,
             at: seed.n, stream: LogStream::Stdout, text: seed.text.clone(), bytes: seed.maybe(seed.text.clone()),
             partial: seed.some,
         });

@@ -135,7 +135,7 @@ impl Fake {
     }
 
     fn gone(&self) -> ClientError {
-        ClientError::NotSent { server: self.name.into(), why: "connection refused".into() }
+        ClientError::not_sent(self.name, "connection refused")
     }
 
     fn look(&self, query: &WatchQuery) -> Result<(Arc<History>, Vec<ConfigNews>), ClientError> {

@@ -32,7 +32,7 @@ use std::{
     fmt,
 };
 use write::{Key, Toml};
-use yaml::At;
+use yaml::{At, ValueProblem};
 
 /// The names of a Compose file, in the order in which Compose looks for them.
 pub const FILE_NAMES: [&str; 4] =
@@ -157,13 +157,26 @@ pub struct Message {
     pub column: usize,
     /// What is the case, and the way on.
     pub text: String,
+    pub topic: Topic,
+}
+
+/// What a [`Message`] is about, for programs.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Topic {
+    /// The variable with this name has no value.
+    MissingVariable(String),
+    /// A port stays private unless the user publishes it.
+    PrivatePort,
+    Other,
 }
 
 impl Message {
     /// The variable, if the error is that it has no value.
     pub fn missing_variable(&self) -> Option<&str> {
-        let (name, _) = self.text.strip_prefix("the variable ")?.split_once(" is not set")?;
-        name.chars().all(variables::is_name_char).then_some(name)
+        match &self.topic {
+            Topic::MissingVariable(name) => Some(name),
+            Topic::PrivatePort | Topic::Other => None,
+        }
     }
 }
 
@@ -269,6 +282,10 @@ impl<'a> Translator<'a> {
 
     fn refuse(&mut self, at: &At, text: impl AsRef<str>) {
         add(&mut self.errors, at.message(text.as_ref()));
+    }
+
+    fn refuse_value(&mut self, at: &At, problem: &ValueProblem) {
+        add(&mut self.errors, Message { topic: problem.topic.clone(), ..at.message(&problem.text) });
     }
 
     /// The value, or else its problem is refused.

@@ -1,5 +1,6 @@
 //! What a service mounts: files, directories in memory, and what becomes a volume.
 
+use crate::yaml::ValueProblem;
 use crate::{
     Entry, Translator,
     keys::POWER,
@@ -494,8 +495,14 @@ impl Translator<'_> {
         } else if let Some(variable) = declared.get("environment") {
             let name = self.plain(variable)?;
             let value = self.value_or_variable(&name, &Node::new(&variable.at, Value::Null));
-            let problem = || format!("the variable {name} is not set; add {name}=VALUE to .env");
-            self.accept(&variable.at, value.and_then(|it| it.text().map(str::to_owned)).ok_or_else(problem))?
+            let text = value.and_then(|it| it.text().map(str::to_owned));
+            if text.is_none() {
+                self.refuse_value(
+                    &variable.at,
+                    &ValueProblem::unset(&name, &format!("; add {name}=VALUE to .env")),
+                );
+            }
+            text?
         } else if let Some(content) = declared.get("content") {
             self.template(content)?
         } else {

@@ -1,7 +1,7 @@
 //! Ports, and the routes that the user agreed to.
 
 use crate::{
-    Port, Translator, name_of,
+    Message, Port, Topic, Translator, add, name_of,
     passwords::MARK,
     service::Service,
     write::{Key, Table, Toml},
@@ -320,14 +320,16 @@ impl Translator<'_> {
             None => "HTTP",
         };
         let description = format!("port {number} ({protocol}, to {process}{target})");
-        let state = if self.is_deployed(process, port, listen) {
+        let is_deployed = self.is_deployed(process, port, listen);
+        let topic = if is_deployed || is_agreed { Topic::Other } else { Topic::PrivatePort };
+        let state = if is_deployed {
             "stays public; to end that, bind it to 127.0.0.1 or remove it".to_owned()
         } else if is_agreed {
             "becomes public".to_owned()
         } else {
             format!("stays private; to make it public: --publish {number}")
         };
-        self.note(&port.at, format!("{description} {state}"));
+        add(&mut self.notes, Message { topic, ..port.at.message(&format!("{description} {state}")) });
         self.ports.push(Port { number, description, is_public: is_agreed });
         Table { is_comment: !is_agreed, ..Table::new("[[routes]]", keys, &port.at) }
     }

@@ -1,5 +1,6 @@
 //! From files to the services that run: `include`, `extends`, override files and profiles.
 
+use crate::yaml::ValueProblem;
 use crate::{
     Entry, Translator, name_of,
     passwords::MARK,
@@ -111,7 +112,10 @@ impl Translator<'_> {
                     "{name} can be used only in variables, commands and files; for a build use build.secrets"
                 ))
             }),
-            Value::Invalid(problem) => Err(problem.clone()),
+            Value::Invalid(problems) => {
+                problems.iter().for_each(|problem| self.refuse_value(&node.at, problem));
+                return None;
+            }
             _ => Err("expected a single value".to_owned()),
         };
         self.accept(&node.at, text)
@@ -230,7 +234,9 @@ impl Translator<'_> {
 
     pub(crate) fn refuse_invalid(&mut self, node: &Node) {
         match &node.value {
-            Value::Invalid(problems) => problems.lines().for_each(|problem| self.refuse(&node.at, problem)),
+            Value::Invalid(problems) => {
+                problems.iter().for_each(|problem| self.refuse_value(&node.at, problem))
+            }
             Value::List(items) => items.iter().for_each(|item| self.refuse_invalid(item)),
             _ => {
                 let used = node.entries().iter().filter(|(key, _)| !key.starts_with("x-") && key != "labels");
@@ -273,7 +279,7 @@ fn normalize(service: &mut Node) {
                         }
                         None => (
                             entries.len().to_string(),
-                            Value::Invalid("expected NAME or NAME=value".to_owned()),
+                            Value::Invalid(ValueProblem::only("expected NAME or NAME=value")),
                         ),
                     };
                     yaml::set(&mut entries, name, Node::new(&item.at, value));

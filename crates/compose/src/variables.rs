@@ -1,5 +1,6 @@
 //! Interpolation, files of variables, and the variables that Coolify makes up.
 
+use crate::yaml::ValueProblem;
 use crate::{
     Translator, name_of,
     passwords::{MARK, reference},
@@ -57,15 +58,14 @@ impl Translator<'_> {
         }
     }
 
-    fn interpolate(&mut self, mut rest: &str, depth: usize) -> Result<String, String> {
+    fn interpolate(&mut self, mut rest: &str, depth: usize) -> Result<String, BTreeSet<ValueProblem>> {
         let mut done = String::new();
         let mut problems = BTreeSet::new();
         while let Some((before, after)) = rest.split_once('$') {
             done.push_str(before);
             let (expression, after) = match (after.strip_prefix('{'), name_length(after)) {
-                (Some(inner), _) => {
-                    braced(inner).ok_or("a ${ is not closed; for the text itself write $${")?
-                }
+                (Some(inner), _) => braced(inner)
+                    .ok_or_else(|| ValueProblem::only("a ${ is not closed; for the text itself write $${"))?,
                 (None, 0) => {
                     done.push('$');
                     rest = after.strip_prefix('$').unwrap_or(after);
@@ -75,22 +75,25 @@ impl Translator<'_> {
             };
             match self.evaluate(expression, depth) {
                 Ok(value) => done.push_str(&value),
-                Err(problem) => drop(problems.insert(problem)),
+                Err(found) => problems.extend(found),
             }
             rest = after;
         }
-        if problems.is_empty() { Ok(done + rest) } else { Err(Vec::from_iter(problems).join("\n")) }
+        if problems.is_empty() { Ok(done + rest) } else { Err(problems) }
     }
 
     /// The value of what is between the braces.
-    fn evaluate(&mut self, expression: &str, depth: usize) -> Result<String, String> {
+    fn evaluate(&mut self, expression: &str, depth: usize) -> Result<String, BTreeSet<ValueProblem>> {
         let (name, rest) = expression.split_at(name_length(expression));
         let (operator, needs_text) = rest.strip_prefix(':').map_or((rest, false), |rest| (rest, true));
         let is_valid = rest.is_empty() || operator.starts_with(['-', '+', '?']);
         if name.is_empty() || !is_valid || depth > NESTING_MAX {
-            return Err("expected ${NAME} or ${NAME:-default}; for the text itself write $${".into());
+            return Err(ValueProblem::only(
+                "expected ${NAME} or ${NAME:-default}; for the text itself write $${",
+            ));
         }
-        let value = self.variable(name)?.filter(|value| !needs_text || !value.is_empty());
+        let value =
+            self.variable(name).map_err(ValueProblem::only)?.filter(|value| !needs_text || !value.is_empty());
         let value = match (operator.split_at_checked(1), value) {
             (Some(("+", other)), Some(_)) => self.interpolate(other, depth + 1)?,
             (Some(("+", _)), None) => String::new(),
@@ -104,15 +107,16 @@ impl Translator<'_> {
             }
             (Some((_, why)), None) => {
                 let why = if why.is_empty() { String::new() } else { format!(" ({why})") };
-                return Err(format!("the variable {name} is not set{why}; add {name}=VALUE to .env"));
+                return Err([ValueProblem::unset(name, &format!("{why}; add {name}=VALUE to .env"))].into());
             }
             (None, None) => self.variables.of_template.get(name).cloned().ok_or_else(|| {
-                format!(
-                    "the variable {name} is not set; add {name}=VALUE to .env, or {name}= to leave it empty"
-                )
+                [ValueProblem::unset(
+                    name,
+                    &format!("; add {name}=VALUE to .env, or {name}= to leave it empty"),
+                )]
             })?,
         };
-        self.spend(value.len())?;
+        self.spend(value.len()).map_err(ValueProblem::only)?;
         Ok(self.secrets.hide_variable(name, value))
     }
 
@@ -184,7 +188,7 @@ impl Translator<'_> {
             let Some((name, template)) = assigned else { continue };
             let value = match template {
                 Some(template) => self.interpolate(&template, 0).map(Some),
-                None => self.variable(name),
+                None => self.variable(name).map_err(ValueProblem::only),
             };
             if let Some(value) = value.transpose() {
                 let node = Node::new(&at, value.map_or_else(Value::Invalid, Value::Text));

@@ -1,8 +1,8 @@
 //! YAML as Compose reads it: a tree with lines, anchors, merge keys, `!reset` and `!override`.
 
-use crate::{Message, passwords::MARK};
+use crate::{Message, Topic, passwords::MARK};
 use granit_parser::{Event, Marker, Parser, ScalarStyle, Tag};
-use std::{collections::BTreeMap, rc::Rc};
+use std::{collections::{BTreeMap, BTreeSet}, rc::Rc};
 
 /// Lists and mappings inside each other.
 const DEPTH_MAX: usize = 32;
@@ -33,7 +33,29 @@ impl At {
     pub fn message(&self, text: &str) -> Message {
         let file = self.file.to_string();
         let text = text.replace(MARK, "");
-        Message { file, lines: vec![self.line], column: self.column, text }
+        Message { file, lines: vec![self.line], column: self.column, text, topic: Topic::Other }
+    }
+}
+
+/// Why a text cannot be interpolated.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ValueProblem {
+    pub text: String,
+    pub topic: Topic,
+}
+
+impl ValueProblem {
+    /// This text as the only problem of a value.
+    pub fn only(text: impl Into<String>) -> BTreeSet<Self> {
+        [Self { text: text.into(), topic: Topic::Other }].into()
+    }
+
+    /// The problem that a variable has no value. `advice` goes on from "is not set".
+    pub fn unset(name: &str, advice: &str) -> Self {
+        Self {
+            text: format!("the variable {name} is not set{advice}"),
+            topic: Topic::MissingVariable(name.to_owned()),
+        }
     }
 }
 
@@ -54,7 +76,7 @@ pub(crate) enum Value {
     List(Vec<Node>),
     Map(Vec<(String, Node)>),
     /// A text that cannot be interpolated, and why. That is an error only if it is used.
-    Invalid(String),
+    Invalid(BTreeSet<ValueProblem>),
 }
 
 impl Node {
@@ -125,7 +147,8 @@ impl Node {
             (bytes + key + more, depth.max(below + 1))
         };
         match &self.value {
-            Value::Text(text) | Value::Invalid(text) => (64 + text.len(), 0),
+            Value::Text(text) => (64 + text.len(), 0),
+            Value::Invalid(problems) => (64 + problems.iter().map(|it| it.text.len()).sum::<usize>(), 0),
             Value::List(items) => items.iter().map(|item| (0, item)).fold((64, 0), add),
             _ => self.entries().iter().map(|(key, value)| (key.len(), value)).fold((64, 0), add),
         }

@@ -9,8 +9,22 @@ use rustls::{
 };
 use std::sync::Arc;
 
-/// A part of the message about an unknown authority.
-pub const UNTRUSTED: &str = "which this machine does not trust";
+/// A certificate is from an authority that is not known.
+#[derive(Debug, thiserror::Error)]
+#[error("it was issued by {issuer}, which this machine does not trust")]
+pub struct Untrusted {
+    issuer: String,
+}
+
+impl Untrusted {
+    /// The cause of a failed request, if that is an unknown authority.
+    pub fn of<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a Self> {
+        match holdfast_types::find_cause(error)? {
+            Error::Other(other) => other.0.downcast_ref(),
+            _ => None,
+        }
+    }
+}
 
 /// Parses the certificates in a PEM text.
 ///
@@ -48,8 +62,7 @@ impl ServerCertVerifier for Verifier {
             Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
                 // The last one in the chain is the closest to the authority.
                 let by = issuer(chain.last().unwrap_or(certificate)).unwrap_or_else(|| "an authority".into());
-                let why = std::io::Error::other(format!("it was issued by {by}, {UNTRUSTED}"));
-                Error::Other(OtherError(Arc::new(why)))
+                Error::Other(OtherError(Arc::new(Untrusted { issuer: by })))
             }
             other => other,
         })

@@ -12,7 +12,7 @@ mod client;
 mod policy;
 mod private_ranges;
 
-pub use certificates::{UNTRUSTED, certificates};
+pub use certificates::{Untrusted, certificates};
 pub use client::{Client, Refused, address, error_chain};
 pub use policy::Policy;
 pub use private_ranges::{Network, is_inside};

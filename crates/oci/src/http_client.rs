@@ -9,7 +9,7 @@ use crate::{
     mirror_failover::MIRROR_BACKOFF,
     shared_state::{Account, Authorization, now},
 };
-use holdfast_egress::{Client, Refused, UNTRUSTED, error_chain};
+use holdfast_egress::{Client, Refused, Untrusted, error_chain};
 use holdfast_types::{
     DurationMs, Timestamp, limits,
     registry::{Credential, DOCKER_HUB, registry_name},
@@ -420,13 +420,12 @@ impl Endpoint {
 
     /// The error for a failed connection. It does not contain the URL, which can have credentials.
     pub(crate) fn broken(&self, error: reqwest::Error) -> FetchError {
-        let why = error_chain(&error.without_url());
-        if why.contains(UNTRUSTED) {
+        if let Some(untrusted) = Untrusted::of(&error) {
             let location = self.location.clone();
-            let why = why.rsplit("other error: ").next().unwrap_or(&why).to_owned();
+            let why = untrusted.to_string();
             return FetchError::Untrusted { location, why, name: self.name.clone() };
         }
-        self.unreachable(&why)
+        self.unreachable(&error_chain(&error.without_url()))
     }
 
     pub(crate) fn unreachable(&self, why: &str) -> FetchError {

@@ -11,6 +11,7 @@ mod config;
 pub mod cookie;
 mod counter;
 mod env_health;
+mod error_cause;
 pub mod hex;
 mod id;
 pub mod image;
@@ -49,6 +50,7 @@ pub use change_step::ChangeStepKind;
 pub use config::{ClientId, ConfigKey, LONG_NUMBER, NamespacePath, ValueKind, json_numbers, long_numbers};
 pub use counter::{Epoch, EventId, Generation, Index, Term};
 pub use env_health::EnvHealth;
+pub use error_cause::find_cause;
 pub use id::{
     AppId, ChangeId, Correlation, DeployId, EnvId, InstanceId, NamespaceId, NodeId, OrgId, PersonId,
     ReleaseId, RequestId, RouteId, TokenId, VolumeId, WebhookId,

@@ -672,6 +672,31 @@ pub struct Listening {
     pub addresses: BTreeSet<std::net::IpAddr>,
 }
 
+/// Why the certificates of an edge are not those of its plan.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+pub enum CertificateError {
+    #[error("cannot fetch certificates: {detail}")]
+    Fetch { detail: String },
+    #[error("the server did not send the certificate of {host}")]
+    NotSent { host: HostPattern },
+    #[error("the certificate of {host} cannot be used: {detail}")]
+    Unusable { host: HostPattern, detail: String },
+    #[error("certificates are served, but not stored for the next start: {detail}")]
+    NotStored { detail: String },
+}
+
+impl CertificateError {
+    /// The error cut to a bounded size. A server does not trust an edge to have done that.
+    pub fn bounded(mut self) -> Self {
+        if let Self::Fetch { detail } | Self::Unusable { detail, .. } | Self::NotStored { detail } = &mut self
+        {
+            *detail = detail.chars().take(crate::limits::DETAIL_CHARS).collect();
+        }
+        self
+    }
+}
+
 /// The listeners of an edge for HTTP routes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HttpListeners {
@@ -682,7 +707,7 @@ pub struct HttpListeners {
     /// Why the address for plain HTTP is not listened on, although there is an HTTP route.
     pub plain_error: Option<String>,
     /// Why certificates of its plan are not served.
-    pub certificate_error: Option<String>,
+    pub certificate_error: Option<CertificateError>,
     /// The addresses at which clients reach it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub public: Vec<std::net::IpAddr>,

@@ -39,6 +39,7 @@ use crate::{
     volumes::{Attachment, Volumes},
 };
 use futures_util::future::OptionFuture;
+use holdfast_api::LogEnding;
 use holdfast_rt::{Backoff, Clock, SystemClock};
 use holdfast_types::{
     InstanceId, limits,
@@ -252,7 +253,7 @@ impl Supervisor {
         if reason == Reason::OomKilled {
             add_one(&self.shared.counts.oom_kills);
         }
-        self.shared.logs.ended(self.id, &detail, SystemClock.now());
+        self.shared.logs.ended(self.id, LogEnding::Failed(detail.clone()), SystemClock.now());
         self.shared.journal.note_crash(self.id, SystemClock.now(), reason, detail);
         self.shared.changed.notify_one();
     }

@@ -94,7 +94,7 @@ struct Control {
 }
 
 fn unreachable(why: &str) -> ClientError {
-    ClientError::NotSent { server: "test".into(), why: why.into() }
+    ClientError::not_sent("test", why)
 }
 
 impl Control {

@@ -63,8 +63,13 @@ pub(crate) async fn admit(
     match readers.try_take_nested(tenant.holders()) {
         Ok(slot) => (answer(Arc::clone(store), request), Some(slot)),
         Err(over) => {
-            let text = Bytes::from(format!("{over}; close one and try again\n"));
-            (stream::iter([text]).boxed(), None)
+            let mut text = format!("{over}; close one and try again").into_bytes();
+            if request.select.is_some_and(|select| select.lines) {
+                let line = LogLine { is_refusal: true, ..LogLine::of(0, LogStream::Stdout, &text, true) };
+                text = serde_json::to_vec(&line).expect("a line is plain data");
+            }
+            text.push(b'\n');
+            (stream::iter([Bytes::from(text)]).boxed(), None)
         }
     }
 }

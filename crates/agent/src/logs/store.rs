@@ -25,6 +25,7 @@ use crate::{
     logs::deliver::LOG_SIZE_CHECK_INTERVAL,
     runtime::Started,
 };
+use holdfast_api::LogEnding;
 use holdfast_types::{ByteSize, DurationMs, EnvId, InstanceId, Name, Timestamp, plan::InstanceSpec};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -78,7 +79,7 @@ pub(crate) struct Origin {
     pub(crate) run_began: Option<Timestamp>,
     /// When the last run ended, and how.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) ended: Option<(Timestamp, String)>,
+    pub(crate) ended: Option<(Timestamp, LogEnding)>,
 }
 
 impl Origin {
@@ -194,12 +195,12 @@ impl Store {
     }
 
     /// Records how the current run of an instance ended.
-    pub(crate) fn ended(&self, id: InstanceId, how: &str, now: Timestamp) {
+    pub(crate) fn ended(&self, id: InstanceId, how: LogEnding, now: Timestamp) {
         let dir = &self.paths.instance(id).logs;
         let _held = self.current.lock();
         let Some(mut origin) = origin(dir) else { return };
         origin.run = None;
-        origin.ended = Some((now, how.to_owned()));
+        origin.ended = Some((now, how));
         if let Err(error) = write_origin(dir, &origin) {
             tracing::warn!(instance = %id, %error, "cannot write the exit reason to the instance log");
         }
@@ -300,7 +301,7 @@ impl Store {
         }
         let Some(mut origin) = origin(&own.logs) else { return Ok(()) };
         if origin.run.take().is_some() {
-            origin.ended = Some((now, "stopped".into()));
+            origin.ended = Some((now, LogEnding::Stopped));
         }
         write_origin(&own.logs, &origin)?;
         let archived = self.archived(origin.env_id, id);

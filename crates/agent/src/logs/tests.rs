@@ -5,7 +5,7 @@ use crate::{
     config::{AgentPaths, InstancePaths},
     fixtures,
 };
-use holdfast_api::{LogSelect, LogStream};
+use holdfast_api::{LogEnding, LogSelect, LogStream};
 use holdfast_types::{EnvId, InstanceId, Timestamp};
 use std::{
     fs::{File, OpenOptions},
@@ -116,7 +116,7 @@ async fn records_are_filtered_by_run_time_and_stream() {
     monitor.line("first run");
     monitor.print("stderr", "P", "fatal");
     assert_eq!(read_selected(&store, LogSelect { previous: true, ..select() }).await, "");
-    store.ended(ID, "exit status 3", now);
+    store.ended(ID, LogEnding::Failed("exit status 3".into()), now);
     assert_eq!(read_selected(&store, LogSelect { previous: true, ..select() }).await, "first run\nfatal");
     store.begin(ID, &fixtures::spec(1), now).expect("begun again");
     monitor.line("second run");
@@ -162,7 +162,7 @@ async fn follow_spans_files_and_drains_removed_instance() {
     assert_eq!(next().await, None);
     assert_eq!(read_selected(&store, select()).await, "old\nnew\nlast of this file\nnext file\ngoodbye\n");
     let (id, origin, gone) = store.list(Some(select().env)).pop().expect("it is listed");
-    assert_eq!((id, gone, origin.ended.expect("it ended").1.as_str()), (ID, true, "stopped"));
+    assert_eq!((id, gone, origin.ended.expect("it ended").1), (ID, true, LogEnding::Stopped));
 }
 
 #[tokio::test]
@@ -292,10 +292,10 @@ fn archive_that_is_repeated_after_a_crash_keeps_the_log() {
     let own = AgentPaths::new(dir.path()).instance(ID);
     let started = serde_json::json!({ "spec": fixtures::spec(1), "stop_signal": null });
     std::fs::write(&own.spec, started.to_string()).expect("written");
-    store.ended(ID, "succeeded", Timestamp::ZERO);
+    store.ended(ID, LogEnding::Succeeded, Timestamp::ZERO);
     for _ in 0..2 {
         store.archive(ID, Timestamp::ZERO).expect("archived");
         let [(_, origin, true)] = &store.list(None)[..] else { panic!("one deleted instance") };
-        assert_eq!(origin.ended.as_ref().map(|(_, how)| how.as_str()), Some("succeeded"));
+        assert_eq!(origin.ended.as_ref().map(|(_, how)| how), Some(&LogEnding::Succeeded));
     }
 }

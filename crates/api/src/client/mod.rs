@@ -10,12 +10,13 @@ mod streams;
 
 use crate::{
     Code, ConfigNewsPage, Fingerprint, Problem, ServerAddress, SseError, WatchQuery, local_socket,
-    server_address::pinned,
+    server_address::{FingerprintMismatch, pinned},
 };
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt};
-use holdfast_types::{DurationMs, EventId, RequestId, Timestamp, limits, with_dates};
+use holdfast_types::{DurationMs, EventId, RequestId, Timestamp, find_cause, limits, with_dates};
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
+use rustls::CertificateError;
 use serde::{Serialize, de::DeserializeOwned};
 use std::{
     error::Error,
@@ -44,6 +45,8 @@ pub enum ClientError {
         server: String,
         /// The innermost cause.
         why: String,
+        /// That cause for programs.
+        obstacle: ConnectObstacle,
     },
     /// The request was sent at least in part, and the answer is incomplete: it may have been executed.
     #[error("the connection to {server} was lost before the response was complete: {why}")]
@@ -68,15 +71,33 @@ pub enum ClientError {
     },
 }
 
+/// What kept a request from being sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ConnectObstacle {
+    /// The server has another fingerprint than the pinned one.
+    FingerprintMismatch,
+    /// The server's certificate is not valid at the time of this machine's clock.
+    CertificateDates,
+    /// A program listens on the local port, and does not prove that it is a Holdfast server.
+    UnprovenListener,
+    /// Anything else, such as a refused connection.
+    Other,
+}
+
 impl ClientError {
+    /// A request that was not sent, for a reason that callers do not tell apart.
+    pub fn not_sent(server: impl Into<String>, why: impl Into<String>) -> Self {
+        Self::NotSent { server: server.into(), why: why.into(), obstacle: ConnectObstacle::Other }
+    }
+
     /// Whether the server has another fingerprint than the expected one.
     pub fn is_fingerprint_mismatch(&self) -> bool {
-        matches!(self, Self::NotSent { why, .. } if why.contains(crate::server_address::EXPECTED))
+        matches!(self, Self::NotSent { obstacle: ConnectObstacle::FingerprintMismatch, .. })
     }
 
     /// Whether the certificate was rejected because this machine's clock differs.
     pub fn is_clock_skew(&self) -> bool {
-        matches!(self, Self::NotSent { why, .. } if why.contains("this machine's clock"))
+        matches!(self, Self::NotSent { obstacle: ConnectObstacle::CertificateDates, .. })
     }
 
     /// The problem's code, if there is one.
@@ -183,10 +204,10 @@ impl std::fmt::Debug for Wire {
 impl Wire {
     pub(crate) fn new(server: &str, secret: Option<String>, timeout: Duration) -> Result<Self, ClientError> {
         let parsed = server.parse::<ServerAddress>();
-        let parsed = parsed.map_err(|why| ClientError::NotSent { server: server.to_owned(), why })?;
+        let parsed = parsed.map_err(|why| ClientError::not_sent(server, why))?;
         let local = parsed.local().map(|address| Arc::new((address, local_socket::path(address))));
         let ServerAddress { url: server, pin } = parsed;
-        let not_sent = |why: String| ClientError::NotSent { server: server.clone(), why };
+        let not_sent = |why: String| ClientError::not_sent(server.clone(), why);
         // Fails only if a provider is installed already.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let builder = || builder(pin, local.as_deref().map(|(_, socket)| socket)).map_err(&not_sent);
@@ -229,8 +250,7 @@ impl Wire {
                     builder.tcp_user_timeout(Duration::from(crate::overlay::LEASE_RESPONSE_TIMEOUT));
                 builder.build().map_err(|error| innermost(&error))
             });
-        let keep_alive =
-            keep_alive.map_err(|why| ClientError::NotSent { server: self.server.clone(), why })?;
+        let keep_alive = keep_alive.map_err(|why| ClientError::not_sent(self.server.clone(), why))?;
         Ok(Self { keep_alive: Some(keep_alive), ..self })
     }
 
@@ -326,7 +346,13 @@ impl Wire {
     async fn unproven(&self, address: SocketAddr, why: String) -> ClientError {
         let connect =
             tokio::time::timeout(limits::CLIENT_CONNECT_TIMEOUT.into(), TcpStream::connect(address));
-        let why = match connect.await {
+        let connected = connect.await;
+        let obstacle = if matches!(connected, Ok(Ok(_))) {
+            ConnectObstacle::UnprovenListener
+        } else {
+            ConnectObstacle::Other
+        };
+        let why = match connected {
             Ok(Ok(_)) => format!(
                 "the program listening there does not prove that it is a local Holdfast server ({why}); \
                  restart the server if it is an older version; through a tunnel, or if the server does not \
@@ -335,7 +361,7 @@ impl Wire {
             Ok(Err(error)) => innermost(&error),
             Err(_) => format!("no answer within {}", limits::CLIENT_CONNECT_TIMEOUT),
         };
-        ClientError::NotSent { server: self.server.clone(), why }
+        ClientError::NotSent { server: self.server.clone(), why, obstacle }
     }
 
     /// Removes the secret.
@@ -431,7 +457,7 @@ impl Wire {
             why.push_str(more);
         }
         if error.is_connect() || error.is_builder() {
-            ClientError::NotSent { server, why }
+            ClientError::NotSent { server, why, obstacle: obstacle(error) }
         } else {
             ClientError::Unknown { server, why }
         }
@@ -480,6 +506,18 @@ fn with_clocks(mut problem: Problem, clocks: Option<String>) -> Problem {
     problem
 }
 
+fn obstacle(error: &reqwest::Error) -> ConnectObstacle {
+    match find_cause(error) {
+        Some(rustls::Error::Other(own)) if own.0.is::<FingerprintMismatch>() => {
+            ConnectObstacle::FingerprintMismatch
+        }
+        Some(rustls::Error::InvalidCertificate(
+            CertificateError::ExpiredContext { .. } | CertificateError::NotValidYetContext { .. },
+        )) => ConnectObstacle::CertificateDates,
+        _ => ConnectObstacle::Other,
+    }
+}
+
 /// Explains errors of the TLS library.
 fn about_tls(why: &str, pin: Option<Fingerprint>) -> Option<&'static str> {
     if pin.is_none() && why.contains("UnknownIssuer") {
@@ -492,11 +530,14 @@ fn about_tls(why: &str, pin: Option<Fingerprint>) -> Option<&'static str> {
 }
 
 /// The innermost cause: "connection refused" instead of "error sending request".
-fn innermost(error: &dyn Error) -> String {
+fn innermost(error: &(dyn Error + 'static)) -> String {
     let mut deepest = error;
     while let Some(cause) = deepest.source() {
         deepest = cause;
     }
-    // Removes the prefix that the library adds to errors of the certificate verifier.
-    with_dates(deepest.to_string().trim_start_matches("unexpected error: "))
+    match find_cause(deepest) {
+        // The library would add a prefix to the error of the certificate verifier.
+        Some(rustls::Error::Other(own)) => own.0.to_string(),
+        _ => with_dates(&deepest.to_string()),
+    }
 }

@@ -260,7 +260,7 @@
     const next = new DOMParser().parseFromString(await answer.text(), "text/html");
     // Before the status: the other org may lack this page.
     if (visitor(next) === visitor(document) && org(next) !== org(document)) return switched(org(next));
-    if (!answer.ok) throw new Error(`answers ${answer.status}`);
+    if (!answer.ok) throw Object.assign(new Error("the page cannot be read"), { status: answer.status });
     if (visitor(next) !== visitor(document)) return over();
     hideToken(next);
     renew(next);
@@ -268,7 +268,7 @@
   };
 
   const failed = (error) => {
-    const why = error.message.startsWith("answers") ? `The server ${error.message} instead of this page` : "No answer from the server";
+    const why = error.status ? `The server answers ${error.status} instead of this page` : "No answer from the server";
     // From now on the page itself is polled.
     drop();
     silent(why);
@@ -350,7 +350,7 @@
     event.preventDefault();
     const answers = (error) => {
       failed(error);
-      return error.message.startsWith("answers");
+      return error.status !== undefined;
     };
     if (await read().then(() => !ended, answers)) {
       checked = true;

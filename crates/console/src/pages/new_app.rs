@@ -19,7 +19,7 @@ use crate::{
 use axum::{body::Body, extract::Request, response::Response};
 use draft::{DOT_ENV, Draft, EDIT};
 use holdfast_api::{ApplyRequest, Code, Difference, EnvStatus, Outcome, PlanAnswer, Problem, routes};
-use holdfast_compose::Message;
+use holdfast_compose::{Message, Topic};
 use holdfast_rt::SharedPool;
 use holdfast_server::browser::{Browser, FormOutcome, read_form};
 use holdfast_types::Name;
@@ -385,7 +385,7 @@ fn plan_page(page: &PageContext, input: &FormData, plan: &Plan) -> Markup {
         answer.changes.iter().cloned().partition(|change| change.after.is_none());
     let exists = status.as_ref().is_some_and(|status| status.release.is_some());
     // Ports are listed with their buttons.
-    let notes: Vec<&Message> = draft.notes.iter().filter(|note| !note.text.contains("--publish")).collect();
+    let notes: Vec<&Message> = draft.notes.iter().filter(|note| note.topic != Topic::PrivatePort).collect();
     html! {
         h1 { "Plan for " (app) span .quiet { "/" (env) } }
         div #plan {

@@ -15,6 +15,7 @@ use crate::{
     observed::{NodeStatus, Observed},
     state::{Holder, MemberState, Route, Scope, State},
 };
+use holdfast_types::plan::CertificateError;
 use holdfast_types::{
     HostName, Name, NodeId, PortRange,
     limits::{HOLDFAST_PORTS, HOLDFAST_UDP_PORTS},
@@ -243,10 +244,12 @@ pub fn reserved_on(state: &State, observed: &Observed, id: NodeId) -> Option<BTr
 /// Why an edge does not serve the HTTP routes of a host completely.
 fn http_error(state: &State, observed: &Observed, host: &holdfast_types::HostPattern) -> Option<String> {
     // The error of an edge may name the host of another tenant.
-    let of_certificates = |error: &str| match error.split_once("the certificate of ") {
-        Some((_, rest)) => (rest.split(' ').next() == Some(host.as_str())).then(|| error.to_owned()),
-        None if error.starts_with("cannot fetch") => Some(error.to_owned()),
-        None => Some("cannot store certificates; see its log".to_owned()),
+    let of_certificates = |error: &CertificateError| match error {
+        CertificateError::NotSent { host: other } | CertificateError::Unusable { host: other, .. } => {
+            (other == host).then(|| error.to_string())
+        }
+        CertificateError::Fetch { .. } => Some(error.to_string()),
+        CertificateError::NotStored { .. } => Some("cannot store certificates; see its log".to_owned()),
     };
     observed.nodes.iter().find_map(|(id, seen)| {
         let name = &state.nodes.get(id)?.name;
@@ -254,7 +257,7 @@ fn http_error(state: &State, observed: &Observed, host: &holdfast_types::HostPat
         let error = match &edge.ports.http {
             None => "too old for HTTP routes; upgrade it".to_owned(),
             Some(http) => {
-                http.certificate_error.as_deref().and_then(of_certificates).or(http.plain_error.clone())?
+                http.certificate_error.as_ref().and_then(of_certificates).or(http.plain_error.clone())?
             }
         };
         Some(format!("the edge of node {name}: {error}"))

@@ -9,6 +9,7 @@ use holdfast_domain::{
     plan::{DeadLinks, EnvVerdict, Verdicts},
     volumes::{Rooms, VolumeCommand},
 };
+use holdfast_types::plan::CertificateError;
 use holdfast_types::{
     ByteSize, DurationMs,
     EnvHealth::{self, Degraded, Deploying, Down, Healthy, Unknown},
@@ -245,7 +246,7 @@ fn missing_certificate_is_down_once_none_is_coming() {
     let env = it.sim.env("blog", "prod");
     check(&it.sim.verdict(env), Deploying, "route blog.example");
     it.sim.observed.is_acme_off = true;
-    let certificate_error = Some("the server did not send the certificate of bank.example".to_owned());
+    let certificate_error = Some(CertificateError::NotSent { host: "bank.example".parse().expect("a host") });
     let http = Some(HttpListeners { certificate_error, ..HttpListeners::default() });
     it.sim.edge_status(it.edges[0]).ports = Arc::new(Listening { http, ..Listening::default() });
     let verdict = it.sim.verdict(env);

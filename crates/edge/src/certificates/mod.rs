@@ -5,6 +5,7 @@
 
 pub mod store;
 
+use holdfast_types::plan::CertificateError;
 use holdfast_types::{
     Digest, HostName, HostPattern,
     plan::{CertifiedKey, Challenge, EdgePlan},
@@ -55,7 +56,7 @@ pub struct Certificates {
     /// The certificates of the plan in effect; `None` without a plan.
     wanted: watch::Sender<Option<BTreeMap<HostPattern, Digest>>>,
     /// Why a wanted certificate is not served or not stored.
-    error: Mutex<Option<String>>,
+    error: Mutex<Option<CertificateError>>,
 }
 
 impl Certificates {
@@ -68,7 +69,7 @@ impl Certificates {
     }
 
     /// Why a certificate of the plan is not served or not stored.
-    pub fn error(&self) -> Option<String> {
+    pub fn error(&self) -> Option<CertificateError> {
         self.error.lock().clone()
     }
 

@@ -5,7 +5,10 @@
 use super::{Certificates, Loaded};
 use crate::control_link::ControlLink;
 use holdfast_rt::{Backoff, Disk, DiskError, OsRandom, SealingKey, if_exists, jittered, replace_file};
-use holdfast_types::{Digest, HostPattern, hex, limits, plan::CertifiedKey};
+use holdfast_types::{
+    Digest, HostPattern, hex, limits,
+    plan::{CertificateError, CertifiedKey},
+};
 use std::{
     collections::{BTreeMap, HashMap},
     path::{Path, PathBuf},
@@ -76,11 +79,12 @@ impl Files {
     async fn run(
         &self,
         act: impl FnOnce(&Self) -> Result<(), DiskError> + Send + 'static,
-    ) -> Result<(), String> {
+    ) -> Result<(), CertificateError> {
         let files = self.clone();
         let done = tokio::task::spawn_blocking(move || act(&files)).await;
-        let done = done.map_err(|_| "the edge is stopping")?;
-        done.map_err(|error| format!("certificates are served, but not stored for the next start: {error}"))
+        let done =
+            done.map_err(|_| CertificateError::NotStored { detail: "the edge is stopping".to_owned() })?;
+        done.map_err(|error| CertificateError::NotStored { detail: error.to_string() })
     }
 }
 
@@ -123,7 +127,7 @@ impl Store {
                 continue;
             };
             if backoff.is_new() {
-                tracing::warn!(error, "certificates are not up to date; retrying");
+                tracing::warn!(%error, "certificates are not up to date; retrying");
             }
             let _changed_or_due = timeout(jittered(backoff.next_wait()), plans.changed()).await;
         }
@@ -134,7 +138,7 @@ impl Store {
         &mut self,
         link: &dyn ControlLink,
         wanted: BTreeMap<HostPattern, Digest>,
-    ) -> Result<(), String> {
+    ) -> Result<(), CertificateError> {
         let mut missing: BTreeMap<Digest, Vec<HostPattern>> = BTreeMap::new();
         for (host, fingerprint) in wanted.iter().filter(|(host, new)| self.stored.get(*host) != Some(new)) {
             missing.entry(fingerprint.clone()).or_default().push(host.clone());
@@ -143,8 +147,9 @@ impl Store {
         let fingerprints: Vec<Digest> = missing.keys().cloned().collect();
         for batch in fingerprints.chunks(limits::CERTIFICATE_FETCH_BATCH_MAX) {
             let fetched = timeout(limits::LEASE_SUSPECT.into(), link.certificates(batch.to_vec())).await;
-            let fetched = fetched.map_err(|_| "cannot fetch certificates: no answer in time")?;
-            for certified in fetched.map_err(|error| format!("cannot fetch certificates: {error}"))? {
+            let fetched =
+                fetched.map_err(|_| CertificateError::Fetch { detail: "no answer in time".to_owned() })?;
+            for certified in fetched.map_err(|error| CertificateError::Fetch { detail: error.to_string() })? {
                 for host in missing.remove(&certified.fingerprint).unwrap_or_default() {
                     result = result.and(self.put(host, certified.clone()).await);
                 }
@@ -153,15 +158,15 @@ impl Store {
         self.certificates.served.write().retain(|host, _| wanted.contains_key(host));
         self.stored.retain(|host, _| wanted.contains_key(host));
         if let Some(host) = missing.values().flatten().next() {
-            result = result.and(Err(format!("the server did not send the certificate of {host}")));
+            result = result.and(Err(CertificateError::NotSent { host: host.clone() }));
         }
         result.and(self.files.run(move |files| files.retain(&wanted)).await)
     }
 
     /// Stores a certificate and serves it, also if the disk is full: the old one may be about to expire.
-    async fn put(&mut self, host: HostPattern, certified: CertifiedKey) -> Result<(), String> {
+    async fn put(&mut self, host: HostPattern, certified: CertifiedKey) -> Result<(), CertificateError> {
         let loaded = Loaded::new(&certified)
-            .map_err(|why| format!("the certificate of {host} cannot be used: {why}"))?;
+            .map_err(|detail| CertificateError::Unusable { host: host.clone(), detail })?;
         let fingerprint = certified.fingerprint.clone();
         let name = host.clone();
         self.stored.remove(&host);

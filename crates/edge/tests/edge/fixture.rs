@@ -96,7 +96,7 @@ impl Control {
 }
 
 fn unreachable(why: &str) -> ClientError {
-    ClientError::NotSent { server: "test".into(), why: why.into() }
+    ClientError::not_sent("test", why)
 }
 
 /// The link to a [`Control`].

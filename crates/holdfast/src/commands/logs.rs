@@ -10,12 +10,10 @@ use crate::{
     output::{self, Form, ago},
 };
 use clap::Args;
-use futures_util::{
-    StreamExt as _,
-    stream::{self, BoxStream, SelectAll},
-};
+use futures_util::{StreamExt as _, stream::SelectAll};
 use holdfast_api::{
-    ClientError, Code, LogLine, LogList, LogRow, LogStream, LogsQuery, Problem, log_lines, routes,
+    ClientError, Code, LogEnding, LogLine, LogList, LogRow, LogStream, LogsQuery, OpenLog, Problem,
+    log_lines, merge_logs, routes,
 };
 use holdfast_types::{InstanceId, Name, Timestamp};
 use serde::Serialize;
@@ -120,12 +118,15 @@ pub async fn run(context: &Context, args: LogsArgs) -> Result<(), Failure> {
     let mut logs = Vec::new();
     for source in &sources {
         let bytes = context.client.logs(&context.org, source.instance, source.query).await;
-        logs.push(log_lines(bytes.map_err(Failure::of_read)?.boxed()));
+        logs.push(OpenLog {
+            instance: source.instance,
+            lines: log_lines(bytes.map_err(Failure::of_read)?.boxed()),
+        });
     }
-    let mut all = by_time(logs);
+    let mut all = merge_logs(logs);
     let mark = if sources.len() == 1 { Mark::None } else { Mark::Instance };
-    while let Some((of, line)) = all.next().await {
-        let line = line.map_err(Failure::of_read)?;
+    while let Some(next) = all.next().await {
+        let (of, line) = next.map_err(Failure::of_read)?;
         match context.form {
             Form::Json => print_json(&sources[of], &line),
             Form::Text => log.write(&text(&sources[of], &line, mark, args.timestamps)),
@@ -224,13 +225,13 @@ fn silence(list: &LogList) -> Option<String> {
 
 /// Whether its last run ended without being stopped, and was no task that succeeded.
 fn has_failed(row: &LogRow) -> bool {
-    row.ended.is_some() && !matches!(row.how.as_deref(), Some("stopped" | "succeeded"))
+    row.ended.is_some() && !matches!(row.how, Some(LogEnding::Stopped | LogEnding::Succeeded))
 }
 
 /// How the last run of an instance ended.
 fn ending(row: &LogRow, now: Timestamp) -> String {
     let release = row.release.map_or(String::new(), |release| format!(" of release {release}"));
-    let how = row.how.as_deref().unwrap_or("ended");
+    let how = row.how.as_ref().map_or("ended".to_owned(), ToString::to_string);
     let when = row.ended.map_or(String::new(), |at| format!(", {} ago", ago(at, now)));
     format!("{} {}{release}: {how}{when}", row.process, row.instance)
 }
@@ -315,7 +316,7 @@ fn choose<'a>(list: &'a LogList, args: &LogsArgs, since: Option<Timestamp>) -> V
     };
     let rows: Vec<&LogRow> = list.rows.iter().filter(is_selected).collect();
     // A task that succeeds every minute must not hide a crash.
-    let counts = |row: &LogRow| args.process.is_some() || row.how.as_deref() != Some("succeeded");
+    let counts = |row: &LogRow| args.process.is_some() || row.how != Some(LogEnding::Succeeded);
     let last =
         || rows.iter().copied().filter(|row| row.ended.is_some()).max_by_key(|row| (counts(row), row.ended));
     if args.previous {
@@ -361,26 +362,6 @@ async fn present(context: &Context, env: &EnvironmentName, args: &LogsArgs) -> R
         return Err(problem.with_hint("holdfast ps --all").into());
     }
     Ok(found)
-}
-
-type Lines = BoxStream<'static, Result<LogLine, ClientError>>;
-
-/// The lines of several logs, ordered by time.
-fn by_time(logs: Vec<Lines>) -> BoxStream<'static, (usize, Result<LogLine, ClientError>)> {
-    let logs: Vec<_> = logs.into_iter().map(|log| log.peekable()).collect();
-    let next = |mut logs: Vec<stream::Peekable<Lines>>| async move {
-        let mut first: Option<(u64, usize)> = None;
-        for (of, log) in logs.iter_mut().enumerate() {
-            if let Some(line) = std::pin::Pin::new(log).peek().await {
-                let at = line.as_ref().map_or(0, |line| line.at);
-                first = first.min(Some((at, of))).or(first).or(Some((at, of)));
-            }
-        }
-        let (_, of) = first?;
-        let line = logs[of].next().await?;
-        Some(((of, line), logs))
-    };
-    stream::unfold(logs, next).boxed()
 }
 
 fn print_json(source: &Source, line: &LogLine) {
@@ -455,7 +436,7 @@ mod tests {
         assert_eq!(chosen(&all, "", None), [1, 2]);
         assert_eq!(chosen(&all, "", Some(80)), [1, 2, 4], "one that was replaced since");
         assert_eq!(chosen(&all, "--previous", None), [4]);
-        let task = LogRow { how: Some("succeeded".to_owned()), ..row(5, 2, Some(99), true) };
+        let task = LogRow { how: Some(LogEnding::Succeeded), ..row(5, 2, Some(99), true) };
         assert_eq!(chosen(&[gone[0].clone(), task], "--previous", None), [3]);
         assert_eq!(chosen(&all, "--previous --release 1", None), [2], "a run that crashed");
         assert_eq!(chosen(&all, "--release 2", None), [3, 4]);

@@ -19,9 +19,9 @@ use crate::{
     bearer_secret::Secret,
     core::Answer,
     encryption::{KeyError, Source},
-    peer::{AdmissionError, Authority, CaError, Identity, ask_to_join},
+    peer::{AdmissionError, Authority, CaError, Identity, JoinRefusal, ask_to_join},
 };
-use holdfast_api::{AuditRequest, Failover, Fingerprint, Outcome};
+use holdfast_api::{AuditRequest, Code, Failover, Fingerprint, Outcome};
 use holdfast_domain::{Actor, ClusterCommand, Command, NewMember, Role, secrets::KeyName};
 use holdfast_log::{
     cluster::{
@@ -216,7 +216,7 @@ pub enum JoinError {
     Database(DatabaseError),
     /// The cluster refused.
     #[error("{0}")]
-    Refused(String),
+    Refused(JoinRefusal),
     /// The cluster was not reached: the member was certainly not added.
     #[error("{0}")]
     NoAnswer(String),
@@ -310,10 +310,11 @@ async fn ask(
     let request = postcard::to_stdvec(&(join, offer)).expect("it is plain data");
     let answer =
         ask_to_join(address, invitation.authority, request.into()).await.map_err(|error| match error {
-            TransportError::Refused(why) => JoinError::Refused(why),
+            TransportError::Refused(detail) => JoinError::Refused(JoinRefusal::Other { detail }),
             TransportError::Unreachable(_) => JoinError::NoAnswer(error.to_string()),
             TransportError::Lost(why) => JoinError::Unclear(why),
         })?;
+    let answer = answer.map_err(JoinError::Refused)?;
     let Some((&SEALED, sealed)) = answer.split_first() else {
         return Ok(Welcome { admission: answer.to_vec(), ..Welcome::default() });
     };
@@ -333,7 +334,11 @@ async fn database(
     cluster: &str,
 ) -> Result<Option<Target>, JoinError> {
     let Some((url, password, standby)) = shared else {
-        let embedded = || JoinError::Refused("this cluster uses the embedded log: leave out --log".into());
+        let embedded = || {
+            JoinError::Refused(JoinRefusal::Other {
+                detail: "this cluster uses the embedded log: leave out --log".into(),
+            })
+        };
         return own.map_or(Ok(None), |_| Err(embedded()));
     };
     let mut target = own.map_or_else(|| Target::parse(&url), Ok).map_err(JoinError::Unclear)?;
@@ -379,13 +384,17 @@ fn pending(
 impl Cluster {
     /// Admits a member; only on the leader. An admission is an event of the log, and a refusal a line of the journal.
     pub(super) async fn admit(&self, join: &[u8]) -> Result<Vec<u8>, AdmissionError> {
-        let services = self.services().map_err(refused)?;
+        let services = self.services().map_err(|_| {
+            AdmissionError::Refused(JoinRefusal::Unavailable {
+                detail: "this member is still starting".to_owned(),
+            })
+        })?;
         let core = &services.core;
         let answer = self.answer_join(&services.core, join).await;
         if let Err(AdmissionError::Refused(why)) = &answer {
             let request = AuditRequest { path: "cluster join".to_owned(), ..AuditRequest::default() };
             let note = Note {
-                reason: why.clone(),
+                reason: why.to_string(),
                 ..Note::new(Ended::Denied, "nobody", request, Outcome::NotExecuted)
             };
             let attempt = AuditedAttempt { at: core.now(), note, flood: Some("joining servers".to_owned()) };
@@ -408,8 +417,9 @@ impl Cluster {
         if let Some(offer) = &offer {
             hash.update(offer.nonce.to_be_bytes());
             if let Some(keyring) = core.keyring().ok().filter(|_| body.votes) {
-                master_keys =
-                    keyring.for_joiner(offer.master_keys.as_deref()).map_err(AdmissionError::Refused)?;
+                master_keys = keyring
+                    .for_joiner(offer.master_keys.as_deref())
+                    .map_err(|detail| AdmissionError::Refused(JoinRefusal::MasterKey { detail }))?;
             }
         }
         let node = admit_to_log(core, token, hash.finalize().into(), body).await?;
@@ -455,7 +465,7 @@ impl Cluster {
 }
 
 fn refused(why: &str) -> AdmissionError {
-    AdmissionError::Refused(why.to_owned())
+    AdmissionError::Refused(JoinRefusal::Other { detail: why.to_owned() })
 }
 
 /// The token of a request. A used one is found by the request that used it, so that a repeated request gets the same
@@ -471,7 +481,7 @@ fn join_token(core: &crate::Core, params: &Join) -> Result<TokenId, AdmissionErr
         state.tokens.get(id).is_some_and(|token| token.role == Role::MemberJoin && token.hash == hash)
     };
     let token = state.token_hashes.get(&hash).copied().or_else(used).filter(is_for_members);
-    token.ok_or_else(|| refused("the join token is unknown, used, or not for a server"))
+    token.ok_or(AdmissionError::Refused(JoinRefusal::InvalidToken))
 }
 
 /// `body` is the hash by which a repeated request is recognized.
@@ -489,12 +499,15 @@ async fn admit_to_log(
     });
     match core.submit(command, Actor::Token(token), Some((request, body))).await {
         Answer::Executed { done, .. } => done.node.ok_or_else(|| refused("no server was admitted")),
-        // The id was created just before the request was sent.
-        Answer::Refused { code, text, .. } if ["request_ahead", "request_expired"].contains(&&*code) => {
-            Err(refused(&format!("{text}: a clock is wrong, on the joining machine or in the cluster")))
+        Answer::Refused { code, text: detail, .. } => Err(AdmissionError::Refused(match code.parse() {
+            // The id was created just before the request was sent.
+            Ok(Code::RequestAhead | Code::RequestExpired) => JoinRefusal::ClockSkew { detail },
+            Ok(Code::NameTaken | Code::Conflict) => JoinRefusal::Taken { detail },
+            _ => JoinRefusal::Other { detail },
+        })),
+        Answer::Unavailable { why, .. } => {
+            Err(AdmissionError::Refused(JoinRefusal::Unavailable { detail: why }))
         }
-        Answer::Refused { text, .. } => Err(AdmissionError::Refused(text)),
-        Answer::Unavailable { why, .. } => Err(refused(&format!("{why}; run the same command again"))),
         Answer::Unknown { why } => Err(AdmissionError::Unclear(why)),
     }
 }

@@ -34,6 +34,7 @@ pub use self::{
     report::MemberReport,
     settings::{Settings, SettingsError},
 };
+pub use crate::peer::JoinRefusal;
 pub use database::{copy_log, use_database};
 pub use join::{Invitation, JoinError, Joined, Joiner, ServerToken, join};
 pub use open::OpenError;

@@ -11,7 +11,7 @@ use crate::{
     graphs,
     images::{PeerRequest, PeerResponse, PushedImages},
     peer::PEER_JOIN_TIMEOUT,
-    peer::{AdmissionError, Membership, RequestHandler},
+    peer::{AdmissionError, JoinRefusal, Membership, RequestHandler},
 };
 use axum::{
     body::{Body, to_bytes},
@@ -75,7 +75,7 @@ impl Cluster {
             }
             RpcRequest::Admit(join) => match self.admit(&join).await {
                 Ok(admission) => Ok(RpcResponse::Admitted(admission)),
-                Err(AdmissionError::Refused(why)) => Err(why),
+                Err(AdmissionError::Refused(why)) => Ok(RpcResponse::NotAdmitted(why)),
                 Err(AdmissionError::Unclear(why)) => Ok(RpcResponse::Unclear(why)),
             },
             RpcRequest::Moved { node, member } | RpcRequest::HasMoved { node, member } => {
@@ -166,20 +166,23 @@ impl Cluster {
             return self.admit(&join).await.map(Bytes::from);
         }
         let Some(leader) = self.leader() else {
-            let why = "there is no leader: no member can be admitted now; try again";
-            return Err(AdmissionError::Refused(why.to_owned()));
+            return Err(AdmissionError::Refused(JoinRefusal::NoLeader));
         };
         let rpc = RpcRequest::Admit(join.to_vec());
         match self.call(leader.node, &leader.member, &rpc, PEER_JOIN_TIMEOUT.into()).await {
             Ok(RpcResponse::Admitted(admission)) => Ok(admission.into()),
+            Ok(RpcResponse::NotAdmitted(why)) => Err(AdmissionError::Refused(why)),
             Ok(RpcResponse::Unclear(why)) => Err(AdmissionError::Unclear(why)),
             Ok(other) => {
                 let why = format!("unexpected response from member {}: {}", leader.node, other.kind());
                 Err(AdmissionError::Unclear(why))
             }
-            Err(TransportError::Refused(why)) => Err(AdmissionError::Refused(why)),
+            Err(TransportError::Refused(detail)) => {
+                Err(AdmissionError::Refused(JoinRefusal::Other { detail }))
+            }
             Err(error @ TransportError::Unreachable(_)) => {
-                Err(AdmissionError::Refused(format!("the leader, {}, {error}; try again", leader.node)))
+                let detail = format!("the leader, {}, {error}", leader.node);
+                Err(AdmissionError::Refused(JoinRefusal::Unavailable { detail }))
             }
             Err(error @ TransportError::Lost(_)) => {
                 Err(AdmissionError::Unclear(format!("the leader, {}, {error}", leader.node)))

@@ -4,6 +4,7 @@
 //! message is refused.
 
 use super::report::MemberReport;
+use crate::peer::JoinRefusal;
 use crate::{audit::JournalRequest, core::RebuildResult, graphs, images};
 use bytes::Bytes;
 use holdfast_log::cluster::{Answer, Member, Question, TransportError};
@@ -84,6 +85,8 @@ pub(super) enum RpcResponse {
     Report(Box<MemberReport>),
     /// What the new member needs.
     Admitted(Vec<u8>),
+    /// Why the new member is not admitted.
+    NotAdmitted(JoinRefusal),
     /// Done.
     Noted,
     /// Parts of the log.
@@ -93,7 +96,10 @@ pub(super) enum RpcResponse {
     /// Entries of the audit journal as JSON.
     Journal(Vec<u8>),
     /// The new epoch, and how many milliseconds nothing could be written.
-    HandedOver { epoch: Epoch, gap_ms: u64 },
+    HandedOver {
+        epoch: Epoch,
+        gap_ms: u64,
+    },
     /// The addresses of its interfaces.
     Addresses(BTreeSet<IpAddr>),
     /// Each of its views, live and rebuilt.
@@ -112,6 +118,7 @@ impl RpcResponse {
             Self::Http(_) => "HTTP",
             Self::Report(_) => "report",
             Self::Admitted(_) => "admission",
+            Self::NotAdmitted(_) => "refused admission",
             Self::Noted => "acknowledgement",
             Self::Repair(_) => "log repair data",
             Self::Unclear(_) => "unknown outcome",

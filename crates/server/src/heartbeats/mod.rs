@@ -342,7 +342,12 @@ impl Heartbeats {
                 running: lease.running.iter().take(LEASE_INSTANCES_MAX).copied().collect(),
                 notes: Arc::new(limit_notes(&lease.notes)),
                 draining: lease.draining.iter().take(LEASE_INSTANCES_MAX).copied().collect(),
-                draining_requests: lease.draining_requests.iter().take(LEASE_INSTANCES_MAX).copied().collect(),
+                draining_requests: lease
+                    .draining_requests
+                    .iter()
+                    .take(LEASE_INSTANCES_MAX)
+                    .copied()
+                    .collect(),
                 ports: Arc::new(limit_ports(&lease.ports)),
                 volumes: lease.volumes.as_ref().map(|all| Arc::new(limit_volumes(all, node, log_ref.state))),
                 microvms: lease.microvms.as_ref().map(|support| Arc::new(limit_support(support))),
@@ -498,7 +503,7 @@ fn limit_ports(ports: &Listening) -> Listening {
     let cut = |text: &Option<String>| Some(text.as_ref()?.chars().take(limits::DETAIL_CHARS).collect());
     let limited = |http: &HttpListeners| HttpListeners {
         plain_error: cut(&http.plain_error),
-        certificate_error: cut(&http.certificate_error),
+        certificate_error: http.certificate_error.clone().map(|error| error.bounded()),
         public: http.public.iter().copied().take(EDGE_ADDRESSES).collect(),
         trusted_proxies: http.trusted_proxies.iter().copied().take(EDGE_PROXY_NETWORKS).collect(),
         ..*http

@@ -32,7 +32,30 @@ pub(super) const PEER_CONNECT: DurationMs = DurationMs::from_secs(2);
 /// The timeout for a connecting peer to authenticate; also the time it gets to read a refusal.
 pub(super) const PEER_HANDSHAKE_TIMEOUT: DurationMs = DurationMs::from_secs(5);
 
-/// Sends the request to this address and returns the answer.
+/// Why a server was certainly not admitted. The cluster sends it to the joining machine.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize, thiserror::Error)]
+pub enum JoinRefusal {
+    #[error("the join token is unknown, used, or not for a server")]
+    InvalidToken,
+    /// The time in the id of the request is too far from the time of the cluster.
+    #[error("{detail}: a clock is wrong, on the joining machine or in the cluster")]
+    ClockSkew { detail: String },
+    /// The joining machine would not be able to decrypt the cluster's secrets.
+    #[error("{detail}")]
+    MasterKey { detail: String },
+    /// Another member has the name or the address.
+    #[error("{detail}")]
+    Taken { detail: String },
+    #[error("there is no leader: no member can be admitted now; try again")]
+    NoLeader,
+    /// The cluster cannot decide now, and the same request may succeed later.
+    #[error("{detail}; run the same command again")]
+    Unavailable { detail: String },
+    #[error("{detail}")]
+    Other { detail: String },
+}
+
+/// Sends the request to this address and returns the admission, or why the cluster refuses it.
 ///
 /// # Errors
 /// *Unreachable*: certainly not received. *Refused*: with the reason. *Lost*: possibly received; the same request can
@@ -41,7 +64,7 @@ pub async fn ask_to_join(
     address: &str,
     authority: [u8; 32],
     request: Bytes,
-) -> Result<Bytes, TransportError> {
+) -> Result<Result<Bytes, JoinRefusal>, TransportError> {
     let unreachable = |why: String| TransportError::Unreachable(format!("{address}: {why}"));
     let connect = TcpStream::connect(address);
     let stream = timeout(PEER_CONNECT.into(), connect)
@@ -65,7 +88,10 @@ pub async fn ask_to_join(
         .map_err(|error| lost(error.to_string()))?;
     // Certificates, keys and the list of members fit into one frame.
     match Reader::new(PEER_CHUNK_BYTES).read(&mut stream).await {
-        Ok(Frame { kind: Kind::Admitted, bytes, .. }) => Ok(bytes),
+        Ok(Frame { kind: Kind::Admitted, bytes, .. }) => Ok(Ok(bytes)),
+        Ok(Frame { kind: Kind::Refusal, bytes, .. }) => postcard::from_bytes(&bytes)
+            .map(Err)
+            .map_err(|error| TransportError::Refused(format!("invalid refusal: {error}"))),
         Ok(Frame { kind: Kind::Parting, bytes, .. }) => Err(TransportError::Refused(text(&bytes))),
         Ok(Frame { kind: Kind::Unclear, bytes, .. }) => Err(TransportError::Lost(text(&bytes))),
         Ok(Frame { kind, .. }) => Err(TransportError::Refused(format!("unexpected response {kind:?}"))),

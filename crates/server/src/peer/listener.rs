@@ -7,6 +7,7 @@
 //!                an alert                  the reason               requests, answered as they end
 //! ```
 
+use super::join_request::JoinRefusal;
 use super::{PEER_HELLO_BYTES, PEER_JOIN_TIMEOUT, PEER_REQUESTS};
 use super::{
     ca::{Tls, names},
@@ -62,16 +63,16 @@ pub trait RequestHandler: Send + Sync + 'static {
 
     /// Admits a new member: its join request, to what it needs.
     fn admit(&self, _join: Bytes) -> BoxFuture<'static, Result<Bytes, AdmissionError>> {
-        let why = "this member cannot admit others".to_owned();
+        let why = JoinRefusal::Other { detail: "this member cannot admit others".to_owned() };
         Box::pin(std::future::ready(Err(AdmissionError::Refused(why))))
     }
 }
 
-/// Why a join request was not accepted. The text is sent to the new member.
+/// Why a join request was not accepted. It is sent to the new member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AdmissionError {
     /// Certainly not admitted.
-    Refused(String),
+    Refused(JoinRefusal),
     /// Possibly admitted. The same request finds out.
     Unclear(String),
 }
@@ -330,7 +331,7 @@ impl PeerServer {
             Ok(admission) => Frame::new(0, Kind::Admitted, admission),
             Err(AdmissionError::Refused(why)) => {
                 self.contacts.record_refusal(from, &format!("join request failed: {why}"));
-                Frame::new(0, Kind::Parting, why.into_bytes())
+                Frame::new(0, Kind::Refusal, postcard::to_stdvec(&why).expect("it is plain data"))
             }
             Err(AdmissionError::Unclear(why)) => Frame::new(0, Kind::Unclear, why.into_bytes()),
         };

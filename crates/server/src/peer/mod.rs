@@ -30,7 +30,7 @@ mod transport;
 pub(crate) use api_certificates::host_of;
 pub use api_certificates::{API_CERTIFICATE_TTL, ApiCertificates, hosts};
 pub use ca::{Authority, CaError, Identity, Tls};
-pub use join_request::ask_to_join;
+pub use join_request::{JoinRefusal, ask_to_join};
 pub use listener::{AdmissionError, Contact, Contacts, Membership, Refusal, RequestHandler, serve};
 pub use transport::{Health, PeerTransport};
 

@@ -72,7 +72,7 @@ fn removed(env: holdfast_types::EnvId) -> LogRow {
         running: false,
         gone: true,
         ended: Some(Timestamp::from_ms(2500)),
-        how: Some("exit status 3".to_owned()),
+        how: Some(holdfast_api::LogEnding::Failed("exit status 3".to_owned())),
     }
 }
 

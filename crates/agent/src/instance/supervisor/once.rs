@@ -7,6 +7,7 @@
 use super::{Goal, Presence, Run, Started, Supervisor};
 use crate::{runtime::StartError, volumes::Attachment};
 use futures_util::future::OptionFuture;
+use holdfast_api::LogEnding;
 use holdfast_rt::{Clock, Disk, DiskError, RealDisk, SystemClock, replace_file, since_boot};
 use holdfast_types::{
     manifest::Task,
@@ -70,7 +71,11 @@ impl Supervisor {
 
     /// Reports the end of a run, and removes what it leaves when that report is durable.
     pub(super) async fn end(&self, end: RunEnd) {
-        let how = if end.outcome == Outcome::Succeeded { "succeeded" } else { &end.detail };
+        let how = if end.outcome == Outcome::Succeeded {
+            LogEnding::Succeeded
+        } else {
+            LogEnding::Failed(end.detail.clone())
+        };
         self.shared.logs.ended(self.id, how, SystemClock.now());
         self.ended();
         self.report(Change::Ended(end));

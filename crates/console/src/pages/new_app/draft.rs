@@ -2,7 +2,7 @@
 
 use crate::forms::FormData;
 use holdfast_api::{ApplyRequest, EnvStatus, SecretText};
-use holdfast_compose::{File, Message, Pasted, Port};
+use holdfast_compose::{File, Message, Pasted, Port, Topic};
 use holdfast_manifest::{ManifestError, Target, at_origins, parse_pasted};
 use holdfast_types::{
     ByteSize, HostPattern, Name,
@@ -67,7 +67,7 @@ fn is_manifest(text: &str) -> bool {
 
 /// An error without a position.
 fn error(text: String) -> Vec<Message> {
-    vec![Message { file: String::new(), lines: Vec::new(), column: 0, text }]
+    vec![Message { file: String::new(), lines: Vec::new(), column: 0, text, topic: Topic::Other }]
 }
 
 fn field<T: FromStr<Err: Display>>(form: &FormData, name: &str, label: &str) -> Parsed<Option<T>> {
@@ -82,7 +82,7 @@ fn required(form: &FormData, name: &str, label: &str) -> Parsed<Name> {
 fn message(error: ManifestError) -> Message {
     let next = error.next.map_or(String::new(), |next| format!("; {next}"));
     let (lines, column) = error.at.map_or((Vec::new(), 0), |at| (vec![at.line], at.column));
-    Message { file: error.file, lines, column, text: error.what + &next }
+    Message { file: error.file, lines, column, text: error.what + &next, topic: Topic::Other }
 }
 
 impl Input<'_> {

@@ -27,7 +27,7 @@ async fn keeps_old_certificate_until_replaced_across_restarts() {
     plan.certificates.insert(HOST.parse().expect("a host"), new.fingerprint.clone());
     site.publish(plan).await;
     let error = || site.control.lease().and_then(|lease| lease.ports.http?.certificate_error);
-    until("the lease has the error", || error().is_some_and(|text| text.contains(HOST))).await;
+    until("the lease has the error", || error().is_some_and(|error| error.to_string().contains(HOST))).await;
     let Site { edge, control, certificate: old, dir } = site;
     edge.stop().await;
 

@@ -11,7 +11,7 @@ use crate::{
 use clap::Args;
 use holdfast_api::{Code, Failover, Fingerprint, ServerAddress};
 use holdfast_server::{
-    cluster::{self, Invitation, JoinError, Joined, Joiner, Settings},
+    cluster::{self, Invitation, JoinError, JoinRefusal, Joined, Joiner, Settings},
     encryption::Source,
 };
 use holdfast_types::{Name, NodeId};
@@ -206,11 +206,11 @@ fn listen(peer: &str) -> Result<SocketAddr, Failure> {
 /// Why a server has not joined, and what to do.
 pub fn join_failure(error: &JoinError) -> Failure {
     let (code, hint) = match error {
-        JoinError::Refused(why) if why.contains("a clock is wrong") => (
+        JoinError::Refused(JoinRefusal::ClockSkew { .. }) => (
             Code::Conflict,
             "timedatectl (here and on the other servers); once the clocks are right, the same command",
         ),
-        JoinError::Refused(why) if why.contains("master key") => {
+        JoinError::Refused(JoinRefusal::MasterKey { .. }) => {
             (Code::Conflict, "correct that, then the same command: the token is not used")
         }
         JoinError::Refused(_) => {
@@ -246,6 +246,6 @@ mod tests {
         let exit = |error| join_failure(&error).exit;
         assert_eq!(exit(JoinError::Unclear("no answer".into())), 7);
         assert_eq!(exit(JoinError::NoAnswer("nobody is there".into())), 6);
-        assert_eq!(exit(JoinError::Refused("the secret was used".into())), 5);
+        assert_eq!(exit(JoinError::Refused(JoinRefusal::InvalidToken)), 5);
     }
 }

@@ -19,7 +19,7 @@ use crate::{
 use clap::ArgMatches;
 use holdfast_api::{Client, Code, Ready, routes};
 use holdfast_server::{
-    cluster::{self, JoinError, Joiner, ServerToken, Settings, peer_port},
+    cluster::{self, JoinError, JoinRefusal, Joiner, ServerToken, Settings, peer_port},
     encryption::Source,
 };
 use holdfast_types::{DurationMs, MemberRole, limits};
@@ -131,12 +131,12 @@ pub(super) async fn admit(join: &Join<'_>, token: &ServerToken) -> Result<(), Fa
 
 fn failure(error: &JoinError) -> Failure {
     let hint = match error {
-        JoinError::Refused(why) if why.contains("master key") || why.contains("a clock is wrong") => None,
-        JoinError::Refused(why) if why.contains("is taken") || why.contains("used by member") => Some(
+        JoinError::Refused(JoinRefusal::MasterKey { .. } | JoinRefusal::ClockSkew { .. }) => None,
+        JoinError::Refused(JoinRefusal::Taken { .. }) => Some(
             "the same command with --name OTHER; if this machine replaces a server: holdfast cluster remove NAME, \
              then a new token",
         ),
-        JoinError::Refused(why) if why.contains("try again") || why.contains("command again") => {
+        JoinError::Refused(JoinRefusal::NoLeader | JoinRefusal::Unavailable { .. }) => {
             Some("the same command")
         }
         JoinError::Refused(_) => {

@@ -16,7 +16,7 @@ use futures_util::{
     future::join_all,
     stream::{BoxStream, FuturesUnordered},
 };
-use holdfast_api::{InstanceRow, InstanceState, LogLine, LogRow, LogStream, log_lines, routes};
+use holdfast_api::{InstanceRow, InstanceState, LogLine, LogRow, LogStream, MergedLines, log_lines, routes};
 use holdfast_types::{DurationMs, InstanceId, Name, NodeId, Timestamp};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -59,8 +59,6 @@ const ROUNDS_PER_LIST: u32 = 15;
 const FLUSH_INTERVAL: Duration = Duration::from_millis(200);
 /// How far a poll reaches back before the last one. It covers a host whose clock is behind.
 const POLL_OVERLAP: DurationMs = DurationMs::from_secs(60);
-/// How an agent's plain text begins when it has no reader left for the environment.
-const REFUSAL: &str = "too many log readers";
 
 /// Which lines to show.
 #[derive(Default)]
@@ -83,20 +81,19 @@ impl View {
         if self.text.is_empty() { self.lines } else { self.lines.max(SEARCHED_LINES) }
     }
 
-    /// Orders lines by time, and keeps those that fit.
-    fn trim(&self, lines: &mut Vec<Line>) {
-        lines.sort_by_key(|line| line.at_ns);
+    /// Keeps the lines that fit.
+    fn trim(&self, lines: &mut MergedLines<Line>) {
         if let Some(at) = self.at {
-            let before = lines.partition_point(|line| line.at() < at);
-            lines.truncate(before + self.lines / 2);
+            let before = lines.lines().take_while(|line| line.at() < at).count();
+            lines.keep_oldest(before + self.lines / 2);
         }
         let mut bytes = 0;
-        let newest = lines.iter().rev().take(self.lines).take_while(|line| {
+        let newest = lines.lines().rev().take(self.lines).take_while(|line| {
             bytes += line.text.len();
             bytes <= VIEW_BYTES
         });
         let kept = newest.count();
-        lines.drain(..lines.len() - kept);
+        lines.keep_newest(kept);
     }
 }
 
@@ -288,7 +285,7 @@ struct Reader<'a> {
 
 #[derive(Default)]
 struct State {
-    lines: Vec<Line>,
+    lines: MergedLines<Line>,
     /// The text that was added since the lines were trimmed.
     added_bytes: usize,
     cursors: BTreeMap<InstanceId, Cursor>,
@@ -332,7 +329,7 @@ impl Reader<'_> {
         let problems = selection.sources.iter().filter_map(|source| state.problems.get(&source.id));
         let problems = problems.chain(&selection.problem).cloned().collect();
         let is_live = selection.sources.iter().any(|source| source.is_live);
-        Batch { lines, problems, left_out: selection.left_out, is_live }
+        Batch { lines: lines.into_lines(), problems, left_out: selection.left_out, is_live }
     }
 
     /// Sends a batch in every round, which is also the heartbeat. Ends if the instances cannot be listed.
@@ -450,7 +447,7 @@ impl Reader<'_> {
         let mut last_ns = 0;
         while let Some(line) = lines.next().await {
             let line = line.map_err(|error| format!("a log from host {host} is incomplete: {error}"))?;
-            if line.at == 0 && line.text.starts_with(REFUSAL) {
+            if line.is_refusal {
                 return Err(printable(&line.text));
             }
             match part {
@@ -510,9 +507,13 @@ impl Reader<'_> {
             state.added_bytes += text.len();
             let instance = source.id;
             let process = source.process.clone();
-            state.lines.push(Line { at_ns: line.at, instance, process, stream: line.stream, text });
+            state.lines.add(
+                instance,
+                line.at,
+                Line { at_ns: line.at, instance, process, stream: line.stream, text },
+            );
         }
-        if state.lines.len() > 2 * self.view.lines || state.added_bytes > VIEW_BYTES {
+        if state.lines.lines().len() > 2 * self.view.lines || state.added_bytes > VIEW_BYTES {
             state.added_bytes = 0;
             self.view.trim(&mut state.lines);
         }
@@ -579,8 +580,10 @@ mod tests {
             stream: LogStream::Stdout,
             text: "a".repeat(LINE_BYTES),
         };
-        let mut lines: Vec<Line> = (0..3000).map(line).collect();
+        let mut lines = MergedLines::default();
+        (0..3000).for_each(|at_ns| lines.add(InstanceId::from_u128(1), at_ns, line(at_ns)));
         View { lines: 3000, ..View::default() }.trim(&mut lines);
+        let lines = lines.into_lines();
         assert_eq!((lines.len(), lines.last().map(|line| line.at_ns)), (VIEW_BYTES / LINE_BYTES, Some(2999)));
     }
 
