@@ -130,13 +130,23 @@ pub struct BackendRow {
 impl RouteRow {
     /// Its mode and what it matches, as `http shop.example/api`.
     pub fn label(&self) -> String {
+        let mode = match self.mode {
+            RouteMode::Tls => "tls",
+            RouteMode::Tcp => "tcp",
+            RouteMode::Udp => "udp",
+            RouteMode::Http => "http",
+        };
+        format!("{mode} {}", self.address())
+    }
+
+    /// Its host and path, or the port that edges listen on.
+    pub fn address(&self) -> String {
         let host = self.host.as_ref().map_or("-", HostPattern::as_str);
         let path = self.path.as_ref().filter(|path| !path.is_root()).map_or("", PathPrefix::as_str);
         match self.mode {
-            RouteMode::Tls => format!("tls {host}"),
-            RouteMode::Tcp => format!("tcp {}", self.listen.unwrap_or_default()),
-            RouteMode::Udp => format!("udp {}", self.listen.unwrap_or_default()),
-            RouteMode::Http => format!("http {host}{path}"),
+            RouteMode::Tls => host.to_owned(),
+            RouteMode::Tcp | RouteMode::Udp => self.listen.unwrap_or_default().to_string(),
+            RouteMode::Http => format!("{host}{path}"),
         }
     }
 

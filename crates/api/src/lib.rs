@@ -134,7 +134,7 @@ pub use operation::declarations as routes;
 pub use org_status::{EnvFault, EnvSummary, EnvUsage, FaultKind, StatusDigest};
 pub use orgs::{GrantRequest, OrgRequest, OrgRow, RoleRow};
 pub use overlay::{Link, OverlayReport};
-pub use problem::{Code, Outcome, Problem};
+pub use problem::{BodyError, Code, Outcome, Problem};
 pub use pushed_images::{IMAGE_COPY_TIMEOUT, PushedImageRow, PushedImages, UPLOAD_OFFSET, UPLOAD_STALL};
 pub use quotas::{QuotaRequest, QuotaRow};
 pub use registries::{NodeRegistry, NodeRegistryQuery, RegistryLoginRequest, RegistryRow};

@@ -277,9 +277,35 @@ pub struct Problem {
     /// Seconds to wait before retrying; also in the `Retry-After` header.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_after_s: Option<u64>,
+    /// Where and why the JSON of the request's body cannot be read, if that is the problem.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub body_error: Option<Box<BodyError>>,
+}
+
+/// An error in the JSON of a request's body.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct BodyError {
+    /// The line, counted from 1.
+    pub line: usize,
+    /// The column, counted from 1.
+    pub column: usize,
+    /// The message of the parser.
+    pub message: String,
 }
 
 impl Problem {
+    /// The problem of a request whose body cannot be read.
+    pub fn of_body(error: &serde_json::Error) -> Self {
+        let line = error.line();
+        let column = error.column();
+        let text = error.to_string();
+        let message =
+            text.strip_suffix(&format!(" at line {line} column {column}")).unwrap_or(&text).to_owned();
+        let problem = Self::new(Code::InvalidRequest, format!("the body cannot be read: {text}"));
+        let body_error = Some(Box::new(BodyError { line, column, message }));
+        Self { body_error, ..problem.with_path(format!("line {line}, column {column}")) }
+    }
+
     /// The media type of a problem.
     pub const MEDIA_TYPE: &'static str = "application/problem+json";
 
@@ -296,6 +322,7 @@ impl Problem {
             hint: None,
             path: None,
             retry_after_s: None,
+            body_error: None,
         }
     }
 

@@ -213,11 +213,11 @@ async fn may_be_secret(page: &PageContext, action: &Action, form: &FormData, ref
 
 /// Names the form's field where the API names a position in the request body.
 fn name_field(action: &Action, form: &FormData, problem: Problem) -> Problem {
-    let column = problem.path.as_deref().and_then(|path| path.strip_prefix("line 1, column ")?.parse().ok());
-    let why = problem.detail.strip_prefix("the body cannot be read: ");
-    let why = why.and_then(|why| why.rsplit_once(" at line ")).map(|(why, _)| why.to_owned());
-    let field = column.and_then(|column| last_field(&action.request_body(form).to_string(), column));
-    let (Some(why), Some(field)) = (why, field) else { return problem };
+    let Some(error) = &problem.body_error else { return problem };
+    let Some(field) = last_field(&action.request_body(form).to_string(), error.column) else {
+        return problem;
+    };
+    let why = &error.message;
     let expected = why.rsplit_once(", expected ").map_or("", |(_, expected)| expected);
     let detail = if ["u8", "u32", "u64"].contains(&expected) {
         format!("{field}: {:?} is not a valid number for this field", form.get(&field))
@@ -272,9 +272,10 @@ mod tests {
             ),
         ] {
             let column = action(key).request_body(&form).to_string().find(typed).expect(typed) + typed.len();
-            let problem = format!("the body cannot be read: {why} at line 1 column {column}");
+            let body_error =
+                Some(Box::new(holdfast_api::BodyError { line: 1, column, message: why.to_string() }));
             let problem =
-                Problem::new(Code::InvalidRequest, problem).with_path(format!("line 1, column {column}"));
+                Problem { body_error, ..Problem::new(Code::InvalidRequest, "the body cannot be read") };
             let named = name_field(action(key), &form, problem);
             assert_eq!((named.path.as_deref(), named.detail.as_str()), (Some(path), detail));
         }

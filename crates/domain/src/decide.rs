@@ -106,7 +106,11 @@ pub fn handle(state: &State, command: &Command, context: &Context) -> Handled {
     };
     let verdict = match &outcome {
         Ok(done) => Verdict::Executed(done.clone()),
-        Err(rejection) => Verdict::Refused { code: rejection.code().into(), text: rejection.to_string() },
+        Err(rejection) => Verdict::Refused {
+            code: rejection.code().into(),
+            text: rejection.to_string(),
+            path: rejection.path(),
+        },
     };
     events.push(Event::RequestDecided { request, principal: context.actor, body, verdict });
     Handled::Decided { events, outcome }

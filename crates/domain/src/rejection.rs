@@ -144,6 +144,17 @@ impl Rejection {
         }
     }
 
+    /// The field of a manifest, or the place in a schema, that is wrong.
+    pub fn path(&self) -> Option<String> {
+        match self {
+            Self::Manifest(error) => Some(error.path.clone()),
+            Self::Port(PortRefusal::Reserved { index, .. }) => Some(format!("routes[{index}].listen")),
+            Self::Host(HostRefusal::Reserved { index, .. }) => Some(format!("routes[{index}].host")),
+            Self::Config(ConfigRefusal::InvalidSchema(error)) => Some(error.location.clone()),
+            _ => None,
+        }
+    }
+
     /// Whether the command may succeed later: this server has to read schemas before it can decide.
     pub const fn is_undecided(&self) -> bool {
         matches!(self, Self::Config(ConfigRefusal::Unread))

@@ -45,8 +45,9 @@ impl Scenario {
         self.platform.apply_with(&self.manifest("v2"), &["--no-wait"])?.executed()?;
         let why = wait_for("the deploy to say which secret it waits for", TIMEOUT, || {
             let status = self.platform.cli(&["status", "--app", "demo", "--json"]).ok()?.json().ok()?;
-            let mut why = status["why"].as_array()?.iter().filter_map(Value::as_str);
-            why.find(|line| line.contains("holdfast secrets set API_KEY")).map(str::to_owned)
+            let wait = &status["deploy"]["waits"][0];
+            let is_waiting = wait["for"] == "secrets" && wait["names"][0] == "API_KEY";
+            status["why"].get(0).and_then(Value::as_str).filter(|_| is_waiting).map(str::to_owned)
         })?;
         println!("   {why}");
         if self.platform.running() != before {

@@ -213,7 +213,9 @@ fn scale(state: &State, id: EnvId, process: &Name, replicas: u32) -> Result<Deci
         done(Vec::new(), format!("{process} is already at {replicas}"))
     } else {
         let set = Event::ScaleSet { env: id, process: process.clone(), replicas };
-        done(vec![set], format!("scaled {process} {before} → {replicas}"))
+        let mut decision = done(vec![set], format!("scaled {process} {before} → {replicas}"));
+        decision.done.scaled_from = Some(before);
+        decision
     };
     Ok(decision.with_env(env.app, id))
 }

@@ -18,6 +18,8 @@ pub enum Verdict {
         code: String,
         /// The answer, word for word.
         text: String,
+        /// The field of the request that is wrong, if one is.
+        path: Option<String>,
     },
     /// It may never run.
     Voided,
@@ -40,6 +42,8 @@ pub struct Done {
     pub token: Option<TokenId>,
     /// The node it enrolled or changed.
     pub node: Option<NodeId>,
+    /// The number of instances that the process had, if it scaled one.
+    pub scaled_from: Option<u32>,
 }
 
 /// Commands about requests.

@@ -49,7 +49,7 @@ fn changes() -> Vec<Change> {
 
 fn verdicts() -> Vec<Verdict> {
     let done = Done { summary: "done".into(), app: Some(AppId::from_u128(3)), ..Done::default() };
-    let refused = Verdict::Refused { code: "conflict".into(), text: "taken".into() };
+    let refused = Verdict::Refused { code: "conflict".into(), text: "taken".into(), path: None };
     vec![Verdict::Executed(done), refused, Verdict::Voided]
 }
 

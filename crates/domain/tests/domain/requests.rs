@@ -56,7 +56,7 @@ fn a_refusal_and_a_no_op_are_remembered_too() {
     let first = send(&mut sim, refused, 1, &bad);
     assert!(matches!(first, Handled::Decided { outcome: Err(Rejection::NoSuchProcess { .. }), .. }));
     let Handled::Repeated(decided) = send(&mut sim, refused, 1, &bad) else { panic!("not repeated") };
-    let Verdict::Refused { code, text } = &decided.verdict else { panic!("{decided:?}") };
+    let Verdict::Refused { code, text, .. } = &decided.verdict else { panic!("{decided:?}") };
     assert_eq!(code, "no_such_process");
     assert!(text.contains("it has web"), "{text}");
     let idle = RequestId::from_parts(sim.now, 2);

@@ -436,7 +436,7 @@ impl Runner {
 fn verdict(verdict: &Verdict) -> String {
     match verdict {
         Verdict::Executed(done) => format!("executed: {}", done.summary),
-        Verdict::Refused { code, text } => format!("refused ({code}): {text}"),
+        Verdict::Refused { code, text, .. } => format!("refused ({code}): {text}"),
         Verdict::Voided => "voided".to_owned(),
     }
 }

@@ -25,6 +25,8 @@ pub enum Answer {
         code: String,
         /// The message.
         text: String,
+        /// The field of the request that is wrong, if one is.
+        path: Option<String>,
         /// The event that records the refusal; none if the request id was invalid or the command cannot be decided
         /// yet.
         event: Option<EventId>,

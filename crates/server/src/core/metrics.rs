@@ -107,6 +107,7 @@ mod tests {
             metrics.count_answer(&Answer::Refused {
                 code,
                 text: String::new(),
+                path: None,
                 event: None,
                 replayed: false,
             });

@@ -176,13 +176,21 @@ impl Sequencer {
 }
 
 fn refused(rejection: &Rejection, event: Option<EventId>) -> Answer {
-    Answer::Refused { code: rejection.code().into(), text: rejection.to_string(), event, replayed: false }
+    Answer::Refused {
+        code: rejection.code().into(),
+        text: rejection.to_string(),
+        path: rejection.path(),
+        event,
+        replayed: false,
+    }
 }
 
 fn repeated(verdict: Verdict, event: EventId) -> Answer {
     match verdict {
         Verdict::Executed(done) => Answer::Executed { done, event, replayed: true, caused: Vec::new() },
-        Verdict::Refused { code, text } => Answer::Refused { code, text, event: Some(event), replayed: true },
+        Verdict::Refused { code, text, path } => {
+            Answer::Refused { code, text, path, event: Some(event), replayed: true }
+        }
         Verdict::Voided => unreachable!("a voided request is unacceptable, never repeated"),
     }
 }

@@ -87,13 +87,7 @@ async fn too_large(max: ByteSize, body: &mut Body) -> ApiError {
 /// Parses JSON. An empty body is an empty object. Numbers that would be rounded are refused: see [`holdfast_api::exact_json`].
 pub(crate) fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
     let bytes = if bytes.iter().all(u8::is_ascii_whitespace) { b"{}" } else { bytes };
-    holdfast_api::exact_json::read(bytes).map_err(|error| {
-        refused(Code::InvalidRequest, format!("the body cannot be read: {error}")).with_path(format!(
-            "line {}, column {}",
-            error.line(),
-            error.column()
-        ))
-    })
+    holdfast_api::exact_json::read(bytes).map_err(|error| Problem::of_body(&error).into())
 }
 
 /// The parameters of a path by their names, decoded.

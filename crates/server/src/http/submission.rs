@@ -95,11 +95,11 @@ impl Submission {
         let Some(decided) = state.requests.get(self.id) else { return Ok(None) };
         if decided.verdict == Verdict::Voided {
             let detail = format!("request {} was voided: it may never run", self.id);
-            return Err(refusal(Code::RequestVoided, detail, Some(decided.event)));
+            return Err(refusal(Code::RequestVoided, detail, None, Some(decided.event)));
         }
         if decided.body != self.hash || decided.principal != self.actor {
             let detail = format!("request {} was already used for a different operation", self.id);
-            return Err(refusal(Code::RequestIdReused, detail, None));
+            return Err(refusal(Code::RequestIdReused, detail, None, None));
         }
         match &decided.verdict {
             Verdict::Executed(done) => {
@@ -107,7 +107,9 @@ impl Submission {
                 let caused = Vec::new();
                 Ok(Some(Executed { done, event: decided.event, replayed: true, caused }))
             }
-            Verdict::Refused { code, text } => Err(refusal(known(code), text.clone(), Some(decided.event))),
+            Verdict::Refused { code, text, path } => {
+                Err(refusal(known(code), text.clone(), path.clone(), Some(decided.event)))
+            }
             Verdict::Voided => unreachable!("answered above"),
         }
     }
@@ -128,8 +130,8 @@ impl Submission {
             Answer::Executed { done, event, replayed, caused } => {
                 Ok(Executed { done, event, replayed, caused })
             }
-            Answer::Refused { code, text, event, .. } => {
-                let mut refused = refusal(known(&code), text, event);
+            Answer::Refused { code, text, path, event, .. } => {
+                let mut refused = refusal(known(&code), text, path, event);
                 add_clock_hint(http, &mut refused.problem);
                 // This copy did not run, but an earlier one may have.
                 if refused.problem.code == Code::RequestExpired
@@ -264,16 +266,11 @@ fn no_answer() -> String {
 }
 
 /// A refusal that is in the log, or that is final for this request id.
-fn refusal(code: Code, text: String, event: Option<EventId>) -> ApiError {
+fn refusal(code: Code, text: String, path: Option<String>, event: Option<EventId>) -> ApiError {
     let mut problem = Problem::new(code, text).with_outcome(Outcome::NotExecuted);
     problem.hint = hint(code).map(str::to_owned);
     problem.retry_after_s = (code == Code::RateLimited).then(|| limits::VERDICT_RETENTION_MIN.as_ms() / 1000);
-    let location = match code {
-        Code::InvalidManifest => problem.detail.split_once(": "),
-        Code::InvalidSchema => problem.detail.split_once(": at ").and_then(|(_, rest)| rest.split_once(": ")),
-        _ => None,
-    };
-    problem.path = location.map(|(path, _)| path.to_owned());
+    problem.path = path;
     // These are final for every copy of the request; other refusals without an event may pass.
     let lasting = [Code::RequestIdReused, Code::RequestVoided, Code::RequestExpired, Code::Unauthenticated];
     ApiError { problem: Box::new(problem), event, settled: event.is_some() || lasting.contains(&code) }
@@ -324,7 +321,7 @@ fn parse_schemas(state: &State, proposal: &Proposal, now: Timestamp, started: In
 
 /// The error of a command that the domain would refuse.
 pub(crate) fn would_be_refused(rejection: &Rejection) -> ApiError {
-    refusal(known(rejection.code()), rejection.to_string(), None)
+    refusal(known(rejection.code()), rejection.to_string(), rejection.path(), None)
 }
 
 /// The problem code of a refusal.

@@ -55,7 +55,9 @@ fn known(state: &Decided, caller: &Caller, id: RequestId, now: Timestamp) -> Req
     };
     let (verdict, reason, code) = match &decided.verdict {
         Verdict::Executed(_) => (RequestVerdict::Executed, None, None),
-        Verdict::Refused { code, text } => (RequestVerdict::Refused, Some(text.clone()), code.parse().ok()),
+        Verdict::Refused { code, text, .. } => {
+            (RequestVerdict::Refused, Some(text.clone()), code.parse().ok())
+        }
         Verdict::Voided => (RequestVerdict::Voided, Some("voided: it will never run".to_owned()), None),
     };
     RequestState { event: Some(decided.event), at: Some(decided.at), reason, code, ..nothing(verdict, true) }

@@ -62,7 +62,9 @@ fn is_same(first: &Answer, second: &Answer) -> bool {
         ) => done == done_again && event == event_again,
         (
             Answer::Refused { code, text, event, .. },
-            Answer::Refused { code: code_again, text: text_again, event: event_again, replayed: true },
+            Answer::Refused {
+                code: code_again, text: text_again, event: event_again, replayed: true, ..
+            },
         ) => code == code_again && text == text_again && event == event_again,
         _ => false,
     }

@@ -15,7 +15,7 @@ use crate::{
 use holdfast_api::{
     InstanceRow, ProcessStatus, RouteRow, RouteState, TaskRow, TaskTrigger, VolumeRow, routes,
 };
-use holdfast_types::Name;
+use holdfast_types::{Name, manifest::RouteMode};
 use maud::{Markup, html};
 
 /// The height of a box with its gap, in the units of the lines; see `.app-map` in the stylesheet.
@@ -131,8 +131,7 @@ fn route(app: &AppPage, route: &RouteRow) -> Markup {
         }
         state => (Tone::of_state(state), state.as_str()),
     };
-    let label = route.label();
-    let name = label.strip_prefix("http ").unwrap_or(&label);
+    let name = &if route.mode == RouteMode::Http { route.address() } else { route.label() };
     link(
         &app.url("/settings#routes"),
         tone,

@@ -283,14 +283,19 @@ impl Session {
         bytes: usize,
         answer: impl Future<Output = Result<T, tokio_postgres::Error>>,
     ) -> Result<T, DatabaseError> {
+        Ok(self.answer_in_time(bytes, answer).await.map_err(silent)??)
+    }
+
+    /// The answer to a statement. Otherwise the statement is cancelled, and the error is the time that has passed.
+    async fn answer_in_time<T>(&self, bytes: usize, answer: impl Future<Output = T>) -> Result<T, Duration> {
         let timeout = self.timeout + TIME_PER_MIB * (bytes >> 20) as u32;
         let Ok(answer) = tokio::time::timeout(timeout, answer).await else {
             let token = self.client.cancel_token();
             let tls = self.tls.clone();
             holdfast_rt::spawn(async move { tokio::time::timeout(timeout, token.cancel_query(tls)).await });
-            return Err(silent(timeout));
+            return Err(timeout);
         };
-        Ok(answer?)
+        Ok(answer)
     }
 
     async fn one(&self, sql: &str, parameters: &Parameters<'_>) -> Result<Row, DatabaseError> {
@@ -307,14 +312,15 @@ impl Session {
     ) -> Result<Row, DatabaseError> {
         let warning = || lock(&self.warning).take();
         warning();
-        let result =
-            self.within(bytes, self.client.query_typed(&format!("WITH {SETTINGS} {sql}"), parameters)).await;
+        let result = self
+            .answer_in_time(bytes, self.client.query_typed(&format!("WITH {SETTINGS} {sql}"), parameters))
+            .await;
         match (result, warning()) {
             (_, Some(warning)) => Err(DatabaseError::Unavailable(warning)),
-            (Ok(mut rows), None) => {
+            (Ok(Ok(mut rows)), None) => {
                 rows.pop().ok_or_else(|| DatabaseError::NotWritten("another server has written first".into()))
             }
-            (Err(DatabaseError::NotWritten(why)), None) if why.contains(LOCKED) => {
+            (Ok(Err(error)), None) if error.code().is_some_and(|code| code.code() == LOCKED) => {
                 // Ending a write is safe: its sender takes the outcome for unknown.
                 let sql = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity \
                     WHERE usename = current_user AND datname = current_database() AND pid IN (SELECT pid FROM pg_locks \
@@ -322,10 +328,10 @@ impl Session {
                 let _tried_again_later = self.one(sql, &[]).await;
                 Err(DatabaseError::NotWritten(format!("an earlier write is still waiting; {STANDBY_HINT}")))
             }
-            (Err(DatabaseError::Unavailable(why)), None) if why.starts_with(SILENT) => {
-                Err(DatabaseError::Unavailable(format!("{why} to a write; {STANDBY_HINT}")))
-            }
-            (Err(error), None) => Err(error),
+            (Err(timeout), None) => Err(DatabaseError::Unavailable(format!(
+                "no answer within {timeout:?} to a write; {STANDBY_HINT}"
+            ))),
+            (Ok(Err(error)), None) => Err(error.into()),
         }
     }
 
@@ -518,8 +524,7 @@ pub(super) struct Guard<'a> {
 
 const GRANT_HINT: &str = "as the owner of the database run: holdfast log migrate --log URL --grant ROLE";
 const STANDBY_HINT: &str = "is its synchronous standby running?";
-const SILENT: &str = "no answer within";
 
 fn silent(timeout: Duration) -> DatabaseError {
-    DatabaseError::Unavailable(format!("{SILENT} {timeout:?}"))
+    DatabaseError::Unavailable(format!("no answer within {timeout:?}"))
 }

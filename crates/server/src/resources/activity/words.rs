@@ -138,7 +138,7 @@ fn special(event: &Event, name: &str, next: Option<&Envelope>) -> Option<String>
         // Only the verdict has the number before.
         Event::ScaleSet { process, replicas, .. } => match next.map(|next| &next.event) {
             Some(Event::RequestDecided { verdict: Verdict::Executed(done), .. })
-                if done.summary.starts_with(&format!("scaled {process} ")) =>
+                if done.scaled_from.is_some() =>
             {
                 done.summary.clone()
             }
