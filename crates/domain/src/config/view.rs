@@ -559,7 +559,7 @@ impl Configs {
                 self.step(*change, ChangeStepKind::Scheduled, envelope, Some(*by), &text)?;
             }
             ConfigEvent::Suspended { change, why, .. } => {
-                drop(self.step(*change, ChangeStepKind::Suspended, envelope, None, why)?)
+                self.step(*change, ChangeStepKind::Suspended, envelope, None, why)?;
             }
             _ => {}
         }

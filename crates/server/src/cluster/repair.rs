@@ -21,8 +21,6 @@ use tokio_util::sync::CancellationToken;
 
 /// How long another member may take to answer a question about a damaged log.
 const REPAIR_RESPONSE_TIMEOUT: DurationMs = DurationMs::from_secs(10);
-/// The state that a member reports during a repair.
-const REPAIRING: &str = "repairing";
 
 /// The progress of a repair.
 #[derive(Clone, Debug)]
@@ -153,14 +151,14 @@ impl RequestHandler for RepairService {
 impl MemberReport {
     /// Whether the member takes part in consensus, and is not being repaired.
     pub fn takes_part(&self) -> bool {
-        self.state != REPAIRING
+        !self.is_repairing
     }
 
     /// The report of a member whose log is repaired.
     fn of_damaged(status: &str) -> Self {
         Self {
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            state: REPAIRING.to_owned(),
+            is_repairing: true,
             trouble: Some(status.to_owned()),
             ..Self::default()
         }

@@ -16,6 +16,8 @@ pub struct MemberReport {
     pub role: MemberRole,
     /// Whether it is a learner that votes when another server has joined ([`super::Settings::standby`]).
     pub is_standby: bool,
+    /// Whether its log is damaged and being repaired.
+    pub is_repairing: bool,
     /// Whether it has the authority to write.
     pub sequences: bool,
     /// The last known term.
@@ -61,6 +63,7 @@ impl Cluster {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             role: status.state,
             is_standby,
+            is_repairing: false,
             sequences: log.authority().borrow().is_some(),
             term: status.term,
             epoch: head.epoch,
