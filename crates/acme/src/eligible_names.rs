@@ -16,7 +16,7 @@ pub(crate) fn may_use_dns(config: &Config, wanted: &Wanted) -> bool {
         let labels = base(&wanted.name).strip_suffix(domain.as_str());
         labels.is_some_and(|labels| labels.is_empty() || labels.ends_with('.'))
     };
-    // Earlier versions ordered wildcards for everyone, and they have no other way to be renewed.
+    // A wildcard that has a certificate was allowed once, and has no other way to be renewed.
     let is_kept = wanted.name.wildcard_parent().is_some() && wanted.certificate.is_some();
     config.dns_command.is_some() && (wanted.is_approved || is_kept || config.dns_allow.iter().any(is_in))
 }

@@ -77,10 +77,9 @@ pub struct CopyAsk {
     pub path: String,
     /// See [`CopyQuery::keep_owners`].
     pub keep_owners: bool,
-    /// A snapshot or a backup, and the path in it. Then `path` is one that every agent refuses: one that does not know
-    /// this field would send the present files.
+    /// A snapshot or a backup to read, instead of the present files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub source: Option<(CopySource, String)>,
+    pub source: Option<CopySource>,
     /// See [`crate::exec::Ask::server`].
     pub server: Option<String>,
 }

@@ -119,7 +119,7 @@ pub struct DeployMark {
     pub is_failed: bool,
 }
 
-/// What a node sends with its lease, in the same object. Older nodes send none, and older servers ignore them.
+/// What a node sends with its lease, in the same object.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Measurements {

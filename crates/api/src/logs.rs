@@ -69,7 +69,7 @@ pub struct LogsQuery {
     /// Only lines printed at this time or later, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<Timestamp>,
-    /// Only lines printed before this time. Agents of earlier versions ignore it.
+    /// Only lines printed before this time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until: Option<Timestamp>,
     /// Only lines of this stream.
@@ -170,7 +170,7 @@ impl LogLine {
     }
 }
 
-/// The lines of a log in JSON. Plain text, as from an agent of an earlier version, gives lines with the time 0.
+/// The lines of a log in JSON. Plain text, such as an agent's refusal, gives lines with the time 0.
 pub fn log_lines<E: Send + 'static>(
     bytes: BoxStream<'static, Result<Bytes, E>>,
 ) -> BoxStream<'static, Result<LogLine, E>> {
@@ -277,7 +277,7 @@ impl Client {
             request = request.header("accept", "text/event-stream, text/plain");
         }
         let response = self.wire.send(request).await?;
-        // A server of an earlier version knows only text.
+        // A log that is not followed comes as text.
         let media = response.headers().get("content-type");
         let is_text = !media.is_some_and(|media| media.as_bytes().starts_with(b"text/event-stream"));
         let wire = self.wire.clone();

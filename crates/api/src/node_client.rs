@@ -98,9 +98,7 @@ impl NodeClient {
     ) -> Result<impl Stream<Item = Result<NodeMessage, ClientError>> + Send + use<H>, ClientError> {
         let wire = self.wire();
         let query = NodeStreamQuery::of(held.into(), false);
-        let request = wire
-            .stream(routes::AGENT_STREAM.path())
-            .header(crate::exec::AGENT_HEADER, crate::exec::AGENT_LEVEL);
+        let request = wire.stream(routes::AGENT_STREAM.path());
         let response = wire.send(request.query(&query)).await?;
         let messages = wire.messages(response).take_until(self.servers.switched_from(&wire));
         Ok(messages.filter_map(|message| async move {

@@ -320,7 +320,7 @@ pub struct LeaseAnswer {
     /// the server knows all of them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reserved: Option<BTreeSet<u16>>,
-    /// Host names of servers, which edges must not serve. Absent for agents, and from older servers.
+    /// Host names of servers, which edges must not serve. Absent for agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub server_names: Option<BTreeSet<holdfast_types::HostName>>,
     /// The host name of the console, whose TLS connections edges pass through to a server.
@@ -330,7 +330,7 @@ pub struct LeaseAnswer {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Vec<String>>)]
     pub instance_sources: Option<BTreeSet<holdfast_types::network::IpPrefix>>,
-    /// When to renew next, unless something changes. Absent in small clusters, and from older servers.
+    /// When to renew next, unless something changes. Absent in small clusters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub renew_in: Option<DurationMs>,
 }

@@ -54,7 +54,7 @@ pub struct OverlayReport {
 impl OverlayReport {
     /// The error of an agent that keeps its own routing. It raises no alert, which would never end and hide others.
     pub const OUTSIDE: &str = "its traffic with other hosts is not encrypted, because its agent has --edge. To encrypt it, \
-        allow the overlay's UDP port, upgrade its edges, and start the agent with --advertise IP";
+        allow the overlay's UDP port, and start the agent with --advertise IP";
 
     /// How often a node with this many peers reports if it has no news.
     pub fn interval(peers: usize) -> Duration {

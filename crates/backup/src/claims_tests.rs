@@ -182,7 +182,7 @@ async fn fm_b2_concurrent_claims_have_one_winner_on_any_store() {
 #[tokio::test(start_paused = true)]
 async fn stale_claim_is_reported_and_own_claim_ignored() {
     let store = Arc::new(Slow::new(Conditions::Ignored, 1));
-    let left = "holdfast backup\nversion 1\ncluster gone\n";
+    let left = "holdfast log backup\nversion 1\ncluster gone\n";
     store.inner.put(&"claims/0".into(), left.into()).await.expect("put");
     let destination = Store::on(Arc::clone(&store) as Arc<dyn ObjectStore>, "the store".into());
     let key = Key::new([1; 32]);

@@ -20,7 +20,9 @@ use ring::{
     rand::{SecureRandom, SystemRandom},
 };
 
-const MAGIC: &[u8; 8] = b"HFSEAL\0\x01";
+const MAGIC: &[u8; 8] = b"HFSEALv\x01";
+/// The magic of earlier, unreleased builds.
+const PRERELEASE_MAGIC: &[u8; 8] = b"HFSEAL\0\x01";
 const HEADER: usize = 8 + 8 + 32;
 const CHUNK: usize = 64 << 10;
 const TAG: usize = 16;
@@ -41,6 +43,8 @@ pub(crate) struct Binding<'a> {
 pub(crate) enum OpenError {
     /// It was sealed with another key.
     OtherKey(KeyId),
+    /// An earlier, unreleased build has sealed the object.
+    Prerelease,
     /// It is not what was sealed.
     Damaged { offset: u64, why: &'static str },
 }
@@ -134,6 +138,7 @@ fn unseal(
         return damaged(sealed.len(), "it is truncated");
     }
     match key_of(sealed) {
+        None if sealed.starts_with(PRERELEASE_MAGIC) => return Err(OpenError::Prerelease),
         None => return damaged(0, "not an encrypted backup object"),
         Some(found) if found != key.id() => return Err(OpenError::OtherKey(found)),
         Some(_) => {}

@@ -247,8 +247,6 @@ pub(crate) struct Manifest {
     pub cluster: String,
     /// Whose directory it was made from.
     pub node: NodeId,
-    /// The version of that directory.
-    pub log_version: u32,
     pub time: Timestamp,
     pub key: KeyId,
     /// The last entry.

@@ -30,7 +30,9 @@ const CLAIM_TIMEOUT: DurationMs = DurationMs::from_secs(600);
 pub(crate) const BACKUP_CLAIM_TTL: DurationMs = DurationMs::from_secs(3600);
 const CLUSTER: &str = "cluster";
 const CLAIMS: &str = "claims";
-const TITLE: &str = "holdfast backup\nversion 1\n";
+const TITLE: &str = "holdfast log backup\nversion 1\n";
+/// The title that earlier, unreleased builds wrote. They also had the version 1.
+const PRERELEASE_TITLE: &str = "holdfast backup\n";
 /// The most that such an object may have.
 const MAX_OBJECT_BYTES: usize = 4 << 10;
 
@@ -53,6 +55,9 @@ impl Store {
 
     async fn marked(&self, name: &str) -> Result<Owner, ObjectError> {
         let (text, since) = self.get_dated(name, MAX_OBJECT_BYTES).await?;
+        if text.starts_with(PRERELEASE_TITLE.as_bytes()) {
+            return Err(ObjectError::Prerelease { store: self.to_string(), object: name.into() });
+        }
         let text = std::str::from_utf8(&text).ok().and_then(|text| text.strip_prefix(TITLE));
         let cluster = text.and_then(|text| text.strip_prefix("cluster ")?.strip_suffix('\n'));
         let cluster = cluster

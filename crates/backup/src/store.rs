@@ -30,10 +30,7 @@ pub(crate) const BACKUP_OBJECT_BYTES: usize = 2 * (crate::BACKUP_PART + limits::
 pub enum ObjectError {
     /// It is not there.
     #[error("{store} lacks {object}: it was removed, or this is another store")]
-    Missing {
-        store: String,
-        object: String,
-    },
+    Missing { store: String, object: String },
     /// It is there and not as it was written.
     #[error("{object} in {store} is damaged at offset {offset}: {why}")]
     Damaged {
@@ -43,6 +40,13 @@ pub enum ObjectError {
         /// What is wrong.
         why: String,
     },
+    /// An earlier, unreleased build has written the object.
+    #[error(
+        "{object} in {store} is a backup from an earlier, unreleased build of Holdfast, which this version cannot \
+         read; nothing was changed. Restore it with the build that wrote it, and use another directory or prefix for \
+         new backups"
+    )]
+    Prerelease { store: String, object: String },
     /// Another key is needed.
     #[error("{object} in {store} is sealed with the key {wanted}, and the key given is {given}")]
     OtherKey {
@@ -97,25 +101,16 @@ pub enum ObjectError {
          of its own. If there is no such cluster any more, its claim ends after {}",
         BACKUP_CLAIM_TTL
     )]
-    Claimed {
-        store: String,
-        by: String,
-        since: Timestamp,
-    },
+    Claimed { store: String, by: String, since: Timestamp },
     /// It is there already.
     #[error("{object} already exists in {store}")]
-    Exists {
-        store: String,
-        object: String,
-    },
+    Exists { store: String, object: String },
     /// The store contains too many objects.
     #[error(
         "{store} has more than {} objects: use another directory or prefix, or prune it",
         limits::BACKUP_OBJECTS
     )]
-    TooMany {
-        store: String,
-    },
+    TooMany { store: String },
     /// The store did not do what was asked.
     #[error("{store} failed at {object}")]
     Store {
@@ -360,6 +355,9 @@ impl Store {
         match error {
             encryption::OpenError::OtherKey(wanted) => {
                 ObjectError::OtherKey { store: self.shown.clone(), object: object.into(), wanted, given }
+            }
+            encryption::OpenError::Prerelease => {
+                ObjectError::Prerelease { store: self.shown.clone(), object: object.into() }
             }
             encryption::OpenError::Damaged { offset, why } => self.damaged(object, offset, why),
         }

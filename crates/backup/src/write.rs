@@ -147,7 +147,6 @@ pub async fn backup(
         id: Id::new(&head, started, nonce),
         cluster: identity.cluster,
         node: identity.node,
-        log_version: identity.version,
         time: started,
         key: key.id(),
         head: head.into(),

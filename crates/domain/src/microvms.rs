@@ -151,8 +151,7 @@ pub(crate) fn check_mount(
     Err(ValidationError { path: format!("{}.runtime", manifest.workload_path(user)), problem })
 }
 
-/// Rejects an allocation that was planned before a requirement. Only planners know which nodes run microVMs, and an
-/// older agent would run one as a container.
+/// Rejects an allocation that was planned before a requirement. Only planners know which nodes run microVMs.
 pub(crate) fn check_planned(state: &State, events: &[Event], context: &Context) -> Result<(), Rejection> {
     let Some(planned) = context.cause else { return Ok(()) };
     for event in events {

@@ -53,8 +53,8 @@ impl Ports {
         reserved
     }
 
-    /// Updates what servers reserve. `None` changes nothing: it comes from older servers, and from those that have just
-    /// started and do not know all ports yet.
+    /// Updates what servers reserve. `None` changes nothing: it comes from servers that have just started
+    /// and do not know all ports yet.
     pub fn reserve(&self, ports: Option<BTreeSet<u16>>, names: Option<BTreeSet<HostName>>) {
         self.by_servers.send_if_modified(|known| {
             let ports = ports.unwrap_or_else(|| known.ports.clone());

@@ -18,6 +18,8 @@ mod node;
 mod output;
 mod password;
 #[cfg(feature = "roles")]
+mod prerelease_data;
+#[cfg(feature = "roles")]
 mod roles;
 
 use clap::FromArgMatches as _;

@@ -14,6 +14,7 @@ mod microvm;
 mod monitoring;
 mod oci_layouts;
 mod postgres;
+mod prerelease_data;
 mod request_failures;
 mod restore;
 mod roles;

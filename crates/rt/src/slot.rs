@@ -18,8 +18,8 @@ use std::{
     sync::Arc,
 };
 
-/// The magic bytes, with the version of the format.
-const MAGIC: &[u8; 8] = b"HFSLOT\0\x01";
+/// The magic bytes, which end with the version. Earlier, unreleased builds had a zero in the place of the `v`.
+const MAGIC: &[u8; 8] = b"HFSLOTv\x01";
 /// Magic, counter, length, and a checksum over counter, length and content.
 const HEADER: usize = 8 + 8 + 8 + 4;
 

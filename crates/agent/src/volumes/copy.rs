@@ -169,14 +169,14 @@ fn copy_out(
     to: &mut dyn Write,
 ) -> io::Result<()> {
     let pool = &volume.context.pool;
-    let path = ask.source.as_ref().map_or(&ask.path, |(_, path)| path).as_str();
+    let path = ask.path.as_str();
     let dir = match &ask.source {
         None => {
             let _frozen = tasks.block_on(volume.freeze_in_guest()).map_err(io::Error::other)?;
             pool.mount_copy(volume.id)
         }
-        Some((CopySource::Snapshot(number), _)) => pool.mount_snapshot(volume.id, *number),
-        Some((CopySource::Backup { repository, id }, _)) => {
+        Some(CopySource::Snapshot(number)) => pool.mount_snapshot(volume.id, *number),
+        Some(CopySource::Backup { repository, id }) => {
             let restored = jobs::restore(volume, Image::Copy(volume.id), repository, id, None, cancel);
             tasks.block_on(restored).map_err(io::Error::other)?;
             pool.mount_restored(volume.id)

@@ -355,7 +355,7 @@ impl Wire {
         let why = match connected {
             Ok(Ok(_)) => format!(
                 "the program listening there does not prove that it is a local Holdfast server ({why}); \
-                 restart the server if it is an older version; through a tunnel, or if the server does not \
+                 through a tunnel, or if the server does not \
                  run as root, pass its fingerprint: https://{address}#sha256=…"
             ),
             Ok(Err(error)) => innermost(&error),

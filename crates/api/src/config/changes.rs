@@ -298,7 +298,7 @@ pub struct ChangeView {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub open_steps: Vec<OpenStepRow>,
     /// The environments that read one of its keys, as far as the caller may read them: by name, at most one page. Absent
-    /// if it is published or withdrawn, and from older servers.
+    /// if it is published or withdrawn.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub affected: Option<Vec<AffectedRow>>,
 }

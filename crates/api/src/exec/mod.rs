@@ -31,10 +31,6 @@ use tokio_websockets::{ClientBuilder, Limits, Message, ServerBuilder, WebSocketS
 pub const CHUNK_BYTES: usize = 64 << 10;
 /// The largest frame, which also limits the length of a command.
 const FRAME_BYTES: usize = CHUNK_BYTES + 1;
-/// The header with which an agent says on its stream what it answers: with `1` an [`Ask`], or with [`AGENT_LEVEL`] more.
-pub const AGENT_HEADER: &str = "holdfast-exec";
-/// An agent of this level also sends logs to another server, and takes several URLs for that server.
-pub const AGENT_LEVEL: u16 = 2;
 
 /// What a client asks for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

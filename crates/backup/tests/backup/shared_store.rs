@@ -1,9 +1,9 @@
-//! Two clusters with one destination: the second is rejected, and backups mixed by older releases are split.
+//! Two clusters with one destination: the second is rejected, and mixed backups are split.
 
 use crate::{damage::Failing, fixture::*};
 use holdfast_backup::{
-    Archiver, BackupError, Key, ObjectError, Origin, RepairError, Store, To, plan_repair, prune, repair,
-    restore, survey, verify,
+    Archiver, BackupError, Key, ObjectError, Origin, RepairError, RestoreError, Store, To, VerifyError,
+    plan_repair, prune, repair, restore, survey, verify,
 };
 use holdfast_rt::SystemClock;
 use holdfast_types::DurationMs;
@@ -175,6 +175,43 @@ async fn fm_b2_repair_splits_shared_destination_for_both_clusters() {
     }
 }
 
+#[tokio::test]
+async fn backup_of_an_earlier_build_is_refused_untouched() {
+    let fixture = BackupFixture::new();
+    append(&mut fixture.open(), 5, 300);
+    fixture.backup().await;
+    // Those builds had another magic, and another title above the same version number.
+    for (name, mut bytes) in files(&fixture.objects) {
+        if bytes.starts_with(b"HFSEAL") {
+            bytes[6] = 0;
+            fs::write(fixture.objects.join(name), bytes).expect("writes");
+        }
+    }
+    let mark = fixture.objects.join("cluster");
+    fs::write(&mark, format!("holdfast backup\nversion 1\ncluster {CLUSTER}\n")).expect("writes");
+    let before = files(&fixture.objects);
+
+    let refused = fixture.restore("restored", To::Last).await.map(drop).expect_err("refused");
+    assert!(
+        matches!(refused, RestoreError::Backup(VerifyError::Object(ObjectError::Prerelease { .. }))),
+        "{refused:?}"
+    );
+    let refused = fixture.backup_of(fixture.source(), &key()).await;
+    assert!(matches!(refused, Err(BackupError::Object(ObjectError::Prerelease { .. }))), "{refused:?}");
+    let refused = plan_repair(&fixture.store, &key(), None).await.map(drop);
+    assert!(
+        matches!(refused, Err(RepairError::Backup(VerifyError::Object(ObjectError::Prerelease { .. })))),
+        "{refused:?}"
+    );
+    assert!(files(&fixture.objects) == before, "something was changed");
+
+    fs::remove_file(&mark).expect("removes");
+    let before = files(&fixture.objects);
+    let refused = fixture.backup_of(fixture.source(), &key()).await;
+    assert!(matches!(refused, Err(BackupError::Object(ObjectError::Prerelease { .. }))), "{refused:?}");
+    assert!(files(&fixture.objects) == before, "something was changed");
+}
+
 /// Only the owner marker was overwritten, as a second cluster with the same key would do.
 #[tokio::test]
 async fn repair_does_not_reclaim_destination_with_corrupt_backup() {
@@ -182,7 +219,7 @@ async fn repair_does_not_reclaim_destination_with_corrupt_backup() {
     append(&mut fixture.open(), 5, 300);
     fixture.backup().await;
     let mark = fixture.objects.join("cluster");
-    fs::write(&mark, format!("holdfast backup\nversion 1\ncluster {OTHER_CLUSTER}\n")).expect("writes");
+    fs::write(&mark, format!("holdfast log backup\nversion 1\ncluster {OTHER_CLUSTER}\n")).expect("writes");
     let object = fixture.first_stored("objects/");
     let good = fs::read(fixture.objects.join(&object)).expect("reads");
     fs::write(fixture.objects.join(&object), &good[1..]).expect("writes");

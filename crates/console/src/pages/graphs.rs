@@ -8,7 +8,6 @@ use crate::{
 };
 use axum::response::Response;
 use holdfast_api::{
-    Code,
     graphs::{Graph, GraphLine, GraphSet, GraphUnit},
     routes,
 };
@@ -84,11 +83,7 @@ fn render(
         div #graphs data-renewed data-graphs=(data.unwrap_or_default()) {
             @match graphs {
                 Ok(set) => (cards(page, set, limit, library.is_ok())),
-                Err(problem) => {
-                    @if problem.code == Code::NotFound && problem.detail.ends_with("is not part of the API") {
-                        p .notice.warn { "The leader runs an older version, which has no graphs. They begin when it is upgraded." }
-                    } @else { (page.problem(problem)) }
-                }
+                Err(problem) => (page.problem(problem)),
             }
         }
     }

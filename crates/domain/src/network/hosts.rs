@@ -133,7 +133,6 @@ fn of_node(state: &State, observed: &Observed, id: NodeId, node: &Node, mut host
         return Host::default();
     }
     let edge = observed.edge(id);
-    // The agent's first report then causes a plan: an earlier version has stored its plan without addresses.
     let reporter = if node.roles.contains(&NodeRole::Agent) { observed.agent(id) } else { edge };
     if let Some(role) = reporter {
         host.own = routable(&role.ports.addresses);

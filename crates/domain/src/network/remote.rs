@@ -202,8 +202,8 @@ pub(crate) fn remote(state: &State, id: NodeId, allowed: &mut BTreeMap<EnvId, BT
 fn remote_env(state: &State, id: EnvId, here: NodeId) -> Option<RemoteEnv> {
     // Without an IPv4 prefix of its own, a node gets no answers over IPv4.
     let has_ipv4 = state.nodes.get(&here)?.ipv4.is_some();
-    // Names resolve only to what can be reached. Nodes on one machine need no overlay; hosts that were upgraded and
-    // have none are told from them by having no IPv4 prefix.
+    // Names resolve only to what can be reached. Nodes on one machine need no overlay; hosts with their own routing
+    // are told from them by having no IPv4 prefix.
     let is_in_overlay = |node| state.overlay.announced(node).is_some();
     let is_connected = |other| match (is_in_overlay(here), is_in_overlay(other)) {
         (false, false) => has_ipv4,

@@ -254,12 +254,8 @@ fn http_error(state: &State, observed: &Observed, host: &holdfast_types::HostPat
     observed.nodes.iter().find_map(|(id, seen)| {
         let name = &state.nodes.get(id)?.name;
         let edge = seen.edge.as_ref()?;
-        let error = match &edge.ports.http {
-            None => "too old for HTTP routes; upgrade it".to_owned(),
-            Some(http) => {
-                http.certificate_error.as_ref().and_then(of_certificates).or(http.plain_error.clone())?
-            }
-        };
+        let http = edge.ports.http.as_ref()?;
+        let error = http.certificate_error.as_ref().and_then(of_certificates).or(http.plain_error.clone())?;
         Some(format!("the edge of node {name}: {error}"))
     })
 }

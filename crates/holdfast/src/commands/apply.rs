@@ -329,7 +329,7 @@ pub async fn rollback(context: &Context, release: Option<String>, yes: YesArgs) 
         Err(ClientError::Problem(problem)) if problem.code == Code::Conflict && !context.names_request() => {
             return Err(Failure::of_read(ClientError::Problem(problem)));
         }
-        // An older server has no plans. Other errors come again with the rollback.
+        // Other errors come again with the rollback.
         plan => plan.ok(),
     };
     if let Some(plan) = plan.as_ref().filter(|_| context.form.is_text()) {

@@ -2,7 +2,6 @@
 //!
 //! Nodes list the logs that they have; [`choose`] selects from them.
 
-use super::instances::is_present;
 use crate::{
     args::time_spec::When,
     context::{Context, EnvironmentName},
@@ -12,8 +11,8 @@ use crate::{
 use clap::Args;
 use futures_util::{StreamExt as _, stream::SelectAll};
 use holdfast_api::{
-    ClientError, Code, LogEnding, LogLine, LogList, LogRow, LogStream, LogsQuery, OpenLog, Problem,
-    log_lines, merge_logs, routes,
+    ClientError, Code, LogEnding, LogLine, LogList, LogRow, LogStream, LogsQuery, OpenLog, log_lines,
+    merge_logs, routes,
 };
 use holdfast_types::{InstanceId, Name, Timestamp};
 use serde::Serialize;
@@ -243,11 +242,7 @@ async fn find(context: &Context, args: &LogsArgs) -> Result<Vec<Source>, Failure
         (Some(instance), Err(_)) => return Ok(vec![source(args, None, instance, None)]),
         (_, env) => env?,
     };
-    let list = match context.client.read(routes::ENV_LOGS, &env.names()).await {
-        // Servers of earlier versions have no list, and only logs of existing instances.
-        Err(error) if error.code() == Some(Code::NotFound) => return present(context, &env, args).await,
-        list => list.map_err(Failure::of_read)?,
-    };
+    let list = context.client.read(routes::ENV_LOGS, &env.names()).await.map_err(Failure::of_read)?;
     let silence = silence(&list);
     let now = context.client.time();
     let since = args.since.map(|since| match since {
@@ -345,30 +340,11 @@ fn explain(list: &LogList, chosen: &[&LogRow], args: &LogsArgs, now: Timestamp) 
     }
 }
 
-async fn present(context: &Context, env: &EnvironmentName, args: &LogsArgs) -> Result<Vec<Source>, Failure> {
-    let rows = context.rows(routes::INSTANCES, &env.names()).await?;
-    let is_selected = |process: &Name| args.process.as_ref().is_none_or(|wanted| wanted == process);
-    let rows = rows.into_iter().filter(|row| is_present(row) && is_selected(&row.process));
-    let rows = rows.filter(|row| args.instance.is_none_or(|instance| instance == row.id));
-    let found: Vec<Source> = rows
-        .map(|row| Source {
-            process: Some(row.process),
-            release: Some(row.release),
-            ..source(args, None, row.id, None)
-        })
-        .collect();
-    if found.is_empty() {
-        let problem = Problem::new(Code::NotFound, format!("{env} has no such instances"));
-        return Err(problem.with_hint("holdfast ps --all").into());
-    }
-    Ok(found)
-}
-
 fn print_json(source: &Source, line: &LogLine) {
     let instance = source.instance;
     let process = &source.process;
     let release = source.release;
-    // Agents of earlier versions send neither.
+    // An agent's refusal has neither.
     let (time, stream) = (line.at > 0).then(|| (time(line.at), line.stream)).unzip();
     let text = line.text.trim_end_matches('\r');
     output::json(&Row { time, stream, instance, process, release, line: text, partial: line.partial });

@@ -17,7 +17,7 @@ use crate::{
     manifest::{Build, Builds, LOCAL, absolute_reference},
 };
 use engine::Engine;
-use holdfast_api::{ClientError, Code, routes};
+use holdfast_api::{Code, routes};
 use holdfast_oci::{FetchError, ImageConfig, Login, Platform, Reference, RegistryAccess, Trust};
 use holdfast_types::{
     Digest, Name,
@@ -78,18 +78,8 @@ pub async fn send(
         return Ok(as_cluster_names_it(context, absolute));
     }
     let repository = Repository { org: context.org.clone(), app: app.clone() };
-    let architecture = match context.client.read(routes::PUSHED_IMAGES, &[&repository.org, app]).await {
-        Ok(pushed) => pushed.architecture,
-        Err(ClientError::Problem(old))
-            if old.code == Code::Conflict || old.detail.contains("not part of the API") =>
-        {
-            let what = "a server in this cluster is too old to take images";
-            return layout
-                .map(|_| absolute)
-                .ok_or_else(|| Failure::new(Code::Conflict, what, "upgrade every server"));
-        }
-        Err(error) => return Err(Failure::of_read(error)),
-    };
+    let pushed = context.client.read(routes::PUSHED_IMAGES, &[&repository.org, app]).await;
+    let architecture = pushed.map_err(Failure::of_read)?.architecture;
     let target = Target { context, repository, platform: Platform { os: "linux".to_owned(), architecture } };
     let digest = match (layout, build) {
         (Some(dir), _) => send_layout(&target, &absolute, &dir).await?,

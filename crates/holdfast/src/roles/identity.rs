@@ -51,9 +51,14 @@ pub struct NodeArgs {
     pub name: Option<Name>,
 }
 
+/// The version of the content of `node.toml`.
+pub const IDENTITY_FORMAT: u32 = 1;
+
 /// The content of `node.toml`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
+    /// Always [`IDENTITY_FORMAT`]. It is the first line of the file, which earlier, unreleased builds lack.
+    pub format: u32,
     /// The servers of the cluster, separated by commas.
     pub server: String,
     /// The node.
@@ -64,8 +69,7 @@ pub struct Identity {
     pub prefix: Ipv6Addr,
     /// The node's bearer token.
     pub credential: String,
-    /// The roles that it has enrolled with. Earlier versions did not store them.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    /// The roles that it has enrolled with.
     pub roles: Vec<NodeRole>,
 }
 
@@ -130,10 +134,19 @@ impl Identity {
                 return Err(Failure::cannot_start(what, None));
             }
         };
-        toml::from_str(&text).map(Some).map_err(|error| {
+        let identity: Self = toml::from_str(&text).map_err(|error| {
             let next = "restore it, or move it away and enrol again: holdfast nodes join-token";
             Failure::cannot_start(format!("{} is damaged: {}", path.display(), error.message()), Some(next))
-        })
+        })?;
+        if identity.format != IDENTITY_FORMAT {
+            let what = format!(
+                "{} has format {}, and this version reads {IDENTITY_FORMAT}",
+                path.display(),
+                identity.format
+            );
+            return Err(Failure::cannot_start(what, Some("start the version that wrote it")));
+        }
+        Ok(Some(identity))
     }
 
     /// Makes this machine a node and stores its identity.
@@ -162,7 +175,15 @@ impl Identity {
     pub async fn enrol_at(servers: &[String], request: &EnrolRequest, path: &Path) -> Result<Self, Failure> {
         let Enrolled { node, credential, cluster, prefix } = send_enrolment(servers, request).await?;
         let roles = request.roles.clone();
-        let identity = Self { server: servers.join(","), node, cluster, prefix, credential, roles };
+        let identity = Self {
+            format: IDENTITY_FORMAT,
+            server: servers.join(","),
+            node,
+            cluster,
+            prefix,
+            credential,
+            roles,
+        };
         let text = toml::to_string(&identity).expect("an identity is plain data");
         files::replace_private(path, &text).map_err(|error| {
             let next = "make room or choose another --data-dir, then enrol again: holdfast nodes join-token";
@@ -231,10 +252,9 @@ pub fn pinned_servers(join_token: &str, named: &str) -> (String, Vec<String>) {
 /// request that was not sent can be repeated.
 async fn send_enrolment(servers: &[String], request: &EnrolRequest) -> Result<Enrolled, Failure> {
     let deadline = Instant::now() + ENROL_WAIT.into();
-    let mut request = request.clone();
     let mut is_logged = false;
     for server in servers.iter().cycle() {
-        match NodeClient::enrol(server, fresh_request_id(), &request).await {
+        match NodeClient::enrol(server, fresh_request_id(), request).await {
             Ok(enrolled) => return Ok(enrolled),
             Err(error @ ClientError::NotSent { .. }) if Instant::now() < deadline => {
                 if !std::mem::replace(&mut is_logged, true) {
@@ -245,12 +265,6 @@ async fn send_enrolment(servers: &[String], request: &EnrolRequest) -> Result<En
             Err(error @ ClientError::NotSent { .. }) => {
                 let next = "start the server first; only the first start of a node needs it";
                 return Err(Failure::cannot_start(error_chain(&error), Some(next)));
-            }
-            // Earlier servers refuse the unknown field, before they look at the token.
-            Err(ClientError::Problem(problem))
-                if request.host_networks.is_some() && problem.detail.contains("host_networks") =>
-            {
-                request.host_networks = None;
             }
             Err(ClientError::Problem(problem)) => return Err((*problem).into()),
             Err(error) if request.credential.is_some() => {
@@ -272,6 +286,7 @@ mod tests {
 
     fn identity() -> Identity {
         Identity {
+            format: IDENTITY_FORMAT,
             server: "http://127.0.0.1:7070".into(),
             node: NodeId::from_u128(5),
             cluster: "c".into(),

@@ -61,8 +61,9 @@ pub fn shutdown_signal() -> Result<CancellationToken, Failure> {
     Ok(shutdown)
 }
 
-/// Creates a data directory and gives its absolute path.
+/// Creates a data directory and gives its absolute path. Refuses one that this version cannot read.
 pub fn data_dir(dir: &Path) -> Result<PathBuf, Failure> {
+    crate::prerelease_data::check(dir)?;
     std::fs::create_dir_all(dir).and_then(|()| dir.canonicalize()).map_err(|error| {
         let what = format!("the data directory {} cannot be used: {error}", dir.display());
         let next = "name another with --data-dir, or run this as a user who may write there";

@@ -59,7 +59,7 @@ fn inspect(fixture: &RestoreFixture, flag: &str) -> Cli {
 /// Overwrites the destination's owner marker, as old releases did that relied on conditional writes.
 fn mark(fixture: &RestoreFixture, cluster: &str) {
     let url = format!("{}/backups/log/cluster", fixture.environment["AWS_ENDPOINT"]);
-    let text = format!("holdfast backup\nversion 1\ncluster {cluster}\n");
+    let text = format!("holdfast log backup\nversion 1\ncluster {cluster}\n");
     let signed = ["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", "S3RVER:S3RVER"];
     let mut put = Command::new("curl");
     put.args(["--silent", "--fail-with-body", "-X", "PUT", "-H", "If-None-Match: *", "--data-binary", &text]);

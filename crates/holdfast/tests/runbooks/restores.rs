@@ -112,7 +112,7 @@ fn the_store_goes_away(site: &Site, page: &mut Page, words: &[(&str, &str)]) {
 fn another_cluster_takes_the_store(site: &Site, page: &mut Page, words: &[(&str, &str)]) {
     let mark = site.platform.dir().join("backups/cluster");
     let own = fs::read_to_string(&mark).expect("marked");
-    fs::write(&mark, "holdfast backup\nversion 1\ncluster another\n").expect("written");
+    fs::write(&mark, "holdfast log backup\nversion 1\ncluster another\n").expect("written");
     let failing = |site: &Site| {
         let failures = status(site)?["backup"]["failures"].as_array()?.clone();
         failures.into_iter().find(|failure| failure["goes_on"] == true)

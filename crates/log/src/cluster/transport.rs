@@ -30,7 +30,7 @@ use std::{io, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
 /// The version of the message format. Messages of other versions are refused.
-const VERSION: u8 = 3;
+const VERSION: u8 = 1;
 /// The kind of a response.
 const ANSWER: u8 = 0;
 /// The kind of a final refusal: the start of the member that is refused, and the reason.

@@ -2,8 +2,8 @@
 
 use super::{
     format::{
-        ARCHIVE, CreateError, FORMAT, Format, Inventory, LOCK, MEMBER, NOTHING, PLAIN, SEGMENT_HEADER,
-        SNAPSHOTS, SegmentHeader, UNFINISHED, Vote, VoteError, save_mark, segment_path,
+        ARCHIVE, CreateError, FORMAT, Format, Inventory, LOCK, Mode, NOTHING, SEGMENT_HEADER, SNAPSHOTS,
+        SegmentHeader, UNFINISHED, Vote, VoteError, save_mark, segment_path,
     },
     frame::{self, Check},
     preallocated_file::is_only_space,
@@ -122,7 +122,7 @@ impl Wal {
     /// Creates a log whose first entry opens epoch 1 for `node`. Atomic: after a crash it can be called
     /// again.
     pub fn create(disk: &Arc<dyn Disk>, dir: &Path, cluster: &str, node: NodeId) -> Result<(), CreateError> {
-        let format = Format::new(PLAIN, cluster, node);
+        let format = Format::new(Mode::Standalone, cluster, node);
         if !format.is_writable() {
             return Err(CreateError::Identity);
         }
@@ -137,7 +137,7 @@ impl Wal {
         cluster: &str,
         node: NodeId,
     ) -> Result<(), CreateError> {
-        let format = Format::new(MEMBER, cluster, node);
+        let format = Format::new(Mode::Replicated, cluster, node);
         if !format.is_writable() {
             return Err(CreateError::Identity);
         }

@@ -11,7 +11,7 @@
 use super::{
     exported_entries::ExportedEntry,
     format::{
-        ARCHIVE, COMMITTED, FORMAT, Format, LOCK, MARK, NOTHING, PLAIN, SEGMENT_HEADER, SNAPSHOTS,
+        ARCHIVE, COMMITTED, FORMAT, Format, LOCK, MARK, Mode, NOTHING, SEGMENT_HEADER, SNAPSHOTS,
         SegmentHeader, UNFINISHED, save_mark, segment_path, snapshot_path,
     },
     frame,
@@ -96,7 +96,7 @@ impl NewLog {
     /// # Errors
     /// It is not empty, or the disk failed.
     pub fn begin(disk: Arc<dyn Disk>, dir: &Path, cluster: &str, node: NodeId) -> Result<Self, NewLogError> {
-        let format = Format { version: PLAIN, cluster: cluster.into(), node, origin: None, recovering: None };
+        let format = Format::new(Mode::Standalone, cluster, node);
         if !format.is_writable() {
             return Err(NewLogError::Identity);
         }
@@ -220,8 +220,8 @@ impl NewLog {
         self.sync()?;
         let disk = Arc::clone(&self.disk);
         let dir = self.dir.clone();
-        let Format { version, cluster, node, .. } = self.format.clone();
-        let identity = Identity { cluster, node, version };
+        let Format { mode, cluster, node, .. } = self.format.clone();
+        let identity = Identity { cluster, node, mode };
         let mut written = Entries::of(Arc::clone(&disk), &dir, self.format.log_id(), identity);
         while let Some(entry) = written.next(self.head.index).map_err(NewLogError::ReadBack)? {
             let records = entry.records().expect("`next` has seen that they add up");

@@ -6,18 +6,13 @@
 //! The fence ends with an epoch of another node in a term later than any this node knew when it was fenced.
 //! The epoch number alone is not enough, because a lagging node may learn of an older epoch afterwards.
 
-use super::{
-    format::unchecked,
-    preallocated_file::{Content, PreallocatedFile},
-};
+use super::preallocated_file::{Content, PreallocatedFile};
 use holdfast_rt::{Disk, DiskError};
 use holdfast_types::{Epoch, NodeId, Term};
 use std::path::Path;
 
 pub(super) const FENCE: &str = "fence";
-const MAGIC: &[u8; 8] = b"HFFENC\0\x02";
-/// The format of older releases: only the epoch, in a file that exists only for a fenced node.
-const MAGIC_1: &[u8; 8] = b"HFFENC\0\x01";
+const MAGIC: &[u8; 8] = b"HFFENC\0\x01";
 /// Whether the node is fenced, the epoch, and the term.
 const BYTES: usize = 1 + 8 + 8;
 
@@ -26,7 +21,7 @@ const BYTES: usize = 1 + 8 + 8;
 pub(super) struct Fence {
     /// The epoch that was current when the node was fenced.
     pub epoch: Epoch,
-    /// The last term known at that time; zero if it was not stored.
+    /// The last term known at that time; zero if the marker is damaged.
     pub term: Term,
 }
 
@@ -68,13 +63,10 @@ pub(super) fn load(disk: &dyn Disk, file: &PreallocatedFile, now: Epoch) -> Resu
             of(Epoch::new(number(&body[1..9])), number(&body[9..]))
         }
         Content::Stored(_) => of(now, 0),
-        Content::Other(bytes) => match unchecked(MAGIC_1, &bytes, 8) {
-            Some(epoch) => of(Epoch::new(number(epoch)), 0),
-            None => {
-                tracing::warn!(file = %file.path().display(), "damaged fence marker; this node stays fenced");
-                of(now, 0)
-            }
-        },
+        Content::Damaged => {
+            tracing::warn!(file = %file.path().display(), "damaged fence marker; this node stays fenced");
+            of(now, 0)
+        }
     })
 }
 
@@ -86,6 +78,6 @@ pub(super) fn settle(
 ) -> Result<(), DiskError> {
     match file.load(disk)? {
         Content::Stored(_) => file.settle(disk),
-        Content::Missing | Content::Other(_) => save(disk, file, fence),
+        Content::Missing | Content::Damaged => save(disk, file, fence),
     }
 }

@@ -11,18 +11,10 @@ use holdfast_types::{Epoch, EventId, Index, NodeId, Term};
 use sha2::{Digest, Sha256};
 use std::path::{Path, PathBuf};
 
-/// The version of everything in the directory. Raised when any layout changes.
-///
-/// 2 has proposals among its entries, and the file `committed`. A directory of version 1 is read as it
-/// is, and becomes one of version 2 when a member of a cluster opens it.
-/// 3 is that of a log whose cluster was lost: its files are those of one cluster, and its members belong
-/// to another. Written by a recovery only.
-pub(super) const VERSION: u32 = 3;
-/// The version of a member's log.
-pub(super) const MEMBER: u32 = 2;
-/// The version of a log without members, as it is created. Also the oldest readable version.
-pub(super) const PLAIN: u32 = 1;
-const TITLE: &str = "holdfast log";
+/// The version of everything in the directory. After a release it is raised when any layout changes.
+pub(super) const VERSION: u32 = 1;
+/// Earlier, unreleased builds had the title `holdfast log`, and the same version.
+const TITLE: &str = "holdfast write-ahead log";
 
 pub(super) const FORMAT: &str = "format";
 pub(super) const LOCK: &str = "lock";
@@ -63,10 +55,28 @@ pub enum CreateError {
     Disk(#[from] DiskError),
 }
 
+/// How the entries of a log are committed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    /// The log has no members, and every durable entry is committed. The first member that opens it replicates it.
+    Standalone,
+    /// The log belongs to a member of a cluster. It has proposals among its entries, and the file `committed`.
+    Replicated,
+}
+
+impl Mode {
+    const fn as_str(self) -> &'static str {
+        match self {
+            Self::Standalone => "standalone",
+            Self::Replicated => "replicated",
+        }
+    }
+}
+
 /// The content of the file `format`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Format {
-    pub version: u32,
+    pub mode: Mode,
     pub cluster: String,
     pub node: NodeId,
     /// The cluster that wrote the files, if it was a different one.
@@ -112,8 +122,8 @@ pub(super) enum FormatProblem {
 
 impl Format {
     /// The format of a new log.
-    pub(super) fn new(version: u32, cluster: &str, node: NodeId) -> Self {
-        Self { version, cluster: cluster.into(), node, origin: None, recovering: None }
+    pub(super) fn new(mode: Mode, cluster: &str, node: NodeId) -> Self {
+        Self { mode, cluster: cluster.into(), node, origin: None, recovering: None }
     }
 
     /// An id that is stored in every file, so that files of two logs cannot be mixed up.
@@ -128,8 +138,9 @@ impl Format {
     }
 
     pub(super) fn encode(&self) -> String {
-        let Self { version, cluster, node, origin, recovering } = self;
-        let mut body = format!("{TITLE}\nversion {version}\ncluster {cluster}\nnode {node}\n");
+        let Self { mode, cluster, node, origin, recovering } = self;
+        let mode = mode.as_str();
+        let mut body = format!("{TITLE}\nversion {VERSION}\nmode {mode}\ncluster {cluster}\nnode {node}\n");
         body.extend(origin.iter().map(|origin| format!("origin {origin}\n")));
         body.extend(recovering.iter().map(Recovering::encode));
         format!("{body}checksum {:08x}\n", crc32c::crc32c(body.as_bytes()))
@@ -141,21 +152,26 @@ impl Format {
         // Check the version first: a later version may write the rest differently.
         let known_title = lines.next() == Some(TITLE);
         let version = lines.next().and_then(|line| line.strip_prefix("version ")?.parse::<u32>().ok());
-        let version = match version {
+        match version {
             Some(version) if known_title && version > VERSION => return Err(FormatProblem::Newer(version)),
-            Some(version) if known_title && version >= PLAIN => version,
+            Some(VERSION) if known_title => {}
             _ => return Err(FormatProblem::Unreadable),
-        };
+        }
         let body_end = text.rfind("checksum ").ok_or(FormatProblem::Unreadable)?;
         let (body, checksum) = text.split_at(body_end);
         if checksum != format!("checksum {:08x}\n", crc32c::crc32c(body.as_bytes())) {
             return Err(FormatProblem::Unreadable);
         }
+        let mode = lines.next().and_then(|line| line.strip_prefix("mode "));
+        let mode =
+            [Mode::Standalone, Mode::Replicated].into_iter().find(|known| mode == Some(known.as_str()));
         let cluster = lines.next().and_then(|line| line.strip_prefix("cluster "));
         let node = lines.next().and_then(|line| line.strip_prefix("node ")?.parse().ok());
-        let (Some(cluster), Some(node)) = (cluster, node) else { return Err(FormatProblem::Unreadable) };
-        let mut format = Self::new(version, cluster, node);
-        for line in lines.filter(|line| version > MEMBER && !line.starts_with("checksum ")) {
+        let (Some(mode), Some(cluster), Some(node)) = (mode, cluster, node) else {
+            return Err(FormatProblem::Unreadable);
+        };
+        let mut format = Self::new(mode, cluster, node);
+        for line in lines.filter(|line| !line.starts_with("checksum ")) {
             if let Some(origin) = line.strip_prefix("origin ") {
                 format.origin = Some(origin.into());
             } else {
@@ -272,9 +288,7 @@ pub enum VoteError {
 
 /// Term, whether there is a vote, and the node.
 const VOTE_BYTES: usize = 8 + 1 + 16;
-const VOTE_MAGIC: &[u8; 8] = b"HFVOTE\0\x02";
-/// The format of older releases, in a file that is replaced as a whole.
-const VOTE_MAGIC_1: &[u8; 8] = b"HFVOTE\0\x01";
+const VOTE_MAGIC: &[u8; 8] = b"HFVOTE\0\x01";
 const MARK_MAGIC: &[u8; 8] = b"HFMARK\0\x01";
 const COMMITTED_MAGIC: &[u8; 8] = b"HFCOMM\0\x01";
 
@@ -308,7 +322,13 @@ impl Vote {
     }
 
     pub(super) fn load(disk: &dyn Disk, dir: &Path) -> Result<Self, VoteError> {
-        Ok(Self::load_any(disk, dir)?.0)
+        let file = Self::file(dir);
+        let vote = match file.load(disk)? {
+            Content::Missing => Some(Self::default()),
+            Content::Stored(body) => Self::decode(&body),
+            Content::Damaged => None,
+        };
+        vote.ok_or_else(|| VoteError::Damaged { path: file.path().into() })
     }
 
     /// The vote of a member that was started before. Each start creates the file.
@@ -320,20 +340,6 @@ impl Vote {
         Self::load(disk, dir)
     }
 
-    /// The vote, and whether it is in a preallocated file.
-    fn load_any(disk: &dyn Disk, dir: &Path) -> Result<(Self, bool), VoteError> {
-        let file = Self::file(dir);
-        let damaged = || VoteError::Damaged { path: file.path().into() };
-        match file.load(disk)? {
-            Content::Missing => Ok((Self::default(), false)),
-            Content::Stored(body) => Ok((Self::decode(&body).ok_or_else(damaged)?, true)),
-            Content::Other(bytes) => {
-                let body = unchecked(VOTE_MAGIC_1, &bytes, VOTE_BYTES).ok_or_else(damaged)?;
-                Ok((Self::decode(body).ok_or_else(damaged)?, false))
-            }
-        }
-    }
-
     fn decode(body: &[u8]) -> Option<Self> {
         let term = u64::from_le_bytes(body.get(..8)?.try_into().ok()?);
         let node = u128::from_le_bytes(body.get(9..VOTE_BYTES)?.try_into().ok()?);
@@ -343,8 +349,8 @@ impl Vote {
 
     /// Makes the vote durable, and preallocates its file.
     pub(super) fn settle(disk: &dyn Disk, dir: &Path) -> Result<Self, VoteError> {
-        let (vote, is_preallocated) = Self::load_any(disk, dir)?;
-        if is_preallocated {
+        let vote = Self::load(disk, dir)?;
+        if disk.exists(&dir.join(VOTE))? {
             Self::file(dir).settle(disk)?
         } else {
             vote.save(disk, dir)?
@@ -496,11 +502,11 @@ mod tests {
         let format = Format {
             origin: Some("the one before".into()),
             recovering: Some(recovering),
-            ..Format::new(VERSION, "demo of 2026", NodeId::from_u128(7))
+            ..Format::new(Mode::Replicated, "demo of 2026", NodeId::from_u128(7))
         };
         let text = format.encode();
         assert_eq!(Format::decode(text.as_bytes()), Ok(format));
-        let newer = text.replace("version 3", "version 4");
+        let newer = text.replace("version 1", "version 4");
         assert_eq!(Format::decode(newer.as_bytes()), Err(FormatProblem::Newer(4)));
         for at in 0..text.len() {
             let mut bytes = text.clone().into_bytes();
@@ -521,25 +527,6 @@ mod tests {
         disk.damage(&dir.join(VOTE), |bytes| bytes[20] ^= 1);
         assert_eq!(Vote::load(&disk, dir).expect("its other copy is good"), vote);
         disk.damage(&dir.join(VOTE), |bytes| bytes.fill(1));
-        assert!(matches!(Vote::load(&disk, dir), Err(VoteError::Damaged { .. })));
-    }
-
-    #[test]
-    fn legacy_vote_is_read_and_migrated() {
-        let disk = empty_disk(1);
-        let dir = Path::new(DIR);
-        let vote = Vote { term: Term::new(9), voted_for: Some(NodeId::from_u128(3)) };
-        let body = [&9_u64.to_le_bytes()[..], &[1], &3_u128.to_le_bytes()].concat();
-        let old = checked(VOTE_MAGIC_1, &body);
-        holdfast_rt::replace_file(&disk, &dir.join(VOTE), &old).expect("as it was stored");
-        assert_eq!(Vote::load(&disk, dir).expect("loads"), vote);
-        assert_eq!(Vote::settle(&disk, dir).expect("settles"), vote);
-        disk.set_capacity(Some(disk.used()));
-        let next = Vote { term: Term::new(10), voted_for: None };
-        next.save(&disk, dir).expect("needs no space");
-        disk.restart();
-        assert_eq!(Vote::load(&disk, dir).expect("loads"), next);
-        disk.damage(&dir.join(VOTE), |bytes| *bytes = [&old[..20], &[0; 17]].concat());
         assert!(matches!(Vote::load(&disk, dir), Err(VoteError::Damaged { .. })));
     }
 }

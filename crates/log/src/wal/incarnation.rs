@@ -17,7 +17,6 @@
 //! forgotten some, and one that was away never knew them: such a peer accepts an older copy.
 
 use super::{
-    format::unchecked,
     preallocated_file::{Content, PreallocatedFile},
     recover::OpenError,
 };
@@ -31,9 +30,7 @@ use std::{
 };
 
 const FILE: &str = "incarnation";
-const MAGIC: &[u8; 8] = b"HFINCA\0\x02";
-/// The format of older releases: only the starts, in a file that is replaced as a whole.
-const MAGIC_1: &[u8; 8] = b"HFINCA\0\x01";
+const MAGIC: &[u8; 8] = b"HFINCA\0\x01";
 const INCARNATION_BYTES: usize = 8 + 16;
 const PROMISE: usize = 8 + 8;
 /// A node, its last start, its promises, and a start that was refused.
@@ -169,7 +166,7 @@ impl Incarnations {
         let found = match file.load(&*disk)? {
             Content::Missing => Some(Default::default()),
             Content::Stored(body) => decode(&body),
-            Content::Other(bytes) => decode_1(&bytes),
+            Content::Damaged => None,
         };
         let (own, others) = found.ok_or_else(|| OpenError::FormatDamaged { path: file.path().into() })?;
         let others = Mutex::new(others);
@@ -303,20 +300,9 @@ fn decode(body: &[u8]) -> Option<Known> {
     Some((incarnation(own)?, others.collect::<Option<_>>()?))
 }
 
-/// Decodes the format of older releases.
-fn decode_1(bytes: &[u8]) -> Option<Known> {
-    let body = unchecked(MAGIC_1, bytes, bytes.len().checked_sub(12)?)?;
-    let (own, rest) = body.split_at_checked(INCARNATION_BYTES)?;
-    let others = rest.chunks(16 + INCARNATION_BYTES).map(|bytes| {
-        let heard = incarnation(bytes.get(16..)?)?;
-        Some((node(bytes)?, Other { heard, ..Other::default() }))
-    });
-    Some((incarnation(own)?, others.collect::<Option<_>>()?))
-}
-
 #[cfg(test)]
 mod tests {
-    use super::{super::format::checked, *};
+    use super::*;
     use crate::fixtures::{DIR, empty_disk, id, share};
     use holdfast_rt::SimDisk;
 
@@ -409,22 +395,5 @@ mod tests {
         }
         disk.restart();
         assert_eq!(begun(&disk, 9).own(), incarnation(3, 9));
-    }
-
-    #[test]
-    fn reads_legacy_incarnations() {
-        let disk = empty_disk(1);
-        let node = id(2);
-        let put = |incarnation: Incarnation| {
-            [&incarnation.count.to_le_bytes()[..], &incarnation.nonce.to_le_bytes()].concat()
-        };
-        let body =
-            [put(incarnation(6, 1)), node.as_u128().to_le_bytes().to_vec(), put(incarnation(3, 2))].concat();
-        let path = Path::new(DIR).join(FILE);
-        holdfast_rt::replace_file(&disk, &path, &checked(MAGIC_1, &body)).expect("as it was stored");
-        let incarnations = begun(&disk, 7);
-        assert_eq!(incarnations.own(), incarnation(7, 7));
-        assert_eq!(incarnations.known(node, incarnation(3, 2)), Some(Ok(())));
-        assert_eq!(incarnations.known(node, incarnation(3, 1)), Some(Err(Stale::Twin { node })));
     }
 }

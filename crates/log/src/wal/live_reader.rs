@@ -10,7 +10,7 @@ use super::{
     archive::{self, Archived},
     exported_entries::ExportedEntry,
     format::{
-        CommittedNote, Inventory, NOTHING, PLAIN, SEGMENT_HEADER, SegmentHeader, archive_path, segment_path,
+        CommittedNote, Inventory, Mode, NOTHING, SEGMENT_HEADER, SegmentHeader, archive_path, segment_path,
         snapshot_path,
     },
     frame::Check,
@@ -34,8 +34,7 @@ pub struct Identity {
     /// The cluster identity, set when the log was created.
     pub cluster: String,
     pub node: NodeId,
-    /// The format version of the directory.
-    pub version: u32,
+    pub mode: Mode,
 }
 
 /// Why entries could not be read.
@@ -106,7 +105,7 @@ impl Entries {
         }
         let format = recover::read_format(&*disk, dir)?;
         let log_id = format.log_id();
-        let identity = Identity { cluster: format.cluster, node: format.node, version: format.version };
+        let identity = Identity { cluster: format.cluster, node: format.node, mode: format.mode };
         Ok(Self { disk, dir: dir.into(), log_id, identity, head: NOTHING, open: None, known: Index::ZERO })
     }
 
@@ -239,7 +238,7 @@ impl Entries {
     /// # Errors
     /// The log cannot be read.
     pub fn find_committed(&self) -> Result<Head, EntriesError> {
-        if self.identity.version > PLAIN {
+        if self.identity.mode == Mode::Replicated {
             let found = Inventory::take(&*self.disk, &self.dir)?;
             let noted = CommittedNote::load(&*self.disk, &self.dir)?.map(|note| note.head);
             let sealed = self.last_sealed(&found)?;

@@ -61,7 +61,7 @@ mod writer;
 pub use appender::{GroupError, Mistake, Options, Wal};
 pub use create::{NewLog, NewLogError};
 pub use exported_entries::{Export, ExportedEntry};
-pub use format::{CreateError, Vote, VoteError};
+pub use format::{CreateError, Mode, Vote, VoteError};
 pub use incarnation::{DurableState, Incarnation, Incarnations, Stale};
 pub use inspect::{Problem, Report, ScanError, scan, scan_truncated, verify};
 pub use live_reader::{Entries, EntriesError, Identity};

@@ -12,7 +12,7 @@
 use super::{
     appender::{Options, Wal},
     fence_marker::{self as marker, Fence},
-    format::{FORMAT, Format, PLAIN, Recovering, VERSION, Vote},
+    format::{FORMAT, Format, Mode, Recovering, Vote},
     recover::{self, Inspected, OpenError, read_format},
     replica::{RawEntry, Replica, epoch_payload, founding_error},
     shared_state::{Recent, Store, View},
@@ -65,7 +65,7 @@ fn read_position(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Position, OpenError
     let replica = Replica::default();
     let view = View { head: tail, segments, archived, recent, replica };
     let store = Store::new(Arc::clone(disk), dir, log_id, check, view);
-    let committed = store.known_committed(format.version == PLAIN)?.committed;
+    let committed = store.known_committed(format.mode == Mode::Standalone)?.committed;
     let vote = Vote::load(&**disk, dir)?;
     let fence = marker::load(&**disk, &marker::file(dir), committed.epoch);
     let fenced = fence?.map(|fence| fence.epoch);
@@ -119,9 +119,7 @@ pub enum RecoverError {
     #[error(
         "the only member of the new cluster needs an id that was never used, and {node} is the old one's"
     )]
-    Node {
-        node: NodeId,
-    },
+    Node { node: NodeId },
     /// The reason is longer than [`EPOCH_REASON_BYTES`].
     #[error("reason too long: {bytes} bytes (maximum {})", EPOCH_REASON_BYTES)]
     Reason {
@@ -167,7 +165,7 @@ fn begin(
     last: Index,
     anew: &NewCluster<'_>,
 ) -> Result<(), RecoverError> {
-    if format.version == PLAIN {
+    if format.mode == Mode::Standalone {
         return Err(RecoverError::Plain);
     }
     if format.node == anew.node {
@@ -178,7 +176,7 @@ fn begin(
     }
     let recovering = Recovering { last, members: anew.members.to_vec(), why: anew.why.to_vec() };
     let new = Format {
-        version: VERSION,
+        mode: Mode::Replicated,
         cluster: anew.cluster.into(),
         node: anew.node,
         // After an unfinished recovery, only the entries in the log count.

@@ -39,8 +39,8 @@ pub(super) enum Content {
     /// There is no file.
     Missing,
     Stored(Vec<u8>),
-    /// An older format or damaged content.
-    Other(Vec<u8>),
+    /// No copy is intact.
+    Damaged,
 }
 
 /// Both copies, with their numbers, as far as they are valid.
@@ -64,7 +64,7 @@ impl PreallocatedFile {
     pub(super) fn load(&self, disk: &dyn Disk) -> Result<Content, DiskError> {
         let Some(bytes) = if_exists(disk.read(&self.path))? else { return Ok(Content::Missing) };
         let newest = self.copies(&bytes).and_then(Copies::newest);
-        Ok(newest.map_or(Content::Other(bytes), |(_, content)| Content::Stored(content)))
+        Ok(newest.map_or(Content::Damaged, |(_, content)| Content::Stored(content)))
     }
 
     /// Makes the loaded content durable, if a crash left it in one copy only.
@@ -259,7 +259,7 @@ mod tests {
             bytes[22] ^= 1;
             bytes[PAGE + 22] ^= 1;
         });
-        assert!(matches!(kept().load(&disk).expect("reads"), Content::Other(_)));
+        assert!(matches!(kept().load(&disk).expect("reads"), Content::Damaged));
     }
 
     #[test]

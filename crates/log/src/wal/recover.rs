@@ -16,7 +16,7 @@ use super::{
     appender::{Mistake, Options},
     archive::{self, Archived},
     format::{
-        ARCHIVE, CommittedNote, CreateError, FORMAT, Format, FormatProblem, Inventory, LOCK, NOTHING, PLAIN,
+        ARCHIVE, CommittedNote, CreateError, FORMAT, Format, FormatProblem, Inventory, LOCK, Mode, NOTHING,
         SEGMENT_HEADER, SegmentHeader, VERSION, VoteError, archive_path, load_mark, segment_path,
         snapshot_path,
     },
@@ -286,7 +286,7 @@ pub(super) fn open(disk: Arc<dyn Disk>, dir: &Path, options: &Options) -> Result
     let recent = Recent::new(options.recent_bytes);
     let view = View { head, segments, archived, recent, replica: Replica::default() };
     let store = Store::new(disk, dir, log_id, check, view);
-    store.show_committed(format.version == PLAIN)?;
+    store.show_committed(format.mode == Mode::Standalone)?;
     Ok(Opened { store, node: format.node, reserved, lock, recovered })
 }
 

@@ -23,7 +23,7 @@ use super::{
     damage::{self, DamagedRange},
     exported_entries::ExportedEntry,
     format::{
-        ARCHIVE, CommittedNote, FORMAT, Inventory, PLAIN, SEGMENT_HEADER, SegmentHeader, Vote, archive_path,
+        ARCHIVE, CommittedNote, FORMAT, Inventory, Mode, SEGMENT_HEADER, SegmentHeader, Vote, archive_path,
         checked, save_mark, segment_path, unchecked,
     },
     frame::{self, Check},
@@ -137,7 +137,7 @@ impl Repair {
         let lock = recover::lock(&**disk, dir)?;
         let format = recover::read_format(&**disk, dir)?;
         replace(&**disk, dir)?;
-        if format.version == PLAIN || format.recovering.is_some() {
+        if format.mode == Mode::Standalone || format.recovering.is_some() {
             return Ok(None);
         }
         let Some(stretch) = damage::first_stretch(disk, dir, &format, options)? else { return Ok(None) };

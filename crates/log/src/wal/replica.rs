@@ -14,7 +14,7 @@
 
 use super::{
     appender::{GroupError, Wal},
-    format::{COMMITTED, CommittedNote, FORMAT, Format, MEMBER, MembersNote, NOTHING, PLAIN, Vote},
+    format::{COMMITTED, CommittedNote, FORMAT, Format, MembersNote, Mode, NOTHING, Vote},
     frame::Frame,
     recover::{OpenError, read_format},
     segment_reader::{Reader, Source, Step},
@@ -546,7 +546,7 @@ impl Wal {
         let disk = &*store.disk;
         let dir = &store.dir;
         let format = read_format(disk, dir)?;
-        if format.version != PLAIN {
+        if format.mode != Mode::Standalone {
             return Ok(());
         }
         let term = store.tail().term;
@@ -562,8 +562,7 @@ impl Wal {
         }
         self.commit();
         self.spend_reserve(|| store.note_committed())?;
-        // From now on older releases refuse the log.
-        let format = Format { version: MEMBER, ..format };
+        let format = Format { mode: Mode::Replicated, ..format };
         Ok(self.spend_reserve(|| {
             holdfast_rt::replace_file(disk, &dir.join(FORMAT), format.encode().as_bytes())
         })?)

@@ -1,4 +1,4 @@
-//! A line of the journal: its format, earlier formats, and the hash chain.
+//! A line of the journal: its format and the hash chain.
 //!
 //! A line is a JSON object whose last field is `chain`: the SHA-256, in hexadecimal, of the chain of the previous
 //! line (64 zeroes before the first) and of this line with an empty chain. It is computed over the bytes as stored,
@@ -14,7 +14,7 @@ use sha2::{Digest, Sha256};
 /// One text in a line of the journal; a longer one is cut, and says so.
 pub(super) const JOURNAL_TEXT: usize = 4 << 10;
 /// The version of the format.
-pub(super) const VERSION: u32 = 2;
+pub(super) const VERSION: u32 = 1;
 
 /// The content of an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -178,55 +178,10 @@ impl Entry {
     }
 }
 
-/// The first format.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct EntryV1 {
-    #[serde(rename = "v")]
-    _version: u32,
-    seq: u64,
-    at: Timestamp,
-    actor: String,
-    act: String,
-    request: String,
-    outcome: AuditType,
-    reason: String,
-    chain: String,
-}
-
-/// Converts the first format.
-fn migrate(old: EntryV1) -> Entry {
-    let outcome = match old.outcome {
-        AuditType::Executed => Outcome::Executed,
-        AuditType::Confirmed | AuditType::Failed => Outcome::Unknown,
-        _ => Outcome::NotExecuted,
-    };
-    Entry {
-        version: 1,
-        seq: old.seq,
-        at: old.at,
-        ended: old.outcome,
-        actor: old.actor,
-        source: None,
-        node: None,
-        epoch: Epoch::default(),
-        last_event: EventId::default(),
-        act: Some(old.act),
-        request: AuditRequest { path: old.request, ..AuditRequest::default() },
-        confirmation: None,
-        code: None,
-        outcome,
-        reason: old.reason,
-        more: None,
-        group: None,
-        chain: old.chain,
-    }
-}
-
 /// Encodes a line without its newline; also returns the chain after it.
 pub(super) fn written(mut entry: Entry, before: [u8; 32]) -> (Entry, String, [u8; 32]) {
     let text = |entry: &Entry| serde_json::to_string(entry).expect("an entry is plain data");
-    let chain = chained(VERSION, before, &text(&entry));
+    let chain = chained(before, &text(&entry));
     entry.chain = hex::encode(chain);
     let line = text(&entry);
     (entry, line, chain)
@@ -240,7 +195,6 @@ pub(super) fn read(line: &[u8]) -> Result<Entry, String> {
     }
     let Versioned { v } = serde_json::from_slice(line).map_err(|error| error.to_string())?;
     match v {
-        1 => serde_json::from_slice(line).map(migrate).map_err(|error| error.to_string()),
         VERSION => serde_json::from_slice(line).map_err(|error| error.to_string()),
         other => Err(format!("unsupported version {other} (this release reads up to {VERSION})")),
     }
@@ -254,19 +208,15 @@ pub(super) fn check(line: &[u8], before: Option<[u8; 32]>) -> Result<(Entry, [u8
     let bare = text.strip_suffix(&end).ok_or("the chain hash is missing")?;
     let bare = format!("{bare}\"chain\":\"\"}}");
     let own = hex::decode(&entry.chain).ok_or("the chain hash is not a SHA-256")?;
-    match before.map(|before| chained(entry.version, before, &bare)) {
+    match before.map(|before| chained(before, &bare)) {
         Some(chain) if chain != own => Err("chain hash mismatch".to_owned()),
         _ => Ok((entry, own)),
     }
 }
 
-/// Version 1 hashed the previous chain as 32 bytes, which shell tools cannot do.
-fn chained(version: u32, before: [u8; 32], bare: &str) -> [u8; 32] {
-    let hash = match version {
-        1 => Sha256::new_with_prefix(before),
-        _ => Sha256::new_with_prefix(hex::encode(before)),
-    };
-    hash.chain_update(bare).finalize().into()
+/// The previous chain is hashed as text, so that shell tools can verify a journal.
+fn chained(before: [u8; 32], bare: &str) -> [u8; 32] {
+    Sha256::new_with_prefix(hex::encode(before)).chain_update(bare).finalize().into()
 }
 
 pub(super) fn bounded(mut text: String) -> String {

@@ -98,7 +98,6 @@ impl Cluster {
         for (node, member) in members.iter().filter(|(node, _)| **node != own) {
             requests.push(async move {
                 let timeout = PEER_HEALTH_REPORT_TIMEOUT.into();
-                // A member of an earlier version refuses.
                 if let Ok(RpcResponse::ApiAddresses(urls)) =
                     self.call(*node, member, &RpcRequest::ApiAddresses, timeout).await
                 {

@@ -42,7 +42,7 @@ use std::{
 };
 
 /// The version of the join messages.
-const VERSION: u8 = 2;
+const VERSION: u8 = 1;
 /// Stores the request id of a join in progress.
 const FILE: &str = "joining.toml";
 /// The first byte of a sealed answer. That of an earlier release begins with the length of the cluster id.

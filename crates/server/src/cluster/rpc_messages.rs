@@ -179,8 +179,6 @@ mod tests {
             body: Bytes::from_static(b"{}"),
             by: NodeId::from_u128(7),
         };
-        let before = postcard::to_stdvec(&request.body.to_vec()).expect("written");
-        assert_eq!(postcard::to_stdvec(&request.body).expect("written"), before, "as older members write it");
         let written = RpcRequest::Http(request.clone()).write();
         assert!(RpcRequest::is(&written) && !RpcRequest::is(&[1, 2]) && !RpcRequest::is(&[]));
         match RpcRequest::read(&written).expect("readable") {

@@ -1,7 +1,6 @@
 //! Pairs a client's request for a log, a copy or an exec session with the answer of the node's agent.
 
 use super::{Caller, websocket::Socket};
-use axum::http::HeaderMap;
 use bytes::Bytes;
 use holdfast_api::{LogsAsk, RemoteLogsAsk, copy::CopyAsk, exec};
 use holdfast_rt::{OsRandom, Random};
@@ -15,27 +14,15 @@ use tokio::sync::{mpsc, oneshot};
 /// Asks that one agent may have waiting. Their clients hold streams, so the shares of those apply.
 const AGENT_PENDING_REQUESTS_MAX: usize = super::STREAMS;
 
-/// Why an ask for an exec session was not sent.
-pub(crate) const TOO_OLD: &str = "is of an older version without exec and must be upgraded";
-/// Why an ask for a log was not passed on.
-pub(crate) const TOO_OLD_FOR_LOGS: &str =
-    "is connected to another server and must be upgraded to answer this one";
-
 /// Open asks, and connected agents.
 #[derive(Default)]
 pub(crate) struct LogRelay {
     open: Mutex<BTreeMap<u64, Open>>,
-    agents: Mutex<BTreeMap<NodeId, Agent>>,
+    agents: Mutex<BTreeMap<NodeId, mpsc::Sender<AgentRequest>>>,
     /// What clients upload for asks, until the agent fetches it.
     inputs: Mutex<BTreeMap<u64, Input>>,
     /// Exec sessions that wait for the socket of an agent.
     sessions: Mutex<BTreeMap<u64, Session>>,
-}
-
-struct Agent {
-    requests: mpsc::Sender<AgentRequest>,
-    /// See [`exec::AGENT_HEADER`].
-    level: u16,
 }
 
 type Input = (NodeId, mpsc::Receiver<Bytes>);
@@ -71,37 +58,22 @@ fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl LogRelay {
-    /// Directs the asks for a node to a new stream, which was requested with these headers.
-    pub(crate) fn connect(&self, node: NodeId, headers: &HeaderMap) -> LogRequests {
+    /// Directs the asks for a node to a new stream.
+    pub(crate) fn connect(&self, node: NodeId) -> LogRequests {
         let (sender, receiver) = mpsc::channel(AGENT_PENDING_REQUESTS_MAX);
-        let level = headers.get(exec::AGENT_HEADER).and_then(|level| level.to_str().ok()?.parse().ok());
-        lock(&self.agents).insert(node, Agent { requests: sender, level: level.unwrap_or(0) });
+        lock(&self.agents).insert(node, sender);
         LogRequests(receiver)
     }
 
     /// The number of connected agents.
     pub(crate) fn connected(&self) -> usize {
-        lock(&self.agents).values().filter(|agent| !agent.requests.is_closed()).count()
+        lock(&self.agents).values().filter(|agent| !agent.is_closed()).count()
     }
 
     /// Sends an ask to the agent of a node.
-    pub(crate) fn send(&self, node: NodeId, mut request: AgentRequest) -> Result<(), &'static str> {
+    pub(crate) fn send(&self, node: NodeId, request: AgentRequest) -> Result<(), &'static str> {
         let mut agents = lock(&self.agents);
-        let agent = agents.get(&node).filter(|agent| !agent.requests.is_closed());
-        if let Some(level) = agent.map(|agent| agent.level).filter(|level| *level < exec::AGENT_LEVEL) {
-            match &mut request {
-                AgentRequest::Exec(_) if level == 0 => return Err(TOO_OLD),
-                AgentRequest::RemoteLogs(_) => return Err(TOO_OLD_FOR_LOGS),
-                // It takes one URL.
-                AgentRequest::Exec(exec::Ask { server: Some(urls), .. })
-                | AgentRequest::Copy(CopyAsk { server: Some(urls), .. }) => {
-                    let end = urls.find(',').unwrap_or(urls.len());
-                    urls.truncate(end);
-                }
-                _ => {}
-            }
-        }
-        match agents.get(&node).map(|agent| agent.requests.try_reserve().map(|slot| slot.send(request))) {
+        match agents.get(&node).map(|agent| agent.try_reserve().map(|slot| slot.send(request))) {
             Some(Ok(())) => Ok(()),
             Some(Err(mpsc::error::TrySendError::Full(()))) => Err("has too many pending requests"),
             Some(Err(mpsc::error::TrySendError::Closed(()))) => {

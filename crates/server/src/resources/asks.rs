@@ -5,7 +5,6 @@
 use crate::http::{
     Http, RawRequest,
     layers::{audit::Attempt, forwarding},
-    log_relay::{TOO_OLD, TOO_OLD_FOR_LOGS},
     refused,
 };
 use axum::http::request::Parts;
@@ -40,9 +39,10 @@ pub(super) async fn broadcast(
             return Ok(());
         }
         let body = axum::body::to_bytes(answer.into_body(), limits::CLIENT_RESPONSE_BYTES).await;
-        if let Ok(problem) = serde_json::from_slice::<Problem>(&body.unwrap_or_default()) {
-            let known = [TOO_OLD, TOO_OLD_FOR_LOGS, NO_ADDRESS].into_iter().find(|it| problem.detail == *it);
-            why = known.unwrap_or(why);
+        if serde_json::from_slice::<Problem>(&body.unwrap_or_default())
+            .is_ok_and(|it| it.detail == NO_ADDRESS)
+        {
+            why = NO_ADDRESS;
         }
     }
     Err(why)

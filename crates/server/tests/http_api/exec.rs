@@ -152,7 +152,4 @@ async fn prefers_a_ready_instance_and_names_what_is_wrong() {
     ] {
         assert_eq!(code(owner.exec(SHOP_PROD, request).await), expected);
     }
-    let _older_agent = api.bare("GET", routes::AGENT_STREAM.path()).bearer_auth(NODE_ONE).fetch().await;
-    let problem = refusal(owner.exec(SHOP_PROD, request(&["id"])).await);
-    assert!(problem.detail.contains("node one is of an older version"), "{problem:?}");
 }

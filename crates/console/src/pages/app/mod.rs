@@ -150,7 +150,7 @@ impl AppPage {
                             " · " a href=(self.url(format_args!("/deploys/{}", serving.deploy))) { "release " (serving.release) }
                             " · " (serving.by) ", " (time(serving.at, page.now))
                         } @else if let Some(release) = &status.release {
-                            // The first deploy is under way, or the leader is too old to tell who deployed.
+                            // The first deploy is under way.
                             " · release " (release.number)
                         } @else { " · no release serves" }
                         @if let Some(at) = status.expires { " · preview, deleted with its volumes " (time(at, page.now)) }

@@ -191,11 +191,7 @@ fn render(view: &ChangeView, url: &PageUrl, can_edit: bool, now: Timestamp) -> M
 /// The apps that get the values when the change is published.
 fn affected(view: &ChangeView) -> Markup {
     let rows = view.affected.as_deref().unwrap_or_default();
-    let empty = if view.affected.is_some() {
-        "none that you can see"
-    } else {
-        "unknown until all servers are upgraded"
-    };
+    let empty = "none that you can see";
     html! {
         (table("", "Affected apps", empty, rows, &[
             ("App", &|row: &AffectedRow| env_link(row.app.as_str(), row.env.as_str())),

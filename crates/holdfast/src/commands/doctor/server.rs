@@ -56,11 +56,7 @@ pub(super) async fn check(context: &Context, resolver: Option<SocketAddr>) -> Ve
     }
     let cluster = client.read(routes::CLUSTER, &[]).await;
     findings.extend(permitted("members", cluster, |status| members(&status)));
-    match client.read(routes::BACKUPS, &[]).await {
-        // An older server.
-        Err(error) if error.code() == Some(Code::NotFound) => {}
-        status => findings.extend(permitted("recovery", status, recovery)),
-    }
+    findings.extend(permitted("recovery", client.read(routes::BACKUPS, &[]).await, recovery));
     let rows = client.rows(routes::NODES, &[]).await;
     findings.extend(permitted("nodes", rows, |rows| {
         [nodes(&rows), links(&rows), firewalls(&rows), microvms(&rows)].concat()

@@ -12,6 +12,7 @@ use std::path::Path;
 
 /// Verifies the journal in a data directory without a server.
 pub fn verify(data_dir: &Path, form: Form) -> Result<(), Failure> {
+    crate::prerelease_data::check(data_dir)?;
     if !data_dir.join("audit").is_dir() {
         let what = format!("{} has no audit journal (audit/)", data_dir.display());
         return Err(Failure::new(Code::NotFound, what, "name it with --data-dir DIR"));

@@ -100,6 +100,7 @@ pub async fn backup(args: BackupArgs, form: Form) -> Result<(), Failure> {
 }
 
 async fn create(store: &Store, key: &Key, args: &BackupArgs, form: Form) -> Result<(), Failure> {
+    crate::prerelease_data::check(&args.data_dir)?;
     let dir = args.data_dir.join("log");
     if !dir.is_dir() {
         let what =
@@ -429,6 +430,7 @@ fn object_failure(error: &ObjectError) -> Failure {
         ObjectError::OtherCluster { .. } | ObjectError::Claimed { .. } => {
             conflict("--to with another directory or prefix")
         }
+        ObjectError::Prerelease { .. } => conflict("name another directory or prefix"),
         ObjectError::Overtaken { .. } | ObjectError::Mixed { .. } => conflict(REPAIR),
         ObjectError::Damaged { .. } | ObjectError::Missing { .. } => failed(
             error,

@@ -144,6 +144,7 @@ pub fn prepare(data_dir: &Path, database: &DatabaseArgs, standby: &StandbyArgs) 
 /// `holdfast log copy`
 pub async fn copy(args: CopyArgs, form: Form) -> Result<(), Failure> {
     let CopyArgs { data_dir, to, log_password_file, standby } = args;
+    crate::prerelease_data::check(&data_dir)?;
     let to = match &*to {
         "embedded" => None,
         _ => DatabaseArgs { log: Some(to), log_password_file }.target(stored(&data_dir)?.postgres)?,
@@ -163,6 +164,7 @@ pub async fn copy(args: CopyArgs, form: Form) -> Result<(), Failure> {
 
 /// `holdfast log migrate`
 pub async fn migrate(args: MigrateArgs, form: Form) -> Result<(), Failure> {
+    crate::prerelease_data::check(&args.data_dir)?;
     let stored = if args.database.log.is_some() { None } else { stored(&args.data_dir)?.postgres };
     let target = args.database.target(stored)?.ok_or_else(no_database)?;
     let before = postgres::migrate(&target, args.grant.as_deref()).await.map_err(failure)?;

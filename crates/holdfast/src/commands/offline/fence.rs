@@ -20,6 +20,7 @@ use std::{path::Path, sync::Arc};
 /// Explains, asks, fences, and prints the final position of the log.
 pub fn run(args: FenceArgs, form: Form) -> Result<(), Failure> {
     let data_dir = args.data_dir.as_deref().unwrap_or(Path::new("."));
+    crate::prerelease_data::check(data_dir)?;
     check_reason(&args.why.reason, "holdfast cluster fence --help")?;
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let dir = data_dir.join("log");

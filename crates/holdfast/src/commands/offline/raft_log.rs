@@ -67,6 +67,7 @@ pub async fn run(verb: LogVerb, form: Form) -> Result<(), Failure> {
 
 /// The directory of the log in a server's data directory.
 fn directory(place: &LogPlace) -> Result<PathBuf, Failure> {
+    crate::prerelease_data::check(&place.data_dir)?;
     let dir = place.data_dir.join("log");
     if dir.is_dir() {
         return Ok(dir);

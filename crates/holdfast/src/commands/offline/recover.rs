@@ -92,6 +92,7 @@ struct Plan {
 /// Explains, asks, and makes this the only server of a new cluster.
 pub async fn run(args: RecoverArgs, form: Form) -> Result<(), Failure> {
     let RecoverArgs { data_dir, why, database } = args;
+    crate::prerelease_data::check(&data_dir)?;
     check_reason(&why.reason, "holdfast cluster recover --help")?;
     if why.reason.trim().is_empty() {
         let what = "an action that overrides invariants needs a reason";

@@ -151,8 +151,15 @@ async fn recover(args: RecoverArgs, form: Form) -> Result<(), Failure> {
     })?;
     if let Some(Enrolled { node, credential, cluster, prefix }) = recovered.node.clone() {
         let roles = vec![NodeRole::Agent, NodeRole::Edge];
-        let identity =
-            Identity { server: DEFAULT_SERVER.to_owned(), node, cluster, prefix, credential, roles };
+        let identity = Identity {
+            format: crate::roles::identity::IDENTITY_FORMAT,
+            server: DEFAULT_SERVER.to_owned(),
+            node,
+            cluster,
+            prefix,
+            credential,
+            roles,
+        };
         let text = toml::to_string(&identity).expect("an identity is plain data");
         files::replace_private(&stage.join(IDENTITY_FILE), &text).map_err(about(&stage))?;
     }

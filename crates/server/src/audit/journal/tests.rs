@@ -3,7 +3,6 @@ use super::*;
 use crate::audit::entry::JOURNAL_TEXT;
 use holdfast_api::{AuditRequest, AuditType, Outcome};
 use holdfast_rt::{Fault, Operation, SimDisk};
-use holdfast_types::EventId;
 
 const DIR: &str = "/data";
 
@@ -332,28 +331,4 @@ fn torn_write_affects_only_its_own_sync_batch() {
         assert!(matches!(error, JournalError::Damaged { seq: 1, .. }), "seed {seed}: {error}");
     }
     assert!(torn > 0, "no seed tore anything");
-}
-
-#[test]
-fn v1_entries_are_read_verified_and_appended_to() {
-    let old = include_bytes!("../../../tests/compat/journal-v1.jsonl");
-    let (sim, disk) = disk(1);
-    disk.create_dir(&dir_in(Path::new(DIR))).expect("a directory");
-    let path = dir_in(Path::new(DIR)).join(NAME);
-    let file = disk.create(&path).expect("created");
-    file.write_at(0, old).expect("written");
-    file.sync_data().expect("durable");
-    let (journal, verified) = open(&disk);
-    assert_eq!((verified.first, verified.entries, verified.torn), (1, 2, 0));
-    journal.append(Timestamp::from_ms(1), POSITION, note("new")).expect("written");
-    let mut entries = Vec::new();
-    Journal::read(disk.as_ref(), Path::new(DIR), |entry| entries.push(entry)).expect("sound");
-    let kinds: Vec<_> = entries.iter().map(|entry| (entry.version, entry.ended)).collect();
-    assert_eq!(kinds, [(1, AuditType::Confirmed), (1, AuditType::Executed), (2, AuditType::Refused)]);
-    assert_eq!(entries[1].outcome, Outcome::Executed);
-    assert!(entries[0].request.path.contains("nobody waits for this"), "{:?}", entries[0]);
-    assert_eq!((entries[2].last_event, entries[2].seq), (EventId::new(7), 3));
-    sim.damage(&path, |bytes| bytes[200] ^= 1);
-    let error = Journal::verify(disk.as_ref(), Path::new(DIR)).expect_err("damaged");
-    assert!(matches!(error, JournalError::Damaged { seq: 1, .. }), "{error}");
 }

@@ -67,7 +67,6 @@ fn for_node(secret: &Secret, expires: Timestamp, roles: &[NodeRole], labels: Opt
     let token = NewToken { name, hash: secret.hash(), expires: Some(expires) };
     let both = BTreeSet::from([NodeRole::Agent, NodeRole::Edge]);
     let roles = if roles.is_empty() { both.clone() } else { roles.iter().copied().collect() };
-    // Without limits it also works while some servers are not upgraded.
     Command::Node(if roles == both && labels.is_none() {
         NodeCommand::CreateJoin { token }
     } else {

@@ -13,7 +13,7 @@ use crate::{
 };
 use axum::{
     extract::State,
-    http::{HeaderMap, StatusCode},
+    http::StatusCode,
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
@@ -36,9 +36,8 @@ pub(crate) async fn agent(
     caller: Caller,
     stopping: Stopping,
     Query(query): Query<NodeStreamQuery>,
-    headers: HeaderMap,
 ) -> Result<Response> {
-    answer(http, caller, stopping, query, NodeRole::Agent, &headers).await
+    answer(http, caller, stopping, query, NodeRole::Agent).await
 }
 
 /// `GET /v1/node/edge-stream`
@@ -48,7 +47,7 @@ pub(crate) async fn edge(
     stopping: Stopping,
     Query(query): Query<NodeStreamQuery>,
 ) -> Result<Response> {
-    answer(http, caller, stopping, query, NodeRole::Edge, &HeaderMap::new()).await
+    answer(http, caller, stopping, query, NodeRole::Edge).await
 }
 
 async fn answer(
@@ -57,7 +56,6 @@ async fn answer(
     stopping: Stopping,
     query: NodeStreamQuery,
     role: NodeRole,
-    headers: &HeaderMap,
 ) -> Result<Response> {
     let node = caller.node()?;
     let state = http.core.state();
@@ -84,7 +82,7 @@ async fn answer(
     let permit = http.node_streams.take(node)?;
     // Last, because it ends the older stream of the node.
     let serves_logs = role == NodeRole::Agent && !query.poll;
-    let log_requests = serves_logs.then(|| http.log_relay.connect(node, headers));
+    let log_requests = serves_logs.then(|| http.log_relay.connect(node));
     let changes = http.core.plan_changes(node, role);
     let reported = http.core.heartbeats().changed();
     let feed = Feed {

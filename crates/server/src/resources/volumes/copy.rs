@@ -34,9 +34,6 @@ use tokio::{
     time::timeout,
 };
 
-/// [`CopyAsk::path`] of a copy from a snapshot or a backup. An older agent refuses it, and shows it to the user.
-const PATH_FOR_OLD_AGENTS: &str = "upgrade the agent to copy from snapshots and backups/..";
-
 /// A copy that a client has asked for.
 struct Copy {
     node: NodeId,
@@ -139,8 +136,7 @@ impl Copy {
         let node = state.nodes.get(&record.node).filter(|_| !record.is_gone());
         let node_name =
             node.ok_or_else(|| missing(format_args!("volume {}", record.label)))?.name.to_string();
-        let CopyQuery { mut path, keep_owners, .. } = query;
-        let source = source.map(|source| (source, std::mem::replace(&mut path, PATH_FOR_OLD_AGENTS.into())));
+        let CopyQuery { path, keep_owners, .. } = query;
         let ask = CopyAsk {
             ask: http.log_relay.number(),
             volume,

@@ -451,9 +451,6 @@ impl Reader<'_> {
                 return Err(printable(&line.text));
             }
             match part {
-                Part::Before(at) if timestamp(line.at) >= at => {
-                    return Err(format!("the agent on host {host} must be upgraded to show earlier lines"));
-                }
                 Part::After(_) if matched >= self.view.lines / 2 || weight >= depth => break,
                 Part::Follow if window.elapsed() > ROUND => (weight, window) = (0, Instant::now()),
                 // A flood: the next round opens the log at its end. Lines of one time are counted, so they stay together.
