@@ -3,7 +3,7 @@
 #   OLD=path NEW=path scripts/upgrade-hosts-test.sh [HOST…]      the order; default: 1 0 2. Host 0 has the server
 # No instance may restart, no node go offline, no tunnel be replaced, and no request fail except at an edge that is
 # restarting. The default order has a new node with the old server, and an old node with the new one. The app listens
-# on 0.0.0.0 only, and the relay of earlier programs must end.
+# on 0.0.0.0 only.
 # As root: it works in namespaces of its own. scripts/upgrade-test.sh runs it.
 set -euo pipefail
 if [ $$ -ne 1 ]; then
@@ -35,7 +35,6 @@ all_answer() { for edge in "${edges[@]}"; do [ "$(for _ in $(seq 20); do ask "$e
 all_ready() { [ "$(cli nodes | grep -c ' ready ')" -eq 3 ] && [ "$(cli nodes links | grep -c ' up ')" -eq 6 ]; }
 instances() { pgrep -f '^/dev/init -- httpd' | xargs; }
 tunnels() { for n in 0 1 2; do on "$n" ip -oneline link | grep -o '^[0-9]*: hfw[0-9a-f]*'; done | xargs; }
-no_relay() { ! pgrep -f ' relay /run/'; }
 stopped() { [ -z "$(instances)" ]; }
 
 ip link add br0 up type bridge
@@ -113,7 +112,6 @@ for n in "$@"; do
     check "after h$n"
     [ "$(instances); $(tunnels)" = "$before" ] || fail "after h$n: $before became $(instances); $(tunnels)"
 done
-until_true no_relay
 cli restart >>app.log 2>&1
 [ "$(instances); $(tunnels)" != "$before" ] || fail "a restart has made no new instances"
 until_true all_answer

@@ -5,8 +5,9 @@
 # 1. Three servers are stopped and started with the new program one by one while a client writes configuration.
 #    Every acknowledged write must be on every server afterwards.
 # 2. One machine is upgraded, and started again, while an app serves. The app's processes must stay the same.
-#    One of them listens on 0.0.0.0 only: the relay of earlier programs must end, and the app still answer.
-# 3. Three hosts are upgraded one by one under load: upgrade-hosts-test.sh. The old program must have `join`.
+#    One of them listens on 0.0.0.0 only.
+# 3. Three hosts are upgraded one by one under load: upgrade-hosts-test.sh. 
+# Only a release freezes a format, so the old program must be a release, or have the same formats.
 # As root: it works in a network namespace of its own. NEW=path: another present program than target/debug/holdfast.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -137,7 +138,6 @@ up() { # PROGRAM
 }
 answers() { [ "$(curl -s -o /dev/null -w '%{http_code}' "http://127.0.0.1:$1/")" = 404 ]; }
 serves() { answers 18080 && answers 18081; }
-no_relay() { ! pgrep --ns $$ --nslist net -f ' relay /run/'; }
 up "$OLD"
 until_true "$OLD" whoami
 "$OLD" apply -y >>app.log 2>&1
@@ -150,8 +150,6 @@ for program in "$NEW" "$NEW"; do
     up "$program"
     until_true serves
     [ "$(processes)" = "$before" ] && [ "$serves_meanwhile" = "$before" ] || fail "instances were restarted: $before, then $(processes)"
-    until_true no_relay
-    serves || fail "the app on 0.0.0.0 does not answer without the relay"
 done
 sed -i 's/^replicas/env = { RELEASE = "2" }\nreplicas/' holdfast.toml
 "$NEW" apply -y >>app.log 2>&1

@@ -1,7 +1,6 @@
 //! All integration tests of this crate, in one executable to save link time.
 
 mod cluster;
-mod compat;
 mod conformance;
 mod conformance_suite;
 mod consensus_faults;

@@ -86,7 +86,7 @@ pub struct Manifest {
     pub network: Network,
 }
 
-/// What is left out where it says nothing, so that a reader of an earlier release understands the rest.
+/// Fields are not written at their default, so that a new field changes no stored manifest.
 pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }

@@ -45,7 +45,7 @@ async fn backed_up(fixture: &BackupFixture, key: &Key, batches: u64, archived: u
     archiver.step().await.expect("archives");
 }
 
-/// A destination shared by two clusters, as older releases allowed on stores that ignore conditional writes.
+/// A destination shared by two clusters, as if its marker had been overwritten.
 async fn taken(others_key: &Key) -> (BackupFixture, BackupFixture) {
     let fixture = BackupFixture::new();
     let other = BackupFixture::other_cluster();

@@ -59,7 +59,11 @@ fn distinguishes_own_plans_from_foreign_plans() {
     );
     assert_eq!(state.plan_origin(NEW, &own), PlanOrigin::Own);
     assert_eq!(state.plan_origin(NEW, &Held::default()), PlanOrigin::Own, "no plan");
-    assert_eq!(state.plan_origin(NEW, &Held::from(own.generation)), PlanOrigin::Own, "of an earlier version");
+    assert_eq!(
+        state.plan_origin(NEW, &Held::from(own.generation)),
+        PlanOrigin::Own,
+        "a plan that names no log"
+    );
     let enrolled_elsewhere = Held { cluster: OLD.into(), ..Held::default() };
     let ahead = Held { cluster: NEW.into(), ..later.clone() };
     let other_epoch = Held { epoch: Epoch::new(5), ..own };

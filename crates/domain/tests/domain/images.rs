@@ -174,8 +174,8 @@ fn route_takes_the_only_declared_or_exposed_port() {
 }
 
 #[test]
-fn route_is_http_by_default_unless_deployed_as_tls() {
-    let (mut sim, _) = cluster();
+fn route_is_http_by_default() {
+    let (sim, _) = cluster();
     let mut shop = stack("1");
     shop.routes[0].mode = None;
     let drafted = |sim: &SimCluster, env: &str, manifest: &Manifest| {
@@ -196,12 +196,6 @@ fn route_is_http_by_default_unless_deployed_as_tls() {
     assert_eq!(drafted(&sim, "prod", &secure), (RouteMode::Http, 1));
     secure.routes[0].mode = Some(RouteMode::Http);
     assert_eq!(drafted(&sim, "prod", &secure), (RouteMode::Http, 0));
-
-    deploy(&mut sim, &stack("1"), &defaults(&[]));
-    assert_eq!(drafted(&sim, "prod", &shop), (RouteMode::Tls, 1));
-    assert_eq!(drafted(&sim, "staging", &shop), (RouteMode::Http, 0));
-    deploy(&mut sim, &shop, &defaults(&[]));
-    assert_eq!(sim.state.releases.len(), 1, "the same release");
 
     shop.routes[0].proxy_protocol = ProxyProtocol::V2;
     assert_eq!(drafted(&sim, "staging", &shop), (RouteMode::Tls, 0));

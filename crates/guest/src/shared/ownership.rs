@@ -88,7 +88,7 @@ impl Ownership {
     fn is_due(&self) -> io::Result<bool> {
         let last = self.read(LAST);
         let current = self.current()?;
-        // Earlier versions kept no record, and gave a volume the owner that it has in the image, root too. The app works so.
+        // A volume without a record keeps the owner that it has in the image, root too: the app works with that one.
         if self.role == Role::Only && last.is_none() && self.of_image == Some(current) {
             return Ok(false);
         }

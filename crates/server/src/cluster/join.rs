@@ -45,8 +45,6 @@ use std::{
 const VERSION: u8 = 1;
 /// Stores the request id of a join in progress.
 const FILE: &str = "joining.toml";
-/// The first byte of a sealed answer. That of an earlier release begins with the length of the cluster id.
-const SEALED: u8 = 0;
 
 /// What a machine needs to join a cluster.
 #[derive(Clone, Debug)]
@@ -126,7 +124,7 @@ pub struct Joiner {
     pub options_file: Option<PathBuf>,
 }
 
-/// What follows a join request. Earlier releases neither send nor read it.
+/// What follows a join request.
 #[derive(Serialize, Deserialize)]
 struct Offer {
     /// The same in each attempt.
@@ -138,7 +136,7 @@ struct Offer {
 }
 
 /// The sealed answer to a request with an [`Offer`].
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 struct Welcome {
     /// An [`Admission`], and perhaps a [`Database`].
     admission: Vec<u8>,
@@ -315,11 +313,8 @@ async fn ask(
             TransportError::Lost(why) => JoinError::Unclear(why),
         })?;
     let answer = answer.map_err(JoinError::Refused)?;
-    let Some((&SEALED, sealed)) = answer.split_first() else {
-        return Ok(Welcome { admission: answer.to_vec(), ..Welcome::default() });
-    };
     let opened =
-        own.open(sealed).ok_or_else(|| JoinError::Unclear("the response cannot be opened".into()))?;
+        own.open(&answer).ok_or_else(|| JoinError::Unclear("the response cannot be opened".into()))?;
     postcard::from_bytes(&opened).map_err(unreadable)
 }
 
@@ -409,29 +404,24 @@ impl Cluster {
         }
         let invalid = |error: postcard::Error| refused(&format!("invalid join request: {error}"));
         let (body, more): (Join, _) = postcard::take_from_bytes(join).map_err(invalid)?;
-        let offer: Option<Offer> =
-            (!more.is_empty()).then(|| postcard::from_bytes(more)).transpose().map_err(invalid)?;
+        let offer: Offer = postcard::from_bytes(more).map_err(invalid)?;
         let token = join_token(core, &body)?;
         let mut hash = Sha256::new().chain_update(&join[..join.len() - more.len()]);
-        let mut master_keys = None;
-        if let Some(offer) = &offer {
-            hash.update(offer.nonce.to_be_bytes());
-            if let Some(keyring) = core.keyring().ok().filter(|_| body.votes) {
-                master_keys = keyring
-                    .for_joiner(offer.master_keys.as_deref())
-                    .map_err(|detail| AdmissionError::Refused(JoinRefusal::MasterKey { detail }))?;
-            }
-        }
+        hash.update(offer.nonce.to_be_bytes());
+        let master_keys = match core.keyring().ok().filter(|_| body.votes) {
+            Some(keyring) => keyring
+                .for_joiner(offer.master_keys.as_deref())
+                .map_err(|detail| AdmissionError::Refused(JoinRefusal::MasterKey { detail }))?,
+            None => None,
+        };
         let node = admit_to_log(core, token, hash.finalize().into(), body).await?;
         Failpoint::MemberAdmitted.reached();
         let admission = self.admission(core, node)?;
-        let Some(offer) = offer else { return Ok(admission) };
         let options = self.0.local.get().map(|local| local.options.clone()).unwrap_or_default();
         let welcome =
             postcard::to_stdvec(&Welcome { admission, master_keys, options }).expect("it is plain data");
         let sealed = sealed_box::seal(&offer.public_key, welcome);
-        let sealed = sealed.ok_or_else(|| AdmissionError::Unclear("invalid public key".to_owned()))?;
-        Ok([SEALED].into_iter().chain(sealed).collect())
+        sealed.ok_or_else(|| AdmissionError::Unclear("invalid public key".to_owned()))
     }
 
     /// What an admitted member needs to start.
