@@ -177,8 +177,8 @@ pub struct Remote {
     /// The addresses of all nodes and servers, which are closed to instances.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<HostGroup>,
-    /// The ports of this node's instances that edges may connect to. `None` if the control plane names none, as
-    /// earlier versions do: then all declared ports.
+    /// The ports of this node's instances that edges may connect to. `None` until the addresses of hosts are
+    /// recorded: then all declared ports.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub routed: Option<BTreeMap<InstanceId, BTreeSet<u16>>>,
     /// The UDP ports that edges may send to.

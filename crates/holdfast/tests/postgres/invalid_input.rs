@@ -49,6 +49,8 @@ fn rejects_unusable_databases_and_hides_the_password() {
     fixture.sql("UPDATE holdfast_cluster SET version = version + 1");
     assert_init_refused(&fixture, &owner, "upgrade this server");
     assert_start_refused(&fixture, "upgrade this server");
+    fixture.sql("UPDATE holdfast_cluster SET version = 1; ALTER TABLE holdfast_cluster DROP created");
+    assert_init_refused(&fixture, &owner, "an earlier, unreleased build");
     fixture.sql("DROP SCHEMA public CASCADE; CREATE SCHEMA public AUTHORIZATION holdfast");
     assert_start_refused(&fixture, "it holds no log");
 

@@ -20,8 +20,8 @@ const DIGITS: usize = 20;
 pub(super) struct Start {
     /// The number of its first line.
     pub(super) first: u64,
-    /// The hash chain before it, so that it can be verified without the previous segments. Names from earlier
-    /// releases lack it.
+    /// The hash chain before it, so that it can be verified without the previous segments. The name of a
+    /// segment that was put back lacks it.
     pub(super) before: Option<[u8; 32]>,
     /// The first of the lost lines before it; none if nothing was lost.
     pub(super) lost: Option<u64>,

@@ -72,7 +72,7 @@ impl Text {
         Ok(Some(Self::Template { parsed: Box::new(parsed), name }))
     }
 
-    /// Whether two texts have the same values: earlier releases used other quotes.
+    /// Whether two texts have the same values, however they are laid out.
     pub fn is_equivalent(&self, old: &str, new: &str) -> bool {
         let Self::Form(format, _) = self else { return false };
         let values = |text| holdfast_formats::read(*format, text).ok().map(|read| read.fields);

@@ -10,7 +10,8 @@ CREATE TRIGGER append_only BEFORE UPDATE OR DELETE OR TRUNCATE ON holdfast_log
 REVOKE UPDATE, DELETE, TRUNCATE ON holdfast_log FROM CURRENT_USER;
 
 -- One row. Servers write only while it is open; `copied` lists those that have moved their log here.
-CREATE TABLE holdfast_cluster (version integer NOT NULL, id text NOT NULL, is_open boolean NOT NULL, copied text[] NOT NULL);
+CREATE TABLE holdfast_cluster (version integer NOT NULL, id text NOT NULL, is_open boolean NOT NULL, copied text[] NOT NULL,
+    created timestamptz NOT NULL DEFAULT now());
 INSERT INTO holdfast_cluster VALUES (0, '', false, '{}');
 
 -- One row. Entries up to `proven` survive a failover to a synchronous standby.

@@ -267,7 +267,15 @@ impl Session {
             ));
         }
         if column(&row, 2)? {
-            session.version = column(&session.one("SELECT version FROM holdfast_cluster", &[]).await?, 0)?;
+            // Earlier, unreleased builds also wrote version 1. Their table lacks the column `created`.
+            let sql = "SELECT version, (to_jsonb(c) -> 'created') IS NULL FROM holdfast_cluster c";
+            let cluster = session.one(sql, &[]).await?;
+            if column(&cluster, 1)? {
+                let why = "it holds a log from an earlier, unreleased build of Holdfast, which this version cannot read; \
+                           nothing was changed. Use an empty database";
+                return Err(DatabaseError::Refused(why.into()));
+            }
+            session.version = column(&cluster, 0)?;
         }
         if session.version > SCHEMA_VERSION {
             let why =

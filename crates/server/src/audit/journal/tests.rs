@@ -271,7 +271,7 @@ fn chain_continues_across_sealed_segments() {
     change(&copy);
     let error = Journal::verify(&copy, Path::new(DIR)).expect_err("its first line was changed");
     assert!(matches!(error, JournalError::Damaged { seq, .. } if seq == verified.first), "{error}");
-    // Names of earlier releases lack it: that line is taken on trust, and not called verified.
+    // The name of a segment that was put back lacks it: that line is taken on trust, and not called verified.
     let copy = sim.copy();
     let old = dir_in(Path::new(DIR)).join(format!("journal.{:020}", verified.first));
     copy.rename(&oldest, &old).expect("renamed");
