@@ -355,8 +355,14 @@ fn first_start_with_port_conflict_creates_nothing() {
 }
 
 #[test]
-fn rejects_second_up_on_same_directory() {
-    let mut fixture = UpFixture::started(Roles::WithoutAgent);
+fn directory_with_any_name_belongs_to_one_up() {
+    let mut fixture = UpFixture::new(Roles::WithoutAgent);
+    fixture.data = fixture.dir.path().join(OsStr::from_bytes(b"data-\xff"));
+    fixture.start();
+    fixture.until_logged("holdfast is up");
+    for name in ["log", "edge", "node.toml"] {
+        assert!(fixture.data.join(name).exists(), "{name}");
+    }
     run(&mut fixture.up()).fails(1, &["is already running on"]);
     assert!(fixture.running_up().ended().is_none());
     fixture.stop();
@@ -369,18 +375,6 @@ fn rejects_listen_port_zero() {
     fixture.start();
     assert!(fixture.until_exit(2).contains("--listen 127.0.0.1:7070"), "{}", fixture.log());
     assert!(!fixture.data.exists(), "no files created");
-}
-
-#[test]
-fn accepts_non_utf8_directory() {
-    let mut fixture = UpFixture::new(Roles::WithoutAgent);
-    fixture.data = fixture.dir.path().join(OsStr::from_bytes(b"data-\xff"));
-    fixture.start();
-    fixture.until_logged("holdfast is up");
-    for name in ["log", "edge", "node.toml"] {
-        assert!(fixture.data.join(name).exists(), "{name}");
-    }
-    fixture.stop();
 }
 
 /// Agent and edge pin the server's fingerprint, at the first start and after a restart.

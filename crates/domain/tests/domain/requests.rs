@@ -100,7 +100,7 @@ fn cannot_void_executed_request_or_self() {
     let id = RequestId::from_parts(sim.now, 1);
     executed(&send(&mut sim, id, 1, &scale(env, "web", 3)));
     let late = sim.submit(Command::Request(RequestCommand::Void { request: id })).expect_err("it ran");
-    assert!(late.to_string().contains("is executed at event"), "{late}");
+    assert!(matches!(late, Rejection::LifeCycle { .. }), "{late:?}");
     let own = RequestId::from_parts(sim.now, 2);
     let handled = send(&mut sim, own, 1, &Command::Request(RequestCommand::Void { request: own }));
     assert!(

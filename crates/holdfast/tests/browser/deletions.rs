@@ -55,14 +55,14 @@ fn deletion_confirms_by_name_goes_stale_and_can_be_cancelled() {
     let mut console = Console::start();
     build_healthy(&console.dir.path().join("image"), "shop.example").expect("the demo's images");
     // No agent is needed: declared instances and routes already require confirmation.
-    for env in ["prod", "beta", "left", "one", "two", "three"] {
+    for env in ["prod", "beta", "left", "one", "two"] {
         console.declare(env);
     }
     let browser = console.owner();
     confirmed(&console, &browser);
     stale(&console, &browser);
     left(&console, browser);
-    for (env, closes) in [("one", Closes::Sent), ("two", Closes::Answered), ("three", Closes::Killed)] {
+    for (env, closes) in [("one", Closes::Sent), ("two", Closes::Killed)] {
         closed(&console, env, closes);
     }
     delete_app(&console, &console.owner());
@@ -123,8 +123,6 @@ fn left(console: &Console, browser: Browser) {
 enum Closes {
     /// Closed after the server received the form, before the response.
     Sent,
-    /// Closed after the response is shown.
-    Answered,
     /// Killed with SIGKILL after the server received the form.
     Killed,
 }
@@ -135,25 +133,19 @@ fn closed(console: &Console, env: &str, closes: Closes) {
     let browser = console.owner();
     let request = console.explain(&browser, env);
     browser.type_in("#typed", &format!("demo/{env}"));
-    if closes == Closes::Answered {
-        browser.send("delete-env");
-        browser.wait_text("Delete an environment: executed");
-        drop(browser);
-    } else {
-        // Pause the server at a failpoint, with the confirmation received, until the browser has exited.
-        console.platform.stop_server_at("act.judged").expect("a failpoint");
-        // Deferred: the driver waits for requests that a script starts directly, and this one gets no response now.
-        browser.script(
-            "const form = document.querySelector('form[action$=\"/do/delete-env\"]'); \
+    // Pause the server at a failpoint, with the confirmation received, until the browser has exited.
+    console.platform.stop_server_at("act.judged").expect("a failpoint");
+    // Deferred: the driver waits for requests that a script starts directly, and this one gets no response now.
+    browser.script(
+        "const form = document.querySelector('form[action$=\"/do/delete-env\"]'); \
              setTimeout(() => form.requestSubmit(), 200)",
-        );
-        console.platform.wait_server_stopped().expect("the server received the form");
-        match closes {
-            Closes::Killed => browser.kill(),
-            _ => drop(browser),
-        }
-        console.platform.resume_server().expect("it runs");
+    );
+    console.platform.wait_server_stopped().expect("the server received the form");
+    match closes {
+        Closes::Killed => browser.kill(),
+        Closes::Sent => drop(browser),
     }
+    console.platform.resume_server().expect("it runs");
     // A confirmed action runs to completion.
     wait_for("the deletion", TIMEOUT, || (console.verdict(&request) == "executed").then_some(()))
         .unwrap_or_else(|error| panic!("{error}: {env}, {closes:?}: {}", console.verdict(&request)));

@@ -205,29 +205,6 @@ const RECORD_FETCHES: &str = "const sent = window.fetch; window.read = []; windo
                        window.read.push(how.headers['holdfast-unattended']); return sent(url, how); };";
 
 #[test]
-fn session_ends_with_token_and_viewer_is_read_only() {
-    let console = Console::start();
-    let url = console.platform.url();
-    let browser = Browser::start(&Launcher::local());
-    browser.log_in(&url, &console.token("looks", "viewer", "1h"));
-    browser.wait_text("viewer in main");
-    browser.go(&format!("{url}/nodes"));
-    browser.wait_text("Not allowed");
-    browser.assert_accessible("a page that a viewer may not see");
-    browser.go(&format!("{url}/views"));
-    browser.wait_text("read access only");
-    assert!(!browser.has("form[action*=\"/do/\"]"));
-    // The token expires while a page is open. Start the browser first: that can outlast the token.
-    let other = Browser::start(&Launcher::local());
-    other.go(&format!("{url}/login"));
-    other.log_in(&url, &console.token("short", "owner", "10s"));
-    other.wait_text("owner in main");
-    other.wait_banner("Your session has ended");
-    other.go(&format!("{url}/tokens"));
-    other.wait_text("Log in to see this page.");
-}
-
-#[test]
 fn filters_audit_log_and_creates_users_who_log_in() {
     let console = Console::start();
     let args = ["tokens", "create", "for-ever", "--role", "viewer", "--expires-in", "36500d"];

@@ -4,6 +4,7 @@
 mod confirmations;
 mod lost_responses;
 mod offline_fence;
+mod wording;
 
 use crate::support::{CliExt, PROGRAM, free_addresses, isolated, run, temp_dir};
 use holdfast_testkit::Cli;
@@ -220,15 +221,14 @@ fn unreachable_server_exits_6_and_sends_nothing() {
     for args in [&["scale", "web=3"][..], &["status"], &["apps"], &["events"]] {
         let output = holdfast(&format!("http://{closed}"), args);
         assert_eq!(output.code, 6, "{args:?}: {}", output.stderr);
-        output.stderr_has(&["nothing was sent", "next: holdfast up"]);
         assert_eq!(output.stdout, "");
     }
 }
 
 #[test]
-fn response_is_printed_as_receipt() {
+fn write_is_sent_once_with_its_request_id() {
     let fake = FakeServer::always(receipt());
-    assert_eq!(scale(&fake.url).success().stdout, format!("executed  request {ID}  event 42 (scale.set)\n"));
+    scale(&fake.url).success();
     let writes = fake.writes();
     assert_eq!(writes.len(), 1);
     assert_eq!(writes[0].line, "POST /v1/orgs/main/apps/shop/envs/prod/scale");
@@ -238,19 +238,18 @@ fn response_is_printed_as_receipt() {
 #[test]
 fn lost_response_is_looked_up_and_not_retried() {
     let fake = losing_responses(executed());
-    let output = scale(&fake.url).success();
-    output.stderr_has(&["confirmed by the log: executed at event 42"]);
-    output.stdout_has(&["event 42 (scale.set)"]);
+    let receipt = fake.cli(&["scale", "web=3", "--no-wait", "--json", "--request-id", ID]).expect_json();
+    assert_eq!((&receipt["outcome"], &receipt["event"]), (&json!("executed"), &json!(42)), "{receipt}");
     assert_eq!(fake.writes().len(), 1);
 
-    for (verdict, code, message) in [
-        (refused("route_taken", "the name is gone"), 5, "the name is gone"),
-        (refused("no_such_process", "no such process"), 4, "no such process"),
-        (voided(9), 5, "voided: by its owner"),
-        (state("expired", "unknown"), 7, "horizon"),
+    for (verdict, code) in [
+        (refused("route_taken", "the name is gone"), 5),
+        (refused("no_such_process", "no such process"), 4),
+        (voided(9), 5),
+        (state("expired", "unknown"), 7),
     ] {
         let fake = losing_responses(verdict);
-        assert_eq!(scale(&fake.url).fails(code, &[message]).stdout, "");
+        assert_eq!(scale(&fake.url).exits(code).stdout, "");
         assert_eq!(fake.writes().len(), 1);
     }
 }
@@ -562,7 +561,7 @@ fn unwritable_stdout_does_not_change_write_exit_code() {
 #[test]
 fn rollback_without_target_requires_confirmation() {
     let fake = deploying("succeeded");
-    fake.cli(&["rollback"]).fails(5, &["--yes"]);
+    fake.cli(&["rollback"]).exits(5);
     assert!(fake.writes().is_empty(), "nothing was sent");
     for args in [&["rollback", "--yes"][..], &["rollback", "2"]] {
         let output = fake.cli(args);
@@ -590,15 +589,15 @@ fn a_request_that_was_not_seen_can_be_voided() {
     let fake = FakeServer::start(|request| {
         if request.is_post() { Reaction::Ok(voided(50)) } else { Reaction::Ok(not_seen()) }
     });
-    fake.cli(&["requests", "show", ID]).fails(7, &[&format!("holdfast requests void {ID}")]);
-    fake.cli(&["requests", "void", ID]).success().stdout_has(&["voided at event 50"]);
+    fake.cli(&["requests", "show", ID]).exits(7);
+    fake.cli(&["requests", "void", ID]).success();
+    assert_eq!(fake.writes().len(), 1);
 }
 
 #[test]
 fn ignored_flag_is_refused_before_anything_is_sent() {
     let fake = FakeServer::always(receipt());
-    let refused = fake.cli(&["nodes", "activate", "one", "--app", "shop"]);
-    refused.fails(2, &["`holdfast nodes activate` does not use --app"]);
+    fake.cli(&["nodes", "activate", "one", "--app", "shop"]).exits(2);
     assert!(fake.writes().is_empty());
     // The same value is in HOLDFAST_APP.
     fake.cli(&["nodes", "activate", "one"]).success();

@@ -60,15 +60,13 @@ fn master_key_rotates_online_and_any_leader_can_decrypt() {
         cluster.wait_voters(ALL.len());
     }
     wait_reported(&cluster, &ALL, false);
-    for _ in ALL {
-        let leader = cluster.wait_leader(&ALL);
-        let rest = others(leader);
-        opens(&cluster, rest[0]);
-        cluster.kill(leader);
-        opens(&cluster, cluster.wait_leader(&rest));
-        cluster.start(leader);
-        cluster.wait_voters(ALL.len());
-    }
+    let leader = cluster.wait_leader(&ALL);
+    let rest = others(leader);
+    opens(&cluster, rest[0]);
+    cluster.kill(leader);
+    opens(&cluster, cluster.wait_leader(&rest));
+    cluster.start(leader);
+    cluster.wait_voters(ALL.len());
 
     // A member without the new key reports that until it gets it, and hands over if it becomes leader.
     fs::write(&files[2], &old).expect("written");

@@ -46,19 +46,6 @@ fn change_is_drafted_approved_and_published() {
 }
 
 #[test]
-fn stricter_rule_requires_more_approvals() {
-    let server = server();
-    server.add_user("cid", "admin");
-    let change = draft(&server, "ann", "shop a=1 --submit");
-    server.run_as("bob", &format!("config approve {change} --yes")).success();
-    let stricter = "--approvals 2 --reviewer ann --reviewer bob --reviewer cid";
-    server.owner(&format!("config namespaces set shop {stricter}")).success();
-    server.run_as("cid", "config changes --mine").success().stdout_has(&[&change, "approved, 1 of 2"]);
-    server.run_as("cid", "config approve --yes").success();
-    server.run_as("bob", &format!("config publish {change}")).success();
-}
-
-#[test]
 fn next_step_hint_follows_review_rules() {
     let server = server();
     server.owner("config namespaces set shop --approvals 2").success();

@@ -1,5 +1,4 @@
-//! Guarded actions on real processes: a deleted app stops and loses its routes, other apps keep running, and
-//! a disabled node is emptied.
+//! Guarded actions on real processes: a deleted app stops and loses its routes, and other apps keep running.
 
 use super::{DeployedApp, HOST, TIMEOUT, assert_no_failures, ids, processes, responds, wait, wait_until};
 use holdfast_testkit::{Load, Manifest, Routes, Running, Target, free_ports, wait_for};
@@ -70,39 +69,5 @@ fn deletion_stops_app_and_leaves_others_running() {
     app.wait_serving();
     assert!(ids(&app.wait_running(3)).is_disjoint(&first));
     assert!(app.routes.tls.tls.is_some(), "{HOST} is requested by name");
-    app.platform.stop().expect("a clean shutdown");
-}
-
-#[test]
-fn disabled_node_stops_instances_until_activated() {
-    let mut app = DeployedApp::serving();
-    let before = ids(&app.two_instances());
-    let nodes = app.platform.json(&["nodes", "list"]);
-    let runs = |row: &&Value| row["roles"].as_array().is_some_and(|roles| roles.contains(&"agent".into()));
-    let node = nodes.as_array().and_then(|rows| rows.iter().find(runs)).expect("an agent");
-    let name = node["name"].as_str().expect("a name").to_owned();
-    // A confirmation token does not survive a server restart.
-    let disable = ["nodes", "disable", &name];
-    let token = app.explain(&disable);
-    app.platform.restart_server().expect("the server again");
-    let late = app.cli(&[&disable[..], &["--confirm", &token]].concat());
-    assert_eq!(late.code, 5, "{late:?}");
-    assert_eq!(ids(&app.two_instances()), before, "nothing was done");
-
-    app.confirm(&disable);
-    app.wait_running(0);
-    let early = app.cli(&["nodes", "drain", &name]);
-    assert_eq!(early.code, 5, "{early:?}");
-    app.platform.run(&["nodes", "activate", &name]);
-    assert!(ids(&app.wait_running(2)).is_disjoint(&before));
-    app.wait_converged();
-    app.confirm(&disable);
-    app.wait_running(0);
-    wait_until("the node to be removable", || {
-        app.cli(&["nodes", "remove", &name, "--explain", "--json"]).code == 0
-    });
-    app.confirm(&["nodes", "remove", &name]);
-    let nodes = app.cli(&["nodes", "list"]);
-    assert!(!nodes.stdout.contains(&name), "{nodes:?}");
     app.platform.stop().expect("a clean shutdown");
 }

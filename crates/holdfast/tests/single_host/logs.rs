@@ -5,8 +5,9 @@ use holdfast_testkit::{Process, Role, get_plain};
 use std::{fs, time::Duration};
 
 #[test]
-fn log_follow_continues_across_releases() {
+fn top_logs_and_metrics_name_instances_across_releases() {
     let mut app = DeployedApp::serving();
+    assert_instances_are_named(&app);
     let mut command = app.platform.program(env!("CARGO_BIN_EXE_holdfast"));
     command.args(["logs", "--follow", "--app", "demo", "--server", &app.platform.url()]);
     let follower = Process::start(app.dir.path(), "follower", &mut command).expect("it starts");
@@ -18,9 +19,7 @@ fn log_follow_continues_across_releases() {
     app.platform.stop().expect("a clean shutdown");
 }
 
-#[test]
-fn top_logs_and_metrics_name_each_instance() {
-    let mut app = DeployedApp::serving();
+fn assert_instances_are_named(app: &DeployedApp) {
     let rows = wait("the usage of all instances", || {
         let rows = app.platform.json(&["top", "--app", "demo"]).as_array()?.clone();
         (rows.len() == 2 && rows.iter().all(|row| row["usage"].is_object())).then_some(rows)
@@ -40,5 +39,4 @@ fn top_logs_and_metrics_name_each_instance() {
         page.contains(&format!("app=\"demo\",env=\"prod\",process=\"web\",id=\"{id}\"}} {limit}\n")),
         "{page}"
     );
-    app.platform.stop().expect("a clean shutdown");
 }

@@ -1,9 +1,13 @@
 //! Configuration referenced by manifests: it must exist before a deploy, and only nodes that run the app can
 //! read it.
 
-use super::Fixture;
+use super::{Fixture, path, refusal};
 use crate::sim_cluster::manifest;
-use holdfast_domain::{Rejection, config::Settings, node_plans};
+use holdfast_domain::{
+    Rejection,
+    config::{ConfigRefusal, Settings},
+    node_plans,
+};
 use holdfast_types::{NamespacePath, manifest::Manifest};
 
 fn named(paths: &[&str]) -> Manifest {
@@ -30,8 +34,8 @@ fn rejects_deploy_with_missing_namespace_and_names_path() {
 fn namespace_in_use_by_app_cannot_be_deleted() {
     let (mut fixture, [used, other]) = Fixture::with_namespaces(["used", "other"]);
     fixture.sim.apply(named(&["used"])).expect("applied");
-    let refused = fixture.delete_namespace(used, None).expect_err("an app has it").to_string();
-    assert!(refused.starts_with("the manifest of shop/prod uses used"), "{refused}");
+    let refused = refusal(fixture.delete_namespace(used, None));
+    assert_eq!(refused, ConfigRefusal::Named { path: path("used"), env: "shop/prod".into() });
     fixture.delete_namespace(other, None).expect("unused");
 }
 

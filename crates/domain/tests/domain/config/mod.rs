@@ -6,6 +6,7 @@ mod reviews;
 mod rollouts;
 mod schemas;
 mod values;
+mod wording;
 mod write_permissions;
 
 use crate::sim_cluster::{SimCluster, confirmed, kinds};
@@ -18,13 +19,24 @@ use holdfast_domain::{
     plan,
     state::{Change, Reader},
 };
-use holdfast_types::{ChangeId, ConfigKey, NamespaceId, PersonId, ValueKind};
+use holdfast_types::{ChangeId, ConfigKey, NamespaceId, NamespacePath, PersonId, ValueKind};
 use std::sync::Arc;
 
 type Outcome = Result<Vec<Event>, Rejection>;
 
 pub fn key(text: &str) -> ConfigKey {
     text.parse().expect("a key")
+}
+
+pub fn path(text: &str) -> NamespacePath {
+    text.parse().expect("a path")
+}
+
+/// Asserts that the schema of the namespace `owner` forbids the value of `key`.
+#[track_caller]
+pub fn assert_violates(refused: &ConfigRefusal, owner: &str, key: &str) {
+    let ConfigRefusal::Violates { path: found, violations } = refused else { panic!("{refused:?}") };
+    assert!(*found == path(owner) && violations.starts_with(&format!("{key}: ")), "{refused:?}");
 }
 
 pub fn value(kind: ValueKind, text: &str) -> Put {

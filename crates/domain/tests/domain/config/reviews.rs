@@ -1,6 +1,6 @@
 //! Reviews: who may do what with a change, and what invalidates approvals.
 
-use super::{Fixture, edit, key, people, refusal, reviewed, schema, set};
+use super::{Fixture, assert_violates, edit, key, path, people, refusal, reviewed, schema, set};
 use crate::sim_cluster::{confirmed, kinds, set_role};
 use holdfast_domain::{
     Actor, Command, Content, Event, Rejection, Role, UserCommand, can_approve,
@@ -190,10 +190,8 @@ fn change_is_validated_on_submit_and_publish() {
     let late = approved(&mut fixture, shop, &[set("port", "http")]);
     schema(&mut fixture, prod, r#"{"properties": {"port": {"type": "integer"}}}"#).expect("no port is there");
     let early = fixture.draft(cid, shop, &[set("port", "https")]);
-    let why = "the schema of shop/prod forbids it: port: ";
     for (by, change, step) in [(cid, early, ChangeStep::Submit), (bob, late, ChangeStep::Publish)] {
-        let refused = refusal(fixture.step(by, change, step)).to_string();
-        assert!(refused.starts_with(why), "{refused}");
+        assert_violates(&refusal(fixture.step(by, change, step)), "shop/prod", "port");
     }
     assert_eq!((fixture.read(shop, "port"), fixture.change(late).stage), (None, Stage::Approved));
     schema(&mut fixture, prod, "{}").expect("it allows everything");
@@ -295,8 +293,7 @@ fn only_participants_can_comment() {
     let hello = || ChangeStep::Comment { text: "hello".into() };
     fixture.step(cid, change, hello()).expect("its author");
     let refused = refusal(fixture.step(bob, change, hello()));
-    assert_eq!(refused.code(), "not_a_reviewer");
-    assert!(refused.to_string().contains("only reviewers and writers of"), "{refused}");
+    assert_eq!(refused, ConfigRefusal::TakesNoPart { path: path("shop") });
     let reviewers = Some(people(&[bob]));
     fixture.set_namespace(shop, Settings { reviewers, ..reviewed() });
     fixture.step(bob, change, hello()).expect("a reviewer, whatever its role");

@@ -3,7 +3,7 @@
 use super::{Fixture, Outcome, refusal, schema, set, set_typed};
 use holdfast_domain::{
     Actor, Command, Handled, Rejection,
-    config::{ChangeStep, ConfigCommand, Edit, Put, Settings},
+    config::{ChangeStep, ConfigCommand, ConfigRefusal, Edit, Put, Settings},
 };
 use holdfast_types::{DurationMs, RequestId, ValueKind};
 use std::sync::Arc;
@@ -47,8 +47,9 @@ fn schema_and_stage_updates_check_preconditions() {
 fn new_schema_validates_inherited_values() {
     let (mut fixture, [shop, prod]) = Fixture::with_namespaces(["shop", "shop/prod"]);
     fixture.write(shop, &[set("port", "http")]).expect("written");
-    let refused = refusal(schema(&mut fixture, prod, PORT)).to_string();
-    assert!(refused.starts_with("existing values violate the schema: shop/prod port: "), "{refused}");
+    let refused = refusal(schema(&mut fixture, prod, PORT));
+    let ConfigRefusal::Breaks { violations } = refused else { panic!("{refused:?}") };
+    assert!(violations.starts_with("shop/prod port: "), "{violations}");
     fixture.write(prod, &[port("80")]).expect("written");
     schema(&mut fixture, prod, PORT).expect("shadowed values are not validated");
 }

@@ -1,6 +1,6 @@
 //! Values: direct writes, inheritance, and validation against schemas and limits.
 
-use super::{Fixture, key, people, refusal, reviewed, schema, set, set_typed};
+use super::{Fixture, assert_violates, key, path, people, refusal, reviewed, schema, set, set_typed};
 use crate::sim_cluster::confirmed;
 use holdfast_domain::{
     Command, Content, Event, Rejection,
@@ -50,7 +50,6 @@ fn multi_key_compare_and_set_is_atomic() {
     let found = refusal(fixture.write(shop, &edits));
     let wanted = Mismatch { key: key("b"), wanted: 7, found: 1 };
     assert_eq!(found, ConfigRefusal::Versions(vec![wanted]));
-    assert_eq!(found.to_string(), "b is version 1, not version 7");
     assert_eq!(fixture.read(shop, "a").as_deref(), Some("1"));
     let twice = fixture.write(shop, &[set("a", "2"), set("a", "3")]);
     assert!(matches!(twice, Err(Rejection::Invalid { .. })), "{twice:?}");
@@ -69,8 +68,8 @@ fn a_write_can_depend_on_keys_that_it_does_not_write() {
         fixture.send(cid, ConfigCommand::OnlyIf { namespace: shop, versions, write: Box::new(write) })
     };
     let refused = refusal(write_if("1", &[("lock", 0), ("a", 2), ("c", 1)]));
-    assert_eq!(refused.code(), "version_conflict");
-    assert_eq!(refused.to_string(), "a is version 1, not version 2; c is absent, not version 1");
+    let mismatch = |at, wanted, found| Mismatch { key: key(at), wanted, found };
+    assert_eq!(refused, ConfigRefusal::Versions(vec![mismatch("a", 2, 1), mismatch("c", 1, 0)]));
     write_if("1", &[("lock", 0), ("a", 1)]).expect("both versions match");
     let many: Vec<(&str, u32)> = vec![("a", 1); limits::CONFIG_KEYS_PER_WRITE_MAX + 1];
     assert!(matches!(write_if("2", &many), Err(Rejection::TooMany { .. })));
@@ -103,9 +102,9 @@ fn rejects_inheritance_cycle_and_removing_used_parent() {
         assert_eq!(found, ConfigRefusal::Cycle(circle.into()));
     }
     let front = refusal(fixture.namespace_from("other/prod", Inherits::From(prod), Settings::default()));
-    assert_eq!(front.to_string(), "other/prod has no parent: create other first");
+    assert_eq!(front, ConfigRefusal::NoParent { path: path("other/prod"), front: path("other") });
     let taken = refusal(fixture.namespace_from("shop", Inherits::Front, Settings::default()));
-    assert_eq!(taken.to_string(), "shop already exists");
+    assert_eq!(taken, ConfigRefusal::PathTaken(path("shop")));
     for inherited in [shop, prod] {
         let refused = refusal(fixture.delete_namespace(inherited, None));
         assert!(matches!(refused, ConfigRefusal::Inherited { .. }));
@@ -127,8 +126,8 @@ fn rejects_inheritance_cycle_and_removing_used_parent() {
     fixture.namespace("root-two", Settings::default());
     let inside =
         fixture.namespace_from("root/in", Inherits::From(shop), Settings::default()).expect("created");
-    let left = refusal(fixture.delete_namespace(root, None)).to_string();
-    assert!(left.starts_with("root/in would be left without root"), "{left}");
+    let left = refusal(fixture.delete_namespace(root, None));
+    assert_eq!(left, ConfigRefusal::Inherited { path: path("root"), children: "root/in".into() });
     for free in [inside, root] {
         fixture.delete_namespace(free, None).expect("it has no dependents");
     }
@@ -239,10 +238,9 @@ fn schema_applies_to_descendants_until_overridden() {
     schema(&mut fixture, shop, text).expect("a schema");
     for namespace in [shop, prod] {
         let found = refusal(fixture.write(namespace, &[port("8.5")]));
-        assert_eq!(found.code(), "schema_violated", "{found}");
-        assert!(found.to_string().contains("the schema of shop forbids it: port: "), "{found}");
+        assert_violates(&found, "shop", "port");
         let delete = Edit { put: Put::Delete, ..port("1") };
-        assert!(refusal(fixture.write(namespace, &[delete])).to_string().contains("port: it is required"));
+        assert_violates(&refusal(fixture.write(namespace, &[delete])), "shop", "port");
     }
     schema(&mut fixture, prod, r#"{"properties": {"port": {"type": "number"}}}"#).expect("a nearer one");
     fixture.write(prod, &[port("8.5")]).expect("a number");
@@ -259,9 +257,7 @@ fn rejects_removing_inherited_key_required_by_descendant() {
     schema(&mut fixture, eu, r#"{"required": ["host"]}"#).expect("it is inherited");
     fixture.write(prod, &gone(Put::Inherit)).expect("the one of shop is inherited then");
     for put in [Put::Delete, Put::Inherit] {
-        let refused = refusal(fixture.write(shop, &gone(put))).to_string();
-        let why = "the schema of shop/prod/eu forbids it: host: it is required and would be removed";
-        assert_eq!(refused, why);
+        assert_violates(&refusal(fixture.write(shop, &gone(put))), "shop/prod/eu", "host");
     }
     let hidden = refusal(fixture.write(prod, &gone(Put::Delete)));
     assert_eq!(hidden.code(), "schema_violated", "{hidden}");
@@ -419,9 +415,9 @@ fn reparenting_lists_violations_of_inherited_schema() {
     let text = r#"{"properties": {"port": {"type": "integer"}}}"#;
     schema(&mut fixture, strict, text).expect("nothing is there");
     let ann = fixture.ann;
-    let refused = refusal(fixture.reparent(prod, strict)).to_string();
-    let why = "existing values violate the schema of strict, which would apply to them: shop/prod port: ";
-    assert!(refused.starts_with(why), "{refused}");
+    let refused = refusal(fixture.reparent(prod, strict));
+    let ConfigRefusal::BreaksBelow { path: owner, violations } = &refused else { panic!("{refused:?}") };
+    assert!(*owner == path("strict") && violations.starts_with("shop/prod port: "), "{refused:?}");
     schema(&mut fixture, prod, "{}").expect("it allows everything");
     fixture.reparent(prod, strict).expect("its own schema still applies");
     let unset = |forced| ConfigCommand::SetSchema { namespace: prod, schema: None, expect: None, forced };
@@ -505,7 +501,8 @@ fn preconditions_are_checked_when_write_is_decided() {
         assert!(fits || refusal(written).code() == "precondition_failed");
     }
     fixture.write(prod, &[Edit { put: Put::Delete, ..set("a", "") }]).expect("deleted");
-    assert!(refusal(fixture.write(prod, &edit(Expect::Something))).to_string().ends_with("it has no value"));
+    let absent = refusal(fixture.write(prod, &edit(Expect::Something)));
+    assert!(matches!(absent, ConfigRefusal::OtherState { event: None, .. }), "{absent:?}");
     fixture.write(prod, &edit(Expect::Nothing)).expect("there is none");
 }
 

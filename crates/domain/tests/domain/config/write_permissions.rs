@@ -1,6 +1,6 @@
 //! Write permissions of a namespace, checked against its settings at the time of the write.
 
-use super::{Fixture, edit, people, refusal, reviewed, set};
+use super::{Fixture, edit, path, people, refusal, reviewed, set};
 use crate::sim_cluster::{confirmed, kinds, set_role};
 use holdfast_domain::{
     Actor, Command, Content, Rejection, Role,
@@ -34,9 +34,8 @@ fn non_writer_cannot_write() {
     ];
     for command in all {
         let refused = refusal(fixture.send(cid, command));
-        assert_eq!(refused.code(), "not_a_writer");
-        assert!(refused.to_string().starts_with("only writers of shop/prod may "), "{refused}");
-        assert!(refused.to_string().ends_with(": ann"), "{refused}");
+        let ConfigRefusal::NotAWriter { path: closed, writers, .. } = refused else { panic!("{refused:?}") };
+        assert_eq!((closed, writers.as_str()), (path("shop/prod"), "ann"));
     }
     fixture.send(ann, write).expect("a named writer");
     // A namespace's own setting overrides the inherited one until it is reset.

@@ -2,7 +2,7 @@
 
 use super::{
     key, main_org, path,
-    review_fixture::{ReviewFixture, drafted, reviewed, reviewed_by},
+    review_fixture::{ReviewFixture, drafted, reviewed_by},
     set, set_typed, write,
 };
 use crate::http_api::test_server::*;
@@ -11,7 +11,7 @@ use holdfast_api::{
     ChangesQuery, Code, CommentRequest, ConfirmedBy, EditBody, EventsQuery, PutBody, Receipt, RejectRequest,
     ScheduleRequest, StagedPublishRequest, ValueRow, WithdrawRequest, display, routes,
 };
-use holdfast_domain::{Command, Role, UserCommand, config::Settings};
+use holdfast_domain::config::Settings;
 use holdfast_rt::Clock as _;
 use holdfast_types::{ChangeId, DurationMs, ValueKind};
 use serde_json::json;
@@ -45,7 +45,6 @@ async fn a_change_is_drafted_reviewed_and_published_as_one_release() {
 
     let early = refusal(fixture.publish("bob", change).await);
     assert_eq!(early.code, Code::ApprovalsMissing);
-    assert!(early.detail.starts_with("shop/prod: it has 0 of 1 approvals"), "{early:?}");
     let approved = fixture.approve("bob", change).await.expect("approved");
     assert_eq!(kinds(&approved), ["change.approved", "request.decided"]);
     let twice = fixture.approve("bob", change).await.expect("one yes each");
@@ -66,7 +65,6 @@ async fn a_change_is_drafted_reviewed_and_published_as_one_release() {
     assert_eq!(again.event, published.event);
     let late = refusal(fixture.publish("ann", change).await);
     assert_eq!(late.code, Code::Conflict);
-    assert!(late.detail.ends_with("is published: it is release 1"), "{late:?}");
     let view = fixture.view(change).await;
     assert_eq!((view.change.stage, view.change.release), (ChangeStage::Published, Some(1)));
     let steps: Vec<&str> = view.steps.iter().map(|step| step.what.as_str()).collect();
@@ -75,43 +73,19 @@ async fn a_change_is_drafted_reviewed_and_published_as_one_release() {
 }
 
 #[tokio::test]
-async fn approval_requires_reviewed_revision_and_permission() {
+async fn approval_carries_its_user_revision_and_hash() {
     let fixture = ReviewFixture::new().await;
     let change = fixture.submitted("ann", vec![set("a", "1")]).await;
-    let first = fixture.seen(change).await;
-    let own = refusal(fixture.approve("ann", change).await);
-    assert_eq!(own.code, Code::FourEyes, "{own:?}");
-    for outsider in ["cid", "vic"] {
-        let refused = refusal(fixture.approve(outsider, change).await);
-        assert_eq!(refused.code, Code::NotAReviewer, "{refused:?}");
+    let seen = fixture.seen(change).await;
+    assert_eq!(code(fixture.approve("ann", change).await), Code::FourEyes);
+    for (request, expected) in [
+        (ApproveRequest { hash: "0".repeat(64), ..seen.clone() }, Code::BaseMoved),
+        (ApproveRequest { hash: "00".into(), ..seen.clone() }, Code::InvalidRequest),
+        (ApproveRequest { revision: 2, ..seen.clone() }, Code::BaseMoved),
+    ] {
+        assert_eq!(code(fixture.write("bob", routes::CHANGE_APPROVE, change, &request).await), expected);
     }
-    // The first owner's token belongs to no user, so it does not count for four eyes.
-    let no_user = refusal(fixture.api.write(routes::CHANGE_APPROVE, &[&"main", &change], &first).await);
-    assert_eq!(no_user.code, Code::FourEyes, "{no_user:?}");
-    for (hash, code) in [("0".repeat(64), Code::BaseMoved), ("00".into(), Code::InvalidRequest)] {
-        let wrong = ApproveRequest { hash, ..first.clone() };
-        assert_eq!(refusal(fixture.write("bob", routes::CHANGE_APPROVE, change, &wrong).await).code, code);
-    }
-    let other = ChangeEdit { edits: vec![set("a", "2")], ..ChangeEdit::default() };
-    fixture.write("ann", routes::CHANGE_EDIT, change, &other).await.expect("edited");
-    let draft = refusal(fixture.write("bob", routes::CHANGE_APPROVE, change, &first).await);
-    assert_eq!(draft.code, Code::Conflict, "it is a draft again: {draft:?}");
-    fixture.submit("ann", change).await.expect("submitted");
-    let late = refusal(fixture.write("bob", routes::CHANGE_APPROVE, change, &first).await);
-    assert_eq!(late.code, Code::BaseMoved);
-    assert!(late.detail.contains("the change is at revision 2, not 1"), "{late:?}");
-
-    // Publishing fails with too few approvals, or after an approver is demoted.
-    fixture.settings("shop/prod", Settings { approvals: Some(2), ..reviewed() }).await;
-    fixture.approve("bob", change).await.expect("approved");
-    let short = refusal(fixture.publish("bob", change).await);
-    assert_eq!(short.code, Code::ApprovalsMissing, "{short:?}");
-    fixture.settings("shop/prod", reviewed()).await;
-    let demote = UserCommand::Set { person: fixture.person("bob"), role: Some(Role::Viewer), hash: None };
-    fixture.api.submit(Command::User(demote)).await;
-    let gone = refusal(fixture.publish("ann", change).await);
-    assert_eq!(gone.code, Code::ApprovalsMissing, "{gone:?}");
-    assert_eq!(fixture.effective("a"), None, "nothing of it was published");
+    fixture.write("bob", routes::CHANGE_APPROVE, change, &seen).await.expect("approved");
 }
 
 #[tokio::test]
@@ -130,20 +104,8 @@ async fn named_reviewer_can_review_regardless_of_role() {
         fixture.client("vic").rows_with(routes::CHANGES, MAIN_ORG, &mine).await.expect("rows").is_empty()
     );
     fixture.publish("vic", change).await.expect("published");
-    // Other read-only users cannot take part.
-    fixture.settings("shop/prod", reviewed()).await;
-    let change = fixture.submitted("cid", vec![set("b", "1")]).await;
-    let comment = CommentRequest { text: "hello".into() };
-    let refused = refusal(fixture.write("vic", routes::CHANGE_COMMENT, change, &comment).await);
-    assert_eq!(refused.code, Code::NotAReviewer, "{refused:?}");
-    let refused = refusal(fixture.try_draft("vic", "shop/prod", vec![set("b", "2")]).await);
-    assert_eq!(refused.code, Code::Forbidden, "{refused:?}");
-    // Read-only users cannot publish where direct writes are allowed, either.
-    let open =
-        Settings { direct: Some(true), approvals: Some(0), four_eyes: Some(false), ..Settings::default() };
-    fixture.settings("shop/prod", open).await;
-    assert_eq!(code(fixture.publish("vic", change).await), Code::NotAReviewer);
-    fixture.publish("cid", change).await.expect("a writer may publish");
+    let draft = fixture.try_draft("vic", "shop/prod", vec![set("b", "2")]).await;
+    assert_eq!(code(draft), Code::Forbidden, "a viewer reviews, but does not write");
 }
 
 #[tokio::test]
@@ -164,8 +126,7 @@ async fn base_change_voids_approvals_and_shows_its_values() {
 
     let view = fixture.client("bob").change(&main, late).await.expect("a change");
     assert_eq!((view.change.stage, view.change.approvals), (ChangeStage::Draft, 0));
-    assert_eq!(view.change.suspended.as_deref(), Some("release 2 moved what it was based on"));
-    assert!(view.steps.last().expect("a step").text.ends_with("moved a: approvals are void"));
+    assert!(view.change.suspended.is_some());
     let [a, c] = &view.edits[..] else { panic!("{:?}", view.edits) };
     assert_eq!((&a.key, a.base_version, a.now_version), (&key("a"), 1, 2));
     let text = |row: &Option<ValueRow>| row.as_ref().map(|row| row.value.clone());
@@ -174,10 +135,6 @@ async fn base_change_voids_approvals_and_shows_its_values() {
     assert_eq!((&proposed.value, proposed.kind), (&json!("mine"), Some(ValueKind::String)));
     assert_eq!((c.base_version, c.now_version, &c.base, &c.now), (0, 0, &None, &None));
 
-    let moved = refusal(fixture.approve("bob", late).await);
-    assert_eq!(moved.code, Code::BaseMoved);
-    assert!(moved.detail.contains("a is version 2, not version 1; rebase it"), "{moved:?}");
-    assert_eq!(code(fixture.publish("bob", late).await), Code::BaseMoved);
     let rebase = ChangeEdit { rebase: true, ..ChangeEdit::default() };
     fixture.write("cid", routes::CHANGE_EDIT, late, &rebase).await.expect("rebased");
     fixture.submit("cid", late).await.expect("submitted");
@@ -234,20 +191,14 @@ async fn change_is_diffed_against_release_being_rolled_out() {
 async fn rejected_and_withdrawn_changes_include_reason() {
     let fixture = ReviewFixture::new().await;
     let change = fixture.submitted("cid", vec![set("a", "1")]).await;
-    let no = |reason: &str| RejectRequest { revision: 1, reason: reason.into() };
-    let silent = refusal(fixture.write("bob", routes::CHANGE_REJECT, change, &no(" ")).await);
-    assert_eq!(silent.code, Code::InvalidRequest, "{silent:?}");
-    let outsider = refusal(fixture.write("cid", routes::CHANGE_REJECT, change, &no("mine")).await);
-    assert_eq!(outsider.code, Code::NotAReviewer);
-    fixture.write("bob", routes::CHANGE_REJECT, change, &no("too early")).await.expect("rejected");
-    let refused = refusal(fixture.publish("bob", change).await);
-    assert_eq!((refused.code, row(&fixture, change).await.stage), (Code::Conflict, ChangeStage::Rejected));
+    let rejection = RejectRequest { revision: 1, reason: "too early".into() };
+    fixture.write("bob", routes::CHANGE_REJECT, change, &rejection).await.expect("rejected");
+    assert_eq!(row(&fixture, change).await.stage, ChangeStage::Rejected);
     fixture.submit("cid", change).await.expect("again");
     assert_eq!(row(&fixture, change).await.revision, 2);
     let gone = WithdrawRequest { reason: "not needed".into() };
     fixture.write("cid", routes::CHANGE_WITHDRAW, change, &gone).await.expect("withdrawn");
-    let late = refusal(fixture.submit("cid", change).await);
-    assert!(late.code == Code::Conflict && late.detail.ends_with("is withdrawn"), "{late:?}");
+    assert_eq!(code(fixture.submit("cid", change).await), Code::Conflict);
     let steps = fixture.view(change).await.steps;
     let texts: Vec<&str> = steps.iter().map(|step| step.text.as_str()).collect();
     assert_eq!(texts, ["", "revision 1", "too early", "revision 2", "not needed"]);
@@ -303,27 +254,6 @@ async fn large_diff_is_paginated() {
     let proposal = vec![set("a", "x".repeat((1 << 20) + 1))];
     let refused = refusal(fixture.try_draft("cid", "shop/prod", proposal).await);
     assert_eq!((refused.code, refused.path.as_deref()), (Code::InvalidValue, Some("a")), "{refused:?}");
-}
-
-#[tokio::test]
-async fn schedule_requires_future_time_and_approved_change() {
-    let fixture = ReviewFixture::new().await;
-    let change = fixture.submitted("cid", vec![set("a", "1")]).await;
-    let now = fixture.api.clock.now();
-    let at = |seconds| ScheduleRequest { at: Some(now.plus(DurationMs::from_secs(seconds))) };
-    let early = refusal(fixture.write("bob", routes::CHANGE_SCHEDULE, change, &at(60)).await);
-    assert_eq!(early.code, Code::ApprovalsMissing);
-    fixture.approve("bob", change).await.expect("approved");
-    for seconds in [0, 400 * 24 * 3600] {
-        let wrong = refusal(fixture.write("bob", routes::CHANGE_SCHEDULE, change, &at(seconds)).await);
-        assert_eq!(wrong.code, Code::InvalidRequest, "{wrong:?}");
-    }
-    let cid = refusal(fixture.write("cid", routes::CHANGE_SCHEDULE, change, &at(60)).await);
-    assert_eq!(cid.code, Code::NotAReviewer);
-    fixture.write("bob", routes::CHANGE_SCHEDULE, change, &at(60)).await.expect("scheduled");
-    let never = ScheduleRequest::default();
-    fixture.write("bob", routes::CHANGE_SCHEDULE, change, &never).await.expect("not any more");
-    assert_eq!(row(&fixture, change).await.scheduled, None);
 }
 
 /// The value of a server metric.

@@ -47,7 +47,7 @@ async fn namespace_reports_contents_and_effective_settings() {
 }
 
 #[tokio::test]
-async fn rejects_invalid_namespace_requests_with_reason() {
+async fn rejects_invalid_namespace_requests() {
     let api = server_with(&["shop", "shop/prod"]).await;
     let create = |at: &str, inherits: Option<&str>, settings| NamespaceRequest {
         inherits: inherits.map(path),
@@ -55,29 +55,19 @@ async fn rejects_invalid_namespace_requests_with_reason() {
         ..namespace_request(at)
     };
     let unknown = ReviewersBody { roles: Vec::new(), people: vec!["nobody".parse().expect("a name")] };
-    for (request, code, expected) in [
-        (create("shop", None, settings()), Code::NameTaken, "shop already exists"),
-        (create("other/prod", None, settings()), Code::NotFound, "create other first"),
-        (create("other", Some("nowhere"), settings()), Code::NotFound, "namespace nowhere does not exist"),
-        (
-            create("other", None, NamespaceSettings { reviewers: Some(unknown), ..settings() }),
-            Code::NotFound,
-            "user nobody does not exist",
-        ),
-        (
-            create("other", None, NamespaceSettings { approvals: Some(99), ..settings() }),
-            Code::TooMany,
-            "approvals of one change: at most 16",
-        ),
+    for (request, code) in [
+        (create("shop", None, settings()), Code::NameTaken),
+        (create("other/prod", None, settings()), Code::NotFound),
+        (create("other", Some("nowhere"), settings()), Code::NotFound),
+        (create("other", None, NamespaceSettings { reviewers: Some(unknown), ..settings() }), Code::NotFound),
+        (create("other", None, NamespaceSettings { approvals: Some(99), ..settings() }), Code::TooMany),
     ] {
         let refused = refusal(api.write(routes::NAMESPACE_CREATE, MAIN_ORG, &request).await);
         assert_eq!(refused.code, code, "{refused:?}");
-        assert!(refused.detail.contains(expected), "{refused:?}");
     }
     let circle = NamespaceChange { inherits: Some(path("shop/prod")), ..NamespaceChange::default() };
     let refused = refusal(api.write(routes::NAMESPACE_SET, SHOP, &circle).await);
     assert_eq!(refused.code, Code::InheritanceCycle);
-    assert!(refused.detail.contains("shop → shop/prod → shop"), "{refused:?}");
 }
 
 #[tokio::test]
@@ -184,7 +174,6 @@ async fn breaking_schema_lists_violations_and_needs_confirmation() {
     let ports = request(json!({ "properties": { "port": { "type": "integer" } } }));
     let breaks = refusal(owner.run_act::<ActDone>(at, api.id(), None, &ports).await);
     assert_eq!(breaks.code, Code::SchemaViolated);
-    assert!(breaks.detail.contains("shop port: "), "{breaks:?}");
     let explained = owner.explain_act(at, api.id(), &ports).await.expect("explained");
     assert!(explained.will.iter().any(|line| line.contains("shop port violates it")), "{explained:?}");
     let by = ConfirmedBy::Script;
@@ -262,10 +251,6 @@ async fn only_listed_writers_can_write_namespace_and_descendants() {
     let edits = write_request(vec![set("a", "1")]);
     let refused = refusal(fixture.client("cid").write(routes::VALUES_WRITE, SHOP, api.id(), &edits).await);
     assert_eq!(refused.code, Code::NotAWriter);
-    assert!(
-        refused.detail.ends_with("only writers of shop may write values: the role owner, ann"),
-        "{refused:?}"
-    );
     assert!(refused.hint.is_some(), "{refused:?}");
     fixture.client("ann").write(routes::VALUES_WRITE, SHOP, api.id(), &edits).await.expect("ann is named");
     let refused = refusal(fixture.try_draft("cid", "shop/prod", vec![set("a", "2")]).await);

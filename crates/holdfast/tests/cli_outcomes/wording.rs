@@ -1,0 +1,48 @@
+//! A snapshot of what the command line prints for each outcome of a request. Other tests assert exit codes and fields.
+
+use super::*;
+
+const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli_outcomes/wording.txt");
+
+/// Runs a command, and returns it with its output and exit code.
+fn transcript(situation: &str, url: &str, line: &str) -> String {
+    let output = holdfast(url, &line.split(' ').collect::<Vec<_>>());
+    let stderr: Vec<String> = output.stderr.lines().map(|line| format!("stderr: {line}\n")).collect();
+    let text = format!(
+        "# {situation}\n$ holdfast {line}\n{}{}exit {}\n",
+        stderr.concat(),
+        output.stdout,
+        output.code
+    );
+    text.replace(url.trim_start_matches("http://"), "SERVER").replace(ID, "REQUEST")
+}
+
+#[test]
+fn wording_of_request_outcomes() {
+    let scale = format!("scale web=3 --no-wait --request-id {ID}");
+    let show = format!("requests show {ID}");
+    let void = format!("requests void {ID}");
+    let cases = [
+        ("executed", FakeServer::always(receipt()), scale.as_str()),
+        ("refused", FakeServer::start(|_| refusal(409, "conflict")), &scale),
+        ("response lost, executed", losing_responses(executed()), &scale),
+        ("response lost, refused", losing_responses(refused("route_taken", "the name is gone")), &scale),
+        ("response lost, voided", losing_responses(voided(9)), &scale),
+        ("response lost, expired", losing_responses(state("expired", "unknown")), &scale),
+        ("lookup of a request that was not seen", FakeServer::always(not_seen()), &show),
+        ("voiding", FakeServer::always(voided(50)), &void),
+        ("flag without effect", FakeServer::cutting(), "nodes activate one --app shop"),
+        ("confirmation without a terminal", deploying("succeeded"), "rollback"),
+    ];
+    let mut transcripts: Vec<String> =
+        cases.iter().map(|(situation, server, line)| transcript(situation, &server.url, line)).collect();
+    let [closed] = free_addresses();
+    transcripts.push(transcript("no server", &format!("http://{closed}"), &scale));
+
+    let snapshot = transcripts.join("\n");
+    if std::env::var_os("UPDATE_GOLDEN").is_some() {
+        std::fs::write(GOLDEN, &snapshot).expect("the snapshot can be written");
+    }
+    let golden = std::fs::read_to_string(GOLDEN).expect("a snapshot; UPDATE_GOLDEN=1 writes it");
+    assert!(golden == snapshot, "if the change is wanted, set UPDATE_GOLDEN=1:\n{snapshot}");
+}

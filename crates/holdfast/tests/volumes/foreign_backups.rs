@@ -1,0 +1,36 @@
+//! A backup of another cluster is restored only with its password and on request.
+
+use crate::volumes::volume_cluster::{VolumeCluster, text};
+use holdfast_testkit::{Database, Outcome, VolumeSite};
+
+const APP: &str = "sqlite";
+
+#[test]
+fn foreign_backup_requires_key_and_explicit_opt_in() -> Outcome {
+    let other = VolumeCluster::new(1)?;
+    other.set_store("of the other cluster")?;
+    other.deploy(Database::Sqlite)?.query("create table theirs as select 'of the other cluster'")?;
+    let backup = other.backup(APP)?;
+    let cluster = VolumeCluster::new(1)?;
+    let numbers = cluster.deploy(Database::Sqlite)?;
+    let before = cluster.row(APP, "data")?;
+    numbers.take();
+    let source = ["--repository", text(&backup, "repository")];
+    let assert_fails = |why: &str| {
+        let failure = cluster.confirm(APP, &[&["restore", "data"], &source[..]].concat()).expect_err(why);
+        assert!(failure.0.contains(why), "{failure}");
+    };
+
+    assert_fails("wrong password");
+    cluster.set_store("of the other cluster")?;
+    assert_fails("was made by cluster");
+    assert_eq!(cluster.row(APP, "data")?["id"], before["id"]);
+    numbers.check()?;
+    assert_eq!(numbers.take().failed, 0, "the app is unaffected");
+
+    // Former passwords are tried too.
+    cluster.set_store(VolumeSite::PASSWORD)?;
+    cluster.restore(APP, &[&source[..], &["--foreign"]].concat())?;
+    assert_eq!(numbers.query("select * from theirs")?, ["of the other cluster"]);
+    Ok(())
+}
