@@ -9,13 +9,16 @@ use holdfast_api::{
 };
 use holdfast_oci::{Chunks, ClusterImages, FetchError};
 use holdfast_types::{
-    Digest, EnvId, InstanceId, Name, NamespacePath, VolumeId,
+    Digest, DurationMs, EnvId, InstanceId, Name, NamespacePath, VolumeId,
     plan::{Lease, Transition},
     plan_lineage::Held,
     registry::Repository,
     volume::{RepositoryAccess, VolumeReport},
 };
 use std::{collections::BTreeMap, sync::Arc};
+
+/// How long an agent waits for a registry login or a backup store before it uses the stored one.
+pub(crate) const CREDENTIALS_FETCH_TIMEOUT: DurationMs = DurationMs::from_secs(5);
 
 /// The requests of an agent to its control plane. Tests implement it without a server.
 #[async_trait]

@@ -2,12 +2,15 @@
 
 use crate::{
     instance::supervisor::Shared,
-    process::command::AGENT_COMMAND_TIMEOUT,
-    runtime::{Exec, Execution, INPUT_BYTES, Resize, SessionStreams, Started, Streams, Unrunnable},
-    tenant::{Slot, Tenant, TenantPool},
+    runtime::{Exec, Execution, INPUT_BYTES, Resize, SessionStreams, Streams, Unrunnable},
 };
 use bytes::{Bytes, BytesMut};
 use futures_util::future::OptionFuture;
+use holdfast_agent_host::{
+    command::AGENT_COMMAND_TIMEOUT,
+    started::Started,
+    tenant::{Slot, Tenant, TenantPool},
+};
 use holdfast_api::{
     Code, Problem,
     exec::{Action, CHUNK_BYTES, Frame, Grant, Receiver, Sender, Session},

@@ -1,66 +1,9 @@
 //! Plans, specifications and configuration for tests of this crate.
 
 use holdfast_api::{ConfigNews, ConfigNewsPage, ValueRow};
-use holdfast_types::{
-    ByteSize, DurationMs, EnvId, Epoch, EventId, Generation, InstanceId, MilliCpu, NodeId, ValueKind,
-    plan::{Desired, InstancePlan, InstanceSpec, NodePlan},
-    volume::{DesiredVolume, Origin, VolumePlan},
-};
-use std::collections::{BTreeMap, BTreeSet};
+use holdfast_types::{Epoch, EventId, ValueKind};
 
-pub(crate) const NODE: NodeId = NodeId::from_u128(77);
-
-/// A specification of a shell that sleeps, with its own address. It is read from JSON, so that a new field has its default.
-pub(crate) fn spec(number: u128) -> InstanceSpec {
-    let required = serde_json::json!({
-        "org": "acme", "app": "shop", "env": "prod", "process": "web", "env_id": EnvId::from_u128(1),
-        "image": {"reference": "oci:/nowhere", "digest": format!("sha256:{}", "a".repeat(64))},
-        "command": ["/bin/sleep", "1000"], "variables": {}, "ports": {},
-        "memory": ByteSize::from_mib(32), "cpu": MilliCpu::new(100), "stop_grace": DurationMs::from_secs(1),
-        "address": std::net::Ipv6Addr::from(0xfd00_0000_0000_0000_0000_0000_0000_1000 + number),
-    });
-    serde_json::from_str(&required.to_string()).expect("a specification")
-}
-
-/// A plan of running instances with these numbers.
-pub(crate) fn plan(generation: u64, numbers: &[u128]) -> NodePlan {
-    let planned = |number: &u128| {
-        let planned = InstancePlan { desired: Desired::Running, spec: spec(*number) };
-        (InstanceId::from_u128(*number), planned)
-    };
-    NodePlan {
-        node: NODE,
-        cluster: "test".into(),
-        epoch: Epoch::new(1),
-        generation: Generation::new(generation),
-        adoption: None,
-        instances: numbers.iter().map(planned).collect(),
-        allowed: BTreeMap::new(),
-        kept_images: BTreeSet::new(),
-        remote: Default::default(),
-        services: Default::default(),
-        volumes: Default::default(),
-    }
-}
-
-/// The plan of a new empty volume.
-pub(crate) fn volume_plan() -> VolumePlan {
-    VolumePlan {
-        env: EnvId::from_u128(1),
-        label: "acme/shop/prod/data".into(),
-        desired: DesiredVolume::Active,
-        size: ByteSize::from_mib(16),
-        origin: Some(Origin::Empty),
-        writer: None,
-        sharers: Vec::new(),
-        snapshot: Default::default(),
-        backup: None,
-        retention: None,
-        tasks: BTreeMap::new(),
-        microvm: None,
-        is_trusted: false,
-    }
-}
+pub(crate) use holdfast_testkit::plans::{NODE, plan, route_by_http, spec, volume_plan};
 
 pub(crate) fn value_row(event: u64, key: &str, kind: ValueKind, value: serde_json::Value) -> ValueRow {
     ValueRow {
@@ -94,12 +37,4 @@ pub(crate) fn config_news(event: u64, values: Vec<ValueRow>) -> ConfigNews {
 
 pub(crate) fn config_page(news: Vec<ConfigNews>, after: EventId) -> ConfigNewsPage {
     ConfigNewsPage { news, after, epoch: Epoch::new(1), log: "test".into(), age_ms: None }
-}
-
-/// Gives an instance a port that an HTTP route leads to.
-pub(crate) fn route_by_http(spec: &mut InstanceSpec, name: &str, port: u16) {
-    let name: holdfast_types::Name = name.parse().expect("a name");
-    let http = Some(("shop.test".parse().expect("a host"), Default::default()));
-    spec.ports.insert(name.clone(), port);
-    spec.routed.insert(name, holdfast_types::plan::RoutedPort { http, ..Default::default() });
 }

@@ -7,51 +7,41 @@
 //! Instances are containers of `runc`, or microVMs in such containers, each with a monitor (`conmon`).
 //! They keep running when the agent ends, and the next
 //! agent with the same data directory adopts them. After a reboot the agent starts them again from the stored plan.
+//!
+//! Images, the network, logs and the host have crates of their own: `holdfast_agent_images` and its neighbours.
 
 mod agent;
 mod config;
 mod config_files;
 mod control_link;
-mod dns;
 mod exec_sessions;
 #[cfg(test)]
 mod fixtures;
-mod host;
-pub mod image;
 mod instance;
 #[cfg(test)]
 mod live;
-mod logs;
 mod metrics;
-mod network;
-mod overlay;
 mod probe;
-mod process;
 mod runtime;
 mod secrets;
 mod state;
-mod tenant;
 mod volumes;
 
 pub use agent::{Agent, StartError};
 pub use config::Config;
 pub use control_link::ControlLink;
-pub use dns::resolve;
-pub use holdfast_guest::shared::archive;
-pub use host::{
+pub use holdfast_agent_host::{
     capacity::capacity,
     preflight::{PreflightError, preflight},
 };
-pub use logs::{Receiver, UnknownReceiver};
-pub use network::{
+pub use holdfast_agent_logs::{Receiver, UnknownReceiver};
+pub use holdfast_agent_network::{
+    dns::resolve,
     firewall::is_firewalled,
     host_firewall_check::{OutboundStatus, check_outbound},
     ipam::{RangeError, address_overlap, host_networks},
+    overlay::{OVERLAY_RETRY, Overlay, OverlayConfig, SilentHosts},
 };
-pub use overlay::{Overlay, OverlayConfig, SilentHosts};
+pub use holdfast_guest::shared::archive;
 pub use runtime::MicroVmConfig;
 pub use state::{journal::JournalError, plan_store::OpenError};
-pub use tenant::Tenant;
-
-// Limits that tests and benchmarks go by.
-pub use overlay::OVERLAY_RETRY;

@@ -1,6 +1,9 @@
 //! Metrics on a loopback port, in the Prometheus text format. Read-only, bounded, optional.
 
-use crate::{dns, host::disk_pressure::Space, image::Pulls, instance::supervisor::Counts, logs::Delivery};
+use holdfast_agent_host::disk_pressure::Space;
+use holdfast_agent_images::Pulls;
+use holdfast_agent_logs::Delivery;
+use holdfast_agent_network::dns;
 use holdfast_api::graphs::HostUsage;
 use holdfast_rt::{Backoff, Clock, SystemClock, metrics::Page};
 use holdfast_types::{ByteSize, InstanceId, InstanceUsage, Name, Timestamp, volume::Condition};
@@ -203,5 +206,38 @@ impl Metrics {
             }
         };
         holdfast_rt::metrics::serve(listener, text).await;
+    }
+}
+
+/// Counters of the metrics.
+#[derive(Debug, Default)]
+pub(crate) struct Counts {
+    pub(crate) starts: AtomicU64,
+    pub(crate) start_failures: AtomicU64,
+    pub(crate) crashes: AtomicU64,
+    pub(crate) oom_kills: AtomicU64,
+    pub(crate) worker_oom_kills: AtomicU64,
+    pub(crate) adoptions: AtomicU64,
+    pub(crate) reports: AtomicU64,
+    pub(crate) link_errors: AtomicU64,
+    pub(crate) plans_refused: AtomicU64,
+    pub(crate) restarts: AtomicU64,
+    pub(crate) probe_failures: AtomicU64,
+    pub(crate) image_failures: AtomicU64,
+}
+
+pub(crate) fn add_one(counter: &AtomicU64) {
+    counter.fetch_add(1, Relaxed);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deliveries_are_labelled_by_their_receiver() {
+        let delivery = Delivery::new("syslog+tcp://logs:514".parse().expect("a receiver"));
+        let page = render(&Counts::default(), Gauges::default(), &[delivery]);
+        assert!(page.contains("log_lines_delivered_total{to=\"syslog+tcp://logs:514\"} 0"), "{page}");
     }
 }

@@ -80,6 +80,10 @@ pub mod microvm;
 
 pub mod oci;
 
+pub mod plans;
+
+pub mod shares;
+
 mod hosts;
 pub use hosts::{Hosts, Site, Traffic, VolumeSite};
 

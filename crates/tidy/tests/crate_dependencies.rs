@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, fmt::Write, fs};
 
 /// The workspace crates that each crate may use. `agent` and `edge` never depend on `domain` or `log`: they
 /// only follow plans, and cannot use policy code by mistake.
-const MAY_USE: [(&str, &[&str]); 28] = [
+const MAY_USE: &[(&str, &[&str])] = &[
     // A stand-in for a library; no crate here calls it.
     ("base2histogram", &[]),
     ("types", &[]),
@@ -41,7 +41,28 @@ const MAY_USE: [(&str, &[&str]); 28] = [
     ),
     // Pages use API responses and the server's browser sessions.
     ("console", &["types", "domain", "api", "rt", "compose", "manifest", "server"]),
-    ("agent", &["types", "api", "rt", "egress", "oci", "client", "pool", "restic", "guest"]),
+    ("agent-host", &["types", "api", "rt", "pool", "guest"]),
+    ("agent-images", &["types", "rt", "egress", "oci", "agent-host"]),
+    ("agent-network", &["types", "api", "rt", "guest", "agent-host"]),
+    ("agent-logs", &["types", "api", "rt", "egress", "agent-host"]),
+    (
+        "agent",
+        &[
+            "types",
+            "api",
+            "rt",
+            "egress",
+            "oci",
+            "client",
+            "pool",
+            "restic",
+            "guest",
+            "agent-host",
+            "agent-images",
+            "agent-network",
+            "agent-logs",
+        ],
+    ),
     ("edge", &["types", "api", "rt"]),
     (
         "holdfast",
@@ -58,9 +79,13 @@ const MAY_USE: [(&str, &[&str]); 28] = [
 ];
 
 /// Crates of ours that only tests use.
-const TESTS_MAY_USE: [(&str, &[&str]); 6] = [
+const TESTS_MAY_USE: &[(&str, &[&str])] = &[
     ("acme", &["testkit"]),
     ("agent", &["testkit"]),
+    ("agent-host", &["testkit"]),
+    ("agent-images", &["testkit"]),
+    ("agent-logs", &["testkit"]),
+    ("agent-network", &["testkit"]),
     ("holdfast", &["testkit"]),
     ("log", &["testkit"]),
     ("oci", &["testkit"]),
@@ -125,12 +150,12 @@ fn edges_obey_the_layers() {
     for (name, used) in edges("dependencies") {
         assert!(MAY_USE.iter().any(|(known, _)| *known == name), "crate {name} has no layer");
         for other in used {
-            assert!(allowed(&MAY_USE, &name, &other), "{name} must not use {other}");
+            assert!(allowed(MAY_USE, &name, &other), "{name} must not use {other}");
         }
     }
     for (name, used) in edges("dev-dependencies") {
         for other in used {
-            let fine = allowed(&MAY_USE, &name, &other) || allowed(&TESTS_MAY_USE, &name, &other);
+            let fine = allowed(MAY_USE, &name, &other) || allowed(TESTS_MAY_USE, &name, &other);
             assert!(fine, "tests of {name} must not use {other}");
         }
     }

@@ -1,11 +1,10 @@
 //! Communication with the control plane: plans and log requests come in, leases and reports go out.
 
 use super::Inner;
-use crate::{
-    exec_sessions::Sessions, instance::supervisor::add_one, logs, state::plan_store::Refusal,
-    tenant::TenantPool,
-};
+use crate::{exec_sessions::Sessions, metrics::add_one, state::plan_store::Refusal};
 use futures_util::StreamExt;
+use holdfast_agent_host::tenant::TenantPool;
+use holdfast_agent_logs as logs;
 use holdfast_api::{LogsAsk, NodeMessage, RemoteLogsAsk, exec::Ask};
 use holdfast_rt::{Backoff, Clock, SystemClock, jittered};
 use holdfast_types::{
@@ -120,7 +119,9 @@ impl Inner {
                 tracing::info!(generation = %plan.generation, instances = plan.instances.len(), "plan stored");
                 self.shared.journal.report_to(&plan, SystemClock.now());
                 // The plan may drain an instance because another has just become ready here.
-                self.shared.network.observe(&self.shared.journal, self.silent_hosts.borrow().clone());
+                self.shared
+                    .network
+                    .observe(|id| self.shared.journal.is_ready(id), self.silent_hosts.borrow().clone());
                 self.shared.network.follow(Arc::clone(&plan)).await;
                 self.plan.send_replace(Some(plan));
                 self.renew_lease.notify_one();

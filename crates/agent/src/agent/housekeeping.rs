@@ -1,12 +1,9 @@
 //! Regular work on the host: resolver data, firewall, disk space and the image cache.
 
-use super::{AGENT_RECONCILE, Inner};
-use crate::{
-    host::{disk_pressure, usage::Meter},
-    image::Evict,
-    network::firewall::{AddressMonitor, RulesetMonitor},
-    process::helper::Helper,
-};
+use super::Inner;
+use holdfast_agent_host::{disk_pressure, helper::Helper, limits::AGENT_RECONCILE, usage::Meter};
+use holdfast_agent_images::Evict;
+use holdfast_agent_network::firewall::{AddressMonitor, RulesetMonitor};
 use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{Digest, DurationMs, InstanceId, limits};
 use std::{
@@ -66,7 +63,7 @@ impl Inner {
     pub(super) fn update_dns_table(&self) {
         let shared = &self.shared;
         let table = || {
-            shared.network.observe(&shared.journal, self.silent_hosts.borrow().clone());
+            shared.network.observe(|id| shared.journal.is_ready(id), self.silent_hosts.borrow().clone());
             shared.network.table()
         };
         if let Err(error) = shared.dns.update(table) {

@@ -7,38 +7,43 @@ mod control_sync;
 mod housekeeping;
 
 use crate::{
-    config::{AgentPaths, Config},
+    config::Config,
     config_files::ConfigFiles,
     control_link::{ControlLink, Servers},
-    dns::ResolverSupervisor,
-    host::{
-        disk_pressure,
-        disk_reserve::Reserve,
-        preflight::{self, PreflightError, Tools},
-    },
-    image::ImageStore,
     instance::{
         reconciler::{self, Goal, InstanceState, Observed, Presence, Step},
         status::{InstanceStatus, UncleanStops},
-        supervisor::{Counts, Shared, Supervisor},
+        supervisor::{Shared, Supervisor},
     },
-    logs::{self, Delivery},
-    metrics::{self, Metrics},
-    network::{Network, ipam::RangeError},
-    overlay::SilentHosts,
-    process::helper::Helper,
-    runtime::{Containers, MicroVms, Runtimes, Started},
+    metrics::{self, Counts, Metrics},
+    runtime::{Containers, MicroVms, Runtimes},
     secrets::Secrets,
     state::{
         journal::{Journal, JournalError},
         plan_store::{OpenError, PlanStore},
     },
-    tenant::{Tenant, TenantPool},
     volumes::{self, Volumes},
+};
+use holdfast_agent_host::{
+    blocking::blocking,
+    disk_pressure,
+    disk_reserve::Reserve,
+    helper::Helper,
+    limits::{AGENT_RECONCILE, AGENT_STARTS},
+    paths::AgentPaths,
+    preflight::{self, PreflightError, Tools},
+    started::Started,
+    tenant::{Tenant, TenantPool},
+};
+use holdfast_agent_images::ImageStore;
+use holdfast_agent_logs as logs;
+use holdfast_agent_logs::Delivery;
+use holdfast_agent_network::{
+    Network, NetworkConfig, dns::ResolverSupervisor, ipam::RangeError, overlay::SilentHosts,
 };
 use holdfast_rt::{Backoff, Clock, Disk, DiskError, DiskLock, SystemClock};
 use holdfast_types::{
-    DurationMs, Generation, HostPattern, InstanceId, InstanceUsage, limits,
+    Generation, HostPattern, InstanceId, InstanceUsage, limits,
     plan::{Change, NodePlan, Reason},
     plan_lineage::Held,
 };
@@ -58,11 +63,6 @@ use tokio::{
     task::{Id, JoinSet},
 };
 use tokio_util::sync::CancellationToken;
-
-/// Instances an agent starts at once; the others wait their turn.
-pub(crate) const AGENT_STARTS: usize = 8;
-/// The interval of an agent's full reconciliation, besides those that updates trigger.
-pub(crate) const AGENT_RECONCILE: DurationMs = DurationMs::from_secs(10);
 
 /// The agent could not start.
 #[derive(Debug, thiserror::Error)]
@@ -84,7 +84,7 @@ pub enum StartError {
     Reports(#[from] JournalError),
     /// The image cache cannot be used.
     #[error(transparent)]
-    Images(#[from] crate::image::OpenError),
+    Images(#[from] holdfast_agent_images::OpenError),
     /// There is no range for the IPv4 addresses of instances.
     #[error(transparent)]
     Range(#[from] RangeError),
@@ -168,7 +168,7 @@ impl Agent {
         let metrics = bind_metrics(config.metrics).await?;
         let pressure = watch::Sender::new(None);
         let network = open_network(&tools, &paths, &config, plan.clone()).await?;
-        network.observe(&journal, BTreeSet::new());
+        network.observe(|id| journal.is_ready(id), BTreeSet::new());
         network.enforce_firewall(link.servers(), false).await;
         network.update().await;
         let runtimes = MicroVms::open(containers, config.microvms.clone(), images.clone()).await;
@@ -222,7 +222,7 @@ impl Agent {
 
     /// Resources for instances: as configured, else those of the machine.
     pub fn capacity(&self) -> holdfast_types::plan::Capacity {
-        self.inner.config.capacity.unwrap_or_else(crate::host::capacity::capacity)
+        self.inner.config.capacity.unwrap_or_else(holdfast_agent_host::capacity::capacity)
     }
 
     /// The hosts that internal names avoid, for the overlay to keep up to date.
@@ -350,7 +350,7 @@ async fn open_volumes(
             jobs: Default::default(),
         })
     };
-    Arc::new(volumes::blocking(open).await)
+    Arc::new(blocking(open).await)
 }
 
 /// Assigns an address range, in which the instances that already exist keep their addresses.
@@ -362,7 +362,12 @@ async fn open_network(
 ) -> Result<Network, RangeError> {
     let env = |id| Some((id, Started::read(&paths.instance(id))?.spec.env_id));
     let known: Vec<_> = paths.on_disk().unwrap_or_default().into_iter().filter_map(env).collect();
-    Network::open(tools, paths, config, &known, plan).await
+    let config = NetworkConfig {
+        instance_range: config.instance_range,
+        edges: config.edges.clone(),
+        services: config.services.clone(),
+    };
+    Network::open(tools, paths, &config, &known, plan).await
 }
 
 /// Creates the directories of the agent, accessible to their owner only; also those of earlier versions. Instances can

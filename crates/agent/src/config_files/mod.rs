@@ -10,11 +10,9 @@
 
 mod tree;
 
-use crate::{
-    agent::AGENT_RECONCILE,
-    config::AgentPaths,
-    control_link::ControlLink,
-    runtime::{StartError, Started, rootfs},
+use crate::{control_link::ControlLink, runtime::StartError};
+use holdfast_agent_host::{
+    cleanup::remove_tree, limits::AGENT_RECONCILE, paths::AgentPaths, started::Started,
 };
 use holdfast_client::{Client, Config, Platform, Settings, Source};
 use holdfast_types::{
@@ -272,7 +270,7 @@ fn remove_others(dir: &Path, used: &BTreeSet<PathBuf>) -> std::io::Result<()> {
     for entry in found {
         let path = entry?.path();
         if !used.contains(&path) {
-            rootfs::remove_tree(&path)?;
+            remove_tree(&path)?;
         }
     }
     Ok(())

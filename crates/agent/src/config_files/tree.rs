@@ -10,7 +10,7 @@
 //!   previous one is kept for current readers.
 //! - the content of a version never changes.
 
-use crate::runtime::rootfs;
+use holdfast_agent_host::cleanup::remove_tree;
 use holdfast_client::{Document, render};
 use holdfast_types::{ConfigKey, EventId, Name, NamespacePath, ValueKind};
 use sha2::{Digest as _, Sha256};
@@ -56,7 +56,7 @@ pub(crate) fn write(dir: &Path, namespace: &NamespacePath, document: &Document) 
     let swapped = written.and_then(|()| swap(dir, &name, &new));
     if let Err(error) = swapped {
         // Frees the space, because the disk may be full.
-        let _best_effort = rootfs::remove_tree(&dir.join(&new));
+        let _best_effort = remove_tree(&dir.join(&new));
         return Err(error);
     }
     let keep = [Some(PathBuf::from(new)), present];
@@ -129,7 +129,7 @@ fn forget_others(dir: &Path, name: &str, keep: &[Option<PathBuf>]) -> io::Result
         let found = entry?.file_name();
         let is_kept = keep.iter().flatten().any(|kept| kept.as_os_str() == found);
         if !is_kept && found.to_string_lossy().starts_with(&begins) {
-            rootfs::remove_tree(&dir.join(found))?;
+            remove_tree(&dir.join(found))?;
         }
     }
     Ok(())

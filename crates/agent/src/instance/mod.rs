@@ -1,5 +1,6 @@
 //! Instance life cycle: the reconciler compares plan and host, and each instance has a supervisor.
 
+mod prober;
 pub(crate) mod reconciler;
 mod resources;
 pub(crate) mod status;

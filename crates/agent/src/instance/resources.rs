@@ -2,18 +2,20 @@
 
 use super::supervisor::Shared;
 use crate::{
-    config::InstancePaths,
     config_files,
-    dns::Entry,
-    image::UnpackedImage,
-    network::{ipam::Endpoint, veth},
-    process::command::ToolError,
     runtime::{
-        Created, NetworkSettings, Parts, StartError, Started,
+        Created, NetworkSettings, Parts, StartError,
         bind_mounts::{Access, Bind},
-        rootfs,
+        secrets_file::SecretsFile,
     },
-    secrets::SecretsFile,
+};
+use holdfast_agent_host::{
+    cleanup::remove_trees, command::ToolError, paths::InstancePaths, started::Started,
+};
+use holdfast_agent_images::UnpackedImage;
+use holdfast_agent_network::{
+    dns::Entry,
+    veth::{self, Endpoint},
 };
 use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{
@@ -124,7 +126,7 @@ impl Shared {
         if let Ok(Err(error)) = archived {
             tracing::warn!(instance = %id, %error, "its output cannot be archived");
         }
-        let removed = rootfs::remove_trees(vec![self.paths.instance(id).dir]).await;
+        let removed = remove_trees(vec![self.paths.instance(id).dir]).await;
         removed.map_err(|error| ToolError::new("instance directory", &error))?;
         self.network.addresses.release(id);
         Ok(())

@@ -24,21 +24,23 @@ use super::{
     status::{InstanceStatus, UncleanStops},
 };
 use crate::{
-    config::AgentPaths,
     config_files::ConfigFiles,
-    dns::ResolverSupervisor,
-    host::preflight::Tools,
-    image::{Access as ImageAccess, ImageStore, UnpackedImage},
-    logs::Store,
-    network::Network,
-    probe::Prober,
-    runtime::{Created, Exit, Runtime, StartError, bind_mounts::Access},
-    secrets::{Secrets, SecretsFile},
+    instance::prober::Prober,
+    metrics::{Counts, add_one},
+    runtime::{Created, Exit, Runtime, StartError, bind_mounts::Access, secrets_file::SecretsFile},
+    secrets::Secrets,
     state::journal::Journal,
-    tenant::{Tenant, TenantPool},
     volumes::{Attachment, Volumes},
 };
 use futures_util::future::OptionFuture;
+use holdfast_agent_host::{
+    paths::AgentPaths,
+    preflight::Tools,
+    tenant::{Tenant, TenantPool},
+};
+use holdfast_agent_images::{Access as ImageAccess, ImageStore, UnpackedImage};
+use holdfast_agent_logs::Store;
+use holdfast_agent_network::{Network, dns::ResolverSupervisor};
 use holdfast_api::LogEnding;
 use holdfast_rt::{Backoff, Clock, SystemClock};
 use holdfast_types::{
@@ -47,13 +49,7 @@ use holdfast_types::{
     run::{Outcome, RunEnd},
 };
 use parking_lot::Mutex;
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 use tokio::{
     sync::{Notify, watch},
     time::{Instant, sleep},
@@ -91,27 +87,6 @@ impl Shared {
         self.journal.note(id, SystemClock.now(), change);
         self.changed.notify_one();
     }
-}
-
-/// Counters of the metrics.
-#[derive(Debug, Default)]
-pub(crate) struct Counts {
-    pub(crate) starts: AtomicU64,
-    pub(crate) start_failures: AtomicU64,
-    pub(crate) crashes: AtomicU64,
-    pub(crate) oom_kills: AtomicU64,
-    pub(crate) worker_oom_kills: AtomicU64,
-    pub(crate) adoptions: AtomicU64,
-    pub(crate) reports: AtomicU64,
-    pub(crate) link_errors: AtomicU64,
-    pub(crate) plans_refused: AtomicU64,
-    pub(crate) restarts: AtomicU64,
-    pub(crate) probe_failures: AtomicU64,
-    pub(crate) image_failures: AtomicU64,
-}
-
-pub(crate) fn add_one(counter: &AtomicU64) {
-    counter.fetch_add(1, Ordering::Relaxed);
 }
 
 /// The supervisor of one instance.

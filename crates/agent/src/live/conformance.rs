@@ -1,16 +1,14 @@
 //! What every [`Runtime`] must do. The cases use only the trait, and run for containers and for microVMs.
 
 use super::*;
-use crate::{
-    host::preflight,
-    image::ImageStore,
-    runtime::{
-        Containers, Exec, Execution, ExitCode, InstanceAddresses, MicroVms, Parts, Runtime, StartError,
-        Streams, Transport,
-        bind_mounts::{Access, Bind},
-    },
+use crate::runtime::{
+    Containers, Exec, Execution, ExitCode, InstanceAddresses, MicroVms, Parts, Runtime, StartError, Streams,
+    Transport,
+    bind_mounts::{Access, Bind},
 };
 use futures_util::FutureExt as _;
+use holdfast_agent_host::preflight;
+use holdfast_agent_images::ImageStore;
 use holdfast_api::exec::{Size, Terminal};
 use holdfast_types::{
     microvm::MicroVm,

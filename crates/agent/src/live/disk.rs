@@ -13,7 +13,7 @@ async fn fm_j1_full_disk_blocks_only_new_instances_and_recovers() {
     host.start_instances(&[&old]).await;
     let pid = host.pid(old.id);
     let ballast = host.data().join("ballast");
-    let room = crate::host::disk_pressure::space(&host.data()).expect("it is mounted").free;
+    let room = holdfast_agent_host::disk_pressure::space(&host.data()).expect("it is mounted").free;
     std::fs::write(&ballast, vec![1; room as usize - (1 << 20)]).expect("written");
     host.control.wait_lease("the disk is full", |lease| lease.pressure == Some(Reason::DiskFull)).await;
     let mut with_volume = web();
@@ -98,13 +98,13 @@ async fn greedy_instance_fills_only_its_share_and_is_named() {
     host.control.wait_lease("it is named", is_named).await;
     let own = host.paths().instance(greedy.id);
     rustix::fs::syncfs(fs::File::open(&own.disk).expect("it is mounted")).expect("all of it has room");
-    let space = crate::host::disk_pressure::space(&host.data()).expect("it is mounted");
+    let space = holdfast_agent_host::disk_pressure::space(&host.data()).expect("it is mounted");
     assert!(space.free > space.total / 3, "{space:?}");
 
     let number = |path: PathBuf| -> u64 {
         fs::read_to_string(path).expect("readable").trim().parse().expect("a number")
     };
-    let cgroups = crate::runtime::cgroup::Cgroups::detect(host.paths().name).expect("control groups");
+    let cgroups = holdfast_agent_host::cgroup::Cgroups::detect(host.paths().name).expect("control groups");
     let all = cgroups.pids_group().expect("process ids are counted");
     assert!(number(all.join(greedy.id.to_string()).join("pids.max")) < number(all.join("pids.max")));
     assert!(number(all.join("pids.max")) < number("/proc/sys/kernel/pid_max".into()));
@@ -115,7 +115,7 @@ async fn greedy_instance_fills_only_its_share_and_is_named() {
     host.wait_output(other.id, "written").await;
     host.control.declare(&[&greedy.stopped(), &other]);
     host.control.wait_collected(greedy.id).await;
-    let free = || crate::host::disk_pressure::space(&host.data()).map_or(0, |space| space.free);
+    let free = || holdfast_agent_host::disk_pressure::space(&host.data()).map_or(0, |space| space.free);
     wait_until("its space is free again", || free() > space.total * 3 / 4).await;
 }
 

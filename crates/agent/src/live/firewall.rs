@@ -192,7 +192,7 @@ async fn fm_h3_isolation_survives_agent_crash_and_rule_flush() {
     // As after a version without a firewall. All connections are possible, so the checks above were valid.
     must("nft", "flush ruleset");
     for app in &all {
-        must("ip", &format!("link set {} group default", crate::network::veth::host_end(app.id)));
+        must("ip", &format!("link set {} group default", holdfast_agent_network::veth::host_end(app.id)));
     }
     assert_eq!(network.open().await.len(), 7);
     host.start_agent().await;
@@ -283,7 +283,7 @@ async fn fm_h3_firewall_failure_blocks_only_new_instances() {
             if detail.contains("firewall") && detail.contains("not permitted")),
         "{change:?}"
     );
-    assert!(!crate::network::veth::exists(&crate::network::veth::host_end(other.id)));
+    assert!(!holdfast_agent_network::veth::exists(&holdfast_agent_network::veth::host_end(other.id)));
     assert!(fetch(&app, "/").await.is_ok(), "running instances are unaffected");
 
     drop(stdin);
@@ -296,8 +296,8 @@ async fn fm_h3_firewall_failure_blocks_only_new_instances() {
 fn missing_nftables_support_is_reported_before_any_change() {
     // As in a container without this capability. This applies to the thread and the processes it starts.
     rustix::thread::remove_capability_from_bounding_set(CapabilitySet::NET_ADMIN).expect("tests run as root");
-    let refused =
-        crate::host::preflight::preflight(Path::new("/nowhere")).expect_err("nft may not look at its tables");
+    let refused = holdfast_agent_host::preflight::preflight(Path::new("/nowhere"))
+        .expect_err("nft may not look at its tables");
     assert!(matches!(refused, crate::PreflightError::NoFirewall { .. }), "{refused}");
     assert!(refused.to_string().contains("CAP_NET_ADMIN"), "{refused}");
 }

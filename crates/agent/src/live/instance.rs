@@ -14,7 +14,7 @@ async fn instance_starts_serves_on_own_address_and_reports() {
     let last = host.control.seen(id).split_off(3);
     assert_eq!(last, [Change::Stopped, Change::Collected]);
     assert!(!exists(&host.paths().instance(id).dir), "nothing of it is left");
-    assert!(!exists(Path::new(&format!("/sys/class/net/{}", crate::network::veth::host_end(id)))));
+    assert!(!exists(Path::new(&format!("/sys/class/net/{}", holdfast_agent_network::veth::host_end(id)))));
     assert!(fetch(&app, "/").await.is_err());
 }
 

@@ -1,7 +1,7 @@
 //! The output of real instances with the real monitor.
 
 use super::*;
-use crate::{logs::INSTANCE_LOG_RETAINED_BYTES, logs::LOG_ROTATE_BYTES};
+use holdfast_agent_logs::{INSTANCE_LOG_RETAINED_BYTES, LOG_ROTATE_BYTES};
 use holdfast_api::LogSelect;
 
 impl Host {

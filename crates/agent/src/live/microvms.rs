@@ -4,7 +4,8 @@ use super::{
     conformance::{Fixture, app, with_volume},
     *,
 };
-use crate::{MicroVmConfig, host::preflight};
+use crate::MicroVmConfig;
+use holdfast_agent_host::preflight;
 use holdfast_types::microvm::{MicroVm, Support};
 use rustix::process::{Pid, Signal, kill_process};
 use std::{

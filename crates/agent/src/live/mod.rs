@@ -29,16 +29,11 @@ mod services;
 mod volume_jobs;
 mod volumes;
 
-use crate::{
-    agent::Agent,
-    config::{AgentPaths, Config},
-    control_link::ControlLink,
-    fixtures,
-    runtime::rootfs,
-};
+use crate::{agent::Agent, config::Config, control_link::ControlLink, fixtures};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream::BoxStream};
+use holdfast_agent_host::{cleanup::unmount, paths::AgentPaths};
 use holdfast_api::{ClientError, LeaseAnswer, LogsAsk, NodeMessage, NodeRegistry, NodeSecrets};
 use holdfast_types::{
     ByteSize, DurationMs, EnvId, Generation, InstanceId, Timestamp, VolumeId,
@@ -395,7 +390,7 @@ impl Host {
         }
         std::fs::create_dir_all(&dir).expect("made");
         std::os::unix::fs::symlink(self.dir.path().join("image"), dir.join("rootfs")).expect("a link");
-        let config = crate::image::ImageConfig::default();
+        let config = holdfast_agent_images::ImageConfig::default();
         let record = serde_json::json!({
             "version": 1, "digest": digest, "unpacked": ByteSize::from_mib(1), "config": config
         });
@@ -466,11 +461,11 @@ impl Drop for Host {
         let names = std::fs::read_dir(&paths.instances)
             .map(|all| all.flatten().collect())
             .unwrap_or_else(|_| Vec::new());
-        let cgroups = crate::runtime::cgroup::Cgroups::detect(paths.name.clone()).ok();
+        let cgroups = holdfast_agent_host::cgroup::Cgroups::detect(paths.name.clone()).ok();
         for id in names.iter().filter_map(|name| name.file_name().to_str()?.parse::<InstanceId>().ok()) {
             processes_with(&id.to_string()).into_iter().for_each(kill);
             run("runc", &["--root", &paths.runtime.to_string_lossy(), "delete", "--force", &id.to_string()]);
-            run("ip", &["link", "del", &crate::network::veth::host_end(id)]);
+            run("ip", &["link", "del", &holdfast_agent_network::veth::host_end(id)]);
             let own = paths.instance(id);
             if let Some(cgroups) = &cgroups {
                 cgroups.processes(id).into_iter().for_each(kill);
@@ -481,12 +476,12 @@ impl Drop for Host {
             }
             if let Some(spec) = std::fs::read(&own.spec)
                 .ok()
-                .and_then(|text| serde_json::from_slice::<crate::runtime::Started>(&text).ok())
+                .and_then(|text| serde_json::from_slice::<holdfast_agent_host::started::Started>(&text).ok())
             {
                 run("ip", &["-6", "route", "del", "unreachable", &format!("{}/128", spec.spec.address)]);
             }
-            let _ = rootfs::unmount(&own.secrets);
-            let _ = rootfs::unmount(&own.root);
+            let _ = unmount(&own.secrets);
+            let _ = unmount(&own.root);
             let _ = holdfast_pool::Scratch::remove(&own.disk);
         }
         if let Some(cgroups) = cgroups {
@@ -496,7 +491,7 @@ impl Drop for Host {
             let state = paths.runtime.with_file_name("one-offs");
             let name = entry.file_name();
             run("runc", &["--root", &state.to_string_lossy(), "delete", "--force", &name.to_string_lossy()]);
-            let _ = ["secrets", "root", "disk"].map(|name| rootfs::unmount(&entry.path().join(name)));
+            let _ = ["secrets", "root", "disk"].map(|name| unmount(&entry.path().join(name)));
         }
         let _ = holdfast_pool::release(&paths.pool);
         run("nft", &["delete", "table", "inet", &paths.name]);

@@ -5,7 +5,8 @@ use super::{
     firewall::{HOST, HOST_FOUR, MACHINE, MACHINE_FOUR, Machine, must, own_network, within},
     *,
 };
-use crate::{OutboundStatus, network::ipam::Endpoint};
+use crate::OutboundStatus;
+use holdfast_agent_network::veth::Endpoint;
 use holdfast_types::network::HostGroup;
 use std::{
     io::{Read as _, Write as _},
@@ -195,7 +196,8 @@ async fn environment_over_its_conntrack_share_is_refused_alone() {
     // The size of the table is a setting of the whole machine, so load the rules for a small one, without their rate.
     let table = host.paths().name;
     let file = host.data().join("shares.nft");
-    let rules = crate::network::conntrack_shares::rules(4096).replace("256/second", "100000000/second");
+    let rules = holdfast_agent_network::firewall::conntrack_shares::rules(4096)
+        .replace("256/second", "100000000/second");
     let clear = ["chain inet {} share_iif", "chain inet {} share_oif", "set inet {} total"];
     let clear = clear.map(|what| format!("flush {}\n", what.replace("{}", &table))).concat();
     std::fs::write(&file, format!("{clear}table inet {table} {{\n{rules}\n}}\n")).expect("written");
@@ -245,7 +247,7 @@ async fn forwarding_is_instance_only_unless_enabled_externally() {
     must("ip", &format!("route add default via {MACHINE_FOUR}"));
     let check_outbound = async || {
         let data = host.data();
-        let check = move || crate::network::host_firewall_check::check_outbound(&data);
+        let check = move || holdfast_agent_network::host_firewall_check::check_outbound(&data);
         tokio::task::spawn_blocking(check).await.expect("no panic")
     };
     assert_eq!(check_outbound().await, Some(OutboundStatus::Open));
@@ -279,9 +281,9 @@ async fn running_legacy_instance_gains_ipv4() {
     host.kill_agent().await;
     std::fs::remove_file(&host.paths().instance(app.id).endpoint).expect("it was there");
     within(pid, || must("ip", "-4 address flush dev eth0"));
-    let end = crate::network::veth::host_end(app.id);
+    let end = holdfast_agent_network::veth::host_end(app.id);
     must("ip", &format!("-4 address flush dev {end}"));
-    must("ip", &format!("link set {end} group {}", crate::network::ipam::GROUPS | host.paths().seed));
+    must("ip", &format!("link set {end} group {}", holdfast_agent_network::ipam::GROUPS | host.paths().seed));
     assert!(!connects(pid, (MACHINE_FOUR, port)).await);
     host.start_agent().await;
     eventually!("it reaches the outside", connects(pid, (MACHINE_FOUR, port)).await);

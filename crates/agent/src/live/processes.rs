@@ -62,7 +62,7 @@ async fn init_reaps_orphans_forwards_signals_reports_early_exit() {
     for (id, text) in [(orphans, "all"), (signal, "up"), (worker, "goes on")] {
         host.wait_output(id, text).await;
     }
-    let cgroups = crate::runtime::cgroup::Cgroups::detect(host.paths().name).expect("control groups");
+    let cgroups = holdfast_agent_host::cgroup::Cgroups::detect(host.paths().name).expect("control groups");
     wait_until("only the init and its program are left", || cgroups.processes(orphans).len() == 2).await;
     let has_note = |lease: &Lease| {
         let notes = lease.notes.get(&worker);

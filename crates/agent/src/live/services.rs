@@ -4,7 +4,7 @@ use super::{
     firewall::{must, own_network, within},
     *,
 };
-use crate::dns::Table;
+use holdfast_agent_network::dns::Table;
 use holdfast_types::plan::CONNECTIONS_NOT_ALLOWED;
 use std::{
     io::{ErrorKind, Read as _, Write as _},

@@ -1,7 +1,7 @@
 //! Volumes with a real pool and real instances.
 
 use super::*;
-use crate::agent::AGENT_STARTS;
+use holdfast_agent_host::limits::AGENT_STARTS;
 use holdfast_types::volume::{Condition, DesiredVolume, Mount};
 use std::os::unix::fs::{FileExt, MetadataExt};
 
@@ -105,7 +105,10 @@ async fn new_release_prepares_early_and_starts_after_old_stops() {
     host.plan_volume(&[&a, &b], |plan| plan.origin = None);
     host.wait_waiting(b.id, Reason::VolumeInUse).await;
     let prepared = host.pid(b.id);
-    assert!(crate::network::veth::exists(&crate::network::veth::host_end(b.id)), "its network is ready");
+    assert!(
+        holdfast_agent_network::veth::exists(&holdfast_agent_network::veth::host_end(b.id)),
+        "its network is ready"
+    );
     host.plan_volume(&[&a.stopped(), &b], |plan| plan.writer = Some(b.id));
     host.wait_log("+a-a+b").await;
     assert_eq!(host.pid(b.id), prepared, "the container that waited");

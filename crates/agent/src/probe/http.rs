@@ -9,9 +9,9 @@ use tokio::{
 };
 
 /// How long an agent drains a probe response after evaluating it, so that the app sees no broken connection.
-pub(super) const PROBE_DRAIN_TIMEOUT: DurationMs = DurationMs::from_secs(1);
+pub(crate) const PROBE_DRAIN_TIMEOUT: DurationMs = DurationMs::from_secs(1);
 /// The head of an answer to a probe.
-pub(super) const PROBE_RESPONSE_HEAD_BYTES: usize = 8 << 10;
+pub(crate) const PROBE_RESPONSE_HEAD_BYTES: usize = 8 << 10;
 
 /// The request and the expected status.
 #[derive(Clone, Copy, Debug)]
@@ -96,7 +96,7 @@ where
 }
 
 /// Whether an answer in plain HTTP says that the port is for TLS, as those of nginx, Apache and Go do.
-pub(super) fn names_tls(answer: &str) -> bool {
+pub(crate) fn names_tls(answer: &str) -> bool {
     answer.contains("HTTPS") || answer.contains("SSL-enabled")
 }
 

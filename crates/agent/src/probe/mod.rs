@@ -10,17 +10,12 @@
 //! ```
 //!
 //! An instance without a probe is ready when it listens on its ports, and has no time limit for that.
-//! [`HealthTracker`] is plain state and gets the time as an argument; a [`Prober`] runs the probes.
+//! [`HealthTracker`] is plain state and gets the time as an argument; `instance/prober.rs` runs the probes.
 
-pub(crate) mod exec;
-mod http;
-mod prober;
-mod protocol;
-mod tls;
+pub(crate) mod http;
+pub(crate) mod protocol;
+pub(crate) mod tls;
 
-pub(crate) use prober::Prober;
-
-use crate::dns::PROBE_STARTUP_INTERVAL;
 use crate::runtime::Exit;
 use holdfast_types::{
     DurationMs,
@@ -30,12 +25,14 @@ use holdfast_types::{
 use std::time::Duration;
 use tokio::time::Instant;
 
+/// The probe interval of an instance that has not responded yet.
+const PROBE_STARTUP_INTERVAL: DurationMs = DurationMs::from_ms(50);
 /// The interval for checking that an instance without a probe still listens.
 const PROBE_LISTEN_RECHECK_INTERVAL: DurationMs = DurationMs::from_secs(1);
 /// The interval of `exec` probes of an instance that has not answered yet: each costs some 30 ms of processor time.
 const PROBE_EXEC_STARTUP_INTERVAL: DurationMs = DurationMs::from_ms(500);
 /// After this long an agent reports why an instance is not ready yet; then after twice as long, and so on.
-const PROBE_NOT_READY_REPORT_DELAY: DurationMs = DurationMs::from_secs(2);
+pub(crate) const PROBE_NOT_READY_REPORT_DELAY: DurationMs = DurationMs::from_secs(2);
 /// Probes that fail in a row before an instance counts as not ready, unless its probe declares `retries`.
 const PROBE_FAILURES: u32 = 3;
 /// An instance whose health flaps becomes ready again once in this time, so that its reports fit into its part of the

@@ -6,7 +6,7 @@ use super::{
     CONFIG_DIR, StartError,
     user::{self, Identity},
 };
-use crate::secrets;
+use crate::runtime::secrets_file;
 use holdfast_guest::shared::{
     open_in,
     volume_root::{Owners, VolumeRoot, explain},
@@ -22,8 +22,16 @@ use std::{
 };
 
 /// Where the runtime mounts other things. The rest of its mounts are below these.
-const OTHER_MOUNTS: [&str; 8] =
-    ["/proc", "/dev", "/sys", "/etc/hosts", "/etc/hostname", "/etc/resolv.conf", secrets::FILES, CONFIG_DIR];
+const OTHER_MOUNTS: [&str; 8] = [
+    "/proc",
+    "/dev",
+    "/sys",
+    "/etc/hosts",
+    "/etc/hostname",
+    "/etc/resolv.conf",
+    secrets_file::FILES,
+    CONFIG_DIR,
+];
 
 /// A directory of the host, or for a microVM the image of a file system, and where an instance has it.
 #[derive(Clone, Debug)]

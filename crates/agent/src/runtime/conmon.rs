@@ -10,11 +10,11 @@
 //! ```
 
 use super::ExitCode;
-use crate::{
-    config::{AgentPaths, InstancePaths},
-    host::preflight::Tools,
-    process::command::AGENT_COMMAND_TIMEOUT,
-    process::{command::detail, detached},
+use holdfast_agent_host::{
+    command::{AGENT_COMMAND_TIMEOUT, detail},
+    detached,
+    paths::{AgentPaths, InstancePaths},
+    preflight::Tools,
 };
 use holdfast_types::{ByteSize, InstanceId, run::Attached};
 use rustix::process::Pid;

@@ -8,34 +8,34 @@
 
 use super::{
     Created, Exec, Execution, Exit, ExitCode, InstanceAddresses, Namespace, Parts, Ports, Runtime,
-    StartError, Started, Streams, Transport, Usage,
+    StartError, Streams, Transport, Usage,
     attach::Attachment,
     bind_mounts,
-    cgroup::{self, Cgroups},
     conmon::{self, CreateError},
     daemon_hints,
     exec::RuncExec,
     exit_reason::{self, Run},
     files,
     orphans::{self, DAEMONIZE_DETECTION_WINDOW, Survivors},
-    rootfs, scratch,
+    scratch,
     session::{self, Session},
     shares::Shares,
     spec::{self, SpecInput},
     user::{self, Identity},
 };
-use crate::{
-    config::{AgentPaths, InstancePaths},
-    host::preflight::{PreflightError, Tools},
-    image::UnpackedImage,
-    process::{
-        Process,
-        command::{self, AGENT_COMMAND_TIMEOUT, ToolError},
-        detached,
-    },
-    secrets::{self, SecretsFile},
-};
+use crate::runtime::secrets_file::{self, SecretsFile};
 use async_trait::async_trait;
+use holdfast_agent_host::{
+    cgroup::{self, Cgroups},
+    cleanup::{remove_tree, remove_trees, unmount},
+    command::{self, AGENT_COMMAND_TIMEOUT, ToolError},
+    detached,
+    paths::{AgentPaths, InstancePaths},
+    pidfd::Process,
+    preflight::{PreflightError, Tools},
+    started::Started,
+};
+use holdfast_agent_images::{UnpackedImage, rootfs};
 use holdfast_api::exec::Size;
 use holdfast_guest::shared::{self, program_check, programs};
 use holdfast_types::{
@@ -303,7 +303,7 @@ impl Containers {
         self.insert(id, Process::hold(pid).map_err(|error| StartError::io("its process", &error))?);
         // The container has its own mounts of the files now, but `runc exec` needs `config.json`, and a shim has its status there.
         if !keeps_files {
-            rootfs::unmount(&self.paths.instance(id).secrets).map_err(|error| files::failed(&error))?;
+            unmount(&self.paths.instance(id).secrets).map_err(|error| files::failed(&error))?;
         }
         let unmounted = bind_mounts::shared::unmount_subdirs(&self.paths.instance(id));
         unmounted.map_err(|error| StartError::io("its volumes", &error))?;
@@ -359,7 +359,7 @@ impl Containers {
             identity: &identity,
             root: &own.root,
             files: &own.bundle,
-            secrets: secrets.is_some().then(|| files::source(&own, secrets::FILES)),
+            secrets: secrets.is_some().then(|| files::source(&own, secrets_file::FILES)),
             staged: &staged,
             volumes: &volumes,
             cgroup: self.cgroups.path(id),
@@ -371,7 +371,7 @@ impl Containers {
         let config = spec::render(&input).map_err(|error| StartError::new(Reason::CommandInvalid, &error))?;
         let written = || -> io::Result<()> {
             let bundle = &own.bundle;
-            rootfs::remove_tree(bundle)?;
+            remove_tree(bundle)?;
             std::fs::DirBuilder::new().mode(0o700).create(bundle)?;
             for (name, text) in spec::etc_files(id, spec, network) {
                 std::fs::write(bundle.join(name), text)?;
@@ -547,15 +547,15 @@ impl Runtime for Containers {
         futures_util::future::join_all(self.cgroups.subgroups(id).into_iter().map(cgroup::destroy)).await;
         kill_processes(&self.cgroups, id).await;
         // runc cannot remove a damaged state, for example after a power cut.
-        rootfs::remove_tree(&state).map_err(|error| ToolError::new("runtime state", &error))?;
+        remove_tree(&state).map_err(|error| ToolError::new("runtime state", &error))?;
         self.cgroups.remove(id).map_err(|error| ToolError::new("control group", &error))?;
         let own = self.paths.instance(id);
-        rootfs::unmount(&own.secrets).map_err(|error| ToolError::new("secrets", &error))?;
+        unmount(&own.secrets).map_err(|error| ToolError::new("secrets", &error))?;
         bind_mounts::shared::unmount_subdirs(&own).map_err(|error| ToolError::new("volumes", &error))?;
-        rootfs::unmount(&own.root).map_err(|error| ToolError::new("unmount", &error))?;
+        unmount(&own.root).map_err(|error| ToolError::new("unmount", &error))?;
         self.shares.release(&own).await.map_err(|error| ToolError::new("scratch space", &error))?;
         let left = own.scratch_before.into_iter().chain([own.root, own.bundle]).collect();
-        rootfs::remove_trees(left).await.map_err(|error| ToolError::new("scratch layer", &error))
+        remove_trees(left).await.map_err(|error| ToolError::new("scratch layer", &error))
     }
 
     async fn exec(&self, id: InstanceId, exec: Exec<'_>) -> io::Result<Box<dyn Execution>> {

@@ -4,7 +4,8 @@
 //! `config.json`, from which `runc exec` reads the variables. Otherwise it exists only in the container, and ends with it.
 
 use super::{StartError, user::Identity};
-use crate::{config::InstancePaths, secrets::SecretsFile};
+use crate::runtime::secrets_file::SecretsFile;
+use holdfast_agent_host::paths::InstancePaths;
 use holdfast_guest::shared::open_in;
 use holdfast_types::{
     manifest::File,

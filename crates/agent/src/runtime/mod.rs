@@ -12,7 +12,6 @@
 
 mod attach;
 pub(crate) mod bind_mounts;
-pub(crate) mod cgroup;
 mod conmon;
 mod container;
 mod daemon_hints;
@@ -24,12 +23,13 @@ mod microvm;
 mod namespace;
 pub(crate) mod one_off;
 mod orphans;
-pub(crate) mod rootfs;
 mod scratch;
 mod seccomp;
+pub(crate) mod secrets_file;
 mod session;
 mod shares;
 mod spec;
+pub(crate) mod timed_command;
 pub(crate) mod user;
 
 pub(crate) use container::Containers;
@@ -40,21 +40,20 @@ pub use microvm::MicroVmConfig;
 pub(crate) use microvm::MicroVms;
 pub(crate) use namespace::Namespace;
 
-use crate::{
-    config::InstancePaths,
-    image::{ImageError, UnpackedImage},
-    process::command::{ToolError, detail},
-    secrets::SecretsFile,
-};
+use crate::runtime::secrets_file::SecretsFile;
 use async_trait::async_trait;
 use bind_mounts::{Access, Bind};
+use holdfast_agent_host::{
+    command::{ToolError, detail},
+    paths::InstancePaths,
+};
+use holdfast_agent_images::{ImageError, UnpackedImage};
 use holdfast_api::exec::{Size, Terminal};
 use holdfast_types::{
     ByteSize, InstanceId, VolumeId,
     plan::{InstanceSpec, Reason},
 };
 use rustix::termios::{Winsize, tcsetwinsize};
-use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
     io,
@@ -364,22 +363,5 @@ impl StartError {
 impl From<ImageError> for StartError {
     fn from(error: ImageError) -> Self {
         Self::new(error.reason(), &error)
-    }
-}
-
-/// What a run was started with. The runtime stores it in the directory of the instance, for later agents.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Started {
-    pub(crate) spec: InstanceSpec,
-    stop_signal: Option<String>,
-    /// The entry point of the image, if the manifest's command replaced it.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    replaced: Vec<String>,
-}
-
-impl Started {
-    /// Reads it; `None` if there is none.
-    pub(crate) fn read(paths: &InstancePaths) -> Option<Self> {
-        serde_json::from_slice(&std::fs::read(&paths.spec).ok()?).ok()
     }
 }

@@ -7,12 +7,10 @@ use super::{
     Exec, Exit, ExitCode, Parts, Runtime, Streams,
     bind_mounts::{Access, Bind},
     microvm::Hypervisor,
-    rootfs,
 };
-use crate::{
-    config::AgentPaths, image::UnpackedImage, probe::exec::run_command, process::command::ToolError,
-    secrets::SecretsFile,
-};
+use crate::runtime::{secrets_file::SecretsFile, timed_command::run_command};
+use holdfast_agent_host::{cleanup::remove_trees, command::ToolError, paths::AgentPaths};
+use holdfast_agent_images::UnpackedImage;
 use holdfast_types::{
     ByteSize, DurationMs, InstanceId, MilliCpu, limits,
     microvm::MicroVm,
@@ -177,7 +175,7 @@ impl OneOffs {
     async fn remove(&self, id: InstanceId) -> Result<(), ToolError> {
         self.runtime.remove(id).await?;
         self.runtime.clean_up();
-        let removed = rootfs::remove_trees(vec![self.paths.instance(id).dir]).await;
+        let removed = remove_trees(vec![self.paths.instance(id).dir]).await;
         removed.map_err(|error| ToolError::new("its directory", &error))
     }
 }

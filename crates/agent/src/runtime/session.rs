@@ -8,9 +8,9 @@
 //! leaves the command to the nearest subreaper, which is the monitor. The agent must not be one: a process that it failed
 //! to reap would keep its container from ending.
 
-use super::{Execution, ExitCode, SessionStreams, cgroup};
-use crate::process::{command::detail, detached};
+use super::{Execution, ExitCode, SessionStreams};
 use async_trait::async_trait;
+use holdfast_agent_host::{cgroup, command::detail, detached};
 use holdfast_api::exec::Terminal;
 use holdfast_guest::shared::program_check::{self, Unrunnable};
 use rustix::{

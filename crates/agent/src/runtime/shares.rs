@@ -3,10 +3,10 @@
 //! The kernel enforces every limit. The agent only moves them as usage changes, so they also hold while no agent runs.
 //! Containers that an earlier version started have no share; they get one at their next start.
 
-use super::cgroup::Cgroups;
-use crate::{
-    config::InstancePaths,
-    host::disk_pressure::{self, Space},
+use holdfast_agent_host::{
+    cgroup::Cgroups,
+    disk_pressure::{self, Space},
+    paths::InstancePaths,
     tenant::Tenant,
 };
 use holdfast_pool::{Error, Scratch};
@@ -356,7 +356,7 @@ mod tests {
     fn only_a_host_that_never_made_scratch_space_runs_without_it() {
         let dir = tempfile::tempdir().expect("a directory");
         let id = InstanceId::from_u128(1);
-        let paths = crate::config::AgentPaths::new(dir.path()).instance(id);
+        let paths = holdfast_agent_host::paths::AgentPaths::new(dir.path()).instance(id);
         // An image that is in the way makes the attempt fail.
         fs::create_dir_all(paths.disk.join("image")).expect("made");
         let cgroups = Cgroups::detect("unused".into()).expect("control groups");

@@ -4,15 +4,11 @@
 //! masked kernel paths. Resource limits use the names of cgroup version 1, which `runc` translates for version 2. Process
 //! limits never exceed those that the agent can set, because the start would fail.
 
-use super::{
-    CONFIG_DIR, NetworkSettings, bind_mounts::Bind, cgroup::CgroupFeatures, files::Staged, seccomp,
-    user::Identity,
-};
-use crate::{
-    image::ImageConfig,
-    network::edge_address::{EDGE_IPV4, EDGE_IPV6, http_ports},
-    secrets,
-};
+use super::{CONFIG_DIR, NetworkSettings, bind_mounts::Bind, files::Staged, seccomp, user::Identity};
+use crate::runtime::secrets_file;
+use holdfast_agent_host::cgroup::CgroupFeatures;
+use holdfast_agent_images::ImageConfig;
+use holdfast_agent_network::edge_address::{EDGE_IPV4, EDGE_IPV6, http_ports};
 use holdfast_guest::shared::programs::INIT;
 use holdfast_types::{ByteSize, InstanceId, limits, plan::InstanceSpec, run::Attached};
 use serde_json::{Value, json};
@@ -251,7 +247,7 @@ fn mounts(input: &SpecInput<'_>) -> Value {
     // Java, Node.js and others read their memory limit there. Without it they would use the host's memory size.
     let limits = json!({"destination": "/sys/fs/cgroup", "type": "cgroup", "source": "cgroup",
                         "options": ["nosuid", "noexec", "nodev", "relatime", "ro"]});
-    let secrets = input.secrets.iter().map(|source| given(secrets::FILES, source));
+    let secrets = input.secrets.iter().map(|source| given(secrets_file::FILES, source));
     let config = input.config.iter().map(|source| given(CONFIG_DIR, source));
     let init = input.init.iter().map(|source| {
         json!({"destination": INIT, "type": "bind", "source": source, "options": ["bind", "ro", "nosuid", "nodev"]})

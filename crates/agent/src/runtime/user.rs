@@ -3,7 +3,7 @@
 //! The files are opened inside the image's root, so that links cannot lead to files of the host.
 
 use super::StartError;
-use crate::image::ImageConfig;
+use holdfast_agent_images::ImageConfig;
 use holdfast_types::plan::{InstanceSpec, Reason};
 use rustix::fs::{Mode, OFlags, ResolveFlags};
 use std::{io::Read, path::Path};

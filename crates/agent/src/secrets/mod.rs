@@ -10,13 +10,14 @@
 //! immediately, and the stored one is used when no server answers.
 
 mod encrypted_cache;
-mod file;
 
-use crate::volumes::REGISTRY_LOGIN_FETCH_TIMEOUT;
+use crate::{
+    control_link::{CREDENTIALS_FETCH_TIMEOUT, ControlLink},
+    runtime::{StartError, secrets_file::SecretsFile},
+};
 use encrypted_cache::{SealedError, SealedStore};
-pub(crate) use file::{FILES, SecretsFile};
+use holdfast_agent_host::paths::AgentPaths;
 
-use crate::{config::AgentPaths, control_link::ControlLink, runtime::StartError};
 use holdfast_rt::{Disk, DiskError, OsRandom};
 use holdfast_types::{
     EnvId, InstanceId, NodeId,
@@ -148,7 +149,7 @@ impl Secrets {
         let logins = Arc::clone(&self.logins);
         let id = SecretsId::of_login(id, spec);
         let request = self.link.registry_login(spec.env_id, &registry);
-        let answer = tokio::time::timeout(REGISTRY_LOGIN_FETCH_TIMEOUT.into(), request).await;
+        let answer = tokio::time::timeout(CREDENTIALS_FETCH_TIMEOUT.into(), request).await;
         let work = move || match answer {
             Ok(Ok(answer)) => {
                 let text = serde_json::to_string(&answer.login).expect("two texts");

@@ -92,7 +92,7 @@ impl Journal {
     /// # Errors
     /// The disk failed.
     pub(crate) fn open(disk: Arc<dyn Disk>, dir: &Path, now: Timestamp) -> Result<Self, JournalError> {
-        Self::open_in(crate::host::boot_id(), disk, dir, now)
+        Self::open_in(holdfast_agent_host::boot::boot_id(), disk, dir, now)
     }
 
     fn open_in(
@@ -138,6 +138,11 @@ impl Journal {
     /// The last report about an instance.
     pub(crate) fn last(&self, id: InstanceId) -> Option<Change> {
         self.book.lock().instances.get(&id).and_then(|account| account.last.clone())
+    }
+
+    /// Whether the last change of an instance is that it has become ready.
+    pub(crate) fn is_ready(&self, id: InstanceId) -> bool {
+        self.last(id) == Some(Change::Ready)
     }
 
     /// Adds a report, unless it repeats the last one.

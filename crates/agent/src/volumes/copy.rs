@@ -8,9 +8,9 @@ use super::{Volume, Volumes, jobs};
 use crate::{
     archive::{self, Owners},
     runtime::one_off::{OneOff, OneOffError, Piped, TOOL},
-    tenant::{Slot, Tenant, TenantPool},
 };
 use futures_util::StreamExt;
+use holdfast_agent_host::tenant::{Slot, Tenant, TenantPool};
 use holdfast_api::{
     NodeClient,
     copy::{self, CopyAsk, CopySource, Direction, Frame},

@@ -19,7 +19,8 @@ pub(crate) use attachment::Attachment;
 pub(crate) use record::{Record, RecordError, Writer};
 pub(crate) use volume::{Context, Volume};
 
-use crate::{agent::AGENT_RECONCILE, runtime::StartError, volumes::attachment::VOLUME_CHECK_INTERVAL};
+use crate::{runtime::StartError, volumes::attachment::VOLUME_CHECK_INTERVAL};
+use holdfast_agent_host::{blocking::blocking, limits::AGENT_RECONCILE};
 use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{
     ByteSize, DurationMs, InstanceId, VolumeId, limits,
@@ -30,9 +31,6 @@ use parking_lot::Mutex;
 use record::RecordStore;
 use std::{collections::BTreeMap, fmt::Display, sync::Arc};
 use tokio::{sync::Notify, task::JoinSet, time::timeout};
-
-/// How long a pull waits for the server to send the login before it uses the previous one.
-pub(crate) const REGISTRY_LOGIN_FETCH_TIMEOUT: DurationMs = DurationMs::from_secs(5);
 
 /// How often the pool gives room that it does not need back to the host.
 const POOL_SHRINK_INTERVAL: DurationMs = DurationMs::from_secs(5);
@@ -323,14 +321,4 @@ pub(crate) fn error_text(error: &dyn Display) -> String {
     let mut text = error.to_string();
     text.truncate(text.floor_char_boundary(limits::VOLUME_ERROR_BYTES));
     text
-}
-
-/// Runs something on a thread that may block.
-pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(result) => result,
-        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        // The agent is ending, and this task with it.
-        Err(_) => std::future::pending().await,
-    }
 }

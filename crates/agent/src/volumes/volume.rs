@@ -6,9 +6,7 @@ use super::{
     record::{Record, RecordError, RecordStore},
 };
 use crate::{
-    config::AgentPaths,
     control_link::ControlLink,
-    image::ImageStore,
     runtime::{
         Frozen, Runtime, StartError,
         bind_mounts::Bind,
@@ -16,6 +14,8 @@ use crate::{
     },
     secrets::Secrets,
 };
+use holdfast_agent_host::paths::AgentPaths;
+use holdfast_agent_images::ImageStore;
 use holdfast_pool::Image;
 use holdfast_rt::{Clock, Disk, SystemClock};
 use holdfast_types::{

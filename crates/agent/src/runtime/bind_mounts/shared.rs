@@ -8,10 +8,10 @@
 //! that is not root mounts it.
 
 use super::{Access, Bind, OTHER_MOUNTS, unavailable, volume_root};
-use crate::{
-    config::InstancePaths,
-    runtime::{StartError, rootfs, user::Identity},
-    secrets,
+use crate::runtime::{StartError, secrets_file, user::Identity};
+use holdfast_agent_host::{
+    cleanup::{remove_tree, unmount},
+    paths::InstancePaths,
 };
 use holdfast_guest::shared::{
     ownership::Role,
@@ -87,7 +87,7 @@ pub(crate) fn unmount_subdirs(paths: &InstancePaths) -> io::Result<()> {
     };
     for entry in entries {
         let path = entry?.path();
-        rootfs::unmount(&path)?;
+        unmount(&path)?;
         fs::remove_dir(path)?;
     }
     Ok(())
@@ -130,7 +130,7 @@ fn prepare_shared(top: &VolumeRoot<'_>, sharing: &Sharing, access: Access) -> io
         if let Some(content) = content {
             let new = top.dir.with_file_name(UNFINISHED);
             let filled = fill(&content, &new, &dir);
-            rootfs::remove_tree(&new).and(filled)?;
+            remove_tree(&new).and(filled)?;
             if is_unowned {
                 dir.set_permissions(fs::metadata(content)?.permissions())?;
             }
@@ -194,7 +194,7 @@ fn dirs_without_files(top: &File) -> io::Result<Option<Vec<File>>> {
 
 /// Copies a directory of the image to `new`, which no instance sees, and moves into `to` what that does not have.
 fn fill(content: &Path, new: &Path, to: &File) -> io::Result<()> {
-    rootfs::remove_tree(new)?;
+    remove_tree(new)?;
     fs::create_dir(new)?;
     copy_tree(content, new)?;
     rustix::fs::syncfs(to)?;
@@ -259,7 +259,7 @@ fn check_apart(root: &Path, spec: &InstanceSpec) -> Result<(), String> {
         .files
         .iter()
         .map(|file| file.path.as_str())
-        .filter(|it| !Path::new(it).starts_with(secrets::FILES));
+        .filter(|it| !Path::new(it).starts_with(secrets_file::FILES));
     let paths = volumes.chain(files).chain(OTHER_MOUNTS).chain(spec.tmpfs.keys().map(String::as_str));
     let all = paths.map(|path| Ok((path, resolve(root, path)?))).collect::<Result<Vec<_>, String>>()?;
     for (path, Resolved { passed, links, .. }) in &all {

@@ -1,10 +1,8 @@
 //! The agent's requests to a guest, each on a connection of its own. Callers bound how long they wait.
 
-use crate::{
-    process::Process,
-    runtime::{Exec, Execution, ExitCode, Namespace, SessionStreams, Streams},
-};
+use crate::runtime::{Exec, Execution, ExitCode, Namespace, SessionStreams, Streams};
 use async_trait::async_trait;
+use holdfast_agent_host::pidfd::Process;
 use holdfast_api::exec::Size;
 use holdfast_guest::protocol::{self, Command, Reply, Request};
 use rustix::net::SendFlags;

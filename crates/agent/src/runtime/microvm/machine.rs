@@ -3,12 +3,13 @@
 //! That container has no capabilities and runs as `nobody`. Of the host it sees `/usr`, read-only, and its own disks.
 
 use super::support::{Hypervisor, KVM, QEMU};
-use crate::{
-    config::InstancePaths,
-    runtime::{
-        CONFIG_DIR, NetworkSettings, StartError, bind_mounts, bind_mounts::Bind, files, user::Identity,
-    },
+use crate::runtime::{
+    CONFIG_DIR, NetworkSettings, StartError,
+    bind_mounts::{self, Bind},
+    files,
+    user::Identity,
 };
+use holdfast_agent_host::paths::InstancePaths;
 use holdfast_guest::{
     protocol::{self, App, Mount, Network, Volume},
     shared::{archive, programs::INIT},

@@ -16,16 +16,14 @@ use super::{
     Containers, Created, Exec, Execution, Exit, Frozen, InstanceAddresses, Namespace, Parts, Ports, Runtime,
     Runtimes, StartError, Transport, Usage, container::Stop, exit_reason, one_off::OneOffs, scratch,
 };
-use crate::{
-    agent::AGENT_STARTS,
-    image::{ImageStore, UnpackedImage},
-    process::{
-        Process,
-        command::{ToolError, detail},
-    },
+use async_trait::async_trait;
+use holdfast_agent_host::{
+    command::{ToolError, detail},
+    limits::AGENT_STARTS,
+    pidfd::Process,
     tenant::{Tenant, TenantPool},
 };
-use async_trait::async_trait;
+use holdfast_agent_images::{ImageStore, UnpackedImage};
 use holdfast_api::exec::Size;
 use holdfast_guest::{
     protocol::{self, Cause, Failure, Request, Space, Status},
@@ -213,7 +211,7 @@ impl Runtime for MicroVms {
             joined.map_err(|error| StartError::new(Reason::NetworkFailed, &error))?;
             // Until now the container has answered for the guest's addresses, and the host would keep its MAC address.
             let flushed =
-                tools.ip(&format!("neigh flush dev {}\n", crate::network::veth::host_end(id))).await;
+                tools.ip(&format!("neigh flush dev {}\n", holdfast_agent_network::veth::host_end(id))).await;
             flushed.map_err(|error| StartError::new(Reason::NetworkFailed, &error))?;
         }
         let tenant = Tenant::of(spec);

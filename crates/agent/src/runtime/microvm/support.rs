@@ -1,14 +1,11 @@
 //! Whether this host can run microVMs. A `/dev/kvm` that opens proves nothing: nested hosts have one under which no
 //! kernel boots. So a guest is booted.
 
-use crate::{
-    agent::AGENT_RECONCILE,
-    host::preflight,
-    runtime::{
-        StartError,
-        one_off::{OneOffError, OneOffs},
-    },
+use crate::runtime::{
+    StartError,
+    one_off::{OneOffError, OneOffs},
 };
+use holdfast_agent_host::{limits::AGENT_RECONCILE, preflight};
 use holdfast_types::{
     InstanceId,
     microvm::{MicroVm, Support},

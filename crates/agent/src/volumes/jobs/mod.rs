@@ -20,8 +20,11 @@ mod verify;
 pub(crate) use restore::restore;
 pub(crate) use snapshots::snapshot_before_release;
 
-use super::{Record, RecordError, Volume, blocking, error_text};
-use crate::tenant::{Slot, Tenant, TenantPool};
+use super::{Record, RecordError, Volume, error_text};
+use holdfast_agent_host::{
+    blocking::blocking,
+    tenant::{Slot, Tenant, TenantPool},
+};
 use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{
     DurationMs, Timestamp,

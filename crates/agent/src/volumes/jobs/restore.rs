@@ -1,8 +1,8 @@
 //! Fills a new volume, or a temporary copy, from a backup.
 
 use super::{Failed, backup::Repository, progress};
-use crate::tenant::Tenant;
 use crate::volumes::Volume;
+use holdfast_agent_host::tenant::Tenant;
 use holdfast_types::{limits, volume::Backup};
 use std::{fs::File, os::fd::AsRawFd, path::Path, sync::Arc};
 use tokio_util::sync::CancellationToken;

@@ -5,10 +5,10 @@
 
 use super::{Failed, POLL, VOLUME_STORE_REFRESH, blocking, finish, millis, open_tasks, retention};
 use crate::{
-    probe::exec,
-    runtime::{Exec, Started},
+    runtime::{Exec, timed_command},
     volumes::{Record, Volume, attachment::runs_commands},
 };
+use holdfast_agent_host::started::Started;
 use holdfast_rt::{Backoff, Clock, SystemClock};
 use holdfast_types::{
     DurationMs, InstanceId, Timestamp, limits,
@@ -262,7 +262,7 @@ async fn command(volume: &Volume, writer: InstanceId, name: &str, words: &[Strin
     let start = |streams| runtime.exec(writer, Exec { name: &exec_name, command: words, streams });
     let limit = command_timeout(volume);
     let began = std::time::Instant::now();
-    let ended = exec::run_command(&format!("the command `snapshot.{name}`"), start, limit).await;
+    let ended = timed_command::run_command(&format!("the command `snapshot.{name}`"), start, limit).await;
     let Some(mut error) = ended.err().filter(|_| runtime.has_processes(writer)) else { return Ok(()) };
     if let Some(run) = Started::read(&volume.context.paths.instance(writer)) {
         error = volume.context.secrets.redact(writer, &run.spec, error).await;

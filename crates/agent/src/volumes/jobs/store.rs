@@ -1,7 +1,7 @@
 //! The backup store of a volume: fetched from the control plane, and kept encrypted for when no server answers.
 
 use super::{Failed, blocking};
-use crate::{volumes::REGISTRY_LOGIN_FETCH_TIMEOUT, volumes::Volume};
+use crate::{control_link::CREDENTIALS_FETCH_TIMEOUT, volumes::Volume};
 use holdfast_rt::{DiskError, OsRandom, SealingKey, if_exists, replace_file};
 use holdfast_types::volume::{BackupStore, RepositoryAccess};
 use parking_lot::Mutex;
@@ -13,9 +13,9 @@ pub(super) type Key = Mutex<Option<SealingKey>>;
 /// The current store, or the last one if no server answers.
 pub(super) async fn get(volume: &Arc<Volume>) -> Result<RepositoryAccess, Failed> {
     let request = volume.context.link.backup_store(volume.id);
-    let answer = match tokio::time::timeout(REGISTRY_LOGIN_FETCH_TIMEOUT.into(), request).await {
+    let answer = match tokio::time::timeout(CREDENTIALS_FETCH_TIMEOUT.into(), request).await {
         Ok(answer) => answer.map_err(|error| error.to_string()),
-        Err(_) => Err(format!("no answer within {}", REGISTRY_LOGIN_FETCH_TIMEOUT)),
+        Err(_) => Err(format!("no answer within {}", CREDENTIALS_FETCH_TIMEOUT)),
     };
     let own = Arc::clone(volume);
     let store = blocking(move || match answer {

@@ -15,6 +15,7 @@ use crate::{
     runtime::one_off::{OneOff, OneOffError, TOOL},
     volumes::{Record, RecordError, Volume, Writer},
 };
+use holdfast_agent_host::tenant::Tenant;
 use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{
     DurationMs, InstanceId, Timestamp,
@@ -268,8 +269,8 @@ async fn run_command(
     }
     let context = &volume.context;
     let prepare = async {
-        let images = context.images.for_tenant(crate::Tenant::of(&spec));
-        let access = crate::image::Access::of(&spec);
+        let images = context.images.for_tenant(Tenant::of(&spec));
+        let access = holdfast_agent_images::Access::of(&spec);
         let login = context.secrets.login(id, &spec);
         let image = images.ensure_as(&spec.image, access, login).await;
         (image, context.secrets.ensure(id, &spec).await)

@@ -1,0 +1,129 @@
+//! Helper processes: roles of this program that run beside the agent and outlive it, such as the resolver.
+//!
+//! Each has a directory below `/run` with its process id. A later agent finds the process there, takes it over, and
+//! replaces it if it runs another release.
+
+use crate::{detached, limits::AGENT_RECONCILE, pidfd::Process};
+use holdfast_types::StopSignal;
+use std::{
+    fs::{File, Permissions},
+    io,
+    os::unix::fs::{MetadataExt, PermissionsExt},
+    path::{Path, PathBuf},
+    process::Stdio,
+    time::Duration,
+};
+use tokio::{
+    runtime::{Builder, Runtime},
+    signal::unix::{SignalKind, signal},
+};
+
+/// The user and group `nobody` on every Linux.
+pub const NOBODY: u32 = 65534;
+
+/// The file with the process id.
+const PID: &str = "pid";
+
+/// One helper process.
+#[derive(Debug)]
+pub struct Helper {
+    /// Its subcommand.
+    pub role: &'static str,
+    pub directory: PathBuf,
+    pub program: PathBuf,
+}
+
+impl Helper {
+    /// Creates its directory, readable without root.
+    ///
+    /// # Errors
+    /// The directory cannot be created.
+    pub fn prepare(&self) -> io::Result<()> {
+        std::fs::create_dir_all(&self.directory)?;
+        std::fs::set_permissions(&self.directory, Permissions::from_mode(0o755))
+    }
+
+    /// The running process, whichever agent started it.
+    pub fn find(&self) -> Option<Process> {
+        let pid = std::fs::read_to_string(self.directory.join(PID)).ok()?.trim().parse().ok()?;
+        let process = Process::hold(pid).ok()?;
+        // Checked after the process is held: from then on its id cannot be reused.
+        let line = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+        let own = self.directory.as_os_str().as_encoded_bytes();
+        line.split(|byte| *byte == 0).any(|word| word == own).then_some(process)
+    }
+
+    /// Starts it with these standard streams.
+    ///
+    /// # Errors
+    /// It cannot be started.
+    pub fn start(&self, input: Stdio, output: Stdio) -> io::Result<Process> {
+        self.prepare()?;
+        let log = File::create(self.directory.join("log"))?;
+        let mut command = detached::command(&self.program);
+        command.arg(self.role).arg(&self.directory).stdin(input).stdout(output).stderr(log);
+        // It allocates little: 6 MB resident instead of 14 (measured at rest).
+        command.envs([("MIMALLOC_ALLOW_THP", "0"), ("MIMALLOC_PURGE_DELAY", "0")]);
+        let mut child = command.spawn()?;
+        let pid = child.id().ok_or(io::ErrorKind::NotFound)?.cast_signed();
+        // Reaps it if it ends while this agent runs.
+        tokio::spawn(async move { child.wait().await });
+        std::fs::write(self.directory.join(PID), pid.to_string())?;
+        Process::hold(pid)
+    }
+
+    /// Ends it and removes its directory. Only for an agent without instances.
+    pub fn stop(&self) {
+        if let Some(process) = self.find() {
+            process.signal(StopSignal::TERM);
+        }
+        let _ = std::fs::remove_dir_all(&self.directory);
+    }
+}
+
+/// Whether a process runs the same executable as this one, and not that of another release.
+pub fn is_same_program(process: &Process) -> bool {
+    let program = |of: &str| {
+        let found = std::fs::metadata(format!("/proc/{of}/exe")).ok()?;
+        Some((found.dev(), found.ino()))
+    };
+    program(&process.pid().to_string()).is_some_and(|other| Some(other) == program("self"))
+}
+
+/// Prepares this process for its role: it works in its directory and without root privileges.
+///
+/// # Errors
+/// It was not started as a helper process.
+pub fn enter(directory: &Path) -> io::Result<Runtime> {
+    std::env::set_current_dir(directory)?;
+    if rustix::process::geteuid().is_root() {
+        // SAFETY: plain calls; the C library applies them to all threads.
+        let dropped = unsafe {
+            libc::setgroups(0, std::ptr::null()) == 0
+                && libc::setgid(NOBODY) == 0
+                && libc::setuid(NOBODY) == 0
+        };
+        if !dropped {
+            return Err(io::Error::last_os_error());
+        }
+    }
+    Builder::new_current_thread().enable_all().build()
+}
+
+/// Waits until this helper process is to end: it is told to, another has replaced it, or its directory is gone.
+///
+/// # Errors
+/// Signals cannot be received.
+pub async fn stop_requested() -> io::Result<()> {
+    let own = std::process::id().to_string();
+    let mut terminate = signal(SignalKind::terminate())?;
+    loop {
+        tokio::select! {
+            _ = terminate.recv() => return Ok(()),
+            () = tokio::time::sleep(Duration::from(AGENT_RECONCILE)) => {}
+        }
+        if std::fs::read_to_string(PID).map_or(true, |pid| pid != own) {
+            return Ok(());
+        }
+    }
+}

@@ -1,0 +1,239 @@
+//! Pulls an image: the manifest, the configuration, then the missing layers. Several layers are downloaded at the same
+//! time. Each is unpacked during its download, after the ones below it.
+//!
+//! A slow pull is not interrupted. Connections without any data time out.
+
+use crate::{
+    access::Access,
+    blobs::blocking,
+    cache::Cache,
+    decompress::Budget,
+    disk_share::Room,
+    download::{Download, PullProgress},
+    error::PullError,
+    layer::{self, Layer, Marker},
+    overlayfs,
+    record::Record,
+    tree::Tree,
+    unpack,
+};
+use holdfast_oci::{Descriptor, ImageConfig, ImageManifest, Platform, Source};
+use holdfast_types::{Digest, plan::PinnedImage, registry::Credential};
+use std::{fs, io::Read, path::Path, sync::Arc};
+use tokio::sync::Semaphore;
+
+/// Layers of one image that are fetched at once, as Docker does it.
+const IMAGE_DOWNLOADS: usize = 3;
+
+/// The compressed content of a layer.
+enum Packed {
+    /// A verified file that an earlier version has stored.
+    Cached(fs::File),
+    Download(Arc<Download>),
+}
+
+/// A layer that is not unpacked yet.
+struct MissingLayer {
+    chain: Digest,
+    diff_id: Digest,
+    blob: Descriptor,
+    packed: Packed,
+    room: Option<Arc<Room>>,
+}
+
+impl MissingLayer {
+    /// Deletes the downloaded file when it is not used any more.
+    fn delete_download(&self) {
+        if let Packed::Download(download) = &self.packed {
+            download.delete_on_drop();
+        }
+    }
+}
+
+/// Pulls and unpacks all missing layers of an image.
+pub async fn pull(
+    store: &Arc<Cache>,
+    image: &PinnedImage,
+    access: &Access,
+    login: Option<Credential>,
+    room: Option<&Arc<Room>>,
+) -> Result<(Record, Vec<Arc<Layer>>), PullError> {
+    // The server has checked the address of the registry. Redirects are checked here.
+    let source =
+        Arc::new(Source::new(&image.reference, &store.registries, access.trust(image), access.login(login))?);
+    let manifest = manifest(store, &source, &image.digest).await?;
+    let config = config(store, &source, access, &manifest).await?;
+    let mut chains: Vec<Digest> = Vec::new();
+    for diff_id in &config.diff_ids {
+        chains.push(layer::chain_id(chains.last(), diff_id));
+    }
+    let mut layers: Vec<Arc<Layer>> =
+        chains.iter().map_while(|chain| usable_layer(store, access, chain)).collect();
+    let packed: u64 = manifest.layers.iter().skip(layers.len()).map(|layer| layer.size).sum();
+    // Checked before the download, which would be wasted. The unpacked layers need even more.
+    if store.free().is_ok_and(|free| free.bytes() < packed) {
+        return Err(PullError::Disk(std::io::ErrorKind::StorageFull.into()).for_layers(packed));
+    }
+    if let Some(room) = room.filter(|_| packed > 0) {
+        room.download(packed)?;
+    }
+    let slots = Arc::new(Semaphore::new(IMAGE_DOWNLOADS));
+    let mut missing = Vec::new();
+    for (number, blob) in manifest.layers.iter().enumerate().skip(layers.len()) {
+        let packed = match store.blobs.cached(&blob.digest).await.filter(|_| !access.is_restricted()) {
+            Some(file) => Packed::Cached(file),
+            None => Packed::Download(store.download(&access.key(&blob.digest), blob, &source, &slots)),
+        };
+        let chain = chains[number].clone();
+        let diff_id = config.diff_ids[number].clone();
+        missing.push(MissingLayer { chain, diff_id, blob: blob.clone(), packed, room: room.cloned() });
+    }
+    let downloads = missing.iter().filter_map(|layer| match &layer.packed {
+        Packed::Download(download) => Some((&**download, layer.blob.size)),
+        Packed::Cached(_) => None,
+    });
+    store.track_pull(&image.digest, PullProgress::of(downloads));
+    for layer in &missing {
+        match unpack_layer(store, access, layer, &layers).await {
+            Ok(unpacked) => layers.push(unpacked),
+            Err(error) => {
+                let error = in_layer(error, layers.len(), &layer.blob).for_layers(packed);
+                if !error.is_resumable() {
+                    clean_up(store, &missing, layers).await;
+                }
+                return Err(error);
+            }
+        }
+    }
+    Ok((Record::new(image, access, chains, config), layers))
+}
+
+/// Deletes the downloads and layers of an image that cannot be used.
+async fn clean_up(store: &Arc<Cache>, missing: &[MissingLayer], layers: Vec<Arc<Layer>>) {
+    missing.iter().for_each(MissingLayer::delete_download);
+    drop(layers);
+    let store = store.clone();
+    if let Err(error) = blocking(move || store.remove_unused_layers()).await {
+        tracing::warn!(%error, "cannot delete the layers of a failed pull; retrying later");
+    }
+}
+
+/// A cached layer that needs no download.
+fn usable_layer(store: &Cache, access: &Access, chain: &Digest) -> Option<Arc<Layer>> {
+    store.layer(chain).filter(|layer| access.may_use(&layer.origins))
+}
+
+/// Any pull may use a cached manifest: the server has read it with the rights of the release's author.
+async fn manifest(store: &Cache, source: &Source, digest: &Digest) -> Result<ImageManifest, PullError> {
+    if let Some(bytes) = store.blobs.small(digest).await {
+        return ImageManifest::parse(&bytes).map_err(PullError::Image);
+    }
+    let (manifest, bytes) = source.manifest(digest).await?;
+    store.blobs.store(digest, bytes).await?;
+    Ok(manifest)
+}
+
+async fn config(
+    store: &Cache,
+    source: &Source,
+    access: &Access,
+    manifest: &ImageManifest,
+) -> Result<ImageConfig, PullError> {
+    let blob = &manifest.config;
+    let bytes = match store.blobs.small(&blob.digest).await.filter(|_| !access.is_restricted()) {
+        Some(bytes) => bytes,
+        None => {
+            let bytes = source.document(blob).await?;
+            store.blobs.store(&blob.digest, bytes.clone()).await?;
+            bytes
+        }
+    };
+    ImageConfig::parse(&bytes, manifest.layers.len(), &Platform::host()).map_err(PullError::Image)
+}
+
+/// Unpacks one layer, unless the pull of another image has done that in the meantime.
+///
+/// A layer that is cached for others is unpacked too, not only hashed. The text whose hash is the chain id of an upper
+/// layer is public, and must not pass as a lowest layer with that id.
+async fn unpack_layer(
+    store: &Arc<Cache>,
+    access: &Access,
+    missing: &MissingLayer,
+    below: &[Arc<Layer>],
+) -> Result<Arc<Layer>, PullError> {
+    let lock = store.unpack_lock(&access.key(&missing.chain));
+    let _guard = lock.lock().await;
+    if let Some(layer) = usable_layer(store, access, &missing.chain) {
+        missing.delete_download();
+        return Ok(layer);
+    }
+    let packed: Box<dyn Read + Send> = match &missing.packed {
+        Packed::Cached(file) => Box::new(file.try_clone()?),
+        Packed::Download(download) => Box::new(download.reader()),
+    };
+    let dir = store.scratch("layer");
+    let target = dir.clone();
+    let below = below.to_vec();
+    let chain = missing.chain.clone();
+    let diff_id = missing.diff_id.clone();
+    let room = missing.room.clone();
+    let unpacked = blocking(move || unpack(&target, packed, &below, chain, &diff_id, room)).await;
+    missing.room.iter().for_each(|room| room.unpack(0));
+    // If the download has failed, its error is the cause of the other one.
+    let downloaded = match (&missing.packed, &unpacked) {
+        (Packed::Download(download), Ok(_)) => download.finish().await,
+        (Packed::Download(download), Err(_)) => download.failed(),
+        (Packed::Cached(_), _) => Ok(()),
+    };
+    let store = store.clone();
+    let digest = missing.blob.digest.clone();
+    let layer = blocking(move || {
+        let installed = downloaded.and(unpacked).and_then(|marker| Ok(store.install(&dir, marker)?));
+        match &installed {
+            Ok(_) => store.blobs.remove(&digest),
+            // If this fails, it is deleted at the next start.
+            Err(_) => drop(fs::remove_dir_all(&dir)),
+        }
+        installed
+    })
+    .await?;
+    layer.origins.add(access.origin());
+    missing.delete_download();
+    Ok(layer)
+}
+
+/// Unpacks a layer into a new directory. Blocks.
+fn unpack(
+    dir: &Path,
+    packed: Box<dyn Read + Send>,
+    below: &[Arc<Layer>],
+    chain: Digest,
+    diff_id: &Digest,
+    room: Option<Arc<Room>>,
+) -> Result<Marker, PullError> {
+    let diff = dir.join("diff");
+    let mount_point = dir.join("below");
+    fs::create_dir_all(&diff)?;
+    let visible = layer::visible(below);
+    let lower = if visible.is_empty() {
+        None
+    } else {
+        fs::create_dir(&mount_point)?;
+        let view = overlayfs::view(&visible, &mount_point)?;
+        fs::remove_dir(&mount_point)?;
+        Some(view)
+    };
+    let mut budget = below
+        .last()
+        .map_or_else(Budget::default, |layer| Budget::after(layer.marker.unpacked, layer.marker.entries));
+    budget.room = room;
+    let is_opaque = unpack::layer(Tree::open(&diff, lower)?, packed, diff_id, &mut budget)?;
+    Ok(Marker::new(chain, &budget, is_opaque))
+}
+
+fn in_layer(error: PullError, number: usize, layer: &Descriptor) -> PullError {
+    match error {
+        PullError::Image(why) => PullError::Image(format!("layer {} ({}): {why}", number + 1, layer.digest)),
+        other => other,
+    }
+}

@@ -1,0 +1,257 @@
+//! What the agent asks of the image cache: an image, its root disk, and eviction.
+
+use crate::{
+    access::Access,
+    cache::{Cache, Evict, IMAGE_UNUSED_TTL, Pull, PullKey, State, open},
+    disk_share::Room,
+    download::PullProgress,
+    error::{ImageError, ImageErrorKind, OpenError, PullError, ok_if_missing},
+    pull, record, root_disk,
+    unpacked_image::UnpackedImage,
+};
+use futures_util::FutureExt;
+use holdfast_agent_host::tenant::{Slot, Tenant};
+use holdfast_oci::Registries;
+use holdfast_types::{
+    ByteSize, Digest, DurationMs, limits,
+    plan::{PinnedImage, StoredImages},
+    registry::Credential,
+};
+use std::{
+    collections::BTreeSet,
+    fs, io,
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::{Duration, SystemTime},
+};
+
+/// The delay between a pull and the sync of its layers, so that instances start first.
+const IMAGE_SYNC_DELAY: DurationMs = DurationMs::from_secs(3);
+
+/// The number of pulls since the start of the agent.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Pulls {
+    pub started: u64,
+    pub failed: u64,
+}
+
+/// The image cache of this host. Clones share it.
+#[derive(Clone)]
+pub struct ImageStore {
+    cache: Arc<Cache>,
+    /// In whose shares its pulls count.
+    tenant: Option<Tenant>,
+}
+
+impl ImageStore {
+    /// Opens the cache in `dir`, creates it if it is missing, and deletes incomplete content.
+    ///
+    /// # Errors
+    /// The directory cannot be created, read or cleaned.
+    pub fn open(dir: &Path, registries: impl Into<Registries>) -> Result<Self, OpenError> {
+        open(dir, registries.into())
+            .map(|store| Self { cache: Arc::new(store), tenant: None })
+            .map_err(|source| OpenError { path: dir.to_owned(), source })
+    }
+
+    /// [`Self::ensure_as`] with the rights of the machine, without a login.
+    ///
+    /// # Errors
+    /// See [`ImageError`].
+    pub async fn ensure(&self, image: &PinnedImage) -> Result<Arc<UnpackedImage>, ImageError> {
+        self.ensure_as(image, Access::MACHINE, std::future::ready(None)).await
+    }
+
+    /// Returns an image, and pulls it unless it is cached for these rights. `login` is awaited only for a pull. Concurrent
+    /// calls for the same image share the pull, which continues if a caller is cancelled.
+    ///
+    /// # Errors
+    /// See [`ImageError`]. A slow pull is not an error.
+    pub async fn ensure_as(
+        &self,
+        image: &PinnedImage,
+        access: Access,
+        login: impl Future<Output = Option<Credential>>,
+    ) -> Result<Arc<UnpackedImage>, ImageError> {
+        if let Some(found) = self.cached(&image.digest).filter(|found| access.may_use(&found.origins)) {
+            return Ok(found);
+        }
+        let key = (image.clone(), access.clone(), login.await);
+        let mut released = self.cache.slots.releases();
+        let pull = loop {
+            {
+                let mut state = self.cache.state.lock();
+                if let Some(found) = state.find(&image.digest).filter(|found| access.may_use(&found.origins))
+                {
+                    return Ok(found);
+                }
+                if let Some(pull) = self.join_or_start(&mut state, &key) {
+                    break pull;
+                }
+            }
+            released.changed().await.expect("the sender lives in self");
+        };
+        pull.await
+    }
+
+    /// Makes the root disk of a cached image unless that is intact. It counts like a pull, and continues if the caller is
+    /// cancelled.
+    pub async fn ensure_disk(
+        &self,
+        pinned: &PinnedImage,
+        image: &Arc<UnpackedImage>,
+    ) -> Result<(), ImageError> {
+        if root_disk::is_intact(&image.disk) {
+            return Ok(());
+        }
+        let tenant = self.tenant.clone().unwrap_or_else(|| Tenant::unknown("host"));
+        // Before the lock, so that no tenant waits for the share of another.
+        let slot = self.cache.slots.take(tenant.holders()).await;
+        let turn = self.cache.unpack_lock(&image.digest).lock_owned().await;
+        if root_disk::is_intact(&image.disk) {
+            return Ok(());
+        }
+        let store = self.cache.clone();
+        let image = image.clone();
+        let make = move || {
+            let _held = (turn, slot);
+            let room = Arc::new(Room::new(store.clone(), tenant.app()));
+            store.state.lock().rooms.push(Arc::downgrade(&room));
+            room.download(image.pinned_layers.iter().map(|layer| layer.marker.disk.bytes()).sum())?;
+            image.disk_app.get_or_init(|| tenant.app().to_owned());
+            root_disk::make(&image, &store.scratch("disk")).map(|()| image.measure_disk())
+        };
+        holdfast_agent_host::blocking::blocking(make).await.map_err(|error| error.about(pinned))
+    }
+
+    /// The same cache, whose pulls count in the shares of this tenant: of concurrent pulls, and of the disk.
+    pub fn for_tenant(&self, tenant: Tenant) -> Self {
+        Self { cache: self.cache.clone(), tenant: Some(tenant) }
+    }
+
+    /// A message if the tenant cannot start to pull this image now.
+    pub fn pull_wait(&self, image: &Digest, tenant: &Tenant) -> Option<String> {
+        let over = self.cache.slots.refusal(tenant.holders())?;
+        let is_cached = self.cache.state.lock().images.contains_key(image);
+        (!is_cached).then(|| format!("waiting to pull its image: {over}"))
+    }
+
+    /// A pull can be joined only after it has a slot, so no tenant waits for the share of another.
+    fn join_or_start(&self, state: &mut State, key: &PullKey) -> Option<Pull> {
+        if let Some(pull) = state.pulls.get(key) {
+            return Some(pull.clone());
+        }
+        let tenant = self.tenant.clone().unwrap_or_else(|| Tenant::unknown("host"));
+        let slot = self.cache.slots.try_take_nested(tenant.holders()).ok()?;
+        let room = self.tenant.as_ref().map(|tenant| Arc::new(Room::new(self.cache.clone(), tenant.app())));
+        state.rooms.retain(|room| room.strong_count() > 0);
+        state.rooms.extend(room.as_ref().map(Arc::downgrade));
+        let pull = self.start(key.clone(), slot, room);
+        state.pulls.insert(key.clone(), pull.clone());
+        Some(pull)
+    }
+
+    /// The number of pulls.
+    pub fn pulls(&self) -> Pulls {
+        let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        Pulls { started: read(&self.cache.started), failed: read(&self.cache.failed) }
+    }
+
+    /// A message about the progress of the pull of this image, if there is one.
+    pub fn pull_progress(&self, image: &Digest) -> Option<String> {
+        self.cache.state.lock().progress.get(image).map(PullProgress::to_string)
+    }
+
+    fn start(&self, key: PullKey, slot: Slot, room: Option<Arc<Room>>) -> Pull {
+        let store = self.cache.clone();
+        let task_key = key.clone();
+        let task = tokio::spawn(async move {
+            let (image, access, login) = &task_key;
+            store.started.fetch_add(1, Ordering::Relaxed);
+            let result = pull::pull(&store, image, access, login.clone(), room.as_ref()).await;
+            let result = result.and_then(|(record, layers)| Ok(store.add(record, layers)?));
+            {
+                let mut state = store.state.lock();
+                state.pulls.remove(&task_key);
+                state.progress.remove(&image.digest);
+            }
+            drop((slot, room));
+            let result = result.map_err(|error| {
+                store.failed.fetch_add(1, Ordering::Relaxed);
+                let mut error = error.about(image);
+                if error.kind == ImageErrorKind::DiskFull {
+                    error.explain(&store.disk_usage());
+                }
+                error
+            });
+            tokio::spawn(async move {
+                // The instances that start now need the disk first.
+                tokio::time::sleep(IMAGE_SYNC_DELAY.into()).await;
+                if let Err(error) = tokio::task::spawn_blocking(move || store.sync()).await {
+                    tracing::error!(%error, "syncing layers has failed");
+                }
+            });
+            result
+        });
+        let store = self.cache.clone();
+        async move {
+            task.await.unwrap_or_else(|error| {
+                store.state.lock().pulls.remove(&key);
+                Err(PullError::Interrupted(format!("background task failed: {error}")).about(&key.0))
+            })
+        }
+        .boxed()
+        .shared()
+    }
+
+    pub fn cached(&self, digest: &Digest) -> Option<Arc<UnpackedImage>> {
+        self.cache.state.lock().find(digest)
+    }
+
+    /// The cached images and their sizes.
+    pub fn stored(&self) -> StoredImages {
+        self.cache.state.lock().stored()
+    }
+
+    /// Evicts images that are neither in `keep` nor referenced, the least recently used first, and their layers unless
+    /// other images share them. Blocks on the disk.
+    ///
+    /// # Errors
+    /// The disk failed. Some images may be evicted already.
+    pub fn evict_unused(&self, keep: &BTreeSet<Digest>, extent: Evict) -> Result<ByteSize, io::Error> {
+        let store = &self.cache;
+        let now = SystemTime::now();
+        for digest in keep {
+            if let Some(cached) = store.state.lock().images.get_mut(digest) {
+                cached.last_used = now;
+                record::touch(&store.records(), digest, now);
+            }
+        }
+        let is_enough = || {
+            extent == Evict::AsNeeded && store.free().is_ok_and(|free| free >= limits::DISK_RESUME_FREE_BYTES)
+        };
+        let mut freed = store.blobs.evict(&is_enough)?.bytes();
+        if !is_enough() {
+            freed += store.remove_partial_downloads()?;
+        }
+        loop {
+            freed += store.remove_unused_layers()?;
+            let unused_since = if is_enough() {
+                now - Duration::from(IMAGE_UNUSED_TTL)
+            } else {
+                now + Duration::from(IMAGE_UNUSED_TTL)
+            };
+            let Some(oldest) = store.state.lock().take_oldest(keep, unused_since) else { break };
+            fs::remove_file(record::path(&store.records(), &oldest.digest)).or_else(ok_if_missing)?;
+            fs::remove_file(&oldest.disk).or_else(ok_if_missing)?;
+            freed += oldest.disk_bytes();
+            tracing::info!(digest = %oldest.digest, "evicted an unused image");
+        }
+        // The previous agent may have ended before it synced new layers.
+        store.sync();
+        Ok(ByteSize::from_bytes(freed))
+    }
+}

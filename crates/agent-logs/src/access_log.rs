@@ -1,0 +1,90 @@
+//! Receives the access logs of this node's instances from edges ([`holdfast_types::access_log`]).
+
+use crate::store::Store;
+use holdfast_types::{DurationMs, InstanceId, Timestamp, access_log, limits, plan::NodePlan};
+use std::{
+    collections::BTreeMap,
+    fmt::Write as _,
+    io,
+    sync::Arc,
+    time::{SystemTime, UNIX_EPOCH},
+};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::{UnixListener, UnixStream},
+    sync::watch,
+    time::{sleep, timeout},
+};
+
+/// How long an agent waits for the rest of a batch.
+const ACCESS_LOG_READ_TIMEOUT: DurationMs = DurationMs::from_secs(2);
+
+/// Listens for edges, from the first plan that has an instance: its address names the socket.
+pub async fn receive(store: Arc<Store>, mut plans: watch::Receiver<Option<Arc<NodePlan>>>) {
+    let network_of = |plan: &Option<Arc<NodePlan>>| {
+        Some(access_log::node_network(plan.as_ref()?.instances.values().next()?.spec.address))
+    };
+    let mut network = None;
+    loop {
+        let current = network;
+        let other = plans.wait_for(|plan| network_of(plan).is_some_and(|new| Some(new) != current));
+        tokio::select! {
+            plan = other => network = network_of(&plan.expect("the agent has the sender")),
+            () = async { listen(&store, current.unwrap_or_default()).await }, if current.is_some() => {}
+        }
+    }
+}
+
+/// Takes one batch after another, forever.
+pub(crate) async fn listen(store: &Arc<Store>, network: u64) {
+    let socket = access_log::socket(network);
+    let mut backoff = holdfast_rt::Backoff::restart();
+    let listener = loop {
+        match UnixListener::bind(&socket) {
+            Ok(listener) => break listener,
+            Err(error) => {
+                tracing::warn!(socket = &socket[1..], %error, "cannot listen for access logs; retrying")
+            }
+        }
+        sleep(backoff.next_wait()).await;
+    };
+    loop {
+        let taken = async { take(store, listener.accept().await?.0).await };
+        if let Err(error) = taken.await {
+            tracing::warn!(%error, "a batch of access logs was not received");
+            sleep(limits::ACCESS_LOG_SEND_INTERVAL.into()).await;
+        }
+    }
+}
+
+async fn take(store: &Arc<Store>, mut edge: UnixStream) -> io::Result<()> {
+    if edge.peer_cred()?.uid() != 0 {
+        return Ok(());
+    }
+    let mut batch = String::new();
+    let mut bounded = (&mut edge).take(limits::ACCESS_LOG_BATCH_BYTES as u64);
+    timeout(ACCESS_LOG_READ_TIMEOUT.into(), bounded.read_to_string(&mut batch)).await??;
+    let store = Arc::clone(store);
+    let refused = tokio::task::spawn_blocking(move || append(&store, &batch)).await?;
+    edge.write_u32(refused).await
+}
+
+/// Stores a batch as records like those of a monitor. Returns the number of lines that are not stored.
+fn append(store: &Store, batch: &str) -> u32 {
+    // Finer than the agent's clock, so that a request comes after what the instance printed about it.
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let to_ms = Timestamp::from_ms(now.as_millis() as u64).to_string();
+    let time = format!("{}{:06}+00:00", to_ms.trim_end_matches('Z'), now.subsec_nanos() % 1_000_000);
+    let mut logs = BTreeMap::<InstanceId, (String, u32)>::new();
+    for (instance, line) in access_log::entries(batch) {
+        let (records, count) = logs.entry(instance).or_default();
+        writeln!(records, "{time} access F {line}").expect("a string takes everything");
+        *count += 1;
+    }
+    let refused = logs.into_iter().filter_map(|(instance, (records, count))| {
+        let error = store.append_access(instance, records.as_bytes()).err()?;
+        tracing::debug!(%instance, %error, "its access log cannot be written");
+        Some(count)
+    });
+    refused.sum()
+}

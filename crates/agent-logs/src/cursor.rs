@@ -1,0 +1,265 @@
+//! Reads the log of an instance from a position, over all its files, compressed or not.
+//!
+//! All files are opened first, so that files that are deleted in the meantime are still read.
+
+use crate::{
+    lines::Record,
+    store::{Log, Part, Position, Store, parts},
+};
+use holdfast_types::{EnvId, InstanceId, Timestamp};
+use std::{
+    fs::{self, File},
+    io::{self, BufReader, Read, Seek, SeekFrom},
+    os::unix::fs::MetadataExt,
+    path::Path,
+    sync::Arc,
+};
+
+const CHUNK: usize = 64 << 10;
+
+/// An open log file.
+struct OpenFile {
+    number: u64,
+    file: File,
+    is_compressed: bool,
+    /// The decompressor, after the first read.
+    decoder: Option<zstd::Decoder<'static, BufReader<File>>>,
+    /// Whether the monitor does not write it any more.
+    is_closed: bool,
+}
+
+impl OpenFile {
+    fn of(part: &Part) -> io::Result<Self> {
+        let file = File::open(&part.path)?;
+        let is_compressed = part.compressed.is_some();
+        Ok(Self { number: part.number, file, is_compressed, decoder: None, is_closed: is_compressed })
+    }
+
+    fn seek(&mut self, offset: u64) -> io::Result<()> {
+        self.decoder = None;
+        if !self.is_compressed {
+            return self.file.seek(SeekFrom::Start(offset)).map(drop);
+        }
+        self.file.rewind()?;
+        io::copy(&mut self.by_ref().take(offset), &mut io::sink()).map(drop)
+    }
+
+    fn is_at(&self, path: &Path) -> bool {
+        match (self.file.metadata(), fs::metadata(path)) {
+            (Ok(open), Ok(named)) => open.ino() == named.ino(),
+            _ => false,
+        }
+    }
+}
+
+impl Read for OpenFile {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        if !self.is_compressed {
+            return self.file.read(into);
+        }
+        if self.decoder.is_none() {
+            self.decoder = Some(zstd::Decoder::new(self.file.try_clone()?)?);
+        }
+        self.decoder.as_mut().expect("created above").read(into)
+    }
+}
+
+/// The result of reading the next part of a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// There may be more.
+    More,
+    /// There is no more now.
+    Idle,
+    /// The log has ended, or the end position was reached.
+    Ended,
+}
+
+/// The store and the instance whose log a cursor reads.
+pub struct LogSource {
+    pub store: Arc<Store>,
+    pub id: InstanceId,
+    pub env: Option<EnvId>,
+}
+
+/// A reader of the log of an instance.
+pub struct Cursor {
+    store: Arc<Store>,
+    id: InstanceId,
+    env: Option<EnvId>,
+    log: Log,
+    files: Vec<OpenFile>,
+    /// The index of the file that is read.
+    current: usize,
+    /// The position of the first byte of `raw`.
+    at: Position,
+    raw: Vec<u8>,
+    /// Where to stop.
+    until: Option<Position>,
+    /// Whether files after the start position were already deleted.
+    has_gap: bool,
+}
+
+impl Cursor {
+    /// Opens all files from a position on, except those that were last written before `since`.
+    ///
+    /// # Errors
+    /// The files cannot be listed or opened.
+    pub fn open(source: LogSource, log: Log, from: Position, since: Option<Timestamp>) -> io::Result<Self> {
+        let LogSource { store, id, env } = source;
+        let mut cursor = Self {
+            store,
+            id,
+            env,
+            log,
+            files: Vec::new(),
+            current: 0,
+            at: from,
+            raw: Vec::new(),
+            until: None,
+            has_gap: false,
+        };
+        cursor.open_files(since)?;
+        match cursor.files.first_mut() {
+            Some(first) if first.number == from.file => {
+                first.seek(from.offset)?;
+            }
+            Some(first) => {
+                cursor.has_gap = from.file > 0;
+                cursor.at = Position { file: first.number, offset: 0 };
+            }
+            None => {}
+        }
+        Ok(cursor)
+    }
+
+    /// Opens the files from the current position on, except the next one of the monitor.
+    fn open_files(&mut self, since: Option<Timestamp>) -> io::Result<()> {
+        let next = self.log.instance.as_ref().and_then(|own| Some(fs::metadata(&own.log_next).ok()?.ino()));
+        self.files.clear();
+        self.current = 0;
+        for part in parts(&self.log.dir)?.iter().filter(|part| part.number >= self.at.file) {
+            let opened = OpenFile::of(part)?;
+            let found = opened.file.metadata()?;
+            let is_old = since.is_some_and(|since| (found.mtime() + 1) * 1000 < since.as_ms() as i64);
+            if Some(found.ino()) != next && !is_old {
+                self.files.push(opened);
+            }
+        }
+        // The monitor writes only the last one.
+        self.files.iter_mut().rev().skip(1).for_each(|file| file.is_closed = true);
+        Ok(())
+    }
+
+    /// The position of the next record.
+    pub fn position(&self) -> Position {
+        self.at
+    }
+
+    /// Whether some of the log after the start position was already deleted.
+    pub fn has_gap(&self) -> bool {
+        self.has_gap
+    }
+
+    /// The current end of the log.
+    pub fn end(&self) -> Position {
+        let size = |last: &OpenFile| {
+            if last.is_compressed { u64::MAX } else { last.file.metadata().map_or(0, |found| found.len()) }
+        };
+        self.files
+            .last()
+            .map_or_else(Position::default, |last| Position { file: last.number, offset: size(last) })
+    }
+
+    /// Sets where to stop; `None`: to follow the log.
+    pub fn set_end(&mut self, until: Option<Position>) {
+        self.until = until;
+    }
+
+    /// The number of files.
+    pub fn files(&self) -> usize {
+        self.files.len()
+    }
+
+    /// Continues at the start of a file. The oldest is 0.
+    pub fn seek_file(&mut self, file: usize) -> io::Result<()> {
+        self.raw.clear();
+        self.current = file;
+        if let Some(opened) = self.files.get_mut(file) {
+            opened.seek(0)?;
+            self.at = Position { file: opened.number, offset: 0 };
+        }
+        Ok(())
+    }
+
+    /// Reads more, and calls `each` for each complete record, with the position after it.
+    pub fn step(&mut self, each: &mut dyn FnMut(Position, Record<'_>)) -> io::Result<Step> {
+        let Some(file) = self.files.get_mut(self.current) else { return self.reopen() };
+        let buffered = self.raw.len();
+        self.raw.resize(buffered + CHUNK, 0);
+        let count = file.read(&mut self.raw[buffered..]);
+        self.raw.truncate(buffered + *count.as_ref().unwrap_or(&0));
+        let complete = self.raw.iter().rposition(|byte| *byte == b'\n').map_or(0, |index| index + 1);
+        if count? == 0 && complete == 0 {
+            if file.is_closed {
+                return self.next_file();
+            }
+            if self.until.is_some() {
+                return Ok(Step::Ended);
+            }
+            let is_written = self.log.instance.as_ref().is_some_and(|own| file.is_at(&own.log));
+            // The monitor may have written to it after the last read, so it is read once more.
+            file.is_closed = !is_written;
+            return Ok(if is_written { Step::Idle } else { Step::More });
+        }
+        let mut done = 0;
+        for raw in self.raw[..complete].split_inclusive(|byte| *byte == b'\n') {
+            if self.until.is_some_and(|until| self.at >= until) {
+                break;
+            }
+            done += raw.len();
+            self.at.offset += raw.len() as u64;
+            if let Some(record) = Record::parse(&raw[..raw.len() - 1]) {
+                each(self.at, record);
+            }
+        }
+        self.raw.drain(..done);
+        Ok(if done < complete { Step::Ended } else { Step::More })
+    }
+
+    fn next_file(&mut self) -> io::Result<Step> {
+        // The monitor has ended before it completed the last record.
+        self.raw.clear();
+        self.files[self.current].decoder = None;
+        self.current += 1;
+        match self.files.get_mut(self.current) {
+            Some(next) => {
+                next.seek(0)?;
+                self.at = Position { file: next.number, offset: 0 };
+                Ok(Step::More)
+            }
+            None => {
+                self.at = Position { file: self.at.file + 1, offset: 0 };
+                Ok(if self.until.is_some() { Step::Ended } else { Step::More })
+            }
+        }
+    }
+
+    /// Opens new files after the last one.
+    fn reopen(&mut self) -> io::Result<Step> {
+        if self.until.is_some() {
+            return Ok(Step::Ended);
+        }
+        let Some(log) = self.store.find(self.id, self.env) else { return Ok(Step::Ended) };
+        self.log = log.of(self.log.writer);
+        self.open_files(None)?;
+        match self.files.first() {
+            Some(first) => {
+                self.at = Position { file: first.number, offset: 0 };
+                Ok(Step::More)
+            }
+            None if self.log.instance.is_none() => Ok(Step::Ended),
+            None => Ok(Step::Idle),
+        }
+    }
+}

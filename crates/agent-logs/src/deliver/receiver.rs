@@ -1,0 +1,155 @@
+//! Receivers of logs, configured by a URL.
+
+use super::{Entry, SendError, otlp::Otlp, syslog};
+use reqwest::Url;
+use rustls::pki_types::{CertificateDer, ServerName, pem::PemObject as _};
+use rustls_platform_verifier::ConfigVerifierExt as _;
+use std::{fmt, path::PathBuf, str::FromStr, sync::Arc};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+/// A receiver of logs: `syslog+tcp://HOST:PORT`, `syslog+tls://HOST:PORT`, `otlp+http://HOST:PORT` or `otlp+https://…`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Receiver {
+    kind: Kind,
+    url: Url,
+    /// A file with the certificate authorities to trust instead of those of the host.
+    ca: Option<PathBuf>,
+    /// A file with headers for each request, one per line, for authentication.
+    headers: Option<PathBuf>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Syslog,
+    SyslogTls,
+    Otlp,
+}
+
+/// The URL of a receiver is invalid.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct UnknownReceiver(String);
+
+impl FromStr for Receiver {
+    type Err = UnknownReceiver;
+
+    fn from_str(text: &str) -> Result<Self, UnknownReceiver> {
+        let wrong = |why: String| UnknownReceiver(why);
+        let known =
+            "syslog+tcp://HOST:PORT, syslog+tls://HOST:PORT, otlp+http://HOST:PORT or otlp+https://HOST:PORT";
+        let url = Url::parse(text).map_err(|error| wrong(format!("{error}; use {known}")))?;
+        let kind = match url.scheme() {
+            "syslog+tcp" => Kind::Syslog,
+            "syslog+tls" => Kind::SyslogTls,
+            "otlp+http" | "otlp+https" => Kind::Otlp,
+            "syslog+udp" => {
+                let why = "syslog over UDP loses lines whenever its receiver restarts: use syslog+tcp";
+                return Err(wrong(why.into()));
+            }
+            other => return Err(wrong(format!("{other} is not supported; use {known}"))),
+        };
+        if url.host().is_none() {
+            return Err(wrong(format!("no host; use {known}")));
+        }
+        if !url.username().is_empty() || url.password().is_some() {
+            return Err(wrong("put credentials into a file: ?headers=FILE, with one header per line".into()));
+        }
+        let mut ca = None;
+        let mut headers = None;
+        for (key, value) in url.query_pairs() {
+            match (&*key, kind) {
+                ("ca", Kind::SyslogTls) => ca = Some(PathBuf::from(&*value)),
+                ("headers", Kind::Otlp) => headers = Some(PathBuf::from(&*value)),
+                (other, _) => return Err(wrong(format!("{other} is not an option of {}", url.scheme()))),
+            }
+        }
+        Ok(Self { kind, url, ca, headers })
+    }
+}
+
+impl fmt::Display for Receiver {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.url.fmt(f)
+    }
+}
+
+/// Sends batches to a receiver.
+pub(super) struct Sender {
+    to: Receiver,
+    host: String,
+    otlp: Option<Otlp>,
+}
+
+impl Sender {
+    pub(super) fn new(to: Receiver) -> Self {
+        let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+        let otlp = (to.kind == Kind::Otlp).then(|| Otlp::new(&to.url, to.headers.clone()));
+        Self { to, host, otlp }
+    }
+
+    /// Sends a batch. Returns the number of lines that the receiver has refused.
+    pub(super) async fn send(&self, entries: &[Entry]) -> Result<u64, SendError> {
+        let temporary = |error: &dyn fmt::Display| SendError::Temporary(error.to_string());
+        let Self { to, host, otlp } = self;
+        if let Some(otlp) = otlp {
+            return otlp.send(host, entries).await;
+        }
+        let name = to.url.host_str().expect("checked when it was parsed").trim_matches(['[', ']']);
+        let port = to.url.port().unwrap_or(if to.kind == Kind::Syslog { 514 } else { 6514 });
+        let stream = TcpStream::connect((name, port)).await.map_err(|error| temporary(&error))?;
+        if to.kind == Kind::Syslog {
+            return syslog::send(stream, |stream| stream, host, entries).await;
+        }
+        let server = ServerName::try_from(name.to_owned()).map_err(|error| temporary(&error))?;
+        let tls = to.tls().map_err(SendError::Temporary)?.connect(server, stream).await;
+        syslog::send(tls.map_err(|error| temporary(&error))?, |tls| tls.get_ref().0, host, entries).await
+    }
+}
+
+impl Receiver {
+    /// Its URL without options.
+    pub fn address(&self) -> &str {
+        self.url.as_str().split('?').next().unwrap_or_default()
+    }
+
+    fn tls(&self) -> Result<TlsConnector, String> {
+        // This fails if one is installed already.
+        drop(rustls::crypto::ring::default_provider().install_default());
+        let config = match &self.ca {
+            None => rustls::ClientConfig::with_platform_verifier().map_err(|error| error.to_string())?,
+            Some(path) => {
+                let failed = |error: &dyn fmt::Display| format!("{}: {error}", path.display());
+                let mut roots = rustls::RootCertStore::empty();
+                for root in CertificateDer::pem_file_iter(path).map_err(|error| failed(&error))? {
+                    roots.add(root.map_err(|error| failed(&error))?).map_err(|error| failed(&error))?;
+                }
+                rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth()
+            }
+        };
+        Ok(TlsConnector::from(Arc::new(config)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn urls_of_receivers_are_parsed_and_checked() {
+        let read =
+            |text: &str| text.parse::<Receiver>().map(|read| read.to_string()).map_err(|error| error.0);
+        assert_eq!(read("syslog+tcp://logs.test:514").as_deref(), Ok("syslog+tcp://logs.test:514"));
+        assert!(read("otlp+https://logs.test:4318?headers=/etc/token").is_ok());
+        for (text, why) in [
+            ("syslog+udp://logs.test", "syslog+tcp"),
+            ("http://logs.test", "not supported"),
+            ("logs.test:514", "use syslog+tcp"),
+            ("otlp+http://user:secret@logs.test", "?headers=FILE"),
+            ("syslog+tcp://logs.test?ca=/x", "not an option"),
+        ] {
+            let error = read(text).expect_err(text);
+            assert!(error.contains(why) && !error.contains("secret"), "{text}: {error}");
+        }
+    }
+}

@@ -1,0 +1,18 @@
+//! The logs of a host's instances: stored by [`Store`], read from a position, joined to lines, and then sent to a client
+//! that asks for them or to an external [`Receiver`].
+
+mod access_log;
+mod cursor;
+mod deliver;
+mod lines;
+mod requests;
+mod rotation;
+mod store;
+#[cfg(test)]
+mod tests;
+
+pub use access_log::receive as receive_access;
+pub use deliver::{Delivery, Receiver, UnknownReceiver, deliver, forget_others};
+pub use requests::admit;
+pub use rotation::{compress_and_evict, rotate};
+pub use store::{INSTANCE_LOG_RETAINED_BYTES, LOG_ROTATE_BYTES, Store};

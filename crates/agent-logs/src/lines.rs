@@ -1,0 +1,146 @@
+//! Joins the records of a monitor to lines.
+//!
+//! The monitor writes `time stream F text` for the end of a line, and `time stream P text` for other parts of it. Parts of
+//! lines on standard output and standard error can alternate, so each stream is joined separately.
+
+use holdfast_api::LogStream;
+
+/// Longer lines are split.
+const LINE: usize = 1 << 20;
+
+/// A record of the monitor, without its newline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Record<'a> {
+    /// In nanoseconds since 1970.
+    pub at: u64,
+    pub stream: LogStream,
+    /// Whether it ends a line.
+    pub ends: bool,
+    pub text: &'a [u8],
+}
+
+/// A line, or a part of a long one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Line {
+    /// When its first byte was written, in nanoseconds since 1970.
+    pub at: u64,
+    pub stream: LogStream,
+    pub text: Vec<u8>,
+    /// False if the next line of this stream continues it.
+    pub ends: bool,
+}
+
+impl<'a> Record<'a> {
+    /// Parses a record; `None` if it is damaged.
+    pub fn parse(raw: &'a [u8]) -> Option<Self> {
+        let mut parts = raw.splitn(4, |byte| *byte == b' ');
+        let time = parts.next()?;
+        let stream = parts.next()?;
+        let tag = parts.next()?;
+        let text = parts.next()?;
+        let stream = match stream {
+            b"stderr" => LogStream::Stderr,
+            b"access" => LogStream::Access,
+            _ => LogStream::Stdout,
+        };
+        Some(Self { at: nanoseconds(time).unwrap_or(0), stream, ends: tag != b"P", text })
+    }
+}
+
+/// Parses a time such as `2026-11-20T22:20:19.461297084+00:00` to nanoseconds since 1970. The days are computed as in
+/// Howard Hinnant's `days_from_civil`.
+fn nanoseconds(time: &[u8]) -> Option<u64> {
+    let number = |from: usize, to: usize| -> Option<i64> {
+        time.get(from..to)?
+            .iter()
+            .try_fold(0, |all: i64, digit| digit.is_ascii_digit().then(|| all * 10 + i64::from(digit - b'0')))
+    };
+    let year = number(0, 4)?;
+    let month = number(5, 7)?;
+    let day = number(8, 10)?;
+    let year = year - i64::from(month <= 2);
+    let era = year.div_euclid(400);
+    let of_era = year.rem_euclid(400);
+    let of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
+    let days = era * 146_097 + of_era * 365 + of_era / 4 - of_era / 100 + of_year - 719_468;
+    let seconds = days * 86_400 + number(11, 13)? * 3600 + number(14, 16)? * 60 + number(17, 19)?;
+    let offset = match time.get(29)? {
+        b'Z' => 0,
+        sign => {
+            let offset = number(30, 32)? * 3600 + number(33, 35)? * 60;
+            if *sign == b'-' { -offset } else { offset }
+        }
+    };
+    u64::try_from((seconds - offset) * 1_000_000_000 + number(20, 29)?).ok()
+}
+
+/// Joins records to lines.
+#[derive(Clone, Debug, Default)]
+pub struct LineJoiner {
+    open: [Option<Line>; 3],
+}
+
+impl LineJoiner {
+    /// Adds a record. Returns the line if the record ends it, or if it is long enough to be split.
+    pub fn join(&mut self, record: Record<'_>) -> Option<Line> {
+        let open = &mut self.open[record.stream as usize];
+        let line = open.get_or_insert_with(|| Line {
+            at: record.at,
+            stream: record.stream,
+            text: Vec::new(),
+            ends: false,
+        });
+        line.text.extend_from_slice(record.text);
+        line.ends = record.ends;
+        if line.ends || line.text.len() >= LINE { open.take() } else { None }
+    }
+
+    /// The incomplete lines, for example a prompt.
+    pub fn flush(&mut self) -> impl Iterator<Item = Line> {
+        std::mem::take(&mut self.open).into_iter().flatten()
+    }
+
+    /// Whether there are no incomplete lines.
+    pub fn is_empty(&self) -> bool {
+        self.open.iter().all(Option::is_none)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_is_read_with_its_offset() {
+        let read = |text: &str| nanoseconds(text.as_bytes());
+        assert_eq!(read("1970-01-01T00:00:00.000000001+00:00"), Some(1));
+        assert_eq!(read("2026-11-20T22:20:19.461297084+00:00"), Some(1_795_213_219_461_297_084));
+        assert_eq!(read("2024-02-29T23:30:00.000000000-01:30"), read("2024-03-01T01:00:00.000000000+00:00"));
+        assert_eq!(read("2026-11-20"), None);
+    }
+
+    #[test]
+    fn partial_lines_are_joined_per_stream() {
+        let mut joiner = LineJoiner::default();
+        let mut lines = Vec::new();
+        let time = "2026-11-20T22:20:19.461297084+00:00";
+        for record in
+            ["stdout P one ", "stderr F other", "stdout P  two ", "stdout F end", "stdout P prompt: "]
+        {
+            let raw = format!("{time} {record}");
+            lines.extend(joiner.join(Record::parse(raw.as_bytes()).expect("a record")));
+        }
+        assert!(!joiner.is_empty());
+        lines.extend(joiner.flush());
+        let text: Vec<_> = lines.iter().map(|line| (line.stream.as_str(), line.ends, &*line.text)).collect();
+        assert_eq!(
+            text,
+            [
+                ("stderr", true, &b"other"[..]),
+                ("stdout", true, b"one  two end"),
+                ("stdout", false, b"prompt: ")
+            ]
+        );
+        assert!(joiner.is_empty());
+    }
+}

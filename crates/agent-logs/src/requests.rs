@@ -1,0 +1,286 @@
+//! Answers requests for logs, with the plain text or with a JSON object for each line.
+
+use crate::{
+    cursor::{Cursor, LogSource, Step},
+    lines::{Line, LineJoiner},
+    store::{self, Position, Store, Writer},
+};
+use bytes::Bytes;
+use futures_util::stream::{self, BoxStream, StreamExt};
+use holdfast_agent_host::tenant::{Slot, Tenant, TenantPool};
+use holdfast_api::{LogLine, LogRow, LogStream, LogsAsk};
+use holdfast_types::DurationMs;
+use std::{collections::VecDeque, io, sync::Arc, time::Duration};
+
+/// The polling interval of a followed log.
+const LOG_POLL: DurationMs = DurationMs::from_ms(100);
+/// The size of one part of an answer.
+const PART: usize = 64 << 10;
+/// After so many reads without new text an incomplete line is sent.
+const MAX_IDLE: u32 = 3;
+
+/// The [`answer`] to a request and its slot, or a refusal if the log's environment has its share of `readers`.
+pub async fn admit(
+    store: &Arc<Store>,
+    readers: &TenantPool,
+    request: LogsAsk,
+) -> (BoxStream<'static, Bytes>, Option<Slot>) {
+    let own = Arc::clone(store);
+    let env = request.select.map(|select| select.env);
+    let origin = tokio::task::spawn_blocking(move || store::origin(&own.find(request.instance, env)?.dir));
+    let tenant = match origin.await {
+        Ok(Some(origin)) => Tenant::new(origin.org, origin.app, origin.env),
+        // A list, or a log that does not exist.
+        _ => Tenant::unknown(env.map(|env| env.to_string()).unwrap_or_default()),
+    };
+    match readers.try_take_nested(tenant.holders()) {
+        Ok(slot) => (answer(Arc::clone(store), request), Some(slot)),
+        Err(over) => {
+            let mut text = format!("{over}; close one and try again").into_bytes();
+            if request.select.is_some_and(|select| select.lines) {
+                let line = LogLine { is_refusal: true, ..LogLine::of(0, LogStream::Stdout, &text, true) };
+                text = serde_json::to_vec(&line).expect("a line is plain data");
+            }
+            text.push(b'\n');
+            (stream::iter([Bytes::from(text)]).boxed(), None)
+        }
+    }
+}
+
+/// The answer to a request: the last lines of an instance and, if requested, new ones, or a list of all logs.
+pub fn answer(store: Arc<Store>, request: LogsAsk) -> BoxStream<'static, Bytes> {
+    if let Some(select) = request.select.filter(|select| select.list) {
+        let list = async move { tokio::task::spawn_blocking(move || list(&store, select.env)).await };
+        return stream::once(async { list.await.unwrap_or_default() }).boxed();
+    }
+    let open = tokio::task::spawn_blocking(move || Merged::open(&store, request));
+    let reader = stream::once(open).filter_map(|opened| async {
+        match opened.ok()? {
+            Ok(reader) => reader,
+            Err(error) => {
+                tracing::warn!(%error, "a log cannot be read");
+                None
+            }
+        }
+    });
+    reader.flat_map(text_of).boxed()
+}
+
+fn list(store: &Store, env: holdfast_types::EnvId) -> Bytes {
+    let row = |(instance, origin, gone): (_, store::Origin, _)| LogRow {
+        instance,
+        env: origin.env_id,
+        process: origin.process,
+        release: origin.release.map(u64::from),
+        node: None,
+        began: origin.began,
+        runs: origin.runs,
+        running: origin.run.is_some(),
+        gone,
+        ended: origin.ended.as_ref().map(|(at, _)| *at),
+        how: origin.ended.map(|(_, how)| how),
+    };
+    let rows: Vec<LogRow> = store.list(Some(env)).into_iter().map(row).collect();
+    serde_json::to_vec(&rows).expect("rows are plain data").into()
+}
+
+/// The text of a log, until it ends.
+fn text_of(reader: Merged) -> BoxStream<'static, Bytes> {
+    let next = |reader: Option<Merged>| async move {
+        let mut reader = reader?;
+        loop {
+            let read = tokio::task::spawn_blocking(move || (reader.next(), reader)).await;
+            let (text, step);
+            ((text, step), reader) = read.ok()?;
+            match (text.is_empty(), step) {
+                (true, Step::Ended) => return None,
+                (false, Step::Ended) => return Some((text.into(), None)),
+                (false, _) => return Some((Bytes::from(text), Some(reader))),
+                (true, _) => tokio::time::sleep(Duration::from(LOG_POLL)).await,
+            }
+        }
+    };
+    stream::unfold(Some(reader), next).boxed()
+}
+
+/// Reads the lines of one request: output and access log, ordered by time.
+struct Merged {
+    logs: Vec<LogReader>,
+    /// The number of lines to skip, because each log begins with as many last lines as were requested of both.
+    skip: usize,
+    request: LogsAsk,
+}
+
+impl Merged {
+    /// Opens the logs and finds the last lines. `None` if there is no log.
+    fn open(store: &Arc<Store>, request: LogsAsk) -> io::Result<Option<Self>> {
+        let writers: &[Writer] = match request.select.and_then(|select| select.stream) {
+            None => &[Writer::Monitor, Writer::Edge],
+            Some(LogStream::Access) => &[Writer::Edge],
+            Some(LogStream::Stdout | LogStream::Stderr) => &[Writer::Monitor],
+        };
+        let logs = writers.iter().map(|writer| LogReader::open(Arc::clone(store), request, *writer));
+        let Some(logs) = logs.collect::<io::Result<Option<Vec<_>>>>()? else { return Ok(None) };
+        let skip = logs.iter().map(|log| log.tail).sum::<usize>().saturating_sub(request.tail_lines as usize);
+        Ok(Some(Self { logs, skip, request }))
+    }
+
+    /// The next part of the text.
+    fn next(&mut self) -> (Vec<u8>, Step) {
+        let mut text = Vec::new();
+        self.logs.iter_mut().filter(|log| log.step == Step::Idle).for_each(|log| log.step = Step::More);
+        while text.len() < PART {
+            self.logs.iter_mut().for_each(LogReader::fill);
+            let waiting = self.logs.iter_mut().filter(|log| !log.lines.is_empty());
+            let Some(line) = waiting.min_by_key(|log| log.lines[0].at).and_then(|log| log.lines.pop_front())
+            else {
+                let has_ended = self.logs.iter().all(|log| log.step == Step::Ended);
+                return (text, if has_ended { Step::Ended } else { Step::Idle });
+            };
+            match self.skip.checked_sub(1) {
+                Some(rest) => self.skip = rest,
+                None => write(&self.request, &line, &mut text),
+            }
+        }
+        (text, Step::More)
+    }
+}
+
+/// Reads the lines of one log.
+struct LogReader {
+    cursor: Cursor,
+    joiner: LineJoiner,
+    /// Lines that are read, and the result of the last read.
+    lines: VecDeque<Line>,
+    step: Step,
+    /// Lines of this time or later are left out, in nanoseconds since 1970.
+    before: u64,
+    /// The number of last lines that it begins with.
+    tail: usize,
+    /// The number of lines to skip before the requested last ones.
+    skip: usize,
+    request: LogsAsk,
+    /// Whether the reader has reached the end that the log had at the start.
+    is_following: bool,
+    /// Consecutive reads without new text.
+    idle: u32,
+}
+
+impl LogReader {
+    /// Opens the log and finds the last lines. `None` if there is no log.
+    fn open(store: Arc<Store>, request: LogsAsk, writer: Writer) -> io::Result<Option<Self>> {
+        let env = request.select.map(|select| select.env);
+        let Some(log) = store.find(request.instance, env) else { return Ok(None) };
+        let origin = store::origin(&log.dir);
+        let env = env.or(origin.as_ref().map(|origin| origin.env_id));
+        let since = request.select.and_then(|select| select.since);
+        let source = LogSource { store, id: request.instance, env };
+        let mut cursor = Cursor::open(source, log.of(writer), Position::default(), since)?;
+        let mut end = cursor.end();
+        let mut before = u64::MAX;
+        let is_previous = request.select.is_some_and(|select| select.previous);
+        if let Some(store::Origin { run: Some(run), run_began, .. }) = origin.filter(|_| is_previous) {
+            match writer {
+                Writer::Monitor => end = run.min(end),
+                Writer::Edge => before = run_began.map_or(0, |began| began.as_ms() * 1_000_000),
+            }
+        }
+        cursor.set_end(Some(end));
+        let joiner = LineJoiner::default();
+        let lines = VecDeque::new();
+        let step = Step::More;
+        let mut reader = Self {
+            cursor,
+            joiner,
+            lines,
+            step,
+            before,
+            tail: 0,
+            skip: 0,
+            request,
+            is_following: false,
+            idle: 0,
+        };
+        reader.find_tail()?;
+        Ok(Some(reader))
+    }
+
+    /// Goes back file by file until there are enough lines.
+    fn find_tail(&mut self) -> io::Result<()> {
+        let wanted = self.request.tail_lines as usize;
+        let mut start = self.cursor.files();
+        let mut back = 1;
+        loop {
+            start = start.saturating_sub(back);
+            back *= 2;
+            self.cursor.seek_file(start)?;
+            let mut count = 0;
+            while self.read(&mut |_| count += 1)? != Step::Ended {}
+            self.joiner.flush().for_each(|line| count += usize::from(matches(&self.request, &line)));
+            // The first line of each stream may be incomplete.
+            if start == 0 || count >= wanted.saturating_add(2) {
+                self.tail = count.min(wanted);
+                self.skip = count - self.tail;
+                return self.cursor.seek_file(start);
+            }
+        }
+    }
+
+    fn read(&mut self, each: &mut dyn FnMut(Line)) -> io::Result<Step> {
+        let Self { cursor, joiner, request, before, .. } = self;
+        cursor.step(&mut |_, record| {
+            if let Some(line) = joiner.join(record).filter(|line| line.at < *before && matches(request, line))
+            {
+                each(line);
+            }
+        })
+    }
+
+    /// Reads until there is a line, or no more text.
+    fn fill(&mut self) {
+        while self.lines.is_empty() && self.step == Step::More {
+            let mut lines = Vec::new();
+            let follow = self.request.follow;
+            let step = self.read(&mut |line| lines.push(line)).unwrap_or_else(|error| {
+                tracing::warn!(%error, "a log cannot be read to its end");
+                Step::Ended
+            });
+            if step == Step::Ended || step == Step::Idle && self.idle >= MAX_IDLE {
+                lines.extend(self.joiner.flush().filter(|line| matches(&self.request, line)));
+            }
+            self.idle = if step == Step::Idle { self.idle + 1 } else { 0 };
+            let skipped = self.skip.min(lines.len());
+            self.skip -= skipped;
+            self.lines.extend(lines.drain(skipped..));
+            match step {
+                Step::More => {}
+                Step::Ended if follow && !self.is_following => {
+                    self.is_following = true;
+                    self.cursor.set_end(None);
+                }
+                step => self.step = step,
+            }
+        }
+    }
+}
+
+/// Whether the request includes a line.
+fn matches(request: &LogsAsk, line: &Line) -> bool {
+    request.select.is_none_or(|select| {
+        select.stream.is_none_or(|stream| stream == line.stream)
+            && select.since.is_none_or(|since| line.at / 1_000_000 >= since.as_ms())
+            && select.until.is_none_or(|until| line.at / 1_000_000 < until.as_ms())
+    })
+}
+
+fn write(request: &LogsAsk, line: &Line, into: &mut Vec<u8>) {
+    if !request.select.is_some_and(|select| select.lines) {
+        into.extend_from_slice(line.stream.mark().as_bytes());
+        into.extend_from_slice(&line.text);
+        into.extend(line.ends.then_some(b'\n'));
+        return;
+    }
+    serde_json::to_writer(&mut *into, &LogLine::of(line.at, line.stream, &line.text, line.ends))
+        .expect("a line is plain data");
+    into.push(b'\n');
+}

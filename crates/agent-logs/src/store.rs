@@ -1,0 +1,631 @@
+//! The log files of instances, from their first run until after they are deleted.
+//!
+//! The monitor of an instance writes one file. On request, or when that file is very large, it continues in a new one, and
+//! the name of the old one is lost. So each file gets a second name before anything is written to it:
+//!
+//! ```text
+//!  instances/ID/log       the current file of the monitor ─┐ hard links
+//!  instances/ID/log.tmp   its next file, still empty       ─┤
+//!  instances/ID/logs/     00000006.2097152.zst  00000007  00000008  origin.json
+//!  instances/ID/logs/access/   00000001.4194304.zst  00000002  current
+//!  logs/ENV/ID/           the directory `logs` of a deleted instance
+//! ```
+//! Files that the monitor does not write any more are compressed. Their name contains the size of the text.
+//!
+//! The agent writes the access log, to files of its own: the monitor does not always append, so it would overwrite the
+//! lines of another writer. And so requests do not evict what the instance has printed.
+//!
+//! Invariants: the newest [`INSTANCE_LOG_RETAINED_BYTES`] of text can always be read, however fast an instance writes. A file
+//! that the monitor may still open is never deleted: the monitor would exit, and the instance with it.
+
+use crate::lines::{LineJoiner, Record};
+use holdfast_agent_host::{
+    paths::{AgentPaths, InstancePaths},
+    started::Started,
+};
+use holdfast_api::LogEnding;
+use holdfast_types::{ByteSize, DurationMs, EnvId, InstanceId, Name, Timestamp, plan::InstanceSpec};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs::{self, File, Metadata, OpenOptions},
+    io::{self, Read, Seek, SeekFrom, Write},
+    os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt},
+    path::{Path, PathBuf},
+};
+
+/// The size at which an instance's log file is rotated.
+pub const LOG_ROTATE_BYTES: ByteSize = ByteSize::from_mib(4);
+/// The minimum of an instance's newest output that its host keeps.
+pub const INSTANCE_LOG_RETAINED_BYTES: ByteSize = ByteSize::from_mib(10);
+/// The interval at which log sizes are checked.
+pub const LOG_SIZE_CHECK_INTERVAL: DurationMs = DurationMs::from_ms(500);
+/// The same while an instance prints a lot.
+const LOG_BUSY_CHECK_INTERVAL: DurationMs = DurationMs::from_ms(25);
+/// How long the output of instances that are gone is kept.
+const LOG_RETENTION: DurationMs = DurationMs::from_secs(7 * 24 * 3600);
+/// Compressed logs of removed instances that a host keeps per environment.
+const ENV_LOG_ARCHIVE_BYTES: ByteSize = ByteSize::from_mib(64);
+/// Compressed logs of removed instances that a host keeps in total.
+const HOST_LOG_ARCHIVE_BYTES: ByteSize = ByteSize::from_mib(1024);
+/// Logs of removed instances that a host keeps per process or task. A schedule would leave thousands.
+pub(crate) const PROCESS_LOGS_KEPT: usize = 200;
+/// The length of time, stream and tag before the text of each record.
+const RECORD_HEAD: u64 = 45;
+/// The message on the control pipe of the monitor that makes it open a new file.
+const REOPEN: &[u8] = b"2 0 0\n";
+
+/// A position in the log of an instance: a file, and an offset in its uncompressed content.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Position {
+    pub file: u64,
+    pub offset: u64,
+}
+
+/// The instance that wrote a log, and its runs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Origin {
+    pub org: Name,
+    pub app: Name,
+    pub env: Name,
+    pub env_id: EnvId,
+    pub process: Name,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release: Option<u32>,
+    pub began: Timestamp,
+    pub runs: u32,
+    /// The start of the current run; `None` if it has ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run: Option<Position>,
+    /// When the last run began.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run_began: Option<Timestamp>,
+    /// When the last run ended, and how.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ended: Option<(Timestamp, LogEnding)>,
+}
+
+impl Origin {
+    fn of(spec: &InstanceSpec, began: Timestamp) -> Self {
+        Self {
+            org: spec.org.clone(),
+            app: spec.app.clone(),
+            env: spec.env.clone(),
+            env_id: spec.env_id,
+            process: spec.process.clone(),
+            release: spec.release,
+            began,
+            runs: 0,
+            run: None,
+            run_began: None,
+            ended: None,
+        }
+    }
+}
+
+/// A log file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Part {
+    pub number: u64,
+    pub path: PathBuf,
+    /// The size of the text, if the file is compressed.
+    pub compressed: Option<u64>,
+}
+
+/// Who writes a log. An instance has a log of each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Writer {
+    /// Its output.
+    Monitor,
+    /// Its access log.
+    Edge,
+}
+
+/// The log of an instance.
+#[derive(Clone, Debug)]
+pub struct Log {
+    pub dir: PathBuf,
+    /// The paths of the instance; `None` if it is deleted.
+    pub instance: Option<InstancePaths>,
+    pub writer: Writer,
+}
+
+impl Log {
+    /// From the log that [`Store::find`] returns, that of this writer.
+    pub fn of(self, writer: Writer) -> Self {
+        match writer {
+            Writer::Monitor => self,
+            Writer::Edge => {
+                Self { dir: self.dir.join(ACCESS), instance: self.instance.map(access_paths), writer }
+            }
+        }
+    }
+}
+
+/// The paths of an instance, with those of its access log in place of those of its output.
+fn access_paths(own: InstancePaths) -> InstancePaths {
+    let logs = own.logs.join(ACCESS);
+    InstancePaths { log: logs.join("current"), log_next: logs.join("next"), logs, ..own }
+}
+
+/// An instance that has a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ListedLog {
+    pub id: InstanceId,
+    pub writer: Writer,
+    /// Its environment, if it is deleted.
+    pub env: Option<EnvId>,
+    /// Inode and size of the current file: they change when the instance writes.
+    pub version: (u64, u64),
+}
+
+/// The logs of all instances of an agent.
+#[derive(Debug)]
+pub struct Store {
+    paths: AgentPaths,
+    /// The inode of each instance's current file. Locked while files are renamed, linked or deleted.
+    current: Mutex<BTreeMap<InstanceId, u64>>,
+    /// Locked while files are compressed, which can take long. The other lock is not held then.
+    compression: Mutex<()>,
+    /// Instances that may have a file to compress.
+    rotated: Mutex<BTreeSet<InstanceId>>,
+}
+
+impl Store {
+    pub fn new(paths: AgentPaths) -> Self {
+        Self { paths, current: Mutex::default(), compression: Mutex::default(), rotated: Mutex::default() }
+    }
+
+    /// Prepares the log file for a new run, and records the run.
+    pub fn begin(&self, id: InstanceId, spec: &InstanceSpec, now: Timestamp) -> io::Result<()> {
+        let own = self.paths.instance(id);
+        let _held = self.current.lock();
+        if !own.log.exists() {
+            // It is left of an earlier run.
+            let _ = fs::remove_file(&own.log_next);
+            OpenOptions::new().append(true).create(true).mode(0o600).open(&own.log)?;
+        }
+        name_files(&own)?;
+        end_lines(&own.log)?;
+        let written = fs::metadata(&own.log)?;
+        let file = parts(&own.logs)?.into_iter().find(|part| is_file(part, &written));
+        let mut origin = origin(&own.logs).unwrap_or_else(|| Origin::of(spec, now));
+        origin.release = spec.release;
+        origin.runs += 1;
+        origin.run_began = Some(now);
+        origin.run = Some(Position { file: file.map_or(0, |part| part.number), offset: written.len() });
+        write_origin(&own.logs, &origin)
+    }
+
+    /// Records how the current run of an instance ended.
+    pub fn ended(&self, id: InstanceId, how: LogEnding, now: Timestamp) {
+        let dir = &self.paths.instance(id).logs;
+        let _held = self.current.lock();
+        let Some(mut origin) = origin(dir) else { return };
+        origin.run = None;
+        origin.ended = Some((now, how));
+        if let Err(error) = write_origin(dir, &origin) {
+            tracing::warn!(instance = %id, %error, "cannot write the exit reason to the instance log");
+        }
+    }
+
+    /// Adds records to the access log of an instance.
+    ///
+    /// # Errors
+    /// The instance has no log here, or the disk fails.
+    pub fn append_access(&self, id: InstanceId, records: &[u8]) -> io::Result<()> {
+        let own = access_paths(self.paths.instance(id));
+        let _held = self.current.lock();
+        let has_room = |log: Metadata| log.nlink() > 1 && log.len() < LOG_ROTATE_BYTES.bytes();
+        if !fs::metadata(&own.log).is_ok_and(has_room) {
+            if !own.logs.exists() {
+                fs::DirBuilder::new().mode(0o700).create(&own.logs)?;
+            }
+            let number = parts(&own.logs)?.last().map_or(1, |part| part.number + 1);
+            OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&own.log_next)?;
+            // In this order: for readers, a numbered file that is not the current one has ended.
+            fs::rename(&own.log_next, &own.log)?;
+            fs::hard_link(&own.log, own.logs.join(format!("{number:08}")))?;
+            self.rotated.lock().insert(id);
+        }
+        let written = OpenOptions::new().append(true).open(&own.log)?.write_all(records);
+        // Nothing may follow half a record.
+        written.inspect_err(|_| drop(fs::remove_file(&own.log)))
+    }
+
+    /// Prepares the next file of an instance, and makes its monitor use it if the current one is large. Returns whether
+    /// the instance should be checked again soon.
+    pub fn rotate(&self, id: InstanceId) -> io::Result<bool> {
+        let own = self.paths.instance(id);
+        let Ok(log) = fs::metadata(&own.log) else { return Ok(false) };
+        let has_next = fs::metadata(&own.log_next).is_ok_and(|next| next.nlink() > 1);
+        let is_large = log.len() >= LOG_ROTATE_BYTES.bytes();
+        let mut current = self.current.lock();
+        let is_known = current.get(&id) == Some(&log.ino());
+        if is_known && has_next && !is_large {
+            return Ok(false);
+        }
+        if log.nlink() < 2 || !has_next {
+            name_files(&own)?;
+        }
+        if !is_known {
+            Self::adopt(&own)?;
+            current.insert(id, log.ino());
+        }
+        self.rotated.lock().insert(id);
+        Ok(is_large && reopen(&own) || !is_known)
+    }
+
+    /// Compresses files that the monitors do not write any more, and deletes the oldest.
+    pub fn compress(&self) {
+        self.rotated.lock().extend(self.present());
+        self.compress_rotated();
+    }
+
+    /// The same for instances whose log was rotated since the last time.
+    pub fn compress_rotated(&self) {
+        let rotated = std::mem::take(&mut *self.rotated.lock());
+        for id in rotated {
+            let own = self.paths.instance(id);
+            let _held = self.compression.lock();
+            for own in [own.clone(), access_paths(own)] {
+                if let Err(error) = compress(&own.logs, Some(&own), INSTANCE_LOG_RETAINED_BYTES.bytes()) {
+                    tracing::debug!(instance = %id, %error, "its log cannot be compressed; retrying");
+                }
+            }
+        }
+    }
+
+    /// Creates the missing `origin.json` of an instance that an earlier version has started.
+    fn adopt(own: &InstancePaths) -> io::Result<()> {
+        if origin(&own.logs).is_some() {
+            return Ok(());
+        }
+        let Some(started) = Started::read(own) else { return Ok(()) };
+        let began = fs::metadata(&own.spec).map_or(Timestamp::ZERO, |spec| modified(&spec));
+        let run = Some(Position::default());
+        write_origin(&own.logs, &Origin { runs: 1, run, ..Origin::of(&started.spec, began) })
+    }
+
+    /// Instances that are not deleted.
+    pub fn present(&self) -> Vec<InstanceId> {
+        names(&self.paths.instances).into_iter().filter_map(|name| name.parse().ok()).collect()
+    }
+
+    /// Keeps the log of an instance that is about to be deleted.
+    pub fn archive(&self, id: InstanceId, now: Timestamp) -> io::Result<()> {
+        let own = self.paths.instance(id);
+        let _compression = self.compression.lock();
+        let mut current = self.current.lock();
+        current.remove(&id);
+        if own.log.exists() {
+            name_files(&own)?;
+            Self::adopt(&own)?;
+        }
+        let Some(mut origin) = origin(&own.logs) else { return Ok(()) };
+        if origin.run.take().is_some() {
+            origin.ended = Some((now, LogEnding::Stopped));
+        }
+        write_origin(&own.logs, &origin)?;
+        let archived = self.archived(origin.env_id, id);
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(self.paths.logs.join(origin.env_id.to_string()))?;
+        // Left of an earlier life of this instance.
+        if archived.exists() {
+            fs::remove_dir_all(&archived)?;
+        }
+        // It has its second name. After a crash it would look like a new log, and replace the archive.
+        if own.log.exists() {
+            fs::remove_file(&own.log)?;
+        }
+        fs::rename(&own.logs, &archived)?;
+        compress(&archived, None, INSTANCE_LOG_RETAINED_BYTES.bytes())?;
+        compress(&archived.join(ACCESS), None, INSTANCE_LOG_RETAINED_BYTES.bytes())
+    }
+
+    fn archived(&self, env: EnvId, id: InstanceId) -> PathBuf {
+        self.paths.logs.join(env.to_string()).join(id.to_string())
+    }
+
+    /// The log of an instance, if it exists and belongs to this environment.
+    pub fn find(&self, id: InstanceId, env: Option<EnvId>) -> Option<Log> {
+        let own = self.paths.instance(id);
+        let _held = self.current.lock();
+        if own.log.exists() {
+            // Readers find only files that have their second name.
+            let _ = name_files(&own);
+            let _ = Self::adopt(&own);
+            let is_in_env = env.is_none_or(|env| origin(&own.logs).is_some_and(|found| found.env_id == env));
+            return is_in_env.then(|| Log {
+                dir: own.logs.clone(),
+                instance: Some(own),
+                writer: Writer::Monitor,
+            });
+        }
+        let dir = self.archived(env?, id);
+        dir.exists().then_some(Log { dir, instance: None, writer: Writer::Monitor })
+    }
+
+    /// The origins of all logs, or of those of one environment, and whether the instance is deleted.
+    pub fn list(&self, env: Option<EnvId>) -> Vec<(InstanceId, Origin, bool)> {
+        let present = self.present().into_iter().map(|id| (id, self.paths.instance(id).logs, false));
+        let envs = match env {
+            Some(env) => vec![env.to_string()],
+            None => names(&self.paths.logs),
+        };
+        let gone = envs.iter().flat_map(|env| {
+            let dir = self.paths.logs.join(env);
+            names(&dir).into_iter().filter_map(move |name| Some((name.parse().ok()?, dir.join(name), true)))
+        });
+        let known = present.chain(gone).filter_map(|(id, dir, gone)| Some((id, origin(&dir)?, gone)));
+        known.filter(|(_, origin, _)| env.is_none_or(|env| origin.env_id == env)).collect()
+    }
+
+    /// The logs of all instances.
+    pub fn ids(&self) -> Vec<ListedLog> {
+        let both = |id| [(id, Writer::Monitor), (id, Writer::Edge)];
+        let present = self.present().into_iter().flat_map(both).filter_map(|(id, writer)| {
+            let own = self.paths.instance(id);
+            let log =
+                fs::metadata(if writer == Writer::Edge { access_paths(own).log } else { own.log }).ok()?;
+            Some(ListedLog { id, writer, env: None, version: (log.ino(), log.len()) })
+        });
+        let gone = names(&self.paths.logs).into_iter().filter_map(|name| name.parse::<EnvId>().ok());
+        let gone = gone.flat_map(|env| {
+            let ids = names(&self.paths.logs.join(env.to_string())).into_iter();
+            let logs = ids.filter_map(|id| id.parse().ok()).flat_map(both);
+            logs.filter(move |(id, writer)| {
+                *writer == Writer::Monitor || self.archived(env, *id).join(ACCESS).exists()
+            })
+            .map(move |(id, writer)| ListedLog { id, writer, env: Some(env), version: (0, 0) })
+        });
+        present.chain(gone).collect()
+    }
+
+    /// Deletes logs of deleted instances that are too old or too large. `share`: divides the usual size limits.
+    pub fn evict(&self, now: Timestamp, share: u64) {
+        let mut archived = Vec::new();
+        for env in names(&self.paths.logs) {
+            let dir = self.paths.logs.join(&env);
+            for name in names(&dir) {
+                let path = dir.join(name);
+                let files = [parts(&path), parts(&path.join(ACCESS))].into_iter().flatten().flatten();
+                let size = files.map(|part| size(&part)).sum::<u64>() + 4096;
+                let ended = fs::metadata(path.join(ORIGIN)).map_or(Timestamp::ZERO, |found| modified(&found));
+                let process = origin(&path).map(|origin| origin.process);
+                archived.push(ArchivedLog { env: env.clone(), process, path, size, ended });
+            }
+        }
+        for path in surplus(archived, now, share) {
+            if let Err(error) = fs::remove_dir_all(&path) {
+                tracing::warn!(path = %path.display(), %error, "an old log cannot be deleted");
+            }
+        }
+    }
+}
+
+/// The log of a deleted instance.
+#[derive(Clone, Debug)]
+struct ArchivedLog {
+    env: String,
+    process: Option<Name>,
+    path: PathBuf,
+    size: u64,
+    ended: Timestamp,
+}
+
+/// The logs to delete: those that are too old or too many, and while the rest is too large, the oldest of the environment with the
+/// largest logs. So an instance that writes a lot does not evict the logs of other environments.
+fn surplus(mut logs: Vec<ArchivedLog>, now: Timestamp, share: u64) -> Vec<PathBuf> {
+    logs.sort_by_key(|log| std::cmp::Reverse(log.ended));
+    let oldest = now.minus(LOG_RETENTION);
+    let mut envs = BTreeMap::<String, Vec<ArchivedLog>>::new();
+    let mut surplus = Vec::new();
+    let mut counts = BTreeMap::<(String, Option<Name>), usize>::new();
+    for log in logs {
+        let count = counts.entry((log.env.clone(), log.process.clone())).or_default();
+        *count += 1;
+        if log.ended < oldest || *count > PROCESS_LOGS_KEPT {
+            surplus.push(log.path)
+        } else {
+            envs.entry(log.env.clone()).or_default().push(log)
+        }
+    }
+    let sum = |logs: &Vec<ArchivedLog>| logs.iter().map(|log| log.size).sum::<u64>();
+    loop {
+        let total: u64 = envs.values().map(sum).sum();
+        let Some((size, largest)) =
+            envs.values_mut().map(|env| (sum(env), env)).max_by_key(|(size, _)| *size)
+        else {
+            return surplus;
+        };
+        if total <= HOST_LOG_ARCHIVE_BYTES.bytes() / share && size <= ENV_LOG_ARCHIVE_BYTES.bytes() / share {
+            return surplus;
+        }
+        surplus.extend(largest.pop().map(|log| log.path));
+    }
+}
+
+const ORIGIN: &str = "origin.json";
+const ACCESS: &str = "access";
+
+/// Reads the origin of the log in a directory.
+pub fn origin(dir: &Path) -> Option<Origin> {
+    serde_json::from_slice(&fs::read(dir.join(ORIGIN)).ok()?).ok()
+}
+
+fn write_origin(dir: &Path, origin: &Origin) -> io::Result<()> {
+    let new = dir.join("origin.tmp");
+    fs::write(&new, serde_json::to_vec(origin)?)?;
+    fs::rename(new, dir.join(ORIGIN))
+}
+
+fn names(dir: &Path) -> Vec<String> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
+}
+
+fn modified(of: &Metadata) -> Timestamp {
+    Timestamp::from_ms(u64::try_from(of.mtime()).unwrap_or(0) * 1000)
+}
+
+fn size(part: &Part) -> u64 {
+    fs::metadata(&part.path).map_or(0, |found| found.len())
+}
+
+fn is_file(part: &Part, file: &Metadata) -> bool {
+    fs::metadata(&part.path).is_ok_and(|found| found.ino() == file.ino())
+}
+
+/// The log files in a directory, the oldest first.
+pub fn parts(dir: &Path) -> io::Result<Vec<Part>> {
+    let mut found = BTreeMap::new();
+    let entries = match fs::read_dir(dir) {
+        // Most instances have no access log.
+        Err(error) if error.kind() == io::ErrorKind::NotFound && dir.ends_with(ACCESS) => {
+            return Ok(Vec::new());
+        }
+        entries => entries?,
+    };
+    for entry in entries {
+        let name = entry?.file_name();
+        let mut words = name.to_str().unwrap_or_default().split('.');
+        let Some(number) = words.next().and_then(|word| word.parse().ok()) else { continue };
+        let compressed = match (words.next(), words.next()) {
+            (None, _) => None,
+            (Some(text), Some("zst")) => text.parse().ok(),
+            _ => continue,
+        };
+        // During compression both files exist.
+        let part = Part { number, path: dir.join(&name), compressed };
+        if compressed.is_some() || !found.contains_key(&number) {
+            found.insert(number, part);
+        }
+    }
+    Ok(found.into_values().collect())
+}
+
+/// Creates the second names of the monitor's current and next file, and the next file itself.
+fn name_files(own: &InstancePaths) -> io::Result<()> {
+    let dir = &own.logs;
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    let mut last = parts(dir)?.last().map_or(0, |part| part.number);
+    let mut next = || {
+        last += 1;
+        dir.join(format!("{last:08}"))
+    };
+    // Earlier versions kept one file of previous runs.
+    if own.log_before.exists() {
+        fs::rename(&own.log_before, next())?;
+    }
+    if fs::metadata(&own.log).is_ok_and(|log| log.nlink() < 2) {
+        fs::hard_link(&own.log, next())?;
+    }
+    let linked = match fs::metadata(&own.log_next) {
+        Ok(found) if found.nlink() > 1 => return Ok(()),
+        Ok(_) => fs::hard_link(&own.log_next, next()),
+        Err(_) => {
+            let new = next();
+            OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
+            fs::hard_link(&new, &own.log_next)
+        }
+    };
+    match linked {
+        // The monitor has just used or created it. The next call handles that.
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::AlreadyExists) => {
+            Ok(())
+        }
+        other => other,
+    }
+}
+
+/// Completes the last lines of the previous run, so that they are not joined with those of the next one.
+fn end_lines(log: &Path) -> io::Result<()> {
+    let mut log = OpenOptions::new().read(true).append(true).open(log)?;
+    let size = log.metadata()?.len();
+    let tail = 64 << 10;
+    log.seek(SeekFrom::Start(size.saturating_sub(tail)))?;
+    let mut last = Vec::new();
+    log.read_to_end(&mut last)?;
+    if last.last().is_some_and(|byte| *byte != b'\n') {
+        log.write_all(b"\n")?;
+    }
+    let mut joiner = LineJoiner::default();
+    let mut time = String::new();
+    for raw in last.split(|byte| *byte == b'\n').skip(usize::from(size > tail)) {
+        let Some(record) = Record::parse(raw) else { continue };
+        joiner.join(record);
+        time =
+            String::from_utf8_lossy(raw.split(|byte| *byte == b' ').next().unwrap_or_default()).into_owned();
+    }
+    joiner.flush().try_for_each(|line| writeln!(log, "{time} {} F ", line.stream.as_str()))
+}
+
+/// Makes the monitor continue in the next file. Returns false if there is no monitor.
+fn reopen(own: &InstancePaths) -> bool {
+    let pipe = OpenOptions::new().write(true).custom_flags(libc::O_NONBLOCK).open(own.bundle.join("ctl"));
+    pipe.and_then(|mut pipe| pipe.write_all(REOPEN)).is_ok()
+}
+
+/// Compresses the files that the monitor does not write any more, the newest first, until they contain `limit` bytes of
+/// text, and deletes the older ones.
+fn compress(dir: &Path, own: Option<&InstancePaths>, limit: u64) -> io::Result<()> {
+    let mut all = parts(dir)?;
+    if own.is_some() {
+        // The monitor may be about to use the last one.
+        all.pop();
+    }
+    // Read after the list, and the next file before the current one: so a file that the monitor uses is either found
+    // here or missing in the list.
+    let files = own.into_iter().flat_map(|own| [&own.log_next, &own.log]);
+    let open: BTreeSet<u64> = files.filter_map(|path| Some(fs::metadata(path).ok()?.ino())).collect();
+    let mut text = 0;
+    for part in all.into_iter().rev() {
+        let found = fs::metadata(&part.path)?;
+        if open.contains(&found.ino()) {
+            continue;
+        }
+        if text >= limit || found.len() == 0 {
+            fs::remove_file(&part.path)?;
+            continue;
+        }
+        text += match part.compressed {
+            Some(text) => text,
+            None => compress_file(dir, &part, &found)?,
+        };
+    }
+    Ok(())
+}
+
+fn compress_file(dir: &Path, part: &Part, found: &Metadata) -> io::Result<u64> {
+    let new = dir.join("packing.tmp");
+    let mut from = File::open(&part.path)?;
+    let mut to = zstd::Encoder::new(File::create(&new)?, 1)?;
+    let mut size = 0;
+    let mut lines = 0;
+    let mut chunk = vec![0; 128 << 10];
+    loop {
+        let count = from.read(&mut chunk)?;
+        if count == 0 {
+            break;
+        }
+        to.write_all(&chunk[..count])?;
+        size += count as u64;
+        lines += chunk[..count].iter().filter(|byte| **byte == b'\n').count() as u64;
+    }
+    let file = to.finish()?;
+    // Readers use it to skip files that are too old.
+    file.set_modified(found.modified()?)?;
+    let text = size.saturating_sub(lines * RECORD_HEAD);
+    fs::rename(new, dir.join(format!("{:08}.{text}.zst", part.number)))?;
+    fs::remove_file(&part.path)?;
+    Ok(text)
+}
+
+/// How long to wait before the next rotation.
+pub fn pause(is_busy: bool) -> DurationMs {
+    if is_busy { LOG_BUSY_CHECK_INTERVAL } else { LOG_SIZE_CHECK_INTERVAL }
+}

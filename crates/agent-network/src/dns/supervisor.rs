@@ -1,0 +1,288 @@
+//! The agent's side of the resolver: writes its table, and starts it again when it ends.
+
+use super::{
+    RESOLVER_UPSTREAM_TIMEOUT, STATUS,
+    server::{Report, TABLE},
+    table::{Entry, Table},
+};
+use holdfast_agent_host::{
+    helper::{Helper, is_same_program},
+    limits::AGENT_RECONCILE,
+    pidfd::Process,
+    tenant::Tenant,
+};
+use holdfast_rt::Backoff;
+use holdfast_types::StopSignal;
+use parking_lot::Mutex;
+use rustix::process::{PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
+use simple_dns::{CLASS, Name, Packet, Question, TYPE, rdata::RData};
+use socket2::{Domain, Protocol, Socket, Type};
+use std::{
+    fs::Permissions,
+    io,
+    net::{Ipv4Addr, SocketAddr},
+    os::{fd::OwnedFd, unix::fs::PermissionsExt},
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
+use tokio::{net::UdpSocket, sync::watch, time::timeout};
+
+/// Connections that wait to be taken by a resolver.
+const RESOLVER_BACKLOG: i32 = 128;
+/// The interval at which a resolver that has not answered yet is queried.
+const RESOLVER_STARTUP_INTERVAL: Duration = Duration::from_millis(50);
+const PORT: u16 = 53;
+
+/// The status of the resolver.
+#[derive(Clone, Debug, Default)]
+pub struct Status {
+    /// Its last report; `None` while it does not answer.
+    pub report: Option<Report>,
+    /// Why names do not resolve, and the remedy.
+    pub error: Option<String>,
+}
+
+impl Status {
+    /// A note for the instances of a tenant whose queries were refused.
+    pub fn note(&self, tenant: &Tenant) -> Option<String> {
+        let holder = self.report.as_ref()?.over_share.as_ref().filter(|holder| tenant.is_in(holder))?;
+        Some(format!("DNS queries were refused: {holder} has too many at once; cache answers in the app"))
+    }
+}
+
+/// Supervises the resolver of an agent.
+#[derive(Debug)]
+pub struct ResolverSupervisor {
+    /// `None` in tests that do not need names.
+    helper: Option<Helper>,
+    gateway: Ipv4Addr,
+    /// As the resolver reads it.
+    table: Mutex<Option<Table>>,
+    status: Mutex<Status>,
+    /// How often it was started again.
+    pub restarts: AtomicU64,
+    /// Whether the resolver was started, or its first start has failed.
+    is_started: watch::Sender<bool>,
+}
+
+/// The sockets of the resolver. Queries wait in them while it is restarted.
+#[derive(Debug)]
+struct Sockets {
+    udp: OwnedFd,
+    tcp: OwnedFd,
+}
+
+impl ResolverSupervisor {
+    pub fn new(helper: Option<Helper>, gateway: Ipv4Addr) -> Self {
+        Self {
+            helper,
+            gateway,
+            table: Mutex::default(),
+            status: Mutex::default(),
+            restarts: AtomicU64::new(0),
+            is_started: watch::Sender::new(false),
+        }
+    }
+
+    /// The status at the last check.
+    pub fn status(&self) -> Status {
+        self.status.lock().clone()
+    }
+
+    /// Replaces the resolver's table; it is used from the next query on.
+    ///
+    /// # Errors
+    /// The file cannot be written. The previous table stays.
+    pub fn update(&self, table: impl FnOnce() -> Table) -> io::Result<()> {
+        let mut current = self.table.lock();
+        // Made under the lock, or it could lack the address of an instance that was added meanwhile.
+        self.write(&mut current, table())
+    }
+
+    /// Adds an instance that is about to start, and waits for the resolver: many programs look up a name first of all.
+    ///
+    /// # Errors
+    /// The file cannot be written. The previous table stays.
+    pub async fn add(&self, entry: Entry) -> io::Result<()> {
+        if self.helper.is_none() {
+            return Ok(());
+        }
+        {
+            let mut current = self.table.lock();
+            let mut table = current.clone().unwrap_or_default();
+            let same = |known: &&mut Entry| known.addresses.first() == entry.addresses.first();
+            match table.instances.iter_mut().find(same) {
+                Some(known) => known.addresses = entry.addresses,
+                None => table.instances.push(entry),
+            }
+            self.write(&mut current, table)?;
+        }
+        self.is_started.subscribe().wait_for(|started| *started).await.expect("the sender lives in self");
+        Ok(())
+    }
+
+    fn write(&self, current: &mut Option<Table>, table: Table) -> io::Result<()> {
+        let Some(helper) = &self.helper else { return Ok(()) };
+        // Without instances no resolver is needed.
+        if current.as_ref() == Some(&table) || (current.is_none() && table.instances.is_empty()) {
+            return Ok(());
+        }
+        helper.prepare()?;
+        let file = helper.directory.join(TABLE);
+        let fresh = helper.directory.join("table.new");
+        std::fs::write(&fresh, serde_json::to_vec(&table)?)?;
+        std::fs::set_permissions(&fresh, Permissions::from_mode(0o644))?;
+        std::fs::rename(&fresh, &file)?;
+        *current = Some(table);
+        Ok(())
+    }
+
+    /// Runs the resolver, as soon as there is a table.
+    pub async fn run(&self) {
+        let Some(helper) = &self.helper else { return std::future::pending().await };
+        while !helper.directory.join(TABLE).exists() {
+            tokio::time::sleep(RESOLVER_STARTUP_INTERVAL).await;
+        }
+        let mut backoff = Backoff::restart();
+        let mut running = helper.find();
+        let mut sockets = running.as_ref().and_then(|found| Sockets::of(found.pid()).ok());
+        loop {
+            let old = match running.take() {
+                Some(found) if is_same_program(&found) => {
+                    self.is_started.send_replace(true);
+                    self.watch(&found).await;
+                    self.restarts.fetch_add(1, Ordering::Relaxed);
+                    tracing::warn!("the DNS resolver exited; restarting it");
+                    None
+                }
+                other => other,
+            };
+            if let (Some(old), None) = (&old, &sockets) {
+                // Its sockets could not be copied, so it must end before they can be bound again.
+                old.signal(StopSignal::TERM);
+                old.ended().await;
+            }
+            match self.start(helper, &mut sockets) {
+                Ok(process) => {
+                    running = Some(process);
+                    backoff.reset();
+                }
+                Err(error) => {
+                    tracing::error!("{error}");
+                    *self.status.lock() = Status { report: None, error: Some(error) };
+                    running = None;
+                    self.is_started.send_replace(true);
+                    tokio::time::sleep(backoff.next_wait()).await;
+                }
+            }
+            if let Some(old) = old {
+                old.signal(StopSignal::TERM);
+            }
+        }
+    }
+
+    fn start(&self, helper: &Helper, sockets: &mut Option<Sockets>) -> Result<Process, String> {
+        let failed = |error: io::Error| format!("cannot start the DNS resolver: {error}");
+        if sockets.is_none() {
+            *sockets = Some(Sockets::bind(self.gateway)?);
+        }
+        let own = sockets.as_ref().expect("they were bound");
+        let udp = own.udp.try_clone().map_err(failed)?;
+        let tcp = own.tcp.try_clone().map_err(failed)?;
+        helper.start(udp.into(), tcp.into()).map_err(failed)
+    }
+
+    /// Checks its status until it ends.
+    async fn watch(&self, process: &Process) {
+        let mut silent = None;
+        loop {
+            let report = timeout(Duration::from(RESOLVER_UPSTREAM_TIMEOUT), self.fetch_report()).await;
+            let report = report.ok().and_then(Result::ok);
+            let error = match (&report, silent) {
+                (Some(report), Some(before)) if report.silent > before => {
+                    let servers = report.servers.iter().map(|server| server.ip().to_string());
+                    let servers = servers.collect::<Vec<_>>().join(", ");
+                    Some(format!(
+                        "instances cannot resolve external names: no nameserver of this host answers \
+                         ({servers}); see /etc/resolv.conf, which is read again when it changes"
+                    ))
+                }
+                (None, _) => Some("the DNS resolver is not responding".to_owned()),
+                _ => None,
+            };
+            silent = report.as_ref().map(|report| report.silent).or(silent);
+            if let Some(holder) = report.as_ref().and_then(|report| report.over_share.as_ref()) {
+                tracing::warn!("too many DNS queries: {holder} has reached its share");
+            }
+            let has_changed = self.status.lock().error != error;
+            match &error {
+                Some(error) if has_changed => tracing::error!("{error}"),
+                None if has_changed => tracing::info!("the DNS resolver is healthy"),
+                _ => {}
+            }
+            *self.status.lock() = Status { report, error };
+            if timeout(Duration::from(AGENT_RECONCILE), process.ended()).await.is_ok() {
+                return;
+            }
+        }
+    }
+
+    async fn fetch_report(&self) -> io::Result<Report> {
+        let socket = UdpSocket::bind((self.gateway, 0)).await?;
+        socket.connect((self.gateway, PORT)).await?;
+        let mut question = Packet::new_query(1);
+        let name = Name::new(STATUS).expect("a name");
+        question.questions.push(Question::new(name, TYPE::TXT.into(), CLASS::CH.into(), false));
+        socket.send(&question.build_bytes_vec().map_err(io::Error::other)?).await?;
+        let mut answer = vec![0; 4096];
+        let length = socket.recv(&mut answer).await?;
+        let answer = Packet::parse(&answer[..length]).map_err(io::Error::other)?;
+        match answer.answers.first().map(|record| &record.rdata) {
+            Some(RData::TXT(text)) => {
+                Ok(serde_json::from_str(&String::try_from(text.clone()).map_err(io::Error::other)?)?)
+            }
+            _ => Err(io::ErrorKind::InvalidData.into()),
+        }
+    }
+
+    pub fn stop(&self) {
+        self.helper.iter().for_each(Helper::stop);
+    }
+}
+
+impl Sockets {
+    /// Copies those of a running resolver.
+    fn of(pid: i32) -> io::Result<Self> {
+        let pid = rustix::process::Pid::from_raw(pid).ok_or(io::ErrorKind::NotFound)?;
+        let process = pidfd_open(pid, PidfdFlags::empty())?;
+        let copy = |number| pidfd_getfd(&process, number, PidfdGetfdFlags::empty());
+        Ok(Self { udp: copy(0)?, tcp: copy(1)? })
+    }
+
+    fn bind(gateway: Ipv4Addr) -> Result<Self, String> {
+        let address = SocketAddr::from((gateway, PORT));
+        let bind = |kind: Type, protocol: Protocol| -> io::Result<Socket> {
+            let socket = Socket::new(Domain::IPV4, kind, Some(protocol))?;
+            // The host may have a resolver that listens on all addresses and allows others, as dnsmasq does.
+            socket.set_reuse_address(true)?;
+            socket.bind(&address.into())?;
+            Ok(socket)
+        };
+        let listen = || -> io::Result<Self> {
+            let udp = bind(Type::DGRAM, Protocol::UDP)?;
+            let tcp = bind(Type::STREAM, Protocol::TCP)?;
+            tcp.listen(RESOLVER_BACKLOG)?;
+            Ok(Self { udp: udp.into(), tcp: tcp.into() })
+        };
+        listen().map_err(|error| {
+            let advice = match error.kind() {
+                io::ErrorKind::AddrInUse => {
+                    "; a nameserver on this host listens on all addresses: bind it to specific addresses \
+                     (dnsmasq: bind-dynamic and except-interface=lo, unbound: interface, BIND: listen-on)"
+                }
+                _ => "",
+            };
+            format!("instances cannot resolve names: cannot listen on {address}: {error}{advice}")
+        })
+    }
+}

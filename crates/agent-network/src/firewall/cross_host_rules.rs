@@ -1,0 +1,216 @@
+//! The firewall rules for traffic between hosts.
+//!
+//! Both hosts check a connection. The sender refuses what its plan does not allow, so that it fails at once. The receiver
+//! drops what its plan does not allow: it may learn of a new instance a moment later, and TCP then retransmits. The
+//! sender may be hostile, and only its prefix is proven. So edges reach only routed ports, and the host itself answers
+//! only probes.
+//!
+//! IPv4 addresses of instances are host-local. In the overlay each is translated one to one into its address in the
+//! node's prefix. The reasons are in docs/decisions/0065-instances-across-hosts.md.
+
+use crate::{
+    firewall::{REFUSE, TO_HOST, elements::Elements},
+    ipam::{GROUPS, OVERLAY},
+    veth::Endpoint,
+};
+use holdfast_types::{
+    EnvId, InstanceId,
+    limits::{EDGE_MARK, HOST_PROBE_PORT},
+    network::RemoteInstance,
+    plan::NodePlan,
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+};
+
+/// The elements of the sets for other hosts.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RemoteAccess {
+    /// Interface groups, and remote addresses that they may connect to.
+    reachable: BTreeSet<(u32, IpAddr)>,
+    /// Interface groups, and remote addresses that may connect to them.
+    admitted: BTreeSet<(u32, IpAddr)>,
+    /// The overlay addresses of edges.
+    edges: BTreeSet<Ipv6Addr>,
+    /// The ports of local instances that those may connect to.
+    routed: BTreeSet<(Ipv6Addr, u16)>,
+    /// The same for UDP.
+    routed_udp: BTreeSet<(Ipv6Addr, u16)>,
+    /// The overlay address of each host-local IPv4 address.
+    translated: BTreeMap<Ipv4Addr, Ipv4Addr>,
+}
+
+impl RemoteAccess {
+    /// The access that a plan gives to the `local` instances.
+    pub fn of(plan: &NodePlan, local: &BTreeMap<InstanceId, (EnvId, Endpoint)>) -> Self {
+        let remote = &plan.remote;
+        let allowed = &plan.allowed;
+        let groups: BTreeMap<EnvId, u32> =
+            local.values().map(|(env, endpoint)| (*env, endpoint.group)).collect();
+        let pairs = |local: EnvId, other: EnvId| {
+            let instances = remote.envs.get(&other).into_iter().flat_map(|env| &env.instances);
+            let group = groups.get(&local).copied();
+            instances.flat_map(RemoteInstance::addresses).filter_map(move |address| Some((group?, address)))
+        };
+        let granted = allowed.iter().flat_map(|(to, from)| from.iter().map(move |from| (*from, *to)));
+        let mut access = Self {
+            edges: remote.edges.clone(),
+            routed: routed(plan),
+            routed_udp: routed_udp(plan),
+            ..Self::default()
+        };
+        for (from, to) in groups.keys().map(|env| (*env, *env)).chain(granted) {
+            access.reachable.extend(pairs(from, to));
+            access.admitted.extend(pairs(to, from));
+        }
+        let translated =
+            remote.ipv4.iter().filter_map(|(id, outer)| Some((local.get(id)?.1.address, *outer)));
+        access.translated = translated.collect();
+        access
+    }
+
+    /// The sets, and the chains that the table of `firewall.rs` jumps to. `direct`: edges that are configured to
+    /// connect outside the overlay.
+    pub(crate) fn rules(&self, direct: &[Ipv6Addr], elements: &mut Elements) -> String {
+        let sets = self.sets(direct, elements);
+        let from_overlay = from_overlay();
+        format!(
+            "{sets}
+  {from_overlay}
+  chain outside_overlay {{
+    ip6 daddr @remote6 counter drop
+    ip daddr @remote4 ct state new {REFUSE}
+    ip daddr @remote4 counter drop
+  }}
+  chain to_remote {{
+    iifgroup . ip6 daddr @reachable6 accept
+    iifgroup . ip daddr @reachable4 accept
+    goto denied
+  }}
+  chain from_remote {{
+    oifgroup . ip6 saddr @admitted6 goto admit
+    oifgroup . ip saddr @admitted4 goto admit
+    ip6 saddr @edges ip6 daddr . tcp dport @routed accept
+    ip6 saddr @edges ip6 daddr . udp dport @routed_udp accept
+    ip6 saddr @edges tcp dport {HOST_PROBE_PORT} reject with tcp reset
+  }}
+  chain admit {{
+    jump share_oif
+    accept
+  }}
+  chain no_transit {{
+    iifname \"{OVERLAY}*\" oifgroup < {GROUPS} counter drop
+    oifname \"{OVERLAY}*\" iifgroup < {GROUPS} counter drop
+  }}
+  chain translated {{
+    type nat hook prerouting priority dstnat; policy accept;
+    iifname \"{OVERLAY}*\" dnat ip to ip daddr map @to_local
+  }}"
+        )
+    }
+
+    fn sets(&self, direct: &[Ipv6Addr], elements: &mut Elements) -> String {
+        let edges = self.edges.iter().filter(|edge| !direct.contains(edge)).map(|edge| IpAddr::V6(*edge));
+        let all: BTreeSet<IpAddr> =
+            self.reachable.iter().chain(&self.admitted).map(|(_, address)| *address).chain(edges).collect();
+        let mut text = elements.declare("edges", "ipv6_addr", self.edges.iter().map(Ipv6Addr::to_string));
+        for (name, ports) in [("routed", &self.routed), ("routed_udp", &self.routed_udp)] {
+            let ports = ports.iter().map(|(address, port)| format!("{address} . {port}"));
+            text += &elements.declare(name, "ipv6_addr . inet_service", ports);
+        }
+        for (version, is_ipv4) in [(4, true), (6, false)] {
+            let kind = format!("ipv{version}_addr");
+            for (name, pairs) in [("reachable", &self.reachable), ("admitted", &self.admitted)] {
+                let pairs = pairs.iter().filter(|(_, address)| address.is_ipv4() == is_ipv4);
+                let pairs = pairs.map(|(group, address)| format!("{group} . {address}"));
+                text += &elements.declare(&format!("{name}{version}"), &format!("devgroup . {kind}"), pairs);
+            }
+            let all = all.iter().filter(|address| address.is_ipv4() == is_ipv4).map(IpAddr::to_string);
+            text += &elements.declare(&format!("remote{version}"), &kind, all);
+        }
+        let kind = "ipv4_addr : ipv4_addr";
+        let pairs = || self.translated.iter();
+        text +=
+            &elements.declare("to_overlay", kind, pairs().map(|(local, outer)| format!("{local} : {outer}")));
+        text + &elements.declare("to_local", kind, pairs().map(|(local, outer)| format!("{outer} : {local}")))
+    }
+}
+
+/// The addresses and ports of a plan's instances that edges on other hosts may connect to.
+fn routed(plan: &NodePlan) -> BTreeSet<(Ipv6Addr, u16)> {
+    let mut all = BTreeSet::new();
+    for (id, planned) in plan.instances.iter().filter(|_| !plan.remote.edges.is_empty()) {
+        let ports: Vec<u16> = match &plan.remote.routed {
+            Some(routed) => routed.get(id).into_iter().flatten().copied().collect(),
+            None => planned.spec.ports.values().copied().collect(),
+        };
+        all.extend(ports.into_iter().map(|port| (planned.spec.address, port)));
+    }
+    all
+}
+
+/// The same for UDP.
+fn routed_udp(plan: &NodePlan) -> BTreeSet<(Ipv6Addr, u16)> {
+    let all = plan.remote.routed_udp.iter();
+    let all = all.filter_map(|(id, ports)| Some((plan.instances.get(id)?.spec.address, ports)));
+    all.flat_map(|(address, ports)| ports.iter().map(move |port| (address, *port))).collect()
+}
+
+/// The chain for what other hosts send to this host itself: answers, and the probes of agents and edges. Edges get a
+/// reset, because the kernel limits the rate of ICMP errors. Their marked UDP sockets are connected to one instance each.
+fn from_overlay() -> String {
+    format!(
+        "chain from_overlay {{
+    {TO_HOST}
+    meta l4proto udp socket mark {EDGE_MARK} accept
+    icmpv6 type echo-request accept
+    tcp dport {HOST_PROBE_PORT} reject with tcp reset
+    {REFUSE}
+  }}"
+    )
+}
+
+/// The table of a tunnel, with the name of its interface. It protects a host also without the table of an agent: one
+/// with only an edge, or whose agent has stopped without instances. It tracks no connections.
+pub fn tunnel_table(name: &str) -> String {
+    let from_overlay = from_overlay();
+    format!(
+        "table inet {name}
+delete table inet {name}
+table inet {name} {{
+  {from_overlay}
+  chain to_host {{
+    type filter hook input priority filter - 10; policy accept;
+    iifname \"{name}\" jump from_overlay
+  }}
+  chain no_transit {{
+    type filter hook forward priority filter - 10; policy accept;
+    iifname \"{name}\" oifgroup < {GROUPS} counter drop
+  }}
+}}
+"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_testkit::plans;
+
+    #[test]
+    fn edges_get_declared_ports_until_the_plan_names_routed_ones() {
+        let mut plan = plans::plan(1, &[1]);
+        let id = InstanceId::from_u128(1);
+        let spec = &mut plan.instances.get_mut(&id).expect("planned").spec;
+        spec.ports =
+            [("http", 80), ("db", 5432)].map(|(name, port)| (name.parse().expect("a name"), port)).into();
+        let ports = |plan: &NodePlan| routed(plan).into_iter().map(|(_, port)| port).collect::<Vec<u16>>();
+        plan.remote.edges.insert(Ipv6Addr::LOCALHOST);
+        assert_eq!(ports(&plan), [80, 5432]);
+        plan.remote.routed = Some([(id, [80].into())].into());
+        assert_eq!(ports(&plan), [80]);
+        plan.remote.routed = Some(BTreeMap::new());
+        assert!(ports(&plan).is_empty());
+    }
+}

@@ -1,0 +1,147 @@
+//! What the firewall has refused. The kernel collects it in sets, and the agent turns those into notes on instances.
+
+use crate::dns::{Entry, Table};
+use holdfast_types::plan::{CONNECTIONS_LIMITED, CONNECTIONS_NOT_ALLOWED, CONNECTIONS_REFUSED};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+};
+
+/// Destinations in one note.
+const NAMED_MAX: usize = 4;
+/// The sets with the interfaces that had a refusal in the last hour. If they are empty, so are the others.
+pub(crate) const BY_INTERFACE: [&str; 2] = ["limited", "recorded"];
+
+/// The sets, and the rules of the chains `record_closed` and `record_denied`. An instance adds only a few destinations a
+/// minute, so one that scans does not hide the others.
+pub(crate) fn rules() -> String {
+    const KEPT: &str = "flags dynamic; timeout 1h; size 4096;";
+    const PORTS: &str = "meta l4proto { tcp, udp }";
+    let [to4, to6] =
+        ["ip", "ip6"].map(|ip| format!("iifname . ct original {ip} daddr . ct original proto-dst"));
+    let record = |kind: &str| {
+        format!(
+            "set {kind}4 {{ type ifname . ipv4_addr . inet_service; {KEPT} }}
+  set {kind}6 {{ type ifname . ipv6_addr . inet_service; {KEPT} }}
+  chain record_{kind} {{
+    meta l4proto != {{ tcp, udp }} return
+    {PORTS} {to4} @{kind}4 return
+    {PORTS} {to6} @{kind}6 return
+    update @recorded {{ iifname limit rate over 1/minute burst 16 packets }} return
+    {PORTS} meta nfproto ipv4 add @{kind}4 {{ {to4} }}
+    {PORTS} meta nfproto ipv6 add @{kind}6 {{ {to6} }}
+  }}\n"
+        )
+    };
+    let by_interface = BY_INTERFACE.map(|name| format!("set {name} {{ type ifname; {KEPT} }}\n"));
+    by_interface.concat() + &record("closed") + &record("denied")
+}
+
+/// The refusals of the last hour, by the host's interface of each instance.
+#[derive(Debug, Default)]
+pub(crate) struct Refusals {
+    /// Addresses of hosts and of cloud metadata.
+    closed: BTreeMap<String, BTreeSet<SocketAddr>>,
+    /// Addresses in other environments.
+    pub(crate) denied: BTreeMap<String, BTreeSet<SocketAddr>>,
+    /// Where connections were over the share of their environment.
+    limited: BTreeSet<String>,
+}
+
+impl Refusals {
+    /// Splits the output of `nft --stateless list table` into the part that neither traffic nor plans change, and the refusals.
+    pub(crate) fn split(listing: &str) -> (String, Self) {
+        let mut fixed = String::new();
+        let mut refusals = Self::default();
+        for block in listing.split("\n\n") {
+            if !block.contains("flags dynamic") {
+                if !block.lines().any(|line| line.starts_with("\tset ") || line.starts_with("\tmap ")) {
+                    fixed += block;
+                }
+                continue;
+            }
+            let elements = block.split_once("elements = {").map_or("", |(_, elements)| elements);
+            for element in elements.split([',', '}']) {
+                match element.trim().split(" . ").map(|part| part.trim_matches('"')).collect::<Vec<_>>()[..] {
+                    [interface] if block.contains("set limited ") => {
+                        refusals.limited.insert(interface.to_owned());
+                    }
+                    [interface, address, port] => {
+                        let to = address.parse().ok().zip(port.parse().ok());
+                        let to = to.map(|(address, port)| SocketAddr::new(address, port));
+                        let all = if block.contains("set denied") {
+                            &mut refusals.denied
+                        } else {
+                            &mut refusals.closed
+                        };
+                        all.entry(interface.to_owned()).or_default().extend(to);
+                    }
+                    _ => {}
+                }
+            }
+        }
+        (fixed, refusals)
+    }
+
+    /// The notes for the instance with this interface.
+    pub(crate) fn notes(&self, interface: &str) -> Vec<String> {
+        let closed = self.closed.get(interface).and_then(|all| {
+            let named = all.iter().take(NAMED_MAX).map(SocketAddr::to_string).collect::<Vec<_>>().join(", ");
+            let more = if all.len() > NAMED_MAX { " and more" } else { "" };
+            let first = all.first()?;
+            Some(format!(
+                "{CONNECTIONS_REFUSED} {named}{more}: hosts and cloud metadata are closed; an operator opens one with \
+                 --allow-service {first}"
+            ))
+        });
+        let limited = self.limited.contains(interface).then(|| {
+            format!(
+                "{CONNECTIONS_LIMITED}, and new ones were refused; reuse connections, or have an operator raise \
+                 net.netfilter.nf_conntrack_max"
+            )
+        });
+        closed.into_iter().chain(limited).collect()
+    }
+}
+
+/// The note for an instance whose connections to these addresses of other environments were refused. It has only the
+/// names that the instance can look up itself.
+pub(crate) fn not_allowed(table: &Table, client: &Entry, denied: &[SocketAddr]) -> Option<String> {
+    let name = |to: &SocketAddr| match table.name_of(client, to.ip()) {
+        Some(name) => format!("{name}:{}", to.port()),
+        None => to.to_string(),
+    };
+    let names: BTreeSet<String> = denied.iter().map(name).collect();
+    let first = names.first()?;
+    let Entry { app, env, .. } = client;
+    let more = if names.len() > 1 { " and more" } else { "" };
+    Some(format!(
+        "{CONNECTIONS_NOT_ALLOWED} {first}{more}; an app of this org opens itself with allow_from = [\"{app}/{env}\"] \
+         below [network]"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn listing_is_split_into_rules_and_refusals() {
+        let listing = |limited: &str, refused: &str| {
+            let set = |name: &str, elements: &str| {
+                format!("\tset {name} {{\n\t\tflags dynamic,timeout\n\t\ttimeout 1h\n{elements}\t}}\n\n")
+            };
+            let sets = set("limited", limited) + &set("closed6", refused);
+            format!("table inet t {{\n\tset edges {{\n\t}}\n\n{sets}\tchain closed {{\n\t}}\n}}\n")
+        };
+        let refused =
+            "\t\telements = { \"hf1\" . fd00:42::42 . 80,\n\t\t\t     \"hf1\" . 2001:db8::1 . 22 }\n";
+        let (fixed, refusals) = Refusals::split(&listing("\t\telements = { \"hf2\" }\n", refused));
+        assert_eq!(fixed, Refusals::split(&listing("", "")).0);
+        assert!(!fixed.contains("set edges") && fixed.contains("chain closed"));
+        let [closed, limited, none] = ["hf1", "hf2", "hf3"].map(|name| refusals.notes(name).join("\n"));
+        assert!(closed.contains("to [2001:db8::1]:22, [fd00:42::42]:80: "), "{closed}");
+        assert!(closed.ends_with("--allow-service [2001:db8::1]:22"), "{closed}");
+        assert!(limited.starts_with(CONNECTIONS_LIMITED) && none.is_empty());
+    }
+}

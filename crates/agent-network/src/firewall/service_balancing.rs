@@ -1,0 +1,203 @@
+//! The firewall rules that lead from the service address of a process to its ready instances.
+//!
+//! The caller's host chooses an instance and translates the destination. The packet then passes the same checks as one
+//! that was sent to that instance. The rules are fixed, and instances are elements of maps, which change one by one.
+//! The reasons are in docs/decisions/0095-service-addresses.md.
+
+use crate::{
+    dns::{Entry, SERVICE_RANGES, Table},
+    firewall::{ANTI_SPOOFING, elements::Elements},
+    ipam::GROUPS,
+    veth::Endpoint,
+};
+use holdfast_types::{EnvId, InstanceId, plan::NodePlan};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{IpAddr, Ipv6Addr},
+};
+
+/// The prefix of the names of all sets and maps of this file.
+const SETS: &str = "svc_";
+/// Chains exist in advance for at least and at most so many ready instances, so that most deploys change no rule.
+const CHAINS_MIN: usize = 8;
+const CHAINS_MAX: usize = 64;
+/// The largest TCP segment that fits every IPv6 path. `nat64.rs` does not translate *packet too big*.
+const MSS_MIN: u16 = 1220;
+
+/// Where service addresses lead, and which ports are translated.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Services {
+    pub(crate) elements: Elements,
+    /// The numbers of ready instances that occur.
+    counts: BTreeSet<usize>,
+}
+
+impl Services {
+    /// The services of a table that the `local` instances may use.
+    pub(crate) fn of(
+        table: &Table,
+        plan: &NodePlan,
+        local: &BTreeMap<InstanceId, (EnvId, Endpoint)>,
+    ) -> Self {
+        let mut instances = BTreeMap::<_, Vec<&Entry>>::new();
+        table.instances.iter().for_each(|entry| instances.entry(entry.path()).or_default().push(entry));
+        // A run may have the name of a process. It only calls that, as in `holdfast run db -- psql -h db`.
+        let serves = |id: InstanceId| plan.instances.get(&id).is_some_and(|it| it.spec.run.is_none());
+        let serves_here = |entry: &&Entry| entry.id.is_some_and(|id| local.contains_key(&id) && serves(id));
+        let caller = |entry: &Entry| {
+            let (env, endpoint) = local.get(&entry.id?)?;
+            Some((*env, (entry.env.clone(), endpoint.group)))
+        };
+        let callers: BTreeMap<_, _> = table.instances.iter().filter_map(caller).collect();
+        let mut services = Self::default();
+        for service in &table.services {
+            let instances = instances.get(&service.path()).map_or(&[][..], Vec::as_slice);
+            let admitted = plan.allowed.get(&service.env_id).into_iter().flatten().chain([&service.env_id]);
+            // Names lead only to environments of the same name, and addresses are unique only among those.
+            let callers = admitted.filter_map(|env| callers.get(env)).filter(|(env, _)| *env == service.env);
+            for address in service.addresses.iter().copied() {
+                let of_family = |entry: &Entry| {
+                    entry.addresses.iter().copied().find(|own| own.is_ipv4() == address.is_ipv4())
+                };
+                let ready: Vec<IpAddr> = instances
+                    .iter()
+                    .filter(|entry| entry.is_ready)
+                    .filter_map(|entry| of_family(entry))
+                    .collect();
+                callers.clone().for_each(|(_, group)| services.balance(*group, address, &ready));
+                for entry in instances.iter().copied().filter(serves_here) {
+                    let Some(own) = of_family(entry) else { continue };
+                    services.add("hairpin", own, format!("{own} . {own}"));
+                    if !entry.is_ready {
+                        services.add("own", own, format!("{own} . {address} : {own}"));
+                    }
+                }
+            }
+        }
+        services
+    }
+
+    fn balance(&mut self, group: u32, address: IpAddr, ready: &[IpAddr]) {
+        self.counts.insert(ready.len());
+        self.add("chains", address, format!("{group} . {address} : goto pick_{}", ready.len()));
+        for (index, to) in ready.iter().enumerate() {
+            self.add("ready", address, format!("{group} . {address} . {index} : {to}"));
+        }
+    }
+
+    /// Gives the IPv6 clients of a port the source address that `nat64.rs` translates.
+    pub(crate) fn translate(&mut self, address: Ipv6Addr, port: u16, source: Ipv6Addr) {
+        self.add("nat", address.into(), format!("{address} . {port} : {source}"));
+        // Linux 6.1 cannot use a map as the set of its keys.
+        self.add("translated", address.into(), format!("{address} . {port}"));
+    }
+
+    /// Gives edges this source address at a TCP port (`edge_address.rs`).
+    pub(crate) fn set_edge_source(&mut self, address: Ipv6Addr, port: u16, source: Ipv6Addr) {
+        self.add("edge", address.into(), format!("{address} . {port} : {source}"));
+    }
+
+    fn add(&mut self, map: &str, family: IpAddr, element: String) {
+        self.elements.add(format!("{SETS}{map}{}", if family.is_ipv4() { 4 } else { 6 }), element);
+    }
+
+    /// The empty maps, and the chains. The table of `firewall.rs` jumps to `clamp`, `set_edge_source` and `set_source`.
+    /// `ours`: the interface groups of this agent.
+    pub(crate) fn rules(&self, ours: &str) -> String {
+        let mut text = String::new();
+        for (version, ip) in [(4, "ip"), (6, "ip6")] {
+            let address = format!("ipv{version}_addr");
+            text += &format!(
+                "map {SETS}chains{version} {{ type devgroup . {address} : verdict; }}
+  map {SETS}ready{version} {{ typeof iifgroup . {ip} daddr . numgen random mod 1 : {ip} daddr; }}
+  map {SETS}own{version} {{ type {address} . {address} : {address}; }}
+  set {SETS}hairpin{version} {{ type {address} . {address}; }}\n"
+            );
+        }
+        let most = self.counts.last().copied().unwrap_or_default();
+        let ahead = (most + 1).next_power_of_two().clamp(CHAINS_MIN, CHAINS_MAX);
+        for count in (1..=ahead).chain(self.counts.range(ahead + 1..).copied()) {
+            // A packet that meets an update may find no instance, and is sent again.
+            text += &format!(
+                "chain pick_{count} {{
+    dnat ip to iifgroup . ip daddr . numgen random mod {count} map @{SETS}ready4
+    dnat ip6 to iifgroup . ip6 daddr . numgen random mod {count} map @{SETS}ready6
+    drop
+  }}\n"
+            );
+        }
+        let [range4, range6] = SERVICE_RANGES;
+        format!(
+            "{text}
+  map {SETS}nat6 {{ type ipv6_addr . inet_service : ipv6_addr; }}
+  map {SETS}edge6 {{ type ipv6_addr . inet_service : ipv6_addr; }}
+  set {SETS}translated6 {{ type ipv6_addr . inet_service; }}
+  chain pick_0 {{
+    meta l4proto tcp reject with tcp reset
+    reject
+  }}
+  chain balanced {{
+    type nat hook prerouting priority dstnat; policy accept;
+    iifgroup {ours} ip daddr {range4} goto to_service
+    iifgroup {ours} ip6 daddr {range6} goto to_service
+  }}
+  chain to_service {{
+    {ANTI_SPOOFING}
+    dnat ip to ip saddr . ip daddr map @{SETS}own4
+    dnat ip6 to ip6 saddr . ip6 daddr map @{SETS}own6
+    iifgroup . ip daddr vmap @{SETS}chains4
+    iifgroup . ip6 daddr vmap @{SETS}chains6
+    goto denied
+  }}
+  chain clamp {{
+    iifgroup < {GROUPS} ip6 daddr . tcp dport @{SETS}translated6 tcp option maxseg size set {MSS_MIN}
+  }}
+  chain set_edge_source {{ snat ip6 to ip6 daddr . tcp dport map @{SETS}edge6; }}
+  chain set_source {{
+    meta l4proto {{ tcp, udp }} snat ip6 to ip6 daddr . th dport map @{SETS}nat6
+    ip saddr . ip daddr @{SETS}hairpin4 snat ip to ct original ip daddr
+    ip6 saddr . ip6 daddr @{SETS}hairpin6 snat ip6 to ct original ip6 daddr
+  }}"
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_testkit::plans;
+    use holdfast_types::{DurationMs, plan::InstancePlan, run::RunSpec};
+    use std::net::Ipv4Addr;
+
+    /// The services of a plan whose first instances are ready.
+    fn services(plan: &NodePlan, ready: u128) -> Services {
+        let endpoint = Endpoint { address: Ipv4Addr::LOCALHOST, group: GROUPS };
+        let local: BTreeMap<_, _> =
+            plan.instances.iter().map(|(id, it)| (*id, (it.spec.env_id, endpoint))).collect();
+        let entry =
+            |(id, it): (&InstanceId, &InstancePlan)| Entry::of(*id, &it.spec, None, id.as_u128() <= ready);
+        Services::of(&Table::of(plan, plan.instances.iter().map(entry)), plan, &local)
+    }
+
+    #[test]
+    fn run_of_a_process_does_not_call_itself() {
+        let calls_itself = |plan: &NodePlan| {
+            services(plan, 1).elements.commands("t", &Elements::default()).contains("svc_own6")
+        };
+        let mut plan = plans::plan(1, &[1, 2]);
+        assert!(calls_itself(&plan), "an instance that is not ready");
+        let run = RunSpec { timeout: DurationMs::from_secs(1), may_start: true, attached: None };
+        plan.instances.get_mut(&InstanceId::from_u128(2)).expect("planned").spec.run = Some(run);
+        assert!(!calls_itself(&plan));
+    }
+
+    #[test]
+    fn rolling_deploy_changes_no_rule() {
+        let plan = plans::plan(1, &(1..=100).collect::<Vec<u128>>());
+        let rules = |ready: u128| services(&plan, ready).rules("{ 1 }");
+        for replicas in [1, 8, 10, 25, 50] {
+            assert_eq!(rules(replicas), rules(replicas + 1), "{replicas} replicas");
+        }
+        assert!(rules(100).contains("chain pick_100 "));
+    }
+}

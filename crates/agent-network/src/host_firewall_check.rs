@@ -1,0 +1,88 @@
+//! Checks whether another firewall of the host blocks connections of its instances. Packets must pass the rules of all
+//! programs, so only a real connection shows whether it works.
+
+use crate::{
+    ipam::routes_now,
+    veth::{exists, host_end},
+};
+use holdfast_agent_host::{command, paths::AgentPaths};
+use holdfast_types::InstanceId;
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+use std::{
+    fs::File,
+    io,
+    net::{IpAddr, SocketAddr, TcpStream},
+    os::fd::AsFd,
+    path::Path,
+    time::Duration,
+};
+
+const TIMEOUT: Duration = Duration::from_secs(1);
+/// Files with the nameservers of the host. With systemd-resolved only the second one has their real addresses.
+const RESOLV_CONF: [&str; 2] = ["/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"];
+
+/// The result of the check.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum OutboundStatus {
+    /// Instances can connect to other machines.
+    Open,
+    /// They cannot, but the host can.
+    Blocked {
+        /// The address that was tried.
+        at: SocketAddr,
+        /// The command that allows it.
+        next: String,
+    },
+    /// The host found no machine to connect to.
+    Unknown,
+}
+
+/// Connects from an instance of the agent with this data directory to another machine. `None` if no instance is connected.
+/// Takes at most a few seconds.
+pub fn check_outbound(data_dir: &Path) -> Option<OutboundStatus> {
+    let paths = AgentPaths::new(&data_dir.canonicalize().ok()?);
+    let connected = |id: &InstanceId| exists(&host_end(*id));
+    let id = paths.on_disk().ok()?.into_iter().find(connected)?;
+    let pid = std::fs::read_to_string(paths.instance(id).bundle.join("pid")).ok()?;
+    let namespace = File::open(format!("/proc/{}/ns/net", pid.trim())).ok()?;
+    let Some(at) = nearby().into_iter().find(|to| answers(*to)) else { return Some(OutboundStatus::Unknown) };
+    let connect_from_instance = || {
+        let moved = move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network));
+        moved.is_err() || answers(at)
+    };
+    let is_open = std::thread::scope(|scope| scope.spawn(connect_from_instance).join()).unwrap_or(true);
+    Some(if is_open { OutboundStatus::Open } else { OutboundStatus::Blocked { at, next: remedy() } })
+}
+
+/// Machines that probably answer: nameservers and routers.
+fn nearby() -> Vec<SocketAddr> {
+    let text: String = RESOLV_CONF.iter().filter_map(|file| std::fs::read_to_string(file).ok()).collect();
+    let named =
+        text.lines().filter_map(|line| line.strip_prefix("nameserver")?.trim().parse::<IpAddr>().ok());
+    let resolvers = named.filter(|at| !at.is_loopback()).map(|at| (at, 53).into());
+    let routers = routes_now().into_iter().filter_map(|route| Some((route.gateway?, 80).into()));
+    resolvers.chain(routers).take(4).collect()
+}
+
+/// Whether a machine answers, also by refusing the connection.
+fn answers(to: SocketAddr) -> bool {
+    match TcpStream::connect_timeout(&to, TIMEOUT) {
+        Ok(_) => true,
+        Err(error) => error.kind() == io::ErrorKind::ConnectionRefused,
+    }
+}
+
+/// The permanent command of the firewall program that is in use.
+fn remedy() -> String {
+    let rules = command::run_blocking(Path::new("nft"), &["list", "ruleset"]).unwrap_or_default();
+    let command = if rules.contains("chain ufw-before-forward") {
+        "ufw route allow in on hf+ && ufw allow in on hf+ to any port 53"
+    } else if rules.contains("table inet firewalld") {
+        "firewall-cmd --permanent --zone=trusted --add-interface=hf+ && firewall-cmd --reload"
+    } else if rules.contains("chain DOCKER-USER") {
+        "iptables -I DOCKER-USER -i hf+ -j ACCEPT && iptables -I DOCKER-USER -o hf+ -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT"
+    } else {
+        "nft list ruleset | grep -B1 -A20 'hook forward'"
+    };
+    command.to_owned()
+}

@@ -1,0 +1,308 @@
+//! The network of all instances of an agent: it follows the plan and the readiness of instances.
+
+use crate::{
+    config::NetworkConfig,
+    conntrack,
+    dns::{Entry, SERVICE_RANGES, Table},
+    edge_address::{EDGE_IPV4, EDGE_IPV6, http_ports},
+    firewall::{
+        self, Access, Firewall, cross_host_rules::RemoteAccess, refusals, service_balancing::Services,
+    },
+    ipam::{AddressPool, RangeError},
+    nat64::Translation,
+    veth::{self, Endpoint, InterfaceConfig, NetworkError},
+};
+use holdfast_agent_host::{command::ToolError, paths::AgentPaths, preflight::Tools};
+use holdfast_types::{
+    EnvId, InstanceId,
+    plan::{Desired, InstancePlan, NodePlan},
+};
+use parking_lot::Mutex;
+use std::{
+    cell::OnceCell,
+    collections::{BTreeMap, BTreeSet},
+    io,
+    net::{IpAddr, Ipv6Addr, SocketAddr},
+    sync::Arc,
+};
+
+/// For each environment, the others that may connect to it.
+pub type AllowedEnvs = BTreeMap<EnvId, BTreeSet<EnvId>>;
+
+/// What decides where connections may go.
+#[derive(Debug, Default)]
+struct Policy {
+    plan: Option<Arc<NodePlan>>,
+    /// The instances of this host that pass their probes.
+    ready: BTreeSet<InstanceId>,
+    /// The hosts that do not answer.
+    silent: BTreeSet<Ipv6Addr>,
+    /// The ports on which instances listen with IPv4 only. Also stored with each, for the next agent.
+    ipv4_only: BTreeMap<InstanceId, BTreeSet<u16>>,
+}
+
+/// The network of all instances of one agent.
+#[derive(Debug)]
+pub struct Network {
+    pub addresses: AddressPool,
+    firewall: Firewall,
+    tools: Tools,
+    paths: AgentPaths,
+    policy: Mutex<Policy>,
+    /// The addresses of instances that connections to service addresses may lead to. Locked during an update.
+    used: tokio::sync::Mutex<BTreeSet<IpAddr>>,
+    draining: Mutex<BTreeSet<InstanceId>>,
+    /// URLs of the control plane's servers.
+    servers: Mutex<Vec<String>>,
+}
+
+impl Network {
+    /// Assigns an address range. `instances` are those that have a directory.
+    ///
+    /// # Errors
+    /// There is no range for instances.
+    pub async fn open(
+        tools: &Tools,
+        paths: &AgentPaths,
+        config: &NetworkConfig,
+        instances: &[(InstanceId, EnvId)],
+        plan: Option<Arc<NodePlan>>,
+    ) -> Result<Self, RangeError> {
+        let addresses = AddressPool::open(tools, paths, config.instance_range, instances).await?;
+        let firewall = Firewall::new(tools.clone(), paths, config, &addresses);
+        let stored =
+            |id: InstanceId| serde_json::from_slice(&std::fs::read(paths.instance(id).ipv4_only).ok()?).ok();
+        let ipv4_only = instances.iter().filter_map(|(id, _)| Some((*id, stored(*id)?))).collect();
+        let policy = Mutex::new(Policy { plan, ipv4_only, ..Policy::default() });
+        let tools = tools.clone();
+        let paths = paths.clone();
+        let (used, draining, servers) = Default::default();
+        let mut network = Self { addresses, firewall, tools, paths, policy, used, draining, servers };
+        // The previous agent may have led connections to any of them.
+        let used = network.table().instances.into_iter().flat_map(|entry| entry.addresses).collect();
+        *network.used.get_mut() = used;
+        // An earlier version has added no filters for the edges' address, which the first rules of this agent use.
+        for (id, address) in network.translated_for_edges() {
+            // This fails for an instance that does not run. Its probe adds them.
+            let _ = network.attach_filters(id, address).await;
+        }
+        Ok(network)
+    }
+
+    /// Checks the firewall and the addresses, and repairs the firewall. Instances cannot connect to these servers.
+    /// `is_untouched`: see [`Firewall::enforce`].
+    pub async fn enforce_firewall(&self, servers: Vec<String>, is_untouched: bool) {
+        *self.servers.lock() = servers;
+        self.firewall.enforce(&self.addresses.groups_by_instance(), is_untouched, || self.access()).await;
+        self.addresses.check_overlap(&self.tools).await;
+    }
+
+    /// Puts a plan into effect.
+    pub async fn follow(&self, plan: Arc<NodePlan>) {
+        self.policy.lock().plan = Some(plan);
+        self.update().await;
+    }
+
+    /// Notes which instances are ready and which hosts are silent, for the next [`Network::update`].
+    pub fn observe(&self, is_ready: impl Fn(InstanceId) -> bool, silent: BTreeSet<Ipv6Addr>) {
+        let mut policy = self.policy.lock();
+        let planned = policy.plan.iter().flat_map(|plan| plan.instances.keys().copied());
+        policy.ready = planned.filter(|id| is_ready(*id)).collect();
+        policy.silent = silent;
+    }
+
+    /// Updates the firewall, and looks for connections to instances that are no longer ready.
+    pub async fn update(&self) {
+        let mut used = self.used.lock().await;
+        let table = self.table();
+        if let Err(error) = self.firewall.apply(|| self.access()).await {
+            return tracing::error!(%error, "cannot update the firewall and the service addresses");
+        }
+        let ready = table.instances.iter().filter(|entry| entry.is_ready);
+        let ready: BTreeSet<IpAddr> = ready.flat_map(|entry| &entry.addresses).copied().collect();
+        let mut open = &*used - &ready;
+        if !open.is_empty() {
+            let swept = tokio::task::spawn_blocking(move || conntrack::sweep(&open)).await;
+            open = swept.expect("reading connections does not panic").unwrap_or_else(|error| {
+                tracing::warn!(%error, "cannot list tracked connections; draining does not wait for them");
+                BTreeSet::new()
+            });
+        }
+        *self.draining.lock() = open.iter().filter_map(|address| table.at(*address)?.id).collect();
+        *used = &ready | &open;
+    }
+
+    /// The instances that were no longer ready at the last update, and still had connections through a service address.
+    pub fn draining(&self) -> BTreeSet<InstanceId> {
+        self.draining.lock().clone()
+    }
+
+    /// The instances and services of the plan.
+    pub fn table(&self) -> Table {
+        self.table_of(&self.policy.lock())
+    }
+
+    fn table_of(&self, policy: &Policy) -> Table {
+        let Some(plan) = &policy.plan else { return Table::default() };
+        let entry = |(id, planned): (&InstanceId, &InstancePlan)| {
+            let is_wanted = planned.desired == Desired::Running && !plan.services.draining.contains(id);
+            let ipv4 = self.addresses.of(*id).map(|endpoint| endpoint.address);
+            Entry::of(*id, &planned.spec, ipv4, is_wanted && policy.ready.contains(id))
+        };
+        Table::of(plan, plan.instances.iter().map(entry)).avoiding(&policy.silent)
+    }
+
+    fn access(&self) -> Access {
+        let servers = self.servers.lock().iter().filter_map(|url| firewall::socket_of(url)).collect();
+        let mut policy = self.policy.lock();
+        let local = self.addresses.assigned();
+        policy.ipv4_only.retain(|id, _| local.contains_key(id));
+        let Some(plan) = &policy.plan else {
+            return Access { pairs: self.addresses.pairs(&AllowedEnvs::new()), servers, ..Access::default() };
+        };
+        let mut services = Services::of(&self.table_of(&policy), plan, &local);
+        for (id, planned) in &plan.instances {
+            let Some([others, edges]) = self.translations(*id, planned.spec.address) else { continue };
+            let ipv4_only = policy.ipv4_only.get(id);
+            for port in ipv4_only.into_iter().flatten() {
+                services.translate(others.ipv6, *port, others.source());
+            }
+            for port in http_ports(&planned.spec) {
+                let is_translated = ipv4_only.is_some_and(|ports| ports.contains(&port));
+                services.set_edge_source(
+                    edges.ipv6,
+                    port,
+                    if is_translated { edges.source() } else { EDGE_IPV6 },
+                );
+            }
+        }
+        let remote = RemoteAccess::of(plan, &local);
+        let pairs = self.addresses.pairs(&plan.allowed);
+        let hosts = plan.remote.hosts.clone();
+        Access { pairs, servers, hosts, remote, services }
+    }
+
+    /// That for other clients, and that for edges.
+    fn translations(&self, id: InstanceId, ipv6: Ipv6Addr) -> Option<[Translation; 2]> {
+        let ipv4 = self.addresses.of(id)?.address;
+        let client = self.addresses.translated_client();
+        let others = Translation { ipv6, ipv4, client, number: 0 };
+        Some([others, Translation { client: EDGE_IPV4, number: 1, ..others }])
+    }
+
+    /// The instances with an HTTP route to an IPv4-only port.
+    fn translated_for_edges(&self) -> Vec<(InstanceId, Ipv6Addr)> {
+        let policy = self.policy.lock();
+        let translated = policy.ipv4_only.iter().filter_map(|(id, ports)| {
+            let spec = &policy.plan.as_ref()?.instances.get(id)?.spec;
+            http_ports(spec).iter().any(|port| ports.contains(port)).then_some((*id, spec.address))
+        });
+        translated.collect()
+    }
+
+    async fn attach_filters(&self, id: InstanceId, ipv6: Ipv6Addr) -> io::Result<()> {
+        let all = self.translations(id, ipv6).ok_or(io::ErrorKind::AddrNotAvailable)?;
+        let attach = move || all.into_iter().try_for_each(|one| one.attach(&veth::host_end(id)));
+        tokio::task::spawn_blocking(attach).await?
+    }
+
+    /// Translates IPv6 to IPv4 for exactly these ports of a running instance.
+    ///
+    /// # Errors
+    /// The kernel refuses the filters or the rules.
+    pub async fn translate(&self, id: InstanceId, ipv6: Ipv6Addr, ports: &BTreeSet<u16>) -> io::Result<()> {
+        if !ports.is_empty() {
+            self.attach_filters(id, ipv6).await?;
+        }
+        let before = self.policy.lock().ipv4_only.insert(id, ports.clone()).unwrap_or_default();
+        if before != *ports {
+            // Without the file, the next agent translates them after its first probe.
+            let _ = std::fs::write(self.paths.instance(id).ipv4_only, serde_json::to_vec(ports)?);
+            self.firewall.apply(|| self.access()).await.map_err(io::Error::other)?;
+        }
+        Ok(())
+    }
+
+    /// Whether all ready instances can be reached over IPv6.
+    pub fn is_translated(&self) -> bool {
+        let policy = self.policy.lock();
+        self.is_firewalled() && policy.ready.iter().all(|id| policy.ipv4_only.contains_key(id))
+    }
+
+    /// Notes on the connections of an instance that the firewall had refused at the last check. `table` is made once
+    /// for all instances, if any needs it.
+    pub fn notes(&self, id: InstanceId, table: &OnceCell<Table>) -> Vec<String> {
+        let interface = veth::host_end(id);
+        let denied = self.firewall.denied(&interface);
+        let mut notes = self.firewall.notes(&interface);
+        if !denied.is_empty() {
+            notes.extend(self.not_allowed(id, table.get_or_init(|| self.table()), denied));
+        }
+        notes
+    }
+
+    /// The note on those refused connections that a grant would open.
+    fn not_allowed(&self, id: InstanceId, table: &Table, denied: BTreeSet<SocketAddr>) -> Option<String> {
+        let plan = self.policy.lock().plan.clone()?;
+        let own = plan.instances.get(&id)?.spec.env_id;
+        let is_open = |env| env == own || plan.allowed.get(&env).is_some_and(|from| from.contains(&own));
+        let needs_grant = |to: &SocketAddr| {
+            let path = table.at(to.ip()).map(Entry::path);
+            let mut services = table.services.iter();
+            match services.find(|one| one.addresses.contains(&to.ip()) || Some(one.path()) == path) {
+                Some(service) => !is_open(service.env_id),
+                // No grant opens a process that is gone, or another host's own address.
+                None => {
+                    !SERVICE_RANGES.iter().any(|range| range.contains(to.ip()))
+                        && !matches!(to.ip(), IpAddr::V6(address) if address.to_bits() as u64 == 1)
+                }
+            }
+        };
+        let denied: Vec<SocketAddr> = denied.into_iter().filter(needs_grant).collect();
+        refusals::not_allowed(table, table.instances.iter().find(|entry| entry.id == Some(id))?, &denied)
+    }
+
+    /// Whether the firewall was in force at the last check.
+    pub fn is_firewalled(&self) -> bool {
+        self.firewall.in_force().is_ok()
+    }
+
+    fn interface(&self, address: Ipv6Addr, endpoint: Endpoint) -> InterfaceConfig {
+        InterfaceConfig { address, endpoint, gateway: self.addresses.gateway() }
+    }
+
+    /// Connects the network namespace of an instance, behind the firewall.
+    ///
+    /// # Errors
+    /// The firewall is not in force, or the interface cannot be made.
+    pub async fn connect(
+        &self,
+        id: InstanceId,
+        pid: i32,
+        address: Ipv6Addr,
+        endpoint: Endpoint,
+    ) -> Result<(), NetworkError> {
+        self.firewall.apply(|| self.access()).await.map_err(NetworkError::NoFirewall)?;
+        veth::connect(&self.tools, id, pid, self.interface(address, endpoint)).await
+    }
+
+    /// Adds IPv4 to an instance that an earlier version connected without it.
+    ///
+    /// # Errors
+    /// `ip` failed.
+    pub async fn connect_ipv4(
+        &self,
+        id: InstanceId,
+        pid: i32,
+        address: Ipv6Addr,
+        endpoint: Endpoint,
+    ) -> Result<(), ToolError> {
+        veth::connect_ipv4(&self.tools, id, pid, self.interface(address, endpoint)).await
+    }
+
+    /// Removes the firewall and the address range. Only for an agent without instances.
+    pub async fn remove(&self) {
+        self.firewall.remove().await;
+        self.addresses.remove(&self.tools).await;
+    }
+}

@@ -1,0 +1,414 @@
+//! Probes a running instance and reports changes of its health.
+
+use crate::{
+    instance::{status::InstanceStatus, supervisor::Shared},
+    metrics::add_one,
+    probe::{
+        HealthTracker, PROBE_NOT_READY_REPORT_DELAY, Verdict,
+        http::{self, Request},
+        protocol::{self, Protocol},
+        tls,
+    },
+    runtime::{Exec, Exit, InstanceAddresses, Ports, Transport, timed_command},
+};
+use holdfast_agent_host::{command::detail, tenant::Tenant};
+use holdfast_types::{
+    DurationMs, InstanceId, Name,
+    manifest::{Health, HealthKind, HttpVersion, ProxyProtocol, RouteMode, Scheme},
+    plan::{Change, InstanceSpec, ROUTE_MISMATCH, RoutedPort, route_to_port},
+    proxy_header,
+};
+use parking_lot::Mutex;
+use std::{collections::BTreeSet, io, net::SocketAddr, time::Duration};
+use tokio::{
+    io::AsyncWriteExt,
+    net::TcpStream,
+    sync::Notify,
+    time::{Instant, sleep, sleep_until, timeout},
+};
+
+/// How long a port may take to show that it speaks a protocol.
+const ROUTE_CHECK_TIMEOUT: DurationMs = DurationMs::from_secs(5);
+/// Ports that are translated to IPv4 without being declared: at most so many, and none that a client's socket may have.
+const UNDECLARED_PORTS_MAX: usize = 16;
+const FIRST_EPHEMERAL_PORT: u16 = 32768;
+/// The interval for checking whether a ready instance has opened the rest of its ports.
+const LATE_PORT_INTERVAL: DurationMs = DurationMs::from_secs(1);
+/// The interval for rechecking a port that did not speak its route's protocol.
+const ROUTE_CHECK_INTERVAL: DurationMs = DurationMs::from_secs(60);
+/// That time doubles, up to this.
+const ROUTE_CHECK_INTERVAL_MAX: DurationMs = DurationMs::from_secs(3600);
+/// The minimum interval for checking whether a new instance listens. It grows with the startup time.
+const PROBE_LISTEN_MIN_INTERVAL: DurationMs = DurationMs::from_ms(5);
+
+/// The prober of one run of an instance.
+pub(crate) struct Prober<'a> {
+    pub(crate) shared: &'a Shared,
+    pub(crate) id: InstanceId,
+    status: &'a Mutex<InstanceStatus>,
+    pub(crate) spec: &'a InstanceSpec,
+    own: InstanceAddresses,
+    started: Instant,
+}
+
+impl<'a> Prober<'a> {
+    pub(crate) fn of(
+        shared: &'a Shared,
+        id: InstanceId,
+        spec: &'a InstanceSpec,
+        status: &'a Mutex<InstanceStatus>,
+    ) -> Self {
+        let own = InstanceAddresses {
+            ipv6: spec.address,
+            ipv4: shared.network.addresses.of(id).map(|endpoint| endpoint.address),
+        };
+        Self { shared, id, status, spec, own, started: Instant::now() }
+    }
+
+    /// Probes until the instance has to be killed, and returns the reason. Once it is ready its routes are checked too.
+    pub(crate) async fn run(&self, was_ready: bool, report: impl Fn(Change)) -> Exit {
+        let is_ready = Notify::new();
+        let report = |change: Change| {
+            if change == Change::Ready {
+                is_ready.notify_one();
+            }
+            report(change);
+        };
+        if was_ready {
+            is_ready.notify_one();
+        }
+        let routes = async {
+            is_ready.notified().await;
+            self.check_routes().await;
+            std::future::pending().await
+        };
+        tokio::select! {
+            exit = self.probe(was_ready, report) => exit,
+            never = routes => never,
+        }
+    }
+
+    /// Checks whether the ports of routes speak what the routes need, until all do. Otherwise the status has a note,
+    /// because such an app can be healthy while its clients get no answer.
+    async fn check_routes(&self) {
+        let mut unproven = Vec::new();
+        for (name, routed) in &self.spec.routed {
+            let Some(port) = self.port(name) else { continue };
+            unproven.extend(routed.host.as_ref().map(|host| (host.as_str(), port, routed, Protocol::Tls)));
+            let is_probed = self.probed_port().is_some_and(|(health, probed)| {
+                (health.kind, health.scheme, probed) == (HealthKind::Http, Scheme::Http, port)
+            });
+            let http = routed.http.as_ref().filter(|_| !is_probed);
+            unproven
+                .extend(http.map(|(host, version)| (host.as_str(), port, routed, Protocol::Http(*version))));
+        }
+        // The app may not have opened a port yet at the first check. Later ones get rare: the app may log each.
+        let pauses = std::iter::successors(Some(ROUTE_CHECK_INTERVAL.into()), |pause: &Duration| {
+            Some((*pause * 2).min(ROUTE_CHECK_INTERVAL_MAX.into()))
+        });
+        for (round, pause) in std::iter::once(PROBE_NOT_READY_REPORT_DELAY.into()).chain(pauses).enumerate() {
+            let mut notes: Vec<String> =
+                self.spec.routed.iter().filter_map(|(name, routed)| self.closed_port(name, routed)).collect();
+            for route @ (host, port, routed, needed) in std::mem::take(&mut unproven) {
+                let tried = needed.candidates(port);
+                let found =
+                    self.protocol_of(port, routed, if round == 0 { &tried[..1] } else { tried }).await;
+                if found != Some(needed) {
+                    notes.push(detail(&protocol::mismatch(host, port, needed, found)));
+                    unproven.push(route);
+                }
+            }
+            let is_proven = notes.is_empty();
+            if round > 0 {
+                self.status.lock().wrong_routes = notes;
+            }
+            if is_proven {
+                return;
+            }
+            sleep(pause).await;
+        }
+    }
+
+    /// The note for a TCP or UDP route to a port that is not open.
+    fn closed_port(&self, name: &Name, routed: &RoutedPort) -> Option<String> {
+        let (mode, transport) = match routed {
+            RoutedPort { udp: true, .. } => (RouteMode::Udp, Transport::Udp),
+            RoutedPort { host: None, http: None, .. } => (RouteMode::Tcp, Transport::Tcp),
+            RoutedPort { .. } => return None,
+        };
+        let why = self.ports(transport).ok()?.address_of(self.port(name)?).err()?;
+        Some(detail(&format!("{}is closed, so {ROUTE_MISMATCH}: {why}", route_to_port(mode, name))))
+    }
+
+    /// The first of these protocols that a port speaks.
+    async fn protocol_of(&self, port: u16, routed: &RoutedPort, tried: &[Protocol]) -> Option<Protocol> {
+        for one in tried {
+            if timeout(ROUTE_CHECK_TIMEOUT.into(), self.speaks(port, routed, *one)).await == Ok(Some(true)) {
+                return Some(if *one == Protocol::PostgresTls { Protocol::Tls } else { *one });
+            }
+        }
+        None
+    }
+
+    /// Tries one protocol, and notes the names in the app's certificate. `None` if the connection fails.
+    async fn speaks(&self, port: u16, routed: &RoutedPort, tried: Protocol) -> Option<bool> {
+        let target = self.tcp_ports().ok()?.address_of(port).ok()?;
+        let mut stream = self.connect(target, Some(routed)).await.ok()?;
+        let host = host_of(routed)?;
+        match tried {
+            Protocol::Http(version) => return protocol::speaks_http(stream, version, &host).await.ok(),
+            Protocol::PostgresTls if !protocol::starts_postgres_tls(&mut stream).await.ok()? => {
+                return Some(false);
+            }
+            Protocol::PostgresTls | Protocol::Tls => {}
+        }
+        let mut stream = match tls::handshake(stream, &host).await {
+            Ok(stream) => stream,
+            // It may use TLS, but refuse this client.
+            Err(error) => return Some(matches!(error, tls::TlsError::Refused(_))),
+        };
+        // Only browsers use a connection for other hosts.
+        if tried == Protocol::Tls {
+            let others = tls::certified_names(&stream).into_iter().filter(|name| name.as_str() != host);
+            self.status.lock().certified.extend(others);
+        }
+        let _ = stream.shutdown().await;
+        Some(true)
+    }
+
+    async fn probe(&self, was_ready: bool, report: impl Fn(Change)) -> Exit {
+        let has_ports = !self.spec.ports.is_empty();
+        if self.spec.health.is_none() && !has_ports {
+            if let (Some(stable), false) = (self.spec.stable, was_ready) {
+                sleep(stable.into()).await;
+            }
+            let mut translated = None;
+            let mut result = self.translate(&mut translated).await;
+            report(Change::Ready);
+            // Readiness does not wait for a port that only a route names.
+            while result == Ok(false) {
+                sleep(LATE_PORT_INTERVAL.into()).await;
+                result = self.translate(&mut translated).await;
+            }
+            if let Err(why) = result {
+                tracing::warn!(instance = %self.id, "{why}");
+            }
+            return std::future::pending().await;
+        }
+        let mut tracker = HealthTracker::new(self.spec.health.as_ref(), was_ready, Instant::now());
+        let mut next = Instant::now();
+        let mut translated = None;
+        let mut has_all_ports = false;
+        // The address at which the last probe succeeded.
+        let mut answered = None;
+        loop {
+            if has_all_ports {
+                sleep_until(next).await
+            } else {
+                self.wait(next).await
+            }
+            let result = match self.probe_once(&mut answered).await {
+                Ok(()) if !has_all_ports => self.translate(&mut translated).await.or_else(|why| {
+                    tracing::warn!(instance = %self.id, "{why}");
+                    // The relay of an earlier version still serves one that was adopted.
+                    if was_ready { Ok(true) } else { Err(why) }
+                }),
+                // The check may call the name of its own process over IPv6.
+                Err(why) if translated.is_none() && self.has_opened_ports() => {
+                    let _ = self.translate(&mut translated).await;
+                    Err(why)
+                }
+                result => result.map(|()| true),
+            };
+            has_all_ports = result == Ok(true);
+            let result = result.map(drop);
+            if result.is_err() {
+                add_one(&self.shared.counts.probe_failures);
+            }
+            match tracker.record(result.map_err(|why| detail(&why)), Instant::now()) {
+                Verdict::Same => {}
+                Verdict::Report(change) => report(change),
+                Verdict::Kill(exit) => return exit,
+            }
+            let now = Instant::now();
+            next = now + tracker.pause(now);
+        }
+    }
+
+    /// Waits until then, or until the app opens the ports of the probe.
+    async fn wait(&self, until: Instant) {
+        let is_open = || match self.probed_port() {
+            Some((_, port)) => self.tcp_ports().is_ok_and(|ports| ports.address_of(port).is_ok()),
+            None => self.spec.health.is_some() || self.listens().is_ok(),
+        };
+        while Instant::now() < until {
+            if is_open() {
+                return sleep_until(until).await;
+            }
+            let pause = (self.started.elapsed() / 100).max(PROBE_LISTEN_MIN_INTERVAL.into());
+            sleep_until(until.min(Instant::now() + pause)).await;
+            if is_open() {
+                return;
+            }
+        }
+    }
+
+    /// A port by its name. One that only the image exposes is named by its number.
+    fn port(&self, name: &Name) -> Option<u16> {
+        self.spec.ports.get(name).copied().or_else(|| name.as_str().parse().ok())
+    }
+
+    fn probed_port(&self) -> Option<(&Health, u16)> {
+        let health = self.spec.health.as_ref()?;
+        Some((health, *self.spec.ports.get(health.port.as_ref()?)?))
+    }
+
+    fn tcp_ports(&self) -> Result<Ports, String> {
+        self.ports(Transport::Tcp)
+    }
+
+    fn ports(&self, transport: Transport) -> Result<Ports, String> {
+        let ports = self.shared.runtime.listening(self.id, self.own, transport);
+        ports.map_err(|error| format!("its ports cannot be read: {error}"))
+    }
+
+    /// Whether the app listens on TCP, and on all declared ports.
+    fn has_opened_ports(&self) -> bool {
+        self.tcp_ports().is_ok_and(|ports| {
+            ports.open().next().is_some()
+                && self.spec.ports.values().all(|port| ports.address_of(*port).is_ok())
+        })
+    }
+
+    /// Checks that all declared ports are open.
+    fn listens(&self) -> Result<(), String> {
+        let check = |transport| {
+            let ports = self.ports(transport)?;
+            self.spec.ports.values().try_for_each(|port| ports.address_of(*port).map(drop))
+        };
+        // Listing UDP sockets costs more, and few apps have any.
+        check(Transport::Tcp).or_else(|_| check(Transport::TcpAndUdp))
+    }
+
+    /// Makes the open ports available on IPv6, which edges use, unless they are the `translated` ones. Returns whether
+    /// all declared and routed ports are open.
+    async fn translate(&self, translated: &mut Option<BTreeSet<u16>>) -> Result<bool, String> {
+        let routed = self.spec.routed.keys().filter_map(|name| self.port(name));
+        let ports = self.ports(Transport::TcpAndUdp)?;
+        let declared = self.spec.ports.values().copied().chain(routed);
+        let others = ports.open().filter(|port| *port < FIRST_EPHEMERAL_PORT).take(UNDECLARED_PORTS_MAX);
+        let mut wanted = ports.by_ipv4_only(declared.clone().chain(others));
+        // One number may be open for TCP and UDP in different families, and at different times.
+        let udp: Vec<u16> = self
+            .spec
+            .routed
+            .iter()
+            .filter(|(_, it)| it.udp)
+            .filter_map(|(name, _)| self.port(name))
+            .collect();
+        let mut has_udp = true;
+        if !udp.is_empty() {
+            let datagrams = self.ports(Transport::Udp)?;
+            has_udp = udp.iter().all(|port| datagrams.address_of(*port).is_ok());
+            wanted.extend(datagrams.by_ipv4_only(udp.iter().copied()));
+            wanted.extend(self.tcp_ports()?.by_ipv4_only(udp));
+        }
+        if translated.as_ref() != Some(&wanted) {
+            let done = self.shared.network.translate(self.id, self.spec.address, &wanted).await;
+            done.map_err(|error| {
+                format!(
+                    "IPv6 cannot be translated for its IPv4-only ports: {error}; let the app listen on [::]"
+                )
+            })?;
+            *translated = Some(wanted);
+        }
+        Ok(has_udp && declared.into_iter().all(|port| ports.address_of(port).is_ok()))
+    }
+
+    /// Runs the probe once, with its timeout. The ports are not listed while the app answers at the same address.
+    async fn probe_once(&self, answered: &mut Option<SocketAddr>) -> Result<(), String> {
+        let Some(health) = &self.spec.health else { return self.listens() };
+        let limit = Duration::from(health.timeout);
+        if health.kind == HealthKind::Exec {
+            let secrets = &self.shared.secrets;
+            let command =
+                secrets.expand(self.id, self.spec, &health.command).await.map_err(|error| error.detail)?;
+            let exec = |streams| Exec { name: "exec", command: &command, streams };
+            let start = |streams| self.shared.runtime.exec(self.id, exec(streams));
+            let Err(error) = timed_command::run(&Tenant::of(self.spec), start, limit).await else {
+                return Ok(());
+            };
+            return Err(secrets.redact(self.id, self.spec, error).await);
+        }
+        let Some((_, port)) = self.probed_port() else { return Err("the probe has no port".into()) };
+        let target = match answered.take().filter(|_| health.kind != HealthKind::Tcp) {
+            Some(target) => target,
+            None => {
+                let ports = self.tcp_ports()?;
+                let target = ports.address_of(port)?;
+                if health.kind == HealthKind::Tcp && !ports.has_backlog(port) {
+                    // As long as the app accepts its connections, connecting would not tell more. Many servers log
+                    // connections without data, and some block such clients.
+                    return Ok(());
+                }
+                target
+            }
+        };
+        let result = timeout(limit, self.probe_port(health, target)).await;
+        result.map_err(|_| format!("{target}: no answer within {limit:?}"))??;
+        *answered = Some(target);
+        Ok(())
+    }
+
+    async fn probe_port(&self, health: &Health, target: SocketAddr) -> Result<(), String> {
+        let routed = health.port.as_ref().and_then(|port| self.spec.routed.get(port));
+        let stream = self.connect(target, routed).await?;
+        let address = target.to_string();
+        let named = routed.and_then(host_of);
+        let is_http2 = routed.is_some_and(|port| matches!(port.http, Some((_, HttpVersion::Http2))));
+        let host = health.host.as_deref().or(named.as_deref()).unwrap_or(&address);
+        let request = Request {
+            path: health.path.as_deref().unwrap_or("/"),
+            host,
+            is_host_declared: health.host.is_some(),
+            headers: &health.headers,
+            expected: &health.status,
+            is_proxied: routed.is_some_and(|port| port.proxy_protocol != ProxyProtocol::Off),
+        };
+        let handshake = async |stream| {
+            tls::handshake(stream, host).await.map_err(|why| format!("{target}: {}", why.text()))
+        };
+        match (health.kind, health.scheme) {
+            (HealthKind::Http, Scheme::Http) if is_http2 => http::get_http2(stream, request).await,
+            (HealthKind::Http, Scheme::Http) => http::get(stream, request).await,
+            (HealthKind::Http, Scheme::Https) => http::get(handshake(stream).await?, request).await,
+            (HealthKind::Tls, _) => {
+                // Servers log an error if a TLS connection is not closed correctly.
+                let _ = handshake(stream).await?.shutdown().await;
+                Ok(())
+            }
+            (HealthKind::Tcp | HealthKind::Exec | HealthKind::None, _) => Ok(()),
+        }
+    }
+
+    /// Connects from the instance's own address, and sends the PROXY header of its route like an edge.
+    async fn connect(&self, target: SocketAddr, routed: Option<&RoutedPort>) -> Result<TcpStream, String> {
+        let failed = |error: io::Error| format!("connect to {target}: {error}");
+        let mut stream = self.shared.runtime.connect(self.id, target).await.map_err(failed)?;
+        let from = SocketAddr::new(target.ip(), stream.local_addr().map_err(failed)?.port());
+        // With addresses, because some servers refuse the LOCAL command.
+        let header = match routed.map_or(ProxyProtocol::Off, |port| port.proxy_protocol) {
+            ProxyProtocol::Off => return Ok(stream),
+            ProxyProtocol::V1 => proxy_header::header_v1(from, target),
+            ProxyProtocol::V2 => proxy_header::header(from, target),
+        };
+        stream.write_all(&header).await.map_err(failed)?;
+        Ok(stream)
+    }
+}
+
+/// A name that clients of a route to this port ask for.
+fn host_of(routed: &RoutedPort) -> Option<String> {
+    let http = routed.http.as_ref().map(|(host, _)| host.as_str().replacen('*', "holdfast-probe", 1));
+    routed.host.as_ref().map(ToString::to_string).or(http)
+}
