@@ -76,7 +76,7 @@ pub struct Wanted {
     pub certificate: Option<Facts>,
     /// The last one stored, or the default.
     pub renewal: Renewal,
-    /// Whose shares of orders it uses; `None` for a name of the cluster.
+    /// The org and environment whose shares of orders the name uses; `None` for a name of the cluster.
     pub owner: Option<(OrgId, EnvId)>,
     /// Whether an operator of the cluster has given the name to its owner. DNS-01 proves only that the zone is the
     /// operator's.

@@ -120,7 +120,7 @@ impl<'a> View<'a> {
         Plan { start: orders.chain(others).take(free).collect(), wake }
     }
 
-    /// Those of the names that may be ordered now, the most urgent of each org and environment first.
+    /// The names that may be ordered now, the most urgent of each org and environment first.
     fn first_orders(&self, mut names: Vec<&'a Wanted>) -> Vec<&'a Wanted> {
         let running = self.memory.running.values().filter(|job| **job == Job::Order).count();
         let max = if self.memory.outage.is_some() {

@@ -11,9 +11,9 @@ pub const AGENT_COMMAND_TIMEOUT: DurationMs = DurationMs::from_secs(30);
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{tool}: {output}")]
 pub struct ToolError {
-    /// Its name and first argument.
+    /// The program's name and first argument.
     pub tool: String,
-    /// Its error output, or why it has none; shortened.
+    /// The program's error output, or why it has none; shortened.
     pub output: String,
 }
 

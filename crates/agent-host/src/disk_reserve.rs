@@ -43,7 +43,7 @@ impl Reserve {
         Arc::new(Self { path: data_dir.join("reserve"), resizing: Mutex::new(()) })
     }
 
-    /// The same disk, with the right to use the reserve.
+    /// Wraps a disk so that its writes may use the reserve.
     pub fn back(self: &Arc<Self>, disk: Arc<dyn Disk>) -> Arc<dyn Disk> {
         Arc::new(WithReserve { inner: disk, reserve: Arc::clone(self) })
     }

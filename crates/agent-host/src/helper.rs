@@ -27,7 +27,7 @@ const PID: &str = "pid";
 /// One helper process.
 #[derive(Debug)]
 pub struct Helper {
-    /// Its subcommand.
+    /// The subcommand that runs the helper.
     pub role: &'static str,
     pub directory: PathBuf,
     pub program: PathBuf,

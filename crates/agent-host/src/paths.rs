@@ -102,7 +102,7 @@ pub struct InstancePaths {
     pub dir: PathBuf,
     /// The specification that the current run was started with.
     pub spec: PathBuf,
-    /// Its IPv4 address and interface group.
+    /// The instance's IPv4 address and interface group.
     pub endpoint: PathBuf,
     /// The ports on which it listens with IPv4 only.
     pub ipv4_only: PathBuf,

@@ -33,7 +33,6 @@ impl Process {
         Ok(Self { pid: 0, handle })
     }
 
-    /// Its process id.
     pub fn pid(&self) -> i32 {
         self.pid
     }

@@ -27,7 +27,7 @@ pub enum PreflightError {
     ToolBroken {
         /// The program.
         tool: &'static str,
-        /// Its error output.
+        /// The program's error output.
         why: String,
     },
     /// The runtime cannot filter system calls.

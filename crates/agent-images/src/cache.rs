@@ -410,7 +410,7 @@ fn remove_tree(path: &Path) -> io::Result<()> {
 /// How many unused images are evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Evict {
-    /// Those not used for [`IMAGE_UNUSED_TTL`], and more while less than [`limits::DISK_RESUME_FREE_BYTES`] is free.
+    /// Images not used for [`IMAGE_UNUSED_TTL`], and more while less than [`limits::DISK_RESUME_FREE_BYTES`] is free.
     AsNeeded,
     /// All, because an image did not fit.
     Everything,

@@ -11,7 +11,6 @@ use std::{fmt, io, path::PathBuf};
 #[derive(Debug, thiserror::Error)]
 #[error("the image store {} cannot be opened: {source}", path.display())]
 pub struct OpenError {
-    /// Its directory.
     pub path: PathBuf,
     /// The system error.
     pub source: io::Error,
@@ -30,13 +29,13 @@ pub struct ImageError {
 /// What is wrong with an image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ImageErrorKind {
-    /// Its registry cannot be reached. The pull is retried.
+    /// The image's registry cannot be reached. The pull is retried.
     Unavailable,
-    /// Its registry does not have it.
+    /// The registry does not have the image.
     NotFound,
-    /// It exceeds a limit or is malformed.
+    /// The image exceeds a limit or is malformed.
     Invalid,
-    /// It does not fit on the disk.
+    /// The image does not fit on the disk.
     DiskFull,
     /// The disk failed. The pull is retried.
     Store,

@@ -127,7 +127,7 @@ impl ImageStore {
         holdfast_agent_host::blocking::blocking(make).await.map_err(|error| error.about(pinned))
     }
 
-    /// The same cache, whose pulls count in the shares of this tenant: of concurrent pulls, and of the disk.
+    /// A handle of this cache whose pulls count in the shares of a tenant: of concurrent pulls, and of the disk.
     pub fn for_tenant(&self, tenant: Tenant) -> Self {
         Self { cache: self.cache.clone(), tenant: Some(tenant) }
     }

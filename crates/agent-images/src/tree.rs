@@ -58,7 +58,7 @@ struct OpenDir {
 pub struct Entry {
     pub dir: Rc<OwnedFd>,
     pub name: CString,
-    /// The same directory in the layers below.
+    /// This directory in the layers below.
     below: Option<Rc<OwnedFd>>,
     depth: usize,
 }

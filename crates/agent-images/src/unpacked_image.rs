@@ -19,7 +19,6 @@ pub struct UnpackedImage {
     pub digest: Digest,
     /// The directories of its layers, lowest first, for an overlay mount. Other images share them: they are read-only.
     pub layers: Vec<PathBuf>,
-    /// Its configuration.
     pub config: ImageConfig,
     /// Where its root disk is, once [`crate::ImageStore::ensure_disk`] has made that.
     pub disk: PathBuf,

@@ -6,7 +6,7 @@ use crate::error::PullError;
 /// The whiteout that a path of an archive means.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Whiteout<'a> {
-    /// It is not a whiteout.
+    /// The file is not a whiteout.
     No,
     /// Deletes the entry with this name.
     Name(&'a [u8]),

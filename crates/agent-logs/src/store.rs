@@ -41,7 +41,7 @@ pub const LOG_ROTATE_BYTES: ByteSize = ByteSize::from_mib(4);
 pub const INSTANCE_LOG_RETAINED_BYTES: ByteSize = ByteSize::from_mib(10);
 /// The interval at which log sizes are checked.
 pub const LOG_SIZE_CHECK_INTERVAL: DurationMs = DurationMs::from_ms(500);
-/// The same while an instance prints a lot.
+/// The interval at which log sizes are checked while an instance prints a lot.
 const LOG_BUSY_CHECK_INTERVAL: DurationMs = DurationMs::from_ms(25);
 /// How long the output of instances that are gone is kept.
 const LOG_RETENTION: DurationMs = DurationMs::from_secs(7 * 24 * 3600);
@@ -116,9 +116,9 @@ pub struct Part {
 /// Who writes a log. An instance has a log of each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Writer {
-    /// Its output.
+    /// The monitor writes the instance's output.
     Monitor,
-    /// Its access log.
+    /// Edges send the instance's access log.
     Edge,
 }
 
@@ -154,7 +154,7 @@ fn access_paths(own: InstancePaths) -> InstancePaths {
 pub struct ListedLog {
     pub id: InstanceId,
     pub writer: Writer,
-    /// Its environment, if it is deleted.
+    /// The instance's environment, if the instance is deleted.
     pub env: Option<EnvId>,
     /// Inode and size of the current file: they change when the instance writes.
     pub version: (u64, u64),
@@ -263,7 +263,7 @@ impl Store {
         self.compress_rotated();
     }
 
-    /// The same for instances whose log was rotated since the last time.
+    /// Compresses the logs that were rotated since the last call.
     pub fn compress_rotated(&self) {
         let rotated = std::mem::take(&mut *self.rotated.lock());
         for id in rotated {

@@ -26,7 +26,7 @@ const RESOLV_CONF: [&str; 2] = ["/etc/resolv.conf", "/run/systemd/resolve/resolv
 pub enum OutboundStatus {
     /// Instances can connect to other machines.
     Open,
-    /// They cannot, but the host can.
+    /// Instances cannot connect, but the host can.
     Blocked {
         /// The address that was tried.
         at: SocketAddr,

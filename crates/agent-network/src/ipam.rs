@@ -134,7 +134,7 @@ impl Route {
         !["unreachable", "blackhole", "prohibit", "throw"].contains(&&*self.kind)
     }
 
-    /// Its destination, unless it is a default route or blocks packets.
+    /// The route's destination, unless it is a default route or blocks packets.
     fn network(&self) -> Option<Ipv4Net> {
         let network = self.dst.parse().or_else(|_| self.dst.parse::<Ipv4Addr>().map(Ipv4Net::from)).ok()?;
         (self.is_forwarding() && network.prefix_len() > DEFAULT_ROUTE_BITS).then_some(network)

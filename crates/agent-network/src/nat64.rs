@@ -23,7 +23,7 @@ const SOURCE_PREFIX: u16 = 0x100;
 /// The addresses of translated packets.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Translation {
-    /// Those of the instance.
+    /// The addresses of the instance.
     pub(crate) ipv6: Ipv6Addr,
     pub(crate) ipv4: Ipv4Addr,
     /// What the app sees as its client.

@@ -182,7 +182,7 @@ impl Network {
         Access { pairs, servers, hosts, remote, services }
     }
 
-    /// That for other clients, and that for edges.
+    /// The translation for other clients, and the one for edges.
     fn translations(&self, id: InstanceId, ipv6: Ipv6Addr) -> Option<[Translation; 2]> {
         let ipv4 = self.addresses.of(id)?.address;
         let client = self.addresses.translated_client();

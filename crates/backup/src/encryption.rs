@@ -41,11 +41,11 @@ pub(crate) struct Binding<'a> {
 /// Why an object did not open.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum OpenError {
-    /// It was sealed with another key.
+    /// The object was sealed with another key.
     OtherKey(KeyId),
     /// An earlier, unreleased build has sealed the object.
     Prerelease,
-    /// It is not what was sealed.
+    /// The object is not what was sealed.
     Damaged { offset: u64, why: &'static str },
 }
 

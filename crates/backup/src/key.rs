@@ -116,7 +116,6 @@ impl Key {
         bytes_of(text).map(Self::new).ok_or_else(|| KeyError::NoKey { origin: origin() })
     }
 
-    /// Its name.
     pub fn id(&self) -> KeyId {
         self.id
     }

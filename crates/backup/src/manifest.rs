@@ -169,7 +169,7 @@ impl LogPosition {
 #[serde(deny_unknown_fields)]
 pub(crate) struct Object {
     name: Digest,
-    /// Of the content, unsealed.
+    /// The digest of the content, unsealed.
     sha256: Digest,
     /// The length of the content, unsealed.
     plain: u64,
@@ -224,7 +224,7 @@ impl Object {
 #[serde(deny_unknown_fields)]
 pub(crate) struct Run {
     pub object: Object,
-    /// Its last entry.
+    /// The last entry of the run.
     pub end: LogPosition,
     /// Whether the part is full, so that later backups contain the same one.
     pub full: bool,
@@ -245,7 +245,7 @@ pub(crate) struct Manifest {
     pub version: u32,
     pub id: Id,
     pub cluster: String,
-    /// Whose directory it was made from.
+    /// The node whose directory the backup was made from.
     pub node: NodeId,
     pub time: Timestamp,
     pub key: KeyId,
@@ -306,7 +306,7 @@ impl Manifest {
 pub enum Origin {
     /// This cluster's: proven by the key.
     Cluster(String),
-    /// It is sealed with a different key.
+    /// The backup is sealed with a different key.
     Key(KeyId),
     /// Damaged, so it cannot be said.
     Damaged,
@@ -331,7 +331,6 @@ impl fmt::Display for Origin {
 /// A backup in a store that several clusters may have used.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Surveyed {
-    /// Its name.
     pub id: Id,
     /// When it was written, by the clock of the store.
     pub written: Timestamp,
@@ -385,7 +384,6 @@ fn origin_of(key: &Key, name: &str, bytes: &[u8]) -> Origin {
 /// A backup that is in a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Listed {
-    /// Its name.
     pub id: Id,
     /// How large its manifest is.
     pub manifest_bytes: u64,

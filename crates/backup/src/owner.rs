@@ -36,7 +36,7 @@ const PRERELEASE_TITLE: &str = "holdfast backup\n";
 /// The most that such an object may have.
 const MAX_OBJECT_BYTES: usize = 4 << 10;
 
-/// Whose backups a place holds.
+/// The cluster whose backups a store holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Owner {
     pub cluster: String,

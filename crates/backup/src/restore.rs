@@ -143,7 +143,7 @@ impl Fingerprinter {
         self.0.update(&record.bytes);
     }
 
-    /// Of everything so far.
+    /// The fingerprint of everything so far.
     pub fn finish(self) -> Digest {
         Digest(self.0.finish().as_ref().try_into().expect("such a digest has 32 bytes"))
     }

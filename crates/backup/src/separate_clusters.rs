@@ -41,7 +41,7 @@ pub enum RepairError {
         /// The clusters, the one with the oldest backup first.
         clusters: Vec<String>,
     },
-    /// Of this cluster there is nothing.
+    /// The store has nothing of this cluster.
     #[error("{store} holds no backup of cluster {requested} that this key opens")]
     NotThere {
         store: String,
@@ -59,7 +59,7 @@ impl From<ObjectError> for RepairError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Share {
     pub of: Origin,
-    /// Its backups, the oldest first.
+    /// The backups of this origin, the oldest first.
     pub backups: Vec<Id>,
     /// The place within this one that they go to.
     pub to: String,
@@ -70,9 +70,9 @@ pub struct Share {
 pub struct RepairPlan {
     /// The cluster that the place is given to.
     pub owner: String,
-    /// Its backups, the oldest first.
+    /// The owner's backups, the oldest first.
     pub backups: Vec<Id>,
-    /// Whose place it is by its mark now.
+    /// The owner that the store's mark names now.
     pub marked: Option<Owner>,
     /// What lies there of others.
     pub others: Vec<Share>,

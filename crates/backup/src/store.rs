@@ -28,10 +28,10 @@ pub(crate) const BACKUP_OBJECT_BYTES: usize = 2 * (crate::BACKUP_PART + limits::
 /// Why an object cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ObjectError {
-    /// It is not there.
+    /// The object does not exist.
     #[error("{store} lacks {object}: it was removed, or this is another store")]
     Missing { store: String, object: String },
-    /// It is there and not as it was written.
+    /// The object exists, but is not as it was written.
     #[error("{object} in {store} is damaged at offset {offset}: {why}")]
     Damaged {
         store: String,
@@ -89,7 +89,7 @@ pub enum ObjectError {
     )]
     Mixed {
         store: String,
-        /// Whose it is by its mark.
+        /// The owner that the store's mark names.
         owner: String,
         /// A backup of another.
         object: String,
@@ -102,7 +102,7 @@ pub enum ObjectError {
         BACKUP_CLAIM_TTL
     )]
     Claimed { store: String, by: String, since: Timestamp },
-    /// It is there already.
+    /// The object exists already.
     #[error("{object} already exists in {store}")]
     Exists { store: String, object: String },
     /// The store contains too many objects.
@@ -133,9 +133,9 @@ pub(crate) struct ObjectInfo {
 /// Whether an existing object may be replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Put {
-    /// It may.
+    /// A write may replace an object.
     Over,
-    /// It must be the first.
+    /// A write must create the object.
     New,
 }
 

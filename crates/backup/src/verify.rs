@@ -37,7 +37,6 @@ pub enum VerifyError {
 /// A backup that is right.
 #[derive(Clone, Debug)]
 pub struct Verified {
-    /// Its name.
     pub id: Id,
     /// The last entry it has.
     pub head: Head,

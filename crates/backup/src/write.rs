@@ -74,7 +74,6 @@ pub enum Reuse {
 /// A backup that is made and verified.
 #[derive(Clone, Debug)]
 pub struct Done {
-    /// Its name.
     pub id: Id,
     /// The last entry it has.
     pub head: Head,

@@ -26,10 +26,10 @@ const CONFIG_BOOTSTRAP_BYTES: u64 = 8 << 20;
 /// The bootstrap file is none.
 #[derive(Debug, thiserror::Error)]
 pub enum BootstrapError {
-    /// It cannot be read.
+    /// The file cannot be read.
     #[error("the bootstrap file: {0}")]
     Disk(#[from] DiskError),
-    /// It is no document of values.
+    /// The file is not a document of values.
     #[error("the bootstrap file {}: {why}", path.display())]
     Invalid {
         /// Which file.

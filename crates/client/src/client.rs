@@ -85,7 +85,6 @@ pub struct Platform {
 }
 
 impl Default for Platform {
-    /// Those of the machine.
     fn default() -> Self {
         Self { disk: Arc::new(RealDisk), clock: Arc::new(SystemClock), random: Arc::new(OsRandom) }
     }

@@ -16,10 +16,10 @@ use std::collections::BTreeMap;
 /// How a document represents slashes in keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Keys {
-    /// They stay: `db/pool` is a field of the document.
+    /// Keys stay whole: `db/pool` is a field of the document.
     #[default]
     Whole,
-    /// They are its levels: `pool` is inside of `db`. Secrets are left out.
+    /// Keys are the document's levels: `pool` is inside of `db`. Secrets are left out.
     Levels,
 }
 

@@ -19,7 +19,7 @@ pub trait Server: Send + Sync + fmt::Debug + 'static {
     /// silence, but its total duration is unbounded.
     async fn page(&self, query: &WatchQuery) -> Result<ConfigNewsPage, ClientError>;
 
-    /// The same as it comes.
+    /// Streams the changes as they happen.
     async fn stream(&self, query: &WatchQuery) -> Result<News, ClientError>;
 
     /// Reports this client's release and health. Implementations may ignore it.

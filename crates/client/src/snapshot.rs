@@ -41,7 +41,7 @@ impl std::fmt::Display for Source {
 /// Whether the values are fresh enough.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Freshness {
-    /// It is.
+    /// The values are up to date.
     Fresh,
     /// No server has confirmed them within the allowed time.
     Stale {

@@ -103,7 +103,7 @@ struct Fake {
     /// Since when it is partitioned from the other servers, if it is.
     alone: Mutex<Option<Instant>>,
     pages: AtomicU64,
-    /// It receives heartbeats, and its responses are lost.
+    /// The server receives heartbeats, and its responses are lost.
     is_unresponsive: AtomicBool,
 }
 

@@ -294,7 +294,6 @@ impl Drop for OpenConnection {
 pub struct Target {
     pub address: SocketAddr,
     pub counters: Arc<InstanceCounters>,
-    /// Its machine.
     pub host: Arc<Host>,
     /// Connections that HTTP routes keep to it.
     pub pool: Pool,
@@ -306,9 +305,9 @@ pub struct Target {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
     Healthy,
-    /// Its ejection is over, and this connection tests it.
+    /// The target's ejection is over, and this connection tests it.
     Trial,
-    /// It is avoided while there are others.
+    /// The target is avoided while there are others.
     Ejected,
 }
 

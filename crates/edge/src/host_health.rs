@@ -54,7 +54,7 @@ const _: () = assert!((HOST_PROBES_MISSED as u64 + 1) * HOST_PROBE_INTERVAL.as_m
 /// The machine of some backends.
 #[derive(Debug, Default)]
 pub struct Host {
-    /// Its /64. 0 for loopback and IPv4 addresses.
+    /// The host's /64. 0 for loopback and IPv4 addresses.
     prefix: u64,
     /// Unset until the kernel has a route to it.
     locality: OnceLock<Locality>,
@@ -97,7 +97,7 @@ impl Host {
         Self { prefix, locality, ..Self::default() }
     }
 
-    /// Its own address in the overlay.
+    /// The host's own address in the overlay.
     pub fn address(&self) -> Ipv6Addr {
         Ipv6Addr::from_bits((u128::from(self.prefix) << 64) | 1)
     }

@@ -100,16 +100,15 @@ impl Paths {
 #[derive(Debug)]
 pub struct Route {
     pub id: RouteId,
-    /// Its environment.
     pub env: EnvId,
     pub matches: RouteMatch,
     /// For an HTTP route: its limits and options.
     pub options: HttpOptions,
     /// Which clients it serves, and where it redirects them.
     pub rules: RouteRules,
-    /// Its backends, all of the route's environment.
+    /// All backends are of the route's environment.
     pub backends: Vec<RouteBackend>,
-    /// Its counters, shared with earlier and later tables.
+    /// The counters are shared with earlier and later tables.
     pub counters: Arc<RouteCounters>,
     /// For an HTTP route: the upper half of its `max_connections`; see [`crate::http::shares`].
     pub requests: SharedPool<ClientAddress>,
@@ -144,7 +143,6 @@ impl RouteCounters {
 /// A backend of a route.
 #[derive(Debug)]
 pub struct RouteBackend {
-    /// Its address and state.
     pub target: Arc<Target>,
     /// Whether it gets the client's address. During a rollout this differs between releases.
     pub proxy_protocol: ProxyProtocol,
@@ -166,13 +164,13 @@ pub enum LeftOut {
     Duplicate {
         /// The route that was left out.
         route: RouteId,
-        /// Its name or port.
+        /// The route's name or port.
         matches: RouteMatch,
     },
     /// A route on a port or a name that Holdfast itself uses.
     Reserved {
         route: RouteId,
-        /// Its name or port.
+        /// The route's name or port.
         matches: RouteMatch,
     },
 }

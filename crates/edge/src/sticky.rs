@@ -26,7 +26,7 @@ pub struct Affinity {
 }
 
 impl Affinity {
-    /// That of an address. An IPv6 /64 is one client, because devices change the rest.
+    /// The affinity of an address. An IPv6 /64 is one client, because devices change the rest.
     pub fn of_address(address: IpAddr) -> Self {
         let client = match address.to_canonical() {
             IpAddr::V4(address) => u64::from(address.to_bits()),
@@ -35,7 +35,7 @@ impl Affinity {
         Self { client: mix(client), named: None }
     }
 
-    /// That of a request to a route with these backends.
+    /// The affinity of a request to a route with these backends.
     pub fn of_request(address: IpAddr, headers: &HeaderMap, backends: &[RouteBackend]) -> Self {
         let pairs = headers.get_all(COOKIE).into_iter().flat_map(|value| cookie::pairs(value.as_bytes()));
         let values = pairs.filter_map(|pair| pair.strip_prefix(NAME.as_bytes())).take(COOKIES_MAX);

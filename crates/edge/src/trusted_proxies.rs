@@ -33,7 +33,7 @@ const PARTIAL_HEADER_PAUSE: Duration = Duration::from_millis(10);
 /// The client of a connection: the other end of its socket, or the one that a PROXY header has named.
 #[derive(Clone, Copy, Debug)]
 pub struct Peer {
-    /// Its address, never IPv4-mapped.
+    /// The client's address, never IPv4-mapped.
     pub from: SocketAddr,
     /// The address that it connected to, if that is not the socket's.
     to: Option<SocketAddr>,

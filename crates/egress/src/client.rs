@@ -21,10 +21,10 @@ use std::{
 /// A URL is not allowed. The messages contain only information from the URL, because its author may read them.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// It is invalid.
+    /// The URL is invalid.
     #[error("{0}")]
     Url(String),
-    /// Its address is not on the internet.
+    /// The URL's address is not on the internet.
     #[error("{host} is not on the internet")]
     Inside {
         /// The host in the URL.
@@ -32,7 +32,7 @@ pub enum Refused {
         /// The address, only for operators.
         address: IpAddr,
     },
-    /// Its host name cannot be resolved.
+    /// The URL's host name cannot be resolved.
     #[error("{host} cannot be looked up: {why}")]
     Unknown {
         /// The host in the URL.

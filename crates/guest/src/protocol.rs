@@ -52,7 +52,6 @@ pub enum Frame {
     Message(Vec<u8>),
     /// Output of a command, or of its terminal.
     Stdout(Vec<u8>),
-    /// Its error output.
     Stderr(Vec<u8>),
 }
 
@@ -94,9 +93,9 @@ pub enum Request {
 /// From the guest.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Reply {
-    /// It has worked, or has started.
+    /// The request has succeeded, or its command has started.
     Done,
-    /// It has not.
+    /// The request has failed.
     Failed(Failure),
     /// The program of a session cannot be run.
     Unrunnable(Unrunnable),
@@ -109,9 +108,8 @@ pub enum Reply {
 /// The app of a guest: a part of its OCI runtime specification, with paths of the guest.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct App {
-    /// Its host name.
     pub hostname: String,
-    /// Its program, whose settings other commands get too.
+    /// The app's program, whose settings other commands get too.
     pub process: Process,
     /// In the order in which they are made.
     pub mounts: Vec<Mount>,
@@ -119,9 +117,9 @@ pub struct App {
     pub read_only: Vec<PathBuf>,
     /// Settings of its network namespace.
     pub sysctl: BTreeMap<String, String>,
-    /// Its memory limit in bytes.
+    /// The app's memory limit in bytes.
     pub memory: u64,
-    /// Its limit of processes and threads.
+    /// The app's limit of processes and threads.
     pub pids: u32,
     /// In the order of their disks.
     pub volumes: Vec<Volume>,
@@ -174,7 +172,6 @@ pub struct Mount {
 pub struct Volume {
     /// What the host calls it.
     pub id: String,
-    /// Its path in the app.
     pub path: String,
     /// Who gets its top directory.
     pub owners: Owners,
@@ -190,9 +187,8 @@ impl Volume {
 /// The addresses of the app.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Network {
-    /// Its own. The router is `fe80::1`.
+    /// The guest's own address. The router is `fe80::1`.
     pub ipv6: Ipv6Addr,
-    /// Its own.
     pub ipv4: Ipv4Addr,
     /// The router.
     pub gateway: Ipv4Addr,
@@ -223,13 +219,13 @@ pub struct Sample {
     pub memory: u64,
     /// Processes that were killed at the memory limit.
     pub oom_kills: u64,
-    /// Its scratch disk.
+    /// The state of the guest's scratch disk.
     pub scratch: Space,
     /// The bytes of data there that are not temporary, and the directory with most of them.
     pub written: (u64, String),
     /// The rows of its TCP listeners, as in `/proc/net/tcp`.
     pub tcp: Vec<String>,
-    /// The same for UDP.
+    /// The rows of the kernel's tables of UDP sockets.
     pub udp: Vec<String>,
     /// Names of its main program.
     pub programs: Vec<String>,
@@ -251,7 +247,7 @@ pub struct Space {
     pub free: u64,
     /// Errors that the kernel has found in it.
     pub errors: u64,
-    /// Its inodes that are used, and those that are free.
+    /// The inodes that are used, and those that are free.
     pub inodes: Option<(u64, u64)>,
 }
 

@@ -60,7 +60,7 @@ impl Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryHeader {
     pub kind: Kind,
-    /// Its index: 1, 2, 3, … without gaps.
+    /// Indexes are 1, 2, 3, … without gaps.
     pub index: Index,
     /// The term of its leader.
     pub term: Term,

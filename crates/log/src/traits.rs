@@ -21,7 +21,6 @@ pub struct Record {
     pub id: EventId,
     /// The epoch in which it was written.
     pub epoch: Epoch,
-    /// Its content.
     pub bytes: Bytes,
 }
 
@@ -93,7 +92,7 @@ pub enum AppendError {
     /// The batch is too large.
     #[error("batch too large: {bytes} bytes (maximum {limit})")]
     TooLarge {
-        /// Its size including the record header.
+        /// The event's size including the record header.
         bytes: usize,
         limit: usize,
     },

@@ -40,7 +40,7 @@ pub enum DockerConfigError {
         /// The system error.
         source: io::Error,
     },
-    /// It is not in Docker's format. The message has no content, which may be secret.
+    /// The file is not in Docker's format. The message has no content, which may be secret.
     #[error("{} is not in the format of Docker's config.json (line {line})", path.display())]
     Invalid {
         /// The file.

@@ -22,7 +22,7 @@ pub enum FetchError {
         /// The address and how to allow it.
         why: String,
     },
-    /// Its certificate is from an unknown authority.
+    /// The registry's certificate is from an unknown authority.
     #[error(
         "{location} cannot be trusted: {why}; if that authority is yours, put its certificate at \
          /etc/docker/certs.d/{name}/ca.crt on every server and host"
@@ -55,7 +55,7 @@ pub enum FetchError {
         /// Advice, if there is any.
         hint: &'static str,
     },
-    /// It does not exist.
+    /// The image or blob does not exist.
     #[error("{location} does not have {what}: {why}")]
     NotFound {
         /// The registry or layout.
@@ -65,7 +65,7 @@ pub enum FetchError {
         /// The cause and advice.
         why: String,
     },
-    /// It is not an image that can be used here, or it exceeds a limit.
+    /// The content is not an image that can be used here, or it exceeds a limit.
     #[error("{what} from {location} cannot be used: {why}")]
     Invalid {
         /// The registry or layout, or `the reference` if that is invalid.

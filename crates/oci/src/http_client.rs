@@ -30,7 +30,7 @@ const IMAGE_READ_TIMEOUT: DurationMs = DurationMs::from_secs(30);
 /// A registry or mirror.
 pub(crate) struct Endpoint {
     location: String,
-    /// Its name for logins: `docker.io` for all names of Docker Hub.
+    /// The registry's name for logins: `docker.io` for all names of Docker Hub.
     name: String,
     repository: String,
     /// The URL of the repository.

@@ -18,7 +18,7 @@ pub struct Descriptor {
     #[serde(default)]
     pub media_type: String,
     pub digest: Digest,
-    /// Its size in bytes.
+    /// The size in bytes.
     pub size: u64,
     #[serde(default, skip_serializing)]
     pub(crate) platform: Option<PlatformEntry>,
@@ -93,7 +93,7 @@ pub struct ImageManifest {
 }
 
 impl ImageManifest {
-    /// Its OCI form.
+    /// The manifest in its OCI form.
     pub fn to_json(&self) -> Vec<u8> {
         let Self { config, layers } = self;
         let manifest = serde_json::json!({ "schemaVersion": 2, "mediaType": MANIFEST, "config": config, "layers": layers });

@@ -34,7 +34,7 @@ pub struct RegistryAccess<'a> {
 
 /// An image that exists.
 pub struct Found {
-    /// Its reference and digest.
+    /// The image's reference and digest.
     pub pinned: PinnedImage,
     pub source: Source,
     config: Descriptor,

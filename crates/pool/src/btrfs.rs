@@ -52,7 +52,7 @@ pub(crate) fn create_subvolume(root: &File, name: &str) -> io::Result<()> {
     with_name(root, SUBVOL_CREATE, name)
 }
 
-/// Its room returns later, when the cleaner has run.
+/// The subvolume's room returns later, when the cleaner has run.
 pub(crate) fn delete_subvolume(root: &File, name: &str) -> io::Result<()> {
     with_name(root, SNAP_DESTROY, name)
 }

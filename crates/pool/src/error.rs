@@ -9,7 +9,7 @@ pub enum Error {
     /// The host lacks a program, a privilege or kernel support.
     #[error("this host cannot hold volumes: {0}")]
     Unsupported(String),
-    /// It does not fit on the host's disk.
+    /// The operation does not fit on the host's disk.
     #[error(
         "not enough space on this host: needs {}, has {}; free disk space, or delete snapshots or volumes",
         mib(needed.bytes().div_ceil(1 << 20)), mib(available.bytes() >> 20)
@@ -47,7 +47,6 @@ pub enum Error {
     /// A program failed or timed out.
     #[error("{program} failed: {output}")]
     Program {
-        /// Its name.
         program: &'static str,
         /// How it ended, and the start of its output.
         output: String,
@@ -65,7 +64,7 @@ pub enum Error {
 /// Why a mounted volume must not be used any more.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// Its own file system has met errors. They are recorded in the image.
+    /// The volume's own file system has met errors. They are recorded in the image.
     FileSystem(String),
     /// The pool takes no writes. The volume itself may be sound after a reboot.
     Pool(String),

@@ -46,7 +46,7 @@ pub struct Usage {
     pub used: ByteSize,
     /// What can still be written.
     pub free: ByteSize,
-    /// Its files, directories and links.
+    /// The number of files, directories and links.
     pub inodes_used: u64,
     /// How many more of them it can have.
     pub inodes_free: u64,

@@ -121,7 +121,7 @@ impl Entry {
         !matches!(self, Self::Ready(Image::Volume(_)) | Self::Snapshot(_, Snapshot::Numbered(_)))
     }
 
-    /// Its name in messages.
+    /// The entry's name in messages.
     pub(crate) fn describe(self) -> String {
         match self {
             Self::Snapshot(id, Snapshot::Numbered(number)) => format!("snapshot {number} of volume {id}"),

@@ -62,7 +62,7 @@ impl Pool {
         self.mount_unmarked(copy)
     }
 
-    /// The same for one of its snapshots.
+    /// Mounts a snapshot of a volume.
     pub fn mount_snapshot(&self, id: VolumeId, number: u32) -> Result<Option<PathBuf>, Error> {
         let copy = Image::Copy(id);
         let source = Entry::Snapshot(id, Snapshot::Numbered(number));
@@ -75,7 +75,7 @@ impl Pool {
         self.mount_unmarked(copy)
     }
 
-    /// The same for an [`Image::Copy`] that [`Self::create_filled`] has made. It is checked first, as a volume is.
+    /// Mounts an [`Image::Copy`] that [`Self::create_filled`] has made. It is checked first, as a volume is.
     pub fn mount_restored(&self, id: VolumeId) -> Result<Option<PathBuf>, Error> {
         let copy = Image::Copy(id);
         let _lock = self.lock(copy);

@@ -31,7 +31,7 @@ pub struct Source<'a> {
     /// The id of the cluster.
     pub cluster: &'a str,
     pub volume: VolumeId,
-    /// Its name for people.
+    /// The volume's name for people.
     pub label: &'a str,
     /// When the image was frozen.
     pub at: Timestamp,

@@ -13,7 +13,7 @@ pub struct Contents {
     pub label: String,
     /// The id of the cluster that made that one.
     pub cluster: String,
-    /// Its backups with their proofs, oldest first.
+    /// The repository's backups with their proofs, oldest first.
     pub backups: Vec<Backup>,
     /// The ids of those whose last verification found them bad.
     pub failed: BTreeSet<String>,

@@ -45,7 +45,7 @@ impl Blob {
         self.uncompressed_length.map_or(self.length.saturating_sub(OVERHEAD), NonZeroU32::get).into()
     }
 
-    /// Its entry in the header of its pack.
+    /// The blob's entry in the header of its pack.
     pub(crate) fn header(&self) -> Vec<u8> {
         let kind = u8::from(self.kind == BlobType::Tree) + 2 * u8::from(self.uncompressed_length.is_some());
         let mut entry = vec![kind];
@@ -66,7 +66,7 @@ impl Blob {
         Some(Self { id: Id::new(take(header)?), kind, offset, length, uncompressed_length })
     }
 
-    /// Its content; `None` if it is damaged.
+    /// The blob's content; `None` if it is damaged.
     pub(crate) fn open(&self, key: &Key, sealed: &[u8]) -> Option<Vec<u8>> {
         let stored = key.open(sealed)?;
         let length = self.plain_length();
@@ -114,7 +114,7 @@ impl Pack {
 pub(crate) struct Index {
     /// The packs that are there with the right size.
     pub(crate) packs: Vec<Id>,
-    /// Their blobs by id, each with its place in `packs`.
+    /// The blobs of the packs by id, each with its pack's index in `packs`.
     pub(crate) blobs: Vec<(Blob, usize)>,
     /// Packs of the wrong size.
     pub(crate) cut: Vec<Pack>,

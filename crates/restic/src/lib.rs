@@ -56,7 +56,7 @@ pub type Progress<'a> = &'a (dyn Fn(u64, u64) + Sync);
 pub struct Repository {
     objects: objects::Objects,
     key: format::Key,
-    /// The same key, for `rustic_core`.
+    /// `key` again, for `rustic_core`.
     credentials: rustic_core::Credentials,
 }
 

@@ -23,7 +23,7 @@ const REPACK_PERCENT: u64 = 25;
 impl Repository {
     /// Forgets the backups with these ids, removes data that no snapshot needs, and checks the structure of the rest.
     ///
-    /// It also removes what an interrupted backup has uploaded, so call it after one that succeeded. A store that forbids
+    /// A prune also removes what an interrupted backup has uploaded, so call it after one that succeeded. A store that forbids
     /// deleting stays as it is.
     ///
     /// # Errors

@@ -26,7 +26,7 @@ macro_rules! boundaries {
             /// All of them.
             pub const ALL: &[Self] = &[$(Self::$variant),*];
 
-            /// Its name in tests.
+            /// The failpoint's name in tests.
             pub const fn name(self) -> &'static str {
                 match self {
                     $(Self::$variant => $name,)*
@@ -53,23 +53,23 @@ boundaries! {
     ActEnded = "act.ended",
     /// A candidate's own vote is not durable yet.
     VoteOwn = "vote.own",
-    /// It is durable, and no other vote was requested yet.
+    /// A candidate's own vote is durable, and no other vote was requested yet.
     VoteOwnDurable = "vote.own.durable",
     /// A voter's vote for another is not durable yet.
     VoteGiven = "vote.given",
-    /// It is durable, and was not answered.
+    /// A vote for another member is durable, and was not answered.
     VoteGivenDurable = "vote.given.durable",
     /// An election is won, and the entry that opens the epoch is not submitted.
     EpochOpening = "epoch.opening",
-    /// It is submitted to the new leader's log, and not durable anywhere.
+    /// The epoch's entry is submitted to the new leader's log, and not durable anywhere.
     EpochAppended = "epoch.appended",
-    /// It is durable at the new leader, and not known to be committed.
+    /// The epoch's entry is durable at the new leader, and not known to be committed.
     EpochDurable = "epoch.durable",
-    /// It is durable at another member, and not acknowledged.
+    /// The epoch's entry is durable at another member, and not acknowledged.
     EpochCopied = "epoch.copied",
-    /// It is committed, as the new leader knows.
+    /// The epoch's entry is committed, as the new leader knows.
     EpochCommitted = "epoch.committed",
-    /// It is committed, as another member has learnt.
+    /// The epoch's entry is committed, as another member has learnt.
     EpochLearned = "epoch.learned",
     /// The target of a handover knows why it is to lead.
     HandoverAnnounced = "handover.told",
@@ -125,9 +125,9 @@ boundaries! {
     PlacementPlanned = "placement.planned",
     /// The command line has a request id for a write, and has sent nothing.
     CallBegun = "call.begun",
-    /// It has the explanation of an act, and has not confirmed it.
+    /// The command line has the explanation of an act, and has not confirmed it.
     CallExplained = "call.explained",
-    /// It has the outcome of a write, and has not printed it.
+    /// The command line has the outcome of a write, and has not printed it.
     CallAnswered = "call.answered",
 }
 

@@ -39,7 +39,7 @@ pub enum Transport {
 }
 
 impl Transport {
-    /// Its table, its number, and the state of its listeners (`TCP_LISTEN` and `TCP_CLOSE` in `tcp_states.h`).
+    /// The protocol's table, its number, and the state of its listeners (`TCP_LISTEN` and `TCP_CLOSE` in `tcp_states.h`).
     const fn constants(self) -> (&'static str, i32, u8) {
         match self {
             Self::Tcp => ("tcp", libc::IPPROTO_TCP, 10),

@@ -11,7 +11,7 @@ use tokio::{
 
 /// A timer with a higher resolution than tokio's, which is one millisecond.
 ///
-/// It uses a timer of the operating system, but only in a multi-threaded runtime. In a single-threaded one
+/// This timer is one of the operating system, but only in a multi-threaded runtime. In a single-threaded one
 /// the clock may be paused by a test or simulation, so it uses tokio's timer there.
 #[derive(Debug)]
 pub struct PreciseTimer(Option<AsyncFd<OwnedFd>>);

@@ -42,7 +42,7 @@ struct Usage<K> {
 #[derive(Debug, Default)]
 struct Held {
     slots: u64,
-    /// It was logged as over its share; once until it holds nothing.
+    /// The holder was logged as over its share; once until it holds nothing.
     is_named: bool,
 }
 

@@ -59,7 +59,7 @@ pub enum SlotError {
     Damaged {
         /// The file that was damaged.
         path: PathBuf,
-        /// Its new name.
+        /// The new name of the damaged file.
         aside: PathBuf,
         /// The problem.
         why: String,

@@ -49,7 +49,7 @@ pub enum OpenStoreError {
         #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// It is neither.
+    /// The location is neither a directory nor a bucket.
     #[error("invalid backup destination {url}: use a directory, s3://BUCKET or s3://BUCKET/PREFIX")]
     Unknown {
         /// What was given.

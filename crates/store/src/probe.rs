@@ -10,7 +10,7 @@ const CONTENT: &[u8] = b"Holdfast tried this store. You can delete this file.\n"
 pub enum Deletion {
     /// Old backups can be removed.
     Allowed,
-    /// It keeps everything.
+    /// The store keeps everything.
     Forbidden,
 }
 

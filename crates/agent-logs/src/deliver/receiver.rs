@@ -108,7 +108,7 @@ impl Sender {
 }
 
 impl Receiver {
-    /// Its URL without options.
+    /// The receiver's URL without options.
     pub fn address(&self) -> &str {
         self.url.as_str().split('?').next().unwrap_or_default()
     }

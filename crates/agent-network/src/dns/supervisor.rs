@@ -36,7 +36,7 @@ const PORT: u16 = 53;
 /// The status of the resolver.
 #[derive(Clone, Debug, Default)]
 pub struct Status {
-    /// Its last report; `None` while it does not answer.
+    /// The resolver's last report; `None` while it does not answer.
     pub report: Option<Report>,
     /// Why names do not resolve, and the remedy.
     pub error: Option<String>,

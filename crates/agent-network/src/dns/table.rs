@@ -36,7 +36,7 @@ pub struct Service {
     pub app: Name,
     pub env: Name,
     pub process: Name,
-    /// Its name and aliases.
+    /// The service's name and aliases.
     pub names: Vec<String>,
     pub addresses: Vec<IpAddr>,
 }
@@ -71,7 +71,7 @@ impl Service {
         services
     }
 
-    /// Its org, app, environment and process.
+    /// The service's org, app, environment and process.
     pub fn path(&self) -> [&Name; 4] {
         [&self.org, &self.app, &self.env, &self.process]
     }
@@ -97,7 +97,7 @@ pub struct Entry {
     pub app: Name,
     pub env: Name,
     pub process: Name,
-    /// Its own addresses.
+    /// The instance's own addresses.
     pub addresses: Vec<IpAddr>,
     /// Whether the service address of its process leads to it.
     pub is_ready: bool,
@@ -117,7 +117,7 @@ impl Entry {
         }
     }
 
-    /// Its org, app, environment and process.
+    /// The instance's org, app, environment and process.
     pub fn path(&self) -> [&Name; 4] {
         [&self.org, &self.app, &self.env, &self.process]
     }
@@ -151,7 +151,7 @@ pub enum Lookup {
     Addresses(Vec<IpAddr>),
     /// There is no such name.
     Nothing,
-    /// It is not an internal name.
+    /// The name is not an internal one.
     Foreign,
 }
 

@@ -35,7 +35,7 @@ pub struct RemoteAccess {
     edges: BTreeSet<Ipv6Addr>,
     /// The ports of local instances that those may connect to.
     routed: BTreeSet<(Ipv6Addr, u16)>,
-    /// The same for UDP.
+    /// The addresses and ports that UDP routes lead to.
     routed_udp: BTreeSet<(Ipv6Addr, u16)>,
     /// The overlay address of each host-local IPv4 address.
     translated: BTreeMap<Ipv4Addr, Ipv4Addr>,
@@ -150,7 +150,7 @@ fn routed(plan: &NodePlan) -> BTreeSet<(Ipv6Addr, u16)> {
     all
 }
 
-/// The same for UDP.
+/// The addresses and ports that the UDP routes of a plan lead to.
 fn routed_udp(plan: &NodePlan) -> BTreeSet<(Ipv6Addr, u16)> {
     let all = plan.remote.routed_udp.iter();
     let all = all.filter_map(|(id, ports)| Some((plan.instances.get(id)?.spec.address, ports)));

@@ -9,7 +9,7 @@ use std::{
 
 /// The metadata services of clouds: link-local addresses, Azure, Oracle, Alibaba and Volcengine.
 const CLOUD_FOUR: &str = "169.254.0.0/16, 168.63.129.16, 192.0.0.0/24, 100.100.100.200, 100.96.0.96";
-/// The same for IPv6: Amazon, Google, Oracle, Akamai, Scaleway and Alibaba.
+/// The IPv6 addresses of the metadata services of Amazon, Google, Oracle, Akamai, Scaleway and Alibaba.
 const CLOUD_SIX: &str =
     "fd00:ec2::/32, fd20:ce::/32, fd00:c1::/64, fd00:a9fe:a9fe::/48, fd00:42::42, fd00:100::100:200";
 

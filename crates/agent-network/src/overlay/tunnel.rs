@@ -55,7 +55,7 @@ pub(super) struct Tunnel {
     turn: usize,
     /// IPv4 prefixes that get no route, because this host uses them otherwise; each with a message.
     overlaps: BTreeMap<String, String>,
-    /// Its nftables table, as it was listed after loading it.
+    /// The tunnel's nftables table, as it was listed after loading it.
     table: Option<String>,
     /// Why the last repair failed.
     error: Option<String>,

@@ -36,7 +36,7 @@ const FIRST_EPHEMERAL_PORT: u16 = 32768;
 const LATE_PORT_INTERVAL: DurationMs = DurationMs::from_secs(1);
 /// The interval for rechecking a port that did not speak its route's protocol.
 const ROUTE_CHECK_INTERVAL: DurationMs = DurationMs::from_secs(60);
-/// That time doubles, up to this.
+/// The interval for rechecking a port doubles, up to this.
 const ROUTE_CHECK_INTERVAL_MAX: DurationMs = DurationMs::from_secs(3600);
 /// The minimum interval for checking whether a new instance listens. It grows with the startup time.
 const PROBE_LISTEN_MIN_INTERVAL: DurationMs = DurationMs::from_ms(5);

@@ -25,7 +25,7 @@ pub(crate) struct InstanceState {
     pub(crate) presence: Presence,
     /// The current goal of its supervisor, if it has one.
     pub(crate) goal: Option<Goal>,
-    /// Its removal has been reported.
+    /// The instance's removal has been reported.
     pub(crate) collected: bool,
 }
 

@@ -43,7 +43,7 @@ pub(crate) struct Bind {
 /// Whether an instance may change its volumes yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// It is their writer, or one of those that share them.
+    /// The instance is the writer of its volumes, or one of those that share them.
     Writer,
     /// The same, but no files may pass to a new owner: there is no snapshot from before that.
     WriterWithoutSnapshot,

@@ -62,7 +62,7 @@ use tokio::{net::TcpStream, sync::OnceCell};
 
 /// The size at which the monitor rotates a log file without being told by an agent.
 const LOG_FORCE_ROTATE_BYTES: ByteSize = ByteSize::from_mib(256);
-/// The same for one-off commands, of which only the last lines are used.
+/// The size of the log of a one-off command, of which only the last lines are used.
 const ONE_OFF_LOG_BYTES: ByteSize = ByteSize::from_mib(4);
 /// The name of the control group of one-off commands, and of the directory with their state of `runc`.
 const ONE_OFFS: &str = "one-offs";
@@ -87,18 +87,18 @@ pub(crate) struct Containers {
 /// A container that was created or adopted.
 #[derive(Debug)]
 pub(super) struct Container {
-    /// Its first process.
+    /// The container's first process.
     pub(super) process: Process,
     id: InstanceId,
     paths: InstancePaths,
     cgroups: Cgroups,
     /// When its program was started, and what outlived that. Not set if it was adopted.
     started: OnceLock<(Instant, Survivors)>,
-    /// It is an attached run, and no client has come yet.
+    /// The container is an attached run, and no client has come yet.
     awaits_client: AtomicBool,
-    /// It was killed because it had no client.
+    /// The container was killed because it had no client.
     is_abandoned: AtomicBool,
-    /// It was told to stop.
+    /// The container was told to stop.
     pub(super) is_stopped: AtomicBool,
     exit_code: OnceCell<Option<ExitCode>>,
 }

@@ -31,7 +31,7 @@ use std::{
 /// A file of the manifest, ready to be bound.
 pub(super) struct Staged {
     pub(super) source: PathBuf,
-    /// Its path in the container, without links.
+    /// The path in the container, without links.
     pub(super) path: String,
     pub(super) is_executable: bool,
 }

@@ -124,7 +124,7 @@ impl Ports {
         self.all.iter().filter(|(_, reach)| reach.ipv4 || reach.ipv6).map(|(port, _)| *port)
     }
 
-    /// Those of these ports that are open only for IPv4.
+    /// The given ports that are open only for IPv4.
     pub(crate) fn by_ipv4_only(&self, ports: impl IntoIterator<Item = u16>) -> BTreeSet<u16> {
         let is_ipv4_only = |port: &u16| self.all.get(port).is_some_and(|reach| reach.ipv4 && !reach.ipv6);
         ports.into_iter().filter(is_ipv4_only).collect()

@@ -261,9 +261,9 @@ pub(crate) struct Exec<'a> {
 
 /// The standard streams of a command.
 pub(crate) enum Streams {
-    /// Its ends of pipes. Without `stdin` its input is empty.
+    /// The command's ends of pipes. Without `stdin` its input is empty.
     Pipes { stdin: Option<OwnedFd>, stdout: OwnedFd, stderr: OwnedFd },
-    /// Those of a user's session, with a terminal or pipes: see [`Execution::take_streams`]. All processes that the
+    /// The streams of a user's session, with a terminal or pipes: see [`Execution::take_streams`]. All processes that the
     /// command has started end with it, with its [`Execution`], or when another agent adopts the instance. At the memory
     /// limit they are killed first.
     Session(Option<Terminal>),

@@ -58,9 +58,9 @@ pub(crate) struct Piped {
 /// A command did not succeed.
 #[derive(Debug)]
 pub(crate) enum OneOffError {
-    /// It was not started, it was cancelled, or its microVM has failed.
+    /// The command was not started, it was cancelled, or its microVM has failed.
     NotRun(String),
-    /// It ended with an error, or took too long.
+    /// The command ended with an error, or took too long.
     Failed(String),
 }
 
@@ -68,7 +68,7 @@ pub(crate) enum OneOffError {
 #[derive(Clone)]
 pub(crate) struct OneOffs {
     pub(super) runtime: Arc<dyn Runtime>,
-    /// Those of that runtime.
+    /// The paths of that runtime.
     pub(super) paths: AgentPaths,
     pub(crate) hypervisor: Arc<Hypervisor>,
 }

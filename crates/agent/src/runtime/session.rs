@@ -39,7 +39,7 @@ use tokio::{
 pub(super) struct Session {
     monitor: Option<Child>,
     streams: Option<SessionStreams>,
-    /// Its control group.
+    /// The session's control group.
     group: PathBuf,
 }
 

@@ -57,13 +57,13 @@ struct Holder {
     scratch: Option<Scratch>,
     pids_group: Option<PathBuf>,
     declared_pids: u64,
-    /// Its limit of process ids, as last decided.
+    /// The container's limit of process ids, as last decided.
     pids: u64,
     /// The note while it is at its limit of scratch space.
     scratch_note: Option<String>,
     /// The note while it is at its share of process ids.
     pids_note: Option<String>,
-    /// It was logged as being at a limit; once per run.
+    /// The container was logged as being at a limit; once per run.
     is_named: bool,
 }
 

@@ -53,7 +53,7 @@ pub(crate) async fn run<F: Future<Output = io::Result<Box<dyn Execution>>>>(
     supervise("the probe", start, timeouts, Keep::Start, Some(slot)).await
 }
 
-/// The same for another command, called `name` in errors. These have the end of its output, where the cause usually is.
+/// Runs a command other than a probe, called `name` in errors. These have the end of its output, where the cause usually is.
 pub(crate) async fn run_command<F: Future<Output = io::Result<Box<dyn Execution>>>>(
     name: &str,
     start: impl FnOnce(Streams) -> F,

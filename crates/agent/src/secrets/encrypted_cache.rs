@@ -23,7 +23,7 @@ pub(super) enum SealedError {
     /// The disk failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// It was changed, or belongs to another node or instance.
+    /// The copy was changed, or belongs to another node or instance.
     #[error("the copy on this node cannot be decrypted: it was changed, or encrypted by another node")]
     Damaged,
 }

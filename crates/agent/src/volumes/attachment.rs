@@ -45,7 +45,7 @@ pub(crate) struct Attachment {
     claims: Vec<Claim>,
     /// The directories that its container has.
     bound: Vec<Option<u64>>,
-    /// Its volumes have a snapshot from before their files pass to a new owner.
+    /// The instance's volumes have a snapshot from before their files pass to a new owner.
     has_snapshot: bool,
 }
 

@@ -22,13 +22,13 @@ const WITHOUT_GUESTS: u32 = 1;
 pub(crate) struct Record {
     /// What servers are told.
     pub(crate) report: VolumeReport,
-    /// It was replaced by a restore. No plan takes that back.
+    /// The volume was replaced by a restore. No plan takes that back.
     pub(crate) is_fenced: bool,
     /// The instance that has it, or had it last. Of a shared volume: the last of the process that runs its commands.
     pub(crate) writer: Option<Writer>,
-    /// It has had the mark of guests, which its snapshots and backups may keep.
+    /// The volume has had the mark of guests, which its snapshots and backups may keep.
     pub(crate) was_marked: bool,
-    /// Its usage at earlier times.
+    /// The volume's usage at earlier times.
     pub(crate) samples: Samples,
     /// The state of snapshots, backups and verifications.
     pub(crate) jobs: jobs::State,
@@ -58,7 +58,7 @@ pub(crate) enum RecordError {
         "the record of the volume has version {0}, which is newer than this binary supports; upgrade holdfast"
     )]
     Newer(u32),
-    /// It is not a record.
+    /// The file is not a record.
     #[error("the record of the volume is invalid: {0}")]
     Malformed(#[from] serde_json::Error),
 }

@@ -54,7 +54,7 @@ pub(crate) struct Context {
 pub(crate) struct Volume {
     pub(crate) id: VolumeId,
     pub(crate) context: Arc<Context>,
-    /// Its part of the last plan that had it.
+    /// The volume's part of the last plan that had it.
     pub(crate) plan: watch::Sender<VolumePlan>,
     pub(crate) jobs: jobs::Shared,
     pub(super) record: RecordStore,
@@ -68,7 +68,7 @@ pub(crate) struct Volume {
 /// What is known of a volume in memory only.
 #[derive(Debug, Default)]
 pub(super) struct State {
-    /// It is not in the plan any more, and is left alone.
+    /// The volume is not in the plan any more, and is left alone.
     pub(super) is_unplanned: bool,
     /// The number of its [`Claim`]s, held or not. It is not unmounted while there are any.
     claims: usize,

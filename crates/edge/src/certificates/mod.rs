@@ -121,7 +121,7 @@ impl Certificates {
         Arc::new(config)
     }
 
-    /// The same for proxies, which may send no server name, or need a handshake before a name has its certificate.
+    /// The TLS configuration for proxies, which may send no server name, or need a handshake before a name has its certificate.
     pub fn fallback_tls_config(self: &Arc<Self>) -> Arc<ServerConfig> {
         let params = rcgen::CertificateParams::new(["edge.invalid".to_owned()]).ok();
         let fallback = params.and_then(|params| self_signed(&params)).map(Arc::new);

@@ -143,7 +143,7 @@ impl Upload {
         }))
     }
 
-    /// Its handle; `None` if it is empty.
+    /// The body's handle; `None` if the body is empty.
     pub fn handle(&self) -> Option<UploadHandle> {
         self.0.as_ref().map(|upload| UploadHandle(Arc::clone(&upload.progress)))
     }

@@ -55,7 +55,7 @@ pub struct ClientConnection {
     pub is_proxy: bool,
     /// The name of its TLS handshake, whose certificate limits its hosts; `None` without TLS, and for a proxy.
     pub server_name: Option<HostName>,
-    /// Its requests and its environment, which decide whether it keeps its slot in a full edge.
+    /// The connection's requests and environment, which decide whether it keeps its slot in a full edge.
     pub usage: Arc<ConnectionUsage>,
     /// Interim responses of HTTP/1 that are not written yet.
     pub interim: Mutex<Vec<u8>>,
@@ -143,7 +143,7 @@ impl Client {
         self.activity.fetch_add(1, Relaxed);
     }
 
-    /// Of a head only the first bytes count as progress: the timeout is for all of it.
+    /// Only the first bytes of a head count as progress: the timeout is for all of it.
     fn note_read(&self, bytes: &[u8]) {
         if self.usage.is_busy() {
             return self.note_progress();

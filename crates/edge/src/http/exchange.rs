@@ -44,7 +44,7 @@ pub struct Exchange {
     pub started: Instant,
     /// The body of the request, if it has one.
     pub upload: Option<UploadHandle>,
-    /// Whose room its bodies take; `None` if they are streamed.
+    /// The holders whose room the bodies take; `None` if the bodies are streamed.
     pub buffer_holders: Option<Holders>,
     /// The bytes of the response body so far.
     pub bytes: u64,

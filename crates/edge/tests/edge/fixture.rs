@@ -183,7 +183,7 @@ pub struct TestEdge {
     pub shutdown: CancellationToken,
     pub task: JoinHandle<()>,
     pub control: Arc<Control>,
-    /// Its data directory, unless the test owns that.
+    /// The edge's data directory, unless the test owns that.
     _dir: Option<tempfile::TempDir>,
 }
 
@@ -378,7 +378,7 @@ impl Server {
         tls_route(self.backend.env, host, vec![self.backend.clone()])
     }
 
-    /// The same for a TCP port.
+    /// A route from a TCP port to this server.
     pub fn tcp_route(&self, port: u16) -> EdgeRoute {
         tcp_route(self.backend.env, port, vec![self.backend.clone()])
     }

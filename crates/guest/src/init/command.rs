@@ -33,7 +33,7 @@ const CHUNK_BYTES: usize = 32 << 10;
 pub(super) struct Running {
     pub(super) pid: Pid,
     pub(super) input: Option<File>,
-    /// Its output or its terminal, and its error output.
+    /// The command's output or terminal, and its error output.
     outputs: [Option<File>; 2],
     /// The control group of a session.
     pub(super) session: Option<PathBuf>,

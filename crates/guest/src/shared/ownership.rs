@@ -28,11 +28,11 @@ type Owner = (u32, u32);
 /// The place of an instance among those that write to a directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// It has the volume to itself.
+    /// The instance has the volume to itself.
     Only,
-    /// Its mount is the first of a shared volume.
+    /// The instance's mount is the first of a shared volume.
     First,
-    /// It has another one, and takes only what belongs to root.
+    /// Another mount of the shared volume came first, so this one takes only what belongs to root.
     Other,
 }
 

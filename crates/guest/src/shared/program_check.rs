@@ -18,10 +18,10 @@ pub enum Unrunnable {
     /// The file does not exist.
     #[error("{program:?} is not in the image")]
     Missing { program: String },
-    /// It is not in the search path.
+    /// The program is not in the search path.
     #[error("{program:?} is not in the image's PATH ({path}); use its absolute path")]
     NotInPath { program: String, path: String },
-    /// It is a directory or has no execute permission.
+    /// The program is a directory or has no execute permission.
     #[error(
         "{program:?} is in the image but not an executable file; run chmod +x on it where the image is built"
     )]

@@ -44,7 +44,7 @@ impl Unfit {
     pub const CLOCK: Self = Self(1 << 2);
     /// The master key for secrets is missing.
     pub const KEYS: Self = Self(1 << 3);
-    /// It has entries that the database lacks. No member leads meanwhile.
+    /// The member has entries that the database lacks. No member leads meanwhile.
     pub const HISTORY: Self = Self(1 << 4);
     const DESCRIPTIONS: [(Self, &str); 5] = [
         (Self::SPACE, "the disk of its log is full"),

@@ -67,7 +67,7 @@ pub enum HandOverError {
     /// The reason is longer than [`EPOCH_REASON_BYTES`].
     #[error("reason too long: {bytes} bytes (maximum {})", EPOCH_REASON_BYTES)]
     Reason {
-        /// Its size.
+        /// The size of the reason.
         bytes: usize,
     },
     /// The target does not answer, or refuses to lead.
@@ -75,7 +75,7 @@ pub enum HandOverError {
     NotTaken {
         /// The target.
         to: NodeId,
-        /// Its answer.
+        /// The answer of the other member.
         source: TransportError,
     },
     /// The target lacks entries.
@@ -83,7 +83,7 @@ pub enum HandOverError {
     Behind {
         /// The target.
         to: NodeId,
-        /// Its last entry.
+        /// The other member's last entry.
         its: Index,
         /// The entry it needs.
         needed: Index,

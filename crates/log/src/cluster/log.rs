@@ -101,10 +101,10 @@ impl Default for Options {
 /// Why a member could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenClusterError {
-    /// Its log does not open.
+    /// The member's log does not open.
     #[error(transparent)]
     Log(#[from] OpenError),
-    /// Its log stopped during the start.
+    /// The member's log stopped during the start.
     #[error(transparent)]
     LogStopped(#[from] LogStopped),
     /// The consensus thread could not be started.

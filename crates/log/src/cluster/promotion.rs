@@ -30,13 +30,11 @@ use std::{collections::BTreeMap, time::Duration};
 /// The position of a member, as it reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Position {
-    /// Its last entry, committed or not.
+    /// The member's last entry, committed or not.
     pub last: Option<LogId<Leader>>,
-    /// Its last committed entry.
+    /// The member's last committed entry.
     pub committed: Index,
-    /// Its current epoch.
     pub epoch: Epoch,
-    /// Its current term.
     pub term: Term,
     /// Whether it leads and is not fenced.
     pub leads: bool,
@@ -49,15 +47,15 @@ pub struct Position {
 /// A voter's answer to the pre-vote of a promotion.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PreVote {
-    /// It would vote for this node.
+    /// The member would vote for this node.
     Would(Position),
-    /// It would not, because it has a leader.
+    /// The member would not vote for this node, because it has a leader.
     HearsLeader(Position),
-    /// It would not, because it has entries that this node lacks.
+    /// The member would not vote for this node, because it has entries that this node lacks.
     IsAhead(Position),
-    /// It would not, because it has voted in another election since it reported its position.
+    /// The member would not vote for this node, because it has voted in another election since it reported its position.
     KnowsLater(Position),
-    /// It is the leader.
+    /// The member is the leader.
     Leads(Position),
     /// No answer.
     Silent(TransportError),
@@ -89,7 +87,7 @@ pub enum Denied {
     Behind {
         /// The other voter.
         by: NodeId,
-        /// Its last entry.
+        /// The other member's last entry.
         its: Index,
         /// This node's last entry.
         own: Index,

@@ -122,7 +122,7 @@ impl RaftStorage {
     }
 }
 
-/// The same range with our indexes; the end is exclusive.
+/// Converts a range of openraft's indexes to ours; the end is exclusive.
 fn range_of(range: &impl RangeBounds<u64>) -> (Index, Index) {
     let from = match range.start_bound() {
         Bound::Included(at) => from_raft_index(*at),

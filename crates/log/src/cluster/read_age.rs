@@ -32,7 +32,7 @@ pub(super) struct LeaderContacts {
     /// Committed events reported by leaders that are not readable here yet, with the time of the
     /// request.
     awaited: VecDeque<(EventId, Instant)>,
-    /// The same for a leader whose release does not know health checks, taken from its appends.
+    /// The last contact of a leader whose release does not know health checks, taken from its appends.
     appended: Option<(Index, Instant)>,
     /// Both clocks at the last comparison.
     clocks: Option<(Timestamp, Instant)>,

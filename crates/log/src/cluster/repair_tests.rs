@@ -256,7 +256,7 @@ impl Fixture {
         assert!(report.is_good(), "{what}: {:?}", report.problems);
     }
 
-    /// It keeps its vote, and peers do not mistake it for an older copy.
+    /// The repaired member keeps its vote, and peers do not mistake it for an older copy.
     fn assert_vote_and_incarnation(&self, log: &MemberLog, is_leaders: bool, what: &str) {
         if is_leaders && self.vote.term < Term::new(LEADS) {
             let vote = log.vote();
@@ -488,7 +488,7 @@ impl Others for Slow {
     fn report_status(&self, _how: &str) {}
 }
 
-/// It is waited for answers since the last one, not since the beginning.
+/// The wait for answers counts from the last one, not from the beginning.
 #[test]
 fn slow_mid_log_repair_survives_unanswered_request() {
     let fixture = Fixture::new(3);

@@ -140,7 +140,7 @@ fn sealed(log: &MemberLog, code: u8, content: &impl Serialize) -> Bytes {
 
 /// Why a message or response was rejected.
 pub(super) enum ReceiveError {
-    /// It comes from an older copy or an earlier start of its sender.
+    /// The message comes from an older copy or an earlier start of its sender.
     Stale(Incarnation, Stale),
     /// The other member has finally refused this start.
     Refused(String),

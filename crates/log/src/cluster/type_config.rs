@@ -21,7 +21,7 @@ use std::{
 /// The addresses of a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// Its display name.
+    /// The member's display name.
     pub name: String,
     /// Host and port for other members.
     pub peer: String,
@@ -151,7 +151,6 @@ impl RaftLeaderId for Candidate {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LogEntry {
     pub id: LogId<Leader>,
-    /// Its content.
     pub payload: EntryPayload<Data, NodeId, Member>,
 }
 
@@ -254,7 +253,7 @@ impl LogEntry {
         Ok(RawEntry { kind, term: Term::new(leader.term), leader: leader.node, payload })
     }
 
-    /// Its approximate size in memory.
+    /// The entry's approximate size in memory.
     pub fn bytes(&self) -> usize {
         match &self.payload {
             EntryPayload::Normal(data) => size_of::<Self>() + data.payload.len(),

@@ -90,7 +90,7 @@ impl ExportedEntry {
         Ok(frame.head())
     }
 
-    /// Its events, without copying them.
+    /// The entry's events, without copying them.
     ///
     /// # Errors
     /// Their lengths do not add up. Never after [`Self::follows`] was fine.

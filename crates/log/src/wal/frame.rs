@@ -182,7 +182,7 @@ impl Frame {
         self.header.head()
     }
 
-    /// Its events, without copying them; none for other kinds of entries and for void proposals.
+    /// The frame's events, without copying them; none for other kinds of entries and for void proposals.
     pub(super) fn events(&self) -> Result<Vec<Bytes>, String> {
         let events = match self.header.kind {
             Kind::Batch => entry::events_in(&self.payload, 0)?,

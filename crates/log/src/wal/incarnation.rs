@@ -85,7 +85,7 @@ pub enum Stale {
         /// The member.
         node: NodeId,
     },
-    /// It had more entries or votes before.
+    /// The node had more entries or votes before.
     #[error(
         "node {node} was started from an older copy of its directory: it had {promised}, and began its start \
          {count} with less; remove it from the cluster and let it join as a new member"
@@ -98,7 +98,7 @@ pub enum Stale {
         /// What it had.
         promised: DurableState,
     },
-    /// Its new start could not be stored.
+    /// The node's new start could not be stored.
     #[error("cannot record the restart of node {node}: {why}")]
     NotNoted {
         /// The member.

@@ -101,7 +101,7 @@ impl Report {
 pub enum ScanError {
     #[error("{0}")]
     Damaged(Problem),
-    /// It cannot be opened.
+    /// The log cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
     /// The disk failed.

@@ -95,7 +95,7 @@ pub fn fence(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Position, OpenError> {
 pub struct NewCluster<'a> {
     /// The identity of the new cluster.
     pub cluster: &'a str,
-    /// Its only member, with an id that was never used.
+    /// The new cluster's only member, with an id that was never used.
     pub node: NodeId,
     /// The encoded membership.
     pub members: &'a [u8],
@@ -123,7 +123,7 @@ pub enum RecoverError {
     /// The reason is longer than [`EPOCH_REASON_BYTES`].
     #[error("reason too long: {bytes} bytes (maximum {})", EPOCH_REASON_BYTES)]
     Reason {
-        /// Its size.
+        /// The size of the reason.
         bytes: usize,
     },
 }

@@ -62,7 +62,7 @@ pub struct Dropped {
     pub segment: PathBuf,
     /// Where it began.
     pub offset: u64,
-    /// Its size without trailing zeroes.
+    /// The size of what was dropped, without trailing zeroes.
     pub bytes: u64,
 }
 
@@ -130,7 +130,7 @@ pub enum OpenError {
         segment: PathBuf,
         /// Where it ends.
         offset: u64,
-        /// Its last event.
+        /// The log's last event.
         found: EventId,
         durable: EventId,
         /// The file that shows it.
@@ -150,7 +150,7 @@ pub enum OpenError {
         /// The reason that the other member gave.
         why: String,
     },
-    /// It could not be created.
+    /// The log could not be created.
     #[error(transparent)]
     Create(#[from] CreateError),
     /// The committed entries cannot be read.

@@ -69,7 +69,7 @@ pub struct Committed {
 #[derive(Debug)]
 pub(super) struct Uncommitted {
     pub end: Head,
-    /// Its events; `None` if they must be read from disk.
+    /// The entry's events; `None` if they must be read from disk.
     records: Option<Vec<Record>>,
     /// The membership, if it is a membership entry.
     members: Option<MembersNote>,
@@ -175,7 +175,7 @@ impl RawEntry {
         self.payload.len() + size_of::<Self>()
     }
 
-    /// Its header after this head, without the hash chain, and its events.
+    /// The entry's header after this head, without the hash chain, and its events.
     pub(super) fn encode_after(&self, before: &Head) -> (EntryHeader, Vec<Bytes>) {
         assert!(self.term >= before.term, "terms never fall");
         let events = match self.kind {

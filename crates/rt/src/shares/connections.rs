@@ -108,7 +108,7 @@ struct Ranking {
     made: Option<Instant>,
     /// The next to close is the last.
     candidates: Vec<Candidate>,
-    /// Of the largest holder only.
+    /// The weights of the largest holder only.
     weights: HashMap<Holders, u64>,
     /// The largest holder, if that is an environment.
     env: Option<Option<EnvId>>,

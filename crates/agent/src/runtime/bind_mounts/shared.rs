@@ -220,7 +220,7 @@ fn fill(content: &Path, new: &Path, to: &File) -> io::Result<()> {
 struct Resolved {
     /// Each path on the way.
     passed: Vec<PathBuf>,
-    /// Those of them that are links.
+    /// The parts of the path that are links.
     links: Vec<PathBuf>,
     end: PathBuf,
 }

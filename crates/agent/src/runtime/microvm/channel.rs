@@ -54,7 +54,7 @@ fn blocking(stream: TcpStream) -> io::Result<Arc<std::net::TcpStream>> {
 /// A command in a guest. Threads pass its streams, which are pipes that may block.
 pub(super) struct GuestExec {
     shim: Process,
-    /// Its connection, then that of its input.
+    /// The command's connection, then that of its input.
     connections: Vec<Arc<std::net::TcpStream>>,
     /// Set when all of its output is in the pipes.
     exit: watch::Receiver<Option<Result<ExitCode, String>>>,

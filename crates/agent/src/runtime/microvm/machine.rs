@@ -53,7 +53,7 @@ pub(super) struct Machine {
     pub(super) volumes: Vec<Bind>,
     pub(super) config: Option<PathBuf>,
     pub(super) network: Option<NetworkSettings>,
-    /// It runs our tools, which mount and check their volume themselves.
+    /// The guest runs our tools, which mount and check their volume themselves.
     pub(super) is_tool: bool,
 }
 

@@ -24,7 +24,7 @@ pub(super) const KVM: &str = "/dev/kvm";
 pub(super) const PROBE: InstanceId = InstanceId::from_u128(1);
 /// The first and the longest wait before it is repeated: the host may only have been busy.
 const PROBE_RETRY: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(3600));
-/// It may take a third of the wait that would follow, and at most this. With KVM on hardware it needs under a second.
+/// A test boot may take a third of the wait that would follow, and at most this. With KVM on hardware it needs under a second.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// How a host runs microVMs.

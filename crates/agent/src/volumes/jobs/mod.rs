@@ -159,7 +159,7 @@ impl Node {
         (queued, self.turn.lock().await)
     }
 
-    /// Its metrics, with name and help.
+    /// The counters of the node's jobs, for the metrics.
     pub(super) fn counters(&self) -> Vec<(&'static str, &'static str, u64)> {
         let Self { backups, verifications, .. } = self;
         let all = [

@@ -43,7 +43,7 @@ enum Purpose {
 
 /// A snapshot that the pool has taken.
 pub(super) struct TakenSnapshot {
-    /// It holds all that was written before.
+    /// The snapshot holds all that was written before this time.
     pub(super) at: Timestamp,
     /// Why the `after` command failed. The snapshot is good all the same.
     pub(super) after: Option<Failed>,

@@ -38,7 +38,7 @@ const MOVED: &str =
 struct Findings {
     /// The backup that was chosen.
     backup: Option<String>,
-    /// It has this even if the app's command could not run.
+    /// There is a proof even if the app's command could not run.
     proof: Option<Proof>,
     /// The damage that it met has also hit the newest of the earlier proven backups.
     invalidates_all: bool,

@@ -120,7 +120,7 @@ impl Site {
         read_all(&mut stream).await
     }
 
-    /// The same without TLS.
+    /// Sends a request without TLS.
     async fn plain(&self, request: &str) -> String {
         until("port 80 is bound", || self.edge.handle.http_address().is_some()).await;
         let address = self.edge.handle.http_address().expect("bound");

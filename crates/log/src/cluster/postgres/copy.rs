@@ -52,7 +52,7 @@ pub enum CopyError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stored {
     pub cluster: String,
-    /// Its last entry.
+    /// The last entry in the database.
     pub end: Head,
 }
 

@@ -58,7 +58,7 @@ const RESOLVE_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DatabaseStatus {
     pub target: Target,
-    /// Its `synchronous_standby_names`; none until it has answered.
+    /// The database's `synchronous_standby_names`; none until it has answered.
     pub standbys: Option<String>,
     /// Why this member cannot use it.
     pub error: Option<DatabaseError>,

@@ -40,7 +40,7 @@ const ALLOWED: &str = "allowed AS (SELECT FROM holdfast_cluster c, settings \
 /// Why the database cannot be used. A write that fails with any but [`Self::NotWritten`] may have been committed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DatabaseError {
-    /// It does not answer, or not as a primary. That may pass.
+    /// The database does not answer, or not as a primary. That may pass.
     #[error("the database is unavailable: {0}")]
     Unavailable(String),
     /// A write certainly had no effect.
@@ -49,7 +49,7 @@ pub enum DatabaseError {
     /// An operator must change the database or the URL.
     #[error("cannot use the database: {0}")]
     Refused(String),
-    /// It lacks entries that it had acknowledged.
+    /// The database lacks entries that it had acknowledged.
     #[error(
         "the database went back: it ends at event {} (entry {}) and lacks entries of this server's copy, which ends at \
          event {} (entry {}); see `holdfast cluster restore-tail --help`",
@@ -141,7 +141,7 @@ pub(super) struct Contents {
     pub last: Option<EntryHeader>,
     /// Whether it has the entry that was asked for.
     pub has_own: bool,
-    /// Its `synchronous_standby_names`.
+    /// The database's `synchronous_standby_names`.
     pub standbys: String,
     pub address: Option<IpAddr>,
 }

@@ -36,12 +36,12 @@ const HOSTS_HINT: &str = "name the hosts as in postgres://USER@HOST:PORT,HOST:PO
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Standby {
-    /// It should have a synchronous standby.
+    /// The database should have a synchronous standby.
     #[default]
     Synchronous,
     /// The provider replicates its storage, which PostgreSQL does not show.
     Provider,
-    /// It has no standby.
+    /// The database has no standby.
     None,
 }
 
