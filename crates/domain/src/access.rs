@@ -8,15 +8,13 @@
 //! counts until it has expired.
 
 use crate::{
-    command::{Command, Context},
-    decide::{Decision, at_most, check_user_unchanged, done, missing},
+    decide::{Command, Context, Decision, Rejection, at_most, check_user_unchanged, done, missing},
     event::{Actor, Event, Role, Subject},
-    rejection::Rejection,
-    state::{Holder, State, WRITERS},
-    users::decide::{check_role, find_user},
+    state::{Holder, Person, State, WRITERS},
 };
 use holdfast_types::{
-    DurationMs, EnvId, EventId, Name, NamespaceId, NamespacePath, OrgId, RoleScope, Timestamp, TokenId,
+    DurationMs, EnvId, EventId, Name, NamespaceId, NamespacePath, OrgId, PersonId, RoleScope, Timestamp,
+    TokenId,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -175,7 +173,7 @@ fn check_roles(state: &State, roles: &Roles) -> Result<(), Rejection> {
     }
     roles.iter().try_for_each(|(scope, role)| match scope.org() {
         Some(org) if !state.org_names.contains_key(org) => Err(missing(format!("org {org}"))),
-        _ => check_role(*role, ""),
+        _ => check_role(*role),
     })
 }
 
@@ -312,4 +310,17 @@ impl State {
     pub fn named_namespace_scope(&self, org: OrgId, path: &NamespacePath) -> Option<RoleScope> {
         Some(RoleScope::Namespace(self.orgs.get(&org)?.name.clone(), path.clone()))
     }
+}
+
+/// Rejects the roles that only nodes and joining machines hold.
+pub(crate) fn check_role(role: Role) -> Result<(), Rejection> {
+    if matches!(role, Role::Join | Role::Node | Role::MemberJoin) {
+        return Err(Rejection::Invalid { what: "the role".to_owned(), why: "is not a role of users" });
+    }
+    Ok(())
+}
+
+pub(crate) fn find_user(state: &State, id: PersonId) -> Result<&Person, Rejection> {
+    let found = state.people.get(&id).filter(|person| person.is_present());
+    found.ok_or_else(|| missing(format!("user {id}")))
 }

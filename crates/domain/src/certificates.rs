@@ -7,16 +7,13 @@
 //! The console's own name is stored under [`NO_ORG`]. No route has that org, so its certificate is in no plan.
 
 use crate::{
-    cluster::decide::confirm,
     codec::as_text,
-    command::Context,
-    confirmation::Confirmed,
-    decide::{Decision, at_most, conflict, done, missing},
+    confirmation::{Confirmed, confirm},
+    decide::{Context, Decision, Rejection, at_most, conflict, done, missing},
     event::{Actor, Envelope, Event, Subject},
     observed::Observed,
-    rejection::Rejection,
     routes::{generated, owners::NameRefusal, ports::is_privileged},
-    secrets::Sealed,
+    sealed::Sealed,
     state::State,
 };
 use holdfast_types::{

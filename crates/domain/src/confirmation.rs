@@ -1,9 +1,15 @@
 //! Confirmations of guarded acts: who confirmed, how, and what was shown.
 
-use crate::{decide::at_most, event::Actor, rejection::Rejection};
+use crate::{
+    decide::{Decision, Rejection, at_most, done},
+    event::{Actor, Event},
+};
 use holdfast_types::{Timestamp, limits};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt::Write as _};
+
+/// The name of a guarded act, and that of its target, in characters.
+pub const ACTION_NAME_CHARS: usize = 200;
 
 /// How a guarded act was confirmed. Stored: a new kind is added at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -73,4 +79,25 @@ impl Content {
         }
         if what.is_empty() { Ok(()) } else { Err(Rejection::Moved { what }) }
     }
+}
+
+/// Records a guarded act that changes nothing else in the log.
+pub(crate) fn confirm(act: &str, target: &str, confirmed: &Confirmed) -> Result<Decision, Rejection> {
+    confirmed.check()?;
+    for (text, what) in [(act, "the action"), (target, "the target of the action")] {
+        let count = text.chars().count();
+        if count > ACTION_NAME_CHARS
+            || text.chars().any(char::is_control)
+            || (text.is_empty() && what == "the action")
+        {
+            let why = "must be one line of at most 200 characters";
+            return Err(Rejection::Invalid { what: what.to_owned(), why });
+        }
+    }
+    let event = Event::ActionConfirmed {
+        act: act.to_owned(),
+        target: target.to_owned(),
+        confirmed: confirmed.clone(),
+    };
+    Ok(done(vec![event], format!("confirmed: {act} {target}").trim_end().to_owned()))
 }

@@ -4,16 +4,16 @@
 //! in the stored form, and a new variant is appended behind a [`Feature`](crate::Feature).
 
 use crate::{
-    backups::BackupNote,
     certificates::CertificateEvent,
     config::ConfigEvent,
     confirmation::Confirmed,
-    deploys::{DeployFailure, DeployKind},
+    deploys::DeployFailure,
+    log_backups::BackupNote,
     node_loss::SchedulerEvent,
     nodes::{NodeHealth, access::NodeEvent},
     registries::RegistryEvent,
     requests::Verdict,
-    secrets::SecretEvent,
+    secret_bundles::SecretEvent,
     state::{Holder, Identity, Taken},
     volumes::VolumeEvent,
     webhooks::WebhookEvent,
@@ -490,7 +490,7 @@ pub enum Event {
         drain_parallel: u32,
     },
     /// An event of the overlay network.
-    Overlay(crate::overlay::OverlayEvent),
+    Overlay(crate::network::overlay::OverlayEvent),
     /// The ranges of the cluster were recorded, and nodes got IPv4 prefixes.
     PrefixesAssigned {
         ranges: Ranges,
@@ -645,4 +645,18 @@ const fn kind_of(change: &Change) -> &'static str {
         Change::Collected => "instance.collected",
         Change::Ended(_) => "run.ended",
     }
+}
+
+/// Why a deploy was started.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DeployKind {
+    /// A manifest was applied.
+    Apply,
+    /// Back to an earlier release.
+    Rollback,
+    /// The same release again, with fresh instances.
+    Restart,
+    /// The same release again, with other secrets.
+    Secrets,
 }

@@ -7,7 +7,7 @@
 //! [`EVENT_FORMAT`](holdfast_types::limits::EVENT_FORMAT) and declares a [`Feature`] constant in this file. Other code
 //! asks for that constant, never for a number.
 
-use crate::{rejection::Rejection, state::State};
+use crate::{decide::Rejection, state::State};
 
 /// Something that servers of an older format cannot read, or would fold differently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,11 +8,8 @@
 //! - No image is removed that an environment runs, or is about to run.
 
 use crate::{
-    command::Context,
-    decide::{Decision, at_most, conflict, done, missing},
+    decide::{Context, Decision, Rejection, applied, at_most, conflict, done, missing},
     event::{Actor, Envelope, Event, Subject},
-    quotas::applied,
-    rejection::Rejection,
     state::{Release, State, WRITERS},
 };
 use holdfast_types::{

@@ -12,15 +12,15 @@
 //!
 //! # Resources
 //! Each resource has a file, or a folder if it is long, with its commands, events, decisions and state:
-//! `access`, `apps`, `backups`, `certificates`, `cluster`, `config`, `deploys`, `instances`, `microvms`, `node_loss`,
+//! `access`, `apps`, `certificates`, `cluster`, `config`, `deploys`, `instances`, `log_backups`, `microvms`, `node_loss`,
 //! `nodes`, `previews`, `quotas`, `registries`, `requests`, `routes`, `runs`, `secrets`, `tokens`, `users`, `volumes`,
 //! `webhooks`.
 //!
 //! To add one, copy `registries.rs`, the smallest, and name it in five places:
 //! - `lib.rs`: the module and its public types
-//! - `command.rs`: its commands, as a variant of [`Command`]
+//! - `decide/command.rs`: its commands, as a variant of [`Command`]
 //! - `event.rs`: its events, as a variant of [`Event`], and a row in `Event::describe`
-//! - `decide.rs`: a row in `dispatch`
+//! - `decide/mod.rs`: a row in `dispatch`
 //! - `state.rs`: a field of [`State`], which changes the version of snapshots in the server, and a row in
 //!   [`State::apply`]
 //!
@@ -28,40 +28,40 @@
 //! [`holdfast_types::limits::EVENT_FORMAT`], add a [`Feature`], and begin its decisions with [`State::require`].
 
 mod access;
-mod activity_view;
 mod alert_kinds;
 mod apps;
-mod backups;
 mod bytes;
 pub mod certificates;
 mod cluster;
 pub mod codec;
-mod command;
 pub mod config;
 mod confirmation;
 mod decide;
 mod deploys;
+mod environments;
 mod event;
 mod feature_gates;
 pub mod images;
 mod instances;
+mod log_backups;
 pub mod microvms;
 mod network;
 mod node_loss;
 pub mod node_plans;
 mod nodes;
 mod observed;
-pub mod overlay;
+pub mod placement;
 pub mod plan;
 pub mod previews;
 pub mod quotas;
 pub mod registries;
-mod rejection;
 mod requests;
 pub mod routes;
 pub mod runs;
-mod scope_view;
+mod sealed;
+mod secret_bundles;
 pub mod secrets;
+mod short_list;
 pub mod state;
 mod tokens;
 mod users;
@@ -72,25 +72,24 @@ pub mod webhooks;
 pub use access::{AccessCommand, Roles};
 pub use alert_kinds::Alert;
 pub use apps::{AppCommand, decide::deletion_events};
-pub use backups::BackupNote;
 pub use cluster::{ClusterCommand, NewMember, Spent};
-pub use command::{Command, Context};
 pub use config::decide::{approvals, author_of, can_approve};
 pub use confirmation::{Confirmation, Confirmed, Content};
-pub use decide::{Decision, Handled, decide, handle};
-pub use deploys::{DeployCommand, DeployFailure, DeployKind, draft::Draft};
+pub use decide::{Command, Context, Decision, Handled, Rejection, decide, handle};
+pub use deploys::{DeployCommand, DeployFailure, release_draft::Draft};
+pub use event::DeployKind;
 pub use event::{Actor, Envelope, Event, Role, Subject};
 pub use feature_gates::Feature;
 pub use instances::InstanceCommand;
-pub use network::hosts;
+pub use log_backups::BackupNote;
 pub use network::prefixes::{Addressing, RangeRefusal};
+pub use network::{hosts, overlay};
 pub use node_loss::{SchedulerCommand, SchedulerEvent};
 pub use nodes::{
     NodeCommand, NodeHealth,
     access::{JoinLimits, NodeEvent},
     decide::PARTIAL_VIEW_REMOVES_NOTHING,
 };
-pub use rejection::Rejection;
 pub use requests::{Done, RequestCommand, Verdict};
 pub use routes::ports::Ports;
 pub use state::State;
@@ -100,17 +99,17 @@ pub use users::UserCommand;
 // Limits that tests and benchmarks go by.
 pub use certificates::CHALLENGE_TTL;
 pub use cluster::adoption::ADOPTED_LOGS;
-pub use cluster::decide::ACTION_NAME_CHARS;
 pub use cluster::decide::ADDRESS_CHARS;
 pub use config::CONFIG_SCHEMA_BYTES;
-pub use config::SECRET_SEAL_OVERHEAD_BYTES;
 pub use config::decide::CONFIG_REQUIRED_CHECKS_MAX;
 pub use config::decide::CONFIG_SCHEMA_COMPILE_BYTES;
 pub use config::decide::CONFIG_SCHEMA_TOTAL_STEPS;
+pub use confirmation::ACTION_NAME_CHARS;
 pub use node_loss::MOVE_WINDOW;
 pub use plan::PLACEMENT_RETRY;
 pub use plan::PLAN_STEPS;
-pub use plan::VERDICTS;
-pub use secrets::state::SECRET_VERSIONS;
+pub use requests::VERDICTS;
+pub use sealed::SECRET_SEAL_OVERHEAD_BYTES;
+pub use secret_bundles::SECRET_VERSIONS;
 pub use users::decide::PASSWORD_HASH_BYTES;
 pub use webhooks::WEBHOOK_SUSPEND_AFTER;

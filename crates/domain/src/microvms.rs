@@ -6,13 +6,10 @@
 //! and uses that to refuse early, before a microVM is stopped for a container that would not start.
 
 use crate::{
-    command::Context,
-    decide::{Decision, conflict, done},
+    decide::{Context, Decision, Rejection, conflict, done},
     event::{Actor, Envelope, Event},
-    plan::listed,
-    rejection::Rejection,
-    state::{Environment, State},
-    volumes::Volume,
+    short_list::listed,
+    state::{Environment, State, Volume},
 };
 use holdfast_types::{
     EnvId, EventId, Name, NodeId, OrgId,

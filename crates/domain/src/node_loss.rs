@@ -1,5 +1,5 @@
 //! Lost nodes: confirmed losses, the limits on moves, and raised alerts, as the scheduler remembers them across leaders.
-//! Which node gets an instance is in [`crate::plan::placement`].
+//! Which node gets an instance is in [`crate::placement`].
 //!
 //! ```text
 //!   reachable ── lease over ──▶ offline ── an operator confirms ──▶ lost
@@ -12,10 +12,9 @@
 use crate::{
     alert_kinds::{Alert, Raised},
     confirmation::{Confirmed, Content},
-    decide::{Decision, conflict, done, missing},
+    decide::{Decision, Rejection, conflict, done, missing},
     event::{Envelope, Event, Subject},
     nodes::{NodeHealth, decide::PARTIAL_VIEW_REMOVES_NOTHING},
-    rejection::Rejection,
     state::{Instance, Release, State},
 };
 use holdfast_types::{DurationMs, EnvId, EventId, InstanceId, Name, NodeId, Timestamp, limits};

@@ -7,17 +7,15 @@
 
 use crate::{
     apps::decide::deletion,
-    command::{Command, Context},
-    decide::{Decision, at_most, dispatch, done, missing},
+    decide::{Command, Context, Decision, Rejection, at_most, dispatch, done, missing},
     deploys::DeployCommand,
     event::{Actor, Envelope, Event},
     plan::{PLAN_STEPS, Step},
-    rejection::Rejection,
     secrets::SecretsCommand,
     state::{State, WRITERS},
 };
 use holdfast_types::{
-    DurationMs, EnvId, EventId, Name, OrgId, RoleScope, Timestamp, limits,
+    DurationMs, EnvId, EventId, Name, OrgId, RoleScope, Timestamp,
     manifest::{EnvLabel, Manifest},
 };
 use serde::{Deserialize, Serialize};
@@ -25,8 +23,6 @@ use std::{collections::BTreeMap, sync::Arc};
 
 /// Previews of one app.
 pub const PREVIEWS_MAX: usize = 50;
-/// Routes of one preview, with those that superseded deploys left behind. One command must be able to remove them all.
-pub(crate) const PREVIEW_ROUTES_MAX: usize = 3 * limits::ROUTES;
 const LIFETIME_MIN: DurationMs = DurationMs::from_secs(1);
 const LIFETIME_MAX: DurationMs = DurationMs::from_secs(30 * 86_400);
 /// How often the time that is left is written to the log. A restart or an election delays an expiry by less than this.

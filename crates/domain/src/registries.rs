@@ -3,10 +3,9 @@
 //! A password is stored [`Sealed`] for its org and registry, as the secrets of environments are.
 
 use crate::{
-    decide::{Decision, at_most, done, missing},
+    decide::{Decision, Rejection, at_most, done, missing},
     event::{Actor, Envelope, Event},
-    rejection::Rejection,
-    secrets::Sealed,
+    sealed::Sealed,
     state::State,
 };
 use holdfast_types::{OrgId, Timestamp};

@@ -13,7 +13,6 @@
 
 pub use crate::access::Granted;
 pub use crate::apps::state::App;
-pub use crate::backups::{BackupDrilled, BackupFailed, BackupMade, Backups};
 pub use crate::certificates::Certificates;
 pub use crate::cluster::adoption::{ForeignReason, PlanHistory, PlanOrigin, Taken};
 pub use crate::cluster::state::MemberState;
@@ -23,15 +22,16 @@ pub use crate::config::state::{
 };
 pub use crate::deploys::releases::{Release, ReleaseState};
 pub use crate::deploys::state::{Deploy, DeployState, Environment, Failure};
-pub use crate::instances::handover::Predecessors;
 pub use crate::instances::state::{Crash, Instance, InstanceState};
+pub use crate::instances::volume_handover::Predecessors;
+pub use crate::log_backups::{BackupDrilled, BackupFailed, BackupMade, Backups};
 pub use crate::network::Network;
 pub use crate::nodes::access::{Exposure, NodeAccess};
 pub use crate::nodes::state::{Node, NodeState};
 pub use crate::registries::{RegistryLogin, RegistryLogins};
 pub use crate::requests::state::{Decided, Requests};
 pub use crate::routes::state::{Route, RouteState};
-pub use crate::secrets::state::{Bundle, BundleVersion, SecretValue, Secrets};
+pub use crate::secret_bundles::{Bundle, BundleVersion, SecretValue, Secrets};
 pub use crate::tokens::Token;
 pub use crate::users::state::{Holder, Identity, Link, Person, Scope};
 pub use crate::volumes::{Volume, Volumes};
@@ -126,7 +126,7 @@ pub struct State {
     pub quotas: OrdMap<(OrgId, Option<Name>), holdfast_types::quota::Amounts>,
     /// The requirements of orgs, and of environments by name: deleting an environment does not lift them.
     pub microvms: OrdMap<(OrgId, Option<holdfast_types::manifest::EnvLabel>), crate::microvms::Requirement>,
-    pub overlay: crate::overlay::Overlay,
+    pub overlay: crate::network::overlay::Overlay,
     /// The event that last changed what edges do.
     pub edge_generation: Generation,
     /// How its generations are counted, and what it has adopted.

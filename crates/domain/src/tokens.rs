@@ -1,13 +1,10 @@
 //! Tokens: bearer credentials of users, programs, nodes and servers that join.
 
 use crate::{
-    access::{Granted, Roles, keeps_owners},
-    command::Context,
-    decide::{Decision, at_most, done, missing},
+    access::{Granted, Roles, check_role, find_user, keeps_owners},
+    decide::{Context, Decision, Rejection, at_most, done, missing},
     event::{Actor, Envelope, Event, Role},
-    rejection::Rejection,
     state::{Holder, State},
-    users::decide::{check_role, find_user},
 };
 use holdfast_types::{Name, NodeId, OrgId, Timestamp, TokenId};
 use serde::{Deserialize, Serialize};
@@ -92,7 +89,7 @@ fn issue(
     new: &NewToken,
     context: &Context,
 ) -> Result<Decision, Rejection> {
-    check_role(role, "")?;
+    check_role(role)?;
     match holder {
         Holder::Person(id) => {
             let person = find_user(state, *id)?;

@@ -6,10 +6,10 @@
 use super::{AppCommand, delete_preview::environments};
 use crate::{
     confirmation::{Confirmed, Content},
-    decide::{Decision, done, missing},
-    deploys::{DeployFailure, decide::find_env},
+    decide::{Decision, Rejection, done, missing},
+    deploys::DeployFailure,
+    environments::find_env,
     event::Event,
-    rejection::Rejection,
     state::State,
 };
 use holdfast_types::{AppId, EnvId};

@@ -7,9 +7,8 @@
 
 use crate::{
     confirmation::Confirmed,
-    decide::{Decision, at_most, done},
+    decide::{Decision, Rejection, at_most, done},
     event::{Envelope, Event},
-    rejection::Rejection,
     state::{InstanceState, State},
 };
 use holdfast_types::{

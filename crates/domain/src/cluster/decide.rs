@@ -1,13 +1,11 @@
 //! Decisions about the cluster. A member is admitted with a secret that works once and removed by a confirmed
 //! act. Its id is never used again, not even for the same machine.
 
-use super::{ClusterCommand, NewMember, adoption, clock};
+use super::{ClusterCommand, NewMember, adoption, clock_correction};
 use crate::{
-    command::Context,
-    confirmation::{Confirmation, Confirmed},
-    decide::{Decision, at_most, conflict, done, missing},
+    confirmation::{Confirmation, Confirmed, confirm},
+    decide::{Context, Decision, Rejection, at_most, conflict, done, missing},
     event::{Actor, Event, Role},
-    rejection::Rejection,
     state::{MemberState, State},
     tokens::{NewToken, create, created, usable},
 };
@@ -15,8 +13,6 @@ use holdfast_types::{Name, NodeId, OrgId, TokenId, limits};
 
 /// An address of a member: for its peers, or the URL of its API.
 pub const ADDRESS_CHARS: usize = 300;
-/// The name of a guarded act, and that of its target, in characters.
-pub const ACTION_NAME_CHARS: usize = 200;
 
 /// Decides a command about the cluster.
 pub(crate) fn decide(
@@ -38,7 +34,7 @@ pub(crate) fn decide(
         }
         ClusterCommand::RecordAddresses { hosts } => crate::hosts::record(hosts),
         ClusterCommand::RaiseFormat { format } => Ok(raise_format(state, *format, context)),
-        ClusterCommand::CorrectClock { to, spent } => clock::correct(state, *to, spent, context),
+        ClusterCommand::CorrectClock { to, spent } => clock_correction::correct(state, *to, spent, context),
     }
 }
 
@@ -166,27 +162,6 @@ fn remove(
     }
     let removed = Event::MemberRemoved { node, confirmed: confirmed.clone() };
     Ok(done(vec![removed], format!("removed member {}", member.name)).with_node(node))
-}
-
-/// Records a guarded act that changes nothing else in the log.
-pub(crate) fn confirm(act: &str, target: &str, confirmed: &Confirmed) -> Result<Decision, Rejection> {
-    confirmed.check()?;
-    for (text, what) in [(act, "the action"), (target, "the target of the action")] {
-        let count = text.chars().count();
-        if count > ACTION_NAME_CHARS
-            || text.chars().any(char::is_control)
-            || (text.is_empty() && what == "the action")
-        {
-            let why = "must be one line of at most 200 characters";
-            return Err(Rejection::Invalid { what: what.to_owned(), why });
-        }
-    }
-    let event = Event::ActionConfirmed {
-        act: act.to_owned(),
-        target: target.to_owned(),
-        confirmed: confirmed.clone(),
-    };
-    Ok(done(vec![event], format!("confirmed: {act} {target}").trim_end().to_owned()))
 }
 
 fn raise_format(state: &State, format: u32, context: &Context) -> Decision {

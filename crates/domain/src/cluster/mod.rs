@@ -1,7 +1,7 @@
 //! The cluster itself: its first event, its members, its clock, and what it adopted from other logs.
 
 pub(crate) mod adoption;
-mod clock;
+mod clock_correction;
 pub(crate) mod decide;
 pub(crate) mod state;
 

@@ -2,7 +2,7 @@
 
 use crate::{
     event::{Envelope, Event},
-    overlay::OverlayEvent,
+    network::overlay::OverlayEvent,
     state::State,
 };
 use holdfast_types::{EventId, Name, NodeId};

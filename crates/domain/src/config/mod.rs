@@ -23,7 +23,6 @@ mod review_rules;
 mod schema;
 pub(crate) mod state;
 mod value;
-pub(crate) mod view;
 
 pub use command::{ChangeStep, ConfigCommand, Edit, Expect, Inherits, NamespaceChange, RolloutStep};
 pub use event::{Based, ConfigEvent, Put, Reviewers, Setting, Settings, Stage, Who};
@@ -34,5 +33,3 @@ pub use value::{Blob, InvalidValue, Value, canonical, control_character};
 
 /// The longest schema of a namespace.
 pub const CONFIG_SCHEMA_BYTES: usize = 256 << 10;
-/// What sealing adds to a value: a nonce and a tag.
-pub const SECRET_SEAL_OVERHEAD_BYTES: usize = 12 + 16;

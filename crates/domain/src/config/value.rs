@@ -1,7 +1,9 @@
 //! Values: their kinds, and the one form in which each is kept.
 
-use super::SECRET_SEAL_OVERHEAD_BYTES;
-use crate::{bytes, secrets::Sealed};
+use crate::{
+    bytes,
+    sealed::{SECRET_SEAL_OVERHEAD_BYTES, Sealed},
+};
 use holdfast_types::{Name, ValueKind, hex, limits};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::{collections::BTreeMap, fmt, sync::Arc};

@@ -4,25 +4,24 @@
 //! new release changes or drops of existing routes happens at cutover, when its instances serve:
 //! until then the old ones answer as before.
 
-use super::{DeployCommand, DeployFailure, DeployKind, draft::Draft, requirements};
+use super::{DeployCommand, DeployFailure, release_draft::Draft, requirements};
 use crate::{
-    command::Context,
-    decide::{Decision, at_most, conflict, done, missing},
-    event::{Actor, Event},
+    decide::{Context, Decision, Rejection, applied, at_most, conflict, done, missing},
+    environments::{Target, find_env, resolve_target},
+    event::{Actor, DeployKind, Event},
     microvms,
-    plan::spare_host::{self, Demand},
-    quotas::{applied, shares::Tenant},
-    rejection::Rejection,
+    placement::spare_host::{self, Demand},
+    quotas::shares::Tenant,
     requests::Done,
     routes::{
         decide::{RouteRequest, changed_routes, new_routes, reverted_routes},
         ports::Ports,
     },
-    runs::migration,
-    secrets::decide::schedule,
+    runs::deploy_tasks,
+    secret_bundles::schedule,
     state::{Deploy, DeployState, Environment, ReleaseState, RouteState, State},
 };
-use holdfast_types::{AppId, DeployId, EnvId, Name, OrgId, ReleaseId, RouteId, limits, manifest::Manifest};
+use holdfast_types::{DeployId, EnvId, Name, OrgId, ReleaseId, RouteId, limits, manifest::Manifest};
 use std::sync::Arc;
 
 /// Decides a command about deploys.
@@ -45,35 +44,6 @@ pub(crate) fn decide(
         DeployCommand::Fail { deploy, failure } => fail(state, *deploy, failure),
         DeployCommand::ActivateRoute { route } => activate_route(state, *route),
     }
-}
-
-/// The app and environment of an apply, and the events that create them if they are new.
-pub(crate) struct Target {
-    pub(crate) app: AppId,
-    pub(crate) env: EnvId,
-    pub(crate) events: Vec<Event>,
-}
-
-/// A new environment gets the id `new_env`.
-pub(crate) fn resolve_target(
-    state: &State,
-    org: OrgId,
-    (app, env): (&Name, &Name),
-    new_env: EnvId,
-    context: &Context,
-) -> Result<Target, Rejection> {
-    state.has_org(org)?;
-    let mut events = Vec::new();
-    let app_id = state.app_names.get(&(org, app.clone())).copied().unwrap_or_else(|| {
-        let id = AppId::from_parts(context.now, context.random_bits(0));
-        events.push(Event::AppCreated { app: id, org, name: app.clone() });
-        id
-    });
-    let env_id = state.env_names.get(&(app_id, env.clone())).copied().unwrap_or_else(|| {
-        events.push(Event::EnvironmentCreated { env: new_env, app: app_id, name: env.clone() });
-        new_env
-    });
-    Ok(Target { app: app_id, env: env_id, events })
 }
 
 /// A manifest to deploy to an environment, which is created if needed.
@@ -138,7 +108,7 @@ fn apply(state: &State, request: ApplyRequest<'_>, context: &Context) -> Result<
     if let Some(found) = existing {
         requirements::room(state, env, found, draft.spec(), DeployKind::Apply)?;
     }
-    migration::check(state, env, (release, manifest), DeployKind::Apply)?;
+    deploy_tasks::check(state, env, (release, manifest), DeployKind::Apply)?;
     let deploy = start(state, env, release, manifest, DeployKind::Apply, &mut events, context);
     events.extend(schedule(state, env, manifest, deploy));
     let summary = format!("deploying release {number} of {}{confirmed}{scaled}", manifest.app);
@@ -178,11 +148,6 @@ pub(crate) fn start(
         attempts: manifest.deploy.attempts,
     });
     deploy
-}
-
-pub(crate) fn find_env(state: &State, id: EnvId) -> Result<&Arc<Environment>, Rejection> {
-    let found = state.envs.get(&id).filter(|_| !state.is_deleted(id));
-    found.ok_or_else(|| missing(format!("environment {id}")))
 }
 
 /// Another number of instances of one process.
@@ -292,7 +257,7 @@ fn redeploy(
     let mut events = new_routes(state, routes, context)?;
     Tenant { org, app: env.app, env: id }.check(state, &events, ports.range, context.actor)?;
     requirements::room(state, id, env, known.spec(), kind)?;
-    migration::check(state, id, (release, &known.manifest), kind)?;
+    deploy_tasks::check(state, id, (release, &known.manifest), kind)?;
     let deploy = start(state, id, release, &known.manifest, kind, &mut events, context);
     events.extend(schedule(state, id, &known.manifest, deploy));
     let word = match kind {

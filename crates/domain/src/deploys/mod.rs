@@ -1,14 +1,12 @@
 //! Deploys: apply, scale, restart, roll back, and the releases they bring out.
 
+mod deadline_extension;
 pub(crate) mod decide;
-pub(crate) mod draft;
-mod drain_time;
 mod progress;
+pub(crate) mod release_draft;
 pub(crate) mod releases;
 pub(crate) mod requirements;
 pub(crate) mod state;
-pub(crate) mod timeline;
-pub(crate) mod view;
 
 use crate::routes::ports::Ports;
 use holdfast_types::{
@@ -19,20 +17,6 @@ use holdfast_types::{
     run::{Outcome, RunEnd},
 };
 use serde::{Deserialize, Serialize};
-
-/// Why a deploy was started.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum DeployKind {
-    /// A manifest was applied.
-    Apply,
-    /// Back to an earlier release.
-    Rollback,
-    /// The same release again, with fresh instances.
-    Restart,
-    /// The same release again, with other secrets.
-    Secrets,
-}
 
 /// Why a deploy failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,11 +1,11 @@
 //! Progress of deploys: what their events change, how many instances are wanted, and which instances stay.
 
-use super::{DeployFailure, DeployKind};
-use crate::state::{Deploy, DeployState, Environment, Failure, Instance, InstanceState, Release, State};
+use super::DeployFailure;
 use crate::{
-    event::{Envelope, Event},
-    node_plans::has_same_spec,
-    plan::spare_host::Demand,
+    deploys::releases::has_same_spec,
+    event::{DeployKind, Envelope, Event},
+    placement::spare_host::Demand,
+    state::{Deploy, DeployState, Environment, Failure, Instance, InstanceState, Release, State},
 };
 use holdfast_types::{
     DeployId, DurationMs, EnvId, InstanceId, Name, NodeId, ReleaseId,

@@ -4,13 +4,14 @@ use super::DeployFailure;
 use crate::{
     codec::as_text,
     event::{Actor, Envelope, Event},
-    node_plans,
+    routes::backends::routed,
     state::State,
+    volumes::mounts::mounted,
 };
 use holdfast_types::{
     DurationMs, EnvId, Name, ReleaseId, SecretKey, Timestamp,
     image::Pins,
-    manifest::{self, Manifest},
+    manifest::{self, Manifest, Process},
     plan::{PinnedImage, registry_of},
     registry::Repository,
 };
@@ -98,7 +99,7 @@ impl Release {
 
     /// Whether a deploy of this manifest with these images keeps the instances that a process has of this release.
     pub fn has_same_spec(&self, manifest: &Manifest, images: &Pins, process: &Name) -> bool {
-        node_plans::has_same_spec(self.spec(), ReleaseSpec { manifest, images }, process)
+        has_same_spec(self.spec(), ReleaseSpec { manifest, images }, process)
     }
 
     /// The image of a process or task.
@@ -209,4 +210,27 @@ impl State {
             self.registries.insert(named);
         }
     }
+}
+
+/// Whether an instance of a process under one manifest and image is as good as one under another: all that makes its
+/// [`specification`] is equal. Numbers of instances, placement, order, aliases, policies of deploys and other processes
+/// do not matter.
+pub(crate) fn has_same_spec(old: ReleaseSpec<'_>, new: ReleaseSpec<'_>, name: &Name) -> bool {
+    let one = old.manifest;
+    let other = new.manifest;
+    let [Some(was), Some(is)] = [one, other].map(|manifest| manifest.processes.get(name)) else {
+        return false;
+    };
+    old.images.of(name) == new.images.of(name)
+        && one.config == other.config
+        && routed(one, name) == routed(other, name)
+        && mounted(one, name) == mounted(other, name)
+        && Process {
+            replicas: is.replicas,
+            placement: is.placement.clone(),
+            depends_on: is.depends_on.clone(),
+            aliases: is.aliases.clone(),
+            image: is.image.clone(),
+            ..was.clone()
+        } == *is
 }

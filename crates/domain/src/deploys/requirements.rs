@@ -1,11 +1,11 @@
 //! Checks before a deploy: memory, a store for backups, secrets, and namespaces of configuration.
 
-use super::{DeployKind, releases::ReleaseSpec};
+use super::releases::ReleaseSpec;
 use crate::{
-    event::{Actor, Role},
-    instances::sharing::Sharer,
-    node_plans::has_same_spec,
-    rejection::Rejection,
+    decide::Rejection,
+    deploys::releases::has_same_spec,
+    event::{Actor, DeployKind, Role},
+    instances::shared_volumes::Sharer,
     state::{Environment, Instance, Node, State},
 };
 use holdfast_types::{

@@ -5,9 +5,9 @@
 //!      └───────────┴───────────┴──────▶ failed      (never rolls back by itself)
 //! ```
 
-use super::{DeployFailure, DeployKind};
+use super::DeployFailure;
 use crate::{
-    event::{Envelope, Event},
+    event::{DeployKind, Envelope, Event},
     state::State,
 };
 use holdfast_types::{AppId, DeployId, EnvId, EventId, InstanceId, Name, ReleaseId, Timestamp, plan::Reason};

@@ -2,16 +2,14 @@
 
 use super::{
     InstanceCommand,
-    handover::{self, Allocation, ReplicaSlot},
-    sharing::Sharer,
+    shared_volumes::Sharer,
+    volume_handover::{self, Allocation, ReplicaSlot},
 };
 use crate::{
-    command::Context,
-    decide::{Decision, conflict, done, missing},
+    decide::{Context, Decision, Rejection, conflict, done, missing},
     event::Event,
-    node_plans::served_routes,
     nodes::NodeHealth,
-    rejection::Rejection,
+    routes::backends::served_routes,
     state::{Instance, InstanceState, Release, State},
 };
 use holdfast_types::{
@@ -41,7 +39,7 @@ pub(crate) fn decide(
                 ReplicaRequest { env: *env, process, replica: *replica, deploy: *deploy, node: *node };
             allocate_replica(state, request, context)
         }
-        InstanceCommand::HandOver { instance } => handover::hand_over(state, *instance),
+        InstanceCommand::HandOver { instance } => volume_handover::hand_over(state, *instance),
         InstanceCommand::Drain { instance } => drain(state, *instance),
         InstanceCommand::Release { instance, forced } => release(state, *instance, *forced),
         InstanceCommand::Lose { instance } => lose(state, *instance),
@@ -97,14 +95,15 @@ fn allocate_replica(
     }
     let instance = InstanceId::from_parts(context.now, context.random_bits(0));
     let replica_slot = ReplicaSlot { env, manifest, process, replica };
-    let mut events = handover::allocate(state, replica_slot, Allocation { instance, deploy, node }, context)?;
+    let mut events =
+        volume_handover::allocate(state, replica_slot, Allocation { instance, deploy, node }, context)?;
     let process = process.clone();
     let address = address_of(state.nodes[&node].prefix, instance);
     events.push(Event::InstanceAllocated { instance, env, process, release, deploy, node, address });
     Ok(done(events, "placed"))
 }
 
-/// Places one instance. `memory_is_never_oversubscribed` is decided here, and in [`handover::allocate`].
+/// Places one instance. `memory_is_never_oversubscribed` is decided here, and in [`volume_handover::allocate`].
 fn allocate(
     state: &State,
     env: EnvId,

@@ -1,9 +1,9 @@
 //! Instances: placed and drained by the planner, moved along by what agents report.
 
 pub(crate) mod decide;
-pub(crate) mod handover;
-pub(crate) mod sharing;
+pub(crate) mod shared_volumes;
 pub(crate) mod state;
+pub(crate) mod volume_handover;
 
 use holdfast_types::{DeployId, EnvId, InstanceId, Name, NodeId, plan::Transition};
 

@@ -6,11 +6,10 @@
 //! docs/decisions/0087-hosts-are-closed.md.
 
 use crate::{
-    decide::{Decision, at_most, done},
+    decide::{Decision, Rejection, at_most, done},
     event::{Envelope, Event},
+    network::overlay::OverlayEvent,
     observed::Observed,
-    overlay::OverlayEvent,
-    rejection::Rejection,
     state::{Node, NodeState, State},
 };
 use holdfast_types::{

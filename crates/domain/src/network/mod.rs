@@ -3,16 +3,17 @@
 //! The reasons are in docs/decisions/0065-instances-across-hosts.md.
 
 pub mod hosts;
+pub mod overlay;
 pub(crate) mod prefixes;
-pub(crate) mod remote;
-pub(crate) mod services;
+pub(crate) mod remote_instances;
+pub(crate) mod service_names;
 
 use holdfast_types::{
     EnvId, Generation, Name, NodeId, OrgId,
     network::{IpPrefix, Ranges},
 };
 use imbl::{OrdMap, OrdSet};
-use remote::Changed;
+use remote_instances::Changed;
 use serde::{Deserialize, Serialize};
 
 /// The state of the network.

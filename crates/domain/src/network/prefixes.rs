@@ -1,9 +1,8 @@
 //! Assigns prefixes to nodes, and IPv4 addresses in them to instances. Neither ever changes.
 
 use crate::{
-    command::Context,
+    decide::{Context, Rejection},
     event::{Envelope, Event},
-    rejection::Rejection,
     state::{Instance, Node, State},
 };
 use holdfast_types::{

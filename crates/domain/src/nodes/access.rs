@@ -5,11 +5,9 @@
 
 use super::{NodeHealth, decide::find};
 use crate::{
-    command::Context,
     confirmation::Confirmed,
-    decide::{Decision, at_most, done},
+    decide::{Context, Decision, Rejection, at_most, done},
     event::{Envelope, Event, Role, Subject},
-    rejection::Rejection,
     state::{Instance, NodeState, State},
     tokens::{NewToken, create},
 };

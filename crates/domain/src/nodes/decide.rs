@@ -2,12 +2,10 @@
 
 use super::{NodeCommand, NodeHealth, access};
 use crate::{
-    command::Context,
     confirmation::{Confirmed, Content},
-    decide::{Decision, at_most, conflict, done, missing},
+    decide::{Context, Decision, Rejection, at_most, conflict, done, missing},
     event::{Event, Role},
     network::prefixes::{self, Addressing},
-    rejection::Rejection,
     state::{Node, NodeState, State},
     tokens::{create, usable},
 };

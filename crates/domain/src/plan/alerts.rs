@@ -1,14 +1,14 @@
 //! Raises an alert when its condition begins, and clears it when that ends. Channels get each raised alert once.
 
-use super::{ALERT_LISTED_NODES_MAX, PLAN_STEPS};
-use super::{Observed, Step, liveness};
+use super::{Observed, PLAN_STEPS, Step, node_liveness};
 use crate::{
     alert_kinds::Alert,
-    command::Command,
+    decide::Command,
     node_loss::SchedulerCommand,
     nodes::NodeHealth,
+    plan::volume_alerts,
+    short_list::listed,
     state::{NodeState, State},
-    volumes,
 };
 use holdfast_types::{
     DurationMs, Timestamp, limits,
@@ -23,8 +23,8 @@ pub fn alerts(state: &State, observed: &Observed, now: Timestamp) -> Vec<Step> {
     let restarted = state.scheduler.alerts.get(&Alert::Restarted);
     let restarted = restarted.filter(|raised| raised.at <= now && now.since(raised.at) < RESTART_ALERT_TTL);
     let mut steps = vec![
-        alert(state, Alert::Suspicion, liveness::suspicion(state, observed, now)),
-        alert(state, Alert::MoveLimit, liveness::move_limit(state, now)),
+        alert(state, Alert::Suspicion, node_liveness::suspicion(state, observed, now)),
+        alert(state, Alert::MoveLimit, node_liveness::move_limit(state, now)),
         alert(state, Alert::Restarted, restarted.map(|raised| raised.text.clone())),
     ];
     // A new leader knows too little to raise or clear these.
@@ -32,7 +32,7 @@ pub fn alerts(state: &State, observed: &Observed, now: Timestamp) -> Vec<Step> {
         steps.push(alert(state, Alert::EdgeDown, edges_down(state, observed, now)));
         steps.push(alert(state, Alert::DiskPressure, full_disks(state, observed)));
     }
-    let of_volumes = volumes::alerts::steps(state, observed, now);
+    let of_volumes = volume_alerts::steps(state, observed, now);
     steps.into_iter().flatten().chain(of_volumes).take(PLAN_STEPS).collect()
 }
 
@@ -67,12 +67,4 @@ fn full_disks(state: &State, observed: &Observed) -> Vec<String> {
             && observed.agent(**id).is_some_and(|agent| agent.pressure == Some(Reason::DiskFull))
     });
     full.map(|(_, node)| format!("the disk of {} is nearly full", node.name)).collect()
-}
-
-/// The first few texts as one; none if there are none.
-pub(crate) fn listed(mut texts: impl Iterator<Item = String>) -> Option<String> {
-    let mut named: Vec<String> = texts.by_ref().take(ALERT_LISTED_NODES_MAX).collect();
-    let more = texts.count();
-    named.extend((more > 0).then(|| format!("and {more} more")));
-    (!named.is_empty()).then(|| named.join("; "))
 }

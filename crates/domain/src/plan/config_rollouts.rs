@@ -3,8 +3,8 @@
 
 use super::{PLAN_STEPS, Step};
 use crate::{
-    command::Command,
     config::{ConfigCommand, RolloutStep},
+    decide::Command,
     event::Actor,
     node_plans::{names_config, reads_config},
     state::{NodeState, Rollout, State},

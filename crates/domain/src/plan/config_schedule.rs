@@ -2,8 +2,8 @@
 
 use super::Step;
 use crate::{
-    command::Command,
     config::{ChangeStep, ConfigCommand},
+    decide::Command,
     state::State,
 };
 use holdfast_types::Timestamp;

@@ -3,17 +3,17 @@
 
 use super::{
     Observed, backoff,
-    caller_acks::Caller,
     edge_acks::Edges,
-    liveness::{is_offline, move_hold},
-    placement::{Ask, Fleet, Placed, Unplaced},
+    node_liveness::{is_offline, move_hold},
     rollout::ask,
+    service_address_acks::Caller,
 };
 use crate::{
-    node_plans::served_routes,
     nodes::NodeHealth,
+    placement::{Ask, Fleet, Placed, Unplaced},
+    routes::backends::served_routes,
     state::{Deploy, DeployState, Environment, Instance, InstanceState, NodeState, Release, State},
-    volumes::plans::mounted,
+    volumes::mounts::mounted,
 };
 use holdfast_types::{
     DeployId, DurationMs, EnvId, HostPattern, InstanceId, Name, ReleaseId, RouteId, Timestamp,

@@ -5,12 +5,13 @@ use super::{
     environment_inventory::{Group, Inventory, Mode, Replica},
     explain_placement::{Shortfalls, spare_host_lines},
     explain_volumes::{snapshots_text, volume_lines},
-    liveness::{move_hold, suspicion},
+    node_liveness::{move_hold, suspicion},
     waits::{LISTED_INSTANCES_MAX, group_waits, secrets_wait, waiting},
 };
 use crate::{
     certificates,
-    deploys::{DeployFailure, DeployKind},
+    deploys::DeployFailure,
+    event::DeployKind,
     nodes::NodeHealth,
     routes::{ports, server_names},
     state::{Crash, Deploy, DeployState, InstanceState, NodeState, Route, RouteState, State},

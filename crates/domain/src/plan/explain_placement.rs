@@ -1,14 +1,14 @@
 //! Explains placement node by node, with the planner's own ranking. It describes the present: why an instance was put
 //! on a node at the time is not stored.
 
-use super::{
-    Difference, Observed,
-    environment_inventory::Inventory,
-    placement::{Ask, Fleet},
-    rollout::ask,
-    spare_host::{Shortfall, shortfalls},
+use super::{Difference, Observed, environment_inventory::Inventory, rollout::ask};
+use crate::{
+    placement::{
+        Ask, Fleet,
+        spare_host::{Shortfall, shortfalls},
+    },
+    state::{Node, State},
 };
-use crate::state::{Node, State};
 use holdfast_types::{
     EnvHealth, EnvId, InstanceId, Name, NodeId, Timestamp, ZONE_LABEL, labels_text, limits,
 };

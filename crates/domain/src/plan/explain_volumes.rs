@@ -1,11 +1,11 @@
 //! Explains what is wrong with a volume, each with the way on.
 
-use super::ALERT_LISTED_NODES_MAX;
 use super::{
     About, Difference,
     environment_inventory::{Group, Inventory},
 };
 use crate::{
+    short_list::ALERT_LISTED_NODES_MAX,
     state::{Deploy, State},
     volumes::{Rooms, Volume},
 };

@@ -20,57 +20,50 @@
 //! - bounded: one pass returns at most [`PLAN_STEPS`] steps.
 
 mod alerts;
-mod caller_acks;
 mod config_rollouts;
 mod config_schedule;
-mod dependencies;
-mod drains;
 mod edge_acks;
 mod environment_inventory;
 mod explain;
 mod explain_placement;
 mod explain_volumes;
-mod handover;
-mod liveness;
-pub mod placement;
+mod node_drains;
+mod node_liveness;
+mod process_order;
 mod rollout;
-mod runs;
+mod service_address_acks;
 mod shared_volumes;
-pub(crate) mod spare_host;
 mod spread;
 mod symptoms;
+mod task_runs;
 mod verdict;
+mod volume_alerts;
+mod volume_handover;
 mod volume_placement;
 mod waits;
 
 pub use crate::observed::{Contact, NodeStatus, Observed, RoleStatus};
-pub(crate) use alerts::listed;
 pub use alerts::{alert, alerts};
 pub use config_rollouts::{ClientReport, ClientReports, staging};
 pub use config_schedule::publishing;
-pub use drains::{Drain, drain};
 pub use edge_acks::edges_acknowledged;
 pub use explain::{About, Difference, Severity, explain, rollback_hint, serves};
 pub use explain_placement::{Candidate, candidates};
-pub use liveness::{garbage, liveness, next_expiry, suspicion};
+pub use node_drains::{Drain, drain};
+pub use node_liveness::{garbage, liveness, next_expiry, suspicion};
 pub use rollout::{Round, next_wake, rollout};
-pub use runs::run_wait;
+pub use task_runs::run_wait;
 pub use verdict::{DeadLinks, EnvVerdict, NO_LEASES, Verdicts};
 pub use volume_placement::check_volumes;
 pub use waits::{deploy_waits, process_waits};
 
-use crate::{command::Command, observed::fresh};
+use crate::{decide::Command, observed::fresh};
 use holdfast_types::{DurationMs, EventId, limits};
 
-/// Verdicts remembered, about 100 MB. Beyond that the oldest are evicted early, and request ids of their age are
-/// refused. If there are twice as many regardless, a principal with more than its share must wait.
-pub const VERDICTS: usize = 500_000;
 /// The maximum steps that one planner pass returns.
 pub const PLAN_STEPS: usize = 64;
 /// Interval between attempts to move an instance that breaks a placement rule and has no other place.
 pub const PLACEMENT_RETRY: DurationMs = DurationMs::from_secs(2);
-/// Nodes that the text of one alert names; the rest is counted.
-pub(crate) const ALERT_LISTED_NODES_MAX: usize = 5;
 
 /// A planner's command, the event that caused it, and the reason.
 #[derive(Clone, Debug, PartialEq, Eq)]

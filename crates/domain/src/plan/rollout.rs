@@ -11,20 +11,19 @@
 //! Each pass returns what can be done now; what has to wait is seen by a later pass.
 
 use super::{
-    Observed, Step,
-    drains::Moves,
+    Observed, PLACEMENT_RETRY, PLAN_STEPS, Step,
     edge_acks::{Edges, edge_nodes},
     environment_inventory::{Available, Group, Inventory, Mode, Replica},
-    placement::{Ask, Fleet, Placed},
+    node_drains::Moves,
     spread::{crowding, turn},
     volume_placement::VolumePlacer,
     waits::{cutover_waits, waiting},
 };
-use super::{PLACEMENT_RETRY, PLAN_STEPS};
-use crate::{DeployCommand, InstanceCommand};
 use crate::{
-    command::Command,
+    DeployCommand, InstanceCommand,
+    decide::Command,
     deploys::DeployFailure,
+    placement::{Ask, Fleet, Placed},
     state::{Deploy, DeployState, RouteState, State},
 };
 use holdfast_types::{

@@ -1,22 +1,17 @@
 //! Shared volumes in a rollout: the node of a new one, and the instances that wait for one.
 //!
 //! A shared volume is created before any of its instances is placed. These are then rolled as any others, but on its
-//! node ([`crate::instances::sharing`]). They wait for a hand-over only if the volume had one writer before.
+//! node ([`crate::instances::shared_volumes`]). They wait for a hand-over only if the volume had one writer before.
 
-use super::{
-    environment_inventory::Inventory,
-    placement::{Ask, Fleet, Placed, Unplaced},
-    rollout::Pass,
-    volume_placement::VolumePlacer,
-};
+use super::{environment_inventory::Inventory, rollout::Pass, volume_placement::VolumePlacer};
 use crate::{
     InstanceCommand,
-    command::Command,
+    decide::{Command, Rejection},
     instances::{
-        handover::{VolumeAffinity, common_node, obstacle},
-        sharing::Sharer,
+        shared_volumes::Sharer,
+        volume_handover::{VolumeAffinity, common_node, obstacle},
     },
-    rejection::Rejection,
+    placement::{Ask, Fleet, Placed, Unplaced},
     state::State,
     volumes::{Rooms, VolumeCommand, decide::may_create},
 };

@@ -1,18 +1,14 @@
 //! The node of a replica with volumes, and whether a manifest's volumes can work at all.
 //!
-//! Volumes that exist decide the node. New ones go to the best node of [`super::placement`] that has memory for the
+//! Volumes that exist decide the node. New ones go to the best node of [`crate::placement`] that has memory for the
 //! instance and room for all of them.
 
-use super::{
-    ALERT_LISTED_NODES_MAX, Observed,
-    environment_inventory::Inventory,
-    fresh,
-    placement::{Ask, Fleet, Unplaced},
-    shared_volumes::Colocation,
-};
+use super::{Observed, environment_inventory::Inventory, fresh, shared_volumes::Colocation};
 use crate::{
-    instances::handover::{ReplicaSlot, VolumeAffinity, check_node},
-    rejection::Rejection,
+    decide::Rejection,
+    instances::volume_handover::{ReplicaSlot, VolumeAffinity, check_node},
+    placement::{Ask, Fleet, Unplaced},
+    short_list::ALERT_LISTED_NODES_MAX,
     state::State,
     volumes::{Rooms, VolumeRefusal, decide::may_create},
 };

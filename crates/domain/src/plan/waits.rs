@@ -2,14 +2,14 @@
 
 use super::{
     Observed, PLAN_STEPS,
-    drains::Moves,
     environment_inventory::{Group, Inventory, Replica},
-    placement::Fleet,
+    node_drains::Moves,
     rollout::ask,
     volume_placement::VolumePlacer,
 };
 use crate::{
     nodes::NodeHealth,
+    placement::Fleet,
     state::{Deploy, DeployState, InstanceState, State},
 };
 use holdfast_types::{

@@ -10,20 +10,15 @@ mod usage;
 pub use usage::usage;
 
 use crate::{
-    command::Context,
-    decide::{Decision, done},
-    event::{Actor, Envelope, Event},
-    plan::spare_host::Demand,
-    rejection::Rejection,
-    runs::{NewRun, RunEvent},
+    decide::{Context, Decision, Rejection, applied, done},
+    event::{Actor, Event},
+    placement::spare_host::Demand,
     state::State,
-    volumes::VolumeEvent,
 };
 use holdfast_types::{
-    ByteSize, EnvId, Epoch, MilliCpu, Name, OrgId, limits,
+    ByteSize, EnvId, MilliCpu, Name, OrgId, limits,
     manifest::{Manifest, Process},
     quota::{Amounts, Resource},
-    volume::Task,
 };
 use std::collections::BTreeMap;
 
@@ -130,12 +125,16 @@ pub(crate) fn decide(
     Ok(done(vec![set], format!("changed the limits of {holder}")))
 }
 
-/// Rejects events that take an org or an app over a limit, or further over it.
-pub(crate) fn check(before: &State, events: &[Event], context: &Context) -> Result<(), Rejection> {
+/// Rejects events that take the org or the app of `env` over a limit, or further over it.
+pub(crate) fn check(
+    before: &State,
+    env: EnvId,
+    events: &[Event],
+    context: &Context,
+) -> Result<(), Rejection> {
     if before.quotas.is_empty() {
         return Ok(());
     }
-    let Some(env) = events.iter().find_map(|event| charged_env(before, event)) else { return Ok(()) };
     let after = applied(before, events, context);
     let Some(owner) = after.envs.get(&env).and_then(|env| after.apps.get(&env.app)) else { return Ok(()) };
     let starts_deploy = events.iter().any(|event| matches!(event, Event::DeployStarted { .. }));
@@ -171,36 +170,6 @@ pub(crate) fn check(before: &State, events: &[Event], context: &Context) -> Resu
         }
     }
     Ok(())
-}
-
-/// The environment that may declare more after an event.
-fn charged_env(state: &State, event: &Event) -> Option<EnvId> {
-    match event {
-        Event::DeployStarted { env, .. }
-        | Event::ScaleSet { env, .. }
-        | Event::Run(RunEvent::Created { new: NewRun { env, .. }, .. })
-        | Event::Volume(VolumeEvent::Created { env, .. }) => Some(*env),
-        Event::Volume(VolumeEvent::RestoreStarted { restore, .. }) => Some(restore.env),
-        Event::Volume(
-            VolumeEvent::Resized { volume, .. }
-            | VolumeEvent::TaskRequested { volume, task: Task::Snapshot, .. },
-        ) => state.volumes.get(*volume).map(|volume| volume.env),
-        _ => None,
-    }
-}
-
-/// The state as it would be after these events. The copy shares all that they do not change.
-pub(crate) fn applied(state: &State, events: &[Event], context: &Context) -> State {
-    let mut after = state.clone();
-    for event in events.iter().cloned() {
-        let id = after.head.next();
-        let sequence = after.next_sequence(event.subject());
-        let epoch = Epoch::ZERO;
-        let at = context.now;
-        let actor = context.actor;
-        after.apply(&Envelope { id, epoch, at, actor, request: None, cause: None, sequence, event });
-    }
-    after
 }
 
 /// A process that is above a ceiling, with what it declares, unless it had as much for as many instances before.

@@ -6,10 +6,12 @@
 use super::QuotaRefusal;
 use crate::{
     event::{Actor, Event},
-    previews::PREVIEW_ROUTES_MAX,
     state::State,
 };
-use holdfast_types::{AppId, EnvId, OrgId, PortRange, plan::RouteMatch, quota::share};
+use holdfast_types::{AppId, EnvId, OrgId, PortRange, limits, plan::RouteMatch, quota::share};
+
+/// Routes of one preview, with those that superseded deploys left behind. One command must be able to remove them all.
+pub(crate) const PREVIEW_ROUTES_MAX: usize = 3 * limits::ROUTES;
 
 /// Environments of all orgs. Every server keeps them in memory, and the leader plans each.
 const ENVIRONMENTS_MAX: u64 = 20_000;

@@ -1,7 +1,7 @@
 //! What orgs and apps use of memory, volume space and instances.
 
 use crate::{
-    plan::spare_host::Demand,
+    placement::spare_host::Demand,
     state::{Environment, State},
 };
 use holdfast_types::{

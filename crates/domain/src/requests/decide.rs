@@ -2,11 +2,9 @@
 
 use super::{RequestCommand, Verdict};
 use crate::{
-    command::Context,
-    decide::{Decision, conflict, done},
+    decide::{Context, Decision, Rejection, conflict, done},
     event::{Actor, Event},
-    plan::VERDICTS,
-    rejection::Rejection,
+    requests::VERDICTS,
     state::State,
 };
 use holdfast_types::{RequestId, Timestamp, limits};

@@ -6,6 +6,10 @@ pub(crate) mod state;
 use holdfast_types::{AppId, DeployId, EnvId, NodeId, ReleaseId, RequestId, Timestamp, TokenId};
 use serde::{Deserialize, Serialize};
 
+/// Verdicts remembered, about 100 MB. Beyond that the oldest are evicted early, and request ids of their age are
+/// refused. If there are twice as many regardless, a principal with more than its share must wait.
+pub const VERDICTS: usize = 500_000;
+
 /// The result of a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -9,7 +9,11 @@ use super::{
     ports::{Ports, is_privileged},
     server_names,
 };
-use crate::{command::Context, deploys::DeployKind, event::Event, rejection::Rejection, state::State};
+use crate::{
+    decide::{Context, Rejection},
+    event::{DeployKind, Event},
+    state::State,
+};
 use holdfast_types::{
     EnvId, Name, OrgId, RouteId,
     manifest::{EnvLabel, HttpOptions, Manifest, Route as Declared, RouteRules},

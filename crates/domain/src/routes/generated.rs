@@ -13,9 +13,8 @@
 
 use super::{owners::NameRefusal, ports::EdgePorts};
 use crate::{
-    decide::{Decision, conflict, done},
+    decide::{Decision, Rejection, conflict, done},
     event::Event,
-    rejection::Rejection,
     state::State,
 };
 use holdfast_types::{

@@ -1,5 +1,6 @@
 //! Routes: host names and ports that lead to an environment.
 
+pub(crate) mod backends;
 pub mod coalescing;
 pub(crate) mod decide;
 pub mod generated;

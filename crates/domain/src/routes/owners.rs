@@ -7,10 +7,9 @@
 //! removes only the routes that needed one.
 
 use crate::{
-    decide::{Decision, at_most, done, missing},
-    deploys::decide::find_env,
+    decide::{Decision, Rejection, at_most, done, missing},
+    environments::find_env,
     event::{Envelope, Event, Subject},
-    rejection::Rejection,
     state::{Route, State},
 };
 use holdfast_types::{

@@ -1,14 +1,11 @@
 //! Decisions about runs.
 
-use super::{Cause, NewRun, Run, RunCommand, RunEvent, RunRefusal, migration::Migration, schedule::Due};
+use super::{Cause, NewRun, Run, RunCommand, RunEvent, RunRefusal, deploy_tasks::Migration, schedule::Due};
 use crate::{
-    command::Context,
-    decide::{Decision, at_most, conflict, done, missing},
-    deploys::decide::find_env,
+    decide::{Context, Decision, Rejection, at_most, check_quotas, conflict, done, missing},
+    environments::find_env,
     event::Event,
     instances::decide::{Placement, place},
-    quotas,
-    rejection::Rejection,
     state::{InstanceState, State},
 };
 use holdfast_types::{
@@ -143,7 +140,7 @@ fn first<'a>(
 fn create(state: &State, new: NewRun, context: &Context) -> Vec<Event> {
     let run = InstanceId::from_parts(context.now, context.random_bits(0));
     let mut events = vec![Event::Run(RunEvent::Created { run, new })];
-    if let Err(refusal) = quotas::check(state, &events, context) {
+    if let Err(refusal) = check_quotas(state, &events, context) {
         events.push(withdrawn(run, &refusal.to_string()));
     }
     events

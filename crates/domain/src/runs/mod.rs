@@ -12,7 +12,7 @@
 //! tasks with `when = "deploy"`) of an environment run at once, nor two runs of a task without `overlap`.
 
 pub(crate) mod decide;
-pub(crate) mod migration;
+pub(crate) mod deploy_tasks;
 pub(crate) mod schedule;
 mod state;
 

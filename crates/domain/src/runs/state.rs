@@ -3,8 +3,7 @@
 use super::{Cause, NewRun, RunEvent, schedule::Cursor};
 use crate::{
     alert_kinds::Alert,
-    deploys::DeployKind,
-    event::{Envelope, Event, Subject},
+    event::{DeployKind, Envelope, Event, Subject},
     state::State,
 };
 use holdfast_types::{

@@ -3,22 +3,19 @@
 //! `secrets_stay_home`: a bundle is changed with what was sealed for the very next version of that very
 //! environment, or it is not changed.
 
-use super::{KeyName, Preparation, Sealed, SecretEvent, SecretRefusal, SecretsCommand, Wrapped};
+use super::{Preparation, SecretRefusal, SecretsCommand};
 use crate::{
-    command::Context,
-    config::SECRET_SEAL_OVERHEAD_BYTES,
-    decide::{Decision, at_most, done, missing},
-    deploys::{
-        DeployKind,
-        decide::{self as deploys, Target, find_env, resolve_target, start},
-    },
-    event::{Actor, Event},
-    quotas::{applied, shares::Tenant},
-    rejection::Rejection,
+    decide::{Context, Decision, Rejection, applied, at_most, done, missing},
+    deploys::decide::{self as deploys, start},
+    environments::{Target, find_env, resolve_target},
+    event::{Actor, DeployKind, Event},
+    quotas::shares::Tenant,
     requests::Done,
+    sealed::{KeyName, SECRET_SEAL_OVERHEAD_BYTES, Sealed, Wrapped},
+    secret_bundles::SecretEvent,
     state::{Bundle, Release, State},
 };
-use holdfast_types::{DeployId, EnvId, ReleaseId, SecretKey, limits, manifest::Manifest};
+use holdfast_types::{DeployId, EnvId, ReleaseId, SecretKey, limits};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -208,16 +205,6 @@ fn carried(
     let summary = format!("version {version} of the secrets of {}: {outcome}", state.env_label(env));
     let app = found.map(|found| found.app);
     Decision { events, done: Done { summary, app, env: Some(env), deploy, ..Done::default() } }
-}
-
-/// The newest version goes with a deploy, once it has all that the deploy's release requires. Until then
-/// nothing is placed for it.
-pub(crate) fn schedule(state: &State, env: EnvId, manifest: &Manifest, deploy: DeployId) -> Option<Event> {
-    let bundle = state.secrets.bundles.get(&env)?;
-    let current = bundle.current()?;
-    let complete = manifest.needed_secrets().iter().all(|name| current.values.contains_key(name));
-    let version = bundle.newest();
-    complete.then(|| secrets_event(SecretEvent::RolloutScheduled { env, version, deploy }))
 }
 
 fn roll_back(state: &State, env: EnvId, to: Option<u32>, context: &Context) -> Result<Decision, Rejection> {

@@ -13,136 +13,15 @@
 //! and stays as long as those are the same.
 
 pub(crate) mod decide;
-pub(crate) mod state;
 
-use crate::{DeployCommand, bytes, event::Subject};
-use holdfast_types::{DeployId, EnvId, Name, OrgId, SecretKey, hex};
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt,
-    sync::Arc,
+pub use crate::{
+    sealed::{KeyName, Sealed, Wrapped},
+    secret_bundles::SecretEvent,
 };
 
-/// Encrypted bytes. In JSON they are hexadecimal digits.
-#[derive(Clone, PartialEq, Eq)]
-pub struct Sealed(Arc<[u8]>);
-
-impl Sealed {
-    pub fn as_bytes(&self) -> &[u8] {
-        &self.0
-    }
-}
-
-impl From<Vec<u8>> for Sealed {
-    fn from(bytes: Vec<u8>) -> Self {
-        Self(bytes.into())
-    }
-}
-
-impl fmt::Debug for Sealed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("[sealed]")
-    }
-}
-
-impl Serialize for Sealed {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        if !to.is_human_readable() {
-            return to.serialize_bytes(&self.0);
-        }
-        to.serialize_str(&hex::encode(&self.0))
-    }
-}
-
-impl<'de> Deserialize<'de> for Sealed {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        if from.is_human_readable() {
-            bytes::from_hex(&String::deserialize(from)?).map(Self::from)
-        } else {
-            bytes::deserialize(from).map(Self::from)
-        }
-    }
-}
-
-/// Names a master key without giving it away.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct KeyName(pub [u8; 8]);
-
-impl fmt::Display for KeyName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", u64::from_be_bytes(self.0))
-    }
-}
-
-impl fmt::Debug for KeyName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
-
-/// A data key, sealed by a master key.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Wrapped {
-    /// The master key that opens it.
-    pub by: KeyName,
-    /// The data key.
-    pub key: Sealed,
-}
-
-/// Events of secrets.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum SecretEvent {
-    /// An environment, or the cluster if none is named, got its data key.
-    KeyMade { env: Option<EnvId>, key: Wrapped },
-    /// The same key, wrapped by another master key.
-    KeyWrapped { env: Option<EnvId>, key: Wrapped },
-    /// The next version of a bundle: what the one before had, with these set and those unset; or just what
-    /// the version named by `back_to` had: none, if that is zero.
-    VersionMade {
-        env: EnvId,
-        version: u32,
-        set: BTreeMap<SecretKey, Sealed>,
-        unset: BTreeSet<SecretKey>,
-        back_to: Option<u32>,
-    },
-    /// A deploy carries this version to the instances it places.
-    RolloutScheduled { env: EnvId, version: u32, deploy: DeployId },
-    /// A value was shown to a user.
-    Revealed { env: EnvId, version: u32, name: SecretKey },
-}
-
-impl SecretEvent {
-    /// The stable name that users and scripts see.
-    pub const fn kind(&self) -> &'static str {
-        match self {
-            Self::KeyMade { .. } => "secrets.key_made",
-            Self::KeyWrapped { .. } => "secrets.key_wrapped",
-            Self::VersionMade { .. } => "secrets.version_made",
-            Self::RolloutScheduled { .. } => "secrets.rollout_scheduled",
-            Self::Revealed { .. } => "secrets.revealed",
-        }
-    }
-
-    /// The environment whose secrets it is about; none for the cluster's own key.
-    pub const fn env(&self) -> Option<EnvId> {
-        match self {
-            Self::KeyMade { env, .. } | Self::KeyWrapped { env, .. } => *env,
-            Self::VersionMade { env, .. }
-            | Self::RolloutScheduled { env, .. }
-            | Self::Revealed { env, .. } => Some(*env),
-        }
-    }
-
-    /// The aggregate it belongs to.
-    pub const fn subject(&self) -> Subject {
-        match self.env() {
-            Some(env) => Subject::Secrets(env),
-            None => Subject::Cluster,
-        }
-    }
-}
+use crate::DeployCommand;
+use holdfast_types::{EnvId, Name, OrgId, SecretKey};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Commands about secrets.
 #[derive(Clone, Debug, PartialEq, Eq)]

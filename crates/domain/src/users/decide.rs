@@ -2,12 +2,10 @@
 
 use super::UserCommand;
 use crate::{
-    access::{Roles, keeps_owners},
-    command::Context,
-    decide::{Decision, at_most, check_user_unchanged, conflict, done, missing},
+    access::{Roles, check_role, find_user, keeps_owners},
+    decide::{Context, Decision, Rejection, at_most, check_user_unchanged, conflict, done},
     event::{Actor, Event, Role},
-    rejection::Rejection,
-    state::{Holder, Identity, Person, State},
+    state::{Holder, Identity, State},
 };
 use holdfast_types::{Name, OrgId, PersonId, limits};
 
@@ -42,7 +40,8 @@ fn add(
     }
     let users = state.people.values().filter(|person| person.org == org && person.is_present());
     at_most("users of an org", users.count() + 1, USERS_MAX)?;
-    check_role(role, hash)?;
+    check_role(role)?;
+    check_hash(hash)?;
     let person = PersonId::from_parts(context.now, context.random_bits(0));
     let added = Event::UserAdded { person, org, name: name.clone(), role, hash: hash.to_owned() };
     Ok(done(vec![added], format!("added user {name}")))
@@ -64,7 +63,8 @@ fn set(
         return Err(conflict(format!("user {}", person.name), is, "get one in place of all"));
     }
     let role = role.filter(|role| *role != person.role);
-    check_role(role.unwrap_or(person.role), hash.unwrap_or(&person.hash))?;
+    check_role(role.unwrap_or(person.role))?;
+    check_hash(hash.unwrap_or(&person.hash))?;
     if let Some(role) = role {
         keeps_owners(state, Actor::Person(id), &person.with_role(role), context.now)?;
     }
@@ -135,15 +135,7 @@ fn revoke_tokens(state: &State, id: PersonId, context: &Context) -> Vec<Event> {
     own.map(|(token, _)| Event::TokenRevoked { token: *token }).collect()
 }
 
-pub(crate) fn find_user(state: &State, id: PersonId) -> Result<&Person, Rejection> {
-    let found = state.people.get(&id).filter(|person| person.is_present());
-    found.ok_or_else(|| missing(format!("user {id}")))
-}
-
-pub(crate) fn check_role(role: Role, hash: &str) -> Result<(), Rejection> {
-    if matches!(role, Role::Join | Role::Node | Role::MemberJoin) {
-        return Err(Rejection::Invalid { what: "the role".to_owned(), why: "is not a role of users" });
-    }
+fn check_hash(hash: &str) -> Result<(), Rejection> {
     if hash.len() > PASSWORD_HASH_BYTES {
         return Err(Rejection::Invalid { what: "the password's hash".to_owned(), why: "is too long" });
     }

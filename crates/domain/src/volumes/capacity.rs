@@ -2,10 +2,9 @@
 
 use super::VolumeRefusal;
 use crate::{
-    decide::missing,
+    decide::{Rejection, missing},
     observed::{Observed, RoleStatus},
-    plan::ALERT_LISTED_NODES_MAX,
-    rejection::Rejection,
+    short_list::ALERT_LISTED_NODES_MAX,
     state::{Node, State},
 };
 use holdfast_types::{

@@ -1,16 +1,15 @@
 //! Decisions about volumes.
 
 use super::{
-    Loss, Rooms, Volume, VolumeCommand, VolumeEvent, VolumeRefusal, guests, recovery, replica_name, report,
+    Loss, Rooms, Volume, VolumeCommand, VolumeEvent, VolumeRefusal, agent_reports, cluster_recovery,
+    microvm_trust, replica_name,
 };
 use crate::{
-    command::Context,
     confirmation::{Confirmed, Content},
-    decide::{Decision, at_most, conflict, done, missing},
-    deploys::decide::{Target, find_env, resolve_target},
+    decide::{Context, Decision, Rejection, applied, at_most, conflict, done, missing},
+    environments::{Target, find_env, resolve_target},
     event::Event,
-    quotas::{applied, shares::Tenant},
-    rejection::Rejection,
+    quotas::shares::Tenant,
     state::State,
 };
 use holdfast_types::{
@@ -49,7 +48,9 @@ pub(crate) fn decide(
         }
         VolumeCommand::Grow { volume, size, rooms } => grow(state, *volume, *size, rooms),
         VolumeCommand::Request { volume, task } => request(state, *volume, *task),
-        VolumeCommand::Report { node, volume, report } => report::decide(state, *node, *volume, report),
+        VolumeCommand::Report { node, volume, report } => {
+            agent_reports::decide(state, *node, *volume, report)
+        }
         VolumeCommand::Restore { restore, rooms, shown, confirmed } => {
             restore.decide(state, rooms, shown, confirmed, context)
         }
@@ -57,7 +58,7 @@ pub(crate) fn decide(
             delete(state, *volume, *force, shown, confirmed)
         }
         VolumeCommand::Trust { volume, shown, confirmed } => {
-            guests::trust(state, *volume, shown, confirmed, context)
+            microvm_trust::trust(state, *volume, shown, confirmed, context)
         }
         VolumeCommand::SetStore { org, url, sealed } => {
             state.has_org(*org)?;
@@ -65,11 +66,13 @@ pub(crate) fn decide(
             let event = VolumeEvent::StoreSet { org: *org, url: url.clone(), sealed: sealed.clone() };
             Ok(done(vec![Event::Volume(event)], format!("volumes are backed up to {url}")))
         }
-        VolumeCommand::SetClusterStore { url, sealed } => recovery::set_store(url, sealed),
-        VolumeCommand::Rehearse { of } => Ok(recovery::rehearse(of)),
-        VolumeCommand::AbandonNode { node, confirmed } => recovery::abandon_node(state, *node, confirmed),
+        VolumeCommand::SetClusterStore { url, sealed } => cluster_recovery::set_store(url, sealed),
+        VolumeCommand::Rehearse { of } => Ok(cluster_recovery::rehearse(of)),
+        VolumeCommand::AbandonNode { node, confirmed } => {
+            cluster_recovery::abandon_node(state, *node, confirmed)
+        }
         VolumeCommand::Recover { volume, node, found, failed, confirmed } => {
-            recovery::recover(state, *volume, *node, (found.as_slice(), failed), confirmed, context)
+            cluster_recovery::recover(state, *volume, *node, (found.as_slice(), failed), confirmed, context)
         }
         VolumeCommand::Alert { volume, alert, text } => {
             let volume = *volume;
@@ -358,7 +361,7 @@ fn remaining<'a>(
                 if volume.is_current() { volume.label.clone() } else { format!("{} ({id})", volume.label) }
             },
         );
-    match crate::plan::listed(names) {
+    match crate::short_list::listed(names) {
         Some(volumes) => Err(VolumeRefusal::Remaining { what, volumes, instead }.into()),
         None => Ok(()),
     }

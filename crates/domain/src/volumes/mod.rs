@@ -11,14 +11,13 @@
 //! Invariant `one_writer`: a plan names one writer of a volume at most, or else instances that all declare it as shared;
 //! and none for a fenced one.
 
-pub(crate) mod alerts;
+mod agent_reports;
+mod backup_history;
 mod capacity;
+mod cluster_recovery;
 pub(crate) mod decide;
-mod guests;
-mod history;
-pub(crate) mod plans;
-mod recovery;
-mod report;
+mod microvm_trust;
+pub(crate) mod mounts;
 mod restore;
 pub(crate) mod state;
 
@@ -31,7 +30,7 @@ use crate::{
     alert_kinds::Alert,
     confirmation::{Confirmed, Content},
     event::Subject,
-    secrets::Sealed,
+    sealed::Sealed,
 };
 use holdfast_types::{
     ByteSize, EnvId, InstanceId, Name, NodeId, OrgId, Timestamp, VolumeId,

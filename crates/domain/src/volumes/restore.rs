@@ -6,11 +6,9 @@ use super::{
     replica_name,
 };
 use crate::{
-    command::Context,
     confirmation::{Confirmed, Content},
-    decide::{Decision, at_most, conflict, missing},
+    decide::{Context, Decision, Rejection, at_most, conflict, missing},
     nodes::decide::PARTIAL_VIEW_REMOVES_NOTHING,
-    rejection::Rejection,
     state::State,
 };
 use holdfast_types::{
@@ -286,7 +284,7 @@ impl Restore {
             let kind = if backup.proof.is_some() { "proven, of an earlier volume" } else { "not proven" };
             format!("{:.8} of {} ({kind})", backup.id, backup.at)
         });
-        let instead = match crate::plan::listed(texts) {
+        let instead = match crate::short_list::listed(texts) {
             Some(backups) => format!("choose one with --backup: {backups}"),
             None => "it has no other backups; use --snapshot or --repository".to_owned(),
         };

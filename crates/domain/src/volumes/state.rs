@@ -5,7 +5,7 @@ use crate::{
     alert_kinds::{Alert, Raised},
     event::{Actor, Envelope, Event, Subject},
     nodes::{NodeHealth, decide::PARTIAL_VIEW_REMOVES_NOTHING},
-    secrets::Sealed,
+    sealed::Sealed,
     state::{InstanceState, State},
 };
 use holdfast_types::{
@@ -99,7 +99,7 @@ pub struct Volume {
     #[serde(with = "crate::codec::as_text")]
     pub backup: Option<BackupPolicy>,
     /// Since when it has a backup policy.
-    pub(super) scheduled: Timestamp,
+    pub(crate) scheduled: Timestamp,
     pub alerts: BTreeMap<Alert, Raised>,
     /// Events so far.
     pub sequence: u64,

@@ -3,10 +3,8 @@
 use crate::sim_cluster::{SimCluster, assert_refused, crashed, decision, image, manifest, name, scale};
 use holdfast_domain::{
     Command, DeployFailure, Event, InstanceCommand, NodeCommand, NodeHealth, Rejection, node_plans,
-    plan::{
-        self,
-        placement::{Ask, Fleet, Placed},
-    },
+    placement::{Ask, Fleet, Placed},
+    plan,
     state::InstanceState,
 };
 use holdfast_types::{

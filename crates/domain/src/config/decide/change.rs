@@ -11,12 +11,10 @@ use super::{
     schema,
 };
 use crate::{
-    command::Context,
     config::{Based, ChangeStep, ConfigEvent, ConfigRefusal, Edit, Stage, Who},
     confirmation::{Confirmed, Content},
-    decide::{Decision, at_most, conflict, done},
+    decide::{Context, Decision, Rejection, at_most, conflict, done},
     event::{Actor, Event},
-    rejection::Rejection,
     state::{Change, Namespace, Policy, State},
 };
 use holdfast_types::{ChangeId, ConfigKey, DurationMs, NamespaceId, Stages, Timestamp, limits};

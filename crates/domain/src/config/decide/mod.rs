@@ -14,10 +14,8 @@ pub use review::{approvals, can_approve};
 
 use super::{ConfigCommand, ConfigEvent, ConfigRefusal, Who};
 use crate::{
-    command::Context,
-    decide::{Decision, at_most, done, missing, user_of},
+    decide::{Context, Decision, Rejection, at_most, done, missing, user_of},
     event::{Actor, Event},
-    rejection::Rejection,
     state::{Change, Entry, Namespace, State},
 };
 use holdfast_types::{ChangeId, ConfigKey, EventId, NamespaceId, ValueKind, limits};

@@ -2,13 +2,13 @@
 
 use super::{check_length, check_unchanged, event, find_namespace, one_event, schema};
 use crate::{
-    command::Context,
-    config::decide::change::CONFIG_APPROVALS,
-    config::{ConfigEvent, ConfigRefusal, Inherits, NamespaceChange, Reviewers, Rules, Setting, Settings},
+    config::{
+        ConfigEvent, ConfigRefusal, Inherits, NamespaceChange, Reviewers, Rules, Setting, Settings,
+        decide::change::CONFIG_APPROVALS,
+    },
     confirmation::{Confirmed, Content},
-    decide::{Decision, at_most, done, missing},
+    decide::{Context, Decision, Rejection, at_most, done, missing},
     deploys::requirements,
-    rejection::Rejection,
     state::{Person, State, WRITERS},
 };
 use holdfast_types::{NamespaceId, NamespacePath, OrgId, limits};

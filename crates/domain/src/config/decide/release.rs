@@ -4,11 +4,9 @@ use super::{
     author_of, check_length, event, find_namespace, review::require_writer, rollouts::rollout_event, schema,
 };
 use crate::{
-    command::Context,
     config::{Based, ConfigEvent, ConfigRefusal, Edit, Expect, Mismatch, Put},
-    decide::{Decision, at_most, done, missing},
+    decide::{Context, Decision, Rejection, at_most, done, missing},
     event::Event,
-    rejection::Rejection,
     state::{Entry, Held, Namespace, State},
 };
 use holdfast_types::{

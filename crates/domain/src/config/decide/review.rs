@@ -2,11 +2,9 @@
 
 use super::{actor_person, author_of, find_namespace};
 use crate::{
-    command::Context,
-    config::decide::change::CONFIG_APPROVALS,
-    config::{ConfigRefusal, Reviewers, Who},
+    config::{ConfigRefusal, Reviewers, Who, decide::change::CONFIG_APPROVALS},
+    decide::{Context, Rejection},
     event::{Actor, Role},
-    rejection::Rejection,
     state::{Change, Person, Policy, State, WRITERS},
 };
 use holdfast_types::{NamespaceId, Timestamp};

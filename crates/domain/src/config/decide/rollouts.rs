@@ -6,11 +6,9 @@ use super::{
     review::{caller_is_operator, caller_is_writer, require_reviewer},
 };
 use crate::{
-    command::Context,
     config::{Based, ConfigEvent, ConfigRefusal, Put, RolloutStep, Who},
-    decide::{Decision, conflict, done},
+    decide::{Context, Decision, Rejection, conflict, done},
     event::{Actor, Event},
-    rejection::Rejection,
     state::{Change, Namespace, Rollout, State},
 };
 use holdfast_types::{NamespaceId, Stages, Timestamp, limits};

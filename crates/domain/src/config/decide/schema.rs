@@ -1,12 +1,13 @@
 //! Setting schemas, and validating values against them.
 
-use super::{CONFIG_REQUIRED_CHECKS_MAX, CONFIG_SCHEMA_COMPILE_BYTES, CONFIG_SCHEMA_TOTAL_STEPS};
-use super::{find_namespace, one_event, release::has_room};
+use super::{
+    CONFIG_REQUIRED_CHECKS_MAX, CONFIG_SCHEMA_COMPILE_BYTES, CONFIG_SCHEMA_TOTAL_STEPS, find_namespace,
+    one_event, release::has_room,
+};
 use crate::{
     config::{Based, ConfigEvent, ConfigRefusal, Put, Schema, Value},
     confirmation::{Confirmed, Content},
-    decide::{Decision, at_most, done},
-    rejection::Rejection,
+    decide::{Decision, Rejection, at_most, done},
     state::{Config, Entry, Held, State},
 };
 use holdfast_types::{ConfigKey, EventId, NamespaceId, NamespacePath};

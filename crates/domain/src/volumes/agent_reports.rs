@@ -1,10 +1,9 @@
 //! Reports of agents: each is whole, and only its differences from what the log knows become events.
 
-use super::{Volume, VolumeChange, VolumeEvent, history};
+use super::{Volume, VolumeChange, VolumeEvent, backup_history};
 use crate::{
-    decide::{Decision, at_most, done},
+    decide::{Decision, Rejection, at_most, done},
     event::Event,
-    rejection::Rejection,
     state::{InstanceState, State},
     volumes::decide::BACKUP_STORE_URL_BYTES,
 };
@@ -46,7 +45,7 @@ pub(super) fn decide(
     if let Some(old) = volume.replaces.filter(|_| is_restored) {
         events.extend(fence(state, old, id));
     }
-    events.extend(history::forgotten(state, id, &report.forgotten));
+    events.extend(backup_history::forgotten(state, id, &report.forgotten));
     Ok(done(events, "noted"))
 }
 

@@ -1,17 +1,17 @@
 //! The rollout of a process with volumes. Each replica has its own volumes, and its instances follow one another by
-//! hand-overs ([`crate::instances::handover`]), one replica at a time, whatever `strategy` and `unique` say.
+//! hand-overs ([`crate::instances::volume_handover`]), one replica at a time, whatever `strategy` and `unique` say.
 
 use super::{
     PLAN_STEPS,
     environment_inventory::{Group, Inventory, Mode, Replica},
-    placement::Fleet,
     rollout::Pass,
     volume_placement::VolumePlacer,
 };
 use crate::{
     InstanceCommand,
-    command::Command,
-    instances::handover::{ReplicaSlot, obstacle},
+    decide::Command,
+    instances::volume_handover::{ReplicaSlot, obstacle},
+    placement::Fleet,
     volumes::{Rooms, Volume, VolumeCommand},
 };
 use holdfast_types::{ByteSize, DeployId, Name, VolumeId, manifest::Strategy, volume::Condition};

@@ -186,7 +186,7 @@ pub(crate) fn remote(state: &State, id: NodeId, allowed: &mut BTreeMap<EnvId, BT
     let own = state.nodes.get(&id);
     let ipv4 = state.instances_on(id).filter_map(|(instance, found)| Some((instance, own?.ipv4_of(found)?)));
     let routed = |modes: &[RouteMode]| {
-        (!state.network.hosts.is_empty()).then(|| crate::node_plans::routed_ports(state, id, modes))
+        (!state.network.hosts.is_empty()).then(|| crate::routes::backends::routed_ports(state, id, modes))
     };
     Remote {
         envs,

@@ -1,13 +1,14 @@
 //! The history of deploys: the decision state forgets a deploy when another one has replaced it.
 
-use super::{
-    DeployFailure, DeployKind,
-    timeline::{Placed, Timeline},
-};
 use crate::{
-    event::{Actor, Envelope, Event, Subject},
+    deploys::DeployFailure,
+    event::{Actor, DeployKind, Envelope, Event, Subject},
     state::DeployState,
-    view::{ActivityIndex, Fault, Mark, SubjectScopes, View, missing},
+    view::{
+        ActivityIndex, Fault, Mark, SubjectScopes, View,
+        deploy_timeline::{Placed, Timeline},
+        missing,
+    },
 };
 use holdfast_types::{DeployId, EnvId, InstanceId, ReleaseId, Timestamp};
 use imbl::OrdMap;

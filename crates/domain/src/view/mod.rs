@@ -7,14 +7,20 @@
 //!
 //! The maps are persistent trees of shared rows, so cloning a view is cheap.
 
-pub use crate::activity_view::{ActivityIndex, Topic};
-pub use crate::config::view::{
+mod activity;
+mod config_history;
+mod deploy_history;
+mod deploy_timeline;
+mod scopes;
+
+pub use activity::{ActivityIndex, Topic};
+pub use config_history::{
     Became, ChangeRow, Configs, NamespaceRow, Outgoing, ProposedRow, Publication, StepRow, Unreviewed,
     VersionRow,
 };
-pub use crate::deploys::timeline::{Bar, Phase, Placed, Timeline};
-pub use crate::deploys::view::{DeployHistory, DeployRow, DeployStep};
-pub use crate::scope_view::{SCHEDULED_SCOPES_KEPT, SubjectScopes};
+pub use deploy_history::{DeployHistory, DeployRow, DeployStep};
+pub use deploy_timeline::{Bar, Phase, Placed, Timeline};
+pub use scopes::{SCHEDULED_SCOPES_KEPT, SubjectScopes};
 
 use crate::event::Envelope;
 use holdfast_types::EventId;
@@ -45,9 +51,7 @@ pub enum Fault {
     },
     /// The view panicked. The message goes only to standard error: it may quote data, and faults are public.
     #[error("the view panicked at event {event}")]
-    Panic {
-        event: EventId,
-    },
+    Panic { event: EventId },
 }
 
 /// A fold over all events. Its fingerprint is taken over its serialized form.

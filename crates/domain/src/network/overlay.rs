@@ -6,9 +6,8 @@
 //! A disabled node has no peers, and is no peer of any other.
 
 use crate::{
-    decide::{Decision, conflict, done, missing},
+    decide::{Decision, Rejection, conflict, done, missing},
     event::{Envelope, Event, Subject},
-    rejection::Rejection,
     state::{Node, NodeState, State},
 };
 use holdfast_types::{

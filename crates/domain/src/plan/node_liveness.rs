@@ -4,13 +4,14 @@
 //! [`rollout`](mod@super::rollout) has replaced them. Nothing is replaced when most nodes are silent at once: then it is more likely
 //! that this observer is cut off.
 
-use super::{Observed, Step, fresh};
-use super::{PLAN_STEPS, VERDICTS};
-use crate::{Alert, NodeCommand, RequestCommand, observed::LEASE_FAILOVER};
+use super::{Observed, PLAN_STEPS, Step, fresh};
 use crate::{
-    command::Command,
+    Alert, NodeCommand, RequestCommand,
+    decide::Command,
     hosts,
     nodes::NodeHealth,
+    observed::LEASE_FAILOVER,
+    requests::VERDICTS,
     state::{Node, NodeState, State},
 };
 use holdfast_types::{DurationMs, EnvId, NodeId, Timestamp, limits, plan::NodeRole};

@@ -6,14 +6,12 @@
 //! An instance never runs beside a predecessor. If the two need the same volume, the agent sees to that; otherwise the plan
 //! names no writer until the predecessor has stopped. So the node is charged only for the larger of the two.
 
-use super::sharing::Sharer;
+use super::shared_volumes::Sharer;
 use crate::{
-    command::Context,
-    decide::{Decision, conflict, done, missing},
+    decide::{Context, Decision, Rejection, conflict, done, missing},
     event::{Envelope, Event},
     microvms,
     nodes::NodeHealth,
-    rejection::Rejection,
     state::{Instance, InstanceState, NodeState, Release, State},
     volumes::{self, VolumeEvent, VolumeRefusal},
 };

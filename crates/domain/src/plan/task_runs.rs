@@ -4,14 +4,14 @@
 use super::{
     Observed, PLACEMENT_RETRY, backoff,
     environment_inventory::{Inventory, Mode},
-    liveness::is_offline,
-    placement::{Ask, Fleet},
+    node_liveness::is_offline,
     rollout::Pass,
 };
 use crate::{
-    command::Command,
+    decide::Command,
     deploys::DeployFailure,
-    runs::{Cause, Run, RunCommand, migration::Migration},
+    placement::{Ask, Fleet},
+    runs::{Cause, Run, RunCommand, deploy_tasks::Migration},
     state::State,
 };
 use holdfast_types::{

@@ -2,10 +2,10 @@
 //!
 //! All times are the log's: an agent's clock may be wrong, so a phase begins when its report was recorded.
 
-use super::view::DeployHistory;
 use crate::{
     event::{Envelope, Event},
     runs::RunEvent,
+    view::deploy_history::DeployHistory,
 };
 use holdfast_types::{
     EnvId, InstanceId, Name, NodeId, ReleaseId, Timestamp,

@@ -1,10 +1,8 @@
 //! Backups of this log, as the log itself records them: restores read it, and the next leader continues from it.
 
 use crate::{
-    command::Context,
-    decide::{Decision, at_most, done},
+    decide::{Context, Decision, Rejection, at_most, done},
     event::{Actor, Envelope, Event},
-    rejection::Rejection,
     state::State,
 };
 use holdfast_types::{BackupStep, EventId, Timestamp, limits};

@@ -2,7 +2,7 @@
 
 use super::releases::ReleaseSpec;
 use crate::{
-    rejection::Rejection,
+    decide::Rejection,
     routes::{generated::Names, ports::EdgePorts},
     state::State,
 };

@@ -4,8 +4,11 @@
 //! deploys and drains may use it. The check looks at the cluster as it will be when every environment has what it
 //! wants. It holds in whatever order the instances of a lost host are placed, so it errs towards refusing.
 
-use super::placement::{Ask, Fleet};
-use crate::{rejection::Rejection, state::State};
+use crate::{
+    decide::Rejection,
+    placement::{Ask, Fleet},
+    state::State,
+};
 use holdfast_types::{EnvId, Name, manifest::Manifest};
 use std::collections::BTreeMap;
 
@@ -16,7 +19,7 @@ pub(crate) struct Demand<'a> {
 }
 
 /// Instances of a process that would have no place.
-pub(super) struct Shortfall {
+pub(crate) struct Shortfall {
     count: u64,
     /// After the loss of which node; none if they have no place even now.
     node: Option<Name>,
@@ -75,7 +78,7 @@ fn demand_of(state: &State, env: EnvId) -> Option<Demand<'_>> {
 }
 
 /// The processes with `spare_host` that lack the room, if one environment had another demand.
-pub(super) fn shortfalls(
+pub(crate) fn shortfalls(
     state: &State,
     changed: Option<(EnvId, Demand<'_>)>,
 ) -> BTreeMap<(EnvId, Name), Shortfall> {

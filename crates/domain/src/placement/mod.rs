@@ -14,10 +14,11 @@
 //!
 //! An [`Ask`] costs one scan of an array of the nodes, and a heap operation for each instance.
 
-use super::{Observed, RoleStatus, fresh};
+pub(crate) mod spare_host;
+
 use crate::{
     nodes::NodeHealth,
-    observed::microvm_obstacle,
+    observed::{Observed, RoleStatus, fresh, microvm_obstacle},
     state::{Instance, Node, NodeState, State},
 };
 use holdfast_types::{
@@ -89,7 +90,7 @@ pub struct Unplaced {
 
 impl Unplaced {
     /// From one reason for each node.
-    pub(super) fn of(mut reasons: Vec<String>) -> Self {
+    pub(crate) fn of(mut reasons: Vec<String>) -> Self {
         let all = reasons.len();
         reasons.truncate(LISTED_REASONS_MAX);
         Self::among(reasons, all)
@@ -115,11 +116,11 @@ impl std::fmt::Display for Unplaced {
 }
 
 /// A node that takes instances.
-pub(super) struct Slot {
-    pub(super) id: NodeId,
-    pub(super) node: Arc<Node>,
+pub(crate) struct Slot {
+    pub(crate) id: NodeId,
+    pub(crate) node: Arc<Node>,
     /// Free memory in bytes.
-    pub(super) free: u64,
+    pub(crate) free: u64,
     microvms: Option<Arc<Support>>,
     zone: usize,
     cpu_used: u64,
@@ -144,12 +145,12 @@ impl Slot {
     }
 
     /// Takes what one instance needs.
-    pub(super) fn take(&mut self, ask: &Ask) {
+    pub(crate) fn take(&mut self, ask: &Ask) {
         self.set(self.free - ask.memory.bytes(), self.cpu_used + u64::from(ask.cpu.get()));
     }
 
     /// The hard rule that forbids another instance here, beside `kept` of its process.
-    pub(super) fn obstacle(&self, ask: &Ask, kept: u32) -> Option<Obstacle> {
+    pub(crate) fn obstacle(&self, ask: &Ask, kept: u32) -> Option<Obstacle> {
         if let Some(microvm) = ask.microvm
             && let Some(why) = microvm_obstacle(self.microvms.as_deref(), microvm)
         {
@@ -183,7 +184,7 @@ impl Slot {
 }
 
 /// A hard rule.
-pub(super) enum Obstacle {
+pub(crate) enum Obstacle {
     Microvm(String),
     Labels,
     OnePerHost,
@@ -229,7 +230,7 @@ impl Zone {
 #[derive(Default)]
 pub struct Fleet {
     /// In order of id, so that a place in here orders as the id does.
-    pub(super) slots: Vec<Slot>,
+    pub(crate) slots: Vec<Slot>,
     /// Nodes without a zone form one together.
     zones: BTreeMap<Option<LabelValue>, usize>,
     /// Agents that take nothing, with their names and why.
@@ -271,7 +272,7 @@ impl Fleet {
     }
 
     /// The nodes that take instances according to the log, with nothing on them.
-    pub(super) fn empty(state: &State) -> Self {
+    pub(crate) fn empty(state: &State) -> Self {
         let mut fleet = Self::default();
         for (id, node) in state.nodes.iter().filter(|(_, node)| node.takes_instances()) {
             fleet.add(*id, node).set(node.capacity.memory.bytes(), 0);
@@ -287,7 +288,7 @@ impl Fleet {
     }
 
     /// The index of a node's slot.
-    pub(super) fn find(&self, node: NodeId) -> Option<usize> {
+    pub(crate) fn find(&self, node: NodeId) -> Option<usize> {
         self.slots.binary_search_by_key(&node, |slot| slot.id).ok()
     }
 
@@ -300,7 +301,7 @@ impl Fleet {
     }
 
     /// Reckons as if an instance were gone.
-    pub(super) fn give_back(&mut self, gone: &Instance) {
+    pub(crate) fn give_back(&mut self, gone: &Instance) {
         let Some(slot) = self.any_slot(gone.node) else { return };
         slot.set(slot.free + gone.memory.bytes(), slot.cpu_used.saturating_sub(u64::from(gone.cpu.get())));
     }
@@ -332,7 +333,7 @@ impl Fleet {
 
     /// Places instances that can run on one node only, whatever their rules say, also if it drains or is under pressure.
     /// Returns the node for each that fits, and why the others do not.
-    pub(super) fn place_on(
+    pub(crate) fn place_on(
         &mut self,
         state: &State,
         ask: &Ask,
@@ -391,7 +392,7 @@ impl Fleet {
     }
 
     /// Every agent, with why it cannot take another instance, or none if it can: those first, the best one in front.
-    pub(super) fn verdicts(&self, state: &State, ask: &Ask) -> Vec<(NodeId, Option<String>)> {
+    pub(crate) fn verdicts(&self, state: &State, ask: &Ask) -> Vec<(NodeId, Option<String>)> {
         let tallies = self.tallies(state, ask);
         let mut offers = Vec::new();
         for mut zone in self.candidates(state, ask, &tallies) {

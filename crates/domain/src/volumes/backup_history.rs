@@ -8,7 +8,11 @@ use super::{
     decide::{busy, find},
     restore::LATEST,
 };
-use crate::{decide::missing, event::Event, rejection::Rejection, state::State};
+use crate::{
+    decide::{Rejection, missing},
+    event::Event,
+    state::State,
+};
 use holdfast_types::{
     VolumeId,
     manifest::expired_backups,

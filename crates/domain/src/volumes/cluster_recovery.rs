@@ -8,12 +8,10 @@ use super::{
     decide::{check_url, decided, find},
 };
 use crate::{
-    command::Context,
     confirmation::Confirmed,
-    decide::{Decision, at_most, conflict, done, missing},
+    decide::{Context, Decision, Rejection, at_most, conflict, done, missing},
     event::{Envelope, Event},
-    rejection::Rejection,
-    secrets::Sealed,
+    sealed::Sealed,
     state::State,
 };
 use holdfast_types::{

@@ -2,9 +2,11 @@
 //!
 //! No value is here: a version says which event of the log holds it.
 
-use super::{Based, ConfigEvent, Put, Rules, Settings, Stage, Who};
-use crate::event::{Envelope, Event};
-use crate::view::{Fault, Mark, View, missing};
+use crate::{
+    config::{Based, ConfigEvent, Put, Rules, Settings, Stage, Who},
+    event::{Envelope, Event},
+    view::{Fault, Mark, View, missing},
+};
 use holdfast_types::{
     ChangeId, ChangeStepKind, ConfigKey, EventId, NamespaceId, NamespacePath, OrgId, Stages, Timestamp,
     ValueKind, limits,

@@ -5,12 +5,10 @@ use super::{
     decide::{decided, find},
 };
 use crate::{
-    command::Context,
     confirmation::{Confirmed, Content},
-    decide::{Decision, conflict},
+    decide::{Context, Decision, Rejection, conflict},
     event::{Envelope, Event},
     microvms::check_operator,
-    rejection::Rejection,
     state::State,
 };
 use holdfast_types::{

@@ -1,7 +1,13 @@
 //! Alerts about volumes. Each volume has its own, so that one failure hides no other and each goes to its own org.
 
-use super::{Volume, VolumeCommand};
-use crate::{alert_kinds::Alert, command::Command, observed::Observed, plan::Step, state::State};
+use crate::{
+    alert_kinds::Alert,
+    decide::Command,
+    observed::Observed,
+    plan::Step,
+    state::State,
+    volumes::{Volume, VolumeCommand},
+};
 use holdfast_types::{DurationMs, Timestamp, VolumeId, limits, volume::Condition};
 
 /// How late the proof of a volume's backup may be, beyond twice its schedule.

@@ -3,12 +3,11 @@
 //! Whether an instance shares a volume is declared by its own release, so a volume can change its kind in a deploy.
 //! `one_writer` holds as for a hand-over: a new instance has as predecessors all that it must not run beside.
 
-use super::handover::{self, Predecessors, VolumeAffinity};
+use super::volume_handover::{self, Predecessors, VolumeAffinity};
 use crate::{
-    decide::conflict,
+    decide::{Rejection, conflict},
     event::Event,
     microvms,
-    rejection::Rejection,
     state::State,
     volumes::{Volume, VolumeEvent},
 };
@@ -55,7 +54,7 @@ impl Sharer<'_> {
             };
             return Err(conflict(format!("volume {}", declared.name), is, "be mounted"));
         }
-        handover::common_node(state, self.name.as_str(), &self.volumes(state))
+        volume_handover::common_node(state, self.name.as_str(), &self.volumes(state))
     }
 
     /// Whether another instance has one of its volumes to itself, or has one that a restore replaced.
@@ -69,7 +68,7 @@ impl Sharer<'_> {
 
     /// The instances that have to stop before one of it starts. Rejects one that may run on an offline node.
     pub(crate) fn blockers(self, state: &State) -> Result<Vec<InstanceId>, Rejection> {
-        handover::blockers(state, self.env, |id, _| self.conflicts_with(state, id))
+        volume_handover::blockers(state, self.env, |id, _| self.conflicts_with(state, id))
     }
 
     /// The events that give a new instance its shared volumes, to be written before its allocation. If it has any,
@@ -84,7 +83,7 @@ impl Sharer<'_> {
         if affinity.node.is_none() {
             return Ok(Vec::new());
         }
-        handover::check_node(state, &Placement::default(), &affinity, node)?;
+        volume_handover::check_node(state, &Placement::default(), &affinity, node)?;
         let volumes = self.volumes(state);
         let mut events: Vec<_> =
             volumes.iter().map(|&(volume, _)| VolumeEvent::Attached { volume, instance }).collect();

@@ -5,9 +5,9 @@
 
 use super::{Cause, Run, RunRefusal};
 use crate::{
-    deploys::DeployKind,
+    event::DeployKind,
     state::{Release, State},
-    volumes::plans::mounted,
+    volumes::mounts::mounted,
 };
 use holdfast_types::{
     DeployId, EnvId, InstanceId, Name, ReleaseId,

@@ -4,27 +4,33 @@
 //! verdict it got then (`request_runs_once`), refuses ids beyond the horizon without remembering
 //! them, and otherwise lets [`decide`] decide and adds the verdict as the last event.
 
+mod command;
+mod rejection;
+
+pub use command::{Command, Context};
+pub use rejection::Rejection;
+
 use crate::{
     apps::decide as apps,
-    backups, certificates,
+    certificates,
     cluster::{ClusterCommand, decide as cluster},
-    command::{Command, Context},
     config::decide as config,
     deploys::decide as deploys,
-    event::{Actor, Event},
+    event::{Actor, Envelope, Event},
     instances::decide as instances,
-    node_loss,
+    log_backups, node_loss,
     nodes::{NodeCommand, decide as nodes},
     registries,
-    rejection::Rejection,
     requests::{Done, Verdict, decide as requests},
+    runs::{NewRun, RunEvent},
     secrets::decide as secrets,
     state::{Decided, Person, State},
     tokens,
     users::decide as users,
+    volumes::VolumeEvent,
     webhooks,
 };
-use holdfast_types::{AppId, EnvId, NodeId, OrgId, TokenId, limits};
+use holdfast_types::{AppId, EnvId, Epoch, NodeId, OrgId, TokenId, limits, volume::Task};
 
 /// What a command causes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -172,7 +178,7 @@ pub fn decide(state: &State, command: &Command, context: &Context) -> Result<Dec
     }
     crate::microvms::check_planned(state, &decision.events, context)?;
     crate::images::check_deploy(state, &decision.events, context)?;
-    crate::quotas::check(state, &decision.events, context)?;
+    check_quotas(state, &decision.events, context)?;
     Ok(decision)
 }
 
@@ -181,7 +187,7 @@ pub(crate) fn dispatch(state: &State, command: &Command, context: &Context) -> R
     match command {
         Command::Access(command) => crate::access::decide(state, command, context),
         Command::App(command) => apps::decide(state, command),
-        Command::Backup(note) => backups::decide(state, note, context),
+        Command::Backup(note) => log_backups::decide(state, note, context),
         Command::Certificate(command) => certificates::decide(state, command, context),
         Command::Cluster(command) => cluster::decide(state, command, context),
         Command::Config(command) => config::decide(state, command, context),
@@ -192,7 +198,7 @@ pub(crate) fn dispatch(state: &State, command: &Command, context: &Context) -> R
         Command::Instance(command) => instances::decide(state, command, context),
         Command::Microvm(command) => crate::microvms::decide(state, command, context),
         Command::Node(command) => nodes::decide(state, command, context),
-        Command::Overlay(command) => crate::overlay::decide(state, command),
+        Command::Overlay(command) => crate::network::overlay::decide(state, command),
         Command::Preview(command) => crate::previews::decide(state, command, context),
         Command::Quota(command) => crate::quotas::decide(state, command, context),
         Command::Registry(command) => registries::decide(state, command),
@@ -231,4 +237,40 @@ impl State {
     pub(crate) fn has_org(&self, id: OrgId) -> Result<(), Rejection> {
         self.orgs.contains_key(&id).then_some(()).ok_or_else(|| missing(format!("org {id}")))
     }
+}
+
+/// The state as it would be after these events. The copy shares all that they do not change.
+pub(crate) fn applied(state: &State, events: &[Event], context: &Context) -> State {
+    let mut after = state.clone();
+    for event in events.iter().cloned() {
+        let id = after.head.next();
+        let sequence = after.next_sequence(event.subject());
+        let epoch = Epoch::ZERO;
+        let at = context.now;
+        let actor = context.actor;
+        after.apply(&Envelope { id, epoch, at, actor, request: None, cause: None, sequence, event });
+    }
+    after
+}
+
+/// The environment that may declare more after an event.
+fn charged_env(state: &State, event: &Event) -> Option<EnvId> {
+    match event {
+        Event::DeployStarted { env, .. }
+        | Event::ScaleSet { env, .. }
+        | Event::Run(RunEvent::Created { new: NewRun { env, .. }, .. })
+        | Event::Volume(VolumeEvent::Created { env, .. }) => Some(*env),
+        Event::Volume(VolumeEvent::RestoreStarted { restore, .. }) => Some(restore.env),
+        Event::Volume(
+            VolumeEvent::Resized { volume, .. }
+            | VolumeEvent::TaskRequested { volume, task: Task::Snapshot, .. },
+        ) => state.volumes.get(*volume).map(|volume| volume.env),
+        _ => None,
+    }
+}
+
+/// Rejects events that exceed a quota of the environment that they are charged to.
+pub(crate) fn check_quotas(state: &State, events: &[Event], context: &Context) -> Result<(), Rejection> {
+    let env = events.iter().find_map(|event| charged_env(state, event));
+    env.map_or(Ok(()), |env| crate::quotas::check(state, env, events, context))
 }

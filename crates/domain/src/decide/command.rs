@@ -1,8 +1,8 @@
 //! Commands, one variant per resource, and the context in which they are decided.
 
 use crate::{
-    apps::AppCommand, backups::BackupNote, certificates::CertificateCommand, cluster::ClusterCommand,
-    config::ConfigCommand, deploys::DeployCommand, event::Actor, instances::InstanceCommand,
+    apps::AppCommand, certificates::CertificateCommand, cluster::ClusterCommand, config::ConfigCommand,
+    deploys::DeployCommand, event::Actor, instances::InstanceCommand, log_backups::BackupNote,
     node_loss::SchedulerCommand, nodes::NodeCommand, registries::RegistryCommand, requests::RequestCommand,
     secrets::SecretsCommand, tokens::TokenCommand, users::UserCommand, webhooks::WebhookCommand,
 };
@@ -26,7 +26,7 @@ pub enum Command {
     Instance(InstanceCommand),
     Microvm(crate::microvms::MicrovmCommand),
     Node(NodeCommand),
-    Overlay(crate::overlay::OverlayCommand),
+    Overlay(crate::network::overlay::OverlayCommand),
     Preview(crate::previews::PreviewCommand),
     Quota(crate::quotas::QuotaCommand),
     Registry(RegistryCommand),

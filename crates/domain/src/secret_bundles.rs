@@ -1,15 +1,71 @@
 //! The secrets of environments as decisions see them: names, versions and sealed bytes.
 
-use super::{Sealed, SecretEvent, Wrapped};
-use crate::event::{Actor, Envelope};
-use crate::state::{Deploy, DeployState, Environment, Instance, Release, State};
-use holdfast_types::{DeployId, EnvId, EventId, Name, ReleaseId, SecretKey, Timestamp};
+use crate::{
+    event::{Actor, Envelope, Event, Subject},
+    sealed::{Sealed, Wrapped},
+    state::{Deploy, DeployState, Environment, Instance, Release, State},
+};
+use holdfast_types::{DeployId, EnvId, EventId, Name, ReleaseId, SecretKey, Timestamp, manifest::Manifest};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
+
+/// Events of secrets.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SecretEvent {
+    /// An environment, or the cluster if none is named, got its data key.
+    KeyMade { env: Option<EnvId>, key: Wrapped },
+    /// The same key, wrapped by another master key.
+    KeyWrapped { env: Option<EnvId>, key: Wrapped },
+    /// The next version of a bundle: what the one before had, with these set and those unset; or just what
+    /// the version named by `back_to` had: none, if that is zero.
+    VersionMade {
+        env: EnvId,
+        version: u32,
+        set: BTreeMap<SecretKey, Sealed>,
+        unset: BTreeSet<SecretKey>,
+        back_to: Option<u32>,
+    },
+    /// A deploy carries this version to the instances it places.
+    RolloutScheduled { env: EnvId, version: u32, deploy: DeployId },
+    /// A value was shown to a user.
+    Revealed { env: EnvId, version: u32, name: SecretKey },
+}
+
+impl SecretEvent {
+    /// The stable name that users and scripts see.
+    pub const fn kind(&self) -> &'static str {
+        match self {
+            Self::KeyMade { .. } => "secrets.key_made",
+            Self::KeyWrapped { .. } => "secrets.key_wrapped",
+            Self::VersionMade { .. } => "secrets.version_made",
+            Self::RolloutScheduled { .. } => "secrets.rollout_scheduled",
+            Self::Revealed { .. } => "secrets.revealed",
+        }
+    }
+
+    /// The environment whose secrets it is about; none for the cluster's own key.
+    pub const fn env(&self) -> Option<EnvId> {
+        match self {
+            Self::KeyMade { env, .. } | Self::KeyWrapped { env, .. } => *env,
+            Self::VersionMade { env, .. }
+            | Self::RolloutScheduled { env, .. }
+            | Self::Revealed { env, .. } => Some(*env),
+        }
+    }
+
+    /// The aggregate it belongs to.
+    pub const fn subject(&self) -> Subject {
+        match self.env() {
+            Some(env) => Subject::Secrets(env),
+            None => Subject::Cluster,
+        }
+    }
+}
 
 /// Versions of an environment's secrets that can be restored, besides those that instances have.
 pub const SECRET_VERSIONS: u32 = 50;
@@ -241,4 +297,14 @@ impl State {
         let deploys = deploys.into_iter().flatten().filter_map(|id| self.deploys.get(&id)?.secrets);
         instances.chain(deploys).collect()
     }
+}
+
+/// The newest version goes with a deploy, once it has all that the deploy's release requires. Until then
+/// nothing is placed for it.
+pub(crate) fn schedule(state: &State, env: EnvId, manifest: &Manifest, deploy: DeployId) -> Option<Event> {
+    let bundle = state.secrets.bundles.get(&env)?;
+    let current = bundle.current()?;
+    let complete = manifest.needed_secrets().iter().all(|name| current.values.contains_key(name));
+    let version = bundle.newest();
+    complete.then(|| Event::Secrets(SecretEvent::RolloutScheduled { env, version, deploy }))
 }

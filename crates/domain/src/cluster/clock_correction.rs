@@ -6,10 +6,8 @@
 
 use super::Spent;
 use crate::{
-    command::Context,
-    decide::{Decision, conflict, done},
+    decide::{Context, Decision, Rejection, conflict, done},
     event::{Actor, Envelope, Event},
-    rejection::Rejection,
     requests::Verdict,
     state::{Decided, Deploy, Environment, Instance, Rollout, State, Token},
 };
