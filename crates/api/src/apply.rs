@@ -1,11 +1,10 @@
 //! Manifests: what an apply would change, and the receipt of every write.
 
-use crate::{Client, ClientError, Outcome, SecretText, routes};
+use crate::{Outcome, SecretText};
 use holdfast_types::{
     AppId, ChangeId, DeployId, Digest, EnvId, EventId, InstanceId, Name, NamespaceId, NodeId, ReleaseId,
     RequestId, SecretKey, TokenId, VolumeId, manifest::Manifest, plan::PinnedImage,
 };
-use reqwest::Method;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use utoipa::ToSchema;
@@ -204,12 +203,4 @@ pub struct ResultBody {
     /// Consequences that the user may not expect.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-}
-
-impl Client {
-    /// What an apply would change. Writes nothing.
-    pub async fn plan(&self, org: &Name, request: &ApplyRequest) -> Result<PlanAnswer, ClientError> {
-        let call = self.wire.call(Method::POST, &routes::APPLY.filled(&[org]));
-        self.wire.json(call.query(&PlanQuery { plan: true }).json(request)).await
-    }
 }

@@ -1,7 +1,7 @@
 //! The audit log: attempted operations and their outcomes.
 
-use crate::{Client, ClientError, Outcome, routes};
-use futures_util::{Stream, StreamExt};
+use crate::Outcome;
+use futures_util::StreamExt;
 use holdfast_types::{Epoch, EventId, NodeId, RequestId, Timestamp, named_enum};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -278,19 +278,4 @@ pub struct AuditVerified {
     /// The event that removed this member. Removed members are not queried.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub removed: Option<EventId>,
-}
-
-impl Client {
-    /// Streams audit rows until the connection ends, each with the cursor to resume from.
-    pub async fn audit_stream(
-        &self,
-        query: &AuditQuery,
-    ) -> Result<impl Stream<Item = Result<(String, AuditNews), ClientError>> + Send + use<>, ClientError>
-    {
-        let response = self.wire.send(self.wire.stream(routes::AUDIT.path()).query(query)).await?;
-        Ok(self.wire.messages(response).map(|message| {
-            let (wire, message) = message?;
-            Ok((message.id.clone().unwrap_or_default(), wire.read(&message.data)?))
-        }))
-    }
 }

@@ -2,12 +2,10 @@
 
 use crate::state_label::{StateClass, StateLabel};
 use crate::{
-    ClientError, NodeClient, SecretText,
+    SecretText,
     pagination::{Cell, Column, Listed},
-    routes,
 };
 use holdfast_types::{Digest, HostPattern, Timestamp, plan::CertifiedKey};
-use reqwest::Method;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -125,22 +123,6 @@ pub struct NodeCertificatesQuery {
 pub struct NodeCertificates {
     /// Those that were asked for and are in the current plan.
     pub certificates: Vec<CertifiedKey>,
-}
-
-impl NodeClient {
-    /// The certificates with these fingerprints, at most [`holdfast_types::limits::CERTIFICATE_FETCH_BATCH_MAX`]. Those that the
-    /// current plan of this edge does not name are left out.
-    ///
-    /// # Errors
-    /// See [`ClientError`].
-    pub async fn certificates(&self, fingerprints: &[Digest]) -> Result<Vec<CertifiedKey>, ClientError> {
-        let fingerprints = fingerprints.iter().map(Digest::as_str).collect::<Vec<_>>().join(",");
-        let wire = self.wire();
-        let query = NodeCertificatesQuery { fingerprints };
-        let call = wire.call(Method::GET, routes::NODE_CERTIFICATES.path()).query(&query);
-        let answer: NodeCertificates = wire.json(call).await?;
-        Ok(answer.certificates)
-    }
 }
 
 impl Listed for CertificateRow {

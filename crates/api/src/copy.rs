@@ -4,18 +4,11 @@
 //! content in four bytes (big-endian), and the content. A stream without a last frame is broken, however its connection
 //! has ended.
 
-use crate::{Client, ClientError, NodeClient, client::Wire, operation::PathParams, routes};
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::{Stream, StreamExt, stream};
 use holdfast_types::{VolumeId, limits};
-use reqwest::{Method, RequestBuilder};
 use serde::{Deserialize, Serialize};
-use std::{
-    convert::Infallible,
-    fmt::Display,
-    io::{self, BufWriter, Read, Write},
-    pin::pin,
-};
+use std::{convert::Infallible, fmt::Display, io::{self, BufWriter, Read, Write}, pin::pin};
 use tokio::{sync::mpsc, time::timeout};
 
 /// The largest piece of such a copy.
@@ -226,82 +219,6 @@ impl Read for Receiving {
         let length = into.len().min(self.piece.len());
         self.piece.copy_to_slice(&mut into[..length]);
         Ok(length)
-    }
-}
-
-fn upload(wire: &Wire, path: &str, frames: impl Stream<Item = Bytes> + Send + 'static) -> RequestBuilder {
-    let body = reqwest::Body::wrap_stream(frames.map(Ok::<_, Infallible>));
-    wire.open(Method::POST, path).header("content-type", MEDIA).body(body)
-}
-
-impl Client {
-    /// The frames of files of a volume, for [`consume`].
-    ///
-    /// # Errors
-    /// As any call.
-    pub async fn copy_out(
-        &self,
-        volume: PathParams<'_>,
-        query: &CopyQuery,
-    ) -> Result<impl Stream<Item = Result<Bytes, ClientError>> + Send + use<>, ClientError> {
-        let request = self.wire.open(Method::POST, &routes::VOLUME_COPY_OUT.filled(volume));
-        let request = request.query(&[("path", &query.path)]).query(&[("snapshot", query.snapshot)]);
-        Ok(self.wire.bytes(self.wire.send(request.query(&[("backup", &query.backup)])).await?))
-    }
-
-    /// Sends frames from [`produce`] into a volume, and waits until their files are durable.
-    ///
-    /// # Errors
-    /// As any call.
-    pub async fn copy_in(
-        &self,
-        volume: PathParams<'_>,
-        query: &CopyQuery,
-        frames: impl Stream<Item = Bytes> + Send + 'static,
-    ) -> Result<(), ClientError> {
-        let request = upload(&self.wire, &routes::VOLUME_COPY_IN.filled(volume), frames);
-        self.wire.send(request.query(query)).await.map(drop)
-    }
-}
-
-impl NodeClient {
-    /// The server at which an ask waits, by its URLs. Only known ones get the node's credential.
-    pub(crate) fn wire_of(&self, server: Option<&String>) -> Result<Wire, ClientError> {
-        let own = self.wire();
-        let Some(server) = server else { return Ok(own) };
-        let known = self.servers();
-        let urls: Vec<String> =
-            server.split(',').map(str::to_owned).filter(|url| known.contains(url)).collect();
-        let unknown = || ClientError::not_sent(server.clone(), "unknown to this node");
-        let (first, others) = urls.split_first().ok_or_else(unknown)?;
-        Ok(own.at(first)?.with_failover(others, None))
-    }
-
-    /// Answers a request for a copy with frames: the files, or how storing them has ended.
-    ///
-    /// # Errors
-    /// As any call; *not found* if the client has left.
-    pub async fn answer_copy(
-        &self,
-        ask: &CopyAsk,
-        frames: impl Stream<Item = Bytes> + Send + 'static,
-    ) -> Result<(), ClientError> {
-        let wire = self.wire_of(ask.server.as_ref())?;
-        wire.send(upload(&wire, &routes::ASK.filled(&[ask.ask]), frames)).await.map(drop)
-    }
-
-    /// The frames that a client sends into a volume.
-    ///
-    /// # Errors
-    /// As any call; *not found* if the client has left.
-    pub async fn copy_input(
-        &self,
-        ask: &CopyAsk,
-    ) -> Result<impl Stream<Item = Result<Bytes, ClientError>> + Send + use<>, ClientError> {
-        let wire = self.wire_of(ask.server.as_ref())?;
-        let answer = wire.send(wire.open(Method::GET, &routes::ASK_INPUT.filled(&[ask.ask])));
-        let late = |_| ClientError::Unknown { server: wire.server.clone(), why: "it did not answer".into() };
-        Ok(wire.bytes(timeout(limits::CLIENT_RESPONSE_TIMEOUT.into(), answer).await.map_err(late)??))
     }
 }
 

@@ -1,7 +1,6 @@
 //! Events as readers see them.
 
-use crate::{Client, ClientError, routes};
-use futures_util::{Stream, StreamExt};
+use futures_util::StreamExt;
 use holdfast_types::{Epoch, EventId, Name, RequestId, ResourceKind, Timestamp};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -74,20 +73,4 @@ pub struct Subject {
     pub id: String,
     /// 1, 2, 3, … within the aggregate.
     pub sequence: u64,
-}
-
-impl Client {
-    /// Streams the events after this one. Ends with an error if the connection is lost; reopen it after the last event
-    /// received.
-    pub async fn event_stream(
-        &self,
-        after: EventId,
-    ) -> Result<impl Stream<Item = Result<EventRow, ClientError>> + Send + use<>, ClientError> {
-        let query = EventsQuery { after, ..EventsQuery::default() };
-        let response = self.wire.send(self.wire.stream(routes::EVENTS.path()).query(&query)).await?;
-        Ok(self
-            .wire
-            .messages(response)
-            .map(|message| message.and_then(|(wire, message)| wire.read(&message.data))))
-    }
 }

@@ -52,6 +52,7 @@ mod pushed_images;
 mod quotas;
 mod registries;
 mod requests;
+mod roles;
 mod search;
 mod secrets;
 mod server_address;
@@ -132,13 +133,15 @@ pub use nodes::{
 };
 pub use operation::declarations as routes;
 pub use org_status::{EnvFault, EnvSummary, EnvUsage, FaultKind, StatusDigest};
-pub use orgs::{GrantRequest, OrgRequest, OrgRow, RoleRow};
+pub use orgs::{GrantRequest, OrgRequest, OrgRow};
 pub use overlay::{Link, OverlayReport};
 pub use problem::{BodyError, Code, Outcome, Problem};
 pub use pushed_images::{IMAGE_COPY_TIMEOUT, PushedImageRow, PushedImages, UPLOAD_OFFSET, UPLOAD_STALL};
 pub use quotas::{QuotaRequest, QuotaRow};
 pub use registries::{NodeRegistry, NodeRegistryQuery, RegistryLoginRequest, RegistryRow};
 pub use requests::{RequestState, RequestVerdict};
+pub use roles::RoleRow;
+pub use roles::TokenRole;
 pub use search::{OrgSearchQuery, ResourceRef, SearchGroup, SearchResults};
 pub use secrets::{
     KeyRotated, NodeSecrets, NodeSecretsQuery, RevealRequest, SecretRow, SecretText, SecretsChange,
@@ -151,7 +154,7 @@ pub use system::{
     Live, Ready, RebuildAnswer, VIEW_VERIFY_TIMEOUT, Version, ViewRow, ViewVerdict, ViewVerified, Whoami,
 };
 pub use tasks::{RunCause, RunConfirmRequest, RunRequest, RunRow, RunState, TaskRow, TaskTrigger};
-pub use tokens::{OwnTokenRequest, TokenRequest, TokenRole, TokenRow};
+pub use tokens::{OwnTokenRequest, TokenRequest, TokenRow};
 pub use users::{
     LoginAnswer, LoginRequest, Password, PasswordChange, PersonChange, PersonIdentity, PersonRequest,
     PersonRow,

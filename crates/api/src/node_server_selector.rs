@@ -10,7 +10,11 @@
 //! - streams end when the client switches to another server, so that a node never waits where no plan arrives.
 //! - there are no extra retries: a node contacts servers at the pace of its leases, and probes them once per switch.
 
-use crate::{ClientError, LeaseAnswer, ServerAddress, client::Wire, overlay::LEASE_RESPONSE_TIMEOUT, routes};
+use crate::{
+    ClientError, LeaseAnswer, ServerAddress,
+    client::{LEASE_RESPONSE_TIMEOUT, Wire},
+    routes,
+};
 use holdfast_types::{DurationMs, limits};
 use reqwest::Method;
 use sha2::{Digest as _, Sha256};

@@ -27,15 +27,6 @@ pub struct OrgRow {
     pub created: Timestamp,
 }
 
-/// A role on a scope.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct RoleRow {
-    /// The role.
-    pub role: TokenRole,
-    /// `cluster`, `org:ORG`, `app:ORG/APP`, `env:ORG/APP/ENV` or `namespace:ORG/PATH`.
-    pub on: RoleScope,
-}
-
 /// Give a user or a token a role on scopes, or take its roles there away.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -46,15 +37,6 @@ pub struct GrantRequest {
     /// The scopes, as in `env:main/shop/staging`.
     #[serde(default)]
     pub on: Vec<RoleScope>,
-}
-
-impl RoleRow {
-    /// The scopes of these roles as a cell. Roles other than `main` are named.
-    pub(crate) fn scopes(roles: &[Self], main: TokenRole) -> Cell {
-        let text =
-            |Self { role, on }: &Self| if *role == main { on.to_string() } else { format!("{on} ({role})") };
-        Cell::text(roles.iter().map(text).collect::<Vec<_>>().join(", "))
-    }
 }
 
 impl Listed for OrgRow {

@@ -1,17 +1,10 @@
 //! The overlay network: what nodes report about their tunnels.
 
-use crate::{ClientError, NodeClient, NodeStreamQuery, routes};
-use holdfast_types::{
-    DurationMs, Name, limits,
-    overlay::{Announcement, OverlayPlan},
-};
-use reqwest::Method;
+use holdfast_types::{DurationMs, Name, limits, overlay::Announcement};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use utoipa::ToSchema;
 
-/// How long a node waits for the answer to a lease; then it asks another server.
-pub(crate) const LEASE_RESPONSE_TIMEOUT: DurationMs = DurationMs::from_secs(5);
 /// Each peer adds this to the interval of reports that have no news.
 const OVERLAY_REPORT_PER_PEER: DurationMs = DurationMs::from_ms(50);
 
@@ -60,33 +53,5 @@ impl OverlayReport {
     pub fn interval(peers: usize) -> Duration {
         Duration::from(limits::OVERLAY_CHECK_INTERVAL)
             + Duration::from(OVERLAY_REPORT_PER_PEER) * peers as u32
-    }
-}
-
-impl NodeClient {
-    /// Waits for an overlay plan other than `held`; `None` after the timeout.
-    ///
-    /// # Errors
-    /// As any call; *not found* from servers that have no overlay yet.
-    pub async fn overlay_poll(&self, held: Option<&OverlayPlan>) -> Result<Option<OverlayPlan>, ClientError> {
-        let (after, cluster) = held.map(|held| (held.generation, held.cluster.clone())).unwrap_or_default();
-        let wire = self.wire();
-        let query = NodeStreamQuery { after, cluster, ..NodeStreamQuery::default() };
-        let wait = Duration::from(limits::POLL_WAIT) + Duration::from(LEASE_RESPONSE_TIMEOUT);
-        let call = self.routine(&wire, Method::GET, routes::NODE_OVERLAY.path()).query(&query).timeout(wait);
-        tokio::select! {
-            answer = wire.json_or_nothing(call) => answer,
-            _ = self.server_switched() => Ok(None),
-        }
-    }
-
-    /// Reports the state of this node's tunnel.
-    ///
-    /// # Errors
-    /// As any call; it can be repeated.
-    pub async fn overlay_report(&self, report: &OverlayReport) -> Result<(), ClientError> {
-        let wire = self.wire();
-        let call = self.routine(&wire, Method::POST, routes::NODE_OVERLAY_REPORT.path());
-        wire.send(call.timeout(LEASE_RESPONSE_TIMEOUT.into()).json(report)).await.map(drop)
     }
 }

@@ -1,12 +1,10 @@
 //! Registry logins.
 
 use crate::{
-    ClientError, NodeClient, SecretText,
+    SecretText,
     pagination::{Cell, Column, Listed},
-    routes,
 };
 use holdfast_types::{EnvId, Timestamp, registry::Credential};
-use reqwest::Method;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -48,18 +46,6 @@ pub struct NodeRegistryQuery {
 pub struct NodeRegistry {
     /// User and password; none if the org has none there.
     pub login: Option<Credential>,
-}
-
-impl NodeClient {
-    /// The login with which this node pulls an image of an environment.
-    ///
-    /// # Errors
-    /// See [`ClientError`].
-    pub async fn registry_login(&self, env: EnvId, registry: &str) -> Result<NodeRegistry, ClientError> {
-        let wire = self.wire();
-        let query = NodeRegistryQuery { env, registry: registry.to_owned() };
-        wire.json(wire.call(Method::GET, routes::NODE_REGISTRY.path()).query(&query)).await
-    }
 }
 
 impl Listed for RegistryRow {

@@ -4,62 +4,11 @@ use crate::state_label::{StateClass, StateLabel};
 use crate::{
     RoleRow,
     pagination::{Cell, Column, Listed},
+    roles::TokenRole,
 };
 use holdfast_types::{DurationMs, Name, RoleScope, Timestamp, TokenId};
 use serde::{Deserialize, Serialize};
-use std::{fmt, str::FromStr};
 use utoipa::ToSchema;
-
-/// A role, which determines permissions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum TokenRole {
-    /// Everything.
-    Owner,
-    /// Everything except managing owners and their tokens, and adding cluster members.
-    Admin,
-    /// Deploys, operates nodes and runs guarded acts.
-    Operator,
-    /// Deploys, scales and rolls back.
-    Developer,
-    /// Reads apps and their instances.
-    Viewer,
-    /// Reads events, requests, the audit log, users and tokens.
-    Auditor,
-}
-
-impl TokenRole {
-    /// All roles, the most privileged first.
-    pub const ALL: [Self; 6] =
-        [Self::Owner, Self::Admin, Self::Operator, Self::Developer, Self::Viewer, Self::Auditor];
-
-    /// Its name in the API and on the command line.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Owner => "owner",
-            Self::Admin => "admin",
-            Self::Operator => "operator",
-            Self::Developer => "developer",
-            Self::Viewer => "viewer",
-            Self::Auditor => "auditor",
-        }
-    }
-}
-
-impl fmt::Display for TokenRole {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
-    }
-}
-
-impl FromStr for TokenRole {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let known = Self::ALL.map(Self::as_str).join(", ");
-        Self::ALL.into_iter().find(|role| role.as_str() == text).ok_or(format!("expected one of {known}"))
-    }
-}
 
 /// Create a token. Its secret is returned only once, in `result.secret`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

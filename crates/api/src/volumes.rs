@@ -4,9 +4,8 @@
 
 use crate::state_label::{StateClass, StateLabel};
 use crate::{
-    ClientError, NodeClient, PageQuery, SecretText,
+    PageQuery, SecretText,
     pagination::{Cell, Column, Listed},
-    routes,
 };
 use holdfast_types::{
     ByteSize, DurationMs, InstanceId, Name, Timestamp, VolumeId,
@@ -15,13 +14,9 @@ use holdfast_types::{
         Backup, Failure, Handover, RepositoryAccess, Snapshot, Task, TaskResult, VolumeReport, percent,
     },
 };
-use reqwest::Method;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt};
 use utoipa::ToSchema;
-
-/// So many reports fit in the largest request body, each with all the backups that can be kept.
-const REPORTS_PER_REQUEST: usize = 4;
 
 /// The variables that a backup store can have.
 pub const BACKUP_STORE_VARIABLES: [&str; 9] = [
@@ -385,35 +380,6 @@ pub struct NodeBackupStore {
     /// The volume's repository with its secrets; none if the org has no store.
     #[schema(value_type = Option<Object>)]
     pub store: Option<RepositoryAccess>,
-}
-
-impl NodeClient {
-    /// Reports volumes of this node. They are durable when this succeeds; reports of unknown volumes are ignored.
-    ///
-    /// # Errors
-    /// As any call; repeating a report is harmless.
-    pub async fn report_volumes(
-        &self,
-        reports: &BTreeMap<VolumeId, VolumeReport>,
-    ) -> Result<(), ClientError> {
-        let wire = self.wire();
-        let mut reports = reports.clone().into_iter().peekable();
-        while reports.peek().is_some() {
-            let body = VolumeReports { volumes: reports.by_ref().take(REPORTS_PER_REQUEST).collect() };
-            wire.send(wire.call(Method::POST, routes::NODE_VOLUMES.path()).json(&body)).await?;
-        }
-        Ok(())
-    }
-
-    /// The backup store for a volume on this node; `None` if its org has none.
-    ///
-    /// # Errors
-    /// As any call; *not found* if the volume is not active on this node.
-    pub async fn backup_store(&self, volume: VolumeId) -> Result<Option<RepositoryAccess>, ClientError> {
-        let wire = self.wire();
-        let path = routes::NODE_BACKUP_STORE.filled(&[volume]);
-        wire.json(wire.call(Method::GET, &path)).await.map(|NodeBackupStore { store }| store)
-    }
 }
 
 impl VolumeRow {

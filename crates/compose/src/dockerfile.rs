@@ -3,8 +3,8 @@
 use crate::{
     Entry, Input, Message, Translation, Translator, name_of,
     passwords::has_word,
-    service::Service,
-    write::{Key, Table, Toml},
+    toml_tree::{Key, Table, Toml},
+    translated_service::Service,
     yaml::At,
 };
 use std::collections::BTreeMap;

@@ -11,17 +11,17 @@
 //! - A published port gets a route only if [`Input::publish`] has it, or the environment has that route already.
 
 mod dockerfile;
-mod keys;
+mod manifest_text;
 mod mounts;
 mod passwords;
 mod pasted;
 mod ports;
 mod project;
 mod service;
+mod untranslated_keys;
+mod value_syntax;
 mod variables;
 mod volumes;
-mod words;
-mod write;
 mod yaml;
 
 pub use pasted::{Pasted, translate_pasted};
@@ -31,7 +31,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
 };
-use write::{Key, Toml};
+use toml_tree::{Key, Toml};
 use yaml::{At, ValueProblem};
 
 /// The names of a Compose file, in the order in which Compose looks for them.
@@ -210,7 +210,7 @@ fn translate_files(mut translator: Translator<'_>) -> Result<Translation, Vec<Me
     let mut services = translator.services(&project);
     let volumes = translator.volumes(&project, &mut services);
     let routes = translator.routes(&mut services);
-    let mut deploy = write::Table::new("[deploy]", Vec::new(), &project.at);
+    let mut deploy = toml_tree::Table::new("[deploy]", Vec::new(), &project.at);
     deploy.keys = vec![
         Key::new("stable", Toml::text("2s"), &project.at)
             .with("a process without ports or a check is ready after this"),
@@ -318,3 +318,5 @@ fn name_of(text: &str) -> Name {
 
 #[cfg(test)]
 mod tests;
+mod toml_tree;
+mod translated_service;

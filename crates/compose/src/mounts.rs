@@ -2,15 +2,14 @@
 
 use crate::yaml::ValueProblem;
 use crate::{
-    Entry, Translator,
-    keys::POWER,
-    name_of,
+    Entry, Translator, name_of,
     passwords::{MARK, has_word, is_password_name, reference, secret_name},
     pasted,
     project::{Project, inside, outside, text_of},
-    service::Service,
-    words,
-    write::{Key, Toml},
+    toml_tree::{Key, Toml},
+    translated_service::{Mount, Service, Source},
+    untranslated_keys::POWER,
+    value_syntax,
     yaml::{At, Node, Value},
 };
 use holdfast_types::{Name, secret_reference};
@@ -33,34 +32,6 @@ const FILE_ENDINGS: &str =
 /// Paths of the host that give power over it.
 const SYSTEM_PATHS: [&str; 8] =
     ["/dev", "/proc", "/sys", "/run", "/var/run", "/var/lib/docker", "/lib/modules", "/var/log"];
-
-/// What is kept in a volume.
-#[derive(Clone, PartialEq, Eq)]
-pub(crate) enum Source {
-    Named(String),
-    /// A path relative to the folder.
-    Folder(String),
-    /// The service and the target.
-    Anonymous(String),
-}
-
-impl Source {
-    /// What the volume is named after.
-    pub fn text(&self) -> &str {
-        let (Self::Named(text) | Self::Folder(text) | Self::Anonymous(text)) = self;
-        text
-    }
-}
-
-/// A mount of a volume.
-#[derive(Clone)]
-pub(crate) struct Mount {
-    pub at: At,
-    pub source: Source,
-    pub subdir: Option<String>,
-    pub target: String,
-    pub is_read_only: bool,
-}
 
 /// An item of `volumes`, in its long form.
 struct Item {
@@ -144,7 +115,7 @@ impl Translator<'_> {
             service.targets.extend((!item.is_read_only).then(|| (item.target.clone(), item.node.at.clone())));
             let source = if item.node.text_of("type") == Some("tmpfs") {
                 let size = item.node.get("tmpfs").and_then(|it| it.get("size"));
-                let size = self.parsed(size, words::size).map(|size| size.to_string());
+                let size = self.parsed(size, value_syntax::size).map(|size| size.to_string());
                 self.tmpfs(&item.node.at, &item.target, size, &mut extras);
                 None
             } else {
@@ -165,7 +136,7 @@ impl Translator<'_> {
             let text = self.plain(item).unwrap_or_default();
             let (path, options) = text.split_once(':').unwrap_or((&text, ""));
             let size = options.split(',').find_map(|option| option.strip_prefix("size="));
-            let size = size.and_then(|size| self.accept(&item.at, words::size(size)));
+            let size = size.and_then(|size| self.accept(&item.at, value_syntax::size(size)));
             self.tmpfs(&item.at, &absolute(path), size.map(|size| size.to_string()), &mut extras);
         }
         for kind in ["configs", "secrets"] {

@@ -3,8 +3,8 @@
 use crate::{
     Message, Port, Topic, Translator, add, name_of,
     passwords::MARK,
-    service::Service,
-    write::{Key, Table, Toml},
+    toml_tree::{Key, Table, Toml},
+    translated_service::{Published, Service},
     yaml::{At, Node, Value},
 };
 use holdfast_types::{Name, limits::HOLDFAST_UDP_PORTS};
@@ -20,32 +20,6 @@ const NOT_HTTP: [u16; 40] = [
 const PORTS_MAX: usize = 16;
 /// The weight of each port of a range, which may become a route.
 const PORT_BYTES: usize = 256;
-
-/// A port that a service listens on.
-pub(crate) struct Published {
-    at: At,
-    /// None for the port that the image exposes.
-    target: Option<u16>,
-    /// The number that the user agrees to; none if it stays private.
-    public: Option<u16>,
-    is_http: bool,
-    is_udp: bool,
-    /// Coolify's name for its route, and the path.
-    coolify: Option<(String, String)>,
-}
-
-impl Published {
-    fn private(at: &At, target: u16) -> Self {
-        Self {
-            at: at.clone(),
-            target: Some(target),
-            public: None,
-            is_http: false,
-            is_udp: false,
-            coolify: None,
-        }
-    }
-}
 
 /// Where one of Coolify's names leads.
 pub(crate) struct Address {

@@ -1,19 +1,17 @@
 //! A service becomes a process or a task.
 
 use crate::{
-    Entry, Translator,
-    mounts::Mount,
-    name_of,
+    Entry, Translator, name_of,
     passwords::{MARK, has_word},
-    ports::Published,
     project::Project,
+    toml_tree::{Key, Toml},
+    translated_service::Service,
+    value_syntax,
     variables::Quoting,
-    words,
-    write::{Key, Toml},
     yaml::{self, At, Node, Value},
 };
-use holdfast_types::{DurationMs, Name, limits};
-use std::collections::{BTreeMap, BTreeSet};
+use holdfast_types::{DurationMs, limits};
+use std::collections::BTreeSet;
 
 /// The keys of a service that are read.
 const KEYS: &str = "image build command entrypoint environment env_file depends_on links healthcheck ports expose volumes \
@@ -51,49 +49,6 @@ const KNOWN_IMAGES: [KnownImage; 8] = [
 ];
 
 type KnownImage = (&'static str, Option<u16>, &'static str, &'static str);
-
-/// A process or a task.
-pub(crate) struct Service {
-    pub name: Name,
-    pub at: At,
-    pub is_task: bool,
-    pub keys: Vec<Key>,
-    pub env: Vec<Key>,
-    pub mounts: Vec<Mount>,
-    /// The writable paths in its `volumes`, whatever they become.
-    pub targets: BTreeMap<String, At>,
-    pub ports: Vec<Published>,
-    /// Apart from `ports`, because one that stays private changes nothing of its process.
-    pub udp_ports: Vec<Published>,
-    /// The default size of its volumes.
-    pub volume_size: &'static str,
-}
-
-impl Service {
-    pub fn new(name: Name, at: &At) -> Self {
-        let (keys, env, mounts, targets, ports, udp_ports) = Default::default();
-        Self {
-            name,
-            at: at.clone(),
-            is_task: false,
-            keys,
-            env,
-            mounts,
-            targets,
-            ports,
-            udp_ports,
-            volume_size: "1Gi",
-        }
-    }
-
-    pub fn set(&mut self, name: &str, value: Toml, at: &At) {
-        self.keys.push(Key::new(name, value, at));
-    }
-
-    pub fn has(&self, name: &str) -> bool {
-        self.keys.iter().any(|key| key.name == name)
-    }
-}
 
 impl Translator<'_> {
     pub(crate) fn services(&mut self, project: &Project) -> Vec<Service> {
@@ -259,7 +214,7 @@ impl Translator<'_> {
         let Some(text) = node.text() else {
             return node.items().iter().filter_map(|item| self.template(item)).collect();
         };
-        let (words, end) = self.accept(&node.at, words::split(text)).unwrap_or_default();
+        let (words, end) = self.accept(&node.at, value_syntax::split(text)).unwrap_or_default();
         if let Some(end) = end {
             self.note(
                 &node.at,
@@ -411,7 +366,7 @@ impl Translator<'_> {
         };
         let Some(command) = command else { return service.set("health", Toml::raw(false), &check.at) };
         let mut time =
-            |key: &str| self.parsed(check.get(key), words::duration).filter(|time| time.as_ms() > 0);
+            |key: &str| self.parsed(check.get(key), value_syntax::duration).filter(|time| time.as_ms() > 0);
         // Docker's defaults.
         let [interval, timeout] =
             ["interval", "timeout"].map(|key| time(key).unwrap_or(DurationMs::from_secs(30)));
@@ -447,7 +402,7 @@ impl Translator<'_> {
         self.known_port(port, node, service);
         let at = |one: Option<&Node>| one.map_or(node.at.clone(), |it| it.at.clone());
         let cap = caps.get("memory").or(node.get("mem_limit"));
-        match self.parsed(cap, words::size).filter(|size| size.bytes() > 0) {
+        match self.parsed(cap, value_syntax::size).filter(|size| size.bytes() > 0) {
             Some(size) => service.set("memory", Toml::text(size), &at(cap)),
             None => {
                 self.note(
@@ -497,8 +452,8 @@ impl Translator<'_> {
             ("working_dir", "working_dir", text),
             ("hostname", "hostname", text),
             ("stop_signal", "stop_signal", text),
-            ("stop_grace_period", "stop_grace", |text| words::duration(text).map(Toml::text)),
-            ("shm_size", "shm", |text| words::size(text).map(Toml::text)),
+            ("stop_grace_period", "stop_grace", |text| value_syntax::duration(text).map(Toml::text)),
+            ("shm_size", "shm", |text| value_syntax::size(text).map(Toml::text)),
         ];
         for (theirs, ours, parse) in keys {
             if let Some((value, node)) = self.parsed(node.get(theirs), parse).zip(node.get(theirs)) {

@@ -2,12 +2,12 @@
 
 use crate::{
     Translator,
-    mounts::{Mount, Source, below},
+    mounts::below,
     name_of,
     project::Project,
-    service::Service,
-    words,
-    write::{Key, Table, Toml},
+    toml_tree::{Key, Table, Toml},
+    translated_service::{Mount, Service, Source},
+    value_syntax,
     yaml::Node,
 };
 use std::collections::BTreeSet;
@@ -116,7 +116,7 @@ impl Translator<'_> {
         if declared.get("external").is_some_and(|it| it.text() != Some("false")) {
             self.note(&declared.at, "an external volume becomes a new, empty one");
         }
-        self.parsed(declared.get("x-holdfast")?.get("size"), words::size).map(Toml::text)
+        self.parsed(declared.get("x-holdfast")?.get("size"), value_syntax::size).map(Toml::text)
     }
 }
 

@@ -1,14 +1,13 @@
 //! Actions: what a user can do from a page. Each is a form, the API operation that it calls, and the equivalent
 //! command. They are declared in `ACTIONS` of their pages.
 
-use super::{
-    forms::{Field, FormData, Kind},
-    pages,
-};
+use crate::form_fields::{Field, FormData, Kind};
 use holdfast_api::{
+    Problem,
     operation::{Declared, Operation},
     routes, shell,
 };
+use maud::Markup;
 use serde_json::{Value, json};
 
 pub(crate) struct Action {
@@ -149,12 +148,6 @@ impl Action {
         }
         line.join(" ")
     }
-
-    /// The path of its page in the menu.
-    pub(crate) fn menu_path(&self) -> &'static str {
-        let is_on = |actions: &[Self]| actions.iter().any(|action| action.key == self.key);
-        pages::ACTIONS.iter().find(|(_, actions)| is_on(actions)).map_or("/", |(path, _)| path)
-    }
 }
 
 /// A template with each `{name}` replaced by that field; none if one of them is empty.
@@ -174,96 +167,18 @@ pub(crate) fn repeated(option: &str, words: &str) -> Vec<String> {
     words.split_whitespace().flat_map(|word| [option.to_owned(), word.to_owned()]).collect()
 }
 
-/// The action with this key.
-pub(crate) fn find(key: &str) -> Option<&'static Action> {
-    pages::ACTIONS.iter().flat_map(|(_, actions)| *actions).find(|action| action.key == key)
+/// What a form's page shows when it is rendered again.
+#[derive(Clone)]
+pub(crate) enum Answer {
+    /// The notice that it was executed.
+    Done(Markup),
+    Rejected(Box<RejectedForm>),
 }
 
-#[cfg(test)]
-pub(crate) mod tests {
-    use super::*;
-    use std::collections::BTreeSet;
-
-    /// The action with a key that exists.
-    pub(crate) fn action(key: &str) -> &'static Action {
-        find(key).unwrap_or_else(|| panic!("no action {key}"))
-    }
-
-    pub(crate) fn form(pairs: &[(&str, &str)]) -> FormData {
-        FormData(pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect())
-    }
-
-    #[test]
-    fn action_maps_to_api_call_and_cli_command() {
-        for (key, fields, path, body, command) in [
-            (
-                "scale",
-                &[("app", "shop"), ("env", "prod"), ("process", "web"), ("replicas", " 3 ")][..],
-                "/v1/orgs/main/apps/shop/envs/prod/scale",
-                json!({ "process": "web", "replicas": 3 }),
-                "holdfast scale web=3 --app shop --env prod",
-            ),
-            (
-                "restart",
-                &[("app", "shop"), ("env", "prod"), ("process", "")],
-                "/v1/orgs/main/apps/shop/envs/prod/restart",
-                json!({}),
-                "holdfast restart --app shop --env prod",
-            ),
-            (
-                "delete-env",
-                &[("app", "shop"), ("env", "prod"), ("reason", "over")],
-                "/v1/orgs/main/apps/shop/envs/prod/delete",
-                json!({ "reason": "over" }),
-                "holdfast envs delete prod --app shop --reason over",
-            ),
-            (
-                "delete-app",
-                &[("app", "shop"), ("env", "prod"), ("reason", " ")],
-                "/v1/orgs/main/apps/shop/delete",
-                json!({ "reason": "" }),
-                "holdfast apps delete shop",
-            ),
-            (
-                "promote",
-                &[("node", "two"), ("reason", "it's gone"), ("acknowledge", "lost: 3")],
-                "/v1/cluster/promote",
-                json!({ "node": "two", "reason": "it's gone", "acknowledge": ["lost: 3"] }),
-                r"holdfast cluster promote two --reason 'it'\''s gone'",
-            ),
-            // A field never becomes another path.
-            (
-                "drain",
-                &[("node", "../../x?y")],
-                "/v1/nodes/..%2F..%2Fx%3Fy/drain",
-                Value::Null,
-                "holdfast nodes drain '../../x?y'",
-            ),
-        ] {
-            let action = action(key);
-            let form = form(fields);
-            assert_eq!(action.path(&form, "main"), path);
-            assert_eq!(action.request_body(&form), body, "{key}");
-            assert_eq!(action.command_line(&form), command);
-        }
-    }
-
-    #[test]
-    fn actions_have_unique_keys_and_deletes_need_confirmation() {
-        let all: Vec<_> = pages::ACTIONS.iter().flat_map(|(_, actions)| *actions).collect();
-        let keys: BTreeSet<_> = all.iter().map(|action| action.key).collect();
-        assert_eq!(keys.len(), all.len());
-        let named = ["app", "env", "node", "name", "namespace", "channel", "host"].map(|name| (name, "x"));
-        for action in all {
-            let verb = action.title.split(' ').next().expect("a verb");
-            let deletes =
-                action.is_guarded() && ["Delete", "Disable", "Revoke", "Remove", "Confirm"].contains(&verb);
-            assert_eq!(!action.name_to_confirm(&form(&named)).is_empty(), deletes, "{}", action.key);
-            assert!(
-                !action.note.is_empty()
-                    && action.command.matches('{').count() == action.command.matches('}').count()
-            );
-            assert!(crate::layout::menu_title(action.menu_path()).is_some(), "{}", action.key);
-        }
-    }
+/// A refused form that goes back to its page.
+#[derive(Clone)]
+pub(crate) struct RejectedForm {
+    pub(crate) action: &'static Action,
+    pub(crate) form: FormData,
+    pub(crate) problem: Problem,
 }

@@ -1,7 +1,7 @@
 //! Static files: our own are compiled in, those of libraries are read from disk (`libraries.txt`). Their names have a
 //! hash, so browsers can cache them for ever.
 
-use super::layout;
+use crate::security_headers;
 use axum::{
     extract::Path,
     http::{HeaderValue, StatusCode, header},
@@ -113,13 +113,13 @@ pub(crate) async fn show(Path(name): Path<String>) -> Response {
     let named = all.into_iter().flatten().filter(|asset| name.ends_with(asset.name));
     let Some((asset, loaded)) = named.filter_map(|it| Some((it, it.load()?))).find(|(_, it)| it.url == url)
     else {
-        return layout::secured((StatusCode::NOT_FOUND, "file not found").into_response());
+        return security_headers::secured((StatusCode::NOT_FOUND, "file not found").into_response());
     };
     let headers = [
         (header::CONTENT_TYPE, HeaderValue::from_static(asset.media_type())),
         (header::CACHE_CONTROL, HeaderValue::from_static("public, max-age=31536000, immutable")),
     ];
-    layout::secured((headers, loaded.content.clone()).into_response())
+    security_headers::secured((headers, loaded.content.clone()).into_response())
 }
 
 #[cfg(test)]

@@ -1,10 +1,10 @@
 //! Parts of pages: times, tables, problems, JSON values.
 
-use crate::pages::env_link;
 use holdfast_api::{
     Difference, InstanceRow, InstanceState, Outcome, Problem, StateClass, StateLabel,
     pagination::{Cell, Listed},
     rounded_size,
+    routes::fill,
 };
 use holdfast_types::{ByteSize, EnvHealth, EventId, Timestamp};
 use maud::{Markup, html};
@@ -405,6 +405,11 @@ pub(crate) fn sentences(heading: &str, all: &[String]) -> Markup {
 /// The equivalent command.
 pub(crate) fn command(line: &str) -> Markup {
     html! { p .command { "Command line: " code { (line) } } }
+}
+
+/// A link to the page of an environment.
+pub(crate) fn env_link(app: &str, env: &str) -> Markup {
+    html! { a href=(fill("/apps/{app}/{env}", &[app, env])) { (app) "/" (env) } }
 }
 
 #[cfg(test)]

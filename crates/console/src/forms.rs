@@ -1,136 +1,16 @@
 //! Forms of actions. Each has its request id, made when it is rendered.
 
-use super::{
-    actions::{Action, IF_MATCH},
+use crate::{
+    actions::{Action, IF_MATCH, RejectedForm},
     components,
+    form_fields::{Field, FormData, Kind},
     page_context::{PageContext, PageUrl, query},
 };
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use holdfast_api::Problem;
 use holdfast_server::browser::may;
 use maud::{Markup, html};
-use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
-
-/// A field that a user fills in.
-pub(crate) struct Field {
-    pub(crate) name: &'static str,
-    label: &'static str,
-    pub(crate) kind: Kind,
-    initial: &'static str,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
-    /// One line that must not be empty.
-    Text,
-    /// One line that can be empty.
-    Optional,
-    /// Any number of lines.
-    Lines,
-    /// Any number of lines that are never shown again.
-    Secret,
-    /// Words separated by spaces.
-    Words,
-    /// The scope of a role, which can be empty.
-    Scope,
-    Number,
-    /// A date and a time in UTC, or none.
-    DateTime,
-    /// A password, with the value of `autocomplete` that tells browsers which.
-    Password(&'static str),
-    /// One of these values, each with its label, and of those that the page adds.
-    Choice(&'static [(&'static str, &'static str)]),
-}
-
-/// The reason for an action.
-pub(crate) const REASON: Field = Field::new("reason", "Reason", Kind::Text);
-
-impl Field {
-    pub(crate) const fn new(name: &'static str, label: &'static str, kind: Kind) -> Self {
-        Self { name, label, kind, initial: "" }
-    }
-
-    pub(crate) const fn initial(self, initial: &'static str) -> Self {
-        Self { initial, ..self }
-    }
-
-    /// Its name and value in a request body. Optional ones are left out if they are empty.
-    pub(crate) fn json(&self, form: &FormData) -> Option<(String, Value)> {
-        let text = form.get(self.name);
-        let value = match self.kind {
-            Kind::Optional | Kind::Scope | Kind::Choice(_) | Kind::DateTime if text.is_empty() => {
-                return None;
-            }
-            Kind::Words => text.split_whitespace().collect(),
-            Kind::Scope => json!([text]),
-            Kind::Number => number(text),
-            Kind::Lines | Kind::Secret | Kind::Password(_) => json!(form.exact(self.name)),
-            Kind::Text | Kind::Optional | Kind::Choice(_) | Kind::DateTime => json!(text),
-        };
-        Some((self.name.to_owned(), value))
-    }
-}
-
-/// A number; other text stays text, which the API refuses with the name of the field.
-pub(crate) fn number(text: &str) -> Value {
-    text.parse::<u64>().map_or_else(|_| json!(text), |number| json!(number))
-}
-
-/// The fields of a submitted form.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct FormData(pub(crate) Vec<(String, String)>);
-
-/// Set by [`super::submit`] on a value whose kind is not known: it could be a secret.
-pub(crate) const KIND_UNKNOWN: &str = "kind_unknown";
-
-impl FormData {
-    /// The value of a field without surrounding blanks; empty if it was not sent.
-    pub(crate) fn get(&self, name: &str) -> &str {
-        self.exact(name).trim()
-    }
-
-    /// The value of a field exactly as it was entered.
-    pub(crate) fn exact(&self, name: &str) -> &str {
-        self.0.iter().find(|(key, _)| key == name).map_or("", |(_, value)| value)
-    }
-
-    pub(crate) fn has(&self, name: &str) -> bool {
-        self.0.iter().any(|(key, _)| key == name)
-    }
-
-    /// All values of a repeated field.
-    pub(crate) fn all(&self, name: &str) -> Vec<&str> {
-        self.0.iter().filter(|(key, _)| key == name).map(|(_, value)| value.trim()).collect()
-    }
-
-    /// Whether its value is or could be a secret.
-    pub(crate) fn is_secret(&self) -> bool {
-        self.get("kind") == "secret" || self.has(KIND_UNKNOWN)
-    }
-
-    /// The form without a secret value.
-    pub(crate) fn without_secret(&self) -> Self {
-        let hidden = if self.is_secret() { "value" } else { "" };
-        Self(self.0.iter().filter(|(name, text)| name != hidden || text.is_empty()).cloned().collect())
-    }
-}
-
-/// What a form's page shows when it is rendered again.
-#[derive(Clone)]
-pub(crate) enum Answer {
-    /// The notice that it was executed.
-    Done(Markup),
-    Rejected(Box<RejectedForm>),
-}
-
-/// A refused form that goes back to its page.
-#[derive(Clone)]
-pub(crate) struct RejectedForm {
-    pub(crate) action: &'static Action,
-    pub(crate) form: FormData,
-    pub(crate) problem: Problem,
-}
 
 /// The forms of a page, with what the page knows for them.
 #[derive(Clone, Default)]
@@ -395,3 +275,28 @@ pub(crate) const ORG: &str = "from_org";
 pub(crate) const NEXT_PAGE: &str = "to_page";
 /// The field with the request id.
 pub(crate) const REQUEST: &str = "request_id";
+
+/// The page of a refused form, with the reason above it.
+pub(crate) fn refused(RejectedForm { action, form, problem }: &RejectedForm, page: &Markup) -> Markup {
+    let id = format!("{}-summary", action.key);
+    html! {
+        (components::problem(&with_known_request(action, problem)))
+        p {
+            strong { (action.title) ": not executed. " }
+            @if page.0.contains(&format!("id=\"{id}\"")) {
+                "Your input is still in " a href={ "#" (id) } { "the form" }
+                @if action.has_secret(form) { ", except for secrets" }
+                "."
+            } @else {
+                "This action is no longer available."
+            }
+        }
+        (page)
+    }
+}
+
+/// The problem without its request id if the log does not record the request.
+pub(crate) fn with_known_request(action: &Action, problem: &Problem) -> Problem {
+    let request_id = problem.request_id.filter(|_| action.operation.has_verdict);
+    Problem { request_id, ..problem.clone() }
+}

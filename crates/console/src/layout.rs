@@ -1,71 +1,19 @@
-//! The frame of every page: menu, footer and security headers.
+//! The frame of every page: header, menu and footer.
 
-use super::{
-    actions, assets, components,
-    forms::Answer,
+use crate::{
+    actions::Answer,
+    assets, components, forms,
+    menu::{MENU, MenuPage},
     page_context::{ApiResult, PageContext},
-    session_path, submit_results,
+    security_headers::secured,
+    session_path,
 };
 use axum::{
-    http::{HeaderName, HeaderValue, StatusCode, header},
+    http::StatusCode,
     response::{Html, IntoResponse, Response},
 };
-use holdfast_api::{Problem, operation::Declared, routes};
+use holdfast_api::Problem;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
-
-/// A page in the menu: path, title, and the operation that it reads. Users without access to that do not see it.
-type MenuPage = (&'static str, &'static str, Declared);
-
-/// The entries of the menu, each with its pages, which are tabs. An entry leads to the first that the user can see.
-static MENU: [(&str, &[MenuPage]); 6] = [
-    ("Overview", &[("/", "Overview", routes::APPS.declared())]),
-    (
-        "Resources",
-        &[
-            ("/routes", "Routes", routes::ROUTES.declared()),
-            ("/certificates", "Certificates", routes::CERTIFICATES.declared()),
-            ("/volumes", "Volumes", routes::VOLUMES.declared()),
-            ("/apps", "Apps", routes::APPS.declared()),
-        ],
-    ),
-    (
-        "Configuration",
-        &[
-            ("/config", "Namespaces", routes::NAMESPACES.declared()),
-            ("/changes", "Changes", routes::CHANGES.declared()),
-        ],
-    ),
-    (
-        "Hosts",
-        &[
-            ("/nodes", "Hosts", routes::NODES.declared()),
-            ("/cluster", "Servers", routes::CLUSTER.declared()),
-            ("/views", "Views", routes::VIEWS.declared()),
-        ],
-    ),
-    (
-        "Activity",
-        &[
-            ("/activity", "Activity", routes::EVENTS.declared()),
-            ("/events", "Events", routes::EVENTS.declared()),
-            ("/audit", "Audit log", routes::AUDIT.declared()),
-            ("/requests", "Requests", routes::REQUEST.declared()),
-        ],
-    ),
-    (
-        "Settings",
-        &[
-            ("/members", "Users", routes::OWN_TOKENS.declared()),
-            ("/tokens", "Tokens", routes::TOKENS.declared()),
-            ("/channels", "Notifications", routes::CHANNELS.declared()),
-        ],
-    ),
-];
-
-/// The title of a page in the menu.
-pub(crate) fn menu_title(path: &str) -> Option<&'static str> {
-    MENU.iter().flat_map(|(_, pages)| *pages).find(|(known, ..)| *known == path).map(|(_, title, _)| *title)
-}
 
 /// When an open page is loaded again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,28 +27,6 @@ pub(crate) enum Refresh {
 
 /// Seconds between two loads of a page on which nothing happens.
 const REFRESH_AT_REST_S: u32 = 120;
-
-/// Only scripts and styles of this server are loaded, inline ones do not run, and no page can be framed.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
-                      connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
-
-/// Adds the security headers of every response.
-pub(crate) fn secured(mut response: Response) -> Response {
-    let fixed = [
-        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
-        (header::REFERRER_POLICY, "no-referrer"),
-        (header::X_FRAME_OPTIONS, "DENY"),
-        (HeaderName::from_static("cross-origin-opener-policy"), "same-origin"),
-        (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
-    ];
-    let headers = response.headers_mut();
-    for (name, value) in fixed {
-        headers.insert(name, HeaderValue::from_static(value));
-    }
-    headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
-    headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
-    response
-}
 
 /// A whole page. With a CSRF token, its links and forms stay in that session.
 fn document(title: &str, csrf: Option<&str>, assets: &Markup, body: Markup) -> Response {
@@ -164,7 +90,7 @@ impl PageContext {
             (Ok(content), None) => document(refresh, &content),
             (Ok(content), Some(Answer::Done(notice))) => document(refresh, &html! { (notice) (content) }),
             (Ok(content), Some(Answer::Rejected(rejected))) => {
-                document(Refresh::Never, &submit_results::refused(rejected, &content))
+                document(Refresh::Never, &forms::refused(rejected, &content))
             }
             (Err(problem), _) => {
                 let content = html! { h1 { (title) } (self.problem(&problem)) };
@@ -219,22 +145,22 @@ impl PageContext {
     /// The path of the page in the menu that this page belongs to.
     fn menu_path(&self) -> &str {
         let path = self.url.path.as_str();
-        match path.strip_prefix("/do/").and_then(actions::find) {
-            Some(action) => action.menu_path(),
+        match path.strip_prefix("/do/") {
+            Some(action) => (self.console.menu_path_of_action)(action),
             None if path.starts_with("/apps/") => "/",
             None => path.match_indices('/').nth(1).map_or(path, |(end, _)| &path[..end]),
         }
     }
 
     fn visible(&self, pages: &'static [MenuPage]) -> impl Iterator<Item = &'static MenuPage> {
-        pages.iter().filter(|(.., read)| holdfast_server::browser::may(&self.user.roles, read))
+        pages.iter().filter(|page| holdfast_server::browser::may(&self.user.roles, &page.reads))
     }
 
     /// Path, title and menu entry of each page that the user can see.
     pub(crate) fn menu_pages(&self) -> Vec<(&'static str, &'static str, &'static str)> {
         let mut all = Vec::new();
         for (entry, pages) in &MENU {
-            all.extend(self.visible(pages).map(|(path, title, _)| (*path, *title, *entry)));
+            all.extend(self.visible(pages).map(|page| (page.path, page.title, *entry)));
         }
         all
     }
@@ -243,10 +169,10 @@ impl PageContext {
     fn menu_tabs(&self) -> Markup {
         let current = self.menu_path();
         let entry =
-            MENU.iter().find(|(_, pages)| pages.len() > 1 && pages.iter().any(|(path, ..)| *path == current));
+            MENU.iter().find(|(_, pages)| pages.len() > 1 && pages.iter().any(|page| page.path == current));
         html! {
             @if let Some((title, pages)) = entry {
-                (components::tabs(title, self.visible(pages).map(|(path, title, _)| (*path, *title, *path == current))))
+                (components::tabs(title, self.visible(pages).map(|page| (page.path, page.title, page.path == current))))
             }
         }
     }
@@ -259,8 +185,8 @@ impl PageContext {
                 p .brand { a href="/" { (logo()) "Holdfast" } }
                 nav #menu aria-label="Menu" {
                     @for (title, pages) in &MENU {
-                        @if let Some((first, ..)) = self.visible(pages).next() {
-                            a href=(first) aria-current=[pages.iter().any(|(path, ..)| *path == current).then_some("true")] { (title) }
+                        @if let Some(first) = self.visible(pages).next() {
+                            a href=(first.path) aria-current=[pages.iter().any(|page| page.path == current).then_some("true")] { (title) }
                         }
                     }
                 }

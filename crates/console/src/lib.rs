@@ -3,7 +3,7 @@
 //! ```text
 //!   browser ─▶ PageContext (session) ─▶ page ─▶ the API of this server, in the same process ─▶ rows ─▶ HTML
 //! ```
-//! To add a page: a file in `pages`, its lines in `pages/mod.rs` and, for the menu, in `layout.rs`. To add a form to a page: an entry in its `ACTIONS`.
+//! To add a page: a file in `pages`, its lines in `pages/mod.rs` and, for the menu, in `menu.rs`. To add a form to a page: an entry in its `ACTIONS`.
 //!
 //! Invariants:
 //! - a page shows what the API answers to the same user and nothing else. There is no second access policy, and guarded
@@ -15,13 +15,18 @@
 
 mod actions;
 mod assets;
+mod authentication;
 mod components;
+mod form_fields;
 mod forms;
 mod layout;
 mod login;
+mod menu;
 mod page_context;
 mod pages;
+mod security_headers;
 mod session_path;
+mod session_router;
 mod submit;
 mod submit_results;
 
@@ -34,7 +39,7 @@ use axum::{
 use holdfast_server::{Http, browser::audit_forms};
 
 // Limits that tests and benchmarks go by.
-pub use submit::FORM_BODY;
+pub use form_fields::FORM_BODY;
 
 /// What all handlers share.
 #[derive(Clone)]
@@ -44,14 +49,21 @@ struct Console {
     api: Router,
     /// The pages, to render one again with a form that was refused.
     pages: Router,
+    /// Finds the page of an action in the menu, for the layout, which does not know the pages.
+    menu_path_of_action: fn(&str) -> &'static str,
     /// The threads that parse pasted text, by org and user.
     parsers: holdfast_rt::SharedPool<String>,
 }
 
 /// All pages, over the API that they call.
 pub fn router(http: Http, api: Router) -> Router {
-    let console =
-        Console { http: http.clone(), api, pages: Router::new(), parsers: pages::new_app::parsers() };
+    let console = Console {
+        http: http.clone(),
+        api,
+        pages: Router::new(),
+        menu_path_of_action: pages::menu_path,
+        parsers: pages::new_app::parsers(),
+    };
     let pages = pages::router().with_state(console.clone());
     let console = Router::new()
         .route("/login", get(login::show).post(login::submit))
@@ -62,7 +74,7 @@ pub fn router(http: Http, api: Router) -> Router {
         .route("/instances/{id}/log", get(pages::app::logs::show))
         .route(
             "/apps/{app}/{env}/shell/socket",
-            get(pages::app::terminal::connect).post(pages::app::terminal::refusal),
+            get(pages::app::shell::connect).post(pages::app::shell::refusal),
         )
         .route("/do/{action}", get(submit::reloaded).post(submit::submit))
         .route(pages::events::LIVE, get(pages::events::live))
@@ -70,5 +82,5 @@ pub fn router(http: Http, api: Router) -> Router {
         .layer(DefaultBodyLimit::max(FORM_BODY))
         .layer(middleware::from_fn_with_state(http, audit_forms))
         .with_state(Console { pages, ..console });
-    session_path::router(console.clone()).merge(console).route("/assets/{name}", get(assets::show))
+    session_router::router(console.clone()).merge(console).route("/assets/{name}", get(assets::show))
 }

@@ -5,10 +5,10 @@
 //! - only the response to a successful login tells a browser the CSRF token of a session.
 //! - only pages of this server log a user in or out, and a login leads to a page of this server.
 
-use super::{
+use crate::{
     Console, components, layout,
     page_context::{ApiResult, PageUrl, body_of, parse, query},
-    session_path,
+    security_headers, session_path,
 };
 use axum::{
     Form,
@@ -57,7 +57,7 @@ fn to_login(parts: &Parts, why: &str, flag: &str) -> Response {
 
 pub(crate) fn redirect(to: &str) -> Response {
     let to = HeaderValue::from_str(to).unwrap_or(HeaderValue::from_static("/"));
-    layout::secured((StatusCode::SEE_OTHER, [(header::LOCATION, to)]).into_response())
+    security_headers::secured((StatusCode::SEE_OTHER, [(header::LOCATION, to)]).into_response())
 }
 
 /// The page to open after a login, if it is one of this server.
@@ -220,7 +220,7 @@ pub(crate) async fn begin(
     match login.begin(&provider, local_page(&to).to_owned()).await {
         Ok(redirect) => {
             let headers = [(header::LOCATION, redirect.location), (header::SET_COOKIE, redirect.cookie)];
-            layout::secured((StatusCode::SEE_OTHER, headers).into_response())
+            security_headers::secured((StatusCode::SEE_OTHER, headers).into_response())
         }
         Err(problem) => form(&console, &headers, local_page(&to), "", Some(&problem)),
     }

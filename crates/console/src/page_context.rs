@@ -1,18 +1,14 @@
 //! The context of a page: its URL, the user, and calls to the API in the user's name.
 
-use super::{
+use crate::{
     Console,
-    actions::Action,
+    actions::{Action, Answer},
     assets::{self, Asset},
-    forms::{Answer, FormData},
-    layout, login,
-    pages::events,
-    session_path,
+    form_fields::FormData,
 };
 use axum::{
     body::{Body, to_bytes},
-    extract::FromRequestParts,
-    http::{self, Extensions, HeaderMap, HeaderValue, Request, request::Parts},
+    http::{self, Extensions, HeaderMap, HeaderValue, Request},
     response::Response,
 };
 use bytes::Bytes;
@@ -22,7 +18,7 @@ use holdfast_api::{
     routes,
 };
 use holdfast_domain::Actor;
-use holdfast_server::browser::{Browser, FormOutcome, UNATTENDED, connection_of};
+use holdfast_server::browser::{UNATTENDED, connection_of};
 use holdfast_types::{EventId, Name, RequestId, Timestamp, limits};
 use maud::Markup;
 use serde::de::DeserializeOwned;
@@ -45,8 +41,8 @@ const PAGES_MAX: usize = 200;
 pub(crate) struct PageContext {
     pub(crate) console: Console,
     /// Headers of every call to the API: the session's cookie and its CSRF token.
-    headers: HeaderMap,
-    connection: Extensions,
+    pub(crate) headers: HeaderMap,
+    pub(crate) connection: Extensions,
     /// The CSRF token, which every request of this session must have.
     pub(crate) csrf: String,
     /// The user, as the audit log names it.
@@ -59,8 +55,8 @@ pub(crate) struct PageContext {
     /// The answer to the form that this page is rendered again for.
     pub(crate) answer: Option<Answer>,
     /// The elements that load its own scripts and styles.
-    included: Mutex<Markup>,
-    freshness: Mutex<Freshness>,
+    pub(crate) included: Mutex<Markup>,
+    pub(crate) freshness: Mutex<Freshness>,
 }
 
 /// How old the data of a page is: the oldest of all answers that it is made of.
@@ -289,58 +285,6 @@ impl PageContext {
     /// A new request id.
     pub(crate) fn request_id(&self) -> RequestId {
         RequestId::from_parts(self.now, self.console.http.core().random().u128())
-    }
-}
-
-impl FromRequestParts<Console> for PageContext {
-    type Rejection = Response;
-
-    async fn from_request_parts(parts: &mut Parts, console: &Console) -> Result<Self, Response> {
-        let http = &console.http;
-        let url = PageUrl::new(parts.uri.path_and_query().map_or("/", http::uri::PathAndQuery::as_str));
-        let mut headers = login::forwarded(&parts.headers);
-        // What an open page reads by itself does not keep the session from going idle.
-        if url.path == events::LIVE || parts.headers.contains_key(UNATTENDED) {
-            headers.insert(UNATTENDED, HeaderValue::from_static("true"));
-        }
-        let browser = Browser { http, headers: &headers, connection: &parts.extensions };
-        let Some(csrf) = session_path::token(&parts.headers) else { return Err(login::resume(parts)) };
-        let Some(session) = browser.session() else {
-            let ended = if browser.has_session_cookie() { "Your session has ended. " } else { "" };
-            return Err(login::required(parts, &format!("{ended}Log in to see this page.")));
-        };
-        let actor = session.owner();
-        let mut request = Request::new(Body::empty());
-        *request.uri_mut() = http::Uri::from_static(routes::WHOAMI.path());
-        request.headers_mut().clone_from(&headers);
-        let whoami = body_of(console.send(request, &parts.extensions).await).await;
-        let mut user = match whoami.and_then(|body| parse::<Whoami>(&body)) {
-            Ok(user) => user,
-            Err(problem) if problem.code == Code::Unauthenticated => {
-                return Err(login::required(parts, &format!("Your session has ended: {}.", problem.detail)));
-            }
-            Err(problem) => {
-                return Err(FormOutcome::refused(&problem, Some(actor)).on(layout::problem_page(&problem)));
-            }
-        };
-        let orgs = || user.roles.iter().filter_map(|row| row.on.org());
-        let wanted =
-            [&session.org, &user.org].into_iter().flatten().find(|org| orgs().any(|own| own == *org));
-        user.org = wanted.or(orgs().next()).or(user.org.as_ref()).cloned();
-        Ok(Self {
-            console: console.clone(),
-            headers,
-            connection: connection_of(&parts.extensions),
-            csrf: csrf.to_owned(),
-            actor,
-            is_reauthenticated: session.is_reauthenticated,
-            user,
-            now: http.core().now(),
-            url,
-            answer: parts.extensions.get::<Answer>().cloned(),
-            included: Mutex::default(),
-            freshness: Mutex::default(),
-        })
     }
 }
 

@@ -1,12 +1,13 @@
 //! Submits the form of an action: one call to the API, sent once.
 
-use super::{
-    actions::{self, Action, IF_MATCH},
-    forms::{self, Answer, FormData, KIND_UNKNOWN, RejectedForm},
+use crate::{
+    actions::{Action, Answer, IF_MATCH, RejectedForm},
+    form_fields::{FORM_BODY, FormData, KIND_UNKNOWN, VALUE_FORM_BODY_BYTES},
+    forms,
     layout::{self, Refresh},
     login,
     page_context::{ApiResult, PageContext, body_of, encoded, parse},
-    pages::new_app,
+    pages::{self, new_app},
     session_path,
     submit_results::{self, CONFIRM, EXPLAINED, TYPED},
 };
@@ -20,16 +21,12 @@ use holdfast_server::browser::{Browser, FormOutcome, read_form};
 use holdfast_types::ValueKind;
 use serde_json::Value;
 
-/// The body of a form of the web page.
-pub const FORM_BODY: usize = 64 << 10;
-/// The same of a form into which a value is typed. Browsers send one byte as up to three, and a line break as six.
-pub(crate) const VALUE_FORM_BODY_BYTES: usize = FORM_BODY + 6 * holdfast_types::limits::CONFIG_VALUE_BYTES;
 /// How long the result of an action waits for the page that it is shown on.
 const RENDER_AGAIN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
 
 /// `POST /do/{action}`
 pub(crate) async fn submit(page: PageContext, Path(key): Path<String>, request: Request) -> Response {
-    let Some(action) = actions::find(&key) else {
+    let Some(action) = pages::find(&key) else {
         let problem = Problem::new(Code::NotFound, format!("there is no form {}", encoded(&key)));
         return page.render("Not found", Refresh::Never, Err(problem.into()));
     };
@@ -63,7 +60,7 @@ pub(crate) async fn submit(page: PageContext, Path(key): Path<String>, request: 
 
 /// `GET /do/{action}`: a reload of a result leads to the action's page in the menu.
 pub(crate) async fn reloaded(page: PageContext, Path(key): Path<String>) -> Response {
-    login::redirect(&session_path::path(&page.csrf, actions::find(&key).map_or("/", Action::menu_path)))
+    login::redirect(&session_path::path(&page.csrf, pages::menu_path(&key)))
 }
 
 /// The response to a form that did not arrive whole.
@@ -240,7 +237,7 @@ fn last_field(body: &str, column: usize) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::actions::tests::{action, form};
+    use crate::pages::action_tests::{action, form};
 
     #[test]
     fn error_names_field_instead_of_body_position() {

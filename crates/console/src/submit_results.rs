@@ -1,11 +1,13 @@
 //! Pages that answer a form: an explanation to confirm, a receipt, or a problem.
 
-use super::{
-    actions::{ACKNOWLEDGE, Action},
+use crate::{
+    actions::{ACKNOWLEDGE, Action, RejectedForm},
     components::{self, event_link, table},
-    forms::{self, FormData, RejectedForm},
-    layout::menu_title,
+    form_fields::FormData,
+    forms::{self, with_known_request},
+    menu::menu_title,
     page_context::{PageContext, encoded},
+    pages,
 };
 use holdfast_api::{
     ActDone, Explained, Problem, Receipt,
@@ -62,7 +64,7 @@ pub(crate) fn explanation(
             }
             button .primary { "Confirm: " (explained.act) }
             " "
-            a href=(action.menu_path()) { "Cancel" }
+            a href=(pages::menu_path(action.key)) { "Cancel" }
         }
         (components::command(&action.command_line(form)))
     }
@@ -205,35 +207,10 @@ pub(crate) fn failed(
     }
 }
 
-/// The page of a refused form, with the reason above it.
-pub(crate) fn refused(RejectedForm { action, form, problem }: &RejectedForm, page: &Markup) -> Markup {
-    let id = format!("{}-summary", action.key);
-    html! {
-        (components::problem(&with_known_request(action, problem)))
-        p {
-            strong { (action.title) ": not executed. " }
-            @if page.0.contains(&format!("id=\"{id}\"")) {
-                "Your input is still in " a href={ "#" (id) } { "the form" }
-                @if action.has_secret(form) { ", except for secrets" }
-                "."
-            } @else {
-                "This action is no longer available."
-            }
-        }
-        (page)
-    }
-}
-
-/// The problem without its request id if the log does not record the request.
-fn with_known_request(action: &Action, problem: &Problem) -> Problem {
-    let request_id = problem.request_id.filter(|_| action.operation.has_verdict);
-    Problem { request_id, ..problem.clone() }
-}
-
 /// Where the outcome can be looked up.
 fn where_recorded(action: &Action, form: &FormData) -> Markup {
     let request = |id| format!("/requests?id={}", encoded(form.get(id)));
-    let path = action.menu_path();
+    let path = pages::menu_path(action.key);
     let title = menu_title(path).unwrap_or("Overview");
     html! {
         @if action.operation.has_verdict {
@@ -250,7 +227,8 @@ fn where_recorded(action: &Action, form: &FormData) -> Markup {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::actions::tests::{action, form};
+    use crate::forms::refused;
+    use crate::pages::action_tests::{action, form};
     use serde_json::json;
 
     fn sent() -> FormData {

@@ -3,9 +3,7 @@
 //! unless `HOLDFAST_TEST_KVM=1`. Needs root and `target/microvm`. Writes `microvms.json`.
 
 use holdfast_testkit::{
-    Platform, Process, Role, Stamp, bench,
-    image::{build_busybox, run},
-    microvm, program, wait_for,
+    Platform, Process, Role, Stamp, bench, build_busybox, image::run, microvm, program, wait_for,
 };
 use holdfast_types::{ByteSize, microvm::guest_memory};
 use serde_json::{Value, json};

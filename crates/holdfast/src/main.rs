@@ -7,6 +7,7 @@
 #![cfg_attr(not(feature = "roles"), allow(dead_code, reason = "only roles use some shared functions"))]
 
 mod args;
+mod cli;
 mod commands;
 mod context;
 mod failure;
@@ -14,15 +15,17 @@ mod files;
 mod images;
 mod interrupt;
 mod manifest;
-mod node;
+mod node_names;
 mod output;
 mod password;
+mod prompt;
 #[cfg(feature = "roles")]
 mod prerelease_data;
 #[cfg(feature = "roles")]
 mod roles;
 
-use clap::FromArgMatches as _;
+use clap::{CommandFactory as _, FromArgMatches as _};
+use cli::{Cli, Command, global_flags, hide_passwords};
 use failure::Failure;
 use output::Form;
 use std::{env::args_os, process::ExitCode};
@@ -35,16 +38,16 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> ExitCode {
     let form = if args_os().any(|arg| arg == "--json") { Form::Json } else { Form::Text };
     let typed: Vec<_> = args_os().collect();
-    let line = args::flags::check(&typed).map(|()| typed);
+    let line = global_flags::check(&typed).map(|()| typed);
     #[cfg(feature = "roles")]
-    let line = line.and_then(roles::config_file::extend);
+    let line = line.and_then(|line| roles::config_file::extend(Cli::command, line));
     let line = match line {
         Ok(line) => line,
         Err(failure) => return failure.report(form),
     };
-    let parsed = args::passwords::parse(&line, |line| {
-        let matches = commands::help::grouped().try_get_matches_from(line)?;
-        Ok((args::Cli::from_arg_matches(&matches)?, matches))
+    let parsed = hide_passwords::parse(&line, |line| {
+        let matches = commands::help::grouped(Cli::command()).try_get_matches_from(line)?;
+        Ok((Cli::from_arg_matches(&matches)?, matches))
     });
     let (mut cli, matches) = match parsed {
         Ok(parsed) => parsed,
@@ -59,8 +62,8 @@ fn main() -> ExitCode {
     let form = cli.global.form();
     let outcome = match cli.command {
         #[cfg(feature = "roles")]
-        args::Command::Role(role) => roles::run(*role, cli.global, &matches),
-        args::Command::Daily(command) => commands::run(command, cli.global),
+        Command::Role(role) => roles::run(*role, cli.global, &matches),
+        Command::Daily(command) => commands::run(command, cli.global, Cli::command),
     };
     outcome.map_or_else(|failure| failure.report(form), |()| ExitCode::SUCCESS)
 }

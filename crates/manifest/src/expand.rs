@@ -3,16 +3,13 @@
 //! They are replaced in the tree, where every value keeps its position, so errors point at what the user wrote. A value
 //! of an unexpected type is left as it is, for serde to refuse.
 
-use super::{build::Builds, error::Report};
+use crate::{build::Builds, error::Report, spans::Value};
 use holdfast_types::{Name, limits, manifest::schema};
 use std::collections::BTreeMap;
 use toml::{
     Spanned,
     de::{DeString, DeTable, DeValue},
 };
-
-/// A value with its position.
-pub(super) type Value<'a> = Spanned<DeValue<'a>>;
 
 /// Reads the file that a `source` names, or says why it cannot.
 pub type ReadFile<'a> = &'a dyn Fn(&str) -> Result<String, String>;

@@ -3,11 +3,11 @@
 //! Serde stops at its first error. To find all, what it refused is removed from the tree and the rest is read again;
 //! errors that may only follow from such a removal are not reported.
 
-use super::{
+use crate::{
     build::{Builds, LOCAL},
     error::{ManifestErrors, Report},
-    expand::{self, ReadFile, Value},
-    spans::{Spans, child},
+    expand::{self, ReadFile},
+    spans::{Spans, Value, child},
 };
 use holdfast_types::manifest::{Manifest, Process, ValidationError, schema};
 use serde::{Deserialize as _, de::IntoDeserializer as _};

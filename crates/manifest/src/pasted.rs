@@ -1,11 +1,10 @@
 //! Manifests in a form of the console. A server parses them, so they get none of its files and little of its time.
 
-use super::{
+use crate::{
     build::LOCAL,
     error::{ManifestErrors, Report},
-    expand::Value,
     parse::{Target, parse},
-    spans::Spans,
+    spans::{Spans, Value},
 };
 use holdfast_types::{
     limits::MANIFEST_BYTES,

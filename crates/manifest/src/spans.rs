@@ -1,8 +1,10 @@
 //! The position of each key and value in a TOML text.
 
-use super::expand::Value;
 use std::{collections::BTreeMap, ops::Range};
 use toml::de::DeValue;
+
+/// A value with its position.
+pub(crate) type Value<'a> = Spanned<DeValue<'a>>;
 
 /// The position of a key or an element, in bytes.
 #[derive(Clone, Debug)]

@@ -10,11 +10,12 @@
 //! `make sim SEEDS=n` runs n rounds and names the seed of each that breaks an invariant.
 
 pub mod cluster;
+mod disk_round;
 mod history;
 pub mod hosts;
 pub mod invariants;
-mod round;
+mod machine;
 mod workload;
 
+pub use disk_round::{Tally, round, rounds};
 pub use history::{History, Violation};
-pub use round::{Tally, round, rounds};

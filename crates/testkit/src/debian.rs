@@ -200,3 +200,13 @@ fn assemble(
     run(Command::new("umoci").args(["config", "--image", &image]).args(config))?;
     fs::remove_dir_all(&root).map_err(failed)
 }
+
+/// Adds an image with BusyBox to an OCI layout, and returns its reference. `/index.html` has the line `hello`.
+///
+/// # Errors
+/// As [`Programs::build`].
+pub fn build_busybox(folder: &Path) -> Outcome<String> {
+    let files = [("/index.html", "hello\n", 0o644)];
+    Programs { programs: &["/bin/true"], files: &files, ..Programs::default() }.build(folder, "busybox")?;
+    Ok(format!("oci:{}:busybox", folder.display()))
+}

@@ -1,6 +1,6 @@
 //! Builds OCI images of the demo app with `umoci`.
 
-use crate::{Authority, Failure, Outcome, Programs, Waiting};
+use crate::{Authority, Failure, Outcome, Waiting};
 use std::{collections::BTreeSet, fs, os::unix::fs::PermissionsExt, path::Path, process::Command};
 
 /// Runs a program and returns its output.
@@ -85,16 +85,6 @@ pub fn build_healthy(folder: &Path, host: &str) -> Outcome<Authority> {
     let recipes = ["v1", "v2"].map(|version| Recipe { version, behaviour: Behaviour::Healthy });
     build(folder, &authority, &[host], &recipes)?;
     Ok(authority)
-}
-
-/// Adds an image with BusyBox to an OCI layout, and returns its reference. `/index.html` has the line `hello`.
-///
-/// # Errors
-/// As [`Programs::build`].
-pub fn build_busybox(folder: &Path) -> Outcome<String> {
-    let files = [("/index.html", "hello\n", 0o644)];
-    Programs { programs: &["/bin/true"], files: &files, ..Programs::default() }.build(folder, "busybox")?;
-    Ok(format!("oci:{}:busybox", folder.display()))
 }
 
 /// The image that all versions share: the app and its libraries.

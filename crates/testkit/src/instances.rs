@@ -1,6 +1,6 @@
 //! Finds running instances in `/proc`, independent of Holdfast.
 
-use crate::{Outcome, Stamp, disk, microvm::is_qemu, process::wait_in_cleanup};
+use crate::{Outcome, Stamp, disk, process::wait_in_cleanup};
 use sha2::{Digest as _, Sha256};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -215,4 +215,9 @@ fn end_helpers(runtime: &Path) {
             .ok();
         }
     }
+}
+
+/// The kernel keeps 15 bytes of a program's name.
+pub(crate) fn is_qemu(pid: u32) -> bool {
+    fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name == "qemu-system-x86\n")
 }

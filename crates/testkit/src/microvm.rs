@@ -1,6 +1,9 @@
 //! What tests, benchmarks and the demo need to run instances in microVMs, and to find their guests.
 
-use crate::{Running, Stamp, instances::pids};
+use crate::{
+    Running, Stamp,
+    instances::{is_qemu, pids},
+};
 use std::{
     env, fs,
     path::{Path, PathBuf},
@@ -35,9 +38,4 @@ pub fn qemu_of(instance: &str) -> Option<i32> {
 /// The QEMU of the first of these instances that has one.
 pub fn first_qemu(instances: &[Running]) -> Option<Stamp> {
     instances.iter().flat_map(|running| &running.processes).copied().find(|process| is_qemu(process.pid))
-}
-
-/// The kernel keeps 15 bytes of a program's name.
-pub(crate) fn is_qemu(pid: u32) -> bool {
-    fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name == "qemu-system-x86\n")
 }

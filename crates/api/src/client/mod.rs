@@ -3,10 +3,18 @@
 //! Invariant: no retries, redirects or reused connections. A failure to connect therefore means that nothing was
 //! sent; after any later failure the request may have been executed.
 
+mod apply;
+mod audit;
 mod calls;
+pub(crate) mod config;
+mod events;
+mod exec;
 mod failover;
+pub(crate) mod image_push;
+mod logs;
 pub(crate) mod session;
 mod streams;
+pub(crate) mod volume_copy;
 
 use crate::{
     Code, ConfigNewsPage, Fingerprint, Problem, ServerAddress, SseError, WatchQuery, local_socket,
@@ -29,6 +37,9 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 use tokio::net::TcpStream;
+
+/// How long a node waits for the answer to a lease; then it asks another server.
+pub(crate) const LEASE_RESPONSE_TIMEOUT: DurationMs = DurationMs::from_secs(5);
 
 /// How long a node keeps an idle connection to its server; less than [`super::REQUEST_HEAD_WAIT`].
 const NODE_CONNECTION_IDLE: DurationMs = DurationMs::from_secs(20);
@@ -246,8 +257,7 @@ impl Wire {
                 let builder = builder.pool_max_idle_per_host(2).pool_idle_timeout(idle);
                 // The kernel would go on sending a renewal that was given up, and it could extend a lease much later.
                 #[cfg(target_os = "linux")]
-                let builder =
-                    builder.tcp_user_timeout(Duration::from(crate::overlay::LEASE_RESPONSE_TIMEOUT));
+                let builder = builder.tcp_user_timeout(Duration::from(crate::client::LEASE_RESPONSE_TIMEOUT));
                 builder.build().map_err(|error| innermost(&error))
             });
         let keep_alive = keep_alive.map_err(|why| ClientError::not_sent(self.server.clone(), why))?;

@@ -4,7 +4,6 @@
 //! A namespace is one parameter of a path: its slashes are encoded.
 
 pub(crate) mod changes;
-mod client;
 pub(crate) mod namespaces;
 pub(crate) mod releases;
 pub(crate) mod rollouts;

@@ -4,7 +4,8 @@ use super::next_page;
 use crate::{
     actions::Action,
     components::{head, list},
-    forms::{Field, Forms, Kind, REASON},
+    form_fields::{Field, Kind, REASON},
+    forms::Forms,
     layout::Refresh,
     page_context::PageContext,
 };

@@ -4,9 +4,9 @@
 //! - an app that is degraded, down or unknown has an item, or is counted in that of a host, link or certificate.
 //! - a read that fails is an item too, unless the user has no access to it.
 
-use super::{env_link, overview::Overview};
+use super::overview::Overview;
 use crate::{
-    components::{self, Tone, span},
+    components::{self, Tone, env_link, span},
     page_context::{ApiResult, PageUrl, encoded},
 };
 use holdfast_api::{

@@ -3,7 +3,8 @@
 use crate::{
     actions::Action,
     components::{Tone, badge, card, head, or_dash, size, span, table, time},
-    forms::{Field, Forms, Kind, REASON},
+    form_fields::{Field, Kind, REASON},
+    forms::Forms,
     layout::Refresh,
     page_context::PageContext,
 };

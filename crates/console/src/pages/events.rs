@@ -4,6 +4,7 @@ use crate::{
     components::{self, Column, event_link, or_dash, table},
     layout::{self, Refresh},
     page_context::{ApiResult, PageContext, query},
+    security_headers,
 };
 use axum::{
     body::Body,
@@ -108,8 +109,8 @@ pub(crate) async fn live(page: PageContext) -> Response {
     let after = page.url.param("after").parse::<EventId>().unwrap_or_default();
     let request = Request::get(format!("{}?after={after}", routes::EVENTS.path()));
     match page.send(request.header("accept", "text/event-stream").body(Body::empty())).await {
-        Ok(events) if events.status().is_success() => layout::secured(heartbeats(events, page)),
-        Ok(refused) => layout::secured(refused.status().into_response()),
+        Ok(events) if events.status().is_success() => security_headers::secured(heartbeats(events, page)),
+        Ok(refused) => security_headers::secured(refused.status().into_response()),
         Err(problem) => layout::problem_page(&problem),
     }
 }
@@ -125,7 +126,7 @@ fn heartbeats(events: Response, page: PageContext) -> Response {
         });
         std::future::ready(line)
     });
-    stream_events(super::status_changes::add_to(stream, page).map(Ok::<_, Infallible>))
+    stream_events(super::live_verdicts::add_to(stream, page).map(Ok::<_, Infallible>))
 }
 
 #[cfg(test)]

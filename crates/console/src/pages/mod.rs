@@ -1,6 +1,8 @@
 //! One file per resource, named as in `api` and in `holdfast_server::resources`. Each page reads rows from the API and renders
 //! them with a pure function; `ACTIONS` are its forms.
 
+#[cfg(test)]
+pub(crate) mod action_tests;
 pub(crate) mod activity;
 pub(crate) mod app;
 pub(crate) mod apps;
@@ -12,6 +14,7 @@ pub(crate) mod cluster;
 pub(crate) mod config;
 pub(crate) mod events;
 pub(crate) mod graphs;
+mod live_verdicts;
 pub(crate) mod new_app;
 mod node_diagram;
 pub(crate) mod nodes;
@@ -19,15 +22,14 @@ pub(crate) mod overview;
 pub(crate) mod requests;
 pub(crate) mod routes;
 pub(crate) mod search;
-mod status_changes;
-pub(crate) mod system;
 pub(crate) mod tokens;
 pub(crate) mod users;
+pub(crate) mod views;
 pub(crate) mod volumes;
 
 use super::{Console, actions::Action, page_context::PageContext};
 use axum::{Router, routing::get};
-use holdfast_api::routes::{NODES, fill};
+use holdfast_api::routes::NODES;
 use maud::{Markup, html};
 
 /// All actions, with the path of their page in the menu.
@@ -48,7 +50,7 @@ pub(crate) static ACTIONS: &[(&str, &[Action])] = &[
     ("/nodes", nodes::ACTIONS),
     ("/cluster", cluster::ACTIONS),
     ("/requests", requests::ACTIONS),
-    ("/views", system::ACTIONS),
+    ("/views", views::ACTIONS),
     ("/members", users::ACTIONS),
     ("/tokens", tokens::ACTIONS),
     ("/certificates", certificates::ACTIONS),
@@ -74,7 +76,7 @@ pub(crate) fn router() -> Router<Console> {
         .route("/apps/{app}/{env}/runs/{run}", get(app::tasks::run))
         .route("/apps/{app}/{env}/logs", get(app::logs::merged))
         .route("/apps/{app}/{env}/instances/{id}", get(app::logs::instance))
-        .route("/apps/{app}/{env}/shell", get(app::terminal::show).post(app::terminal::open))
+        .route("/apps/{app}/{env}/shell", get(app::shell::show).post(app::shell::open))
         .route("/apps/{app}/{env}/volumes/{volume}", get(volumes::show))
         .route("/volumes", get(volumes::all))
         .route("/config", get(config::namespaces::list))
@@ -92,7 +94,7 @@ pub(crate) fn router() -> Router<Console> {
         .route("/events", get(events::show))
         .route("/audit", get(audit::show))
         .route("/requests", get(requests::show))
-        .route("/views", get(system::views))
+        .route("/views", get(views::show))
         .route("/members", get(users::show))
         .route("/tokens", get(tokens::show))
         .route("/certificates", get(certificates::show))
@@ -109,7 +111,13 @@ fn host_link(page: &PageContext, host: &str) -> Markup {
     html! { @if page.may(&NODES) { a href={ "/nodes/" (host) } { (host) } } @else { (host) } }
 }
 
-/// A link to the page of an environment.
-pub(crate) fn env_link(app: &str, env: &str) -> Markup {
-    html! { a href=(fill("/apps/{app}/{env}", &[app, env])) { (app) "/" (env) } }
+/// The action with this key.
+pub(crate) fn find(key: &str) -> Option<&'static Action> {
+    ACTIONS.iter().flat_map(|(_, actions)| *actions).find(|action| action.key == key)
+}
+
+/// The path in the menu of the page with the action of this key.
+pub(crate) fn menu_path(key: &str) -> &'static str {
+    let is_on = |actions: &[Action]| actions.iter().any(|action| action.key == key);
+    ACTIONS.iter().find(|(_, actions)| is_on(actions)).map_or("/", |(path, _)| path)
 }

@@ -9,12 +9,11 @@ mod draft;
 
 use crate::{
     actions::Action,
-    components::{self, Tone, badge},
-    forms::{self, Field, FormData, Kind},
+    components::{self, Tone, badge, env_link},
+    form_fields::{Field, FormData, Kind, VALUE_FORM_BODY_BYTES},
+    forms,
     layout::{self, Refresh},
     page_context::{ApiResult, PageContext, body_of, parse},
-    pages::env_link,
-    submit::VALUE_FORM_BODY_BYTES,
 };
 use axum::{body::Body, extract::Request, response::Response};
 use draft::{DOT_ENV, Draft, EDIT};

@@ -9,7 +9,8 @@ use super::{
 use crate::{
     actions::{Action, repeated},
     components::{self, Tone, badge, card, maybe_time, meter, or_dash, size, table, unreadable},
-    forms::{Field, Forms, Kind, REASON},
+    form_fields::{Field, Kind, REASON},
+    forms::Forms,
     layout::Refresh,
     page_context::{ApiResult, PageContext, query},
 };

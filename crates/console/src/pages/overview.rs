@@ -3,9 +3,9 @@
 //! With 300 apps it has less than 200 KB, so a row has one link to this server, and the stylesheet labels its cells on
 //! a phone.
 
-use super::{attention, env_link};
+use super::attention;
 use crate::{
-    components::{self, Tone},
+    components::{self, Tone, env_link},
     layout::Refresh,
     page_context::{ApiResult, PageContext},
 };

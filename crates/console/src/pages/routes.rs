@@ -1,8 +1,8 @@
 //! Routes and the instances that they lead to.
 
-use super::{env_link, next_page};
+use super::next_page;
 use crate::{
-    components::{Column, state, table},
+    components::{Column, env_link, state, table},
     layout::Refresh,
     page_context::PageContext,
 };

@@ -4,7 +4,8 @@ use super::next_page;
 use crate::{
     actions::Action,
     components::{Column, card, head, list_with},
-    forms::{Field, FormData, Forms, Kind, ROW, row_link},
+    form_fields::{Field, FormData, Kind},
+    forms::{Forms, ROW, row_link},
     layout::Refresh,
     page_context::PageContext,
 };

@@ -7,7 +7,8 @@ use super::{
 use crate::{
     actions::{Action, repeated},
     components::{Column, card, head, list_with, span},
-    forms::{Field, Forms, Kind, ROW, row_link},
+    form_fields::{Field, Kind},
+    forms::{Forms, ROW, row_link},
     layout::Refresh,
     page_context::{ApiResult, PageContext},
 };

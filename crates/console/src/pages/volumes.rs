@@ -2,16 +2,16 @@
 
 use super::{
     app::AppPage,
-    env_link,
     graphs::{self, Subject},
     host_link, next_page,
 };
 use crate::{
     actions::Action,
     components::{
-        Column, Tone, badge, card, list, maybe_time, meter, or_dash, size, size_of_limit, state, table, time,
+        Column, Tone, badge, card, env_link, list, maybe_time, meter, or_dash, size, size_of_limit, state,
+        table, time,
     },
-    forms::{Field, Kind, REASON},
+    form_fields::{Field, Kind, REASON},
     layout::Refresh,
     page_context::{ApiResult, PageContext},
 };

@@ -1,29 +1,16 @@
-//! The command line. Arguments of larger commands are beside their code, below `commands` and `roles`.
+//! Options that many commands and roles share. Arguments of one command are beside its code.
 
-pub mod flags;
-pub mod passwords;
-#[cfg(test)]
-mod tests;
 pub mod time_spec;
 
-use crate::{commands::Daily, output::Form};
-use clap::{ArgMatches, Args, Parser, Subcommand};
+use crate::output::Form;
+use clap::{ArgMatches, Args, Subcommand, parser::ValueSource};
 use holdfast_types::{DurationMs, Name, RequestId};
+use std::path::PathBuf;
 
 /// The maximum width of help.
 pub const HELP_COLUMNS: usize = 100;
 
-/// Run container images, route traffic to them, and keep serving when parts of the platform fail
-#[derive(Debug, Parser)]
-#[command(name = "holdfast", version, max_term_width = HELP_COLUMNS, disable_help_subcommand = true)]
-pub struct Cli {
-    #[command(flatten)]
-    pub global: Global,
-    #[command(subcommand)]
-    pub command: Command,
-}
-
-/// Options of many commands; [`flags`] says which command uses which.
+/// Options of many commands; `cli::global_flags` says which command uses which.
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Global options")]
 pub struct Global {
@@ -86,7 +73,7 @@ pub struct TypedScope {
 impl Global {
     /// Takes note of which options were typed, and which come from variables.
     pub fn note_typed(&mut self, matches: &ArgMatches) {
-        let is_typed = |flag: &str| flags::is_typed(matches, flag);
+        let is_typed = |flag: &str| is_typed(matches, flag);
         self.typed = TypedScope {
             org: self.org.clone().filter(|_| is_typed("org")),
             app: self.app.clone().filter(|_| is_typed("app")),
@@ -111,15 +98,6 @@ impl Global {
     }
 }
 
-#[derive(Debug, Subcommand)]
-pub enum Command {
-    #[cfg(feature = "roles")]
-    #[command(flatten)]
-    Role(Box<crate::roles::Role>),
-    #[command(flatten)]
-    Daily(Daily),
-}
-
 // The subcommand of a command that also runs without one. A doc comment here would replace the help of that command.
 #[derive(Debug, Args)]
 pub struct OptionalVerb<V: Subcommand> {
@@ -133,4 +111,28 @@ pub struct YesArgs {
     /// Do not ask for confirmation
     #[arg(long, short)]
     pub yes: bool,
+}
+
+/// Whether a flag, by its long name, is on the command line.
+pub(crate) fn is_typed(matches: &ArgMatches, flag: &str) -> bool {
+    matches.value_source(&flag.replace('-', "_")) == Some(ValueSource::CommandLine)
+}
+
+/// The key that encrypts backups: 32 bytes as base64.
+#[derive(Clone, Debug, Args)]
+#[group(multiple = false)]
+pub struct KeyArgs {
+    /// The file with the key of the backups; only its owner may have access
+    #[arg(long, value_name = "FILE")]
+    pub key_file: Option<PathBuf>,
+    /// A shell command that prints the key of the backups
+    #[arg(long, value_name = "COMMAND")]
+    pub key_command: Option<String>,
+}
+
+impl KeyArgs {
+    /// Whether there is a key.
+    pub fn is_given(&self) -> bool {
+        self.key_file.is_some() || self.key_command.is_some()
+    }
 }

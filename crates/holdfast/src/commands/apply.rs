@@ -1,8 +1,8 @@
 //! `apply`, `deploy` and `rollback`: show the difference, ask, send, wait, print the receipt
 
 use super::{
-    compose::{self, Consent, Secrets},
-    previews,
+    init_from_compose::{self, Consent, Secrets},
+    preview_manifest,
     registries::with_import,
     urls::{self, Serving, WithUrls},
     write_progress,
@@ -11,9 +11,10 @@ use crate::{
     args::{Global, YesArgs},
     context::{Context, EnvironmentName},
     failure::Failure,
-    images, interrupt,
+    images,
     manifest::{self, Loaded, Target},
     output::{self, Form},
+    prompt::{ask, confirm, has_terminal, not_confirmed},
 };
 use clap::Args;
 use holdfast_api::{
@@ -48,7 +49,7 @@ pub struct ApplyArgs {
     #[arg(long, value_name = "PORT")]
     pub take_port: Vec<u16>,
     #[command(flatten)]
-    pub compose: compose::ComposeArgs,
+    pub compose: init_from_compose::ComposeArgs,
     #[command(flatten)]
     pub yes: YesArgs,
 }
@@ -72,7 +73,9 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
     let env = context.env.as_str();
     let target = if args.expires.is_some() { Target::Preview(env) } else { Target::Env(env) };
     let (loaded, mut secrets) =
-        match compose::translated(context, &args.file, &args.compose, global, consent, target).await? {
+        match init_from_compose::translated(context, &args.file, &args.compose, global, consent, target)
+            .await?
+        {
             Some(translated) => translated,
             None => (manifest::read(file, target)?, Secrets::new()),
         };
@@ -82,7 +85,8 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
             value.ok_or_else(|| Failure::usage(format!("the variable {name} is not set"), "export it"))?;
         secrets.insert(name, SecretText::new(value));
     }
-    let Loaded { mut manifest, builds, home, .. } = previews::manifest_for(context, loaded, target).await?;
+    let Loaded { mut manifest, builds, home, .. } =
+        preview_manifest::manifest_for(context, loaded, target).await?;
     if let Some(app) = global.app.as_ref().filter(|app| **app != manifest.app) {
         let named = file.unwrap_or(Path::new(manifest::HERE));
         return Err(Failure::usage(
@@ -205,22 +209,6 @@ fn difference(env: &EnvironmentName, changes: &[Difference], print: fn(&str)) {
     }
 }
 
-/// Asks for confirmation, unless `--yes` was given. Fails without a terminal.
-pub fn confirm(yes: YesArgs, question: &str) -> Result<(), Failure> {
-    if yes.yes {
-        return Ok(());
-    }
-    if !has_terminal() {
-        let what = "confirmation required, but there is no terminal; nothing was sent";
-        return Err(not_confirmed(what, "the same command with --yes"));
-    }
-    let answer = ask(&format!("{question} [y/N] "))?;
-    match answer.to_ascii_lowercase().as_str() {
-        "y" | "yes" => Ok(()),
-        _ => Err(not_confirmed("not confirmed; nothing was sent", "run the command again and answer yes")),
-    }
-}
-
 /// Asks for the number of a port that another program uses; scripts pass `--take-port`.
 fn confirm_port(yes: YesArgs, port: u16) -> Result<(), Failure> {
     let next = format!("the same command with --take-port {port}, or another port");
@@ -235,30 +223,6 @@ fn confirm_port(yes: YesArgs, port: u16) -> Result<(), Failure> {
     } else {
         Err(not_confirmed(&format!("port {port} was not confirmed; nothing was sent"), &next))
     }
-}
-
-pub(super) fn has_terminal() -> bool {
-    std::io::stdin().is_terminal() && std::io::stderr().is_terminal()
-}
-
-/// Reads one line from the terminal.
-pub(super) fn ask(question: &str) -> Result<String, Failure> {
-    let interrupted =
-        not_confirmed("not confirmed: interrupted; nothing was sent", "run the command again and answer yes");
-    interrupt::set_failure(interrupted, Form::Text);
-    let mut err = std::io::stderr();
-    output::ask(&mut err, question)
-        .map_err(|error| Failure::local(format!("cannot ask for confirmation: {error}")))?;
-    let mut answer = String::new();
-    std::io::stdin()
-        .read_line(&mut answer)
-        .map_err(|error| Failure::local(format!("the answer cannot be read: {error}")))?;
-    interrupt::clear_failure();
-    Ok(answer.trim().to_owned())
-}
-
-fn not_confirmed(what: &str, next: &str) -> Failure {
-    Failure::new(Code::ConfirmationRequired, what, next)
 }
 
 /// Deploys an image with the current manifest or, for a new app, with a minimal one.

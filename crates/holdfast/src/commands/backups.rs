@@ -2,7 +2,7 @@
 
 use super::{
     confirm::{self, Action, OptionalReasonArgs, Resolve, quoted},
-    volumes::store,
+    volumes::backup_store,
     write_progress,
 };
 use crate::{context::Context, failure::Failure, output};
@@ -19,7 +19,7 @@ pub enum BackupsVerb {
     Enable(EnableArgs),
     #[cfg(feature = "roles")]
     #[command(flatten)]
-    Offline(super::offline::recovery::RecoveryVerb),
+    Offline(crate::commands::offline::recover_from_backups::RecoveryVerb),
 }
 
 #[derive(Debug, Args)]
@@ -61,7 +61,8 @@ pub async fn run(context: &Context, verb: Option<BackupsVerb>) -> Result<(), Fai
 
 async fn enable(context: &Context, args: EnableArgs) -> Result<(), Failure> {
     let EnableArgs { url, key_file, replace, node, skip_check, why } = args;
-    let request = BackupStoreRequest { node, skip_check, ..store::request(&url, key_file.as_deref())? };
+    let request =
+        BackupStoreRequest { node, skip_check, ..backup_store::request(&url, key_file.as_deref())? };
     if replace {
         let file = key_file.map(|file| format!(" --key-file {}", quoted(&file.to_string_lossy())));
         let file = file.unwrap_or_default();

@@ -5,7 +5,7 @@
 //! - a person confirms what was shown: the token belongs to the explanation.
 //! - an action is sent once. If its outcome is unknown, the command says how to find it out.
 
-use super::confirmation_text;
+use super::confirm_text;
 use crate::{
     commands::write,
     context::Context,
@@ -149,11 +149,11 @@ pub fn settle(
     if args.explain || !form.is_text() || !has_terminal {
         match form {
             Form::Json => output::outcome_json(explained),
-            Form::Text => output::outcome(&confirmation_text::text(explained)),
+            Form::Text => output::outcome(&confirm_text::text(explained)),
         }
         return if args.explain { Ok(None) } else { Err(confirmation_required(explained, command())) };
     }
-    output::notes(confirmation_text::text(explained).trim_end());
+    output::notes(confirm_text::text(explained).trim_end());
     let interrupted = format!("{} was not confirmed: interrupted; nothing was done", explained.act);
     interrupt::set_failure(Problem::new(Code::ConfirmationRequired, interrupted).into(), form);
     let answer = ask(explained, &mut std::io::stdin().lock(), &mut std::io::stderr());

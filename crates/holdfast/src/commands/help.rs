@@ -1,8 +1,8 @@
 //! `help`: the grouped list of commands, the help of one command, and the page of an error code. Contacts no server.
 
-use crate::{args::Cli, failure::Failure, output};
+use crate::{failure::Failure, output};
 use clap::{
-    Command, CommandFactory as _,
+    Command,
     builder::{StyledStr, Styles},
 };
 use holdfast_api::Code;
@@ -26,8 +26,7 @@ const GROUPS: [(&str, &str); 5] = [
 const SIMILARITY_MIN: f64 = 0.8;
 
 /// The command line with its commands listed in groups. clap has only one heading for all subcommands.
-pub fn grouped() -> Command {
-    let cli = Cli::command();
+pub fn grouped(cli: Command) -> Command {
     let groups = GROUPS.map(|(heading, names)| section(&cli, heading, names).ansi().to_string());
     let header = cli.get_styles().get_header();
     let template = format!(
@@ -45,14 +44,14 @@ pub fn example(words: &str) -> String {
 }
 
 /// Prints the page of an error code, or the help of a command.
-pub fn run(topic: &[String]) -> Result<(), Failure> {
+pub fn run(cli: Command, topic: &[String]) -> Result<(), Failure> {
     if let [word] = topic
         && let Ok(code) = word.parse::<Code>()
     {
         output::raw(code.page().as_bytes());
         return Ok(());
     }
-    command_help(topic)?.exit()
+    command_help(cli, topic)?.exit()
 }
 
 /// One group, aligned and wrapped by clap.
@@ -72,8 +71,8 @@ fn section(cli: &Command, heading: &'static str, names: &'static str) -> StyledS
 }
 
 /// What `holdfast PATH --help` prints, which clap returns as an error.
-fn command_help(path: &[String]) -> Result<clap::Error, Failure> {
-    let cli = grouped();
+fn command_help(cli: Command, path: &[String]) -> Result<clap::Error, Failure> {
+    let cli = grouped(cli);
     let mut parent = &cli;
     for (index, word) in path.iter().enumerate() {
         parent = parent.find_subcommand(word).ok_or_else(|| unknown(parent, &path[..index], word))?;
@@ -107,7 +106,7 @@ mod tests {
 
     fn help(topic: &str) -> Result<String, Failure> {
         let path: Vec<String> = topic.split_whitespace().map(str::to_owned).collect();
-        command_help(&path).map(|help| help.to_string())
+        command_help(Cli::command(), &path).map(|help| help.to_string())
     }
 
     /// The examples in the help of a command and of all below it, each with the name of its command.

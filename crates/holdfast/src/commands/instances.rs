@@ -1,7 +1,7 @@
 //! `ps`, `top`, `scale` and `restart`
 
-use super::{apply::confirm, write_progress};
-use crate::{args::YesArgs, context::Context, failure::Failure, output};
+use super::write_progress;
+use crate::{args::YesArgs, context::Context, failure::Failure, output, prompt::confirm};
 use holdfast_api::{
     EnvStatus, InstanceRow, InstanceState, RestartRequest, ScaleRequest, percent, rounded_size, routes,
 };

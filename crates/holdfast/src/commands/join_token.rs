@@ -4,7 +4,7 @@ use super::{confirm::quoted, write_progress};
 use crate::{
     context::Context,
     failure::Failure,
-    node::{MachineRole, host_name, node_roles, parse_role},
+    node_names::{MachineRole, host_name, node_roles, parse_role},
     output,
 };
 use clap::Args;

@@ -10,10 +10,9 @@ mod backups;
 mod certificates;
 mod channels;
 mod cluster;
-mod compose;
 mod config;
 pub mod confirm;
-mod confirmation_text;
+mod confirm_text;
 mod contexts;
 mod delete;
 mod deploy_progress;
@@ -26,6 +25,7 @@ mod exec;
 mod explain;
 pub mod help;
 mod images;
+mod init_from_compose;
 mod instances;
 mod join_token;
 mod logs;
@@ -37,7 +37,7 @@ mod nodes;
 #[cfg(feature = "roles")]
 mod offline;
 mod orgs;
-mod previews;
+mod preview_manifest;
 mod quotas;
 mod registries;
 mod requests;
@@ -58,35 +58,29 @@ pub mod without_roles;
 mod write;
 mod write_progress;
 
-#[cfg(feature = "roles")]
-pub use self::{
-    cluster::args::KeyArgs as BackupKeyArgs,
-    offline::{database, recover::finish as finish_recovery, setup},
-};
 #[cfg(test)]
 pub use config::SAMPLES as CONFIG_SAMPLES;
+#[cfg(feature = "roles")]
+pub use offline::cluster_init_join;
 
 use crate::{
-    args::{Cli, Global, OptionalVerb, YesArgs},
+    args::{Global, OptionalVerb, YesArgs},
     context::Context,
     failure::Failure,
     output,
 };
-use clap::{CommandFactory as _, Subcommand};
+use clap::Subcommand;
 use help::example;
 use holdfast_api::routes;
 use holdfast_types::{DurationMs, Name};
 use std::path::PathBuf;
-
-/// The default time that the command line waits for convergence.
-pub(crate) const WAIT_DEFAULT: DurationMs = DurationMs::from_secs(600);
 
 /// Commands of users and scripts.
 #[derive(Debug, Subcommand)]
 pub enum Daily {
     /// Write a holdfast.toml from a Compose file, a Dockerfile or a Procfile
     #[command(after_help = example("init --file compose.yaml --publish 8080"))]
-    Init(compose::InitArgs),
+    Init(init_from_compose::InitArgs),
     /// Deploy the app in a manifest, after showing the difference
     #[command(after_help = example("apply --file shop.toml --env staging"))]
     Apply(apply::ApplyArgs),
@@ -247,7 +241,7 @@ pub enum Daily {
     /// Read and verify a log on disk, offline
     #[cfg(feature = "roles")]
     #[command(subcommand)]
-    Log(offline::raft_log::LogVerb),
+    Log(offline::log_inspect::LogVerb),
     /// List, verify or rebuild read views
     Views(OptionalVerb<views::ViewsVerb>),
     /// Check this machine and the server for problems
@@ -282,16 +276,16 @@ pub enum Daily {
     },
 }
 
-/// Runs one command to its end.
-pub fn run(command: Daily, global: Global) -> Result<(), Failure> {
+/// Runs one command to its end. `cli` describes the whole command line, for help, completion and the manual.
+pub fn run(command: Daily, global: Global, cli: fn() -> clap::Command) -> Result<(), Failure> {
     // Reads files of this machine only: it needs no server and no context.
     let command = match command {
         Daily::Contexts(OptionalVerb { verb }) => return contexts::run(verb, &global),
-        Daily::Init(args) => return compose::init(&args, &global),
-        Daily::Help { topic } => return help::run(&topic),
+        Daily::Init(args) => return init_from_compose::init(&args, &global),
+        Daily::Help { topic } => return help::run(cli(), &topic),
         Daily::Completion { shell } => {
             let mut text = Vec::new();
-            clap_complete::generate(shell, &mut Cli::command(), "holdfast", &mut text);
+            clap_complete::generate(shell, &mut cli(), "holdfast", &mut text);
             output::raw(&text);
             return Ok(());
         }
@@ -300,7 +294,7 @@ pub fn run(command: Daily, global: Global) -> Result<(), Failure> {
             return Ok(());
         }
         Daily::Manual { dir } => {
-            return clap_mangen::generate_to(Cli::command(), &dir)
+            return clap_mangen::generate_to(cli(), &dir)
                 .map_err(|error| Failure::local(format!("{}: {error}", dir.display())));
         }
         command => command,

@@ -1,7 +1,11 @@
 //! `nodes label` and `nodes drain --wait`
 
-use super::{WAIT_DEFAULT, write_progress};
-use crate::{context::Context, failure::Failure, output::Progress};
+use super::write_progress;
+use crate::{
+    context::{Context, WAIT_DEFAULT},
+    failure::Failure,
+    output::Progress,
+};
 use holdfast_api::{Code, NodeSettings, routes};
 use holdfast_types::{LabelValue, Name, ParseError, limits};
 use tokio::time::Instant;

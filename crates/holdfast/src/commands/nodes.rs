@@ -2,7 +2,7 @@
 
 use super::{
     confirm::{self, Action, OptionalReasonArgs, Resolve, quoted},
-    confirmation_text,
+    confirm_text,
     delete::{self, NodeArgs},
     join_token, node_label_drain, write_progress,
 };
@@ -103,7 +103,7 @@ async fn revoke(context: &Context, NodeArgs { node, why }: NodeArgs) -> Result<(
     }
     match context.client.explain_act(&path, fresh_request_id(), &ActRequest::default()).await {
         Ok(explained) => {
-            output::outcome(&format!("What the host knew:\n{}", confirmation_text::table(&explained.facts)));
+            output::outcome(&format!("What the host knew:\n{}", confirm_text::table(&explained.facts)));
         }
         Err(error) => output::note(&format!("note: cannot list what the host knew: {error}")),
     }

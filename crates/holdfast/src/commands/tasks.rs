@@ -1,8 +1,8 @@
 //! `holdfast tasks`: tasks and their runs.
 
-use super::{WAIT_DEFAULT, logs, write::Executed, write_progress};
+use super::{logs, write::Executed, write_progress};
 use crate::{
-    context::{Context, EnvironmentName},
+    context::{Context, EnvironmentName, WAIT_DEFAULT},
     failure::Failure,
     output::{self, Progress},
 };

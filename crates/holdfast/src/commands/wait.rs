@@ -1,8 +1,8 @@
 //! `wait`: for a converged or healthy environment, the end of a deploy, a ready server or an event
 
-use super::{WAIT_DEFAULT, environments::verdict_lines, write_progress};
+use super::{environments::verdict_lines, write_progress};
 use crate::{
-    context::Context,
+    context::{Context, WAIT_DEFAULT},
     failure::Failure,
     output::{self, Progress},
 };

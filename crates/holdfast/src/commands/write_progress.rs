@@ -3,13 +3,12 @@
 //! A deploy continues if its server fails: reads are repeated until they succeed or time out.
 
 use super::{
-    WAIT_DEFAULT,
     deploy_progress::Table,
     urls::{self, Serving, WithUrls},
     write::Executed,
 };
 use crate::{
-    context::{Context, EnvironmentName},
+    context::{Context, EnvironmentName, WAIT_DEFAULT},
     failure::Failure,
     output::{self, Form, Progress},
 };

@@ -6,7 +6,7 @@
 //! There is one context per server ([`saved`]); `--context` or the URL of the server selects it.
 //! Without `--server`, a context also uses the servers that its cluster announces.
 
-mod learned;
+mod announced_servers;
 pub mod saved;
 pub mod sudo_user;
 
@@ -16,6 +16,7 @@ use crate::{
     manifest,
     output::{self, Form},
 };
+use announced_servers::Learned;
 use holdfast_api::{
     Client, Code, ServerAddress as Server,
     operation::{List, One, PathParams},
@@ -24,10 +25,12 @@ use holdfast_api::{
 };
 use holdfast_rt::{Clock as _, Random as _};
 use holdfast_types::{DeployId, DurationMs, Name, RequestId, Timestamp, limits};
-use learned::Learned;
 use saved::{Saved, saved_path};
 use serde::{Serialize, de::DeserializeOwned};
 use std::{fmt::Display, time::Duration};
+
+/// The default time that the command line waits for convergence.
+pub(crate) const WAIT_DEFAULT: DurationMs = DurationMs::from_secs(600);
 
 /// Servers that one command line can name.
 const CLIENT_SERVERS: usize = 16;

@@ -11,10 +11,10 @@ mod push;
 
 use crate::{
     args::YesArgs,
-    commands::apply::confirm,
     context::Context,
     failure::Failure,
     manifest::{Build, Builds, LOCAL, absolute_reference},
+    prompt::confirm,
 };
 use engine::Engine;
 use holdfast_api::{Code, routes};

@@ -3,8 +3,8 @@
 //! The file is turned into flags behind the given ones, for each option that is neither on the command line nor in the
 //! environment. So an option has one parser and one error text, wherever it comes from.
 
-use crate::{args::Cli, failure::Failure, files};
-use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory as _, parser::ValueSource};
+use crate::{failure::Failure, files};
+use clap::{Arg, ArgAction, ArgMatches, Command, parser::ValueSource};
 use std::{
     ffi::OsString,
     path::{Path, PathBuf},
@@ -22,12 +22,12 @@ const FILE_BYTES: u64 = 64 << 10;
 ///
 /// # Errors
 /// The file cannot be read, is not TOML, or has an unknown key.
-pub fn extend(mut line: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
+pub fn extend(cli: fn() -> Command, mut line: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
     // Errors of the command line are reported when it is parsed again.
-    let Ok(matches) = Cli::command().try_get_matches_from(&line) else { return Ok(line) };
+    let Ok(matches) = cli().try_get_matches_from(&line) else { return Ok(line) };
     let Some((role, given)) = matches.subcommand() else { return Ok(line) };
     let Ok(Some(path)) = given.try_get_one::<PathBuf>(FLAG) else { return Ok(line) };
-    let mut command = Cli::command();
+    let mut command = cli();
     // Adds the global options to each role. This takes as long as all the rest of a start.
     command.build();
     let role = command.find_subcommand(role).expect("it was matched");
@@ -39,7 +39,7 @@ pub fn extend(mut line: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
 
 /// The other way round: the given flags of a role as keys of a file. Global ones, such as the token, are not among them.
 pub fn table(role: &str, given: &ArgMatches) -> toml::Table {
-    let command = Cli::command();
+    let command = super::commands();
     let mut table = toml::Table::new();
     for arg in command.find_subcommand(role).expect("a role").get_arguments() {
         let (id, Some(long)) = (arg.get_id().as_str(), arg.get_long()) else { continue };
@@ -108,10 +108,12 @@ fn flags(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::Cli;
     use crate::{
-        args::Command as Parsed,
+        cli::Command as Parsed,
         roles::{Role, server::ServerArgs},
     };
+    use clap::CommandFactory as _;
     use clap::Parser as _;
 
     fn line(words: &[&str]) -> Vec<OsString> {
@@ -124,7 +126,8 @@ mod tests {
         std::fs::write(&path, text).expect("written");
         let path = path.display().to_string();
         let words = [&["holdfast", "server", "--config", &path], more].concat();
-        let cli = Cli::try_parse_from(extend(line(&words))?).map_err(|error| Failure::usage_of(&error))?;
+        let cli = Cli::try_parse_from(extend(Cli::command, line(&words))?)
+            .map_err(|error| Failure::usage_of(&error))?;
         match cli.command {
             Parsed::Role(role) => match *role {
                 Role::Server(args) => Ok(args),
@@ -170,7 +173,7 @@ mod tests {
     #[test]
     fn other_commands_and_invalid_args_pass_unchanged() {
         for words in [&["holdfast", "ps"][..], &["holdfast", "server", "--nonsense"], &["holdfast"]] {
-            assert_eq!(extend(line(words)).expect("nothing to do"), line(words));
+            assert_eq!(extend(Cli::command, line(words)).expect("nothing to do"), line(words));
         }
     }
 }

@@ -10,7 +10,7 @@ use crate::{
     context::{DEFAULT_SERVER, fresh_request_id, pinned, servers},
     failure::Failure,
     files,
-    node::host_name,
+    node_names::host_name,
 };
 use clap::Args;
 use holdfast_api::{ClientError, EnrolRequest, Enrolled, Fingerprint, NodeClient, ServerAddress};

@@ -3,12 +3,12 @@
 //! The directory holds the data of agent and edge in `agent/` and `edge/`, and the identity of the node in `node.toml`.
 
 use super::{
-    child::{Spec, Supervised},
     options::RoutingArgs,
     ports, process,
+    supervised_child::{Spec, Supervised},
 };
-use crate::{args::Cli, failure::Failure, node::role_name};
-use clap::{ArgMatches, CommandFactory as _, parser::ValueSource};
+use crate::{failure::Failure, node_names::role_name};
+use clap::{ArgMatches, parser::ValueSource};
 use holdfast_rt::{Disk as _, DiskLock, RealDisk};
 use holdfast_types::{limits, plan::NodeRole};
 use std::{
@@ -163,7 +163,7 @@ fn lock(data_dir: &Path, command: &str) -> Result<Option<Box<dyn DiskLock>>, Fai
 fn forwarded(given: &ArgMatches, role: &str) -> Vec<OsString> {
     /// Options that are set here.
     const SET: [&str; 3] = ["config", "data-dir", "listen"];
-    let command = Cli::command();
+    let command = super::commands();
     let mut options = Vec::new();
     for arg in command.find_subcommand(role).expect("a role").get_arguments() {
         let (id, Some(long)) = (arg.get_id().as_str(), arg.get_long()) else { continue };
@@ -185,6 +185,8 @@ fn forwarded(given: &ArgMatches, role: &str) -> Vec<OsString> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::Cli;
+    use clap::CommandFactory as _;
 
     #[test]
     fn each_role_gets_the_options_that_it_takes() {

@@ -5,20 +5,23 @@
 
 mod acme;
 mod agent;
-mod child;
 pub mod config_file;
+pub mod database;
 mod edge;
 pub mod identity;
 mod join;
 mod login_providers;
 pub mod machine;
+pub mod offline_log;
 pub mod options;
 mod overlay;
 pub mod owner_token;
 mod ports;
 pub mod process;
+pub mod recovery_plan;
 mod sd_notify;
 mod server;
+mod supervised_child;
 mod up;
 
 pub use server::start_failure as server_start_failure;
@@ -47,6 +50,11 @@ pub enum Role {
         /// The directory that the agent has prepared
         directory: PathBuf,
     },
+}
+
+/// The roles as subcommands, each with its own options and without the global ones.
+fn commands() -> clap::Command {
+    Role::augment_subcommands(clap::Command::new("holdfast"))
 }
 
 /// Runs a role until it is stopped. `command_line` is the parsed command line with all its subcommands.

@@ -1,7 +1,7 @@
 //! Options that several roles take. `up` passes them on to the roles that it starts.
 
 use super::acme::AcmeArgs;
-use crate::{commands::BackupKeyArgs, failure::Failure};
+use crate::{args::KeyArgs, failure::Failure};
 use clap::Args;
 use holdfast_egress::{Network, Policy};
 use holdfast_oci::{DockerConfig, Registries, Settings};
@@ -183,8 +183,8 @@ pub struct BackupsArgs {
 
 impl BackupsArgs {
     /// Where the key of the backups comes from.
-    pub fn key(&self) -> BackupKeyArgs {
-        BackupKeyArgs { key_file: self.backup_key_file.clone(), key_command: self.backup_key_command.clone() }
+    pub fn key(&self) -> KeyArgs {
+        KeyArgs { key_file: self.backup_key_file.clone(), key_command: self.backup_key_command.clone() }
     }
 }
 
@@ -311,7 +311,7 @@ fn address_or_network(text: &str) -> Result<IpPrefix, holdfast_types::ParseError
 #[cfg(test)]
 mod tests {
     use crate::{
-        args::{Cli, Command},
+        cli::{Cli, Command},
         roles::{Role, server::ServerArgs},
     };
     use clap::Parser as _;

@@ -7,7 +7,7 @@ use super::{
     process::{self, error_chain},
     sd_notify,
 };
-use crate::{commands, context::DEFAULT_ORG, failure::Failure};
+use crate::{context::DEFAULT_ORG, failure::Failure, roles::recovery_plan};
 use clap::Args;
 use holdfast_log::wal::OpenError;
 use holdfast_server::{
@@ -37,7 +37,7 @@ pub struct ServerArgs {
 pub async fn run(args: ServerArgs, passed_on: String) -> Result<(), Failure> {
     let shutdown = process::shutdown_signal()?;
     let data_dir = process::data_dir(&args.common.data_dir)?;
-    commands::finish_recovery(&data_dir)?;
+    recovery_plan::finish(&data_dir)?;
     let control = args.control;
     let providers =
         control.providers.as_deref().map(|file| login_providers::load(file, args.listen)).transpose()?;
@@ -67,7 +67,7 @@ pub async fn run(args: ServerArgs, passed_on: String) -> Result<(), Failure> {
         Err(error) => return Err(start_failure(&error, &data_dir)),
     };
     server.core().heartbeats().set_lease(control.node_lease);
-    server.introduce(args.name.unwrap_or_else(crate::node::host_name), passed_on);
+    server.introduce(args.name.unwrap_or_else(crate::node_names::host_name), passed_on);
     let url = server.url();
     if let Some(secret) = server.first_owner().filter(|_| !args.leave_owner_token) {
         owner_token::hand_over(&url, secret.reveal(), &data_dir);

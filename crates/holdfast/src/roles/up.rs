@@ -13,22 +13,19 @@
 
 use super::{
     agent::require_root,
-    child::{FirstStart, Spec, Supervised},
     identity::{Identity, NewNode},
     machine::Machine,
     options::{CommonArgs, ControlPlaneArgs, InstancesArgs, RoutingArgs},
     overlay::OverlayArgs,
     owner_token, process, sd_notify,
+    supervised_child::{FirstStart, Spec, Supervised},
 };
 use crate::{
     args::Global,
-    commands::{
-        WAIT_DEFAULT,
-        database::{self, DatabaseArgs, StandbyArgs},
-    },
-    context::{Context, fresh_request_id},
+    context::{Context, WAIT_DEFAULT, fresh_request_id},
     failure::Failure,
     output,
+    roles::database::{self, DatabaseArgs, StandbyArgs},
 };
 use clap::{ArgMatches, Args};
 use holdfast_api::{Client, JoinTokenRequest, routes};

@@ -6,7 +6,7 @@ use crate::browser::{
     driver::{Browser, ENTER, NARROW, WIDE},
     fixture::{Console, PASSWORD, http_get},
 };
-use holdfast_testkit::{Registry, image::build_busybox};
+use holdfast_testkit::{Registry, build_busybox};
 use std::net::Ipv4Addr;
 
 const SHOP: &str = r#"app = "shop"

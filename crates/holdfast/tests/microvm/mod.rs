@@ -8,7 +8,7 @@ mod serving;
 mod volumes;
 
 use crate::support::{eventually, get_page, new_platform, temp_dir, wait_until};
-use holdfast_testkit::{Cli, Platform, Stamp, image::build_busybox, microvm::first_qemu};
+use holdfast_testkit::{Cli, Platform, Stamp, build_busybox, microvm::first_qemu};
 use serde_json::Value;
 use std::fs;
 

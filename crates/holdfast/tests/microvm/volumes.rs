@@ -4,8 +4,7 @@
 use super::{in_microvm, is_guest};
 use crate::volumes::volume_cluster::{VolumeCluster, assert_contains, assert_refused, text};
 use holdfast_testkit::{
-    Failure, Outcome, Stamp,
-    image::build_busybox,
+    Failure, Outcome, Stamp, build_busybox,
     microvm::{first_qemu, is_emulated},
 };
 use std::{

@@ -24,16 +24,15 @@ mod hanging_disk;
 mod interrupted_promotion;
 mod members;
 mod net;
-mod observations;
 mod recovery;
 mod round;
 mod server;
 mod sim_cluster;
 mod slow_epoch;
 
+pub use crate::invariants::observations::{Call, Claim, Observations, PromotionRequest};
 pub use coverage_counters::Tally;
 pub use interrupted_promotion::{Cut, CutShort, Victim, When, cut_short};
-pub use observations::{Call, Claim, Observations, PromotionRequest};
 pub use slow_epoch::{SlowEpoch, slow_epoch};
 
 use crate::Violation;

@@ -6,12 +6,11 @@ use super::{
     clock::MachineClock,
     disk::LifeDisk,
     net::{NetworkConditions, number},
-    observations::Observations,
     server::{self, Running},
 };
 use crate::{
     Violation,
-    invariants::{one_authority, time_is_of_a_majority},
+    invariants::{observations::Observations, one_authority, time_is_of_a_majority},
 };
 use bytes::Bytes;
 use holdfast_domain::{Event, codec};

@@ -1,8 +1,11 @@
 //! The control plane of a round: production decisions and planners over a log in memory, and the deliberate
 //! mistakes.
 
-use super::{Mistake, Tally, machine::Machine};
-use crate::invariants::{partial_view_removes_nothing::Heard, task_starts_once::Starts};
+use super::{Mistake, Tally};
+use crate::{
+    invariants::{partial_view_removes_nothing::Heard, task_starts_once::Starts},
+    machine::Machine,
+};
 use holdfast_domain::{
     Actor, Alert, Command, Confirmation, Confirmed, Content, Context, Envelope, Event, InstanceCommand,
     NodeHealth, PARTIAL_VIEW_REMOVES_NOTHING, Rejection, SchedulerCommand, SchedulerEvent, State,

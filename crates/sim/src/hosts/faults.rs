@@ -1,6 +1,7 @@
 //! Injects and repairs faults of hosts and leaders.
 
-use super::{machine::random_time_within, sim_hosts::SimHosts};
+use super::sim_hosts::SimHosts;
+use crate::machine::random_time_within;
 use holdfast_domain::{Command, NodeCommand};
 use holdfast_types::{ByteSize, Timestamp, plan::NodeRole};
 

@@ -14,7 +14,6 @@
 
 mod control;
 mod faults;
-pub(crate) mod machine;
 mod sim_hosts;
 mod tasks;
 mod volumes;

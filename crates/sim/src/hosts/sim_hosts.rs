@@ -1,16 +1,13 @@
 //! One round, tick by tick: messages between the control plane and the machines, and the checks.
 
-use super::{
-    CONVERGENCE, FAULTS, Mistake, TICK,
-    control::Control,
-    machine::{Link, Machine},
-};
+use super::{CONVERGENCE, FAULTS, Mistake, TICK, control::Control};
 use crate::{
     Violation,
     invariants::{
         converges, memory_is_never_oversubscribed, one_writer, partial_view_removes_nothing,
         route_is_never_crossed, unique_runs_once,
     },
+    machine::{Link, Machine},
 };
 use holdfast_domain::{
     Command, InstanceCommand, node_plans,

@@ -1,17 +1,15 @@
 //! Tasks in a round: what manifests declare, how machines end runs, and what operators do about them.
 
 use super::{
-    machine::{Machine, Stage},
     sim_hosts::SimHosts,
     workload::{name, pick},
 };
 use holdfast_domain::{Command, runs::RunCommand};
 use holdfast_rt::SimRandom;
 use holdfast_types::{
-    ByteSize, DurationMs, InstanceId, Timestamp,
+    ByteSize, DurationMs,
     manifest::{Manifest, Process, Task, When},
-    plan::{Change, Desired},
-    run::{Outcome, RunEnd},
+    run::Outcome,
 };
 
 /// Adds a migration, a task that runs every minute, both or none.
@@ -28,41 +26,6 @@ pub(super) fn declare_tasks(manifest: &mut Manifest, random: &SimRandom) {
         let schedule = Some("* * * * *".to_owned());
         let overlap = random.percent(20);
         manifest.tasks.insert(name("report"), Task { schedule, overlap, ..task() });
-    }
-}
-
-impl Machine {
-    /// Ends the runs that are over, were cut off by a loss of power, or must not start any more.
-    pub(super) fn end_runs(&mut self, now: Timestamp, random: &SimRandom) {
-        let planned = |id: &InstanceId| self.plan.as_ref().and_then(|plan| plan.instances.get(id));
-        let ended = |outcome| (outcome, Change::Ended(RunEnd::new(outcome, "")));
-        let mut ends = Vec::new();
-        for (id, _) in self.runs.iter().filter(|(_, outcome)| outcome.is_none()) {
-            let is_wanted = planned(id).is_some_and(|wanted| wanted.desired == Desired::Running);
-            let outcome = match self.processes.get(id).map(|process| process.stage) {
-                None => Outcome::Unknown,
-                Some(Stage::Running { until }) if now >= until => {
-                    if random.percent(80) {
-                        Outcome::Succeeded
-                    } else {
-                        Outcome::Failed
-                    }
-                }
-                Some(_) if !is_wanted && random.percent(30) => Outcome::Failed,
-                Some(_) => continue,
-            };
-            ends.push((*id, ended(outcome)));
-        }
-        for (id, wanted) in self.plan.iter().flat_map(|plan| &plan.instances) {
-            if wanted.spec.run.is_some_and(|run| !run.may_start) && !self.runs.contains_key(id) {
-                ends.push((*id, (Outcome::Failed, Change::Stopped)));
-            }
-        }
-        for (id, (outcome, change)) in ends {
-            self.processes.remove(&id);
-            self.runs.insert(id, Some(outcome));
-            self.report(id, change, now);
-        }
     }
 }
 

@@ -1,7 +1,6 @@
 //! Volumes in a round: what agents do with them, what manifests declare, and when operators restore them.
 
 use super::{
-    machine::Machine,
     sim_hosts::SimHosts,
     workload::{name, pick},
 };
@@ -11,82 +10,13 @@ use holdfast_domain::{
 };
 use holdfast_rt::SimRandom;
 use holdfast_types::{
-    ByteSize, InstanceId, NodeId, VolumeId,
+    ByteSize, NodeId, VolumeId,
     manifest::{self, Manifest},
-    plan::{InstanceSpec, Reason},
-    volume::{Condition, DesiredVolume, NodeVolumes, Origin, Usage, VolumeReport},
 };
 use std::collections::BTreeMap;
 
 /// The maximum memory of an instance, and the maximum total volume size of a replica.
 const LARGEST: ByteSize = ByteSize::from_mib(256);
-
-/// A volume on a machine. It survives a loss of power.
-#[derive(Debug)]
-pub(crate) struct Disk {
-    pub label: String,
-    pub origin: Origin,
-    /// Whether any plan has fenced it.
-    pub is_fenced: bool,
-    report: VolumeReport,
-    is_reported: bool,
-}
-
-impl Machine {
-    /// Creates, grows and fences volumes according to the stored plan. Creation is randomly delayed.
-    pub(super) fn reconcile_volumes(&mut self, random: &SimRandom) {
-        for (id, wanted) in self.plan.iter().flat_map(|plan| &plan.volumes) {
-            if let Some(origin) =
-                wanted.origin.clone().filter(|_| !self.disks.contains_key(id) && random.percent(30))
-            {
-                let report = VolumeReport { condition: Condition::Ready, ..VolumeReport::default() };
-                let label = wanted.label.clone();
-                self.disks.insert(*id, Disk { label, origin, is_fenced: false, report, is_reported: false });
-            }
-            let Some(disk) = self.disks.get_mut(id) else { continue };
-            disk.is_fenced |= wanted.desired != DesiredVolume::Active;
-            if disk.report.size < wanted.size {
-                (disk.report.size, disk.is_reported) = (wanted.size, false);
-                disk.report.sequence += 1;
-            }
-        }
-    }
-
-    /// Why an instance cannot start yet. Trusts the plan's writers, even for a fenced volume.
-    pub(super) fn volume_wait(&self, id: InstanceId, spec: &InstanceSpec) -> Option<Reason> {
-        let planned = &self.plan.as_ref()?.volumes;
-        let is_held =
-            |mount| self.processes.values().flat_map(|it| &it.spec.volumes).any(|it| it.excludes(mount));
-        if spec.volumes.iter().any(|mount| !self.disks.contains_key(&mount.volume)) {
-            return Some(Reason::VolumeUnavailable);
-        }
-        spec.volumes
-            .iter()
-            .any(|mount| !planned[&mount.volume].admits(id) || is_held(mount))
-            .then_some(Reason::VolumeInUse)
-    }
-
-    /// The volume status sent with lease renewals. The pool is twice the size of the memory.
-    pub(super) fn room(&self) -> NodeVolumes {
-        let taken: u64 = self.disks.values().map(|disk| disk.report.size.bytes()).sum();
-        NodeVolumes {
-            room: ByteSize::from_bytes((2 * self.memory.bytes()).saturating_sub(taken)),
-            unsupported: None,
-            usage: self.disks.keys().map(|id| (*id, Usage::default())).collect(),
-        }
-    }
-
-    /// The reports that are not acknowledged. Without an answer they are sent again.
-    pub(super) fn volume_reports(&mut self, is_answered: impl Fn() -> bool) -> Vec<Command> {
-        let new = self.disks.iter_mut().filter(|(_, disk)| !disk.is_reported);
-        let report = |(volume, disk): (&VolumeId, &mut Disk)| {
-            disk.is_reported = is_answered();
-            let report = Box::new(disk.report.clone());
-            Command::Volume(VolumeCommand::Report { node: self.id, volume: *volume, report })
-        };
-        new.map(report).collect()
-    }
-}
 
 /// Adds up to two volumes to a manifest. Their presence, size, process and sharing vary between releases.
 pub(super) fn declare(manifest: &mut Manifest, random: &SimRandom) {

@@ -1,12 +1,10 @@
 //! What operators do in a round: they add hosts, deploy, scale, delete, drain, restore, and confirm losses.
 
-use super::{
+use super::{sim_hosts::SimHosts, tasks::declare_tasks, volumes::declare};
+use crate::{
     machine::{BROKEN, Machine},
-    sim_hosts::SimHosts,
-    tasks::declare_tasks,
-    volumes::declare,
+    workload::{begin, token},
 };
-use crate::workload::{begin, token};
 use holdfast_domain::{
     Addressing, AppCommand, Command, Content, DeployCommand, Event, NodeCommand, Ports,
     volumes::VolumeCommand,

@@ -1,6 +1,6 @@
 //! `acked_is_durable`: an executed outcome survives any crash, and so does a refusal.
 
-use crate::{History, Violation, cluster::Observations};
+use crate::{History, Violation, invariants::observations::Observations};
 use holdfast_domain::State;
 use holdfast_server::{Answer, Sequencer};
 use holdfast_types::{Epoch, EventId};

@@ -5,7 +5,7 @@
 
 use crate::{
     Violation,
-    hosts::machine::{Machine, Stage},
+    machine::{Machine, Stage},
 };
 use holdfast_domain::{
     NodeHealth, State, node_plans,

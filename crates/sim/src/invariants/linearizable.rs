@@ -3,10 +3,10 @@
 //! returns nothing older than what was known.
 //!
 //! The log is one register whose value is its head, and an append is a compare-and-set on it. So it is
-//! enough that each call's event is later than the [`Call::floor`](crate::cluster::Call) it began with.
+//! enough that each call's event is later than the [`Call::floor`](crate::invariants::observations::Call) it began with.
 
 use super::request_runs_once;
-use crate::{Violation, cluster::Observations};
+use crate::{Violation, invariants::observations::Observations};
 use holdfast_server::Answer;
 use holdfast_types::RequestId;
 use std::collections::BTreeSet;

@@ -2,7 +2,7 @@
 //! and lost ones, never exceed its memory. Each node's recorded usage is the sum over its instances; the two
 //! instances of a handover count once. A microVM counts with its overhead.
 
-use crate::{Violation, hosts::machine::Machine};
+use crate::{Violation, machine::Machine};
 use holdfast_domain::State;
 use holdfast_types::{microvm::host_memory, plan::InstanceSpec};
 

@@ -14,6 +14,7 @@ pub mod gapless_order;
 pub mod linearizable;
 pub mod memory_is_never_oversubscribed;
 pub mod no_confirmation_no_act;
+pub(crate) mod observations;
 pub mod one_authority;
 pub mod one_writer;
 pub mod partial_view_removes_nothing;

@@ -7,7 +7,7 @@
 use super::one_authority::Entry;
 use crate::{
     Violation,
-    cluster::{Observations, PromotionRequest},
+    invariants::observations::{Observations, PromotionRequest},
 };
 use holdfast_domain::{Confirmation, Event, codec};
 use holdfast_log::cluster::{Failover, Promotion};

@@ -1,7 +1,7 @@
 //! `one_authority`: at most one node can commit in an epoch; nothing of a lower epoch can be committed
 //! after a higher one.
 
-use crate::{Violation, cluster::Observations};
+use crate::{Violation, invariants::observations::Observations};
 use bytes::Bytes;
 use holdfast_log::{EntryHeader, Kind, wal::read_epoch};
 use holdfast_types::{Epoch, EventId, NodeId, Term};
@@ -86,7 +86,7 @@ pub fn check(observed: &Observations, entries: &[Entry]) -> Result<(), Violation
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::Claim;
+    use crate::invariants::observations::Claim;
     use holdfast_rt::Process;
 
     fn entry(epoch: u64, node: u128, opens: bool) -> Entry {

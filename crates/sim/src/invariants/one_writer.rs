@@ -9,7 +9,7 @@
 
 use crate::{
     Violation,
-    hosts::machine::{Machine, Stage},
+    machine::{Machine, Stage},
 };
 use holdfast_types::{InstanceId, volume::Origin};
 use std::collections::{BTreeMap, BTreeSet};

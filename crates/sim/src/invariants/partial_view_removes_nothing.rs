@@ -5,7 +5,7 @@
 //!   an operator has confirmed the loss.
 //! - An instance is stopped before the drain timeout only if no edge that may be alive routes to it.
 
-use crate::{Violation, hosts::machine::Machine};
+use crate::{Violation, machine::Machine};
 use holdfast_domain::{Command, InstanceCommand, NodeCommand, NodeHealth, State, state::InstanceState};
 use holdfast_types::{DurationMs, InstanceId, NodeId, Timestamp, plan::NodeRole};
 use std::collections::{BTreeMap, BTreeSet};

@@ -3,7 +3,7 @@
 //! checks that nothing else moves authority.
 
 use super::one_authority::Entry;
-use crate::{Violation, cluster::Observations};
+use crate::{Violation, invariants::observations::Observations};
 use holdfast_log::cluster::Promotion;
 
 /// The invariant's name.

@@ -1,6 +1,6 @@
 //! `request_runs_once`: a request id has at most one effect, whatever was resent or restarted.
 
-use crate::{Violation, cluster::Call};
+use crate::{Violation, invariants::observations::Call};
 use holdfast_domain::codec;
 use holdfast_log::Record;
 use holdfast_server::Answer;

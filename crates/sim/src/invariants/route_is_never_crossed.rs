@@ -1,7 +1,7 @@
 //! `route_is_never_crossed`: an address in a stored plan, however old, never leads to a process of another
 //! environment. This covers edge routes and the IPv6 addresses of internal names.
 
-use crate::{Violation, hosts::machine::Machine};
+use crate::{Violation, machine::Machine};
 use holdfast_types::{EnvId, plan::InstanceSpec};
 use std::{collections::BTreeMap, net::IpAddr};
 

@@ -5,7 +5,7 @@
 //! Exceptions: a run counts as what an operator has confirmed about it, and a migration on a host that was confirmed as
 //! lost may start late, or run beside another, if that host is switched on again.
 
-use crate::{Violation, hosts::machine::Machine};
+use crate::{Violation, machine::Machine};
 use holdfast_domain::{
     State,
     runs::{Cause, NewRun},

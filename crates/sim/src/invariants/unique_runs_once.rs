@@ -4,7 +4,7 @@
 //! Exception: a host that was confirmed as lost and is switched on again runs its stored plan until it gets a
 //! new one. Instances marked lost under that confirmation do not count.
 
-use crate::{Violation, hosts::machine::Machine};
+use crate::{Violation, machine::Machine};
 use holdfast_types::InstanceId;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -4,7 +4,7 @@ use super::{AppPage, logs, timeline};
 use crate::{
     actions::Action,
     components::{self, Tone, badge, differences, span, table, time},
-    forms::{Field, Kind},
+    form_fields::{Field, Kind},
     page_context::{ApiResult, PageContext, query},
 };
 use axum::{extract::Path, response::Response};

@@ -4,7 +4,7 @@
 
 mod reader;
 
-use super::{AppPage, terminal};
+use super::{AppPage, shell};
 use crate::{
     assets,
     components::{self, Tone, badge, short_id, time},
@@ -14,6 +14,7 @@ use crate::{
         graphs::{self, Subject},
         host_link,
     },
+    security_headers,
 };
 use axum::{
     body::Body,
@@ -134,7 +135,7 @@ fn facts(app: &AppPage, id: InstanceId, row: Option<&InstanceRow>) -> Markup {
             @if let Some(row) = row {
                 div .head {
                     h2 { (row.process) " " (short_id(id)) " " (components::instance_badge(row)) }
-                    (terminal::button(app, Some(row)))
+                    (shell::button(app, Some(row)))
                 }
                 @if let Some(reason) = &row.reason {
                     p .notice.warn {
@@ -336,7 +337,7 @@ pub(super) async fn follow(app: AppPage, instance: Option<InstanceId>) -> Respon
     let events = match app.page.send(request.header("accept", "text/event-stream").body(Body::empty())).await
     {
         Ok(events) if events.status().is_success() => events.into_body(),
-        Ok(refused) => return layout::secured(refused.status().into_response()),
+        Ok(refused) => return security_headers::secured(refused.status().into_response()),
         Err(problem) => return layout::problem_page(&problem),
     };
     let view = view_of(&app.page, instance);
@@ -349,7 +350,7 @@ pub(super) async fn follow(app: AppPage, instance: Option<InstanceId>) -> Respon
         let message = json!({ "lines": lines, "notes": notes, "live": batch.is_live });
         Ok::<_, Infallible>(Bytes::from(format!("data: {message}\n\n")))
     });
-    layout::secured(stream_events(messages))
+    security_headers::secured(stream_events(messages))
 }
 
 async fn download(app: &AppPage) -> ApiResult<Response> {
@@ -368,7 +369,7 @@ async fn download(app: &AppPage) -> ApiResult<Response> {
         text.push_str(&format!("{} {process} {instance} {} | {}\n", line.at(), stream.as_str(), line.text));
     }
     let file = format!("attachment; filename={}-{}.log", app.status.app, app.status.env);
-    Ok(layout::secured(([(header::CONTENT_DISPOSITION, file)], text).into_response()))
+    Ok(security_headers::secured(([(header::CONTENT_DISPOSITION, file)], text).into_response()))
 }
 
 /// `GET /instances/{id}/log`: the last lines as they were printed, as a file or a stream.
@@ -387,7 +388,7 @@ pub(crate) async fn show(page: PageContext, Path(id): Path<String>) -> Response 
         Ok(log) if log.status().is_success() => {
             // A page of text would show the CSRF token in the address bar.
             let file = [(header::CONTENT_DISPOSITION, format!("attachment; filename={id}.log"))];
-            return layout::secured(((!follow).then_some(file), log).into_response());
+            return security_headers::secured(((!follow).then_some(file), log).into_response());
         }
         Ok(refused) => body_of(refused).await.err(),
         Err(problem) => Some(problem),

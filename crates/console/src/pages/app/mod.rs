@@ -1,21 +1,23 @@
 //! The pages of one environment of an app, below one header.
 
 pub(crate) mod deploys;
+mod diagram;
 pub(crate) mod logs;
-mod picture;
 pub(crate) mod settings;
+pub(crate) mod shell;
 pub(crate) mod summary;
 pub(crate) mod tasks;
-pub(crate) mod terminal;
 mod timeline;
 
 use crate::{
     Console,
     actions::Action,
     components::{self, time},
-    forms::{Field, Forms, Kind},
+    form_fields::{Field, Kind},
+    forms::Forms,
     layout::{self, Refresh},
     page_context::{ApiResult, PageContext},
+    security_headers,
 };
 use axum::{
     extract::{FromRequestParts, Path},
@@ -79,7 +81,8 @@ impl FromRequestParts<Console> for AppPage {
     async fn from_request_parts(parts: &mut Parts, console: &Console) -> Result<Self, Response> {
         let page = PageContext::from_request_parts(parts, console).await?;
         let path = Path::<EnvPath>::from_request_parts(parts, console).await;
-        let Path(EnvPath { app, env }) = path.map_err(|error| layout::secured(error.into_response()))?;
+        let Path(EnvPath { app, env }) =
+            path.map_err(|error| security_headers::secured(error.into_response()))?;
         match page.get(&routes::ENV, &[&app, &env], "").await {
             Ok(status) => Ok(Self { page, status }),
             Err(problem) => Err(page.render(&format!("{app}/{env}"), Refresh::Never, Err(problem))),
@@ -164,7 +167,7 @@ impl AppPage {
                     (forms.folded(page, &ACTIONS[..2]))
                     @if page.may(&routes::ROLLBACK) { a .button #rollback-link href=(self.url("/rollback")) { "Roll back" } }
                     (forms.folded(page, &ACTIONS[2..]))
-                    (terminal::button(self, None))
+                    (shell::button(self, None))
                 }
             }
         }

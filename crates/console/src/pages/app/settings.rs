@@ -6,7 +6,7 @@ use super::AppPage;
 use crate::{
     actions::Action,
     components::{Column, Tone, badge, card, or_dash, table, time, unreadable},
-    forms::{Field, FormData, Kind, REASON},
+    form_fields::{Field, FormData, Kind, REASON},
     page_context::ApiResult,
     pages::{routes::routes_table, volumes::volumes_table},
 };
@@ -333,7 +333,7 @@ fn volume_list(app: &AppPage) -> Markup {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::actions::tests::{action, form};
+    use crate::pages::action_tests::{action, form};
 
     #[test]
     fn secret_keeps_its_lines_and_stays_out_of_the_command() {

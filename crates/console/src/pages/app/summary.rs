@@ -1,6 +1,6 @@
 //! The first tab of an app: what is wrong, the deploy under way, the picture, and the instances.
 
-use super::{AppPage, deploys, picture, terminal, timeline};
+use super::{AppPage, deploys, diagram, shell, timeline};
 use crate::{
     components::{self, Tone, event_link, list, table, time},
     page_context::{ApiResult, query},
@@ -128,7 +128,7 @@ fn structure(app: &AppPage, tasks: &ApiResult<Page<TaskRow>>, instances: &[Insta
     let status = &app.status;
     html! {
         @if let Err(problem) = tasks { (components::problem(problem)) }
-        (picture::render(app, tasks.as_ref().map(|it| it.rows.as_slice()).unwrap_or_default(), instances))
+        (diagram::render(app, tasks.as_ref().map(|it| it.rows.as_slice()).unwrap_or_default(), instances))
         p .note {
             (status.verdict.summary) "."
             @if let Some(release) = &status.release {
@@ -158,7 +158,7 @@ fn instances_table(app: &AppPage, instances: &Page<InstanceRow>) -> Markup {
             ("CPU", &|row| html! { @if let Some(usage) = row.usage { (holdfast_api::percent(usage.cpu_millicores, 1000)) } }),
             ("Restarts", &|row| html! { (row.restarts) }),
             ("Reason", &|row| html! { (reason(row)) }),
-            ("Actions", &|row| terminal::button(app, Some(row))),
+            ("Actions", &|row| shell::button(app, Some(row))),
         ]))
         (next_page(&app.page, instances.next.as_deref()))
     }

@@ -4,7 +4,7 @@ use super::{AppPage, logs};
 use crate::{
     actions::Action,
     components::{self, Column, Tone, badge, or_dash, short_id, table, time},
-    forms::{Field, Kind},
+    form_fields::{Field, Kind},
     page_context::ApiResult,
     pages::{host_link, next_page},
 };

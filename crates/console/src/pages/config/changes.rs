@@ -9,11 +9,12 @@ use super::{
 };
 use crate::{
     actions::Action,
-    components::{self, Tone, badge, event_link, table, time},
-    forms::{Field, Forms, Kind, REASON, number},
+    components::{self, Tone, badge, env_link, event_link, table, time},
+    form_fields::{Field, Kind, REASON, number},
+    forms::Forms,
     layout::Refresh,
     page_context::{ApiResult, PageContext, PageUrl, query},
-    pages::{env_link, next_page},
+    pages::next_page,
 };
 use axum::{extract::Path, response::Response};
 use holdfast_api::{
@@ -311,7 +312,7 @@ fn toolbar(page: &PageContext, view: &ChangeView, forms: &Forms, available: &[&A
     let is_open = |action: &Action| view.open_steps.iter().any(|open| Some(open.step) == step_of(action));
     html! {
         div .toolbar.review id={ "review-" (revision) } data-renewed {
-            @for action in TOOLBAR.into_iter().filter_map(crate::actions::find) {
+            @for action in TOOLBAR.into_iter().filter_map(crate::pages::find) {
                 @let is_available = available.iter().any(|other| other.key == action.key);
                 @if !action.fields.is_empty() {
                     (forms.folded(page, is_available.then_some(action)))
@@ -387,7 +388,7 @@ fn forms(page: &PageContext, view: &ChangeView) -> Forms {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::actions::tests::{action, form};
+    use crate::pages::action_tests::{action, form};
 
     #[test]
     fn a_scheduled_time_is_utc() {

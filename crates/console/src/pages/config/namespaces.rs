@@ -4,7 +4,8 @@ use super::{author, changes_if_any, key_link, namespace_link, namespace_url, val
 use crate::{
     actions::Action,
     components::{self, Tone, card, head, table},
-    forms::{Field, Forms, Kind, REASON, number},
+    form_fields::{Field, Kind, REASON, number},
+    forms::Forms,
     layout::Refresh,
     page_context::{ApiResult, PageContext, PageUrl, query},
     pages::next_page,

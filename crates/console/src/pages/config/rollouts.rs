@@ -4,7 +4,8 @@ use super::{author, key_link, namespace_link};
 use crate::{
     actions::Action,
     components::{self, Tone, badge, head, or_dash, table, time},
-    forms::{Field, FormData, Forms, Kind, number},
+    form_fields::{Field, FormData, Kind, number},
+    forms::Forms,
     layout::Refresh,
     page_context::{ApiResult, PageContext},
     pages::next_page,
@@ -198,7 +199,7 @@ fn rollout(row: &RolloutRow, path: &NamespacePath, now: Timestamp) -> Markup {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::actions::tests::{action, form};
+    use crate::pages::action_tests::{action, form};
 
     #[test]
     fn step_targets_displayed_release_and_stage() {

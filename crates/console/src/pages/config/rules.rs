@@ -8,7 +8,8 @@ use super::{
 use crate::{
     actions::{Action, IF_MATCH, repeated},
     components::{self, card, head, table},
-    forms::{Field, FormData, Forms, Kind},
+    form_fields::{Field, FormData, Kind},
+    forms::Forms,
     layout::Refresh,
     page_context::{ApiResult, PageContext},
 };
@@ -281,7 +282,7 @@ fn forms(data: &PageData) -> Forms {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::actions::tests::{action, form};
+    use crate::pages::action_tests::{action, form};
 
     #[test]
     fn empty_settings_inherit_in_api_call_and_command() {

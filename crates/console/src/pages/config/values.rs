@@ -4,7 +4,8 @@ use super::{author, key_link, namespace_link, namespace_url};
 use crate::{
     actions::{Action, repeated},
     components::{self, Tone, badge, card, event_link, head, or_dash, table, time},
-    forms::{Field, FormData, Forms, Kind},
+    form_fields::{Field, FormData, Kind},
+    forms::Forms,
     layout::Refresh,
     page_context::{ApiResult, PageContext, query},
     pages::next_page,
@@ -439,7 +440,7 @@ async fn compared(page: &PageContext, path: &str) -> ApiResult<Markup> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::actions::tests::{action, form};
+    use crate::pages::action_tests::{action, form};
 
     #[test]
     fn form_maps_to_edit_and_cli_command() {

@@ -1,6 +1,6 @@
 //! From the fields of a form to the request of an apply. It is pure: it reads neither files nor variables.
 
-use crate::forms::FormData;
+use crate::form_fields::FormData;
 use holdfast_api::{ApplyRequest, EnvStatus, SecretText};
 use holdfast_compose::{File, Message, Pasted, Port, Topic};
 use holdfast_manifest::{ManifestError, Target, at_origins, parse_pasted};
@@ -181,7 +181,7 @@ fn without_positions(mut errors: Vec<Message>) -> Vec<Message> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::actions::tests::form;
+    use crate::pages::action_tests::form;
 
     #[test]
     fn kind_of_text_is_detected() {

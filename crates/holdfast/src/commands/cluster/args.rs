@@ -1,6 +1,6 @@
 //! Arguments of commands that ask a server or, with one of these flags, work offline.
 
-use crate::commands::confirm::OptionalReasonArgs;
+use crate::{args::KeyArgs, commands::confirm::OptionalReasonArgs};
 use clap::Args;
 use std::{num::NonZeroUsize, path::PathBuf};
 
@@ -17,18 +17,6 @@ pub struct FenceArgs {
     pub data_dir: Option<PathBuf>,
     #[command(flatten)]
     pub why: OptionalReasonArgs,
-}
-
-/// The key that encrypts backups: 32 bytes as base64.
-#[derive(Clone, Debug, Args)]
-#[group(multiple = false)]
-pub struct KeyArgs {
-    /// The file with the key of the backups; only its owner may have access
-    #[arg(long, value_name = "FILE")]
-    pub key_file: Option<PathBuf>,
-    /// A shell command that prints the key of the backups
-    #[arg(long, value_name = "COMMAND")]
-    pub key_command: Option<String>,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -54,11 +42,4 @@ pub struct BackupArgs {
     /// Upload everything again, including unchanged objects
     #[arg(long, requires = "to")]
     pub whole: bool,
-}
-
-impl KeyArgs {
-    /// Whether there is a key.
-    pub fn is_given(&self) -> bool {
-        self.key_file.is_some() || self.key_command.is_some()
-    }
 }

@@ -1,7 +1,8 @@
 //! Scheduled backups of the server: their status, and an extra one on request.
 
-use super::{args::KeyArgs, failed};
+use super::failed;
 use crate::{
+    args::KeyArgs,
     context::Context,
     failure::Failure,
     output::{self, Progress},

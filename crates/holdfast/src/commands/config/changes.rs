@@ -11,7 +11,6 @@ use super::{
 use crate::{
     args::{YesArgs, time_spec::When},
     commands::{
-        apply,
         confirm::{ConfirmArgs, OptionalReasonArgs},
         delete,
         write::Executed,
@@ -20,6 +19,7 @@ use crate::{
     context::Context,
     failure::Failure,
     output::{self, Form},
+    prompt,
 };
 use clap::{Args, Subcommand};
 use holdfast_api::{
@@ -274,7 +274,7 @@ fn confirm_unnamed(context: &Context, view: &ChangeView, yes: YesArgs, step: &st
     preview(context, view);
     let question = format!("{step} this change of {}?", view.change.namespace);
     let hint = format!("the same command with {}, if that is meant, or with --yes", view.change.id);
-    apply::confirm(yes, &question).map_err(|failure| failure.with_hint(hint))
+    prompt::confirm(yes, &question).map_err(|failure| failure.with_hint(hint))
 }
 
 /// Shows a change before a question.
@@ -382,7 +382,7 @@ pub async fn approve(context: &Context, args: &ChangeArgs) -> Result<(), Failure
         return Err(Failure::new(Code::Conflict, what, format!("holdfast config submit {id}")));
     };
     preview(context, &view);
-    apply::confirm(args.yes, &format!("approve revision {revision} as shown?"))?;
+    prompt::confirm(args.yes, &format!("approve revision {revision} as shown?"))?;
     write(context, id, routes::CHANGE_APPROVE, &ApproveRequest { revision, hash }).await
 }
 

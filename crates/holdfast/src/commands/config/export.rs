@@ -1,8 +1,7 @@
 //! `holdfast config export`
 
-use super::files::{self, Format, Values, write_folder};
-use crate::files::replace;
-use crate::{context::Context, failure::Failure, output};
+use super::file_formats::{self, Format, Values, write_folder};
+use crate::{context::Context, failure::Failure, files::replace, output};
 use clap::Args;
 use holdfast_api::{ValueBody, ValueRow, ValuesQuery, display::Side};
 use holdfast_types::{NamespacePath, ValueKind};
@@ -56,7 +55,7 @@ pub async fn run(context: &Context, args: ExportArgs) -> Result<(), Failure> {
     if format == Format::Dir {
         write_folder(&to, &values, replace)?;
     } else {
-        let written = files::write(&values, format)?;
+        let written = file_formats::write(&values, format)?;
         written.lost.iter().for_each(|lost| output::note(&format!("note: {lost}")));
         if is_stdout {
             output::raw(&written.bytes);
@@ -75,7 +74,7 @@ pub async fn run(context: &Context, args: ExportArgs) -> Result<(), Failure> {
 
 /// The format from the name; without an extension it is a directory.
 fn format_of(to: &Path) -> Result<Format, Failure> {
-    match (files::format_of(to), to.extension()) {
+    match (file_formats::format_of(to), to.extension()) {
         (Some(format), _) => Ok(format),
         (None, None) => Ok(Format::Dir),
         (None, Some(_)) => {

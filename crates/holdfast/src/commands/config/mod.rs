@@ -12,18 +12,18 @@ mod changes;
 mod edits;
 mod exec;
 mod export;
-mod files;
+mod file_formats;
+mod get_list_history;
 mod import;
 mod namespaces;
-mod read;
 mod render;
 mod rollout;
 mod schema;
+mod set_unset_rollback;
 mod subscription;
 mod template;
 mod value;
 mod watch;
-mod write;
 
 use super::confirm::ConfirmArgs;
 use crate::{
@@ -38,13 +38,13 @@ use holdfast_types::{ClientId, ConfigKey, NamespacePath, Stages};
 #[derive(Debug, Subcommand)]
 pub enum ConfigVerb {
     /// Print a value
-    Get(read::GetArgs),
+    Get(get_list_history::GetArgs),
     /// List the effective values of a namespace, or all namespaces
-    List(read::ListArgs),
+    List(get_list_history::ListArgs),
     /// Set values atomically
-    Set(write::SetArgs),
+    Set(set_unset_rollback::SetArgs),
     /// Delete values, so that inherited ones apply
-    Unset(write::UnsetArgs),
+    Unset(set_unset_rollback::UnsetArgs),
     /// Show where a value comes from, and which inherited values it overrides
     Explain {
         /// The namespace
@@ -63,7 +63,7 @@ pub enum ConfigVerb {
         key: Option<ConfigKey>,
     },
     /// Compare two releases of a namespace, or show what a change would do
-    Diff(read::DiffArgs),
+    Diff(get_list_history::DiffArgs),
     /// Draft a change for review
     Draft(changes::DraftArgs),
     /// List open changes
@@ -160,20 +160,22 @@ pub enum ConfigVerb {
 /// Runs one command.
 pub async fn run(context: &Context, verb: ConfigVerb) -> Result<(), Failure> {
     match verb {
-        ConfigVerb::Get(args) => read::get(context, args).await,
-        ConfigVerb::List(args) => read::list(context, args).await,
+        ConfigVerb::Get(args) => get_list_history::get(context, args).await,
+        ConfigVerb::List(args) => get_list_history::list(context, args).await,
         ConfigVerb::Explain { namespace, key, client } => {
-            read::explain(context, &namespace, &key, client).await
+            get_list_history::explain(context, &namespace, &key, client).await
         }
-        ConfigVerb::History { namespace, key: Some(key) } => read::versions(context, &namespace, &key).await,
-        ConfigVerb::History { namespace, key: None } => read::releases(context, &namespace).await,
-        ConfigVerb::Diff(args) => read::diff(context, args).await,
-        ConfigVerb::Set(args) => write::set(context, args).await,
-        ConfigVerb::Unset(args) => write::unset(context, args).await,
+        ConfigVerb::History { namespace, key: Some(key) } => {
+            get_list_history::versions(context, &namespace, &key).await
+        }
+        ConfigVerb::History { namespace, key: None } => get_list_history::releases(context, &namespace).await,
+        ConfigVerb::Diff(args) => get_list_history::diff(context, args).await,
+        ConfigVerb::Set(args) => set_unset_rollback::set(context, args).await,
+        ConfigVerb::Unset(args) => set_unset_rollback::unset(context, args).await,
         ConfigVerb::Rollback { namespace, release, note, in_steps, stages, yes } => {
             let stages = stages.unwrap_or_default();
             let request = ConfigRollbackRequest { release, note, in_steps, stages };
-            write::rollback(context, &namespace, request, yes).await
+            set_unset_rollback::rollback(context, &namespace, request, yes).await
         }
         ConfigVerb::Draft(args) => changes::draft(context, args).await,
         ConfigVerb::Changes(args) => changes::list(context, args).await,

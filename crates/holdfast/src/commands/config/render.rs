@@ -9,8 +9,7 @@ use super::{
     template::{Text, TextArgs},
 };
 use crate::{
-    commands::WAIT_DEFAULT,
-    context::Context,
+    context::{Context, WAIT_DEFAULT},
     failure::Failure,
     files::{self, replace::replace_after},
     output,

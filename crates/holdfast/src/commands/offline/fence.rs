@@ -1,13 +1,11 @@
 //! `holdfast cluster fence --data-dir`: fences a server that is not running, on its own disk.
 
-use super::guarded::{
-    actor, check_reason, check_token, confirm, facts, hex, journal_failure, log_failure, position,
-    position_json,
-};
+use super::guarded::{check_reason, check_token, confirm, facts, hex, position_json};
 use crate::{
     commands::{cluster::args::FenceArgs, confirm::quoted},
     failure::Failure,
     output::{self, Form},
+    roles::offline_log::{actor, journal_failure, log_failure, position},
 };
 use holdfast_api::{Explained, Proof};
 use holdfast_log::wal::{self, Position};

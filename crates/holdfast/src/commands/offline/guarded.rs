@@ -9,8 +9,7 @@ use crate::{
     output::Form,
 };
 use holdfast_api::{Code, Explained};
-use holdfast_log::{Head, wal::OpenError};
-use holdfast_server::JournalError;
+use holdfast_log::Head;
 use holdfast_types::limits;
 use serde_json::{Value as Json, json};
 
@@ -47,19 +46,9 @@ pub fn check_reason(reason: &str, help: &str) -> Result<(), Failure> {
     Err(Failure::usage(what, help))
 }
 
-/// The actor in the journal: the user of this machine.
-pub fn actor() -> String {
-    format!("user {} of this machine", rustix::process::getuid().as_raw())
-}
-
 /// The hash chain at a position of the log.
 pub fn hex(head: &Head) -> String {
     head.chain.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-/// A position of the log for people.
-pub fn position(head: &Head) -> String {
-    format!("entry {}, event {}, epoch {}", head.index, head.event, head.epoch)
 }
 
 /// A position of the log for programs.
@@ -71,30 +60,4 @@ pub fn position_json(head: &Head) -> Json {
 pub fn facts(tail: &Head, committed: &Head) -> Json {
     let row = |name: &str, head: &Head| json!({ "name": name, "event": head.event, "index": head.index, "epoch": head.epoch, "chain": hex(head) });
     json!([row("durable here", tail), row("known as committed", committed)])
-}
-
-/// A log that cannot be read.
-pub fn log_failure(error: &OpenError) -> Failure {
-    let text = error.to_string();
-    match error {
-        OpenError::NotCreated { .. } => {
-            Failure::new(Code::NotFound, text, "name a server's data directory with --data-dir DIR")
-        }
-        OpenError::Locked { .. } => {
-            let hint = "ask the server that runs there: holdfast cluster fence --server URL";
-            Failure::new(Code::Conflict, text, hint)
-        }
-        _ => Failure::local(text).with_hint("holdfast log verify --data-dir DIR"),
-    }
-}
-
-/// A journal that cannot be written: then the action is not done.
-pub fn journal_failure(error: &JournalError) -> Failure {
-    let hint = match error {
-        JournalError::Disk(disk) if disk.is_locked() => {
-            "a server runs there; ask it: holdfast cluster fence --server URL"
-        }
-        _ => "repair the disk below audit/: an action that cannot be logged is not done",
-    };
-    Failure::new(Code::Unavailable, error.to_string(), hint)
 }

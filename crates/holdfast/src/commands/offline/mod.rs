@@ -1,15 +1,15 @@
 //! Commands that work on the data directory of a server, or on its backups. They need no running server, but its code.
 
 mod audit;
-mod backup;
-pub mod database;
+pub mod cluster_init_join;
 mod fence;
 mod guarded;
-pub mod raft_log;
-pub mod recover;
-pub mod recovery;
+mod log_backup;
+pub mod log_copy_migrate;
+pub mod log_inspect;
+pub mod quorum_recovery;
+pub mod recover_from_backups;
 mod repair_backups;
-pub mod setup;
 
 use super::{
     Daily,
@@ -24,15 +24,15 @@ use clap::Subcommand;
 #[derive(Debug, Subcommand)]
 pub enum OfflineVerb {
     /// Create a cluster with this machine as its first server
-    Init(Box<setup::InitArgs>),
+    Init(Box<cluster_init_join::InitArgs>),
     /// Join this machine to a cluster as a server
-    Join(Box<setup::JoinArgs>),
+    Join(Box<cluster_init_join::JoinArgs>),
     /// Create a new cluster from the disk of one server, after a permanent loss of quorum
-    Recover(recover::RecoverArgs),
+    Recover(quorum_recovery::RecoverArgs),
     /// Restore a backup into a new data directory, up to any event or time
-    Restore(backup::RestoreArgs),
+    Restore(log_backup::RestoreArgs),
     /// Test the latest backup: restore it to a temporary directory and replay every event
-    Drill(backup::DrillArgs),
+    Drill(log_backup::DrillArgs),
     /// Return a backup destination to its cluster after another cluster has used it by mistake
     RepairBackups(repair_backups::RepairBackupsArgs),
 }
@@ -40,21 +40,23 @@ pub enum OfflineVerb {
 /// Runs such a command; gives back all others.
 pub async fn run(command: Daily, form: Form) -> Result<Option<Daily>, Failure> {
     match command {
-        Daily::Log(verb) => raft_log::run(verb, form).await?,
+        Daily::Log(verb) => log_inspect::run(verb, form).await?,
         Daily::Audit(AuditArgs { verb: Some(AuditVerb::Verify { data_dir: Some(dir) }), .. }) => {
             audit::verify(&dir, form)?;
         }
         Daily::Backups(OptionalVerb { verb: Some(BackupsVerb::Offline(verb)) }) => {
-            recovery::run(verb, form).await?
+            recover_from_backups::run(verb, form).await?
         }
         Daily::Cluster(ClusterVerb::Fence(args)) if args.data_dir.is_some() => fence::run(args, form)?,
-        Daily::Cluster(ClusterVerb::Backup(args)) if args.to.is_some() => backup::backup(args, form).await?,
+        Daily::Cluster(ClusterVerb::Backup(args)) if args.to.is_some() => {
+            log_backup::backup(args, form).await?
+        }
         Daily::Cluster(ClusterVerb::Offline(verb)) => match verb {
-            OfflineVerb::Init(args) => setup::init(*args, form).await?,
-            OfflineVerb::Join(args) => setup::join(*args, form).await?,
-            OfflineVerb::Recover(args) => recover::run(args, form).await?,
-            OfflineVerb::Restore(args) => backup::restore(args, form).await?,
-            OfflineVerb::Drill(args) => backup::drill(args, form).await?,
+            OfflineVerb::Init(args) => cluster_init_join::init(*args, form).await?,
+            OfflineVerb::Join(args) => cluster_init_join::join(*args, form).await?,
+            OfflineVerb::Recover(args) => quorum_recovery::run(args, form).await?,
+            OfflineVerb::Restore(args) => log_backup::restore(args, form).await?,
+            OfflineVerb::Drill(args) => log_backup::drill(args, form).await?,
             OfflineVerb::RepairBackups(args) => repair_backups::run(args, form).await?,
         },
         command => return Ok(Some(command)),

@@ -3,14 +3,12 @@
 //! The token names the listed backups and their clusters, so it is valid for nothing else.
 
 use super::{
-    backup::{existing, failed, verify_failure},
     guarded::confirm,
+    log_backup::{existing, failed, verify_failure},
 };
 use crate::{
-    commands::{
-        cluster::args::KeyArgs,
-        confirm::{ConfirmArgs, quoted},
-    },
+    args::KeyArgs,
+    commands::confirm::{ConfirmArgs, quoted},
     failure::Failure,
     output::{self, Form},
 };

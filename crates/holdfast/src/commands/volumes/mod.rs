@@ -1,19 +1,18 @@
 //! `holdfast volumes`
 
+pub mod backup_store;
 mod copy;
 mod restore;
 mod show;
-pub mod store;
-mod tasks;
+mod snapshot_backup_verify;
 
 use super::{
-    WAIT_DEFAULT,
     confirm::{self, Action, OptionalReasonArgs, Resolve, quoted},
     write_progress,
 };
 use crate::{
     args::OptionalVerb,
-    context::{Context, EnvironmentName},
+    context::{Context, EnvironmentName, WAIT_DEFAULT},
     failure::Failure,
     output::{self, Progress},
 };
@@ -103,7 +102,7 @@ pub enum VolumesVerb {
         why: OptionalReasonArgs,
     },
     /// Manage where volumes are backed up to
-    Store(OptionalVerb<store::StoreVerb>),
+    Store(OptionalVerb<backup_store::StoreVerb>),
 }
 
 #[derive(Debug, Args)]
@@ -150,10 +149,11 @@ pub async fn run(context: &Context, verb: Option<VolumesVerb>) -> Result<(), Fai
             write_progress::finish(context, Some(&target.env), done).await
         }
         VolumesVerb::Snapshot { volume, delete } => {
-            tasks::run(&target(volume)?, delete.map_or(Task::Snapshot, Task::DeleteSnapshot)).await
+            snapshot_backup_verify::run(&target(volume)?, delete.map_or(Task::Snapshot, Task::DeleteSnapshot))
+                .await
         }
-        VolumesVerb::Backup(volume) => tasks::run(&target(volume)?, Task::Backup).await,
-        VolumesVerb::Verify(volume) => tasks::run(&target(volume)?, Task::Verify).await,
+        VolumesVerb::Backup(volume) => snapshot_backup_verify::run(&target(volume)?, Task::Backup).await,
+        VolumesVerb::Verify(volume) => snapshot_backup_verify::run(&target(volume)?, Task::Verify).await,
         VolumesVerb::Restore(args) => restore::run(context, args).await,
         VolumesVerb::CopyIn(args) => copy::run_in(context, args).await,
         VolumesVerb::CopyOut(args) => copy::run_out(context, args).await,
@@ -167,7 +167,7 @@ pub async fn run(context: &Context, verb: Option<VolumesVerb>) -> Result<(), Fai
             let action = target(volume)?.action("trust", "", routes::VOLUME_TRUST, &why);
             confirm::run(context, action, why.confirm).await
         }
-        VolumesVerb::Store(OptionalVerb { verb }) => store::run(context, verb).await,
+        VolumesVerb::Store(OptionalVerb { verb }) => backup_store::run(context, verb).await,
     }
 }
 

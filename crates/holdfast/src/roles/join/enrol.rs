@@ -8,11 +8,10 @@ use super::Join;
 use crate::{
     failure::Failure,
     files,
-    node::host_name,
+    node_names::host_name,
     output::span,
-    roles::identity::ENROL_WAIT,
     roles::{
-        identity::{Identity, host_networks, pinned_servers},
+        identity::{ENROL_WAIT, Identity, host_networks, pinned_servers},
         process::error_chain,
     },
 };

@@ -5,15 +5,15 @@
 
 use super::{Join, enrol};
 use crate::{
-    commands::setup::{join_failure, warn_without_master_key},
+    commands::cluster_init_join::{join_failure, warn_without_master_key},
     failure::Failure,
     files,
-    node::host_name,
+    node_names::host_name,
     output,
     roles::{
-        child::Spec,
         config_file,
         identity::{ENROL_WAIT, pinned_servers},
+        supervised_child::Spec,
     },
 };
 use clap::ArgMatches;
@@ -227,7 +227,7 @@ pub(super) fn text(server: &Ready) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::args::Cli;
+    use crate::cli::Cli;
     use clap::CommandFactory as _;
 
     #[test]

@@ -15,21 +15,21 @@ pub use member::passed_on;
 
 use super::{
     agent::require_root,
-    child::{FirstStart, Supervised},
     identity::{Identity, pinned_servers},
     machine::{IDENTITY_FILE, Machine},
     options::{CommonArgs, ControlPlaneArgs, InstancesArgs, RoutingArgs},
     overlay::OverlayArgs,
     process, sd_notify,
+    supervised_child::{FirstStart, Supervised},
 };
 use crate::{
     args::Global,
-    commands::database::DatabaseArgs,
     context::{pinned, servers},
     failure::Failure,
     files,
-    node::{MachineRole, node_roles, parse_role, role_name},
+    node_names::{MachineRole, node_roles, parse_role, role_name},
     output,
+    roles::database::DatabaseArgs,
 };
 use clap::{ArgMatches, Args};
 use holdfast_api::Code;

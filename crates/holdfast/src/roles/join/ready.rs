@@ -1,6 +1,6 @@
 //! Waits until the cluster sees a node as ready.
 
-use crate::{context::servers, failure::Failure, node::role_name, roles::identity::Identity};
+use crate::{context::servers, failure::Failure, node_names::role_name, roles::identity::Identity};
 use holdfast_api::{Client, Code, Link, NodeRow, NodeState, routes};
 use holdfast_types::{DurationMs, limits};
 use std::{path::Path, time::Duration};

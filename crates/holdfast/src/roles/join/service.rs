@@ -194,7 +194,7 @@ fn settings(given: &ArgMatches) -> Table {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::args::Cli;
+    use crate::cli::Cli;
     use clap::CommandFactory as _;
 
     #[test]

@@ -2,7 +2,7 @@
 
 use super::preflight::Rules;
 use crate::commands::config::{
-    files::{self, Rejected, Source},
+    file_formats::{self, Rejected, Source},
     value,
 };
 use holdfast_api::{
@@ -66,7 +66,8 @@ fn of_kind(kind: ValueKind, body: &ValueBody) -> Option<ValueBody> {
 /// clients get it instead of a secret.
 pub fn keep_secrets(source: &mut Source, rows: &[ValueRow]) {
     for row in rows.iter().filter(|row| row.kind == ValueKind::Secret) {
-        let Some(body) = source.values.get_mut(&row.key).filter(|body| files::kind(body) != row.kind) else {
+        let Some(body) = source.values.get_mut(&row.key).filter(|body| file_formats::kind(body) != row.kind)
+        else {
             continue;
         };
         if body.value.is_null() {
@@ -107,7 +108,7 @@ pub fn keep_types(source: &mut Source, rows: &[ValueRow], rules: Option<&Rules>)
         let is_allowed = |body: &ValueBody| rules.is_none_or(|rules| rules.violation(key, body).is_none());
         let best = candidates.iter().position(|(body, _)| is_allowed(body)).unwrap_or_default();
         let (restored, used) = candidates.into_iter().nth(best).expect("it is one of them");
-        source.notes.extend(used.into_iter().map(|each| files::respelled_note(key.as_str(), each)));
+        source.notes.extend(used.into_iter().map(|each| file_formats::respelled_note(key.as_str(), each)));
         *body = restored;
     }
 }

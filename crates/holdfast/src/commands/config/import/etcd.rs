@@ -3,8 +3,7 @@
 //! Credentials are those of `etcdctl`: `ETCDCTL_USER` is `name:password`, or the name with `ETCDCTL_PASSWORD`; `ETCDCTL_CERT`
 //! and `ETCDCTL_KEY` are files with a certificate and its key, `ETCDCTL_CACERT` is one with trusted authorities.
 
-use crate::commands::config::files::Source;
-use crate::failure::Failure;
+use crate::{commands::config::file_formats::Source, failure::Failure};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use futures_util::StreamExt as _;
 use holdfast_api::Code;

@@ -15,8 +15,8 @@ use self::{
     convert::{keep_secrets, keep_types},
     writes::{Writes, batches, json_len, max_edit_bytes},
 };
-use super::files::{self, Format, Rejected, Source};
-use crate::{args::YesArgs, commands::apply::confirm, context::Context, failure::Failure, output};
+use super::file_formats::{self, Format, Rejected, Source};
+use crate::{args::YesArgs, context::Context, failure::Failure, output, prompt::confirm};
 use clap::Args;
 use holdfast_api::{
     ByWhom, ChangeRow, ChangeStage, ChangesQuery, Code, EditBody, PutBody, Receipt, ValueRow, ValuesQuery,
@@ -141,7 +141,7 @@ async fn read(args: &ImportArgs) -> Result<(Source, String), Failure> {
         (Some(url), _) => Ok((etcd::read(url, &args.prefix).await?, format!("{} of {url}", args.prefix))),
         (None, Some(path)) => {
             let keys = if args.nested { Keys::Levels } else { Keys::Whole };
-            Ok((files::read(path, args.format, keys)?, path.display().to_string()))
+            Ok((file_formats::read(path, args.format, keys)?, path.display().to_string()))
         }
         (None, None) => Err(Failure::usage("no source given", "name a file or a directory")),
     }

@@ -2,11 +2,14 @@
 //! not be refused.
 
 use super::Step;
-use crate::commands::config::{
-    files::{Rejected, kind},
-    write::raise_limits,
+use crate::{
+    commands::config::{
+        file_formats::{Rejected, kind},
+        set_unset_rollback::raise_limits,
+    },
+    context::Context,
+    failure::Failure,
 };
-use crate::{context::Context, failure::Failure};
 use holdfast_api::{
     Code, NamespaceSettings, PutBody, SchemaAnswer, ValueBody, ValueRow, display::Side, routes,
 };

@@ -2,7 +2,7 @@
 
 use super::Step;
 use crate::{
-    commands::config::{changes, write::raise_limits},
+    commands::config::{changes, set_unset_rollback::raise_limits},
     context::Context,
     failure::Failure,
     output,

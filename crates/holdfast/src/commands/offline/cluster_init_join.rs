@@ -1,12 +1,15 @@
 //! `holdfast cluster init` and `join`: make a data directory a server of a cluster. Both can be repeated.
 
-use super::database::{DatabaseArgs, StandbyArgs};
 use crate::{
     context::{DEFAULT_ORG, DEFAULT_SERVER},
     failure::Failure,
-    node::host_name,
+    node_names::host_name,
     output::{self, Form},
-    roles::{options::MasterKeyArgs, owner_token, process, server_start_failure},
+    roles::{
+        database::{DatabaseArgs, StandbyArgs},
+        options::MasterKeyArgs,
+        owner_token, process, server_start_failure,
+    },
 };
 use clap::Args;
 use holdfast_api::{Code, Failover, Fingerprint, ServerAddress};

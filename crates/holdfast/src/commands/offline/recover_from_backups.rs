@@ -3,13 +3,14 @@
 //! A recovery is made in a folder of the data directory, and moved into place with its log last. So an interrupted one
 //! is simply run again. It deletes nothing else: the cluster that a new package has started is moved aside.
 
-use super::raft_log::each_event;
+use super::log_inspect::each_event;
 use crate::{
-    commands::{backups::volume_table, cluster::args::KeyArgs, volumes::store},
+    args::KeyArgs,
+    commands::{backups::volume_table, volumes::backup_store},
     context::DEFAULT_SERVER,
     failure::Failure,
     files,
-    node::host_name,
+    node_names::host_name,
     output::{self, Form},
     roles::{
         identity::{Identity, host_networks},
@@ -99,7 +100,7 @@ impl StoreArgs {
         } else {
             fs::canonicalize(&self.url).map_err(about(Path::new(&self.url)))?.display().to_string()
         };
-        let opened = Recovery::new(&url, &String::from_utf8_lossy(&text), store::variables(&url));
+        let opened = Recovery::new(&url, &String::from_utf8_lossy(&text), backup_store::variables(&url));
         opened.map_err(|problem| Failure::usage(problem.detail.clone(), hint))
     }
 }

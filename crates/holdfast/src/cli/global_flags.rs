@@ -3,9 +3,8 @@
 //! Only the command line counts: variables, the saved context, the manifest and `--config` files apply to many commands.
 //! A command that is not in [`USES`] takes only [`SERVER`], and fails a test.
 
-use super::Cli;
-use crate::failure::Failure;
-use clap::{ArgMatches, Command, CommandFactory as _, parser::ValueSource};
+use crate::{args::is_typed, cli::Cli, failure::Failure};
+use clap::{ArgMatches, Command, CommandFactory as _};
 use holdfast_types::EventId;
 use std::ffi::OsString;
 
@@ -145,11 +144,6 @@ pub fn check(line: &[OsString]) -> Result<(), Failure> {
     Err(Failure::usage(what, format!("the same command without --{flag} (see {help})")))
 }
 
-/// Whether a flag, by its long name, is on the command line.
-pub(super) fn is_typed(matches: &ArgMatches, flag: &str) -> bool {
-    matches.value_source(&flag.replace('-', "_")) == Some(ValueSource::CommandLine)
-}
-
 /// The global flags that a command uses.
 pub(super) fn used_by(command: &str) -> Vec<&'static str> {
     let sets = declared().find(|(name, _)| *name == command).map_or(&[SERVER][..], |(_, sets)| sets);
@@ -183,7 +177,7 @@ fn with_mode(path: &str, own: &ArgMatches) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::args::tests::samples;
+    use crate::cli::tests::samples;
 
     /// The message for a refused line.
     fn refusal(line: &str) -> Option<String> {

@@ -1,16 +1,20 @@
 //! A simulated host: an agent and an edge that follow their stored plans, with or without a control plane.
 
-use super::volumes::Disk;
+use holdfast_domain::{
+    Command,
+    volumes::{VolumeCommand, room},
+};
 use holdfast_rt::SimRandom;
 use holdfast_types::{
     ByteSize, DurationMs, InstanceId, Name, NodeId, Timestamp, VolumeId,
     plan::{Change, Desired, EdgePlan, InstanceSpec, NodePlan, NodeRole, Reason, Transition},
-    run::Outcome,
+    run::{Outcome, RunEnd},
+    volume::{Condition, DesiredVolume, NodeVolumes, Origin, Usage, VolumeReport},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The tag of images whose processes never become ready.
-pub(super) const BROKEN: &str = "broken";
+pub(crate) const BROKEN: &str = "broken";
 
 /// One host.
 #[derive(Debug)]
@@ -110,14 +114,14 @@ impl Machine {
         self.routes.routes.values().flat_map(|route| &route.backends).any(|to| to.instance == instance)
     }
 
-    pub(super) fn lose_power(&mut self, until: Timestamp) {
+    pub(crate) fn lose_power(&mut self, until: Timestamp) {
         self.off_until = until;
         self.processes.clear();
         self.waits.clear();
     }
 
     /// Crashes a ready process. Returns whether there was one.
-    pub(super) fn crash(&mut self, now: Timestamp, random: &SimRandom) -> bool {
+    pub(crate) fn crash(&mut self, now: Timestamp, random: &SimRandom) -> bool {
         let ready = self.processes.iter_mut().find(|(_, process)| process.stage == Stage::Ready);
         let Some((&id, process)) = ready else { return false };
         process.stage = Stage::Booting { until: random_time_within(now, 4, random) };
@@ -126,7 +130,7 @@ impl Machine {
     }
 
     /// Brings each instance one step closer to the stored plan. Returns those that it started.
-    pub(super) fn supervise(&mut self, now: Timestamp, random: &SimRandom) -> Vec<InstanceId> {
+    pub(crate) fn supervise(&mut self, now: Timestamp, random: &SimRandom) -> Vec<InstanceId> {
         self.reconcile_volumes(random);
         self.end_runs(now, random);
         let Some(plan) = &self.plan else { return Vec::new() };
@@ -193,7 +197,7 @@ impl Machine {
         started
     }
 
-    pub(super) fn report(&mut self, instance: InstanceId, change: Change, now: Timestamp) {
+    pub(crate) fn report(&mut self, instance: InstanceId, change: Change, now: Timestamp) {
         if change == Change::Collected {
             self.collected.insert(instance);
         }
@@ -205,10 +209,112 @@ impl Machine {
 }
 
 /// A random time within the next `seconds`.
-pub(super) fn random_time_within(now: Timestamp, seconds: u64, random: &SimRandom) -> Timestamp {
+pub(crate) fn random_time_within(now: Timestamp, seconds: u64, random: &SimRandom) -> Timestamp {
     now.plus(DurationMs::from_ms(random.below(seconds * 1000)))
 }
 
 fn crashed() -> Change {
     Change::Crashed { reason: Reason::Exited, detail: String::new(), restarts: 1 }
+}
+
+/// A volume on a machine. It survives a loss of power.
+#[derive(Debug)]
+pub(crate) struct Disk {
+    pub label: String,
+    pub origin: Origin,
+    /// Whether any plan has fenced it.
+    pub is_fenced: bool,
+    pub report: VolumeReport,
+    pub is_reported: bool,
+}
+
+impl Machine {
+    /// Creates, grows and fences volumes according to the stored plan. Creation is randomly delayed.
+    pub(crate) fn reconcile_volumes(&mut self, random: &SimRandom) {
+        for (id, wanted) in self.plan.iter().flat_map(|plan| &plan.volumes) {
+            if let Some(origin) =
+                wanted.origin.clone().filter(|_| !self.disks.contains_key(id) && random.percent(30))
+            {
+                let report = VolumeReport { condition: Condition::Ready, ..VolumeReport::default() };
+                let label = wanted.label.clone();
+                self.disks.insert(*id, Disk { label, origin, is_fenced: false, report, is_reported: false });
+            }
+            let Some(disk) = self.disks.get_mut(id) else { continue };
+            disk.is_fenced |= wanted.desired != DesiredVolume::Active;
+            if disk.report.size < wanted.size {
+                (disk.report.size, disk.is_reported) = (wanted.size, false);
+                disk.report.sequence += 1;
+            }
+        }
+    }
+
+    /// Why an instance cannot start yet. Trusts the plan's writers, even for a fenced volume.
+    pub(crate) fn volume_wait(&self, id: InstanceId, spec: &InstanceSpec) -> Option<Reason> {
+        let planned = &self.plan.as_ref()?.volumes;
+        let is_held =
+            |mount| self.processes.values().flat_map(|it| &it.spec.volumes).any(|it| it.excludes(mount));
+        if spec.volumes.iter().any(|mount| !self.disks.contains_key(&mount.volume)) {
+            return Some(Reason::VolumeUnavailable);
+        }
+        spec.volumes
+            .iter()
+            .any(|mount| !planned[&mount.volume].admits(id) || is_held(mount))
+            .then_some(Reason::VolumeInUse)
+    }
+
+    /// The volume status sent with lease renewals. The pool is twice the size of the memory.
+    pub(crate) fn room(&self) -> NodeVolumes {
+        let taken: u64 = self.disks.values().map(|disk| disk.report.size.bytes()).sum();
+        NodeVolumes {
+            room: ByteSize::from_bytes((2 * self.memory.bytes()).saturating_sub(taken)),
+            unsupported: None,
+            usage: self.disks.keys().map(|id| (*id, Usage::default())).collect(),
+        }
+    }
+
+    /// The reports that are not acknowledged. Without an answer they are sent again.
+    pub(crate) fn volume_reports(&mut self, is_answered: impl Fn() -> bool) -> Vec<Command> {
+        let new = self.disks.iter_mut().filter(|(_, disk)| !disk.is_reported);
+        let report = |(volume, disk): (&VolumeId, &mut Disk)| {
+            disk.is_reported = is_answered();
+            let report = Box::new(disk.report.clone());
+            Command::Volume(VolumeCommand::Report { node: self.id, volume: *volume, report })
+        };
+        new.map(report).collect()
+    }
+}
+
+impl Machine {
+    /// Ends the runs that are over, were cut off by a loss of power, or must not start any more.
+    pub(crate) fn end_runs(&mut self, now: Timestamp, random: &SimRandom) {
+        let planned = |id: &InstanceId| self.plan.as_ref().and_then(|plan| plan.instances.get(id));
+        let ended = |outcome| (outcome, Change::Ended(RunEnd::new(outcome, "")));
+        let mut ends = Vec::new();
+        for (id, _) in self.runs.iter().filter(|(_, outcome)| outcome.is_none()) {
+            let is_wanted = planned(id).is_some_and(|wanted| wanted.desired == Desired::Running);
+            let outcome = match self.processes.get(id).map(|process| process.stage) {
+                None => Outcome::Unknown,
+                Some(Stage::Running { until }) if now >= until => {
+                    if random.percent(80) {
+                        Outcome::Succeeded
+                    } else {
+                        Outcome::Failed
+                    }
+                }
+                Some(_) if !is_wanted && random.percent(30) => Outcome::Failed,
+                Some(_) => continue,
+            };
+            ends.push((*id, ended(outcome)));
+        }
+        for (id, wanted) in self.plan.iter().flat_map(|plan| &plan.instances) {
+            if wanted.spec.run.is_some_and(|run| !run.may_start) && !self.runs.contains_key(id) {
+                ends.push((*id, (Outcome::Failed, Change::Stopped)));
+            }
+        }
+        for (id, (outcome, change)) in ends {
+            self.processes.remove(&id);
+            self.runs.insert(id, Some(outcome));
+            self.report(id, change, now);
+        }
+    }
 }

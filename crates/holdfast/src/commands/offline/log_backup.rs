@@ -3,10 +3,10 @@
 //! A restore writes into an empty directory under a new identity. It changes nothing that exists, so it needs no
 //! confirmation.
 
-use super::{guarded::hex, raft_log::each_event, setup::warn_without_master_key};
+use super::{cluster_init_join::warn_without_master_key, guarded::hex, log_inspect::each_event};
 use crate::{
-    args::time_spec::time_of as parse_time,
-    commands::cluster::args::{BackupArgs, KeyArgs},
+    args::{KeyArgs, time_spec::time_of as parse_time},
+    commands::cluster::args::BackupArgs,
     failure::Failure,
     output::{self, Form},
     roles::process,

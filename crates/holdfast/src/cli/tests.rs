@@ -1,4 +1,5 @@
 use super::*;
+use crate::args::*;
 use clap::CommandFactory as _;
 use std::path::PathBuf;
 

@@ -3,14 +3,15 @@
 use super::{
     changes::next,
     edits::{self, EditsArgs},
-    read, rollout,
+    get_list_history, rollout,
 };
 use crate::{
     args::YesArgs,
-    commands::{apply::confirm, confirm::quoted, write::Executed, write_progress},
+    commands::{confirm::quoted, write::Executed, write_progress},
     context::Context,
     failure::Failure,
     output,
+    prompt::confirm,
 };
 use clap::Args;
 use holdfast_api::{
@@ -146,13 +147,13 @@ pub async fn rollback(
         let next = "omit --request-id: the same command continues where it stopped";
         return Err(Failure::usage(what, next));
     }
-    let since = read::compare(context, namespace, Some(release), None).await?;
+    let since = get_list_history::compare(context, namespace, Some(release), None).await?;
     if context.form.is_text() {
         output::note(&format!("{namespace}, as it was at release {release}:"));
         // The difference since then, in the other direction.
         let back = |row: ComparedRow| ComparedRow { before: row.after, after: row.before, ..row };
         let back: Vec<ComparedRow> = since.into_iter().map(back).collect();
-        read::difference(&back).iter().for_each(|line| output::note(line));
+        get_list_history::difference(&back).iter().for_each(|line| output::note(line));
     }
     confirm(yes, &format!("roll {namespace} back to release {release}?"))?;
     let done = loop {

@@ -1,6 +1,14 @@
 //! The client of agents and edges. They repeat lost calls and reopen lost streams: reports have sequence numbers and
 //! plans have generations, so repetitions are harmless. `node_server_selector` chooses the server.
 
+mod certificates;
+mod exec;
+mod overlay;
+mod pushed_images;
+mod registries;
+mod volume_copy;
+mod volumes;
+
 use crate::{
     ClientError, ClientHeard, ClientWord, ConfigNews, ConfigNewsPage, EnrolRequest, Enrolled, LeaseAnswer,
     NodeMessage, NodeSecrets, NodeSecretsQuery, NodeStreamQuery, ReportAnswer, ReportRequest, WatchQuery,

@@ -3,7 +3,8 @@
 use crate::{
     Message, Translation, Translator,
     passwords::{MARK, has_word},
-    service::Service,
+    toml_tree::{Key, Table, Toml},
+    translated_service::Service,
     yaml::At,
 };
 use holdfast_types::{Name, SecretKey, limits, secret_reference};
@@ -17,85 +18,6 @@ const NOT_INHERITED: &str = "command args ports replicas health unique hostname 
 const SHARED_VARIABLES_MIN: usize = 3;
 /// A table that is longer than this gets a line for each key.
 const LINE_CHARS: usize = 100;
-
-/// A value of the manifest.
-#[derive(Clone)]
-pub(crate) enum Toml {
-    /// A number or a boolean.
-    Raw(String),
-    Text(String),
-    /// A text that can have references, and passwords that are not yet hidden.
-    Template(String),
-    /// The same for a command.
-    Words(Vec<String>),
-    /// The same for a file, in which only known passwords are hidden.
-    Content(String),
-    List(Vec<Self>),
-    Table(Vec<(String, Self)>),
-    /// A list with a line for each item.
-    Lines(Vec<Key>),
-}
-
-impl Toml {
-    pub fn raw(value: impl ToString) -> Self {
-        Self::Raw(value.to_string())
-    }
-
-    pub fn text(value: impl ToString) -> Self {
-        Self::Text(value.to_string())
-    }
-
-    pub fn table<'a>(entries: impl IntoIterator<Item = (&'a str, Self)>) -> Self {
-        Self::Table(entries.into_iter().map(|(key, value)| (key.to_owned(), value)).collect())
-    }
-
-    /// The texts in it that can have references.
-    pub fn templates(&self) -> Vec<&str> {
-        match self {
-            Self::Template(text) | Self::Content(text) => vec![text],
-            Self::Words(words) => words.iter().map(String::as_str).collect(),
-            Self::Table(entries) => entries.iter().flat_map(|(_, value)| value.templates()).collect(),
-            Self::Lines(lines) => lines.iter().flat_map(|line| line.value.templates()).collect(),
-            Self::Raw(_) | Self::Text(_) | Self::List(_) => Vec::new(),
-        }
-    }
-}
-
-/// A key with its value.
-#[derive(Clone)]
-pub(crate) struct Key {
-    pub name: String,
-    pub value: Toml,
-    pub at: At,
-    comment: &'static str,
-}
-
-impl Key {
-    pub fn new(name: &str, value: Toml, at: &At) -> Self {
-        Self { name: name.to_owned(), value, at: at.clone(), comment: "" }
-    }
-
-    pub fn with(self, comment: &'static str) -> Self {
-        Self { comment, ..self }
-    }
-}
-
-/// A table with its heading.
-#[derive(Clone)]
-pub(crate) struct Table {
-    pub heading: &'static str,
-    pub keys: Vec<Key>,
-    pub at: At,
-    /// Whether it is only shown.
-    pub is_comment: bool,
-}
-
-impl Table {
-    pub fn new(heading: &'static str, keys: Vec<(&str, Toml)>, at: &At) -> Self {
-        let keys = keys.into_iter().map(|(name, value)| Key::new(name, value, at)).collect();
-        Self { heading, keys, at: at.clone(), is_comment: false }
-    }
-}
 
 /// The text of one key, in pieces that each end a line.
 #[derive(Clone)]

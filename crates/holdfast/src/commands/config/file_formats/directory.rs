@@ -219,7 +219,7 @@ fn value_of(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::config::files::samples;
+    use crate::commands::config::file_formats::samples;
 
     #[test]
     fn directory_round_trips_and_is_replaced_cleanly() {

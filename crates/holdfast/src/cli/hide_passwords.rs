@@ -37,7 +37,7 @@ fn hide(word: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::args::Cli;
+    use crate::cli::Cli;
     use clap::Parser as _;
 
     #[test]

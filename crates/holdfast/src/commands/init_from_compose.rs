@@ -1,6 +1,5 @@
 //! `init`, and what `apply` does first with a Compose file or a Dockerfile: translate, and ask which ports become public.
 
-use super::apply::{ask, has_terminal};
 use crate::{
     args::Global,
     context::Context,
@@ -10,6 +9,7 @@ use crate::{
         compose::{self, Project},
     },
     output,
+    prompt::{ask, has_terminal},
 };
 use clap::Args;
 use holdfast_api::{Code, SecretText, routes};

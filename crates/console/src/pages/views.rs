@@ -3,7 +3,8 @@
 use crate::{
     actions::Action,
     components::list,
-    forms::{Field, Forms, Kind},
+    form_fields::{Field, Kind},
+    forms::Forms,
     layout::Refresh,
     page_context::PageContext,
 };
@@ -17,7 +18,7 @@ pub(crate) static ACTIONS: &[Action] = &[Action::new("rebuild", "Rebuild a view"
     .fields(&[Field::new("name", "View", Kind::Choice(&[]))])];
 
 /// `GET /views`
-pub(crate) async fn views(page: PageContext) -> Response {
+pub(crate) async fn show(page: PageContext) -> Response {
     let content = page.get(&routes::VIEWS, &[], "").await.map(|views| {
         let forms = Forms::default().choices("name", views.rows.iter().map(|view| (&view.name, &view.name)));
         html! {

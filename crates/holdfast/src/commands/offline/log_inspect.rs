@@ -1,6 +1,6 @@
 //! `log`: the log on this machine's disk, read without a server and without its lock, and its move to PostgreSQL
 
-use super::database;
+use super::log_copy_migrate;
 use crate::{
     failure::Failure,
     output::{self, Form},
@@ -49,9 +49,9 @@ pub enum LogVerb {
         output: PathBuf,
     },
     /// Move the log to PostgreSQL or back; stop all servers, and run it on each
-    Copy(database::CopyArgs),
+    Copy(log_copy_migrate::CopyArgs),
     /// Create or update the tables of the log in PostgreSQL
-    Migrate(database::MigrateArgs),
+    Migrate(log_copy_migrate::MigrateArgs),
 }
 
 /// Runs the command.
@@ -59,8 +59,8 @@ pub async fn run(verb: LogVerb, form: Form) -> Result<(), Failure> {
     match verb {
         LogVerb::Verify(place) => verify(&directory(&place)?, form),
         LogVerb::Cat { place, after, limit } => cat(&directory(&place)?, after, limit, form),
-        LogVerb::Copy(args) => database::copy(args, form).await,
-        LogVerb::Migrate(args) => database::migrate(args, form).await,
+        LogVerb::Copy(args) => log_copy_migrate::copy(args, form).await,
+        LogVerb::Migrate(args) => log_copy_migrate::migrate(args, form).await,
         LogVerb::Export { place, output } => export(&directory(&place)?, &output, form),
     }
 }

@@ -12,6 +12,7 @@ use crate::{
     layout::{self, Refresh},
     page_context::{ApiResult, PageContext, body_of},
     pages::host_link,
+    security_headers,
 };
 use axum::{
     body::Body,
@@ -131,7 +132,7 @@ pub(crate) async fn connect(
 /// session alive, so the terminal also sends it while the user types.
 pub(crate) async fn refusal(page: PageContext, headers: HeaderMap, connection: Extensions) -> Response {
     let browser = Browser { http: &page.console.http, headers: &headers, connection: &connection };
-    layout::secured(browser.shell_refusal().into_response())
+    security_headers::secured(browser.shell_refusal().into_response())
 }
 
 /// The instances that can have a shell, by process.

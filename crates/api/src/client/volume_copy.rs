@@ -1,0 +1,52 @@
+//! Copies files into and out of volumes.
+
+use crate::{
+    Client, ClientError,
+    client::Wire,
+    copy::{CopyQuery, MEDIA},
+    operation::PathParams,
+    routes,
+};
+use bytes::Bytes;
+use futures_util::Stream;
+use reqwest::{Method, RequestBuilder};
+use std::convert::Infallible;
+
+impl Client {
+    /// The frames of files of a volume, for [`consume`].
+    ///
+    /// # Errors
+    /// As any call.
+    pub async fn copy_out(
+        &self,
+        volume: PathParams<'_>,
+        query: &CopyQuery,
+    ) -> Result<impl Stream<Item = Result<Bytes, ClientError>> + Send + use<>, ClientError> {
+        let request = self.wire.open(Method::POST, &routes::VOLUME_COPY_OUT.filled(volume));
+        let request = request.query(&[("path", &query.path)]).query(&[("snapshot", query.snapshot)]);
+        Ok(self.wire.bytes(self.wire.send(request.query(&[("backup", &query.backup)])).await?))
+    }
+
+    /// Sends frames from [`produce`] into a volume, and waits until their files are durable.
+    ///
+    /// # Errors
+    /// As any call.
+    pub async fn copy_in(
+        &self,
+        volume: PathParams<'_>,
+        query: &CopyQuery,
+        frames: impl Stream<Item = Bytes> + Send + 'static,
+    ) -> Result<(), ClientError> {
+        let request = upload(&self.wire, &routes::VOLUME_COPY_IN.filled(volume), frames);
+        self.wire.send(request.query(query)).await.map(drop)
+    }
+}
+
+pub(crate) fn upload(
+    wire: &Wire,
+    path: &str,
+    frames: impl Stream<Item = Bytes> + Send + 'static,
+) -> RequestBuilder {
+    let body = reqwest::Body::wrap_stream(frames.map(Ok::<_, Infallible>));
+    wire.open(Method::POST, path).header("content-type", MEDIA).body(body)
+}

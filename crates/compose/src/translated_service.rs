@@ -1,0 +1,105 @@
+//! A service as far as it is translated: its keys, mounts and ports.
+
+use crate::{
+    toml_tree::{Key, Toml},
+    yaml::At,
+};
+use holdfast_types::Name;
+use std::collections::BTreeMap;
+
+/// A process or a task.
+pub(crate) struct Service {
+    pub name: Name,
+    pub at: At,
+    pub is_task: bool,
+    pub keys: Vec<Key>,
+    pub env: Vec<Key>,
+    pub mounts: Vec<Mount>,
+    /// The writable paths in its `volumes`, whatever they become.
+    pub targets: BTreeMap<String, At>,
+    pub ports: Vec<Published>,
+    /// Apart from `ports`, because one that stays private changes nothing of its process.
+    pub udp_ports: Vec<Published>,
+    /// The default size of its volumes.
+    pub volume_size: &'static str,
+}
+
+impl Service {
+    pub fn new(name: Name, at: &At) -> Self {
+        let (keys, env, mounts, targets, ports, udp_ports) = Default::default();
+        Self {
+            name,
+            at: at.clone(),
+            is_task: false,
+            keys,
+            env,
+            mounts,
+            targets,
+            ports,
+            udp_ports,
+            volume_size: "1Gi",
+        }
+    }
+
+    pub fn set(&mut self, name: &str, value: Toml, at: &At) {
+        self.keys.push(Key::new(name, value, at));
+    }
+
+    pub fn has(&self, name: &str) -> bool {
+        self.keys.iter().any(|key| key.name == name)
+    }
+}
+
+/// A mount of a volume.
+#[derive(Clone)]
+pub(crate) struct Mount {
+    pub at: At,
+    pub source: Source,
+    pub subdir: Option<String>,
+    pub target: String,
+    pub is_read_only: bool,
+}
+
+/// What is kept in a volume.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) enum Source {
+    Named(String),
+    /// A path relative to the folder.
+    Folder(String),
+    /// The service and the target.
+    Anonymous(String),
+}
+
+impl Source {
+    /// What the volume is named after.
+    pub fn text(&self) -> &str {
+        let (Self::Named(text) | Self::Folder(text) | Self::Anonymous(text)) = self;
+        text
+    }
+}
+
+/// A port that a service listens on.
+pub(crate) struct Published {
+    pub at: At,
+    /// None for the port that the image exposes.
+    pub target: Option<u16>,
+    /// The number that the user agrees to; none if it stays private.
+    pub public: Option<u16>,
+    pub is_http: bool,
+    pub is_udp: bool,
+    /// Coolify's name for its route, and the path.
+    pub coolify: Option<(String, String)>,
+}
+
+impl Published {
+    pub fn private(at: &At, target: u16) -> Self {
+        Self {
+            at: at.clone(),
+            target: Some(target),
+            public: None,
+            is_http: false,
+            is_udp: false,
+            coolify: None,
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! Tests of the actions of all pages, and what the tests of single pages share.
+
+use super::{find, menu_path};
+use crate::{actions::Action, form_fields::FormData, pages};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+
+/// The action with a key that exists.
+pub(crate) fn action(key: &str) -> &'static Action {
+    find(key).unwrap_or_else(|| panic!("no action {key}"))
+}
+
+pub(crate) fn form(pairs: &[(&str, &str)]) -> FormData {
+    FormData(pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect())
+}
+
+#[test]
+fn action_maps_to_api_call_and_cli_command() {
+    for (key, fields, path, body, command) in [
+        (
+            "scale",
+            &[("app", "shop"), ("env", "prod"), ("process", "web"), ("replicas", " 3 ")][..],
+            "/v1/orgs/main/apps/shop/envs/prod/scale",
+            json!({ "process": "web", "replicas": 3 }),
+            "holdfast scale web=3 --app shop --env prod",
+        ),
+        (
+            "restart",
+            &[("app", "shop"), ("env", "prod"), ("process", "")],
+            "/v1/orgs/main/apps/shop/envs/prod/restart",
+            json!({}),
+            "holdfast restart --app shop --env prod",
+        ),
+        (
+            "delete-env",
+            &[("app", "shop"), ("env", "prod"), ("reason", "over")],
+            "/v1/orgs/main/apps/shop/envs/prod/delete",
+            json!({ "reason": "over" }),
+            "holdfast envs delete prod --app shop --reason over",
+        ),
+        (
+            "delete-app",
+            &[("app", "shop"), ("env", "prod"), ("reason", " ")],
+            "/v1/orgs/main/apps/shop/delete",
+            json!({ "reason": "" }),
+            "holdfast apps delete shop",
+        ),
+        (
+            "promote",
+            &[("node", "two"), ("reason", "it's gone"), ("acknowledge", "lost: 3")],
+            "/v1/cluster/promote",
+            json!({ "node": "two", "reason": "it's gone", "acknowledge": ["lost: 3"] }),
+            r"holdfast cluster promote two --reason 'it'\''s gone'",
+        ),
+        // A field never becomes another path.
+        (
+            "drain",
+            &[("node", "../../x?y")],
+            "/v1/nodes/..%2F..%2Fx%3Fy/drain",
+            Value::Null,
+            "holdfast nodes drain '../../x?y'",
+        ),
+    ] {
+        let action = action(key);
+        let form = form(fields);
+        assert_eq!(action.path(&form, "main"), path);
+        assert_eq!(action.request_body(&form), body, "{key}");
+        assert_eq!(action.command_line(&form), command);
+    }
+}
+
+#[test]
+fn actions_have_unique_keys_and_deletes_need_confirmation() {
+    let all: Vec<_> = pages::ACTIONS.iter().flat_map(|(_, actions)| *actions).collect();
+    let keys: BTreeSet<_> = all.iter().map(|action| action.key).collect();
+    assert_eq!(keys.len(), all.len());
+    let named = ["app", "env", "node", "name", "namespace", "channel", "host"].map(|name| (name, "x"));
+    for action in all {
+        let verb = action.title.split(' ').next().expect("a verb");
+        let deletes =
+            action.is_guarded() && ["Delete", "Disable", "Revoke", "Remove", "Confirm"].contains(&verb);
+        assert_eq!(!action.name_to_confirm(&form(&named)).is_empty(), deletes, "{}", action.key);
+        assert!(
+            !action.note.is_empty()
+                && action.command.matches('{').count() == action.command.matches('}').count()
+        );
+        assert!(crate::menu::menu_title(menu_path(action.key)).is_some(), "{}", action.key);
+    }
+}

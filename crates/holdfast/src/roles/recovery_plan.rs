@@ -1,0 +1,204 @@
+//! The steps of `holdfast cluster recover` on disk. A server that starts completes those that were interrupted.
+
+use crate::{
+    failure::Failure,
+    output,
+    roles::{
+        offline_log::{actor, journal_failure, log_failure, position},
+        process,
+    },
+};
+use holdfast_api::shell::quoted;
+use holdfast_domain::Confirmed;
+use holdfast_log::{
+    Head,
+    wal::{self, Position},
+};
+use holdfast_rt::{Clock as _, Disk, RealDisk, SystemClock};
+use holdfast_server::{Ended, Journal, LogPosition, Note, cluster::Settings, peer::Authority};
+use holdfast_types::{EventId, NodeId};
+use serde::{Deserialize, Serialize};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+/// A directory in the data directory; exists from the confirmation until the recovery is complete.
+pub(crate) const STAGE: &str = "recovering";
+
+/// The plan in it; written last, so that everything it names exists.
+pub(crate) const PLAN: &str = "plan.json";
+
+/// The completed plan in the data directory, from which a repetition of the command is answered.
+pub(crate) const DONE: &str = "recovered.json";
+
+const PEER: &str = "peer";
+
+pub(crate) const PLAN_VERSION: u32 = 1;
+
+/// A confirmed recovery that has begun.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Plan {
+    pub version: u32,
+    /// The token of its confirmation.
+    pub token: String,
+    /// The new cluster and its only member.
+    pub cluster: String,
+    pub node: NodeId,
+    /// The previous owner of the directory.
+    pub old_cluster: String,
+    pub old_node: NodeId,
+    /// Its last event.
+    #[serde(default)]
+    pub old_end: EventId,
+    /// Whether the log continues in the database that the settings name.
+    #[serde(default)]
+    pub keeps_database: bool,
+    pub why: Confirmed,
+}
+
+/// Completes an interrupted recovery of this directory. No server may be running on it.
+///
+/// # Errors
+/// The disk refuses, or another process uses the directory; it can be called again.
+pub fn finish(data_dir: &Path) -> Result<(), Failure> {
+    let stage = data_dir.join(STAGE);
+    let plan = plan_of(data_dir, &stage.join(PLAN))?;
+    // It may have been interrupted before its last step.
+    if plan.is_none() && !(stage.exists() && data_dir.join(DONE).exists()) {
+        return Ok(());
+    }
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    let (journal, _) = Journal::open(&disk, data_dir).map_err(|error| journal_failure(&error))?;
+    let Some(plan) = plan else {
+        return fs::remove_dir_all(&stage).map_err(|error| failed(data_dir, &about(&stage)(error)));
+    };
+    let settings = settings(data_dir)?;
+    let found = execute(&disk, data_dir, &plan, &settings).map_err(|why| failed(data_dir, &why))?;
+    executed(&journal, data_dir, &plan, &found);
+    Ok(())
+}
+
+/// The plan in this file, if the log already belongs to the new cluster. Otherwise the recovery has never begun, and the
+/// plan has no meaning.
+pub(crate) fn plan_of(data_dir: &Path, path: &Path) -> Result<Option<Plan>, Failure> {
+    let text = match fs::read(path) {
+        Ok(text) => text,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(Failure::local(format!("cannot read {}: {error}", path.display()))),
+    };
+    let plan: Plan = serde_json::from_slice(&text)
+        .map_err(|error| Failure::local(format!("{} is damaged: {error}", path.display())))?;
+    if plan.version != PLAN_VERSION {
+        let Plan { version, .. } = plan;
+        let what = format!("{} is of version {version}; start the Holdfast that wrote it", path.display());
+        return Err(Failure::local(what));
+    }
+    let owner = wal::owner(&RealDisk, &data_dir.join("log"));
+    let owner = owner.map_err(|error| log_failure(&error))?;
+    Ok(owner.is_some_and(|owner| owner == (plan.cluster.clone(), plan.node)).then_some(plan))
+}
+
+/// Creates a new authority and certificate beside the old ones, and writes the plan last.
+pub(crate) fn stage(data_dir: &Path, plan: &Plan) -> Result<(), String> {
+    let dir = data_dir.join(STAGE);
+    match fs::remove_dir_all(&dir) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(about(&dir)(error)),
+        _ => RealDisk.create_dir(&dir).map_err(|error| error.to_string())?,
+    }
+    let now = SystemClock.now();
+    let authority = Authority::make(&plan.cluster, now).map_err(|error| process::error_chain(&error))?;
+    authority.save(&dir).map_err(|error| process::error_chain(&error))?;
+    let identity = authority.issue(plan.node, now).map_err(|error| process::error_chain(&error))?;
+    identity.save(&dir).map_err(|error| process::error_chain(&error))?;
+    let text = serde_json::to_vec(plan).expect("a plan is plain data");
+    holdfast_rt::replace_file(&RealDisk, &dir.join(PLAN), &text).map_err(|error| error.to_string())?;
+    RealDisk.sync_dir(data_dir).map_err(|error| error.to_string())
+}
+
+/// Executes the plan; each step may be done already.
+pub(crate) fn execute(
+    disk: &Arc<dyn Disk>,
+    data_dir: &Path,
+    plan: &Plan,
+    settings: &Settings,
+) -> Result<Position, String> {
+    let dir = data_dir.join("log");
+    let why = serde_json::to_vec(&plan.why).expect("plain data");
+    let found = holdfast_log::cluster::recover(disk, &dir, &plan.cluster, plan.node, settings.member(), &why);
+    let found = found.map_err(|error| process::error_chain(&error))?;
+    let stage = data_dir.join(STAGE);
+    let peer = data_dir.join(PEER);
+    let old = old_peer_dir(data_dir, plan.old_node);
+    let sync = |dir: &Path| disk.sync_dir(dir).map_err(|error| error.to_string());
+    let new = stage.join(PEER);
+    if new.exists() {
+        if peer.exists() {
+            fs::rename(&peer, &old).map_err(about(&old))?;
+            sync(data_dir)?;
+        }
+        fs::rename(&new, &peer).map_err(about(&peer))?;
+        sync(&stage)?;
+        sync(data_dir)?;
+    }
+    // The log still lists the servers of the old cluster, and a database belongs to that.
+    let recovered_at = Some(found.tail.event.get());
+    let postgres = settings.postgres.clone().filter(|_| plan.keeps_database);
+    let settings = Settings { joined: false, recovered_at, postgres, ..settings.clone() };
+    settings.save(data_dir).map_err(|error| process::error_chain(&error))?;
+    // The plan is moved first: without it the rest has no meaning.
+    fs::rename(stage.join(PLAN), data_dir.join(DONE)).map_err(about(&stage))?;
+    sync(&stage)?;
+    sync(data_dir)?;
+    fs::remove_dir_all(&stage).map_err(about(&stage))?;
+    sync(data_dir)?;
+    Ok(found)
+}
+
+/// Where the old certificates are kept.
+fn old_peer_dir(data_dir: &Path, node: NodeId) -> PathBuf {
+    data_dir.join(format!("peer-of-{node}"))
+}
+
+pub(crate) fn about(path: &Path) -> impl FnOnce(io::Error) -> String {
+    move |error| format!("{}: {error}", path.display())
+}
+
+pub(crate) fn settings(data_dir: &Path) -> Result<Settings, Failure> {
+    let settings = Settings::load(data_dir);
+    Ok(settings.map_err(|error| Failure::local(process::error_chain(&error)))?.unwrap_or_default())
+}
+
+pub(crate) fn note(
+    journal: &Journal,
+    dir: &Path,
+    plan: &Plan,
+    tail: &Head,
+    outcome: Ended,
+    reason: String,
+) -> Result<(), Failure> {
+    let Plan { cluster, node, old_cluster, old_node, .. } = plan;
+    let act = format!("cluster recover: {old_node} of {old_cluster} becomes {node} of {cluster}");
+    let command = format!("cluster recover --data-dir {}", dir.display());
+    let mut note = Note::offline(outcome, actor(), act, command, reason);
+    if let Some(confirmation) = &mut note.confirmation {
+        confirmation.acknowledged = plan.why.acknowledged.clone();
+    }
+    let seen = LogPosition { node: Some(*node), epoch: tail.epoch, event: tail.event };
+    journal.append(SystemClock.now(), seen, note).map(drop).map_err(|error| journal_failure(&error))
+}
+
+/// Logs the execution. The recovery stays done if that fails, and the journal has its confirmation.
+pub(crate) fn executed(journal: &Journal, data_dir: &Path, plan: &Plan, found: &Position) {
+    if let Err(failure) = note(journal, data_dir, plan, &found.tail, Ended::Executed, position(&found.tail)) {
+        output::note(&format!("note: {}", failure.problem.detail));
+    }
+}
+
+pub(crate) fn failed(data_dir: &Path, why: &str) -> Failure {
+    let dir = quoted(&data_dir.display().to_string());
+    Failure::local(why)
+        .with_hint(format!("holdfast cluster recover --data-dir {dir} … (continues where it stopped)"))
+}
