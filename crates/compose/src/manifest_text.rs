@@ -21,12 +21,12 @@ const LINE_CHARS: usize = 100;
 
 /// The text of one key, in pieces that each end a line.
 #[derive(Clone)]
-struct Written {
+struct KeyText {
     name: String,
     pieces: Vec<(String, At)>,
 }
 
-impl PartialEq for Written {
+impl PartialEq for KeyText {
     fn eq(&self, other: &Self) -> bool {
         self.pieces.iter().map(|(text, _)| text).eq(other.pieces.iter().map(|(text, _)| text))
     }
@@ -35,15 +35,15 @@ impl PartialEq for Written {
 /// The keys and the variables of a process or a task.
 struct Workload<'a> {
     service: &'a Service,
-    keys: Vec<Written>,
-    env: Vec<Written>,
+    keys: Vec<KeyText>,
+    env: Vec<KeyText>,
 }
 
 impl Workload<'_> {
     /// Whether `like` can name the other one: this one has all that it would take, and they share enough.
     fn resembles(&self, other: &Self) -> bool {
-        let has = |all: &[Written], key: &Written| all.iter().any(|own| own.name == key.name);
-        let is_kept = |key: &Written| match key.name.as_str() {
+        let has = |all: &[KeyText], key: &KeyText| all.iter().any(|own| own.name == key.name);
+        let is_kept = |key: &KeyText| match key.name.as_str() {
             "image" | "image.build" | "tmpfs" | "extra_hosts" => self.keys.contains(key),
             name => has_word(NOT_INHERITED, name) || has(&self.keys, key),
         };
@@ -57,7 +57,7 @@ impl Workload<'_> {
         let heading = format!("{}.{name}", if *is_task { "tasks" } else { "processes" });
         out.push((format!("\n[{heading}]"), at.clone()));
         out.extend(like.map(|other| (format!("like = \"{}\"", other.service.name), at.clone())));
-        let is_own = |key: &&Written| {
+        let is_own = |key: &&KeyText| {
             has_word(NOT_INHERITED, &key.name) || like.is_none_or(|it| !it.keys.contains(key))
         };
         out.extend(self.keys.iter().filter(is_own).flat_map(|key| key.pieces.clone()));
@@ -135,7 +135,7 @@ impl Translator<'_> {
     }
 
     /// `owner` names the passwords that are found in it.
-    fn key(&mut self, owner: &str, name: &str, key: &Key) -> Written {
+    fn key(&mut self, owner: &str, name: &str, key: &Key) -> KeyText {
         let here = |text: String| (text, key.at.clone());
         let pieces = match &key.value {
             Toml::Lines(lines) => {
@@ -155,7 +155,7 @@ impl Translator<'_> {
                 (line, _) => vec![here(format!("{line:<24} # {}", key.comment))],
             },
         };
-        Written { name: key.name.clone(), pieces }
+        KeyText { name: key.name.clone(), pieces }
     }
 
     fn value(&mut self, owner: &str, value: &Toml) -> String {

@@ -43,8 +43,12 @@ struct Item {
     is_read_only: bool,
 }
 
-/// A file of the folder: its path, its text, and whether it can be run.
-type Found = (String, String, bool);
+/// A file of the project's folder that is sent with the manifest.
+struct ProjectFile {
+    path: String,
+    text: String,
+    is_executable: bool,
+}
 
 /// The files and the directories in memory of one service.
 #[derive(Default)]
@@ -306,7 +310,7 @@ impl Translator<'_> {
                         "a mounted file is read-only; if the app writes to it, mount its directory",
                     );
                 }
-                self.send(at, target, (path, text, is_executable), extras);
+                self.send(at, target, ProjectFile { path, text, is_executable }, extras);
                 return None;
             }
             Err(problem) => return self.accept(at, Err(problem)),
@@ -373,11 +377,11 @@ impl Translator<'_> {
     }
 
     /// Adds the files at and below a path.
-    fn collect(&mut self, path: &str, depth: usize, found: &mut Vec<Found>) -> Result<(), String> {
+    fn collect(&mut self, path: &str, depth: usize, found: &mut Vec<ProjectFile>) -> Result<(), String> {
         match self.read(path)? {
             Entry::Missing => {}
             Entry::File { bytes, is_executable } => {
-                found.push((path.to_owned(), text_of(path, bytes)?, is_executable))
+                found.push(ProjectFile { path: path.to_owned(), text: text_of(path, bytes)?, is_executable })
             }
             Entry::Directory(_) if depth == DEPTH_MAX => {
                 return Err(format!("{path} is nested too deeply; put it into the image"));
@@ -396,7 +400,7 @@ impl Translator<'_> {
             }
         }
         if found.len() > FILES_MAX
-            || found.iter().map(|(_, text, _)| text.len()).sum::<usize>() > FILES_BYTES_MAX
+            || found.iter().map(|file| file.text.len()).sum::<usize>() > FILES_BYTES_MAX
         {
             return Err(format!(
                 "a process gets at most {FILES_MAX} files with {} KiB; put more into the image",
@@ -407,7 +411,8 @@ impl Translator<'_> {
     }
 
     /// A file of the folder is part of the release, unless it holds passwords.
-    fn send(&mut self, at: &At, target: &str, (path, text, is_executable): Found, extras: &mut Extras) {
+    fn send(&mut self, at: &At, target: &str, file: ProjectFile, extras: &mut Extras) {
+        let ProjectFile { path, text, is_executable } = file;
         let name = last_part(&path);
         let stem = name.split('.').next().unwrap_or(name);
         let is_secret = name.starts_with(".env") || has_ending("env key", name) || is_password_name(stem);
@@ -459,7 +464,7 @@ impl Translator<'_> {
             let text = self.read_text(&file.at, &path)?;
             if !is_secret {
                 let can_run = is_executable(item) || text.starts_with("#!");
-                self.send(&item.at, &target, (path, text, can_run), extras);
+                self.send(&item.at, &target, ProjectFile { path, text, is_executable: can_run }, extras);
                 return Some(());
             }
             text

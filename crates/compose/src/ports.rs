@@ -4,7 +4,7 @@ use crate::{
     Message, Port, Topic, Translator, add, name_of,
     passwords::MARK,
     toml_tree::{Key, Table, Toml},
-    translated_service::{Published, Service},
+    translated_service::{Service, ServicePort},
     yaml::{At, Node, Value},
 };
 use holdfast_types::{Name, limits::HOLDFAST_UDP_PORTS};
@@ -53,7 +53,7 @@ impl Translator<'_> {
             let ports = text.and_then(|text| self.accept(&item.at, range(text.trim_end_matches("/tcp"))));
             service
                 .ports
-                .extend(ports.into_iter().flatten().take(1).map(|port| Published::private(&item.at, port)));
+                .extend(ports.into_iter().flatten().take(1).map(|port| ServicePort::private(&item.at, port)));
         }
     }
 
@@ -90,10 +90,10 @@ impl Translator<'_> {
         } else if is_udp && is_local {
             self.note(&item.at, format!("port {public}/udp is bound to {address} and stays private"));
         } else if is_udp {
-            let udp = |(target, public)| Published {
+            let udp = |(target, public)| ServicePort {
                 public: Some(public),
                 is_udp,
-                ..Published::private(&item.at, target)
+                ..ServicePort::private(&item.at, target)
             };
             service.udp_ports.extend(targets.zip(publics).map(udp));
         } else {
@@ -109,7 +109,7 @@ impl Translator<'_> {
                 let is_http =
                     item.text_of("app_protocol").map_or(!NOT_HTTP.contains(&target), |it| it == "http");
                 let public = Some(public).filter(|_| !is_local);
-                service.ports.push(Published { public, is_http, ..Published::private(&item.at, target) });
+                service.ports.push(ServicePort { public, is_http, ..ServicePort::private(&item.at, target) });
             }
         }
         Some(())
@@ -125,7 +125,7 @@ impl Translator<'_> {
         let is_server = node.get("command").is_none() || service.has("health");
         service
             .ports
-            .extend(port.filter(|_| is_plain && is_server).map(|port| Published::private(&node.at, port)));
+            .extend(port.filter(|_| is_plain && is_server).map(|port| ServicePort::private(&node.at, port)));
     }
 
     /// In Coolify, a variable `SERVICE_URL_WEB_8000` without a value, or with a path, asks for a route.
@@ -147,7 +147,7 @@ impl Translator<'_> {
         let target = name_and_port(id).1;
         let public = Some(target.or_else(main).unwrap_or(80));
         let coolify = Some((id.to_owned(), path.to_owned()));
-        service.ports.push(Published {
+        service.ports.push(ServicePort {
             at: at.clone(),
             target,
             public,
@@ -253,7 +253,7 @@ impl Translator<'_> {
     }
 
     /// Whether the environment has this very route. Its number alone could also open another service.
-    fn is_deployed(&self, process: &Name, port: &Published, listen: Option<u16>) -> bool {
+    fn is_deployed(&self, process: &Name, port: &ServicePort, listen: Option<u16>) -> bool {
         let deployed = &self.input.deployed;
         let routes = if port.is_udp { &deployed.udp_routes } else { &deployed.routes };
         routes.iter().any(|route| {
@@ -261,7 +261,7 @@ impl Translator<'_> {
         })
     }
 
-    fn address(&mut self, port: &Published, process: &Name, is_routed: bool) {
+    fn address(&mut self, port: &ServicePort, process: &Name, is_routed: bool) {
         let Some((id, _)) = &port.coolify else { return };
         for id in [id, name_and_port(id).0] {
             let address = Address {
@@ -274,7 +274,7 @@ impl Translator<'_> {
     }
 
     /// An HTTP route or, with `listen`, a TCP or UDP route.
-    fn route(&mut self, process: &Name, port: &Published, listen: Option<u16>, is_agreed: bool) -> Table {
+    fn route(&mut self, process: &Name, port: &ServicePort, listen: Option<u16>, is_agreed: bool) -> Table {
         let number = port.public.unwrap_or_default();
         let mut keys = vec![("process", Toml::text(process))];
         keys.extend(port.target.map(|target| ("port", Toml::raw(target))));

@@ -32,23 +32,40 @@ const GRACE_MIN: DurationMs = DurationMs::from_secs(180);
 
 /// What well-known images need: their names, the port, the memory cap and the size of a volume.
 const KNOWN_IMAGES: [KnownImage; 8] = [
-    ("postgres postgresql postgis pgvector timescaledb", Some(5432), "1Gi", "5Gi"),
-    ("mysql mariadb percona", Some(3306), "1Gi", "5Gi"),
-    ("mongo mongodb", Some(27017), "1Gi", "5Gi"),
-    ("redis valkey", Some(6379), "512Mi", "1Gi"),
-    ("memcached", Some(11211), "512Mi", "1Gi"),
-    ("minio rabbitmq meilisearch nextcloud netbox n8n paperless-ngx immich-server", None, "1Gi", "5Gi"),
-    (
-        "clickhouse clickhouse-server elasticsearch opensearch kibana logstash kafka cp-kafka cassandra neo4j keycloak \
+    KnownImage {
+        names: "postgres postgresql postgis pgvector timescaledb",
+        port: Some(5432),
+        memory: "1Gi",
+        volume_size: "5Gi",
+    },
+    KnownImage { names: "mysql mariadb percona", port: Some(3306), memory: "1Gi", volume_size: "5Gi" },
+    KnownImage { names: "mongo mongodb", port: Some(27017), memory: "1Gi", volume_size: "5Gi" },
+    KnownImage { names: "redis valkey", port: Some(6379), memory: "512Mi", volume_size: "1Gi" },
+    KnownImage { names: "memcached", port: Some(11211), memory: "512Mi", volume_size: "1Gi" },
+    KnownImage {
+        names: "minio rabbitmq meilisearch nextcloud netbox n8n paperless-ngx immich-server",
+        port: None,
+        memory: "1Gi",
+        volume_size: "5Gi",
+    },
+    KnownImage {
+        names: "clickhouse clickhouse-server elasticsearch opensearch kibana logstash kafka cp-kafka cassandra neo4j keycloak \
          metabase sonarqube jenkins mssql minecraft-server",
-        None,
-        "2Gi",
-        "5Gi",
-    ),
-    ("gitlab-ce gitlab-ee", None, "6Gi", "10Gi"),
+        port: None,
+        memory: "2Gi",
+        volume_size: "5Gi",
+    },
+    KnownImage { names: "gitlab-ce gitlab-ee", port: None, memory: "6Gi", volume_size: "10Gi" },
 ];
 
-type KnownImage = (&'static str, Option<u16>, &'static str, &'static str);
+/// Defaults for a family of well-known images.
+struct KnownImage {
+    /// The names of the images, separated by spaces.
+    names: &'static str,
+    port: Option<u16>,
+    memory: &'static str,
+    volume_size: &'static str,
+}
 
 impl Translator<'_> {
     pub(crate) fn services(&mut self, project: &Project) -> Vec<Service> {
@@ -397,8 +414,9 @@ impl Translator<'_> {
         let resources = self.section(&deploy, "deploy.resources", "limits reservations");
         let caps = self.section(&resources, "deploy.resources.limits", "memory pids");
         let reserved = self.section(&resources, "deploy.resources.reservations", "cpus");
-        let (_, port, memory, size) = known_image(node).unwrap_or(("", None, "512Mi", service.volume_size));
-        service.volume_size = size;
+        let unknown = KnownImage { names: "", port: None, memory: "512Mi", volume_size: service.volume_size };
+        let KnownImage { port, memory, volume_size, .. } = known_image(node).unwrap_or(unknown);
+        service.volume_size = volume_size;
         self.known_port(port, node, service);
         let at = |one: Option<&Node>| one.map_or(node.at.clone(), |it| it.at.clone());
         let cap = caps.get("memory").or(node.get("mem_limit"));
@@ -491,7 +509,7 @@ fn known_image(node: &Node) -> Option<KnownImage> {
     let image = node.text_of("image")?;
     let name = image.split('@').next()?.rsplit('/').next()?.split(':').next()?;
     let name = if image.contains("/mssql/") { "mssql" } else { name };
-    KNOWN_IMAGES.into_iter().find(|(names, ..)| has_word(names, name))
+    KNOWN_IMAGES.into_iter().find(|KnownImage { names, .. }| has_word(names, name))
 }
 
 fn restart_of(node: &Node) -> &str {
@@ -514,7 +532,7 @@ fn may_run_once(project: &Project, name: &str, node: &Node) -> bool {
         text.to_lowercase().split(|char: char| !char.is_ascii_alphanumeric()).any(|word| has_word(list, word))
     };
     // Such an image runs its server, unless it gets another program.
-    let is_database = known_image(node).is_some_and(|(names, ..)| {
+    let is_database = known_image(node).is_some_and(|KnownImage { names, .. }| {
         words().next().is_none_or(|it| it.starts_with('-') || has_word(names, it.trim_end_matches('d')))
     });
     let serves = is_database

@@ -17,9 +17,9 @@ pub(crate) struct Service {
     pub mounts: Vec<Mount>,
     /// The writable paths in its `volumes`, whatever they become.
     pub targets: BTreeMap<String, At>,
-    pub ports: Vec<Published>,
+    pub ports: Vec<ServicePort>,
     /// Apart from `ports`, because one that stays private changes nothing of its process.
-    pub udp_ports: Vec<Published>,
+    pub udp_ports: Vec<ServicePort>,
     /// The default size of its volumes.
     pub volume_size: &'static str,
 }
@@ -79,7 +79,7 @@ impl Source {
 }
 
 /// A port that a service listens on.
-pub(crate) struct Published {
+pub(crate) struct ServicePort {
     pub at: At,
     /// None for the port that the image exposes.
     pub target: Option<u16>,
@@ -91,7 +91,7 @@ pub(crate) struct Published {
     pub coolify: Option<(String, String)>,
 }
 
-impl Published {
+impl ServicePort {
     pub fn private(at: &At, target: u16) -> Self {
         Self {
             at: at.clone(),

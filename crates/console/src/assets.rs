@@ -21,10 +21,10 @@ pub(crate) struct Asset {
     name: &'static str,
     /// None for a library.
     own: Option<&'static str>,
-    loaded: OnceLock<Loaded>,
+    loaded: OnceLock<AssetFile>,
 }
 
-struct Loaded {
+struct AssetFile {
     content: Bytes,
     url: String,
     integrity: String,
@@ -52,7 +52,7 @@ const fn library(name: &'static str) -> Asset {
 
 impl Asset {
     /// None while a library is not installed in the pinned version.
-    fn load(&self) -> Option<&Loaded> {
+    fn load(&self) -> Option<&AssetFile> {
         if let Some(loaded) = self.loaded.get() {
             return Some(loaded);
         }
@@ -60,7 +60,7 @@ impl Asset {
         let hash = Sha256::digest(&content);
         let url = format!("/assets/{}-{}", BASE64_URL_SAFE_NO_PAD.encode(&hash[..9]), self.name);
         let integrity = format!("sha256-{}", BASE64_STANDARD.encode(hash));
-        Some(self.loaded.get_or_init(|| Loaded { content, url, integrity }))
+        Some(self.loaded.get_or_init(|| AssetFile { content, url, integrity }))
     }
 
     fn media_type(&self) -> &'static str {
@@ -95,7 +95,7 @@ pub(crate) fn tags(assets: &[Asset]) -> Result<Markup, Markup> {
         }
     };
     let tag = |asset: &Asset| {
-        let Loaded { url, integrity, .. } = asset.load().ok_or_else(|| missing(asset))?;
+        let AssetFile { url, integrity, .. } = asset.load().ok_or_else(|| missing(asset))?;
         Ok(html! { @match asset.name.rsplit('.').next() {
             Some("css") => { link rel="stylesheet" href=(url) integrity=(integrity); }
             Some("js") => { script defer src=(url) integrity=(integrity) {} }

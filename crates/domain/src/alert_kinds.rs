@@ -64,7 +64,7 @@ impl Alert {
 
 /// A raised alert.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Raised {
+pub struct RaisedAlert {
     /// Since when.
     pub at: Timestamp,
     /// What was wrong then.

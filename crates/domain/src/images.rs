@@ -111,7 +111,7 @@ impl ImageRefusal {
 
 /// The images of one app.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pushed {
+pub struct AppImages {
     /// Manifests and indexes.
     pub images: OrdMap<Digest, Image>,
     /// By name.
@@ -144,7 +144,7 @@ impl Tag {
     }
 }
 
-impl Pushed {
+impl AppImages {
     /// The image with this tag or digest.
     pub fn find(&self, reference: &str) -> Option<&Digest> {
         match self.tags.get(reference) {
@@ -207,7 +207,7 @@ pub(crate) fn decide(
 }
 
 /// Checks a push. One that repeats a recent one writes nothing.
-fn is_news(known: &Pushed, push: &Push, now: Timestamp) -> Result<bool, Rejection> {
+fn is_news(known: &AppImages, push: &Push, now: Timestamp) -> Result<bool, Rejection> {
     if let Some(child) = push.children.iter().find(|child| !known.images.contains_key(*child)) {
         return Err(missing(format!("manifest {child}")));
     }

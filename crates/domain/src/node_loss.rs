@@ -10,7 +10,7 @@
 //! `unique`. An instance may run until its agent reports that it stopped, or its node is confirmed lost or removed.
 
 use crate::{
-    alert_kinds::{Alert, Raised},
+    alert_kinds::{Alert, RaisedAlert},
     confirmation::{Confirmed, Content},
     decide::{Decision, Rejection, conflict, done, missing},
     event::{Envelope, Event, Subject},
@@ -88,7 +88,7 @@ pub struct Scheduler {
     /// Moves by the minute since 1970, for the last hour.
     moves: OrdMap<u64, usize>,
     last_losses: OrdMap<EnvId, LastLoss>,
-    pub alerts: OrdMap<Alert, Raised>,
+    pub alerts: OrdMap<Alert, RaisedAlert>,
     /// When the last suspicion ended.
     pub(crate) suspicion_ended: Option<Timestamp>,
 }
@@ -199,7 +199,7 @@ impl State {
                 self.scheduler.lost.insert(*node);
             }
             Event::Scheduler(SchedulerEvent::AlertRaised { alert, text }) => {
-                self.scheduler.alerts.insert(*alert, Raised { at: envelope.at, text: text.clone() });
+                self.scheduler.alerts.insert(*alert, RaisedAlert { at: envelope.at, text: text.clone() });
             }
             Event::Scheduler(SchedulerEvent::AlertCleared { alert }) => {
                 self.scheduler.alerts.remove(alert);

@@ -153,7 +153,7 @@ impl Release {
 
 /// What an instance gets of the secrets of its environment.
 #[derive(PartialEq, Eq)]
-enum Given<'a> {
+enum InstanceSecrets<'a> {
     Nothing,
     /// All of this version.
     All(u32),
@@ -205,18 +205,18 @@ impl State {
         let given = |release: ReleaseId, version: Option<u32>| {
             let names = self.releases.get(&release).and_then(|release| release.secrets_of(&instance.process));
             match (version, names) {
-                (Some(version), None) => Given::All(version),
+                (Some(version), None) => InstanceSecrets::All(version),
                 (Some(version), Some(names)) if !names.is_empty() => {
                     let found =
                         self.secrets.bundles.get(&instance.env).and_then(|it| it.versions.get(&version));
-                    Given::Named(
+                    InstanceSecrets::Named(
                         names
                             .iter()
                             .map(|name| (name, found.and_then(|it| Some(it.values.get(name)?.since))))
                             .collect(),
                     )
                 }
-                _ => Given::Nothing,
+                _ => InstanceSecrets::Nothing,
             }
         };
         (instance.release, instance.secrets) == (release, version)

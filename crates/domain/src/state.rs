@@ -17,7 +17,7 @@ pub use crate::certificates::Certificates;
 pub use crate::cluster::adoption::{ForeignReason, PlanHistory, PlanOrigin, Taken};
 pub use crate::cluster::state::MemberState;
 pub use crate::config::state::{
-    Approval, Change, Config, Entry, Held, Layer, Namespace, Policy, Proposed, Reader, Rollout, Schedule,
+    Approval, Change, Config, Entry, Held, Layer, Namespace, Policy, ProposedEdit, Reader, Rollout, Schedule,
     Seen, WRITERS, bucket, reached_in,
 };
 pub use crate::deploys::releases::{Release, ReleaseState};
@@ -36,7 +36,7 @@ pub use crate::tokens::Token;
 pub use crate::users::state::{Holder, Identity, Link, Person, Scope};
 pub use crate::volumes::{Volume, Volumes};
 pub use crate::webhooks::{Webhook, Webhooks};
-pub use crate::{alert_kinds::Raised, node_loss::Scheduler};
+pub use crate::{alert_kinds::RaisedAlert, node_loss::Scheduler};
 
 use crate::{
     config::ConfigEvent,
@@ -117,7 +117,7 @@ pub struct State {
     /// At registries.
     pub logins: RegistryLogins,
     /// What was pushed to the servers.
-    pub images: OrdMap<holdfast_types::registry::Repository, crate::images::Pushed>,
+    pub images: OrdMap<holdfast_types::registry::Repository, crate::images::AppImages>,
     pub certificates: Certificates,
     pub scheduler: Scheduler,
     pub volumes: Volumes,

@@ -115,7 +115,7 @@ struct ClientGroup {
 }
 
 /// State shared by all clients.
-struct Shared {
+struct LoadState {
     tally: Mutex<Tally>,
     /// The number of completed requests of each client.
     done: Vec<AtomicU64>,
@@ -124,7 +124,7 @@ struct Shared {
 
 /// The running load.
 pub struct Load {
-    shared: Arc<Shared>,
+    shared: Arc<LoadState>,
     thread: Option<thread::JoinHandle<()>>,
 }
 
@@ -188,7 +188,7 @@ impl Load {
 
     fn of(groups: Vec<ClientGroup>) -> Outcome<Self> {
         let clients = groups.iter().map(|group| group.clients).sum();
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(LoadState {
             tally: Mutex::default(),
             done: (0..clients).map(|_| AtomicU64::new(0)).collect(),
             stop: AtomicBool::new(false),
@@ -244,7 +244,7 @@ impl Drop for Load {
     }
 }
 
-async fn run_all(shared: Arc<Shared>, groups: Vec<ClientGroup>) {
+async fn run_all(shared: Arc<LoadState>, groups: Vec<ClientGroup>) {
     let mut clients = tokio::task::JoinSet::new();
     for group in groups.into_iter().map(Arc::new) {
         for _ in 0..group.clients {
@@ -254,7 +254,7 @@ async fn run_all(shared: Arc<Shared>, groups: Vec<ClientGroup>) {
     while clients.join_next().await.is_some() {}
 }
 
-async fn run_one(shared: Arc<Shared>, index: usize, group: Arc<ClientGroup>) {
+async fn run_one(shared: Arc<LoadState>, index: usize, group: Arc<ClientGroup>) {
     let mut ticks = interval(group.every);
     // No bursts after a delay.
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -293,7 +293,7 @@ async fn request(group: &ClientGroup, connection: &mut Option<Connection>) -> io
     Ok(answer)
 }
 
-impl Shared {
+impl LoadState {
     fn count(&self, client: &str, start: Instant, result: &io::Result<Answer>) {
         let mut tally = self.tally.lock();
         tally.requests += 1;

@@ -3,7 +3,7 @@
 use crate::{
     Client, ClientError, Problem,
     client::Wire,
-    exec::{CHUNK_BYTES, Frame, Request, Session, frame_limit, session::split},
+    exec::{CHUNK_BYTES, Frame, Request, Session, frame_limit, split},
     operation::PathParams,
     routes,
 };

@@ -20,7 +20,7 @@ const LABELLED_HOSTS: usize = 5;
 const NAME_CHARS: usize = 16;
 
 /// A link and the host that reports it.
-pub(super) type Reported<'a> = (&'a NodeRow, &'a Link);
+pub(super) type ReportedLink<'a> = (&'a NodeRow, &'a Link);
 
 /// A rectangle in percent of the drawing.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -140,9 +140,9 @@ fn treemap(sizes: &[u64], area: Area) -> Vec<Area> {
 }
 
 /// Each link once, as the host that sees it worse reports it; the worst first. Reports of offline hosts are outdated.
-pub(super) fn links(nodes: &[NodeRow]) -> Vec<Reported<'_>> {
+pub(super) fn links(nodes: &[NodeRow]) -> Vec<ReportedLink<'_>> {
     let badness = |link: &Link| (!link.is_up(), link.loss_percent, link.round_trip_us);
-    let mut pairs: BTreeMap<[&str; 2], Reported<'_>> = BTreeMap::new();
+    let mut pairs: BTreeMap<[&str; 2], ReportedLink<'_>> = BTreeMap::new();
     for node in nodes.iter().filter(|node| !node.is_offline()) {
         for link in &node.links {
             let mut pair = [node.name.as_str(), link.peer.as_str()];
@@ -153,7 +153,7 @@ pub(super) fn links(nodes: &[NodeRow]) -> Vec<Reported<'_>> {
             }
         }
     }
-    let mut links: Vec<Reported<'_>> = pairs.into_values().collect();
+    let mut links: Vec<ReportedLink<'_>> = pairs.into_values().collect();
     links.sort_by_key(|(_, link)| Reverse(badness(link)));
     links
 }
@@ -164,7 +164,7 @@ pub(super) fn round_trip(link: &Link) -> Option<String> {
 }
 
 /// The hosts on a ring, with a line for each link. Nothing if there are too many to read.
-pub(super) fn ring(nodes: &[NodeRow], links: &[Reported<'_>]) -> Markup {
+pub(super) fn ring(nodes: &[NodeRow], links: &[ReportedLink<'_>]) -> Markup {
     if nodes.len() > RING_HOSTS {
         return html! {};
     }
@@ -173,7 +173,8 @@ pub(super) fn ring(nodes: &[NodeRow], links: &[Reported<'_>]) -> Markup {
         let angle = std::f64::consts::TAU * (index as f64 + 0.5) / nodes.len() as f64;
         Some(((200.0 - 135.0 * angle.sin()).round(), (115.0 - 85.0 * angle.cos()).round()))
     };
-    let ends = |(node, link): &Reported<'_>| Some((point(node.name.as_str())?, point(link.peer.as_str())?));
+    let ends =
+        |(node, link): &ReportedLink<'_>| Some((point(node.name.as_str())?, point(link.peer.as_str())?));
     // The worst are drawn last, on top.
     let lines: Vec<_> = links.iter().rev().filter_map(|link| Some((ends(link)?, link.1))).collect();
     html! {

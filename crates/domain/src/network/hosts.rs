@@ -184,17 +184,18 @@ pub(super) fn groups(state: &State) -> Vec<HostGroup> {
     }
     let has_http = http_routes(state).next().is_some();
     // For each address, and each machine that reports it: whether an edge has it, and the ports of its listeners.
-    let mut claims = BTreeMap::<IpAddr, BTreeMap<&BTreeSet<IpAddr>, Open>>::new();
+    let mut claims = BTreeMap::<IpAddr, BTreeMap<&BTreeSet<IpAddr>, Listeners>>::new();
     for host in state.network.hosts.values() {
         for address in host.addresses() {
-            let (is_edge, ports) = claims.entry(address).or_default().entry(&host.own).or_default();
+            let Listeners { is_edge, ports } =
+                claims.entry(address).or_default().entry(&host.own).or_default();
             *is_edge |= host.is_edge();
             ports.extend(host.ports(address, host.tls, 443));
             // Without an HTTP route, another program may have that port.
             ports.extend(host.ports(address, host.http.filter(|_| has_http), 80));
         }
     }
-    let mut groups = BTreeMap::<Open, BTreeSet<IpAddr>>::new();
+    let mut groups = BTreeMap::<Listeners, BTreeSet<IpAddr>>::new();
     for (address, machines) in claims {
         groups.entry(agreed(address, &machines)).or_default().insert(address);
     }
@@ -202,7 +203,7 @@ pub(super) fn groups(state: &State) -> Vec<HostGroup> {
         RouteMatch::Tcp { listen } => Some(*listen),
         RouteMatch::Tls { .. } | RouteMatch::Http { .. } | RouteMatch::Udp { .. } => None,
     };
-    let groups = groups.into_iter().map(|((is_edge, mut ports), addresses)| {
+    let groups = groups.into_iter().map(|(Listeners { is_edge, mut ports }, addresses)| {
         if is_edge {
             ports.extend(state.route_keys.keys().filter_map(tcp_port));
         }
@@ -212,15 +213,25 @@ pub(super) fn groups(state: &State) -> Vec<HostGroup> {
     groups.collect()
 }
 
-/// Whether an address leads to an edge, and the ports of its listeners.
-type Open = (bool, BTreeSet<u16>);
+/// What listens at an address.
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Listeners {
+    is_edge: bool,
+    ports: BTreeSet<u16>,
+}
 
 /// What all machines open that have the address on an interface; without one, what any machine opens. A machine is known
 /// by the addresses of its interfaces.
-fn agreed(address: IpAddr, machines: &BTreeMap<&BTreeSet<IpAddr>, Open>) -> Open {
+fn agreed(address: IpAddr, machines: &BTreeMap<&BTreeSet<IpAddr>, Listeners>) -> Listeners {
     let owners = machines.iter().filter(|(own, _)| own.contains(&address)).map(|(_, open)| open.clone());
-    let of_all = owners.reduce(|a, b| (a.0 && b.0, &a.1 & &b.1));
-    of_all.unwrap_or_else(|| machines.values().fold(Open::default(), |a, b| (a.0 || b.0, &a.1 | &b.1)))
+    let of_all =
+        owners.reduce(|a, b| Listeners { is_edge: a.is_edge && b.is_edge, ports: &a.ports & &b.ports });
+    of_all.unwrap_or_else(|| {
+        machines.values().fold(Listeners::default(), |a, b| Listeners {
+            is_edge: a.is_edge || b.is_edge,
+            ports: &a.ports | &b.ports,
+        })
+    })
 }
 
 fn http_routes(state: &State) -> impl Iterator<Item = &RouteMatch> {

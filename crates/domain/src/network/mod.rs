@@ -13,7 +13,7 @@ use holdfast_types::{
     network::{IpPrefix, Ranges},
 };
 use imbl::{OrdMap, OrdSet};
-use remote_instances::Changed;
+use remote_instances::LastChanges;
 use serde::{Deserialize, Serialize};
 
 /// The state of the network.
@@ -28,7 +28,7 @@ pub struct Network {
     /// `allow_from` in reverse: the org, app and name of a client, and an environment that admits it.
     grants: OrdSet<((OrgId, Name, Name), EnvId)>,
     /// When instances last changed that the hosts of an environment know.
-    changed: OrdMap<EnvId, Changed>,
+    changed: OrdMap<EnvId, LastChanges>,
     /// The addresses of nodes and servers; empty while all are on one machine.
     hosts: OrdMap<NodeId, hosts::Host>,
     /// When edges, prefixes, addresses or the ports of edges last changed, which all nodes know.

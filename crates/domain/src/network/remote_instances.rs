@@ -22,7 +22,7 @@ const LAST: EnvId = EnvId::from_u128(u128::MAX);
 
 /// The last changes of instances. A change on a node is no news for that node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Changed {
+pub(super) struct LastChanges {
     /// The node of the last change.
     node: NodeId,
     last: Generation,
@@ -88,7 +88,7 @@ impl State {
             Some(before) => before.last,
             None => Generation::ZERO,
         };
-        self.network.changed.insert(env, Changed { node, last, elsewhere });
+        self.network.changed.insert(env, LastChanges { node, last, elsewhere });
     }
 
     /// Notes an instance that was placed.

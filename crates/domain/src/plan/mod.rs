@@ -22,6 +22,7 @@
 mod alerts;
 mod config_rollouts;
 mod config_schedule;
+mod drain_wait;
 mod edge_acks;
 mod environment_inventory;
 mod explain;

@@ -32,16 +32,16 @@ pub struct Decided {
 /// for again. In a snapshot it has the form of [`Decided`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Decided", into = "Decided")]
-struct Kept(Arc<[u8]>);
+struct EncodedVerdict(Arc<[u8]>);
 
-impl From<Decided> for Kept {
+impl From<Decided> for EncodedVerdict {
     fn from(decided: Decided) -> Self {
         Self(postcard::to_stdvec(&decided).expect("a verdict has no type that postcard refuses").into())
     }
 }
 
-impl From<Kept> for Decided {
-    fn from(kept: Kept) -> Self {
+impl From<EncodedVerdict> for Decided {
+    fn from(kept: EncodedVerdict) -> Self {
         postcard::from_bytes(&kept.0).expect("it was encoded here")
     }
 }
@@ -49,7 +49,7 @@ impl From<Kept> for Decided {
 /// Verdicts by request, and how many each principal has.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Requests {
-    decided: OrdMap<RequestId, Kept>,
+    decided: OrdMap<RequestId, EncodedVerdict>,
     per_principal: OrdMap<Actor, u64>,
     horizon: Timestamp,
     /// The latest creation time of an id whose verdict was forgotten.

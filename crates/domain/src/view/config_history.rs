@@ -94,7 +94,7 @@ impl Publication {
 
 /// A rollout.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Outgoing {
+pub struct RolloutHistory {
     pub release: u32,
     pub stages: Stages,
     /// Each stage that it came to, and by which event.
@@ -112,7 +112,7 @@ fn before<T: Clone>(all: &Vector<T>, is_before: impl Fn(&T) -> bool) -> usize {
     index
 }
 
-impl Outgoing {
+impl RolloutHistory {
     /// The last event that changed which clients have it.
     fn last(&self) -> EventId {
         self.events().next().unwrap_or_default()
@@ -138,7 +138,7 @@ pub struct NamespaceRow {
     /// What it says about itself now.
     pub settings: Arc<Settings>,
     /// Releases that were rolled out in stages, oldest first.
-    pub outgoing: Vector<Outgoing>,
+    pub outgoing: Vector<RolloutHistory>,
     /// When it was made.
     pub created: Mark,
     pub deleted: Option<Mark>,
@@ -248,13 +248,13 @@ impl ChangeRow {
 
 /// How often reviews were bypassed in one way.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Unreviewed {
+pub struct ReviewBypasses {
     /// How many times.
     pub count: u64,
     pub last: Option<Mark>,
 }
 
-impl Unreviewed {
+impl ReviewBypasses {
     fn note(&mut self, envelope: &Envelope) {
         *self = Self { count: self.count + 1, last: Some(Mark::of(envelope)) };
     }
@@ -270,10 +270,10 @@ pub struct Configs {
     /// The same by namespace.
     pub of_namespace: OrdSet<(NamespaceId, ChangeId)>,
     /// What was published by break-glass.
-    pub unreviewed: Unreviewed,
+    pub unreviewed: ReviewBypasses,
     /// Namespaces that let something through that had to be reviewed before, or that were deleted though they
     /// asked for reviews.
-    pub lowered: Unreviewed,
+    pub lowered: ReviewBypasses,
     /// Every event that may change the effective values of a namespace: releases, rollout stages, changes of
     /// inheritance, deletion.
     pub moved: Vector<(EventId, NamespaceId)>,
@@ -362,7 +362,7 @@ impl Configs {
         match event {
             ConfigEvent::RolloutStarted { release, stages, .. } => {
                 let moves = Vector::unit((envelope.id, 0));
-                let out = Outgoing { release: *release, stages: stages.clone(), moves, ended: None };
+                let out = RolloutHistory { release: *release, stages: stages.clone(), moves, ended: None };
                 found.outgoing.push_back(out);
             }
             ConfigEvent::RolloutAdvanced { stage, .. } => {

@@ -15,8 +15,8 @@ mod scopes;
 
 pub use activity::{ActivityIndex, Topic};
 pub use config_history::{
-    Became, ChangeRow, Configs, NamespaceRow, Outgoing, ProposedRow, Publication, StepRow, Unreviewed,
-    VersionRow,
+    Became, ChangeRow, Configs, NamespaceRow, ProposedRow, Publication, ReviewBypasses, RolloutHistory,
+    StepRow, VersionRow,
 };
 pub use deploy_history::{DeployHistory, DeployRow, DeployStep};
 pub use deploy_timeline::{Bar, Phase, Placed, Timeline};

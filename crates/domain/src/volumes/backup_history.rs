@@ -3,28 +3,16 @@
 //! Each backup stays in the record of the volume that made it. The agent of the volume that has the name now removes
 //! those that have expired, and reports that.
 
-use super::{
-    Volume, VolumeChange, VolumeEvent,
-    decide::{busy, find},
-    restore::LATEST,
-};
-use crate::{
-    decide::{Rejection, missing},
-    event::Event,
-    state::State,
-};
-use holdfast_types::{
-    VolumeId,
-    manifest::expired_backups,
-    volume::{Backup, DesiredVolume, Origin, RepositoryName},
-};
+use super::{Volume, VolumeChange, VolumeEvent, decide::{busy, find}, restore::LATEST};
+use crate::{decide::{Rejection, missing}, event::Event, state::State};
+use holdfast_types::{VolumeId, manifest::expired_backups, volume::{Backup, DesiredVolume, Origin, RepositoryName}};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The restores that a history reaches back through.
 const RESTORES_MAX: usize = 32;
 
 /// A backup, and the volume that made it.
-type Owned<'a> = (VolumeId, &'a Backup);
+type VolumeBackup<'a> = (VolumeId, &'a Backup);
 
 impl State {
     /// The volumes that had the name of this one, newest first.
@@ -43,19 +31,19 @@ impl State {
     }
 
     /// The backups of the volumes that had the name of this one before restores, oldest first.
-    pub fn earlier_backups(&self, id: VolumeId) -> Vec<Owned<'_>> {
+    pub fn earlier_backups(&self, id: VolumeId) -> Vec<VolumeBackup<'_>> {
         backups_of(&self.predecessors(id))
     }
 
     /// Those and its own.
-    pub fn backup_history(&self, id: VolumeId) -> Vec<Owned<'_>> {
+    pub fn backup_history(&self, id: VolumeId) -> Vec<VolumeBackup<'_>> {
         let own = self.volumes.get(id).into_iter().flat_map(|volume| &volume.report.backups);
         self.earlier_backups(id).into_iter().chain(own.map(|backup| (id, backup))).collect()
     }
 
     /// The earlier backups that its policy does not keep. There are none until it has a proven backup of its own. The
     /// last proven copy of a volume that is not deleted never expires, nor does a backup that is being restored.
-    pub fn expired_earlier_backups(&self, id: VolumeId) -> Vec<Owned<'_>> {
+    pub fn expired_earlier_backups(&self, id: VolumeId) -> Vec<VolumeBackup<'_>> {
         let is_proven = |it: &Volume| it.report.backups.iter().any(|backup| backup.proof.is_some());
         let predecessors = self.predecessors(id);
         let volume =
@@ -95,7 +83,7 @@ impl State {
         let volume = find(self, id)?;
         let what = format!("backup {prefix:.64} of volume {}", volume.short_name());
         let is_meant =
-            |it: &Owned<'_>| prefix == LATEST || (!prefix.is_empty() && it.1.id.starts_with(prefix));
+            |it: &VolumeBackup<'_>| prefix == LATEST || (!prefix.is_empty() && it.1.id.starts_with(prefix));
         let mut matching = self.backup_history(id).into_iter().rev().filter(is_meant);
         let (owner, backup) = matching.next().ok_or_else(|| missing(&what))?;
         if prefix != LATEST && matching.next().is_some() {
@@ -113,7 +101,7 @@ impl State {
 }
 
 /// The backups of volumes that are given newest first, oldest first.
-fn backups_of<'a>(volumes: &[(VolumeId, &'a Volume)]) -> Vec<Owned<'a>> {
+fn backups_of<'a>(volumes: &[(VolumeId, &'a Volume)]) -> Vec<VolumeBackup<'a>> {
     let own =
         |&(id, volume): &(VolumeId, &'a Volume)| volume.report.backups.iter().map(move |backup| (id, backup));
     volumes.iter().rev().flat_map(own).collect()

@@ -28,10 +28,10 @@ pub fn room(state: &State, node: NodeId, seen: &NodeVolumes) -> ByteSize {
 
 /// What the leases of agents said of their disks when a command was made.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Rooms(BTreeMap<NodeId, Seen>);
+pub struct Rooms(BTreeMap<NodeId, DiskReport>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Seen {
+struct DiskReport {
     volumes: Option<Arc<NodeVolumes>>,
     has_disk_pressure: bool,
 }
@@ -39,7 +39,7 @@ struct Seen {
 impl Rooms {
     /// By the newest leases.
     pub fn of(observed: &Observed) -> Self {
-        let seen = |agent: &RoleStatus| Seen {
+        let seen = |agent: &RoleStatus| DiskReport {
             volumes: agent.volumes.clone(),
             has_disk_pressure: agent.pressure == Some(Reason::DiskFull),
         };

@@ -40,18 +40,25 @@ pub(crate) fn planned(state: &State, node: NodeId) -> BTreeMap<VolumeId, VolumeP
 /// The volumes of an instance, where its own release mounts them, in order of path.
 pub(crate) fn mounts(state: &State, instance: InstanceId, manifest: &Manifest) -> Vec<Mount> {
     let Some(found) = state.instances.get(&instance) else { return Vec::new() };
-    let own = mounted(manifest, &found.process).into_iter().filter_map(|(path, (name, owner, sharing))| {
-        let (volume, _) = state.volumes.of_instance(instance).find(|(_, volume)| volume.name == *name)?;
-        Some(Mount { volume, path: path.to_owned(), owner: owner.map(str::to_owned), sharing })
-    });
+    let own = mounted(manifest, &found.process).into_iter().filter_map(
+        |(path, MountedVolume { name, owner, sharing })| {
+            let (volume, _) = state.volumes.of_instance(instance).find(|(_, volume)| volume.name == *name)?;
+            Some(Mount { volume, path: path.to_owned(), owner: owner.map(str::to_owned), sharing })
+        },
+    );
     own.collect()
 }
 
-/// The name and the owner of a volume, and how it is shared.
-type Mounted<'a> = (&'a Name, Option<&'a str>, Option<Sharing>);
+/// A volume as one process mounts it.
+#[derive(PartialEq, Eq)]
+pub(crate) struct MountedVolume<'a> {
+    name: &'a Name,
+    owner: Option<&'a str>,
+    sharing: Option<Sharing>,
+}
 
 /// What a running instance of a process or a task depends on: the volume at each path, but no size or policy.
-pub(crate) fn mounted<'a>(manifest: &'a Manifest, process: &Name) -> BTreeMap<&'a str, Mounted<'a>> {
+pub(crate) fn mounted<'a>(manifest: &'a Manifest, process: &Name) -> BTreeMap<&'a str, MountedVolume<'a>> {
     let mut all = BTreeMap::new();
     for volume in &manifest.volumes {
         for (nth, (_, path)) in volume.users().enumerate().filter(|(_, (user, _))| *user == process) {
@@ -60,7 +67,7 @@ pub(crate) fn mounted<'a>(manifest: &'a Manifest, process: &Name) -> BTreeMap<&'
                 subdir: mount.subdir.clone(),
                 is_first: nth == 0,
             });
-            all.insert(path, (&volume.name, volume.owner.as_deref(), sharing));
+            all.insert(path, MountedVolume { name: &volume.name, owner: volume.owner.as_deref(), sharing });
         }
     }
     all

@@ -2,7 +2,7 @@
 
 use super::{Restored, VolumeEvent, replica_name};
 use crate::{
-    alert_kinds::{Alert, Raised},
+    alert_kinds::{Alert, RaisedAlert},
     event::{Actor, Envelope, Event, Subject},
     nodes::{NodeHealth, decide::PARTIAL_VIEW_REMOVES_NOTHING},
     sealed::Sealed,
@@ -100,7 +100,7 @@ pub struct Volume {
     pub backup: Option<BackupPolicy>,
     /// Since when it has a backup policy.
     pub(crate) scheduled: Timestamp,
-    pub alerts: BTreeMap<Alert, Raised>,
+    pub alerts: BTreeMap<Alert, RaisedAlert>,
     /// Events so far.
     pub sequence: u64,
 }
@@ -354,7 +354,7 @@ impl State {
             }
             (VolumeEvent::Deleted { .. }, Some(_)) => self.end_volume(envelope, id, DesiredVolume::Deleted),
             (VolumeEvent::AlertRaised { alert, text, .. }, Some(volume)) => {
-                volume.alerts.insert(alert, Raised { at: envelope.at, text });
+                volume.alerts.insert(alert, RaisedAlert { at: envelope.at, text });
             }
             (VolumeEvent::AlertCleared { alert, .. }, Some(volume)) => drop(volume.alerts.remove(&alert)),
             _ => {}

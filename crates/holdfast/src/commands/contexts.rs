@@ -4,7 +4,7 @@ use crate::{
     args::Global,
     context::{
         DEFAULT_SERVER,
-        saved::{Saved, saved_path},
+        saved::{SavedContexts, saved_path},
         sudo_user::SudoUser,
     },
     failure::Failure,
@@ -48,7 +48,7 @@ pub fn run(verb: Option<ContextsVerb>, global: &Global) -> Result<(), Failure> {
     let Some(path) = saved_path() else {
         return Err(Failure::usage("no config file to save contexts in", "name a file with HOLDFAST_CONFIG"));
     };
-    let mut saved = Saved::load(Some(&path))?;
+    let mut saved = SavedContexts::load(Some(&path))?;
     match verb.unwrap_or(ContextsVerb::List) {
         ContextsVerb::List => {
             list(&saved, global);
@@ -70,14 +70,14 @@ pub fn run(verb: Option<ContextsVerb>, global: &Global) -> Result<(), Failure> {
     Ok(())
 }
 
-fn store(saved: &Saved, path: &Path) -> Result<(), Failure> {
+fn store(saved: &SavedContexts, path: &Path) -> Result<(), Failure> {
     saved.save(path).map_err(|error| {
         Failure::usage(format!("{}: {error}", path.display()), "name another file with HOLDFAST_CONFIG")
     })
 }
 
-fn list(saved: &Saved, global: &Global) {
-    let row = |name: Name, one: &Saved, in_use| Row {
+fn list(saved: &SavedContexts, global: &Global) {
+    let row = |name: Name, one: &SavedContexts, in_use| Row {
         name,
         server: one.server.clone().unwrap_or_else(|| DEFAULT_SERVER.to_owned()),
         token: one.token.is_some(),
@@ -93,7 +93,7 @@ fn list(saved: &Saved, global: &Global) {
     });
 }
 
-fn add(saved: &mut Saved, name: Option<Name>, global: &Global) -> Result<(), Failure> {
+fn add(saved: &mut SavedContexts, name: Option<Name>, global: &Global) -> Result<(), Failure> {
     let Some(server) = &global.server else {
         return Err(Failure::usage("no server given", "holdfast contexts add NAME --server URL"));
     };
@@ -113,7 +113,7 @@ fn add(saved: &mut Saved, name: Option<Name>, global: &Global) -> Result<(), Fai
     Ok(())
 }
 
-fn rename(saved: &mut Saved, name: &Name, to: Name) -> Result<(), Failure> {
+fn rename(saved: &mut SavedContexts, name: &Name, to: Name) -> Result<(), Failure> {
     free(saved, &to)?;
     if *name == saved.name() {
         saved.name = Some(to);
@@ -124,10 +124,10 @@ fn rename(saved: &mut Saved, name: &Name, to: Name) -> Result<(), Failure> {
     Ok(())
 }
 
-fn remove(saved: &mut Saved, name: &Name) -> Result<(), Failure> {
+fn remove(saved: &mut SavedContexts, name: &Name) -> Result<(), Failure> {
     if *name == saved.name() {
         let Some(other) = saved.contexts.keys().next().cloned() else {
-            *saved = Saved::default();
+            *saved = SavedContexts::default();
             return Ok(());
         };
         saved.select(&other)?;
@@ -135,7 +135,7 @@ fn remove(saved: &mut Saved, name: &Name) -> Result<(), Failure> {
     saved.contexts.remove(name).map(drop).ok_or_else(|| missing(name))
 }
 
-fn share(saved: &Saved) -> Result<(), Failure> {
+fn share(saved: &SavedContexts) -> Result<(), Failure> {
     let (Some(server), Some(token)) = (&saved.server, &saved.token) else {
         return Err(Failure::usage("root has no saved token", "sudo holdfast contexts"));
     };
@@ -152,8 +152,9 @@ fn share(saved: &Saved) -> Result<(), Failure> {
 }
 
 /// A context must not be overwritten.
-fn free(saved: &Saved, name: &Name) -> Result<(), Failure> {
-    let is_taken = saved.contexts.contains_key(name) || *name == saved.name() && *saved != Saved::default();
+fn free(saved: &SavedContexts, name: &Name) -> Result<(), Failure> {
+    let is_taken =
+        saved.contexts.contains_key(name) || *name == saved.name() && *saved != SavedContexts::default();
     let what = format!("context `{name}` already exists");
     if is_taken { Err(Failure::usage(what, format!("holdfast contexts remove {name}"))) } else { Ok(()) }
 }

@@ -32,21 +32,21 @@ pub const COMMAND_LINE_WARNING: &str =
 
 /// A name, or a name with its value.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Given {
+pub struct SecretArgument {
     /// The name, if it is valid.
     pub name: Option<SecretKey>,
     /// The value, if it is on the command line.
     pub value: Option<String>,
 }
 
-impl fmt::Debug for Given {
+impl fmt::Debug for SecretArgument {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.name.fmt(f)
     }
 }
 
 /// Never fails, because the error of the parser would print the value.
-impl FromStr for Given {
+impl FromStr for SecretArgument {
     type Err = Infallible;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -66,7 +66,7 @@ pub enum SecretsVerb {
     Set {
         /// The name, as in DATABASE_URL; with NAME=VALUE the value stays in the history of the shell
         #[arg(value_name = "NAME")]
-        names: Vec<Given>,
+        names: Vec<SecretArgument>,
         /// Read the value of the named secret from this file, or from standard input for -. The line end of a single line
         /// is removed
         #[arg(long, value_name = "FILE", conflicts_with = "from")]
@@ -164,7 +164,7 @@ fn still_missing(status: &SecretsStatus) -> String {
 
 /// Reads the values to set from the command line, a file, standard input or a prompt.
 fn given(
-    names: Vec<Given>,
+    names: Vec<SecretArgument>,
     file: Option<PathBuf>,
     from: Option<PathBuf>,
 ) -> Result<BTreeMap<SecretKey, SecretText>, Failure> {

@@ -5,7 +5,7 @@ use crate::{
     args::Global,
     context::{
         Context,
-        saved::{Saved, saved_path},
+        saved::{SavedContexts, saved_path},
     },
     failure::Failure,
     files, output, password,
@@ -151,7 +151,7 @@ pub async fn login(context: &Context, global: &Global, args: LoginArgs) -> Resul
         let hint = "name a file with HOLDFAST_CONFIG";
         return Err(Failure::usage("no config file to save the token in", hint));
     };
-    let mut saved = Saved::load(Some(&path))?;
+    let mut saved = SavedContexts::load(Some(&path))?;
     saved.choose(global)?;
     if saved.token.is_some() && saved.servers().join(",") != context.servers() {
         saved.begin(saved.name_for(&context.servers()));
@@ -227,7 +227,7 @@ pub async fn logout(context: &Context, global: &Global) -> Result<(), Failure> {
     };
     let done = context.write(routes::OWN_TOKEN_REVOKE, &[&token], &()).await?;
     if let Some(path) = saved_path() {
-        let mut saved = Saved::load(Some(&path))?;
+        let mut saved = SavedContexts::load(Some(&path))?;
         let before = saved.name();
         let _ = saved.choose(global)?;
         saved.token = None;

@@ -2,7 +2,7 @@
 //!
 //! Any command may write them, so they have a file of their own: two commands at once must not lose a token.
 
-use super::saved::Saved;
+use super::saved::SavedContexts;
 use crate::files;
 use holdfast_api::Fingerprint;
 use serde::{Deserialize, Serialize};
@@ -13,7 +13,7 @@ use std::{
 
 /// The place of one context in that file.
 #[derive(Clone, Debug)]
-pub struct Learned {
+pub struct AnnouncedServers {
     path: PathBuf,
     context: String,
     /// A hash of its servers and its token. A context that now has another cluster must not send its token to the old one.
@@ -26,9 +26,9 @@ struct Entry {
     servers: Vec<String>,
 }
 
-impl Learned {
+impl AnnouncedServers {
     /// For the current context of the file at `path`; none if nothing is saved.
-    pub fn of(saved: &Saved, path: &Path) -> Option<Self> {
+    pub fn of(saved: &SavedContexts, path: &Path) -> Option<Self> {
         let both = format!("{} {}", saved.server.as_ref()?, saved.token.as_deref().unwrap_or_default());
         let of = Fingerprint::of(both.as_bytes()).to_string();
         Some(Self { path: path.with_extension("servers"), context: saved.name().to_string(), of })
@@ -63,8 +63,12 @@ mod tests {
     fn learned_servers_are_not_used_for_another_cluster() {
         let dir = tempfile::tempdir().expect("a directory");
         let learned = |server: &str, token: &str| {
-            let saved = Saved { server: Some(server.into()), token: Some(token.into()), ..Saved::default() };
-            Learned::of(&saved, &dir.path().join("context.toml")).expect("it is saved")
+            let saved = SavedContexts {
+                server: Some(server.into()),
+                token: Some(token.into()),
+                ..SavedContexts::default()
+            };
+            AnnouncedServers::of(&saved, &dir.path().join("context.toml")).expect("it is saved")
         };
         learned("https://one", "hf_a").store(vec!["https://two".into()]);
         assert_eq!(learned("https://one", "hf_a").load(), ["https://two"]);

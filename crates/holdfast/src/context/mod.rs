@@ -16,7 +16,7 @@ use crate::{
     manifest,
     output::{self, Form},
 };
-use announced_servers::Learned;
+use announced_servers::AnnouncedServers;
 use holdfast_api::{
     Client, Code, ServerAddress as Server,
     operation::{List, One, PathParams},
@@ -25,7 +25,7 @@ use holdfast_api::{
 };
 use holdfast_rt::{Clock as _, Random as _};
 use holdfast_types::{DeployId, DurationMs, Name, RequestId, Timestamp, limits};
-use saved::{Saved, saved_path};
+use saved::{SavedContexts, saved_path};
 use serde::{Serialize, de::DeserializeOwned};
 use std::{fmt::Display, time::Duration};
 
@@ -72,7 +72,7 @@ pub struct Context {
     /// The first server that was named.
     first: String,
     /// Where announced servers are stored; none if they are not used.
-    learned: Option<Learned>,
+    learned: Option<AnnouncedServers>,
 }
 
 /// The names of an environment.
@@ -117,12 +117,12 @@ impl Context {
     /// Combines flags, environment, directory and saved context.
     pub fn new(global: &Global) -> Result<Self, Failure> {
         let path = saved_path();
-        let mut saved = Saved::load(path.as_deref())?;
+        let mut saved = SavedContexts::load(path.as_deref())?;
         let here = manifest::here().ok().and_then(|text| app_of(&text)).or_else(manifest::compose::app_here);
         let all = saved.clone();
         saved.choose(global)?;
-        let file = path.and_then(|path| Learned::of(&saved, &path));
-        let announced = file.as_ref().map(Learned::load).unwrap_or_default();
+        let file = path.and_then(|path| AnnouncedServers::of(&saved, &path));
+        let announced = file.as_ref().map(AnnouncedServers::load).unwrap_or_default();
         let context = Self::compose(global, all, &announced, here)?;
         let learned = file.filter(|_| global.server.is_none());
         let others: Vec<String> = context.others.iter().map(Client::server).collect();
@@ -144,7 +144,7 @@ impl Context {
 
     fn compose(
         global: &Global,
-        mut saved: Saved,
+        mut saved: SavedContexts,
         announced: &[String],
         here: Option<Name>,
     ) -> Result<Self, Failure> {
@@ -376,18 +376,18 @@ fn app_of(text: &[u8]) -> Option<Name> {
 mod tests {
     use super::*;
 
-    fn saved() -> Saved {
-        Saved {
+    fn saved() -> SavedContexts {
+        SavedContexts {
             server: Some("https://10.0.0.1:7070".into()),
             token: Some("secret".into()),
             org: Some("acme".parse().expect("valid")),
             app: Some("old".parse().expect("valid")),
-            ..Saved::default()
+            ..SavedContexts::default()
         }
     }
 
     /// The context with or without `--server`, outside the directory of an app.
-    fn compose(server: Option<&str>, saved: Saved) -> Result<Context, Failure> {
+    fn compose(server: Option<&str>, saved: SavedContexts) -> Result<Context, Failure> {
         Context::compose(&Global { server: server.map(str::to_owned), ..Global::default() }, saved, &[], None)
     }
 
@@ -404,7 +404,7 @@ mod tests {
         assert_eq!(context.app().expect("an app").as_str(), "flag");
         let context = compose(None, saved()).expect("composed");
         assert_eq!(context.app().expect("an app").as_str(), "old");
-        let context = compose(None, Saved::default()).expect("composed");
+        let context = compose(None, SavedContexts::default()).expect("composed");
         assert_eq!(context.app().expect_err("no app").exit, 2);
         assert_eq!(context.client.server(), DEFAULT_SERVER);
     }
@@ -451,7 +451,7 @@ mod tests {
     #[test]
     fn socket_server_accepts_url_with_fingerprint() {
         let has = |server: String| {
-            let saved = Saved { server: Some(DEFAULT_SERVER.into()), ..saved() };
+            let saved = SavedContexts { server: Some(DEFAULT_SERVER.into()), ..saved() };
             compose(Some(&server), saved).expect("composed").client.has_token()
         };
         let pin = format!("sha256={}", "ab".repeat(32));
@@ -463,7 +463,8 @@ mod tests {
 
     #[test]
     fn parses_fallback_servers_after_the_first() {
-        let listed = Saved { server: Some("https://10.0.0.1:7070,https://10.0.0.2:7070/".into()), ..saved() };
+        let listed =
+            SavedContexts { server: Some("https://10.0.0.1:7070,https://10.0.0.2:7070/".into()), ..saved() };
         let context = compose(None, listed.clone()).expect("composed");
         assert_eq!(context.client.server(), "https://10.0.0.1:7070");
         assert_eq!(context.others.len(), 1);
@@ -488,7 +489,7 @@ mod tests {
         let two = format!("sha256={}", "cd".repeat(32));
         let known = format!("https://10.0.0.1:7070#{one}");
         let composed = |given: Option<&str>| {
-            let saved = Saved { server: Some(known.clone()), ..saved() };
+            let saved = SavedContexts { server: Some(known.clone()), ..saved() };
             compose(given, saved).expect("composed").client
         };
         for given in [None, Some("https://10.0.0.1:7070"), Some("https://10.0.0.1:7070/"), Some(&*known)] {
@@ -501,7 +502,7 @@ mod tests {
         let refused = compose(Some("http://10.0.0.1:7070"), saved()).expect_err("plain HTTP off loopback");
         assert_eq!(refused.exit, 2);
         let known = format!("https://127.0.0.1:7070#{one}");
-        let saved = Saved { server: Some(known.clone()), ..saved() };
+        let saved = SavedContexts { server: Some(known.clone()), ..saved() };
         let client = compose(Some(DEFAULT_SERVER), saved).expect("composed").client;
         assert_eq!((client.server(), client.has_token()), (known, true), "by its address alone");
     }

@@ -21,7 +21,7 @@ const LISTS: &str = "holdfast contexts";
 /// The current context and the others.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Saved {
+pub struct SavedContexts {
     /// The name, unless it is `default`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<Name>,
@@ -34,7 +34,7 @@ pub struct Saved {
     pub env: Option<Name>,
     /// The other contexts.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub contexts: BTreeMap<Name, Saved>,
+    pub contexts: BTreeMap<Name, SavedContexts>,
 }
 
 /// The file of the contexts: `$HOLDFAST_CONFIG`, or one in the user's configuration directory.
@@ -46,7 +46,7 @@ pub fn saved_path() -> Option<PathBuf> {
     })
 }
 
-impl Saved {
+impl SavedContexts {
     /// Reads the saved contexts; without a file there is one empty context.
     pub fn load(path: Option<&Path>) -> Result<Self, Failure> {
         let Some(path) = path else { return Ok(Self::default()) };
@@ -178,15 +178,15 @@ impl Saved {
 mod tests {
     use super::*;
 
-    fn one() -> Saved {
+    fn one() -> SavedContexts {
         let name = |text: &str| Some(text.parse().expect("valid"));
         let server = Some("https://10.0.0.1:7070".into());
-        Saved {
+        SavedContexts {
             server,
             token: Some("secret".into()),
             org: name("acme"),
             app: name("old"),
-            ..Saved::default()
+            ..SavedContexts::default()
         }
     }
 
@@ -198,15 +198,18 @@ mod tests {
         one().save(&path).expect("saved");
         one().save(&path).expect("saved over itself");
         assert_eq!(std::fs::metadata(&path).expect("there").permissions().mode() & 0o777, 0o600);
-        assert_eq!(Saved::load(Some(&path)).expect("read"), one());
+        assert_eq!(SavedContexts::load(Some(&path)).expect("read"), one());
         std::fs::write(&path, "server = 5").expect("written");
-        assert_eq!(Saved::load(Some(&path)).expect_err("damaged").exit, 2);
-        assert_eq!(Saved::load(Some(&dir.path().join("none"))).expect("empty"), Saved::default());
+        assert_eq!(SavedContexts::load(Some(&path)).expect_err("damaged").exit, 2);
+        assert_eq!(
+            SavedContexts::load(Some(&dir.path().join("none"))).expect("empty"),
+            SavedContexts::default()
+        );
     }
 
     #[test]
     fn each_server_has_a_context_and_no_token_is_lost() {
-        let mut saved = Saved::default();
+        let mut saved = SavedContexts::default();
         saved.keep(DEFAULT_SERVER, "hf_first");
         assert_eq!((saved.name().as_str(), saved.contexts.len()), ("default", 0), "a file as it always was");
         saved.keep(DEFAULT_SERVER, "hf_first");
@@ -226,7 +229,7 @@ mod tests {
         saved.keep(&format!("https://10.0.0.1:7070#sha256={}", "ab".repeat(32)), "hf_far");
         assert_eq!((saved.name().as_str(), saved.contexts.len()), ("10-0-0-1", 2));
         let text = toml::to_string(&saved).expect("plain data");
-        assert_eq!(toml::from_str::<Saved>(&text).expect("read"), saved);
+        assert_eq!(toml::from_str::<SavedContexts>(&text).expect("read"), saved);
     }
 
     #[test]

@@ -32,7 +32,7 @@ const LAYER: &str = "application/vnd.oci.image.layer.v1.tar";
 const CONFIG: &str = "application/vnd.oci.image.config.v1+json";
 
 /// Layers that the cluster has, by the digest of their files.
-type Known = BTreeMap<Digest, Descriptor>;
+type KnownLayers = BTreeMap<Digest, Descriptor>;
 
 /// Sends an image of an engine, and returns the digest of its manifest.
 pub(super) async fn send(target: &Target<'_>, engine: Engine, name: &str) -> Result<Digest, Failure> {
@@ -122,7 +122,7 @@ fn exported(dir: &Path, count: usize) -> io::Result<Vec<Digest>> {
 /// The entry of `manifest.json` in the archive of `docker save`.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Saved {
+struct ArchiveManifest {
     config: PathBuf,
     layers: Vec<PathBuf>,
 }
@@ -133,8 +133,8 @@ fn unpack(dir: &Path) -> io::Result<(Vec<u8>, Vec<PathBuf>)> {
     let files = dir.join("image");
     tar::Archive::new(File::open(&archive)?).unpack(&files)?;
     fs::remove_file(archive)?;
-    let saved: Vec<Saved> = serde_json::from_slice(&fs::read(files.join("manifest.json"))?)?;
-    let [Saved { config, layers }] = &saved[..] else {
+    let saved: Vec<ArchiveManifest> = serde_json::from_slice(&fs::read(files.join("manifest.json"))?)?;
+    let [ArchiveManifest { config, layers }] = &saved[..] else {
         return Err(io::Error::other("that name has several images; add a tag"));
     };
     Ok((fs::read(files.join(config))?, layers.iter().map(|layer| files.join(layer)).collect()))
@@ -162,13 +162,13 @@ fn blob_path(layout: &Path, digest: &Digest) -> PathBuf {
     layout.join("blobs/sha256").join(digest.hex())
 }
 
-async fn known(target: &Target<'_>, diff_ids: &[Digest]) -> Result<Known, Failure> {
-    let Some(cache) = cache() else { return Ok(Known::new()) };
+async fn known(target: &Target<'_>, diff_ids: &[Digest]) -> Result<KnownLayers, Failure> {
+    let Some(cache) = cache() else { return Ok(KnownLayers::new()) };
     remove_old(&cache, "", CACHE_AGE);
     let read = |layer: &Digest| {
         Some((layer.clone(), serde_json::from_slice(&fs::read(cache.join(layer.hex())).ok()?).ok()?))
     };
-    let mut cached: Known = diff_ids.iter().filter_map(read).collect();
+    let mut cached: KnownLayers = diff_ids.iter().filter_map(read).collect();
     let missing = target.missing(cached.values()).await?;
     cached.retain(|_, descriptor| !missing.contains(&descriptor.digest));
     Ok(cached)

@@ -5,7 +5,7 @@ use super::sd_notify;
 use crate::{
     context::{
         DEFAULT_SERVER, is_same_address,
-        saved::{Saved, saved_path},
+        saved::{SavedContexts, saved_path},
         sudo_user::SudoUser,
     },
     output,
@@ -54,13 +54,13 @@ fn moved(
     is_own_token: impl Fn(&str) -> bool,
 ) -> Result<Option<PathBuf>, String> {
     let Some(path) = path.filter(|path| path.exists()) else { return Ok(None) };
-    let before = Saved::load(Some(&path)).map_err(|failure| failure.problem.detail.clone())?;
+    let before = SavedContexts::load(Some(&path)).map_err(|failure| failure.problem.detail.clone())?;
     let is_moved = |known: &str| known == DEFAULT_SERVER || known != server && is_same_address(known, server);
     let is_default = before.server.as_deref().is_none_or(is_moved);
     if !is_default || !before.token.as_deref().is_some_and(is_own_token) {
         return Ok(None);
     }
-    let after = Saved { server: Some(server.to_owned()), ..before };
+    let after = SavedContexts { server: Some(server.to_owned()), ..before };
     after.save(&path).map_err(|error| format!("{}: {error}", path.display()))?;
     Ok(Some(path))
 }
@@ -74,7 +74,7 @@ fn save(server: &str, token: &str) -> Result<String, String> {
         }
     }
     let path = saved_path().ok_or("there is no home directory to save it in")?;
-    let mut saved = Saved::load(Some(&path)).map_err(|failure| failure.problem.detail.clone())?;
+    let mut saved = SavedContexts::load(Some(&path)).map_err(|failure| failure.problem.detail.clone())?;
     let before = saved.name();
     saved.keep(server, token);
     saved.save(&path).map_err(|error| format!("{}: {error}", path.display()))?;
@@ -98,10 +98,14 @@ mod tests {
         let there = "https://10.0.0.1:7070#sha256=ab";
         let is_ours = |token: &str| token == "hf_ours";
         let after = |server: &str, token: &str| {
-            let saved = Saved { server: Some(server.into()), token: Some(token.into()), ..Saved::default() };
+            let saved = SavedContexts {
+                server: Some(server.into()),
+                token: Some(token.into()),
+                ..SavedContexts::default()
+            };
             saved.save(&path).expect("saved");
             moved(Some(path.clone()), there, is_ours).expect("read");
-            Saved::load(Some(&path)).expect("there").server.expect("a server")
+            SavedContexts::load(Some(&path)).expect("there").server.expect("a server")
         };
         assert_eq!(after(DEFAULT_SERVER, "hf_ours"), there);
         assert_eq!(after(DEFAULT_SERVER, "hf_other"), DEFAULT_SERVER);

@@ -80,7 +80,7 @@ impl Mistake {
 }
 
 /// The numbers of the faults to inject in a round; none means all.
-pub type Only = Option<BTreeSet<u64>>;
+pub type FaultSelection = Option<BTreeSet<u64>>;
 
 /// The parameters of a round that are fixed at its start.
 #[derive(Clone, Debug)]
@@ -95,7 +95,7 @@ pub(crate) struct Plan {
     /// How long faults are injected.
     pub trouble: Duration,
     /// Which faults are injected.
-    pub only: Only,
+    pub only: FaultSelection,
     /// Whether the majority is lost and recovered.
     pub loses: bool,
     /// The approximate pause between two faults.
@@ -124,7 +124,7 @@ pub struct Round {
 }
 
 /// Runs one round.
-pub fn cluster_round(seed: u64, mistake: Option<Mistake>, only: &Only) -> Round {
+pub fn cluster_round(seed: u64, mistake: Option<Mistake>, only: &FaultSelection) -> Round {
     let planned = |random: &SimRandom| {
         let readers = [1, 2, 4].contains(&(seed % 5));
         let mut plan = Plan { only: only.clone(), readers, mistake, ..plan(random) };

@@ -3,7 +3,7 @@
 
 use super::{Mistake, Tally};
 use crate::{
-    invariants::{partial_view_removes_nothing::Heard, task_starts_once::Starts},
+    invariants::{partial_view_removes_nothing::ReceivedHeartbeats, task_starts_once::Starts},
     machine::Machine,
 };
 use holdfast_domain::{
@@ -29,7 +29,7 @@ pub(super) struct Control {
     pub observed: Observed,
     pub now: Timestamp,
     /// The actual lease renewals, tracked separately from the planners' input.
-    pub heard: Heard,
+    pub heard: ReceivedHeartbeats,
     /// All instances that were ever placed for a unique process.
     pub unique: BTreeSet<InstanceId>,
     /// Nodes that an operator correctly confirmed as off, until they return.
@@ -55,7 +55,7 @@ impl Control {
             state: State::default(),
             observed: Observed { since: START, node_lease: Some(lease), ..Observed::default() },
             now: START,
-            heard: Heard::new(START, lease),
+            heard: ReceivedHeartbeats::new(START, lease),
             unique: BTreeSet::new(),
             confirmed: BTreeSet::new(),
             declared_off: BTreeSet::new(),
@@ -81,7 +81,7 @@ impl Control {
     /// Replaces the leader. The new one starts at `at`, with no lease state.
     pub fn change_leader(&mut self, at: Timestamp) {
         self.epoch = self.epoch.next();
-        self.heard = Heard::new(at, self.heard.lease);
+        self.heard = ReceivedHeartbeats::new(at, self.heard.lease);
         self.observed.nodes.clear();
         if self.mistake != Some(Mistake::SilenceInherited) {
             self.observed.since = at;

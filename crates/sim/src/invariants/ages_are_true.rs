@@ -8,13 +8,13 @@ use tokio::time::Instant;
 pub const NAME: &str = "ages_are_true";
 
 /// When each event was first known to be acknowledged, in chronological order.
-pub type Known = Vec<(Instant, EventId)>;
+pub type AcknowledgementTimes = Vec<(Instant, EventId)>;
 
 /// Checks a read that reflects `event` against what was known before `since`.
 ///
 /// # Errors
 /// An acknowledged event is missing from the read.
-pub fn check(known: &Known, event: EventId, since: Instant) -> Result<(), Violation> {
+pub fn check(known: &AcknowledgementTimes, event: EventId, since: Instant) -> Result<(), Violation> {
     // An event acknowledged at the same instant may have come after the read.
     let before = known.partition_point(|(at, _)| *at < since);
     let Some((at, newest)) = before.checked_sub(1).map(|last| known[last]) else { return Ok(()) };

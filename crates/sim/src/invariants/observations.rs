@@ -54,7 +54,7 @@ pub struct Observations {
     /// The last event that was acknowledged or returned by a linearizable read.
     pub floor: EventId,
     /// When each floor event became known.
-    pub known: ages_are_true::Known,
+    pub known: ages_are_true::AcknowledgementTimes,
     /// The epoch of the last promotion that succeeded.
     pub promoted: Epoch,
     pub calls: Vec<Call>,

@@ -14,14 +14,14 @@ use std::collections::{BTreeMap, BTreeSet};
 pub const NAME: &str = "partial_view_removes_nothing";
 
 /// The heartbeats that the current leader has received.
-pub(crate) struct Heard {
+pub(crate) struct ReceivedHeartbeats {
     /// When it began to lead.
     pub since: Timestamp,
     pub lease: DurationMs,
     pub last: BTreeMap<(NodeId, NodeRole), Timestamp>,
 }
 
-impl Heard {
+impl ReceivedHeartbeats {
     pub(crate) const fn new(since: Timestamp, lease: DurationMs) -> Self {
         Self { since, lease, last: BTreeMap::new() }
     }
@@ -30,7 +30,7 @@ impl Heard {
 /// The actual state of the cluster when a step is planned.
 pub(crate) struct View<'a> {
     pub state: &'a State,
-    pub heard: &'a Heard,
+    pub heard: &'a ReceivedHeartbeats,
     /// Nodes that an operator confirmed as off.
     pub confirmed: &'a BTreeSet<NodeId>,
     pub machines: &'a [Machine],

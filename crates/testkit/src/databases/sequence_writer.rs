@@ -23,11 +23,11 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// The client. It connects again after each failure, never repeats a number, and stops when it is dropped.
 pub struct Numbers {
     database: Database,
-    shared: Arc<Shared>,
+    shared: Arc<WriterState>,
     writer: Option<JoinHandle<()>>,
 }
 
-struct Shared {
+struct WriterState {
     host: Mutex<Host>,
     is_stopped: AtomicBool,
     /// When each number was acknowledged, as in [`now_ms`].
@@ -35,7 +35,7 @@ struct Shared {
     tally: Mutex<Tally>,
 }
 
-impl Shared {
+impl WriterState {
     fn open(&self, database: Database) -> Outcome<Session> {
         Session::open(database, &self.host.lock())
     }
@@ -50,7 +50,8 @@ impl Numbers {
     /// Creates the table through the route on `host`, and returns when the first numbers are written.
     pub fn start(database: Database, host: &Host) -> Outcome<Self> {
         let (is_stopped, acknowledged, tally) = Default::default();
-        let shared = Arc::new(Shared { host: Mutex::new(host.clone()), is_stopped, acknowledged, tally });
+        let shared =
+            Arc::new(WriterState { host: Mutex::new(host.clone()), is_stopped, acknowledged, tally });
         let mut numbers = Self { database, shared: Arc::clone(&shared), writer: None };
         numbers.query("create table if not exists numbers (n bigint primary key, filler text)")?;
         numbers.writer = Some(thread::spawn(move || write(database, &shared)));
@@ -120,7 +121,7 @@ impl Drop for Numbers {
     }
 }
 
-fn write(database: Database, shared: &Shared) {
+fn write(database: Database, shared: &WriterState) {
     let mut session = None;
     for number in (1..).take_while(|_| !shared.is_stopped.load(SeqCst)) {
         let began = Instant::now();

@@ -153,8 +153,12 @@ fn manifest_text(manifest: &Manifest) -> Markup {
     html! { pre tabindex="0" { (holdfast_manifest::to_text(manifest)) } }
 }
 
-/// The name and the value of a variable, and the processes and tasks that have both.
-type Variable<'a> = ((&'a str, &'a str), Vec<&'a str>);
+struct Variable<'a> {
+    name: &'a str,
+    value: &'a str,
+    /// The processes and tasks that have the variable with this value.
+    users: Vec<&'a str>,
+}
 
 fn variables(manifest: &Manifest) -> Markup {
     let mut users = BTreeMap::<(&str, &str), Vec<&str>>::new();
@@ -166,16 +170,17 @@ fn variables(manifest: &Manifest) -> Markup {
     if users.is_empty() {
         return html! { p .none { "No variables. Add them to " code { "env" } " of a process in the manifest." } };
     }
-    let rows: Vec<Variable<'_>> = users.into_iter().collect();
+    let rows: Vec<Variable<'_>> =
+        users.into_iter().map(|((name, value), users)| Variable { name, value, users }).collect();
     let all: usize = manifest.workloads().count();
-    let name = |((name, _), _): &Variable<'_>| html! { span .variable { (name) } };
-    let value = |((_, value), _): &Variable<'_>| html! { span .variable { (value) } };
-    let processes = |(_, users): &Variable<'_>| {
+    let name = |Variable { name, .. }: &Variable<'_>| html! { span .variable { (name) } };
+    let value = |Variable { value, .. }: &Variable<'_>| html! { span .variable { (value) } };
+    let processes = |Variable { users, .. }: &Variable<'_>| {
         html! { @if users.len() == all { span .quiet { "all" } } @else { (users.join(", ")) } }
     };
     let columns: [Column<'_, Variable<'_>>; 3] =
         [("Name", &name), ("Value", &value), ("Processes", &processes)];
-    let is_shared = rows.iter().all(|(_, users)| users.len() == all);
+    let is_shared = rows.iter().all(|row| row.users.len() == all);
     table("", "List of variables", "none", &rows, &columns[..if is_shared { 2 } else { 3 }])
 }
 

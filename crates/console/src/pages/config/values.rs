@@ -264,8 +264,12 @@ pub(super) fn difference(
     }
 }
 
-/// A version, its value, and the value before it.
-type Version<'a> = (&'a VersionRow, &'a Option<ValueRow>, Option<&'a ValueRow>);
+/// A row in the history of a key.
+struct Version<'a> {
+    row: &'a VersionRow,
+    after: Option<&'a ValueRow>,
+    before: Option<&'a ValueRow>,
+}
 
 struct PageData {
     key: ConfigKey,
@@ -341,7 +345,7 @@ fn render(data: &PageData) -> Markup {
         .versions
         .iter()
         .zip(older.chain([None]))
-        .map(|((row, value), before)| (row, value, before))
+        .map(|((row, value), before)| Version { row, after: value.as_ref(), before })
         .collect();
     html! {
         (card("value", "Value", &html! {
@@ -375,16 +379,16 @@ fn render(data: &PageData) -> Markup {
             }),
         ]))
         (table("history", "Versions, newest first", "none in this namespace", versions.iter().take(VERSIONS), &[
-            ("Version", &|(row, ..): &Version<'_>| html! { "version " (row.version) }),
-            ("Time", &|(row, ..)| time(row.at, data.now)),
-            ("Author", &|(row, ..)| author(&row.by)),
-            ("Change", &|(row, ..)| html! { (row.became) }),
-            ("Value or difference", &|(_, after, before)| {
-                let after = after.as_ref().map(Side::from);
+            ("Version", &|Version { row, .. }: &Version<'_>| html! { "version " (row.version) }),
+            ("Time", &|Version { row, .. }| time(row.at, data.now)),
+            ("Author", &|Version { row, .. }| author(&row.by)),
+            ("Change", &|Version { row, .. }| html! { (row.became) }),
+            ("Value or difference", &|Version { after, before, .. }| {
+                let after = after.map(Side::from);
                 let preview = display::preview(key, before.map(Side::from), after);
                 if preview.len() == 1 { value(after) } else { diff(DISPLAY_BYTES_MAX, &preview) }
             }),
-            ("Published", &|(row, ..)| html! { "release " (row.release) ", event " (event_link(row.event)) }),
+            ("Published", &|Version { row, .. }| html! { "release " (row.release) ", event " (event_link(row.event)) }),
         ]))
         (components::command(&format!("holdfast config explain {path} {key}")))
     }

@@ -59,7 +59,7 @@ impl Stage {
 
 /// One edit of a change, and the event that holds its value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Proposed {
+pub struct ProposedEdit {
     pub edit: Based,
     /// Its position in the log.
     pub event: EventId,
@@ -98,7 +98,7 @@ pub struct Change {
     pub revision: u32,
     /// Of the content that was submitted last.
     pub hash: [u8; 32],
-    pub edits: OrdMap<ConfigKey, Proposed>,
+    pub edits: OrdMap<ConfigKey, ProposedEdit>,
     /// Bytes of its values.
     pub bytes: u64,
     /// Of the content as it stands.
@@ -135,7 +135,7 @@ impl Change {
         for edit in edits {
             self.drop_key(&edit.key);
             self.bytes += edit.size();
-            self.edits.insert(edit.key.clone(), Proposed { edit: edit.clone(), event });
+            self.edits.insert(edit.key.clone(), ProposedEdit { edit: edit.clone(), event });
         }
     }
 

@@ -11,7 +11,7 @@ mod change;
 mod reads;
 mod rollouts;
 
-pub use change::{Approval, Change, Proposed, Schedule};
+pub use change::{Approval, Change, ProposedEdit, Schedule};
 pub use reads::{Layer, Reader, Seen};
 pub use rollouts::{Rollout, bucket, reached_in};
 

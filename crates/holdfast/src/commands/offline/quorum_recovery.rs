@@ -11,10 +11,7 @@
 //! - nothing that the servers of the old cluster trust is reused: cluster, node, certificate authority and certificate are
 //!   new. The old authority is kept under another name.
 
-use super::{
-    guarded::{check_reason, check_token, confirm, facts, hex, position_json},
-    log_copy_migrate,
-};
+use super::guarded::{check_reason, check_token, confirm, facts, hex, position_json};
 use crate::{
     commands::confirm::{ReasonArgs, quoted},
     failure::Failure,

@@ -4,7 +4,7 @@
 //! `@about.json` the types are detected, and hidden files are ignored. Links are followed only within the directory
 //! (`crate::files::directory`).
 
-use super::{Rejected, Source, Values, kind};
+use super::{InvalidEntry, Source, Values, kind};
 use crate::{
     commands::config::{edits::unreadable, value},
     failure::Failure,
@@ -166,7 +166,7 @@ impl Reading<'_> {
             }
             let Some(name) = name.to_str() else {
                 let at = self.dir.join(front).join(&name).display().to_string();
-                self.source.rejected.push(Rejected { at, why: "its name is not UTF-8".to_owned() });
+                self.source.rejected.push(InvalidEntry { at, why: "its name is not UTF-8".to_owned() });
                 continue;
             };
             let text = if front.is_empty() { name.to_owned() } else { format!("{front}/{name}") };

@@ -47,7 +47,7 @@ pub struct Source {
     /// The valid values.
     pub values: Values,
     /// Invalid keys and values.
-    pub rejected: Vec<Rejected>,
+    pub rejected: Vec<InvalidEntry>,
     /// Keys that have an invalid value, or may have a value: they are not absent.
     pub uncertain: BTreeSet<ConfigKey>,
     /// Keys whose type is a guess, because the source has none.
@@ -73,7 +73,7 @@ pub fn respelled_note(key: &str, each: &Respelled) -> String {
 
 /// An invalid key or value.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
-pub struct Rejected {
+pub struct InvalidEntry {
     /// Its place: a file, a key of etcd.
     pub at: String,
     /// The reason.
@@ -93,7 +93,7 @@ impl Source {
     pub fn add(&mut self, at: &str, key: Result<ConfigKey, String>, body: Result<ValueBody, String>) {
         match (key, body) {
             (Ok(key), Ok(_)) if self.values.contains_key(&key) => {
-                self.rejected.push(Rejected { at: at.to_owned(), why: format!("duplicate key {key}") });
+                self.rejected.push(InvalidEntry { at: at.to_owned(), why: format!("duplicate key {key}") });
             }
             (Ok(key), Ok(body)) => {
                 if body.kind.is_none() {
@@ -103,9 +103,9 @@ impl Source {
             }
             (Ok(key), Err(why)) => {
                 self.uncertain.insert(key);
-                self.rejected.push(Rejected { at: at.to_owned(), why });
+                self.rejected.push(InvalidEntry { at: at.to_owned(), why });
             }
-            (Err(why), _) => self.rejected.push(Rejected { at: at.to_owned(), why }),
+            (Err(why), _) => self.rejected.push(InvalidEntry { at: at.to_owned(), why }),
         }
     }
 

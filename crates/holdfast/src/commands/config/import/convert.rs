@@ -2,7 +2,7 @@
 
 use super::preflight::Rules;
 use crate::commands::config::{
-    file_formats::{self, Rejected, Source},
+    file_formats::{self, InvalidEntry, Source},
     value,
 };
 use holdfast_api::{
@@ -34,7 +34,7 @@ pub fn map_variables(source: Source, rows: &[ValueRow]) -> Source {
             rows => {
                 let Some(row) = rows.iter().find(|row| row.key == name) else {
                     let why = format!("{} and {} both have this variable", rows[0].key, rows[1].key);
-                    found.rejected.push(Rejected { at: name.to_string(), why });
+                    found.rejected.push(InvalidEntry { at: name.to_string(), why });
                     continue;
                 };
                 Some(*row)
@@ -83,7 +83,7 @@ pub fn keep_secrets(source: &mut Source, rows: &[ValueRow]) {
             Err(error) => {
                 let why = format!("the key is a secret, and {error}");
                 source.values.remove(&row.key);
-                source.rejected.push(Rejected { at: row.key.to_string(), why });
+                source.rejected.push(InvalidEntry { at: row.key.to_string(), why });
             }
         }
     }

@@ -15,7 +15,7 @@ use self::{
     convert::{keep_secrets, keep_types},
     writes::{Writes, batches, json_len, max_edit_bytes},
 };
-use super::file_formats::{self, Format, Rejected, Source};
+use super::file_formats::{self, Format, InvalidEntry, Source};
 use crate::{args::YesArgs, context::Context, failure::Failure, output, prompt::confirm};
 use clap::Args;
 use holdfast_api::{
@@ -73,7 +73,7 @@ const SHOWN: usize = 100;
 
 /// The result of an import, as `--json` prints it.
 #[derive(Serialize)]
-struct Done<'a> {
+struct ImportResult<'a> {
     namespace: &'a NamespacePath,
     /// The changed keys.
     changes: &'a [Step],
@@ -82,7 +82,7 @@ struct Done<'a> {
     /// The number of values that an open change proposes already.
     proposed: usize,
     /// Invalid keys and values.
-    left: &'a [Rejected],
+    left: &'a [InvalidEntry],
     /// The receipt of each write.
     receipts: Vec<Receipt>,
 }
@@ -180,7 +180,7 @@ pub async fn run(context: &Context, args: ImportArgs) -> Result<(), Failure> {
         drafts = skip_proposed(context, &args, &mut steps).await?;
     }
     let proposed = before - steps.len();
-    let mut done = Done {
+    let mut done = ImportResult {
         namespace,
         changes: &steps,
         unchanged,
@@ -327,7 +327,7 @@ fn proposes(proposed: &PutBody, wanted: &PutBody) -> bool {
 }
 
 /// Prints at most `limit` differences.
-fn print_changes(context: &Context, done: &Done<'_>, limit: usize) {
+fn print_changes(context: &Context, done: &ImportResult<'_>, limit: usize) {
     if !context.form.is_text() {
         return;
     }
@@ -347,7 +347,7 @@ fn print_changes(context: &Context, done: &Done<'_>, limit: usize) {
 }
 
 /// Prints the result.
-fn print_result(context: &Context, done: &Done<'_>, end: &str) {
+fn print_result(context: &Context, done: &ImportResult<'_>, end: &str) {
     if !context.form.is_text() {
         output::outcome_json(done);
         return;

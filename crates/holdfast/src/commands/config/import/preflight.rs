@@ -4,7 +4,7 @@
 use super::Step;
 use crate::{
     commands::config::{
-        file_formats::{Rejected, kind},
+        file_formats::{InvalidEntry, kind},
         set_unset_rollback::raise_limits,
     },
     context::Context,
@@ -42,13 +42,13 @@ impl Rules {
     }
 
     /// Removes and returns invalid edits.
-    pub fn remove_invalid(&self, steps: &mut Vec<Step>) -> Vec<Rejected> {
+    pub fn remove_invalid(&self, steps: &mut Vec<Step>) -> Vec<InvalidEntry> {
         let mut left = Vec::new();
         steps.retain(|step| {
             let PutBody::Set(body) = &step.edit.put else { return true };
             let why = self.violation(&step.edit.key, body);
             let is_allowed = why.is_none();
-            left.extend(why.map(|why| Rejected { at: step.edit.key.to_string(), why }));
+            left.extend(why.map(|why| InvalidEntry { at: step.edit.key.to_string(), why }));
             is_allowed
         });
         left
@@ -56,7 +56,7 @@ impl Rules {
 }
 
 /// Removes and returns edits that are larger than one write can be.
-pub fn remove_oversized(steps: &mut Vec<Step>, max_bytes: usize) -> Vec<Rejected> {
+pub fn remove_oversized(steps: &mut Vec<Step>, max_bytes: usize) -> Vec<InvalidEntry> {
     let mut left = Vec::new();
     steps.retain(|step| {
         let sent = step.sent_bytes();
@@ -64,7 +64,7 @@ pub fn remove_oversized(steps: &mut Vec<Step>, max_bytes: usize) -> Vec<Rejected
             let why = format!(
                 "it has {sent} bytes as JSON, more than one write can have; use the HTTP API to upload it"
             );
-            left.push(Rejected { at: step.edit.key.to_string(), why });
+            left.push(InvalidEntry { at: step.edit.key.to_string(), why });
         }
         sent <= max_bytes
     });
