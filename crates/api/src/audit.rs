@@ -1,7 +1,6 @@
 //! The audit log: attempted operations and their outcomes.
 
 use crate::Outcome;
-use futures_util::StreamExt;
 use holdfast_types::{Epoch, EventId, NodeId, RequestId, Timestamp, named_enum};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

@@ -8,7 +8,11 @@ use bytes::{Buf, Bytes, BytesMut};
 use futures_util::{Stream, StreamExt, stream};
 use holdfast_types::{VolumeId, limits};
 use serde::{Deserialize, Serialize};
-use std::{convert::Infallible, fmt::Display, io::{self, BufWriter, Read, Write}, pin::pin};
+use std::{
+    fmt::Display,
+    io::{self, BufWriter, Read, Write},
+    pin::pin,
+};
 use tokio::{sync::mpsc, time::timeout};
 
 /// The largest piece of such a copy.

@@ -1,6 +1,5 @@
 //! Events as readers see them.
 
-use futures_util::StreamExt;
 use holdfast_types::{Epoch, EventId, Name, RequestId, ResourceKind, Timestamp};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

@@ -1,7 +1,10 @@
 //! Images that are pushed to the cluster, by the OCI distribution protocol. Unlike commands, all its requests can be
 //! repeated.
 
-use crate::{pagination::{Cell, Column, Listed}, whole_mib, client::image_push::names};
+use crate::{
+    pagination::{Cell, Column, Listed},
+    whole_mib,
+};
 use holdfast_types::{ByteSize, Digest, DurationMs, Name, Timestamp};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

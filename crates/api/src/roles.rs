@@ -1,6 +1,6 @@
 //! Roles on scopes, which users and tokens hold.
 
-use crate::{TokenRole, pagination::Cell};
+use crate::pagination::Cell;
 use holdfast_types::RoleScope;
 use serde::{Deserialize, Serialize};
 use std::{fmt, str::FromStr};

@@ -354,7 +354,7 @@ impl Translator<'_> {
                 for file in found {
                     self.send(
                         at,
-                        &format!("{target}/{}", below(&file.0, &path).unwrap_or_default()),
+                        &format!("{target}/{}", below(&file.path, &path).unwrap_or_default()),
                         file,
                         extras,
                     );

@@ -4,6 +4,7 @@
 //! these types or refused with a [`ParseError`].
 
 pub mod access_log;
+pub mod backup_retention;
 mod backup_step;
 pub mod certificate;
 mod change_step;
@@ -40,6 +41,7 @@ pub mod secret_file;
 pub mod secret_reference;
 mod signal;
 mod size;
+mod text_values;
 mod time;
 mod usage;
 pub mod volume;

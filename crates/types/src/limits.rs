@@ -268,3 +268,9 @@ pub const VOLUME_ERROR_BYTES: usize = 1000;
 pub const VOLUME_NEARLY_FULL_PERCENT: u64 = 90;
 /// A copy that makes no progress for this long fails.
 pub const VOLUME_COPY_STALL: DurationMs = DurationMs::from_secs(300);
+
+impl Default for PortRange {
+    fn default() -> Self {
+        ROUTE_PORTS
+    }
+}

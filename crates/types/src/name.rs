@@ -89,7 +89,7 @@ macro_rules! checked_text {
             }
         }
 
-        crate::manifest::plain_schema!($name, $what, "string");
+        crate::text_values::plain_schema!($name, $what, "string");
 
         impl serde::Serialize for $name {
             fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {

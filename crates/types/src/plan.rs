@@ -4,19 +4,19 @@
 //! It carries the [`Generation`] it was made at; an agent or edge never goes back to a lower
 //! one (`generation_never_falls`).
 
-use crate::manifest::{
-    File, Health, HttpOptions, HttpVersion, ProxyProtocol, RouteMode, RouteRules, is_default,
-};
 use crate::{
     ByteSize, Digest, DurationMs, EnvId, Epoch, EventId, Generation, HostName, HostPattern, InstanceId,
-    MilliCpu, Name, NamespacePath, NodeId, PathPrefix, RouteId, SecretKey, StopSignal, Timestamp, VolumeId,
+    MilliCpu, Name, NamespacePath, NodeId, RouteId, SecretKey, StopSignal, Timestamp, VolumeId,
+    manifest::{File, Health, HttpOptions, HttpVersion, ProxyProtocol, RouteMode, RouteRules, is_default},
     microvm::{MicroVm, Support},
     network::{Remote, Services},
     plan_lineage::{Adoption, Held},
     registry::split_registry,
-    run::{RunEnd, RunSpec},
+    run::{Attached, RunEnd, RunSpec},
     volume::{Mount, NodeVolumes, VolumePlan},
 };
+pub use crate::{image::PinnedImage, manifest::RouteMatch};
+
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -213,15 +213,6 @@ pub struct RoutedPort {
     pub udp: bool,
 }
 
-/// An image by its digest, and where to get it.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct PinnedImage {
-    /// What was asked for, as written: `registry/name:tag` or `oci:/absolute/path[:tag]`.
-    pub reference: String,
-    /// The digest of the image manifest. What runs is this and nothing else.
-    pub digest: Digest,
-}
-
 /// The registry that an image reference names, as it is written there: `registry.example:5000`. None where no host
 /// is written, and for an OCI layout.
 pub fn registry_of(reference: &str) -> Option<String> {
@@ -302,82 +293,6 @@ impl EdgeRoute {
         let http = HttpOptions::default();
         let rules = RouteRules::default();
         Self { env, matches, proxy_protocol: ProxyProtocol::Off, backends, http, rules }
-    }
-}
-
-/// How a connection finds its route.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum RouteMatch {
-    /// By the server name in the ClientHello, on the edge's TLS listener; passed through untouched.
-    Tls {
-        /// The name, lower case.
-        host: HostName,
-    },
-    /// By a TCP port of its own.
-    Tcp {
-        /// The port the edge listens on.
-        listen: u16,
-    },
-    /// Each request by its host and path, on the edge's TLS and HTTP listeners.
-    Http {
-        /// The host, or a wildcard.
-        host: HostPattern,
-        path: PathPrefix,
-    },
-    /// By a UDP port of its own.
-    Udp {
-        /// The port the edge listens on.
-        listen: u16,
-    },
-}
-
-impl RouteMatch {
-    pub const fn mode(&self) -> RouteMode {
-        match self {
-            Self::Tls { .. } => RouteMode::Tls,
-            Self::Tcp { .. } => RouteMode::Tcp,
-            Self::Http { .. } => RouteMode::Http,
-            Self::Udp { .. } => RouteMode::Udp,
-        }
-    }
-
-    /// Whether this HTTP route matches every request that another one does.
-    pub fn covers(&self, other: &Self) -> bool {
-        let (Self::Http { host: wide, path: prefix }, Self::Http { host, path }) = (self, other) else {
-            return false;
-        };
-        wide.covers(host.as_str()) && prefix.matches(path.as_str())
-    }
-
-    /// The port of a TCP or UDP route.
-    pub const fn listen(&self) -> Option<u16> {
-        match self {
-            Self::Tcp { listen } | Self::Udp { listen } => Some(*listen),
-            Self::Tls { .. } | Self::Http { .. } => None,
-        }
-    }
-
-    /// Its host; `None` for a TCP or UDP route.
-    pub fn host(&self) -> Option<HostPattern> {
-        match self {
-            Self::Tls { host } => Some(host.clone().into()),
-            Self::Tcp { .. } | Self::Udp { .. } => None,
-            Self::Http { host, .. } => Some(host.clone()),
-        }
-    }
-}
-
-impl std::fmt::Display for RouteMatch {
-    /// What it is called outside: the host, or the port.
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Tls { host } => write!(f, "{host}"),
-            Self::Tcp { listen } => write!(f, "port {listen}"),
-            Self::Udp { listen } => write!(f, "port {listen}/udp"),
-            Self::Http { host, path } if path.is_root() => write!(f, "{host}"),
-            Self::Http { host, path } => write!(f, "{host}{path}"),
-        }
     }
 }
 
@@ -723,4 +638,11 @@ pub struct Seen {
     pub event: EventId,
     /// When that event was written.
     pub at: Timestamp,
+}
+
+impl InstanceSpec {
+    /// The streams of an attached run; none for other instances.
+    pub fn attached(&self) -> Option<Attached> {
+        self.run?.attached
+    }
 }

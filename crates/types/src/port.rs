@@ -1,6 +1,6 @@
 //! A range of TCP ports.
 
-use crate::{ParseError, limits};
+use crate::ParseError;
 use std::{fmt, str::FromStr};
 
 /// Ports from the first to the last, both included. Text form: `10000-29999`.
@@ -23,12 +23,6 @@ impl PortRange {
 
     pub const fn size(self) -> u64 {
         (self.last - self.first) as u64 + 1
-    }
-}
-
-impl Default for PortRange {
-    fn default() -> Self {
-        limits::ROUTE_PORTS
     }
 }
 

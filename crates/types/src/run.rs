@@ -1,6 +1,6 @@
 //! Runs: instances whose exit is their result.
 
-use crate::{DurationMs, plan::InstanceSpec};
+use crate::DurationMs;
 use serde::{Deserialize, Serialize};
 
 /// What makes an instance a run. Its agent starts it at most once, and never again when it has ended.
@@ -22,13 +22,6 @@ pub enum Attached {
     /// Standard input, output and error.
     Pipes,
     Terminal,
-}
-
-impl InstanceSpec {
-    /// The streams of an attached run; none for other instances.
-    pub fn attached(&self) -> Option<Attached> {
-        self.run?.attached
-    }
 }
 
 /// The verdict on a run. Stored: a new one is added at the end.

@@ -1,6 +1,6 @@
 //! Signals that stop a program.
 
-use crate::{ParseError, manifest::as_text};
+use crate::{ParseError, text_values::as_text};
 use std::{fmt, str::FromStr};
 
 /// A signal, by the numbers of Linux. Text forms are those that images use for `STOPSIGNAL`: a name with or without
@@ -74,7 +74,7 @@ impl fmt::Display for StopSignal {
     }
 }
 
-crate::manifest::plain_schema!(StopSignal, "signal", ["string", "integer"]);
+crate::text_values::plain_schema!(StopSignal, "signal", ["string", "integer"]);
 as_text!(StopSignal, "the name or number of a signal, as in \"SIGINT\" or 2");
 
 #[cfg(test)]

@@ -68,7 +68,7 @@ impl fmt::Display for ByteSize {
     }
 }
 
-crate::manifest::plain_schema!(ByteSize, "size", "string");
+crate::text_values::plain_schema!(ByteSize, "size", "string");
 
 impl Serialize for ByteSize {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
@@ -111,7 +111,7 @@ impl fmt::Display for MilliCpu {
     }
 }
 
-crate::manifest::plain_schema!(MilliCpu, "cores", "number");
+crate::text_values::plain_schema!(MilliCpu, "cores", "number");
 
 impl Serialize for MilliCpu {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {

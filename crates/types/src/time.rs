@@ -112,7 +112,7 @@ impl fmt::Display for DurationMs {
     }
 }
 
-crate::manifest::plain_schema!(DurationMs, "duration", "string");
+crate::text_values::plain_schema!(DurationMs, "duration", "string");
 
 impl Serialize for DurationMs {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {

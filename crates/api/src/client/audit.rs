@@ -5,7 +5,7 @@ use crate::{
     audit::{AuditNews, AuditQuery},
     routes,
 };
-use futures_util::Stream;
+use futures_util::{Stream, StreamExt as _};
 
 impl Client {
     /// Streams audit rows until the connection ends, each with the cursor to resume from.

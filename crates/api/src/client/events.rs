@@ -5,7 +5,7 @@ use crate::{
     events::{EventRow, EventsQuery},
     routes,
 };
-use futures_util::Stream;
+use futures_util::{Stream, StreamExt as _};
 use holdfast_types::EventId;
 
 impl Client {

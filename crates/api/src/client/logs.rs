@@ -3,7 +3,7 @@
 use crate::{Client, ClientError, SseParser, logs::LogsQuery, operation::PathParams, routes};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use futures_util::Stream;
+use futures_util::{Stream, StreamExt as _};
 use holdfast_types::{InstanceId, Name};
 use reqwest::{Method, StatusCode};
 

@@ -8,7 +8,7 @@ use crate::{
     routes,
 };
 use bytes::Bytes;
-use futures_util::Stream;
+use futures_util::{Stream, StreamExt as _};
 use reqwest::{Method, RequestBuilder};
 use std::convert::Infallible;
 

@@ -13,7 +13,8 @@ use crate::{
     deploys::DeployFailure,
     event::DeployKind,
     nodes::NodeHealth,
-    routes::{ports, server_names},
+    plan::closed_routes,
+    routes::server_names,
     state::{Crash, Deploy, DeployState, InstanceState, NodeState, Route, RouteState, State},
 };
 use holdfast_types::{
@@ -373,7 +374,7 @@ fn crash_text(replica: &Replica<'_>, crash: &Crash) -> String {
 }
 
 fn route_line(inventory: &Inventory<'_>, route: &Route) -> Option<Difference> {
-    let (health, actual, why) = match ports::closed(inventory.state, inventory.observed, route) {
+    let (health, actual, why) = match closed_routes::closed(inventory.state, inventory.observed, route) {
         Some(why) => (closed_health(inventory, route), "closed".to_owned(), why),
         None if route.state == RouteState::Active => return None,
         None => {

@@ -20,6 +20,7 @@
 //! - bounded: one pass returns at most [`PLAN_STEPS`] steps.
 
 mod alerts;
+pub mod closed_routes;
 mod config_rollouts;
 mod config_schedule;
 mod drain_wait;

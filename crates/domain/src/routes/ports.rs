@@ -8,19 +8,16 @@
 //!
 //! Only new routes are checked: an environment keeps the ports that it has.
 
-use super::server_names;
 use crate::{
-    certificates,
     event::{Actor, Event},
-    observed::{NodeStatus, Observed},
-    state::{Holder, MemberState, Route, Scope, State},
+    observed::Observed,
+    state::{Holder, MemberState, Scope, State},
 };
-use holdfast_types::plan::CertificateError;
 use holdfast_types::{
     HostName, Name, NodeId, PortRange,
     limits::{HOLDFAST_PORTS, HOLDFAST_UDP_PORTS},
-    manifest::{Manifest, RouteMode},
-    plan::{HttpListeners, Listening, NodeRole, RouteMatch},
+    manifest::Manifest,
+    plan::{HttpListeners, NodeRole, RouteMatch},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -69,7 +66,10 @@ impl EdgePorts {
 }
 
 /// The listeners of the edges that serve HTTP routes, the oldest first.
-fn listeners<'a>(state: &'a State, observed: &'a Observed) -> impl Iterator<Item = &'a HttpListeners> {
+pub(crate) fn listeners<'a>(
+    state: &'a State,
+    observed: &'a Observed,
+) -> impl Iterator<Item = &'a HttpListeners> {
     let nodes =
         observed.nodes.iter().filter(|(id, _)| state.nodes.contains_key(*id) && !state.is_disabled(**id));
     nodes.filter_map(|(_, seen)| seen.edge.as_ref()?.ports.http.as_ref())
@@ -193,7 +193,7 @@ fn new_port(state: &State, route: &holdfast_types::manifest::Route) -> Option<Ro
 }
 
 /// Whether it is a UDP port of the resolver or of the overlay.
-fn is_own_udp(state: &State, key: &RouteMatch) -> bool {
+pub(crate) fn is_own_udp(state: &State, key: &RouteMatch) -> bool {
     let RouteMatch::Udp { listen } = key else { return false };
     let mut announced = state.nodes.keys().filter_map(|id| state.overlay.announced(*id));
     HOLDFAST_UDP_PORTS.contains(listen) || announced.any(|node| node.endpoint.port() == *listen)
@@ -212,7 +212,7 @@ fn lacks_scope(state: &State, actor: Actor) -> Option<Scope> {
 }
 
 /// The ports of the API and of members, as this server and the log know them.
-fn of_servers(state: &State, observed: &Observed) -> BTreeSet<u16> {
+pub(crate) fn of_servers(state: &State, observed: &Observed) -> BTreeSet<u16> {
     let members = state.members.values().filter(|member| member.is_present());
     let ports = |member: &MemberState| {
         let peer = member.peer.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
@@ -239,77 +239,4 @@ pub fn reserved_on(state: &State, observed: &Observed, id: NodeId) -> Option<BTr
     };
     let all = || of_servers(state, observed).into_iter().chain(seen.own_ports()).collect();
     node.roles.iter().all(has_reported).then(all)
-}
-
-/// Why an edge does not serve the HTTP routes of a host completely.
-fn http_error(state: &State, observed: &Observed, host: &holdfast_types::HostPattern) -> Option<String> {
-    // The error of an edge may name the host of another tenant.
-    let of_certificates = |error: &CertificateError| match error {
-        CertificateError::NotSent { host: other } | CertificateError::Unusable { host: other, .. } => {
-            (other == host).then(|| error.to_string())
-        }
-        CertificateError::Fetch { .. } => Some(error.to_string()),
-        CertificateError::NotStored { .. } => Some("cannot store certificates; see its log".to_owned()),
-    };
-    observed.nodes.iter().find_map(|(id, seen)| {
-        let name = &state.nodes.get(id)?.name;
-        let edge = seen.edge.as_ref()?;
-        let http = edge.ports.http.as_ref()?;
-        let error = http.certificate_error.as_ref().and_then(of_certificates).or(http.plain_error.clone())?;
-        Some(format!("the edge of node {name}: {error}"))
-    })
-}
-
-/// Why no edge serves names below `localhost`.
-fn loopback_error(state: &State, observed: &Observed) -> Option<String> {
-    let mut addresses = listeners(state, observed).filter_map(|http| http.plain).peekable();
-    let is_elsewhere = |address: SocketAddr| !address.ip().is_loopback() && !address.ip().is_unspecified();
-    let why =
-        "no edge listens on loopback: change --http-listen, or run holdfast domain set NAME and apply again";
-    (addresses.peek().is_some() && addresses.all(is_elsewhere)).then(|| why.to_owned())
-}
-
-/// Why edges do not listen for a route that they have in their plan, if some do not.
-pub fn closed(state: &State, observed: &Observed, route: &Route) -> Option<String> {
-    if let Some(why) = server_names::closed(&observed.server_names, &route.matches) {
-        return Some(why);
-    }
-    let listen = match route.matches {
-        RouteMatch::Tcp { listen } | RouteMatch::Udp { listen } => listen,
-        RouteMatch::Tls { .. } => return None,
-        RouteMatch::Http { ref host, .. } => {
-            let own = if host.is_local() {
-                loopback_error(state, observed)
-            } else {
-                certificates::lacking(state, observed, host)
-            };
-            let reasons = [own, http_error(state, observed, host)];
-            return reasons.into_iter().flatten().reduce(|first, second| format!("{first}; {second}"));
-        }
-    };
-    if HOLDFAST_PORTS.contains(&listen)
-        || of_servers(state, observed).contains(&listen)
-        || is_own_udp(state, &route.matches)
-    {
-        return Some(format!(
-            "port {listen} is used by Holdfast itself, so edges do not open it: choose another one"
-        ));
-    }
-    let mut edges = observed.nodes.iter().filter_map(|(id, seen)| Some((state.nodes.get(id)?, seen)));
-    let has_own = |seen: &NodeStatus| seen.edge.is_some() && seen.own_ports().any(|port| port == listen);
-    if let Some((node, _)) = edges.clone().find(|(_, seen)| has_own(seen)) {
-        return Some(format!(
-            "port {listen} is used by Holdfast itself on node {}, so the edge there does not open it: choose another one",
-            node.name
-        ));
-    }
-    let is_udp = route.matches.mode() == RouteMode::Udp;
-    let is_taken = |ports: &Listening| {
-        if is_udp { ports.others_udp.contains(&listen) } else { ports.others.contains(&listen) }
-    };
-    let (node, _) = edges.find(|(_, seen)| seen.edge.as_ref().is_some_and(|edge| is_taken(&edge.ports)))?;
-    Some(format!(
-        "another program listens on {} of node {}, and the edge there waits until it ends",
-        route.matches, node.name
-    ))
 }

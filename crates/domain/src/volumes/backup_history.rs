@@ -3,9 +3,21 @@
 //! Each backup stays in the record of the volume that made it. The agent of the volume that has the name now removes
 //! those that have expired, and reports that.
 
-use super::{Volume, VolumeChange, VolumeEvent, decide::{busy, find}, restore::LATEST};
-use crate::{decide::{Rejection, missing}, event::Event, state::State};
-use holdfast_types::{VolumeId, manifest::expired_backups, volume::{Backup, DesiredVolume, Origin, RepositoryName}};
+use super::{
+    Volume, VolumeChange, VolumeEvent,
+    decide::{busy, find},
+    restore::LATEST,
+};
+use crate::{
+    decide::{Rejection, missing},
+    event::Event,
+    state::State,
+};
+use holdfast_types::{
+    VolumeId,
+    backup_retention::expired_backups,
+    volume::{Backup, DesiredVolume, Origin, RepositoryName},
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The restores that a history reaches back through.

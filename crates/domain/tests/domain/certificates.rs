@@ -5,7 +5,7 @@ use holdfast_domain::{
     Command, Event, Rejection, Subject,
     certificates::{Age, Certificate, CertificateCommand, CertificateEvent, NO_ORG, needs_cleanup},
     node_plans::edge_plan,
-    routes::ports::closed,
+    plan::closed_routes::closed,
     webhooks::{Channel, ChannelKind, WebhookCommand},
 };
 use holdfast_types::{

@@ -9,10 +9,8 @@ use crate::{
 use holdfast_domain::{
     AccessCommand, Actor, Command, DeployCommand, Draft, Event, Ports, Rejection, Role,
     certificates::CertificateCommand,
-    routes::{
-        generated::taken_warning,
-        ports::{EdgePorts, closed},
-    },
+    plan::closed_routes::closed,
+    routes::{generated::taken_warning, ports::EdgePorts},
 };
 use holdfast_types::{
     OrgId,

@@ -3,8 +3,7 @@
 use crate::sim_cluster::{SimCluster, apply_command, manifest, name};
 use holdfast_domain::{
     Actor, ClusterCommand, Command, DeployCommand, Done, NewMember, Ports, Rejection, Role,
-    routes::ports::{closed, reserved_on},
-    state::Holder,
+    plan::closed_routes::closed, routes::ports::reserved_on, state::Holder,
 };
 use holdfast_types::{
     ByteSize, NodeId,

@@ -60,8 +60,6 @@ mod write_progress;
 
 #[cfg(test)]
 pub use config::SAMPLES as CONFIG_SAMPLES;
-#[cfg(feature = "roles")]
-pub use offline::cluster_init_join;
 
 use crate::{
     args::{Global, OptionalVerb, YesArgs},

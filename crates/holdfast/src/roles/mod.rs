@@ -20,11 +20,9 @@ mod ports;
 pub mod process;
 pub mod recovery_plan;
 mod sd_notify;
-mod server;
+pub mod server;
 mod supervised_child;
 mod up;
-
-pub use server::start_failure as server_start_failure;
 
 use crate::{args::Global, failure::Failure};
 use clap::{ArgMatches, Subcommand};

@@ -7,11 +7,14 @@ use super::{
     process::{self, error_chain},
     sd_notify,
 };
-use crate::{context::DEFAULT_ORG, failure::Failure, roles::recovery_plan};
+use crate::{context::DEFAULT_ORG, failure::Failure, output, roles::recovery_plan};
 use clap::Args;
+use holdfast_api::Code;
 use holdfast_log::wal::OpenError;
 use holdfast_server::{
-    Config, Server, ServerError, backups::Settings, cluster::OpenError as LogError,
+    Config, Server, ServerError,
+    backups::Settings,
+    cluster::{JoinError, JoinRefusal, OpenError as LogError},
     webhooks::Settings as WebhookSettings,
 };
 use std::{io::ErrorKind, net::SocketAddr, path::Path};
@@ -144,4 +147,50 @@ pub fn start_failure(error: &ServerError, data_dir: &Path) -> Failure {
         ServerError::Begin(_) | ServerError::Ended { .. } => None,
     };
     Failure::cannot_start(error_chain(error), next)
+}
+
+/// Warns if the master key is missing beside a log from elsewhere: no log and no backup contains it.
+pub fn warn_without_master_key(data_dir: &Path) {
+    if !data_dir.join("master.key").exists() {
+        let dir = data_dir.display();
+        output::note(&format!("secrets need the master key of the cluster: copy that master.key into {dir}"));
+    }
+}
+
+/// Why a server has not joined, and what to do.
+pub fn join_failure(error: &JoinError) -> Failure {
+    let (code, hint) = match error {
+        JoinError::Refused(JoinRefusal::ClockSkew { .. }) => (
+            Code::Conflict,
+            "timedatectl (here and on the other servers); once the clocks are right, the same command",
+        ),
+        JoinError::Refused(JoinRefusal::MasterKey { .. }) => {
+            (Code::Conflict, "correct that, then the same command: the token is not used")
+        }
+        JoinError::Refused(_) => {
+            (Code::Conflict, "holdfast cluster join-token, on a server of the cluster, creates a new token")
+        }
+        JoinError::NoAnswer(_) => {
+            (Code::Unavailable, "run the same command again: it repeats the same request")
+        }
+        JoinError::Unclear(_) => {
+            (Code::UnknownOutcome, "run the same command again: it repeats the same request and completes it")
+        }
+        JoinError::Taken { .. } => (Code::Conflict, "--data-dir DIR with one that is empty"),
+        _ => return Failure::cannot_start(process::error_chain(error), None),
+    };
+    Failure::new(code, process::error_chain(error), hint)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn join_failure_maps_to_unknown_or_not_executed() {
+        let exit = |error| join_failure(&error).exit;
+        assert_eq!(exit(JoinError::Unclear("no answer".into())), 7);
+        assert_eq!(exit(JoinError::NoAnswer("nobody is there".into())), 6);
+        assert_eq!(exit(JoinError::Refused(JoinRefusal::InvalidToken)), 5);
+    }
 }

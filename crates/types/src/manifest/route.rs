@@ -1,7 +1,7 @@
 //! Routes as a manifest declares them.
 
 use super::{ClientRange, Manifest, Process, RedirectTarget, RouteRules, is_default, is_yes, yes};
-use crate::{ByteSize, DurationMs, HostPattern, Name, PathPrefix, plan::RouteMatch};
+use crate::{ByteSize, DurationMs, HostName, HostPattern, Name, PathPrefix};
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, de};
 use std::collections::BTreeSet;
@@ -208,6 +208,82 @@ impl Default for HttpOptions {
             redirect: true,
             hsts: None,
             access_log: false,
+        }
+    }
+}
+
+/// How a connection finds its route.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RouteMatch {
+    /// By the server name in the ClientHello, on the edge's TLS listener; passed through untouched.
+    Tls {
+        /// The name, lower case.
+        host: HostName,
+    },
+    /// By a TCP port of its own.
+    Tcp {
+        /// The port the edge listens on.
+        listen: u16,
+    },
+    /// Each request by its host and path, on the edge's TLS and HTTP listeners.
+    Http {
+        /// The host, or a wildcard.
+        host: HostPattern,
+        path: PathPrefix,
+    },
+    /// By a UDP port of its own.
+    Udp {
+        /// The port the edge listens on.
+        listen: u16,
+    },
+}
+
+impl RouteMatch {
+    pub const fn mode(&self) -> RouteMode {
+        match self {
+            Self::Tls { .. } => RouteMode::Tls,
+            Self::Tcp { .. } => RouteMode::Tcp,
+            Self::Http { .. } => RouteMode::Http,
+            Self::Udp { .. } => RouteMode::Udp,
+        }
+    }
+
+    /// Whether this HTTP route matches every request that another one does.
+    pub fn covers(&self, other: &Self) -> bool {
+        let (Self::Http { host: wide, path: prefix }, Self::Http { host, path }) = (self, other) else {
+            return false;
+        };
+        wide.covers(host.as_str()) && prefix.matches(path.as_str())
+    }
+
+    /// The port of a TCP or UDP route.
+    pub const fn listen(&self) -> Option<u16> {
+        match self {
+            Self::Tcp { listen } | Self::Udp { listen } => Some(*listen),
+            Self::Tls { .. } | Self::Http { .. } => None,
+        }
+    }
+
+    /// Its host; `None` for a TCP or UDP route.
+    pub fn host(&self) -> Option<HostPattern> {
+        match self {
+            Self::Tls { host } => Some(host.clone().into()),
+            Self::Tcp { .. } | Self::Udp { .. } => None,
+            Self::Http { host, .. } => Some(host.clone()),
+        }
+    }
+}
+
+impl std::fmt::Display for RouteMatch {
+    /// What it is called outside: the host, or the port.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Tls { host } => write!(f, "{host}"),
+            Self::Tcp { listen } => write!(f, "port {listen}"),
+            Self::Udp { listen } => write!(f, "port {listen}/udp"),
+            Self::Http { host, path } if path.is_root() => write!(f, "{host}"),
+            Self::Http { host, path } => write!(f, "{host}{path}"),
         }
     }
 }

@@ -1,11 +1,15 @@
 //! Which clients a route serves, and where it redirects them.
 
 use super::{
-    Manifest, Route, Scheme, ValidationError, as_text,
+    Manifest, Route, Scheme, ValidationError,
     check::{Errors, invalid},
-    is_default, plain_schema,
+    is_default,
 };
-use crate::{HostName, ParseError, PathPrefix, network::IpPrefix};
+use crate::{
+    HostName, ParseError, PathPrefix,
+    network::IpPrefix,
+    text_values::{as_text, plain_schema},
+};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, fmt, net::IpAddr, num::NonZeroU16, str::FromStr};
 

@@ -4,8 +4,8 @@
 
 use super::backup::Listing;
 use holdfast_types::{
-    DurationMs, Timestamp, limits,
-    manifest::{self, BackupPolicy},
+    DurationMs, Timestamp, backup_retention, limits,
+    manifest::BackupPolicy,
     volume::{Backup, Snapshot, Task, TaskResult},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,7 +44,7 @@ pub(super) fn expired_backups(
     manual: &BTreeSet<String>,
     wanted: &[String],
 ) -> Vec<String> {
-    let expired = manifest::expired_backups(&all.iter().collect::<Vec<_>>(), policy, manual);
+    let expired = backup_retention::expired_backups(&all.iter().collect::<Vec<_>>(), policy, manual);
     let ids = expired.into_iter().map(|backup| backup.id.clone());
     ids.filter(|id| !wanted.iter().any(|prefix| id.starts_with(prefix))).collect()
 }

@@ -8,13 +8,14 @@ use crate::{
     roles::{
         database::{DatabaseArgs, StandbyArgs},
         options::MasterKeyArgs,
-        owner_token, process, server_start_failure,
+        owner_token, process,
+        server::{join_failure, start_failure, warn_without_master_key},
     },
 };
 use clap::Args;
-use holdfast_api::{Code, Failover, Fingerprint, ServerAddress};
+use holdfast_api::{Failover, Fingerprint, ServerAddress};
 use holdfast_server::{
-    cluster::{self, Invitation, JoinError, JoinRefusal, Joined, Joiner, Settings},
+    cluster::{self, Invitation, Joined, Joiner, Settings},
     encryption::Source,
 };
 use holdfast_types::{Name, NodeId};
@@ -115,7 +116,7 @@ pub async fn init(args: InitArgs, form: Form) -> Result<(), Failure> {
     settings.check().map_err(|why| Failure::usage(why, "holdfast cluster init --help"))?;
     let org = DEFAULT_ORG.parse().expect("a valid name");
     let made = holdfast_server::init(&data_dir, org, &settings, args.master_key.source()).await;
-    let made = made.map_err(|error| server_start_failure(&error, &data_dir))?;
+    let made = made.map_err(|error| start_failure(&error, &data_dir))?;
     if let Some(secret) = &made.owner {
         owner_token::hand_over(DEFAULT_SERVER, secret.reveal(), &data_dir);
     }
@@ -152,14 +153,6 @@ pub async fn join(args: JoinArgs, form: Form) -> Result<(), Failure> {
     }
     print(form, &data_dir, &Member { cluster: &cluster, node, before, fingerprint });
     Ok(())
-}
-
-/// Warns if the master key is missing beside a log from elsewhere: no log and no backup contains it.
-pub fn warn_without_master_key(data_dir: &Path) {
-    if !data_dir.join("master.key").exists() {
-        let dir = data_dir.display();
-        output::note(&format!("secrets need the master key of the cluster: copy that master.key into {dir}"));
-    }
 }
 
 fn print(form: Form, data_dir: &Path, member: &Member<'_>) {
@@ -206,31 +199,6 @@ fn listen(peer: &str) -> Result<SocketAddr, Failure> {
     Ok(SocketAddr::new(IpAddr::from([0, 0, 0, 0]), port))
 }
 
-/// Why a server has not joined, and what to do.
-pub fn join_failure(error: &JoinError) -> Failure {
-    let (code, hint) = match error {
-        JoinError::Refused(JoinRefusal::ClockSkew { .. }) => (
-            Code::Conflict,
-            "timedatectl (here and on the other servers); once the clocks are right, the same command",
-        ),
-        JoinError::Refused(JoinRefusal::MasterKey { .. }) => {
-            (Code::Conflict, "correct that, then the same command: the token is not used")
-        }
-        JoinError::Refused(_) => {
-            (Code::Conflict, "holdfast cluster join-token, on a server of the cluster, creates a new token")
-        }
-        JoinError::NoAnswer(_) => {
-            (Code::Unavailable, "run the same command again: it repeats the same request")
-        }
-        JoinError::Unclear(_) => {
-            (Code::UnknownOutcome, "run the same command again: it repeats the same request and completes it")
-        }
-        JoinError::Taken { .. } => (Code::Conflict, "--data-dir DIR with one that is empty"),
-        _ => return Failure::cannot_start(process::error_chain(error), None),
-    };
-    Failure::new(code, process::error_chain(error), hint)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -242,13 +210,5 @@ mod tests {
         assert_eq!(at("[::1]:7071"), Ok("[::1]:7071".into()));
         assert_eq!(at("one.example:7071"), Ok("0.0.0.0:7071".into()));
         assert_eq!(at("one.example"), Err(2));
-    }
-
-    #[test]
-    fn join_failure_maps_to_unknown_or_not_executed() {
-        let exit = |error| join_failure(&error).exit;
-        assert_eq!(exit(JoinError::Unclear("no answer".into())), 7);
-        assert_eq!(exit(JoinError::NoAnswer("nobody is there".into())), 6);
-        assert_eq!(exit(JoinError::Refused(JoinRefusal::InvalidToken)), 5);
     }
 }

@@ -3,13 +3,13 @@
 //! A restore writes into an empty directory under a new identity. It changes nothing that exists, so it needs no
 //! confirmation.
 
-use super::{cluster_init_join::warn_without_master_key, guarded::hex, log_inspect::each_event};
+use super::{guarded::hex, log_inspect::each_event};
 use crate::{
     args::{KeyArgs, time_spec::time_of as parse_time},
     commands::cluster::args::BackupArgs,
     failure::Failure,
     output::{self, Form},
-    roles::process,
+    roles::{process, server::warn_without_master_key},
 };
 use clap::Args;
 use holdfast_api::Code;

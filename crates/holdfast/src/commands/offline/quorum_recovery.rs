@@ -145,7 +145,7 @@ async fn from_database(
         recover(disk, data_dir, &token(&find()?), why.reason, Some(&target))?;
     }
     holdfast_server::cluster::copy_log(data_dir, Some(target)).await.map_err(database::failure)?;
-    crate::commands::offline::cluster_init_join::warn_without_master_key(data_dir);
+    crate::roles::server::warn_without_master_key(data_dir);
     print(form, data_dir, &find()?);
     Ok(())
 }

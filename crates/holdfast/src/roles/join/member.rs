@@ -5,7 +5,6 @@
 
 use super::{Join, enrol};
 use crate::{
-    commands::cluster_init_join::{join_failure, warn_without_master_key},
     failure::Failure,
     files,
     node_names::host_name,
@@ -13,6 +12,7 @@ use crate::{
     roles::{
         config_file,
         identity::{ENROL_WAIT, pinned_servers},
+        server::{join_failure, warn_without_master_key},
         supervised_child::Spec,
     },
 };

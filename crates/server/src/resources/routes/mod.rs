@@ -119,7 +119,7 @@ pub(crate) fn row(
             .iter()
             .map(|backend| BackendRow { instance: backend.instance, address: backend.address })
             .collect(),
-        why: holdfast_domain::routes::ports::closed(state, observed, route),
+        why: holdfast_domain::plan::closed_routes::closed(state, observed, route),
         warning: holdfast_domain::routes::coalescing::warning(state, observed, route),
         granted: route.is_granted,
         grants,

@@ -1,15 +1,25 @@
 //! The images of a release: each pinned to a digest, with the little that Holdfast uses of its configuration.
 
+mod defaults;
+
 use crate::{
-    Name,
+    Digest, Name,
     manifest::{Health, Manifest},
-    plan::PinnedImage,
 };
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
+
+/// An image by its digest, and where to get it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct PinnedImage {
+    /// What was asked for, as written: `registry/name:tag` or `oci:/absolute/path[:tag]`.
+    pub reference: String,
+    /// The digest of the image manifest. What runs is this and nothing else.
+    pub digest: Digest,
+}
 
 /// What an image's configuration says about running it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

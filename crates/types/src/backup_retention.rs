@@ -3,8 +3,7 @@
 //! No clock is read. As in restic, a rule counts the days, weeks or months that have a backup, in the order in which
 //! the backups were made. So a pause expires nothing, and a backup with a wrong date displaces one for each rule at most.
 
-use super::BackupPolicy;
-use crate::{Timestamp, limits, volume::Backup};
+use crate::{Timestamp, limits, manifest::BackupPolicy, volume::Backup};
 use std::collections::BTreeSet;
 
 /// The least and the most manual backups that are kept. In between it is `keep`.
