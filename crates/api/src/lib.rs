@@ -54,6 +54,7 @@ mod registries;
 mod requests;
 mod roles;
 mod search;
+mod secret_text;
 mod secrets;
 mod server_address;
 pub mod shell;
@@ -143,9 +144,10 @@ pub use requests::{RequestState, RequestVerdict};
 pub use roles::RoleRow;
 pub use roles::TokenRole;
 pub use search::{OrgSearchQuery, ResourceRef, SearchGroup, SearchResults};
+pub use secret_text::SecretText;
 pub use secrets::{
-    KeyRotated, NodeSecrets, NodeSecretsQuery, RevealRequest, SecretRow, SecretText, SecretsChange,
-    SecretsInstance, SecretsRequest, SecretsRollbackRequest, SecretsStatus, SecretsVersionRow,
+    KeyRotated, NodeSecrets, NodeSecretsQuery, RevealRequest, SecretRow, SecretsChange, SecretsInstance,
+    SecretsRequest, SecretsRollbackRequest, SecretsStatus, SecretsVersionRow,
 };
 pub use server_address::{Fingerprint, PINNED_PROTOCOL, ServerAddress};
 pub use sse::{SseError, SseMessage, SseParser};

@@ -1,37 +1,14 @@
 //! The secrets of an environment. Users can read a value only with a reveal request.
 
-use crate::instances::InstanceState;
-use crate::pagination::{Cell, Column, Listed};
+use crate::{
+    instances::InstanceState,
+    pagination::{Cell, Column, Listed},
+    secret_text::SecretText,
+};
 use holdfast_types::{DeployId, EnvId, InstanceId, Name, SecretKey, Timestamp};
 use serde::{Deserialize, Serialize};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt,
-};
+use std::collections::{BTreeMap, BTreeSet};
 use utoipa::ToSchema;
-
-/// A secret value. It is redacted in debug output.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(transparent)]
-pub struct SecretText(String);
-
-impl SecretText {
-    /// Wraps a secret value.
-    pub fn new(text: impl Into<String>) -> Self {
-        Self(text.into())
-    }
-
-    /// The text itself, to be sealed or delivered.
-    pub fn reveal(&self) -> &str {
-        &self.0
-    }
-}
-
-impl fmt::Debug for SecretText {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("SecretText(…)")
-    }
-}
 
 /// Create the next version of an environment's secrets, atomically.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -306,5 +306,5 @@ pub(crate) fn schedule(state: &State, env: EnvId, manifest: &Manifest, deploy: D
     let current = bundle.current()?;
     let complete = manifest.needed_secrets().iter().all(|name| current.values.contains_key(name));
     let version = bundle.newest();
-    complete.then(|| Event::Secrets(SecretEvent::RolloutScheduled { env, version, deploy }))
+    complete.then_some(Event::Secrets(SecretEvent::RolloutScheduled { env, version, deploy }))
 }

@@ -4,11 +4,11 @@ use std::{collections::BTreeMap, ops::Range};
 use toml::de::DeValue;
 
 /// A value with its position.
-pub(crate) type Value<'a> = Spanned<DeValue<'a>>;
+pub(crate) type Value<'a> = toml::Spanned<DeValue<'a>>;
 
 /// The position of a key or an element, in bytes.
 #[derive(Clone, Debug)]
-struct Spanned {
+struct Position {
     /// The key; for an element of an array, the element.
     key: Range<usize>,
     /// The value.
@@ -21,7 +21,7 @@ struct Spanned {
 #[derive(Debug)]
 pub(super) struct Spans {
     root: Range<usize>,
-    all: BTreeMap<String, Spanned>,
+    all: BTreeMap<String, Position>,
 }
 
 /// The path of a key in the table at `path`.
@@ -44,7 +44,8 @@ impl Spans {
     fn walk(&mut self, path: &str, parent: &Value<'_>) {
         let mut add = |path: String, key: Range<usize>, value: &Value<'_>| {
             self.walk(&path, value);
-            self.all.insert(path, Spanned { key, value: value.span(), is_table: value.get_ref().is_table() });
+            self.all
+                .insert(path, Position { key, value: value.span(), is_table: value.get_ref().is_table() });
         };
         match parent.get_ref() {
             DeValue::Table(table) => {

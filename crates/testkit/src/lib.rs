@@ -29,7 +29,7 @@ pub mod bench;
 pub mod image;
 
 mod debian;
-pub use debian::{Debian, Programs};
+pub use debian::{Debian, Programs, build_busybox};
 
 mod databases;
 pub use databases::{Database, Numbers, Session, now_ms, postgres_version};

@@ -16,7 +16,6 @@ pub use session::{Receiver, Sender, split};
 
 use crate::Problem;
 use bytes::Bytes;
-use futures_util::{SinkExt as _, StreamExt as _};
 use holdfast_types::{InstanceId, Name};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite};

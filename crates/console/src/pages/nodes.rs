@@ -4,7 +4,7 @@ use super::{
     cluster,
     graphs::{self, Subject},
     next_page,
-    node_diagram::{self, Reported},
+    node_diagram::{self, ReportedLink},
 };
 use crate::{
     actions::{Action, repeated},
@@ -192,7 +192,7 @@ fn problems(node: &NodeRow) -> Vec<String> {
     all.into_iter().flatten().collect()
 }
 
-fn links_table(links: &[Reported<'_>], limit: usize) -> Markup {
+fn links_table(links: &[ReportedLink<'_>], limit: usize) -> Markup {
     let caption = if links.len() > limit { format!("The {limit} worst links") } else { "Links".to_owned() };
     table(
         "",
@@ -200,7 +200,7 @@ fn links_table(links: &[Reported<'_>], limit: usize) -> Markup {
         "none; they connect hosts when there are several",
         links.iter().take(limit),
         &[
-            ("Link", &|(node, link): &Reported<'_>| html! { (node.name) " to " (link.peer) }),
+            ("Link", &|(node, link): &ReportedLink<'_>| html! { (node.name) " to " (link.peer) }),
             ("State", &|(_, link)| {
                 html! {
                     @if link.is_up() { (badge(Tone::Ok, "up")) } @else { (badge(Tone::Bad, "down")) }

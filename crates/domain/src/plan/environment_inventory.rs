@@ -16,7 +16,7 @@ use crate::{
     volumes::mounts::mounted,
 };
 use holdfast_types::{
-    DeployId, DurationMs, EnvId, HostPattern, InstanceId, Name, ReleaseId, RouteId, Timestamp,
+    DeployId, EnvId, HostPattern, InstanceId, Name, ReleaseId, RouteId, Timestamp,
     manifest::{Process, RouteMode, Strategy},
     plan::RouteMatch,
     wait::ProcessWait,

@@ -230,6 +230,7 @@ pub enum RouteMatch {
     Http {
         /// The host, or a wildcard.
         host: HostPattern,
+        /// The prefix that the path of a request must have.
         path: PathPrefix,
     },
     /// By a UDP port of its own.
@@ -240,6 +241,7 @@ pub enum RouteMatch {
 }
 
 impl RouteMatch {
+    /// The mode that a manifest declares for such a route.
     pub const fn mode(&self) -> RouteMode {
         match self {
             Self::Tls { .. } => RouteMode::Tls,
