@@ -1,7 +1,7 @@
 //! Pages that answer a form: an explanation to confirm, a receipt, or a problem.
 
 use crate::{
-    actions::{ACKNOWLEDGE, Action, RejectedForm},
+    actions::{ACKNOWLEDGE, Action},
     components::{self, event_link, table},
     form_fields::FormData,
     forms::{self, with_known_request},
@@ -227,8 +227,8 @@ fn where_recorded(action: &Action, form: &FormData) -> Markup {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::forms::refused;
     use crate::pages::action_tests::{action, form};
+    use crate::{actions::RejectedForm, forms::refused};
     use serde_json::json;
 
     fn sent() -> FormData {

@@ -1,7 +1,7 @@
 //! The disk rounds of every test run, and checks that they detect deliberate bugs.
 
 use holdfast_log::wal::Mistake;
-use holdfast_sim::{disk_round, rounds};
+use holdfast_sim::{round, rounds};
 
 #[test]
 fn append_only_gapless_order_and_acked_is_durable_hold() {

@@ -136,3 +136,27 @@ impl KeyArgs {
         self.key_file.is_some() || self.key_command.is_some()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_context_on_the_command_line_wins_over_the_environment() {
+        let given = |server: Option<&str>, typed| {
+            let mut global = Global {
+                server: server.map(str::to_owned),
+                token: Some("hf_1".to_owned()),
+                ..Global::default()
+            };
+            global.prefer_flags(typed);
+            (global.server.is_some(), global.token.is_some())
+        };
+        let url = Some("http://127.0.0.1:7070");
+        assert_eq!(given(url, [false, false, false]), (true, true));
+        assert_eq!(given(url, [true, false, false]), (false, false));
+        assert_eq!(given(None, [true, false, false]), (false, true), "a token for the context");
+        assert_eq!(given(url, [true, true, true]), (true, true));
+        assert_eq!(given(Some(""), [false, false, false]), (false, true));
+    }
+}

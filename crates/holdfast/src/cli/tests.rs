@@ -1,6 +1,7 @@
 use super::*;
-use crate::args::*;
+use crate::output::Form;
 use clap::CommandFactory as _;
+use holdfast_types::Name;
 use std::path::PathBuf;
 
 fn parsed(args: &[&str]) -> Cli {
@@ -340,7 +341,7 @@ fn wrong(mut at: &clap::Command, command: &str) -> Option<String> {
             return Some(format!("no subcommand {word}"));
         }
     }
-    let used = flags::used_by(&path.join(" "));
+    let used = global_flags::used_by(&path.join(" "));
     let ignored = globals.into_iter().find(|name| !at.is_subcommand_required_set() && !used.contains(name));
     ignored.map(|name| format!("--{name} is not used"))
 }
@@ -376,20 +377,4 @@ fn every_command_in_the_documents_exists() {
     assert_eq!(wrong("holdfast cluster explode"), Some("no subcommand explode".into()));
     assert_eq!(wrong("holdfast apply --force"), Some("no option --force".into()));
     assert_eq!(wrong("holdfast nodes list --app shop"), Some("--app is not used".into()));
-}
-
-#[test]
-fn a_context_on_the_command_line_wins_over_the_environment() {
-    let given = |server: Option<&str>, typed| {
-        let mut global =
-            Global { server: server.map(str::to_owned), token: Some("hf_1".to_owned()), ..Global::default() };
-        global.prefer_flags(typed);
-        (global.server.is_some(), global.token.is_some())
-    };
-    let url = Some("http://127.0.0.1:7070");
-    assert_eq!(given(url, [false, false, false]), (true, true));
-    assert_eq!(given(url, [true, false, false]), (false, false));
-    assert_eq!(given(None, [true, false, false]), (false, true), "a token for the context");
-    assert_eq!(given(url, [true, true, true]), (true, true));
-    assert_eq!(given(Some(""), [false, false, false]), (false, true));
 }

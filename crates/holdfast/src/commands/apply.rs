@@ -26,7 +26,6 @@ use holdfast_types::{ByteSize, DurationMs, EventId, Name, SecretKey, plan::Pinne
 use serde::Serialize;
 use std::{
     collections::BTreeMap,
-    io::IsTerminal as _,
     path::{Path, PathBuf},
 };
 

@@ -102,7 +102,8 @@ fn unknown(parent: &Command, path: &[String], word: &str) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::Parser as _;
+    use crate::cli::Cli;
+    use clap::{CommandFactory as _, Parser as _};
 
     fn help(topic: &str) -> Result<String, Failure> {
         let path: Vec<String> = topic.split_whitespace().map(str::to_owned).collect();

@@ -108,13 +108,11 @@ fn flags(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::Cli;
     use crate::{
-        cli::Command as Parsed,
+        cli::{Cli, Command as Parsed},
         roles::{Role, server::ServerArgs},
     };
-    use clap::CommandFactory as _;
-    use clap::Parser as _;
+    use clap::{CommandFactory as _, Parser as _};
 
     fn line(words: &[&str]) -> Vec<OsString> {
         words.iter().map(OsString::from).collect()
