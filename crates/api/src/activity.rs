@@ -11,10 +11,10 @@ pub struct ActivityQuery {
     /// The `next` of the page before: only entries before this event.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<EventId>,
-    /// At most this many entries.
+    /// The maximum number of entries in the response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<usize>,
-    /// Only entries of this app.
+    /// Limits the entries to those of this app.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub app: Option<Name>,
     /// With `app`: of its environments only this one, and the namespaces that it uses.
@@ -27,7 +27,7 @@ pub struct ActivityQuery {
 pub struct ActivityRow {
     /// The event that stands for it.
     pub event: EventId,
-    /// When it was decided.
+    /// The time at which the server decided the request or the change.
     pub at: Timestamp,
     /// The kind of that event, as in `deploy.started`.
     pub kind: String,
@@ -45,6 +45,6 @@ pub struct ActivityRow {
     /// A word such as `failed`, if something went wrong.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
-    /// What it is about.
+    /// The resource that the entry is about.
     pub subject: ResourceRef,
 }

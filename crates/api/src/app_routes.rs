@@ -34,18 +34,18 @@ impl From<RouteState> for StateLabel {
     }
 }
 
-/// A route.
+/// A route: a host name or a port that leads to a process of an environment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RouteRow {
-    /// Its id.
+    /// The id of the route, as in `rte_…`.
     pub id: RouteId,
-    /// The app's name.
+    /// The name of the app that the route belongs to.
     pub app: Name,
-    /// The environment's name.
+    /// The name of the environment that the route belongs to.
     pub env: Name,
     /// The process that answers; none for a redirect.
     pub process: Option<Name>,
-    /// The process's port.
+    /// The name of the port of the process that the route leads to.
     pub port: Option<Name>,
     /// For a redirect: where clients are sent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -65,7 +65,7 @@ pub struct RouteRow {
     pub url: Option<String>,
     /// For `tcp` and `udp`: the port that edges listen on.
     pub listen: Option<u16>,
-    /// Its lifecycle state.
+    /// The point that the route has reached in its lifecycle.
     pub state: RouteState,
     /// The backends that currently accept its connections.
     pub backends: Vec<BackendRow>,
@@ -75,7 +75,7 @@ pub struct RouteRow {
     /// For `tls`: which hosts of other apps its certificate covers. Browsers may send their requests to this route.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
-    /// Whether it exists by a grant of another environment.
+    /// Whether the route exists by a grant of another environment.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub granted: bool,
     /// The grants that its environment has given for its host, or for names that overlap it.
@@ -95,7 +95,7 @@ pub struct RouteGrant {
     pub path: PathPrefix,
     /// Its app, which need not exist yet.
     pub app: Name,
-    /// Its name.
+    /// The name of the environment that gets the grant.
     pub env: Name,
 }
 
@@ -107,28 +107,28 @@ pub struct RouteGrantWithdrawal {
     pub host: HostPattern,
     /// The app of the other environment.
     pub app: Name,
-    /// Its name.
+    /// The name of the environment that loses the grant.
     pub env: Name,
 }
 
 /// The domain below which HTTP routes without a host get their names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AppDomain {
-    /// Its name; `localhost` by default.
+    /// The domain below which routes without a host get their names; `localhost` by default.
     pub domain: HostName,
 }
 
 /// One instance behind a route.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BackendRow {
-    /// The instance.
+    /// The instance that edges send connections to.
     pub instance: InstanceId,
-    /// Where it listens.
+    /// The address and port at which the instance listens.
     pub address: SocketAddr,
 }
 
 impl RouteRow {
-    /// Its mode and what it matches, as `http shop.example/api`.
+    /// The route's mode and what it matches, as `http shop.example/api`.
     pub fn label(&self) -> String {
         let mode = match self.mode {
             RouteMode::Tls => "tls",
@@ -139,7 +139,7 @@ impl RouteRow {
         format!("{mode} {}", self.address())
     }
 
-    /// Its host and path, or the port that edges listen on.
+    /// The route's host and path, or the port that edges listen on.
     pub fn address(&self) -> String {
         let host = self.host.as_ref().map_or("-", HostPattern::as_str);
         let path = self.path.as_ref().filter(|path| !path.is_root()).map_or("", PathPrefix::as_str);

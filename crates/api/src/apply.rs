@@ -15,7 +15,7 @@ use utoipa::ToSchema;
 pub struct ApplyRequest {
     /// The environment; created if it does not exist.
     pub env: Name,
-    /// The desired state.
+    /// The manifest, which declares the desired state of the environment.
     pub manifest: Manifest,
     /// Makes a new environment a preview, or renews one: it is deleted with its volumes after this time. The manifest is
     /// taken as it is: the client leaves out what a preview is not to have.
@@ -53,7 +53,7 @@ impl ApplyRequest {
 /// The manifest that an environment runs or is deploying.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ReleaseManifest {
-    /// The number of its release.
+    /// The number of the release that has this manifest.
     pub release: u64,
     /// The manifest as it was applied, with generated host names. Secrets are references.
     pub manifest: Manifest,
@@ -67,7 +67,7 @@ pub struct PlanQuery {
     pub plan: bool,
 }
 
-/// What an apply would do.
+/// The changes that an apply would make; nothing has changed yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PlanAnswer {
     /// Differences from the current declaration, in manifest order. Empty if there is nothing to do.
@@ -103,13 +103,13 @@ pub struct Difference {
 /// The result of a write. Repeating a request id returns the same receipt, except that a secret is returned only once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Receipt {
-    /// The request id.
+    /// The id of the request, with which its outcome can be looked up again.
     pub request_id: RequestId,
-    /// The outcome.
+    /// Whether the request was executed.
     pub outcome: Outcome,
     /// The last event it caused or, if it changed nothing, the event the answer reflects.
     pub event: EventId,
-    /// Every event it caused.
+    /// The events that the request caused.
     pub events: Vec<EventSummary>,
     /// The objects that the write created or changed.
     pub result: ResultBody,
@@ -135,27 +135,27 @@ impl Receipt {
     }
 }
 
-/// An event in one line.
+/// An event without its payload, as a receipt lists it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct EventSummary {
-    /// Its sequence number.
+    /// The position of the event in the log.
     pub id: EventId,
-    /// Its kind, as in `deploy.started`.
+    /// The event's kind, as in `deploy.started`.
     pub kind: String,
-    /// The id of its subject.
+    /// The id of the resource that the event is about.
     pub subject: String,
 }
 
 /// The objects that a write created or changed. Fields that do not apply are absent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ResultBody {
-    /// The app.
+    /// The app that the request created or changed, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub app: Option<AppId>,
-    /// The environment.
+    /// The environment that the request created or changed, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub env: Option<EnvId>,
-    /// The release.
+    /// The release that the request created or deploys, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<ReleaseId>,
     /// The release's number within its app.
@@ -170,31 +170,31 @@ pub struct ResultBody {
     /// The deploy to follow.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deploy: Option<DeployId>,
-    /// The node.
+    /// The node that the request enrolled or changed, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,
-    /// The token.
+    /// The token that the request created or changed, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<TokenId>,
     /// The token's secret. Returned in the first response only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret: Option<String>,
-    /// The configuration namespace.
+    /// The configuration namespace that the request created or changed, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<NamespaceId>,
-    /// The configuration change.
+    /// The configuration change that the request drafted or moved on, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub change: Option<ChangeId>,
     /// The namespace release that it created.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub config_release: Option<u32>,
-    /// The volume.
+    /// The volume that the request created or changed, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume: Option<VolumeId>,
     /// The number of the volume's task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub task: Option<u64>,
-    /// The run.
+    /// The run of a task that the request is about, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run: Option<InstanceId>,
     /// Why nothing changed, if the write had no effect.

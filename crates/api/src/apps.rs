@@ -5,18 +5,18 @@ use holdfast_types::{AppId, Name, Timestamp};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// An app.
+/// An app of an org, with the names of its environments.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AppRow {
-    /// Its id.
+    /// The id of the app, as in `app_…`.
     pub id: AppId,
-    /// The org it belongs to.
+    /// The org that the app belongs to.
     pub org: Name,
-    /// Its name.
+    /// The name of the app, which is unique in its org.
     pub name: Name,
-    /// When it was created.
+    /// The time at which the app was created.
     pub created: Timestamp,
-    /// Its environments.
+    /// The names of the app's environments.
     pub envs: Vec<Name>,
 }
 

@@ -29,7 +29,7 @@ pub enum AuditType {
 }
 
 impl AuditType {
-    /// All of them.
+    /// Every type of row in the audit log.
     pub const ALL: [Self; 8] = [
         Self::Confirmed,
         Self::Refused,
@@ -41,7 +41,7 @@ impl AuditType {
         Self::Lost,
     ];
 
-    /// Its name in the API.
+    /// The type's name in the API.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Confirmed => "confirmed",
@@ -69,7 +69,7 @@ impl std::str::FromStr for AuditType {
 #[error("{0:?} must be one of confirmed, refused, denied, executed, failed, abandoned, more or lost")]
 pub struct UnknownAuditType(pub String);
 
-/// The audited request.
+/// The request that a row of the audit log records.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AuditRequest {
@@ -133,10 +133,10 @@ pub struct AuditMore {
 pub struct AuditRow {
     /// The time, by the clock of the server that recorded it.
     pub at: Timestamp,
-    /// The row type.
+    /// The type of the row, by which a query can filter.
     #[serde(rename = "type")]
     pub kind: AuditType,
-    /// Who attempted it.
+    /// The user or token that attempted the operation.
     pub actor: String,
     /// The source address, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -153,9 +153,9 @@ pub struct AuditRow {
     /// The act and its target, or the kinds of the events that it caused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub act: Option<String>,
-    /// The request.
+    /// The request that attempted the operation.
     pub request: AuditRequest,
-    /// How it was confirmed.
+    /// The confirmation of the operation, if it was a guarded action.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub confirmation: Option<AuditConfirmation>,
     /// The problem code, if there was a problem.
@@ -185,16 +185,16 @@ pub struct AuditQuery {
     /// Only rows of this actor, as named in rows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub actor: Option<String>,
-    /// Only rows of this type.
+    /// Limits the rows to those of this type.
     #[serde(default, rename = "type", skip_serializing_if = "Option::is_none")]
     pub kind: Option<AuditType>,
-    /// Only rows with this outcome.
+    /// Limits the rows to those with this outcome.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outcome: Option<Outcome>,
     /// Only from this time on, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<Timestamp>,
-    /// Only rows of this request.
+    /// Limits the rows to those of the request with this id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<RequestId>,
     /// With `request`: one of its events, so that it is found however old it is. Alone: only the row of this event.
@@ -208,7 +208,7 @@ pub struct AuditJournal {
     /// The member; absent for a standalone server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,
-    /// The member's name.
+    /// The name of the server that keeps the journal.
     pub name: String,
     /// Why the journal could not be read; absent if it was read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -245,7 +245,7 @@ pub struct AuditPage {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum AuditNews {
-    /// A row.
+    /// The next row of the audit log.
     Row(Box<AuditRow>),
     /// The status of the journals from this point on.
     Journals(Vec<AuditJournal>),
@@ -257,12 +257,12 @@ pub struct AuditVerified {
     /// The member; absent for a standalone server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,
-    /// The member's name.
+    /// The name of the server whose journal was verified.
     pub name: String,
     /// The first retained line; absent if the journal could not be verified.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first: Option<u64>,
-    /// Its last line.
+    /// The number of the last line of the journal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last: Option<u64>,
     /// The chain hash after the last line, in hexadecimal.

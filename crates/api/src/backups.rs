@@ -34,9 +34,9 @@ pub struct BackupRow {
     pub id: String,
     /// The last event that it contains or restored.
     pub event: EventId,
-    /// When it was recorded in the log.
+    /// The time at which the backup was recorded in the log.
     pub at: Timestamp,
-    /// Milliseconds since then.
+    /// The age of the backup in milliseconds.
     pub age_ms: u64,
 }
 
@@ -56,7 +56,7 @@ pub struct ArchiveRow {
 pub struct BackupFailure {
     /// The step: `backup`, `archive`, `prune`, `drill` or `images`.
     pub step: BackupStep,
-    /// The error.
+    /// The error with which the backup failed.
     pub why: String,
     /// The time of the latest failure.
     pub at: Timestamp,
@@ -92,9 +92,9 @@ pub struct RecoveryStatus {
 pub struct StoredVolume {
     /// `ORG/APP/ENV/NAME`; empty if it has no backup or cannot be read.
     pub label: String,
-    /// Its URL.
+    /// The URL of the repository that holds the volume's backups.
     pub repository: String,
-    /// The number of its backups.
+    /// The number of backups in the repository.
     pub backups: usize,
     /// The size of the volume in the newest one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -105,7 +105,7 @@ pub struct StoredVolume {
     /// The time of the newest proven one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proven: Option<Timestamp>,
-    /// Why it cannot be read.
+    /// The reason why the repository cannot be read, if it cannot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }

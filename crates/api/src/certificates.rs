@@ -23,11 +23,11 @@ pub struct CertificateRequest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum CertificateState {
-    /// Its certificate is valid.
+    /// The host has a certificate that is valid.
     Valid,
     /// Its certificate expires soon, and should have been renewed.
     Expiring,
-    /// Its certificate has expired.
+    /// The certificate of the host has expired.
     Expired,
     /// It has a route and no certificate.
     Missing,
@@ -48,10 +48,10 @@ impl From<CertificateState> for StateLabel {
 }
 
 impl CertificateState {
-    /// All states.
+    /// Every state that a certificate can have.
     pub const ALL: [Self; 5] = [Self::Valid, Self::Expiring, Self::Expired, Self::Missing, Self::Unused];
 
-    /// Its name, as in JSON.
+    /// The name of the state, as JSON spells it.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Valid => "valid",
@@ -68,36 +68,36 @@ impl CertificateState {
 pub struct CertificateRow {
     /// The host of a route, or a name in a certificate.
     pub name: HostPattern,
-    /// Whether it has a certificate, and for how long.
+    /// Whether the host has a certificate, and for how long.
     pub state: CertificateState,
     /// The certificate that edges serve for it, or would serve.
     pub certificate: Option<CertificateDetails>,
-    /// When the last order ended.
+    /// The time at which the last order of a certificate ended.
     pub last_try: Option<Timestamp>,
-    /// Why it failed; what the CA said is quoted word for word.
+    /// The reason why the order failed; what the CA said is quoted word for word.
     pub error: Option<String>,
     /// When a certificate is ordered next; none if that is not planned.
     pub next_try: Option<Timestamp>,
 }
 
-/// A certificate, without its key.
+/// The public facts of a certificate; its key is never shown.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CertificateDetails {
     /// SHA-256 of the certificate in DER.
     pub fingerprint: Digest,
     /// A user uploaded it: it is not renewed.
     pub uploaded: bool,
-    /// All of its names.
+    /// All host names that the certificate is valid for.
     pub names: Vec<HostPattern>,
-    /// Its issuer.
+    /// The authority that issued the certificate.
     pub issuer: String,
-    /// The start of its validity.
+    /// The time from which the certificate is valid.
     pub not_before: Timestamp,
-    /// The end of its validity.
+    /// The time at which the certificate expires.
     pub not_after: Timestamp,
 }
 
-/// Which certificates of an org.
+/// The filter and the page of a list of an org's certificates.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertificatesQuery {
     /// Only names whose certificate is missing, expiring or expired, or whose last order has failed.
@@ -106,7 +106,7 @@ pub struct CertificatesQuery {
     /// The `next` of the page before.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
-    /// At most this many rows.
+    /// The maximum number of rows in the response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<usize>,
 }

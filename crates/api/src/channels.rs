@@ -12,7 +12,7 @@ use utoipa::ToSchema;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ChannelKind {
-    /// JSON: see `ChannelMessage`.
+    /// The channel gets each alert as JSON, in the shape of `ChannelMessage`.
     Webhook,
     /// An incoming webhook of Slack, or of a program that accepts the same, such as Mattermost.
     Slack,
@@ -22,9 +22,9 @@ pub enum ChannelKind {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ChannelRequest {
-    /// Its name.
+    /// The name by which users and commands refer to the channel.
     pub name: Name,
-    /// The format of its messages.
+    /// The format of the channel's messages.
     pub kind: ChannelKind,
     /// The URL that messages are sent to. It is stored encrypted and never shown again.
     pub secret_url: SecretText,
@@ -32,16 +32,16 @@ pub struct ChannelRequest {
     pub alerts: Vec<String>,
 }
 
-/// A notification channel.
+/// A notification channel: a URL that gets the alerts of an org.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ChannelRow {
-    /// Its name.
+    /// The name by which users and commands refer to the channel.
     pub name: Name,
-    /// The format of its messages.
+    /// The format of the channel's messages.
     pub kind: ChannelKind,
-    /// The beginning of its URL.
+    /// The beginning of the channel's URL; the rest is not shown.
     pub url: String,
-    /// What it reports.
+    /// The kinds of alerts that the channel gets.
     pub alerts: Vec<String>,
     /// Messages that are not delivered yet.
     pub waiting: u64,
@@ -63,7 +63,7 @@ pub struct ChannelMessage {
     pub alert: String,
     /// When it happened, in milliseconds since 1970.
     pub at: Timestamp,
-    /// What happened, in one sentence.
+    /// One sentence that says what happened.
     pub text: String,
 }
 

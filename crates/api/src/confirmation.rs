@@ -12,9 +12,9 @@ use utoipa::ToSchema;
 pub struct Explained {
     /// The act and its target, as in `cluster promote three`.
     pub act: String,
-    /// What will happen, in order.
+    /// The steps that the action will take, in order.
     pub will: Vec<String>,
-    /// The affected objects.
+    /// The objects that the action affects.
     pub touches: Vec<String>,
     /// The effects that cannot be undone.
     pub irreversible: Vec<String>,
@@ -47,16 +47,16 @@ pub struct ActRequest {
 /// An invariant that holds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Proof {
-    /// Its name.
+    /// The name of the invariant that still holds.
     pub name: String,
-    /// The evidence for it.
+    /// The evidence that the invariant holds.
     pub proven_by: String,
 }
 
 /// An invariant that the act overrides.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Override {
-    /// Its name.
+    /// The name of the invariant that the action overrides.
     pub invariant: String,
     /// The exact text to send in `acknowledge`.
     pub type_this: String,
@@ -73,7 +73,7 @@ pub enum ConfirmedBy {
 }
 
 impl ConfirmedBy {
-    /// The header value.
+    /// The value of the header that names this kind of confirmation.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Person => "person",

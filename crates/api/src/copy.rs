@@ -20,7 +20,7 @@ const VOLUME_COPY_CHUNK_BYTES: usize = 256 << 10;
 /// The media type of frames.
 pub const MEDIA: &str = "application/octet-stream";
 
-/// What a client asks for.
+/// The parameters of a copy into or out of a volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct CopyQuery {
@@ -42,7 +42,7 @@ pub struct CopyQuery {
 pub enum CopySource {
     /// The volume's snapshot with this number.
     Snapshot(u32),
-    /// A backup in its history.
+    /// The files come from a backup in the volume's history.
     Backup {
         /// The URL of the repository.
         repository: String,
@@ -51,13 +51,13 @@ pub enum CopySource {
     },
 }
 
-/// Which way a copy goes.
+/// The direction of a copy, as seen from the volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Direction {
-    /// Into the volume.
+    /// The client's files are copied into the volume.
     In,
-    /// Out of it.
+    /// The volume's files are copied to the client.
     Out,
 }
 
@@ -66,18 +66,18 @@ pub enum Direction {
 pub struct CopyAsk {
     /// The number to respond with.
     pub ask: u64,
-    /// The volume.
+    /// The volume that files are copied into or out of.
     pub volume: VolumeId,
-    /// Which way.
+    /// Whether files go into the volume or out of it.
     pub direction: Direction,
-    /// See [`CopyQuery::path`].
+    /// The path in the volume, from [`CopyQuery::path`].
     pub path: String,
-    /// See [`CopyQuery::keep_owners`].
+    /// Whether files keep their owners, from [`CopyQuery::keep_owners`].
     pub keep_owners: bool,
     /// A snapshot or a backup to read, instead of the present files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<CopySource>,
-    /// See [`crate::exec::Ask::server`].
+    /// The server at which the client waits; see [`crate::exec::Ask::server`].
     pub server: Option<String>,
 }
 

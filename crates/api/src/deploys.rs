@@ -15,24 +15,24 @@ use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt};
 use utoipa::ToSchema;
 
-/// A release.
+/// A release: a manifest with pinned images, which can be deployed again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ReleaseRow {
-    /// Its id.
+    /// The id of the release, as in `rel_…`.
     pub id: ReleaseId,
-    /// Its number within its app: 1, 2, 3, …
+    /// The release's number within its app: 1, 2, 3, …
     pub number: u64,
     /// The app's image or, if nothing runs that, one of `images`.
     pub image: PinnedImage,
     /// The image of each process and task, if any has its own.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub images: BTreeMap<Name, PinnedImage>,
-    /// When it was created.
+    /// The time at which the release was created.
     pub created: Timestamp,
     /// The user or token that created it.
     #[serde(default)]
     pub author: String,
-    /// Its lifecycle state.
+    /// The point that the release has reached in its lifecycle.
     pub state: ReleaseState,
     /// Why a deploy of it has failed, if one has since it last served.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -42,12 +42,12 @@ pub struct ReleaseRow {
 }
 
 impl ReleaseRow {
-    /// Its state, or `failed`.
+    /// The release's state, or `failed`.
     pub fn label(&self) -> StateLabel {
         if self.failure.is_some() { DeployState::Failed.into() } else { self.state.into() }
     }
 
-    /// Its images, each once.
+    /// The images of the release, each once.
     pub fn distinct_images(&self) -> Vec<&PinnedImage> {
         let mut all = vec![&self.image];
         for image in self.images.values() {
@@ -58,7 +58,7 @@ impl ReleaseRow {
         all
     }
 
-    /// The references of its images, joined by commas.
+    /// The references of the release's images, joined by commas.
     pub fn references(&self) -> String {
         self.distinct_images().iter().map(|image| image.reference.as_str()).collect::<Vec<_>>().join(",")
     }
@@ -144,31 +144,31 @@ impl From<DeployState> for StateLabel {
     }
 }
 
-/// A deploy.
+/// A deploy, which moves an environment to a release.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DeployRow {
-    /// Its id.
+    /// The id of the deploy, as in `dep_…`.
     pub id: DeployId,
     /// What started it.
     pub kind: DeployKind,
     /// The user or token that started it; empty if this server does not know yet.
     #[serde(default)]
     pub by: String,
-    /// The number of its release.
+    /// The number of the release that the deploy brings out.
     pub release: u64,
-    /// Its lifecycle state.
+    /// The point that the deploy has reached in its lifecycle.
     pub state: DeployState,
-    /// When it started.
+    /// The time at which the deploy started.
     pub started: Timestamp,
-    /// When it fails if it has not succeeded.
+    /// The time at which the deploy fails if it has not succeeded.
     pub deadline: Timestamp,
-    /// When it succeeded or failed.
+    /// The time at which the deploy succeeded or failed.
     pub ended: Option<Timestamp>,
     /// Failures of its instances so far.
     pub failures: u32,
     /// The number of instance failures at which the deploy fails.
     pub attempts: u32,
-    /// Why it failed, what it waits for, or that its instances have crashed since it succeeded.
+    /// The reason why the deploy failed, what it waits for, or that its instances have crashed since it succeeded.
     pub reason: Option<String>,
     /// If it failed or its instances crash: what is serving, and the command to roll back.
     pub way_back: Option<String>,
@@ -290,20 +290,20 @@ impl fmt::Display for DeployStep {
 pub struct Deployed {
     /// The number of the release.
     pub release: u64,
-    /// The deploy.
+    /// The id of the deploy.
     pub deploy: DeployId,
     /// The user or token that started it.
     pub by: String,
-    /// When it started.
+    /// The time at which the deploy started.
     pub at: Timestamp,
 }
 
 /// What a deploy changed, and what its instances and runs did while it lasted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DeployTimeline {
-    /// When it started.
+    /// The time at which the deploy started.
     pub from: Timestamp,
-    /// When it ended, or now.
+    /// The time at which the deploy ended, or the present time while it runs.
     pub to: Timestamp,
     /// The instances and runs that it placed or drained, in that order.
     pub bars: Vec<TimelineBar>,
@@ -320,21 +320,21 @@ pub struct DeployTimeline {
 /// One instance or run in a deploy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TimelineBar {
-    /// Its id.
+    /// The instance or run that the bar shows.
     pub instance: InstanceId,
-    /// Its process or task.
+    /// The process or task of the instance.
     pub process: Name,
-    /// The name of its node, or its id if the node was removed.
+    /// The name of the instance's node, or its id if the node was removed.
     pub node: String,
-    /// The number of its release.
+    /// The number of the instance's release.
     pub release: u64,
-    /// Whether it is the run of a task.
+    /// Whether the instance is the run of a task.
     pub is_task: bool,
-    /// Whether it is of an earlier deploy. Its bar begins when it drains.
+    /// Whether the instance is of an earlier deploy. Its bar begins when it drains.
     pub is_old: bool,
-    /// Its phases, oldest first.
+    /// The phases that the instance went through, oldest first.
     pub phases: Vec<TimelinePhase>,
-    /// Why it last failed or waited.
+    /// The reason why the instance last failed or waited.
     pub reason: Option<String>,
 }
 
@@ -344,9 +344,9 @@ named_enum! {
     pub enum PhaseKind {
         /// It is placed, and its node has not begun.
         Waiting = "waiting",
-        /// Its node fetches the image.
+        /// The instance's node fetches the image.
         Pulling = "pulling",
-        /// Its program runs and is not ready.
+        /// The instance's program runs and is not ready.
         Starting = "starting",
         /// The program of a task runs.
         Running = "running",
@@ -366,18 +366,18 @@ named_enum! {
 pub struct TimelinePhase {
     /// What the instance or run did.
     pub name: PhaseKind,
-    /// When it began.
+    /// The time at which the phase began.
     pub from: Timestamp,
-    /// When it ended, or the timeline does.
+    /// The time at which the phase ended, or the timeline does.
     pub to: Timestamp,
 }
 
 /// An instance of a deploy that failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct FailedInstance {
-    /// Its id.
+    /// The id of the instance that failed.
     pub id: InstanceId,
-    /// The reason.
+    /// The reason that the agent reported for the failure.
     pub reason: Reason,
     /// More about the reason.
     pub detail: String,
@@ -387,7 +387,7 @@ pub struct FailedInstance {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ScaleRequest {
-    /// The process.
+    /// The process whose number of instances is set.
     pub process: Name,
     /// The number of instances; 0 stops the process.
     pub replicas: u32,
@@ -414,15 +414,15 @@ pub struct RollbackRequest {
 /// The release of a planned rollback.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RollbackQuery {
-    /// As `release` of [`RollbackRequest`].
+    /// The release to roll back to, like `release` of [`RollbackRequest`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
 }
 
-/// What a rollback would do.
+/// The changes that a rollback would make; nothing has changed yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RollbackPlan {
-    /// The release that it deploys.
+    /// The release that the rollback would deploy.
     pub release: ReleaseRow,
     /// Differences from the current declaration.
     pub changes: Vec<Difference>,

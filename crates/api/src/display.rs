@@ -27,9 +27,9 @@ pub fn decoded(value: &Json) -> Option<Vec<u8>> {
 /// A value with its description and tags, current or proposed.
 #[derive(Clone, Copy, Debug)]
 pub struct Side<'a> {
-    /// What it is.
+    /// The type of the value, which decides how it is shown.
     pub kind: ValueKind,
-    /// The value.
+    /// The value on this side of the difference.
     pub value: &'a Json,
     /// Its description; none if it is unspecified.
     pub description: Option<&'a str>,

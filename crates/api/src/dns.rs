@@ -21,7 +21,7 @@ pub struct DnsStatus {
     pub names: Vec<DnsName>,
 }
 
-/// What a check covers.
+/// The parameters of a check of DNS records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DnsQuery {
     /// Only the names of this environment, and no connections to edges.
@@ -32,9 +32,9 @@ pub struct DnsQuery {
 /// An edge, as clients see it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DnsEdge {
-    /// The name of its node.
+    /// The name of the edge's node.
     pub node: Name,
-    /// Whether it sends heartbeats.
+    /// Whether the edge sends heartbeats.
     pub online: bool,
     /// The address that it accepts TLS connections on, if it has reported that.
     pub listen: Option<SocketAddr>,

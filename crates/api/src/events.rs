@@ -4,7 +4,7 @@ use holdfast_types::{Epoch, EventId, Name, RequestId, ResourceKind, Timestamp};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Paging for events.
+/// The filter and the page of a read of events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventsQuery {
     /// Only events after this one; 0 is from the first.
@@ -21,30 +21,30 @@ pub struct EventsQuery {
 /// One page of events.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct EventPage {
-    /// In order, without gaps.
+    /// The events of the page, in order and without gaps.
     pub events: Vec<EventRow>,
     /// The newest event in the log.
     pub head: EventId,
 }
 
-/// One event.
+/// One event of the log, with its payload.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct EventRow {
-    /// Its sequence number in the log.
+    /// The event's sequence number in the log.
     pub id: EventId,
-    /// When it was decided, by the leader's clock.
+    /// The time at which the event was decided, by the leader's clock.
     pub at: Timestamp,
-    /// Its kind, as in `deploy.started`.
+    /// The event's kind, as in `deploy.started`.
     pub kind: String,
-    /// Its subject.
+    /// The resource that the event is about.
     pub subject: Subject,
-    /// The app of its subject, if it has one and that still exists.
+    /// The app of the event's subject, if it has one and that still exists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub app: Option<Name>,
-    /// The environment of its subject, likewise.
+    /// The environment of the event's subject, if it has one and that still exists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub env: Option<Name>,
-    /// Who caused it.
+    /// The user, token or node that caused the event, or the system.
     pub actor: String,
     /// The name of that user, token or node, if the caller may know it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -57,7 +57,7 @@ pub struct EventRow {
     /// The event that led to it, if one did.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<EventId>,
-    /// Its payload.
+    /// The payload of the event; its shape depends on `kind`.
     #[schema(value_type = Object)]
     pub data: serde_json::Value,
 }
@@ -68,7 +68,7 @@ pub struct Subject {
     /// The type of aggregate, as in `deploy`.
     #[serde(rename = "type")]
     pub kind: ResourceKind,
-    /// Its id.
+    /// The id of the resource that an event is about.
     pub id: String,
     /// 1, 2, 3, … within the aggregate.
     pub sequence: u64,

@@ -9,7 +9,7 @@ use utoipa::ToSchema;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum GraphRange {
-    /// The last hour.
+    /// The graphs cover the last hour.
     #[default]
     Hour,
     /// The last 24 hours.
@@ -45,7 +45,7 @@ impl GraphRange {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct GraphQuery {
-    /// How far back they go.
+    /// The span of time that the graphs cover, up to now.
     pub range: GraphRange,
     /// Only this instance of the environment.
     pub instance: Option<InstanceId>,
@@ -53,10 +53,10 @@ pub struct GraphQuery {
     pub route: Option<String>,
 }
 
-/// Graphs with one time axis.
+/// A set of graphs that share one time axis.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct GraphSet {
-    /// When the first point begins.
+    /// The time at which the first point of each graph begins.
     pub start: Timestamp,
     /// The time that one point covers. Sizes are the peak in it, all else is the average.
     pub step_ms: u64,
@@ -70,16 +70,16 @@ pub struct GraphSet {
     pub warning: Option<String>,
 }
 
-/// One graph.
+/// One graph, whose lines share a unit.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Graph {
     /// What it shows, such as `Memory` or `Latency`.
     pub title: String,
-    /// The name of its route.
+    /// The name of the route, if the graph shows the traffic of one.
     pub route: Option<String>,
-    /// The unit of its values.
+    /// The unit of the graph's values.
     pub unit: GraphUnit,
-    /// Its lines. Those without any sample are left out.
+    /// The graph's lines. Those without any sample are left out.
     pub lines: Vec<GraphLine>,
 }
 
@@ -87,13 +87,13 @@ pub struct Graph {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum GraphUnit {
-    /// Bytes.
+    /// The values are amounts in bytes.
     Bytes,
-    /// Processor cores.
+    /// The values are numbers of processor cores.
     Cores,
-    /// Events per second.
+    /// The values are events per second.
     PerSecond,
-    /// Seconds.
+    /// The values are durations in seconds.
     Seconds,
 }
 
@@ -111,11 +111,11 @@ pub struct GraphLine {
 /// The start of a deploy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DeployMark {
-    /// When.
+    /// The time at which graphs mark the deploy.
     pub at: Timestamp,
-    /// The number of its release; 0 if that is no longer kept.
+    /// The number of the deploy's release; 0 if that is no longer kept.
     pub release: u64,
-    /// Whether it failed.
+    /// Whether the deploy failed.
     pub is_failed: bool,
 }
 
@@ -123,10 +123,10 @@ pub struct DeployMark {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Measurements {
-    /// Agents only.
+    /// The usage of the whole host; only agents send it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub host: Option<HostUsage>,
-    /// Edges only.
+    /// The traffic of routes; only edges send it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub traffic: Option<Traffic>,
 }
@@ -137,11 +137,11 @@ pub struct Measurements {
 pub struct HostUsage {
     /// All memory but `MemAvailable`, as `free` counts.
     pub memory_bytes: u64,
-    /// All memory.
+    /// The total memory of the host in bytes.
     pub memory_size_bytes: u64,
     /// Thousandths of a core, between the last two measurements.
     pub cpu_millicores: u64,
-    /// Its cores.
+    /// The number of processor cores of the host.
     pub cores: u64,
 }
 
@@ -149,13 +149,13 @@ pub struct HostUsage {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Traffic {
-    /// The time that it covers.
+    /// The span of time that the counts cover, in milliseconds.
     pub interval_ms: u64,
     /// The routes that were used.
     pub routes: BTreeMap<RouteId, RouteTraffic>,
 }
 
-/// The traffic of one route.
+/// The traffic of one route during the interval.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RouteTraffic {

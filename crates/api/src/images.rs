@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 /// The disk usage of images on a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NodeImages {
-    /// The node's name.
+    /// The name of the node that has the images.
     pub node: Name,
     /// The total size. Shared layers count once.
     pub disk: ByteSize,
@@ -23,13 +23,13 @@ pub struct NodeImages {
 pub struct ImageRow {
     /// The reference that it was pulled by.
     pub reference: String,
-    /// The digest of its manifest.
+    /// The digest of the image's manifest.
     pub digest: Digest,
     /// The size of all its layers.
     pub size: ByteSize,
     /// The size of the layers that no other image on the node shares.
     pub own: ByteSize,
-    /// Why it is kept.
+    /// The reason why the node keeps the image.
     pub needed: ImageNeed,
     /// The environments that have instances of it on the node, as `app/env`.
     pub environments: Vec<String>,
@@ -41,11 +41,11 @@ pub struct ImageRow {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ImageNeed {
-    /// Instances run from it.
+    /// Instances on the node run from the image.
     Runs,
     /// An environment may roll back to its release.
     Rollback,
-    /// It is unused.
+    /// Nothing on the node uses the image.
     Unused,
 }
 

@@ -17,7 +17,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Where the sockets are.
+/// The directory that holds the sockets of this machine's servers.
 pub const DIR: &str = "/run/holdfast/api";
 
 /// The socket of the server that listens on this loopback address, in the network namespace of this thread: the
@@ -35,7 +35,7 @@ pub struct LocalSocket {
 }
 
 impl LocalSocket {
-    /// Whether clients still find it.
+    /// Whether clients still find the socket at its path.
     pub fn is_there(&self) -> bool {
         fs::symlink_metadata(&self.path).is_ok()
     }

@@ -5,7 +5,10 @@
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use futures_util::{StreamExt, stream::{self, BoxStream}};
+use futures_util::{
+    StreamExt,
+    stream::{self, BoxStream},
+};
 use holdfast_types::{EnvId, InstanceId, Name, NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -14,21 +17,21 @@ use utoipa::ToSchema;
 /// The longest [`LogLine`] as JSON: agents split lines at 1 MiB, and escaping makes a byte up to eight.
 const LINE_JSON_BYTES: usize = 9 << 20;
 
-/// Where a line comes from.
+/// The output stream that a line of a log comes from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum LogStream {
-    /// Standard output.
+    /// The program wrote the line to its standard output.
     #[default]
     Stdout,
-    /// Standard error.
+    /// The program wrote the line to its standard error.
     Stderr,
     /// The access log: requests that edges have passed to the instance.
     Access,
 }
 
 impl LogStream {
-    /// Its name.
+    /// The name of the stream, as queries spell it.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Stdout => "stdout",
@@ -67,7 +70,7 @@ pub struct LogsQuery {
     /// Only lines printed before this time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until: Option<Timestamp>,
-    /// Only lines of this stream.
+    /// Limits the output to the lines of this stream.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stream: Option<LogStream>,
     /// The environment of an instance that is gone, from the list of logs.
@@ -86,19 +89,19 @@ pub struct LogSelect {
     /// Answer with a [`LogRow`] for each log of the environment instead, as one JSON array.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub list: bool,
-    /// As [`LogsQuery::lines`].
+    /// The same choice as [`LogsQuery::lines`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lines: bool,
-    /// As [`LogsQuery::previous`].
+    /// The same choice as [`LogsQuery::previous`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub previous: bool,
-    /// As [`LogsQuery::since`].
+    /// The start of the span of time, from [`LogsQuery::since`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<Timestamp>,
-    /// As [`LogsQuery::until`].
+    /// The end of the span of time, from [`LogsQuery::until`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until: Option<Timestamp>,
-    /// As [`LogsQuery::stream`].
+    /// The stream to read, from [`LogsQuery::stream`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stream: Option<LogStream>,
 }
@@ -108,7 +111,7 @@ pub struct LogSelect {
 pub struct LogsAsk {
     /// The number to respond with.
     pub ask: u64,
-    /// The instance.
+    /// The instance whose log is read.
     pub instance: InstanceId,
     /// Start with this many of the last lines.
     pub tail_lines: u32,
@@ -122,9 +125,9 @@ pub struct LogsAsk {
 /// A request to an agent for a log whose reader is connected to another server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoteLogsAsk {
-    /// The request.
+    /// The request for the log, as the agent gets it.
     pub request: LogsAsk,
-    /// See [`crate::exec::Ask::server`].
+    /// The server at which the client waits; see [`crate::exec::Ask::server`].
     pub server: String,
 }
 
@@ -133,7 +136,7 @@ pub struct RemoteLogsAsk {
 pub struct LogLine {
     /// When it was printed, in nanoseconds since 1970, by the clock of its node.
     pub at: u64,
-    /// The stream.
+    /// The output stream that the program wrote the line to.
     pub stream: LogStream,
     /// The text, without the line ending. Invalid UTF-8 is replaced.
     pub text: String,
@@ -195,31 +198,31 @@ pub fn log_lines<E: Send + 'static>(
 /// The log of an instance that a node has.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LogRow {
-    /// The instance.
+    /// The instance that wrote the log.
     pub instance: InstanceId,
-    /// Its environment.
+    /// The environment of the instance.
     pub env: EnvId,
-    /// Its process.
+    /// The process or task of the instance.
     pub process: Name,
-    /// The number of its release, if that is known.
+    /// The number of the log's release, if that is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<u64>,
     /// The node that has it; the server fills it in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,
-    /// When the instance first ran.
+    /// The time at which the instance first ran.
     pub began: Timestamp,
-    /// How often it was started.
+    /// The number of times that the instance was started.
     pub runs: u32,
-    /// Whether it runs.
+    /// Whether the instance runs now.
     pub running: bool,
     /// Whether the instance no longer exists.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub gone: bool,
-    /// When its last run ended.
+    /// The time at which the last run of the instance ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended: Option<Timestamp>,
-    /// How that run ended.
+    /// The way in which the last run ended, as text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub how: Option<LogEnding>,
 }

@@ -9,7 +9,7 @@ use utoipa::ToSchema;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct MicrovmsRequest {
-    /// The org.
+    /// The org that the requirement applies to.
     pub org: Name,
     /// The environment, as `app/env`; absent means the whole org.
     #[serde(default, skip_serializing_if = "Option::is_none")]

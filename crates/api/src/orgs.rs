@@ -12,18 +12,18 @@ use utoipa::ToSchema;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct OrgRequest {
-    /// Its name.
+    /// The name of the new org.
     pub name: Name,
 }
 
-/// An org.
+/// An org: a tenant, which owns apps and configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct OrgRow {
-    /// Its id.
+    /// The id of the org, as in `org_…`.
     pub id: OrgId,
-    /// Its name.
+    /// The name by which users and commands refer to the org.
     pub name: Name,
-    /// When it was created.
+    /// The time at which the org was created.
     pub created: Timestamp,
 }
 

@@ -16,13 +16,13 @@ pub struct Page<T> {
     pub next: Option<String>,
 }
 
-/// Which page, and how fresh.
+/// The parameters of a list: which page to read, and how fresh it must be.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PageQuery {
     /// The `next` of the page before.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
-    /// At most this many rows.
+    /// The maximum number of rows in the response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<usize>,
     /// Wait until the view has reached this event.
@@ -41,12 +41,12 @@ pub trait Listed: Sized + 'static {
 /// The heading of a column, and its cell in a row at a time.
 pub type Column<T> = (&'static str, fn(&T, Timestamp) -> Cell);
 
-/// What a cell shows.
+/// The content of one cell of a table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Cell {
-    /// Nothing: a dash.
+    /// The cell is empty, and shows a dash.
     None,
-    /// Text.
+    /// The cell shows this text.
     Text(String),
     /// A lifecycle state: the console colours it.
     State(StateLabel),

@@ -45,7 +45,7 @@ macro_rules! codes {
             /// Every code, in the order of the documentation.
             pub const ALL: &'static [Self] = &[$(Self::$name),*];
 
-            /// Its name in the API.
+            /// The name of the code in the API, as in `not_found`.
             pub const fn as_str(self) -> &'static str {
                 match self { $(Self::$name => $text,)* }
             }
@@ -255,9 +255,9 @@ pub struct Problem {
     /// Where the code is explained: `docs/errors/CODE.md`.
     #[serde(rename = "type")]
     pub kind: String,
-    /// The code's title.
+    /// The title of the code, which is the same for all problems with that code.
     pub title: String,
-    /// The HTTP status.
+    /// The HTTP status of the response that carries the problem.
     pub status: u16,
     /// What happened in this case, and why.
     pub detail: String,
@@ -332,7 +332,7 @@ impl Problem {
         Self { request_id: Some(request_id), ..self }
     }
 
-    /// Sets the hint.
+    /// Sets the hint, which tells the user what to do next.
     #[must_use]
     pub fn with_hint(self, hint: impl Into<String>) -> Self {
         Self { hint: Some(hint.into()), ..self }

@@ -29,18 +29,18 @@ pub struct PushedImages {
     pub images: Vec<PushedImageRow>,
 }
 
-/// A pushed image.
+/// An image that was pushed to the cluster for an app.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PushedImageRow {
-    /// The digest of its manifest or index.
+    /// The digest of the image's manifest or index.
     pub digest: Digest,
-    /// Its tags.
+    /// The tags that name the image.
     pub tags: Vec<String>,
     /// The compressed size of its layers.
     pub size: ByteSize,
     /// The environments that run it, or can roll back to it, as far as the caller sees them.
     pub environments: Vec<Name>,
-    /// When it was pushed last.
+    /// The time at which the image was last pushed.
     pub pushed: Timestamp,
 }
 

@@ -22,13 +22,13 @@ pub struct RegistryLoginRequest {
 /// A registry at which an org is logged in.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RegistryRow {
-    /// Host and port.
+    /// The host of the registry, with its port if it has one.
     pub registry: String,
     /// The user name at the registry.
     pub username: String,
-    /// Who logged in.
+    /// The user or token that stored the login.
     pub by: String,
-    /// When the login was stored.
+    /// The time at which the login was stored.
     pub at: Timestamp,
 }
 
@@ -37,7 +37,7 @@ pub struct RegistryRow {
 pub struct NodeRegistryQuery {
     /// An environment that has an instance there.
     pub env: EnvId,
-    /// The registry of its image.
+    /// The registry that the agent pulls the environment's image from.
     pub registry: String,
 }
 

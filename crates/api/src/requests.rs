@@ -9,7 +9,7 @@ use utoipa::ToSchema;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum RequestVerdict {
-    /// It took effect.
+    /// The request took effect.
     Executed,
     /// It was refused and had no effect.
     Refused,
@@ -35,9 +35,9 @@ impl RequestVerdict {
 /// The state of a request according to the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RequestState {
-    /// The request id.
+    /// The id of the request that was looked up.
     pub request_id: RequestId,
-    /// Its state.
+    /// The verdict on the request, as far as the server knows it.
     pub state: RequestVerdict,
     /// The outcome that the state implies.
     pub outcome: Outcome,
@@ -50,7 +50,7 @@ pub struct RequestState {
     pub reason: Option<String>,
     /// The code it was refused with.
     pub code: Option<Code>,
-    /// When the verdict was written.
+    /// The time at which the verdict was written to the log.
     pub at: Option<Timestamp>,
     /// Refused, denied, failed or abandoned attempts from the members' journals, if the caller may read the audit log.
     /// They do not decide the outcome.

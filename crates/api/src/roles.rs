@@ -9,7 +9,7 @@ use utoipa::ToSchema;
 /// A role on a scope.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RoleRow {
-    /// The role.
+    /// The role that is held on the scope.
     pub role: TokenRole,
     /// `cluster`, `org:ORG`, `app:ORG/APP`, `env:ORG/APP/ENV` or `namespace:ORG/PATH`.
     pub on: RoleScope,
@@ -28,7 +28,7 @@ impl RoleRow {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum TokenRole {
-    /// Everything.
+    /// An owner has every permission.
     Owner,
     /// Everything except managing owners and their tokens, and adding cluster members.
     Admin,

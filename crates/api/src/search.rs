@@ -12,18 +12,18 @@ pub struct ResourceRef {
     pub kind: ResourceKind,
     /// Its id; the name of a key, the number of an event.
     pub id: String,
-    /// What users call it.
+    /// The name by which users know the resource.
     pub name: String,
-    /// Its app.
+    /// The app that the resource belongs to, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub app: Option<Name>,
-    /// Its environment.
+    /// The environment that the resource belongs to, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub env: Option<Name>,
-    /// Its namespace.
+    /// The configuration namespace that the resource belongs to, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<NamespacePath>,
-    /// Whether it no longer exists.
+    /// Whether the resource was deleted.
     #[serde(default)]
     pub deleted: bool,
 }
@@ -34,7 +34,7 @@ pub struct OrgSearchQuery {
     /// Parts of a name or an address, a URL, at least six characters of an id, or the number of an event.
     #[serde(default)]
     pub q: String,
-    /// Only resources of this type.
+    /// Limits the search to resources of this type.
     #[serde(default, rename = "type", skip_serializing_if = "Option::is_none")]
     pub kind: Option<ResourceKind>,
     /// At most this many of each type.
@@ -49,10 +49,10 @@ pub struct SearchResults {
     pub groups: Vec<SearchGroup>,
 }
 
-/// The matches of one type.
+/// The matches of a search among the resources of one type.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SearchGroup {
-    /// The type.
+    /// The type of the resources in this group.
     #[serde(rename = "type")]
     pub kind: ResourceKind,
     /// The number of all matches.

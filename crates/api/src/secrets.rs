@@ -36,7 +36,7 @@ pub struct SecretsRollbackRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RevealRequest {
-    /// The secret's name.
+    /// The name of the secret whose value is revealed.
     pub name: SecretKey,
 }
 
@@ -55,16 +55,16 @@ pub struct SecretsStatus {
     pub instances: Vec<SecretsInstance>,
 }
 
-/// One secret, without its value.
+/// One secret of an environment; its value is never listed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SecretRow {
-    /// Its name.
+    /// The name by which users and commands refer to the secret.
     pub name: SecretKey,
     /// The version that it was last set in.
     pub version: u32,
-    /// Who set it.
+    /// The user or token that set the secret.
     pub by: String,
-    /// When it was set.
+    /// The time at which the secret was set.
     pub at: Timestamp,
     /// Whether the desired release requires it.
     pub required: bool,
@@ -73,13 +73,13 @@ pub struct SecretRow {
 /// An instance and the secrets it has.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SecretsInstance {
-    /// Its id.
+    /// The id of the instance, as in `ins_…`.
     pub id: InstanceId,
-    /// Its process.
+    /// The process that the instance runs.
     pub process: Name,
-    /// The node it is on.
+    /// The name of the node that the instance runs on.
     pub node: Name,
-    /// Its lifecycle state.
+    /// The point that the instance has reached in its lifecycle.
     pub state: InstanceState,
     /// The newest version that gives it the secrets that it has; absent if it was placed before there was one.
     pub version: Option<u32>,
@@ -88,13 +88,13 @@ pub struct SecretsInstance {
 /// One version of an environment's secrets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SecretsVersionRow {
-    /// Its number.
+    /// The version's number.
     pub version: u32,
-    /// Who created it.
+    /// The user or token that created the version.
     pub by: String,
-    /// When it was created.
+    /// The time at which the version was created.
     pub at: Timestamp,
-    /// The names of its secrets.
+    /// The names of the secrets in the version.
     pub names: Vec<SecretKey>,
     /// The secrets that this version set.
     pub set: Vec<SecretKey>,
@@ -122,7 +122,7 @@ pub struct KeyRotated {
 /// A node's request for the secrets of one of its instances.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeSecretsQuery {
-    /// The environment.
+    /// The environment whose secrets the agent needs.
     pub env: EnvId,
     /// The version in the instance's plan.
     pub version: u32,

@@ -6,14 +6,14 @@
 /// One message of an event stream, as the reader takes it; a whole plan is one message.
 pub(crate) const STREAM_MESSAGE_BYTES: usize = 16 << 20;
 
-/// One message.
+/// One message of a stream of server-sent events.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SseMessage {
-    /// Its type; `message` by default.
+    /// The message's type; `message` by default.
     pub event: String,
-    /// Its data, lines joined by line feeds.
+    /// The message's data, lines joined by line feeds.
     pub data: String,
-    /// Its id, if it has one.
+    /// The message's id, if it has one.
     pub id: Option<String>,
 }
 

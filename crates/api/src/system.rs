@@ -14,13 +14,13 @@ pub const VIEW_VERIFY_TIMEOUT: DurationMs = DurationMs::from_secs(10 * 60);
 /// A read view: a fold over the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ViewRow {
-    /// Its name.
+    /// The name by which users and commands refer to the view.
     pub name: String,
-    /// The last event in it.
+    /// The last event that the view has applied.
     pub checkpoint: EventId,
     /// A hash over its whole content: equal content, equal fingerprint. Empty if it cannot be computed.
     pub fingerprint: String,
-    /// Why it is quarantined, if it is.
+    /// The reason why the view is quarantined, if it is.
     pub quarantined: Option<String>,
     /// Events in the log that are not in it yet.
     pub behind: u64,
@@ -29,9 +29,9 @@ pub struct ViewRow {
 /// A view rebuilt from the first event, compared with the live one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RebuildAnswer {
-    /// Always *executed*.
+    /// The outcome is always *executed*; a failure is answered with a problem.
     pub outcome: Outcome,
-    /// The view.
+    /// The name of the view that was rebuilt.
     pub name: String,
     /// The fingerprint of the live one.
     pub before: String,
@@ -39,7 +39,7 @@ pub struct RebuildAnswer {
     pub after: String,
     /// Whether they are equal, and the rebuilt one is not quarantined.
     pub equal: bool,
-    /// How many events were replayed.
+    /// The number of events that were replayed.
     pub events: u64,
     /// Why the rebuilt one is quarantined, if it is. Then it has not replaced the live one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -49,11 +49,11 @@ pub struct RebuildAnswer {
 /// One view of one server, compared with a rebuilt one that replaces nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ViewVerified {
-    /// The server's name.
+    /// The name of the server that verified its view.
     pub server: String,
-    /// The view.
+    /// The name of the view that was verified.
     pub view: String,
-    /// The result.
+    /// The result of comparing the live view with a rebuilt one.
     pub verdict: ViewVerdict,
     /// How many events are in the rebuilt one.
     pub events: Option<u64>,
@@ -71,7 +71,7 @@ pub struct ViewVerified {
 pub enum ViewVerdict {
     /// The live and the rebuilt view are equal.
     Equal,
-    /// They differ.
+    /// The live view differs from the rebuilt one.
     Different,
     /// At least one of them is quarantined.
     Quarantined,
@@ -80,7 +80,7 @@ pub enum ViewVerdict {
 }
 
 impl ViewVerdict {
-    /// Its name in JSON.
+    /// The name of the verdict, as JSON spells it.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Equal => "equal",
@@ -91,21 +91,21 @@ impl ViewVerdict {
     }
 }
 
-/// The liveness response.
+/// The response to a check of liveness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Live {
-    /// Always true.
+    /// This is always true: a server that is not live does not answer.
     pub live: bool,
 }
 
 /// The readiness and role of the server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Ready {
-    /// Whether it accepts writes.
+    /// Whether the server accepts writes.
     pub ready: bool,
     /// Its role in the cluster; `leader` for a standalone server.
     pub role: MemberRole,
-    /// Its current epoch.
+    /// The epoch that the server is in.
     pub epoch: Epoch,
     /// The last event that is durable.
     pub head: EventId,
@@ -118,12 +118,12 @@ pub struct Ready {
     pub reason: Option<String>,
 }
 
-/// The server's version.
+/// The versions of the server and of its API.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Version {
     /// The version of Holdfast.
     pub version: String,
-    /// The API version.
+    /// The version of the API that the server speaks.
     pub api: String,
     /// The identity of the log.
     pub cluster: String,
@@ -132,20 +132,20 @@ pub struct Version {
     pub at: Option<Timestamp>,
 }
 
-/// The caller's identity.
+/// The identity and the roles of the caller.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Whoami {
     /// The principal, as events name it.
     pub principal: String,
-    /// The user's name.
+    /// The name of the user, if the caller is one or has a user's token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<Name>,
-    /// Its highest role.
+    /// The caller's highest role.
     pub role: TokenRole,
-    /// Its role on each scope.
+    /// The caller's role on each scope.
     #[serde(default)]
     pub roles: Vec<crate::RoleRow>,
-    /// The org it belongs to.
+    /// The org that the caller belongs to.
     pub org: Option<Name>,
     /// The token used; absent in a session.
     pub token: Option<TokenId>,

@@ -9,15 +9,15 @@ use utoipa::ToSchema;
 /// A task of an environment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TaskRow {
-    /// Its name.
+    /// The name of the task in the manifest.
     pub name: Name,
     /// What starts it.
     pub trigger: TaskTrigger,
     /// The next instant of its schedule.
     pub next: Option<Timestamp>,
-    /// Its newest run.
+    /// The newest run of the task, if it has one.
     pub last: Option<RunRow>,
-    /// The name of its raised alert.
+    /// The name of the task's raised alert.
     pub alert: Option<String>,
 }
 
@@ -104,38 +104,38 @@ impl From<RunState> for StateLabel {
 /// A run of a task, or of another command in the workload of a task or a process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RunRow {
-    /// Its id, which is also that of its instance and its log.
+    /// The run's id, which is also that of its instance and its log.
     pub id: InstanceId,
     /// The task or the process.
     pub name: Name,
-    /// Why it exists.
+    /// The reason why the run exists.
     pub cause: RunCause,
-    /// The instant of its schedule.
+    /// The scheduled time that the run is for, if a schedule caused it.
     pub instant: Option<Timestamp>,
     /// 1, or more for a retry.
     pub attempt: u32,
-    /// The number of its release.
+    /// The number of the run's release.
     pub release: u64,
     /// What runs instead of the declared command.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub command: Vec<String>,
-    /// The name of its node, once it is placed.
+    /// The name of the run's node, once it is placed.
     pub node: Option<Name>,
-    /// Its lifecycle state.
+    /// The point that the run has reached in its lifecycle.
     pub state: RunState,
     /// The exit status of its program; 128 plus the signal if it was killed.
     pub exit_code: Option<i32>,
     /// How it ended, or what it waits for.
     pub detail: Option<String>,
-    /// When it was created.
+    /// The time at which the run was created.
     pub created: Timestamp,
-    /// When its start was reported.
+    /// The time at which the agent reported the start of the run.
     pub started: Option<Timestamp>,
-    /// When it got its verdict.
+    /// The time at which the run got its verdict.
     pub ended: Option<Timestamp>,
 }
 
-/// Start a run.
+/// The request to start a run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RunRequest {

@@ -14,9 +14,9 @@ use utoipa::ToSchema;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TokenRequest {
-    /// Its name.
+    /// The name by which users and commands refer to the token.
     pub name: Name,
-    /// Its role.
+    /// The role that the token gets.
     pub role: TokenRole,
     /// The scopes of the role, as in `env:main/shop/staging`. By default the caller's org and, in the first org, the
     /// cluster if the caller may grant that.
@@ -25,7 +25,7 @@ pub struct TokenRequest {
     /// An org, as one more scope.
     #[serde(default)]
     pub org: Option<Name>,
-    /// How long it is valid.
+    /// The time for which the token stays valid.
     pub expires_in: DurationMs,
     /// Makes it a service principal that may confirm only the listed guarded acts, as in `confirm:cluster.promote`.
     /// Omit it for an ordinary token.
@@ -33,30 +33,30 @@ pub struct TokenRequest {
     pub scopes: Option<Vec<String>>,
 }
 
-/// A token, without its secret.
+/// An API token; its secret is never listed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TokenRow {
-    /// Its id.
+    /// The id of the token, as in `tok_…`.
     pub id: TokenId,
-    /// Its name.
+    /// The name by which users and commands refer to the token.
     pub name: Name,
-    /// Its highest role.
+    /// The token's highest role.
     pub role: TokenRole,
-    /// Its roles on the scopes where the caller may read them.
+    /// The token's roles on the scopes where the caller may read them.
     #[serde(default)]
     pub roles: Vec<RoleRow>,
-    /// The org it belongs to.
+    /// The org that the token belongs to.
     pub org: Option<Name>,
-    /// When it was created.
+    /// The time at which the token was created.
     pub created: Timestamp,
-    /// When it expires; absent means never.
+    /// The time at which the token expires; absent means never.
     pub expires: Option<Timestamp>,
-    /// Whether it was revoked.
+    /// Whether the token was revoked.
     pub revoked: bool,
-    /// The user who owns it.
+    /// The user who owns the token, if it is not a program's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<Name>,
-    /// Its scopes, if it is a service principal.
+    /// The token's scopes, if it is a service principal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scopes: Option<Vec<String>>,
 }
@@ -65,12 +65,12 @@ pub struct TokenRow {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct OwnTokenRequest {
-    /// Its name.
+    /// The name by which users and commands refer to the token.
     pub name: Name,
-    /// Its role, at most the caller's. Defaults to the caller's.
+    /// The token's role, at most the caller's. Defaults to the caller's.
     #[serde(default)]
     pub role: Option<TokenRole>,
-    /// How long it is valid.
+    /// The time for which the token stays valid.
     pub expires_in: DurationMs,
 }
 
@@ -94,7 +94,7 @@ impl Listed for TokenRow {
 }
 
 impl TokenRow {
-    /// Whether it is accepted at this time.
+    /// Whether the token is accepted at this time.
     pub fn state(&self, now: Timestamp) -> StateLabel {
         match self.expires {
             _ if self.revoked => StateLabel { word: "revoked", class: StateClass::Bad },

@@ -15,7 +15,7 @@ use utoipa::ToSchema;
 pub struct Password(String);
 
 impl Password {
-    /// Wraps a password.
+    /// Wraps the text of a password.
     pub fn new(text: impl Into<String>) -> Self {
         Self(text.into())
     }
@@ -32,22 +32,22 @@ impl fmt::Debug for Password {
     }
 }
 
-/// Log in.
+/// The request to log in with a name and a password.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct LoginRequest {
-    /// The user name.
+    /// The name of the user who logs in.
     pub name: String,
-    /// The password.
+    /// The password of that user.
     pub password: Password,
 }
 
 /// A session. Its secret is in the cookie of this response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LoginAnswer {
-    /// Who logged in.
+    /// The id of the user who logged in.
     pub person: PersonId,
-    /// The user name.
+    /// The name of the user who logged in.
     pub name: Name,
     /// The user's highest role.
     pub role: TokenRole,
@@ -56,19 +56,19 @@ pub struct LoginAnswer {
     pub org: Option<Name>,
     /// To be sent with every request, in the header `Holdfast-Csrf`: the cookie is not valid without it.
     pub csrf: String,
-    /// The idle timeout.
+    /// The time without requests after which the session ends.
     pub idle: DurationMs,
     /// When the session expires, regardless of use.
     pub ends: Timestamp,
 }
 
-/// Add a user.
+/// The request to add a user to an org.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PersonRequest {
     /// The login name, unique on the server.
     pub name: Name,
-    /// The role.
+    /// The role that the new user gets.
     pub role: TokenRole,
     /// The scopes of the role, as in `env:main/shop/staging`. By default the caller's org and, in the first org, the
     /// cluster if the caller may grant that.
@@ -104,18 +104,18 @@ pub struct PersonChange {
 /// A user of an org.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PersonRow {
-    /// Its id, as events name it.
+    /// The user's id, as events name it.
     pub id: PersonId,
-    /// The login name.
+    /// The name with which the user logs in.
     pub name: Name,
-    /// Its highest role.
+    /// The user's highest role.
     pub role: TokenRole,
-    /// Its roles on the scopes where the caller may read them.
+    /// The user's roles on the scopes where the caller may read them.
     #[serde(default)]
     pub roles: Vec<RoleRow>,
-    /// The org it belongs to.
+    /// The org that the user belongs to.
     pub org: Name,
-    /// When it was added.
+    /// The time at which the user was added.
     pub added: Timestamp,
     /// The number of valid tokens.
     pub tokens: u64,
@@ -131,9 +131,9 @@ pub struct PersonRow {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PasswordChange {
-    /// The current password.
+    /// The user's present password, which authorises the change.
     pub current: Password,
-    /// The new password.
+    /// The password that replaces it.
     pub password: Password,
 }
 

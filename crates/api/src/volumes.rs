@@ -31,38 +31,38 @@ pub const BACKUP_STORE_VARIABLES: [&str; 9] = [
     "AWS_ALLOW_HTTP",
 ];
 
-/// A volume.
+/// A volume: storage on one node that outlives instances.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct VolumeRow {
-    /// Its id.
+    /// The id of the volume, as in `vol_…`.
     pub id: VolumeId,
     /// `NAME`, or `NAME.REPLICA` for replicas other than the first.
     pub name: String,
-    /// The app's name.
+    /// The name of the app that the volume belongs to.
     pub app: Name,
-    /// The environment's name.
+    /// The name of the environment that the volume belongs to.
     pub env: Name,
-    /// The name of its node, or its id if the node was removed.
+    /// The name of the volume's node, or its id if the node was removed.
     pub node: String,
-    /// Whether its node is online.
+    /// Whether the node of the volume is online.
     pub node_online: bool,
-    /// Its lifecycle state.
+    /// The point that the volume has reached in its lifecycle.
     pub state: VolumeState,
-    /// When it was created.
+    /// The time at which the volume was created.
     pub created: Timestamp,
     /// The size that was asked for.
     pub size: ByteSize,
     /// What its files take; absent while its node does not report it.
     pub used: Option<ByteSize>,
-    /// What can still be written.
+    /// The space that can still be written to the volume.
     pub free: Option<ByteSize>,
-    /// Its files, directories and links.
+    /// The number of files, directories and links in the volume.
     pub inodes_used: Option<u64>,
     /// How many more of them it can have.
     pub inodes_free: Option<u64>,
     /// What `used` rises by in a day.
     pub growth_per_day: Option<ByteSize>,
-    /// When it will be full at that rate.
+    /// The time at which the volume will be full at that rate.
     pub full_at: Option<Timestamp>,
     /// Where it is mounted; absent if it is detached.
     pub attachment: Option<VolumeAttachment>,
@@ -74,11 +74,11 @@ pub struct VolumeRow {
     pub is_trusted: bool,
     /// What its agent does with it now: `backing up, 40 %`.
     pub activity: Option<String>,
-    /// When it is backed up and verified.
+    /// The schedule by which the volume is backed up and verified.
     pub policy: Option<BackupPolicy>,
-    /// Its snapshots, oldest first.
+    /// The volume's snapshots, oldest first.
     pub snapshots: Vec<Snapshot>,
-    /// Its backups, oldest first. Lists have only the newest and the newest verified one.
+    /// The volume's backups, oldest first. Lists have only the newest and the newest verified one.
     pub backups: Vec<Backup>,
     /// The backups of the volumes that had its name before a restore, oldest first. Lists have none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -89,7 +89,7 @@ pub struct VolumeRow {
     pub replaces: Option<VolumeId>,
     /// The volume that took its name, or takes it when it is restored.
     pub replaced_by: Option<VolumeId>,
-    /// The number of its backups.
+    /// The number of the volume's backups.
     pub backup_count: usize,
     /// The last backup attempt, if it failed.
     pub backup_failure: Option<Failure>,
@@ -113,7 +113,7 @@ pub struct VolumeRow {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum VolumeState {
-    /// Its node creates it.
+    /// The node is still creating the volume.
     Creating,
     /// Its node fills it from a snapshot or a backup.
     Restoring,
@@ -121,13 +121,13 @@ pub enum VolumeState {
     Failed,
     /// A process mounts it, but no instance has it now.
     Attached,
-    /// An instance has it.
+    /// An instance has the volume mounted.
     InUse,
     /// No process mounts it. Its data is kept.
     Detached,
     /// Its file system is damaged. It is kept as it is.
     Damaged,
-    /// Its node is offline.
+    /// The node of the volume is offline.
     NodeLost,
     /// A restore has replaced it. It is kept, and never written again.
     Fenced,
@@ -150,7 +150,7 @@ impl From<VolumeState> for StateLabel {
 }
 
 impl VolumeState {
-    /// Its name for people.
+    /// The name of the state, as lists show it.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Creating => "creating",
@@ -174,12 +174,12 @@ impl fmt::Display for VolumeState {
     }
 }
 
-/// Where a volume is mounted.
+/// The process and the path at which a volume is mounted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct VolumeAttachment {
-    /// The process.
+    /// The process that mounts the volume.
     pub process: Name,
-    /// The path in its instance.
+    /// The path at which the instance sees the volume.
     pub path: String,
     /// The instance that has it to itself, if one does.
     pub instance: Option<InstanceId>,
@@ -192,16 +192,16 @@ pub struct VolumeAttachment {
 /// Something that is wrong with a volume or a backup store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct VolumeProblem {
-    /// What is wrong.
+    /// A description of what is wrong with the volume.
     pub what: String,
     /// What to do next, ideally one command.
     pub hint: String,
 }
 
-/// Which volumes of an org.
+/// The filter and the page of a list of an org's volumes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumesQuery {
-    /// Only those of this app.
+    /// Limits the list to the volumes of this app.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub app: Option<Name>,
     /// Only those of environments with this name.
@@ -213,7 +213,7 @@ pub struct VolumesQuery {
     /// The `next` of the page before.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
-    /// At most this many rows.
+    /// The maximum number of rows in the response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<usize>,
 }
@@ -229,20 +229,20 @@ impl VolumesQuery {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VolumeRequest {
-    /// Its name within the environment.
+    /// The name of the volume, which is unique in its environment.
     pub name: Name,
-    /// Its size.
+    /// The size that the volume is created with.
     pub size: ByteSize,
     /// The name or id of its node; absent means one that has room.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
 }
 
-/// Grow a volume.
+/// The request to make a volume larger.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VolumeGrowRequest {
-    /// Its new size.
+    /// The size that the volume grows to.
     pub size: ByteSize,
 }
 
@@ -250,7 +250,7 @@ pub struct VolumeGrowRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VolumeAttachRequest {
-    /// The process.
+    /// The process that gets the volume.
     pub process: Name,
     /// The absolute path in its instances.
     pub path: String,
@@ -340,7 +340,7 @@ pub struct BackupStoreRequest {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BackupStoreReplaceRequest {
-    /// What changes.
+    /// The settings that replace those of the store.
     pub store: BackupStoreRequest,
     /// The reason, recorded in the log.
     #[serde(default)]
@@ -357,9 +357,9 @@ pub struct BackupStoreRow {
     pub url: String,
     /// The number of known backups in it.
     pub backups: usize,
-    /// Who set it.
+    /// The user or token that set the store.
     pub by: String,
-    /// When it was set.
+    /// The time at which the store was set.
     pub at: Timestamp,
     /// What leaves backups open to other nodes, or closed to the org's password.
     #[serde(default)]
@@ -383,12 +383,12 @@ pub struct NodeBackupStore {
 }
 
 impl VolumeRow {
-    /// Its newest verified backup, or else the verified one that it was restored from.
+    /// The volume's newest verified backup, or else the verified one that it was restored from.
     pub fn last_proven(&self) -> Option<&Backup> {
         self.backups.iter().rev().chain(&self.source).find(|backup| backup.proof.is_some())
     }
 
-    /// Its backups and those from before restores, oldest first.
+    /// The volume's backups and those from before restores, oldest first.
     pub fn history(&self) -> Vec<Backup> {
         [&self.earlier_backups[..], &self.backups[..]].concat()
     }

@@ -13,7 +13,7 @@ use utoipa::ToSchema;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct WebhookRequest {
-    /// Its name.
+    /// The name by which users and commands refer to the webhook.
     pub name: Name,
     /// The `http:` or `https:` URL. It must be a public address unless the server allows others.
     pub url: String,
@@ -25,21 +25,21 @@ pub struct WebhookRequest {
     pub below: Option<NamespacePath>,
 }
 
-/// A webhook.
+/// A webhook: a URL that gets events of configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct WebhookRow {
-    /// Its id.
+    /// The id of the webhook, as in `whk_…`.
     pub id: WebhookId,
-    /// Its name.
+    /// The name by which users and commands refer to the webhook.
     pub name: Name,
-    /// Its URL.
+    /// The URL that the webhook's messages are sent to.
     pub url: String,
     /// The event kinds or families that it receives. Empty means all.
     pub events: Vec<String>,
     /// Only events in this namespace and below it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub below: Option<NamespacePath>,
-    /// The number of its key: 1, 2, 3, …
+    /// The number of the webhook's key: 1, 2, 3, …
     pub key: u32,
     /// The number of pending events.
     pub waiting: u64,
@@ -52,7 +52,7 @@ pub struct WebhookRow {
     /// The time of the last delivery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last: Option<Timestamp>,
-    /// Why it is suspended and only tried occasionally.
+    /// The reason why the webhook is suspended and only tried occasionally.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub suspended: Option<String>,
 }
@@ -63,7 +63,7 @@ pub struct WebhookRow {
 pub enum DeliveryState {
     /// Pending or being sent.
     Waiting,
-    /// Delivered.
+    /// The receiver has accepted the message.
     Arrived,
     /// The attempt failed and will be retried.
     Failed,
@@ -74,16 +74,16 @@ pub enum DeliveryState {
 /// An event for a webhook, or one attempt to deliver it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DeliveryRow {
-    /// The event.
+    /// The event that the message reports.
     pub event: EventId,
-    /// Its delivery state.
+    /// The state of the message's delivery.
     pub state: DeliveryState,
     /// The number of attempts so far.
     pub tries: u32,
-    /// When it was sent.
+    /// The time at which the message was sent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<Timestamp>,
-    /// What went wrong.
+    /// The reason why the delivery failed, if it did.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
 }
@@ -99,17 +99,17 @@ pub struct WebhookMessage {
     pub log: String,
     /// The event kind, such as `change.approved`.
     pub kind: String,
-    /// When, in milliseconds since 1970.
+    /// The time of the event, in milliseconds since 1970.
     pub at: Timestamp,
-    /// The org.
+    /// The name of the org in which the event happened.
     pub org: Name,
-    /// The namespace.
+    /// The namespace that the event is about, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<NamespacePath>,
     /// The change, if the event is about one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub change: Option<ChangeId>,
-    /// The change's title.
+    /// The title of the change, if the event is about one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub title: Option<String>,
     /// The change's stage after the event.

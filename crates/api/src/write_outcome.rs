@@ -20,13 +20,13 @@ use std::{net::SocketAddr, time::Duration};
 /// A write, and the servers that may know its outcome.
 #[derive(Clone, Copy, Debug)]
 pub struct WriteAttempt<'a> {
-    /// Its request id.
+    /// The request id of the write, by which its outcome is looked up.
     pub id: RequestId,
     /// The server that it is sent to.
     pub to: &'a Client,
     /// Other servers of the same log, besides those that `to` fails over to. They are only asked for the outcome.
     pub others: &'a [Client],
-    /// How long they are asked.
+    /// The time for which servers are asked for the outcome.
     pub lookup_timeout: Duration,
     /// The hint if the outcome stays unknown.
     pub next: &'a str,
@@ -35,13 +35,13 @@ pub struct WriteAttempt<'a> {
 /// A write that was executed.
 #[derive(Clone, Debug)]
 pub enum WriteResult<T> {
-    /// The server answered.
+    /// The server answered the write itself.
     Answered(T),
     /// The answer was lost, and the log has the outcome.
     Recovered {
         /// The state of the request in the log.
         state: Box<RequestState>,
-        /// The server that reported it.
+        /// A client for the server that reported the outcome.
         by: Client,
     },
 }

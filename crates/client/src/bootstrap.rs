@@ -32,9 +32,9 @@ pub enum BootstrapError {
     /// The file is not a document of values.
     #[error("the bootstrap file {}: {why}", path.display())]
     Invalid {
-        /// Which file.
+        /// The path of the invalid file.
         path: PathBuf,
-        /// What is wrong, and where.
+        /// A description of the mistake, with its position in the file.
         why: String,
     },
 }

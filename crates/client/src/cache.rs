@@ -25,7 +25,7 @@ use std::{
 /// What the first line begins with: what the file is, and the version of its form.
 const MAGIC: &str = "holdfast-config 1 ";
 
-/// What a copy is of.
+/// Identifies the configuration that a cached copy holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CacheKey {
     pub(crate) org: Name,
@@ -33,7 +33,7 @@ pub(crate) struct CacheKey {
     pub(crate) prefix: Option<String>,
 }
 
-/// Where a copy is kept.
+/// The place on disk where a copy of the configuration is kept.
 #[derive(Debug)]
 pub(crate) struct Cache {
     disk: Arc<dyn Disk>,
@@ -43,7 +43,7 @@ pub(crate) struct Cache {
     lock: Option<Box<dyn DiskLock>>,
 }
 
-/// What was found.
+/// The result of looking for a cached copy.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum CacheLookup {
     Nothing,

@@ -34,9 +34,9 @@ const CONFIG_CACHE_STALE_AGE: DurationMs = DurationMs::from_secs(300);
 /// Settings of a client.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// The org.
+    /// The org that owns the namespace.
     pub org: Name,
-    /// The namespace.
+    /// The namespace whose values the client reads.
     pub namespace: NamespacePath,
     /// Only keys that begin with this.
     pub prefix: Option<String>,
@@ -76,11 +76,11 @@ impl Settings {
 /// The client's access to the outside world, replaceable in tests.
 #[derive(Clone, Debug)]
 pub struct Platform {
-    /// Where copies are kept.
+    /// The disk on which cached copies are kept.
     pub disk: Arc<dyn Disk>,
-    /// By which they age.
+    /// The clock by which cached copies age.
     pub clock: Arc<dyn Clock>,
-    /// What spreads clients.
+    /// The randomness that keeps clients from acting at the same moment.
     pub random: Arc<dyn Random>,
 }
 

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, sync::Arc};
 pub struct Document {
     /// The identity of the log that its event is of; empty if no server has sent one.
     pub log: Arc<str>,
-    /// The epoch of its event.
+    /// The epoch of the event that the document reflects.
     pub epoch: Epoch,
     /// The event that it reflects; zero if the values did not come from a server.
     pub event: EventId,
@@ -33,11 +33,11 @@ pub struct Change {
 /// One key that is different.
 #[derive(Clone, Debug, PartialEq)]
 pub struct KeyChange {
-    /// Which key.
+    /// The key whose value changed.
     pub key: ConfigKey,
-    /// The value that it had.
+    /// The value that the key had before, if any.
     pub before: Option<Arc<ValueRow>>,
-    /// The value that it has.
+    /// The value that the key has now, if any.
     pub after: Option<Arc<ValueRow>>,
 }
 

@@ -44,7 +44,7 @@ pub(crate) struct Follower {
     pub(crate) prefix: Option<String>,
     pub(crate) client: Option<ClientId>,
     pub(crate) publisher: Publisher,
-    /// Consecutive failures.
+    /// The number of attempts that have failed in a row.
     pub(crate) failed_attempts: usize,
 }
 
@@ -201,7 +201,7 @@ impl Drop for Publisher {
 }
 
 impl Follower {
-    /// Runs until it is dropped.
+    /// Follows the namespace until the future is dropped.
     pub(crate) async fn run(&mut self) {
         loop {
             match self.selector.next(Instant::now()) {

@@ -32,7 +32,7 @@ pub(crate) struct Heartbeat {
 }
 
 impl Heartbeat {
-    /// Runs until it is dropped.
+    /// Sends heartbeats until the future is dropped.
     pub(crate) async fn run(&mut self) {
         if self.client.is_none() || !self.is_live().await {
             return std::future::pending().await;

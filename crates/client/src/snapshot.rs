@@ -10,7 +10,7 @@ use tokio::sync::{
     watch,
 };
 
-/// Where an answer comes from.
+/// The origin of the values that a read returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
     /// A connected server that sends every change.
@@ -53,7 +53,7 @@ pub enum Freshness {
 /// Why the last request to a server failed.
 #[derive(Clone, Debug)]
 pub struct Trouble {
-    /// Which server.
+    /// The address of the server that caused the trouble.
     pub server: String,
     /// The server's response, or the connection error.
     pub why: String,
@@ -70,9 +70,9 @@ impl std::fmt::Display for Trouble {
 /// All that is known at one moment. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Snapshot {
-    /// The values.
+    /// The values of the namespace in this snapshot.
     pub document: Arc<Document>,
-    /// Where they come from.
+    /// The origin of the values.
     pub source: Source,
     /// Whether they are as new as they have to be.
     pub freshness: Freshness,

@@ -11,15 +11,15 @@ use serde_json::{Map, Number, Value};
 /// What was read, and what it is worth.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Answer<T> {
-    /// What was read.
+    /// The value that was read, in the requested type.
     pub value: T,
-    /// Where it comes from.
+    /// The origin of the value.
     pub source: Source,
-    /// The event that it reflects.
+    /// The last event that the value reflects.
     pub event: EventId,
 }
 
-/// Why a read gives nothing.
+/// The reasons why a typed read returns no value.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     /// Nothing is known yet.
@@ -33,7 +33,7 @@ pub enum ReadError {
     Unfit {
         /// Which key, or the beginning of several.
         key: String,
-        /// What is wrong with it.
+        /// The error that converting the value to the requested type gave.
         source: serde_json::Error,
     },
 }

@@ -12,7 +12,7 @@ use reqwest::{Method, RequestBuilder};
 use serde::{Serialize, de::DeserializeOwned};
 
 impl Client {
-    /// Reads one thing.
+    /// Reads the one object that an operation returns.
     pub async fn read<T: DeserializeOwned>(
         &self,
         operation: One<T>,

@@ -11,7 +11,7 @@ pub struct Session {
     cookie: Cookie,
     /// Identifies this client at the next login. It grants nothing.
     pub device: Option<String>,
-    /// The user.
+    /// The server's answer to the login, which names the user.
     pub answer: LoginAnswer,
 }
 

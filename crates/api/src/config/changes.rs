@@ -12,9 +12,9 @@ use utoipa::ToSchema;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DraftRequest {
-    /// Its title.
+    /// The title under which reviewers see the change.
     pub title: String,
-    /// Its edits.
+    /// The edits of the change, which are published together.
     pub edits: Vec<EditBody>,
 }
 
@@ -22,7 +22,7 @@ pub struct DraftRequest {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ChangeEdit {
-    /// The new title.
+    /// The new title of the change; unchanged if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub title: Option<String>,
     /// Edits to add. They replace earlier edits of the same keys.
@@ -40,7 +40,7 @@ pub struct ChangeEdit {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CommentRequest {
-    /// The comment.
+    /// The text of the comment, which is added to the history of the change.
     pub text: String,
 }
 
@@ -48,27 +48,27 @@ pub struct CommentRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ApproveRequest {
-    /// The reviewed revision.
+    /// The revision of the change that the reviewer saw and approves.
     pub revision: u32,
     /// The hash of that revision.
     pub hash: String,
 }
 
-/// Reject a revision.
+/// The request to reject a revision of a change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RejectRequest {
-    /// The reviewed revision.
+    /// The revision of the change that the reviewer saw and rejects.
     pub revision: u32,
-    /// The reason.
+    /// The reason for the rejection, for the author.
     pub reason: String,
 }
 
-/// Withdraw a change.
+/// The request to withdraw a change that is still open.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct WithdrawRequest {
-    /// The reason.
+    /// The reason for the withdrawal, for the history of the change.
     #[serde(default)]
     pub reason: String,
 }
@@ -88,10 +88,10 @@ pub struct ChangesQuery {
     /// The `next` of the page before.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
-    /// At most this many rows.
+    /// The maximum number of rows in the response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<usize>,
-    /// Only those of this namespace.
+    /// Limits the list to the changes of this namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<NamespacePath>,
     /// Only those that are neither published nor withdrawn.
@@ -131,7 +131,7 @@ impl From<ChangeStage> for StateLabel {
 }
 
 impl ChangeStage {
-    /// Its display name.
+    /// The name of the stage, as lists show it.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Draft => "draft",
@@ -144,52 +144,52 @@ impl ChangeStage {
     }
 }
 
-/// A change.
+/// A configuration change: edits that are reviewed and published together.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ChangeRow {
-    /// Its id.
+    /// The id of the change, as in `chg_…`.
     pub id: ChangeId,
-    /// Its namespace.
+    /// The namespace whose values the change edits.
     pub namespace: NamespacePath,
-    /// Its title.
+    /// The change's title.
     pub title: String,
-    /// Who drafted it.
+    /// The user or token that drafted the change.
     pub author: ByWhom,
-    /// Its lifecycle stage.
+    /// The point that the change has reached in its lifecycle.
     pub stage: ChangeStage,
     /// The revision: how many times it was submitted.
     pub revision: u32,
     /// The hash of the last submitted content, which an approval must name. Absent before the first submission.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hash: Option<String>,
-    /// How many keys it touches.
+    /// The number of keys that the change edits.
     pub keys: u32,
     /// The number of valid approvals; for a closed change, the number it had.
     pub approvals: u8,
     /// The number of required approvals; zero for a closed change.
     pub needed: u8,
-    /// When it will be published.
+    /// The time for which the publication of the change is scheduled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scheduled: Option<Timestamp>,
-    /// Why the scheduled publication failed.
+    /// The reason why the scheduled publication failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub suspended: Option<String>,
     /// What delays a publication that is due. It is published automatically afterwards.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting: Option<String>,
-    /// The release that published it.
+    /// The number of the release that published the change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<u32>,
-    /// When it was drafted.
+    /// The time at which the change was drafted.
     pub drafted: Timestamp,
-    /// When it was last updated.
+    /// The time at which the change was last updated.
     pub changed: Timestamp,
     /// The event of the last update, used in `ETag` and `If-Match`.
     pub event: EventId,
 }
 
 impl ChangeRow {
-    /// Whether it needs more approvals. A stricter rule also applies to changes that were already approved.
+    /// Whether the change needs more approvals. A stricter rule also applies to changes that were already approved.
     pub fn awaits_approvals(&self) -> bool {
         self.stage == ChangeStage::InReview
             || self.stage == ChangeStage::Approved && self.approvals < self.needed
@@ -199,7 +199,7 @@ impl ChangeRow {
 /// One key of a change, with its base, current and proposed values.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ThreeWayRow {
-    /// The key.
+    /// The key that the change edits.
     pub key: ConfigKey,
     /// The version that the edit is based on; zero for none.
     pub base_version: u32,
@@ -211,7 +211,7 @@ pub struct ThreeWayRow {
     /// The current effective value, own or inherited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub now: Option<ValueRow>,
-    /// The proposed edit.
+    /// The edit that the change proposes for the key.
     pub proposed: PutBody,
     /// The inherited value that the edit would restore, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -223,9 +223,9 @@ pub struct ThreeWayRow {
 pub struct ChangeStepRow {
     /// The step.
     pub what: ChangeStepKind,
-    /// The event.
+    /// The event that records the step.
     pub event: EventId,
-    /// The time.
+    /// The time at which the step was taken.
     pub at: Timestamp,
     /// The actor; absent for automatic steps.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -271,7 +271,7 @@ pub struct OpenStepRow {
     pub why_not: Option<String>,
 }
 
-/// One change.
+/// The parameters for reading one change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeQuery {
     /// The `next` of the previous response, to get more keys of the change.
@@ -285,14 +285,14 @@ pub struct ChangeQuery {
 /// A change with everything needed to review it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ChangeView {
-    /// The change.
+    /// The change, as lists show it.
     pub change: ChangeRow,
     /// One page of its keys, in order.
     pub edits: Vec<ThreeWayRow>,
     /// The `cursor` for the next page of keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<ConfigKey>,
-    /// Its history, oldest first.
+    /// The steps that the change has gone through, oldest first.
     pub steps: Vec<ChangeStepRow>,
     /// Possible next steps; empty if it is published or withdrawn.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -306,9 +306,9 @@ pub struct ChangeView {
 /// An environment whose current or next release reads a key of a change.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 pub struct AffectedRow {
-    /// The app's name.
+    /// The name of the app that the affected instances belong to.
     pub app: Name,
-    /// The environment's name.
+    /// The name of the environment that the affected instances belong to.
     pub env: Name,
     /// The namespace in its manifest: that of the change, or one that inherits the key.
     pub namespace: NamespacePath,

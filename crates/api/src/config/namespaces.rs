@@ -9,10 +9,10 @@ use utoipa::ToSchema;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReviewersBody {
-    /// Roles.
+    /// The roles whose holders may review changes.
     #[serde(default)]
     pub roles: Vec<TokenRole>,
-    /// User names.
+    /// The names of the users who may review changes.
     #[serde(default)]
     pub people: Vec<Name>,
 }
@@ -30,7 +30,7 @@ pub struct NamespaceSettings {
     /// Whether only users may approve, and never their own changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub four_eyes: Option<bool>,
-    /// Who may approve and publish.
+    /// The users and roles that may approve and publish changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reviewers: Option<ReviewersBody>,
     /// Who may write values, and draft, edit and submit changes.
@@ -73,19 +73,19 @@ pub enum SettingName {
     Inherits,
 }
 
-/// Create a namespace.
+/// The request to create a configuration namespace.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NamespaceRequest {
-    /// Its path, such as `shop/prod/eu`. The parent must exist.
+    /// The namespace's path, such as `shop/prod/eu`. The parent must exist.
     pub path: NamespacePath,
     /// The namespace to inherit from. Defaults to the parent, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inherits: Option<NamespacePath>,
-    /// Its description.
+    /// The namespace's description.
     #[serde(default)]
     pub description: String,
-    /// Its own settings.
+    /// The settings that the namespace has itself; it inherits the others.
     #[serde(default)]
     pub settings: NamespaceSettings,
 }
@@ -97,10 +97,10 @@ pub struct NamespaceChange {
     /// The namespace to inherit from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inherits: Option<NamespacePath>,
-    /// Its description.
+    /// The namespace's description.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub description: Option<String>,
-    /// Settings to set.
+    /// The settings to change; the others stay as they are.
     #[serde(default)]
     pub settings: NamespaceSettings,
     /// Settings to inherit again. `inherits` resets the inheritance to the parent.
@@ -108,35 +108,35 @@ pub struct NamespaceChange {
     pub inherit: Vec<SettingName>,
 }
 
-/// A namespace.
+/// A configuration namespace, with its settings and its size.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NamespaceRow {
-    /// Its id.
+    /// The id of the namespace, as in `ns_…`.
     pub id: NamespaceId,
-    /// Its path.
+    /// The path of the namespace, as in `shop/prod`.
     pub path: NamespacePath,
-    /// The namespace it inherits from.
+    /// The namespace from which this one inherits values.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inherits: Option<NamespacePath>,
-    /// Its description.
+    /// The namespace's description.
     pub description: String,
-    /// Its own settings.
+    /// The settings that the namespace has itself, without inherited ones.
     pub settings: NamespaceSettings,
-    /// Its effective settings, own and inherited. All fields are present.
+    /// The namespace's effective settings, own and inherited. All fields are present.
     pub effective: NamespaceSettings,
     /// The namespace whose schema applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schema_of: Option<NamespacePath>,
-    /// The number of its newest release; zero before the first.
+    /// The number of the namespace's newest release; zero before the first.
     pub release: u32,
     /// Why the rollout of that release is paused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused: Option<String>,
-    /// The number of its own values.
+    /// The number of the namespace's own values.
     pub values: u32,
-    /// Their total size in bytes.
+    /// The total size of the namespace's values in bytes.
     pub bytes: u64,
-    /// How many changes are open.
+    /// The number of open changes in the namespace.
     pub open_changes: u32,
     /// The event that last changed its settings, schema or inheritance, used in `If-Match`.
     pub changed: EventId,

@@ -10,25 +10,25 @@ use utoipa::ToSchema;
 pub struct PublicationRow {
     /// 1, 2, 3, …
     pub release: u32,
-    /// The event that created it.
+    /// The event that created the release.
     pub event: EventId,
-    /// When it was published.
+    /// The time at which the release was published.
     pub at: Timestamp,
-    /// Who wrote or published it.
+    /// The user or token that wrote or published the release.
     pub by: ByWhom,
     /// The change that it published; absent for a direct write.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub change: Option<ChangeId>,
-    /// Its note.
+    /// The release's note.
     pub note: String,
-    /// How many keys it touched.
+    /// The number of keys that the release changed.
     pub keys: u32,
     /// The reason for bypassing approval, for a break-glass release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub break_glass: Option<String>,
 }
 
-/// Which two releases to compare.
+/// The two releases of a namespace that are compared.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CompareQuery {
     /// The older release; zero is the state before the first. Defaults to the one before `to`.
@@ -45,12 +45,12 @@ pub struct CompareQuery {
 /// A key that differs between two releases of a namespace.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ComparedRow {
-    /// The key.
+    /// The key that differs between the releases.
     pub key: ConfigKey,
-    /// The older value.
+    /// The value in the older release, if the key had one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub before: Option<ValueRow>,
-    /// The newer value.
+    /// The value in the newer release, if the key has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<ValueRow>,
 }

@@ -29,7 +29,7 @@ pub struct StagedPublishRequest {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct StagedWriteRequest {
-    /// The edits.
+    /// The edits that are rolled out in stages.
     pub edits: Vec<EditBody>,
     /// A note for the history.
     #[serde(default)]
@@ -49,9 +49,9 @@ pub enum RolloutAct {
     Promote,
     /// Release to all clients, skipping the remaining stages.
     Finish,
-    /// Stop advancing automatically.
+    /// The rollout stops advancing by itself.
     Pause,
-    /// Advance automatically again.
+    /// The rollout advances by itself again.
     Resume,
     /// Restore the previous values for all clients at once, as a new release.
     Abort,
@@ -61,7 +61,7 @@ pub enum RolloutAct {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RolloutRequest {
-    /// The action.
+    /// The action to take on the rollout.
     pub act: RolloutAct,
     /// The release that the caller expects to be rolling out.
     pub release: u32,
@@ -73,7 +73,7 @@ pub struct RolloutRequest {
     pub why: String,
 }
 
-/// One stage.
+/// One stage of a rollout, which gives the release to more clients.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct StageRow {
     /// Named clients that get the release.
@@ -92,23 +92,23 @@ pub struct RolloutRow {
     pub release: u32,
     /// The release that the other clients have.
     pub older: u32,
-    /// All its stages.
+    /// All stages of the rollout, in order.
     pub stages: Vec<StageRow>,
     /// The current stage, counted from 1.
     pub stage: u8,
-    /// When it entered this stage, or was resumed.
+    /// The time at which the rollout entered this stage, or was resumed.
     pub since: Timestamp,
-    /// When it advances if clients are healthy; absent if it must be promoted manually.
+    /// The time at which the rollout advances if clients are healthy; absent if it must be promoted manually.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<Timestamp>,
-    /// Why it is paused.
+    /// The reason why the rollout is paused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused: Option<String>,
-    /// Who published it.
+    /// The user or token that published the release.
     pub by: ByWhom,
-    /// The keys that it touches.
+    /// The keys that the release changes.
     pub keys: Vec<ConfigKey>,
-    /// The event that started it.
+    /// The event that started the rollout.
     pub begun: EventId,
 }
 
@@ -150,20 +150,20 @@ pub struct ClientHeard {
 /// A client with a recent heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ClientRow {
-    /// The client id.
+    /// The id under which the client reports.
     pub client: ClientId,
-    /// The namespace that it reads.
+    /// The namespace that the client reads.
     pub namespace: NamespacePath,
-    /// The release that it runs.
+    /// The number of the release that the client runs.
     pub release: u32,
     /// The release that it should run.
     pub wanted: u32,
     /// The event of the last update that it applied.
     pub event: EventId,
-    /// Its problem, if it is unhealthy.
+    /// The client's problem, if it is unhealthy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,
-    /// The age of its last heartbeat, in milliseconds.
+    /// The age of the client's last heartbeat, in milliseconds.
     pub age_ms: u64,
 }
 

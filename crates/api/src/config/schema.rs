@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SchemaRequest {
-    /// The schema; `null` inherits it.
+    /// The JSON Schema for the values; with `null`, the namespace inherits its schema.
     #[schema(value_type = Object)]
     pub schema: serde_json::Value,
     /// The reason, recorded in the log if confirmation is required.

@@ -12,13 +12,13 @@ pub struct ValueBody {
     /// anything else is JSON.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kind: Option<ValueKind>,
-    /// The value.
+    /// The value to store, as JSON.
     #[schema(value_type = Object)]
     pub value: serde_json::Value,
-    /// Its description; unchanged if absent.
+    /// The value's description; unchanged if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub description: Option<String>,
-    /// Its tags; unchanged if absent.
+    /// The value's tags; unchanged if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tags: Option<Vec<Name>>,
 }
@@ -27,7 +27,7 @@ pub struct ValueBody {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum PutBody {
-    /// Set the value.
+    /// The edit sets the key to this value.
     Set(ValueBody),
     /// Delete the value and hide any inherited one.
     Delete,
@@ -39,9 +39,9 @@ pub enum PutBody {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct EditBody {
-    /// The key.
+    /// The key that the edit changes.
     pub key: ConfigKey,
-    /// The operation.
+    /// The operation that the edit applies to the key.
     pub put: PutBody,
     /// The expected current version; zero if the key must have no value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -52,7 +52,7 @@ pub struct EditBody {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ConditionBody {
-    /// The key.
+    /// The key that the condition is about.
     pub key: ConfigKey,
     /// The expected current version; zero if the key must have no value.
     pub expect: u32,
@@ -62,7 +62,7 @@ pub struct ConditionBody {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct WriteRequest {
-    /// The edits.
+    /// The edits of the write; all of them take effect, or none.
     pub edits: Vec<EditBody>,
     /// A note for the history.
     #[serde(default)]
@@ -75,22 +75,22 @@ pub struct WriteRequest {
 /// The effective value of a key in a namespace, own or inherited.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ValueRow {
-    /// Its key.
+    /// The key under which the value is stored.
     pub key: ConfigKey,
-    /// Its type.
+    /// The value's type.
     pub kind: ValueKind,
-    /// The value.
+    /// The value itself, as JSON.
     #[schema(value_type = Object)]
     pub value: serde_json::Value,
-    /// Its description.
+    /// The value's description.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub description: String,
-    /// Its tags.
+    /// The value's tags.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tags: Vec<Name>,
-    /// The namespace that defines it.
+    /// The namespace that defines the value; it differs if the value is inherited.
     pub from: NamespacePath,
-    /// Its version there: 1, 2, 3, …
+    /// The value's version there: 1, 2, 3, …
     pub version: u32,
     /// The release of that namespace that published it.
     pub release: u32,
@@ -107,13 +107,13 @@ pub struct ValuesQuery {
     /// The `next` of the page before.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
-    /// At most this many rows.
+    /// The maximum number of rows in the response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<usize>,
     /// Only keys that begin with this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prefix: Option<String>,
-    /// Only values with this tag.
+    /// Limits the list to the values with this tag.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tag: Option<String>,
     /// Only keys, descriptions and readable values with this text in them.
@@ -142,13 +142,13 @@ pub struct SearchQuery {
     /// The `next` of the page before.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
-    /// At most this many rows.
+    /// The maximum number of rows in the response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<usize>,
     /// Only keys, descriptions and readable values with this text in them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub search: Option<String>,
-    /// Only values with this tag.
+    /// Limits the search to the values with this tag.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tag: Option<String>,
     /// Wait until the view has reached this event.
@@ -159,7 +159,7 @@ pub struct SearchQuery {
 /// Parameters for explaining a value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExplainQuery {
-    /// The client id.
+    /// The client whose view of a rollout is explained.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client: Option<ClientId>,
     /// Wait until the view has reached this event.
@@ -176,7 +176,7 @@ pub struct ValueQuery {
     /// The effective value at this event.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub event: Option<EventId>,
-    /// The client id.
+    /// The client whose view of a rollout is read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client: Option<ClientId>,
     /// `row`, or `raw` for the bare value. Defaults to the `Accept` header.
@@ -204,9 +204,9 @@ pub struct ValueWriteQuery {
 /// The state of a key in one namespace of the inheritance chain.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct LayerRow {
-    /// The namespace.
+    /// The namespace that this layer stands for.
     pub namespace: NamespacePath,
-    /// Its effect on the key.
+    /// The effect that the namespace has on the key.
     pub says: LayerSays,
     /// Its value, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -219,18 +219,18 @@ pub struct LayerRow {
 pub enum LayerSays {
     /// Its value is the effective one.
     Holds,
-    /// A nearer namespace overrides it.
+    /// A nearer namespace overrides the value of this one.
     Shadowed,
-    /// It hides the inherited value.
+    /// The namespace hides the inherited value.
     Deletes,
-    /// Its override was removed.
+    /// The override of the namespace was removed.
     Inherits,
-    /// It never set the key.
+    /// The namespace never set the key.
     Nothing,
 }
 
 impl LayerSays {
-    /// Its display name.
+    /// The name of the effect, as tables show it.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Holds => "in effect",
@@ -269,7 +269,7 @@ named_enum! {
 pub struct VersionRow {
     /// 1, 2, 3, …
     pub version: u32,
-    /// The release that published it.
+    /// The number of the release that published the version.
     pub release: u32,
     /// The operation.
     pub became: VersionKind,
@@ -281,11 +281,11 @@ pub struct VersionRow {
     /// The SHA-256 of the value in hexadecimal; absent if there is no value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sha256: Option<String>,
-    /// The event that published it.
+    /// The event that published the version.
     pub event: EventId,
-    /// When it was published.
+    /// The time at which the version was published.
     pub at: Timestamp,
-    /// Who wrote or published it.
+    /// The user or token that wrote or published the version.
     pub by: ByWhom,
 }
 

@@ -26,7 +26,7 @@ pub const CHUNK_BYTES: usize = 64 << 10;
 /// The largest frame, which also limits the length of a command.
 const FRAME_BYTES: usize = CHUNK_BYTES + 1;
 
-/// What a client asks for.
+/// The first frame of a session, in which the client says what it wants.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Request {
@@ -36,7 +36,7 @@ pub struct Request {
     /// The instance; by default a ready one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instance: Option<InstanceId>,
-    /// What to do there.
+    /// The action that the session runs in the instance.
     pub action: Action,
     /// Gives a command a terminal instead of pipes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -65,31 +65,31 @@ pub enum Action {
 pub struct Terminal {
     /// Its type, for the variable `TERM`.
     pub term: String,
-    /// Its size.
+    /// The size of the terminal when the session starts.
     pub size: Size,
 }
 
 /// The size of a terminal, in characters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Size {
-    /// Its height.
+    /// The height of the terminal in rows.
     pub rows: u16,
-    /// Its width.
+    /// The width of the terminal in columns.
     pub columns: u16,
 }
 
 /// What a server has allowed: one action in one instance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
-    /// The instance.
+    /// The instance that the session was granted for.
     pub instance: InstanceId,
-    /// Its process.
+    /// The process that the instance belongs to.
     pub process: Name,
     /// The user or token whose share of the node the session uses.
     pub user: String,
-    /// See [`Request::action`].
+    /// The granted action, from [`Request::action`].
     pub action: Action,
-    /// See [`Request::terminal`].
+    /// The terminal of the session, from [`Request::terminal`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub terminal: Option<Terminal>,
 }
@@ -133,7 +133,7 @@ pub enum Frame {
     Unrunnable {
         /// 127 if it was not found, otherwise 126.
         code: u8,
-        /// The reason.
+        /// The reason why the command cannot be run.
         detail: String,
     },
     /// The last frame of a server to an agent: the client has closed its connection, is silent, or has lost its rights.
@@ -184,10 +184,10 @@ pub fn accept<S: AsyncRead + AsyncWrite + Unpin>(connection: S) -> WebSocketStre
 /// One end of a session that a server has granted.
 #[derive(Debug)]
 pub struct Session {
-    /// What was granted.
+    /// The instance and the action that the server granted.
     pub grant: Grant,
-    /// To the other end.
+    /// The half that sends frames to the other end.
     pub sender: Sender,
-    /// From the other end.
+    /// The half that receives frames from the other end.
     pub receiver: Receiver,
 }
