@@ -62,11 +62,10 @@ impl Alert {
     }
 }
 
-/// A raised alert.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RaisedAlert {
-    /// Since when.
+    /// The time at which the condition began.
     pub at: Timestamp,
-    /// What was wrong then.
+    /// The text that described the condition when it began.
     pub text: String,
 }

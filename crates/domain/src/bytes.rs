@@ -19,7 +19,6 @@ pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>,
     from.deserialize_bytes(Bytes)
 }
 
-/// Reads hexadecimal digits.
 pub(crate) fn from_hex<E: de::Error>(digits: &str) -> Result<Vec<u8>, E> {
     let pair = |nth| u8::from_str_radix(digits.get(nth..nth + 2)?, 16).ok();
     let bytes: Option<Vec<u8>> = (0..digits.len()).step_by(2).map(pair).collect();

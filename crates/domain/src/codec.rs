@@ -13,16 +13,11 @@ const VERSION: u8 = 1;
 pub enum Error {
     /// Written by a newer Holdfast.
     #[error("event {id} has format version {version}; this Holdfast reads up to {VERSION}")]
-    Newer {
-        id: EventId,
-        /// Its version byte.
-        version: u8,
-    },
-    /// Not what any Holdfast writes.
+    Newer { id: EventId, version: u8 },
+    /// No version of Holdfast writes these bytes.
     #[error("event {id} cannot be decoded")]
     Malformed {
         id: EventId,
-        /// What the decoder says.
         #[source]
         source: postcard::Error,
     },

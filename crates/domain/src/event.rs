@@ -31,14 +31,13 @@ use std::{collections::BTreeSet, fmt, net::Ipv6Addr};
 /// An event and what is known about it. `id` and `epoch` come from the log, the rest is stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Envelope {
-    /// Its place in the one order.
+    /// The position of the event in the log.
     pub id: EventId,
     /// The authority that wrote it.
     pub epoch: Epoch,
     /// When, by the log's time: what a majority of clocks said, and never before the event before it. Only a
     /// correction sets that back; it has the time that it sets.
     pub at: Timestamp,
-    /// Who caused it.
     pub actor: Actor,
     /// The request that caused it, if there was one.
     pub request: Option<RequestId>,
@@ -46,11 +45,10 @@ pub struct Envelope {
     pub cause: Option<EventId>,
     /// Its place among the events of its subject: 1, 2, 3, …
     pub sequence: u64,
-    /// What happened.
     pub event: Event,
 }
 
-/// Who acts.
+/// The sender of a command, and so the cause of its events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Actor {
@@ -91,9 +89,9 @@ impl fmt::Display for Actor {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
-    /// Everything.
+    /// An owner has every permission.
     Owner,
-    /// Reads.
+    /// A viewer only reads.
     Viewer,
     /// Enrols one node, once; admits no member.
     Join,
@@ -105,7 +103,7 @@ pub enum Role {
     Admin,
     /// Apps, nodes and guarded acts.
     Operator,
-    /// Apps.
+    /// A developer works on apps.
     Developer,
     /// Reads what is done and by whom.
     Auditor,
@@ -154,7 +152,7 @@ pub enum Subject {
     Namespace(NamespaceId),
     Change(ChangeId),
     Webhook(WebhookId),
-    /// Those of this environment.
+    /// The secrets of this environment.
     Secrets(EnvId),
     Volume(VolumeId),
 }
@@ -184,7 +182,6 @@ impl Subject {
     }
 }
 
-/// All events.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Event {
@@ -221,7 +218,7 @@ pub enum Event {
     ReleaseAvailable {
         release: ReleaseId,
     },
-    /// It serves.
+    /// The release serves from now on.
     ReleasePromoted {
         release: ReleaseId,
     },
@@ -241,7 +238,7 @@ pub enum Event {
         deadline: Timestamp,
         attempts: u32,
     },
-    /// Its first instances are being placed.
+    /// The first instances of the deploy are being placed.
     DeployRolling {
         deploy: DeployId,
     },
@@ -253,7 +250,7 @@ pub enum Event {
     DeploySucceeded {
         deploy: DeployId,
     },
-    /// It was given up.
+    /// The deploy was given up.
     DeployFailed {
         deploy: DeployId,
         failure: DeployFailure,
@@ -311,14 +308,14 @@ pub enum Event {
     RouteActivated {
         route: RouteId,
     },
-    /// It leads to another process or port.
+    /// The route leads to another process or port.
     RouteTargetChanged {
         route: RouteId,
         process: Name,
         port: Name,
         proxy_protocol: ProxyProtocol,
     },
-    /// Its name or port is free.
+    /// The name or port of the route is free again.
     RouteRemoved {
         route: RouteId,
     },
@@ -331,7 +328,7 @@ pub enum Event {
         prefix: Ipv6Addr,
         join: TokenId,
     },
-    /// It takes instances.
+    /// The node takes instances.
     NodeActivated {
         node: NodeId,
     },
@@ -339,7 +336,7 @@ pub enum Event {
     NodeDraining {
         node: NodeId,
     },
-    /// Its leases stopped or came back.
+    /// The leases of the node stopped or came back.
     NodeHealthChanged {
         node: NodeId,
         health: NodeHealth,
@@ -421,7 +418,7 @@ pub enum Event {
         person: PersonId,
         hash: String,
     },
-    /// Its tokens end with it.
+    /// The tokens of the user end too.
     UserRemoved {
         person: PersonId,
     },
@@ -647,7 +644,6 @@ const fn kind_of(change: &Change) -> &'static str {
     }
 }
 
-/// Why a deploy was started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DeployKind {

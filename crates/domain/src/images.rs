@@ -64,7 +64,7 @@ impl ImageEvent {
         }
     }
 
-    /// Whose images it is about.
+    /// The app whose images the event is about.
     pub fn repository(&self, state: &State) -> Option<Repository> {
         let (Self::Pushed { org, app, .. } | Self::Removed { org, app, .. }) = self;
         Some(Repository { org: state.orgs.get(org)?.name.clone(), app: app.clone() })
@@ -76,7 +76,7 @@ impl ImageEvent {
 pub enum ImageCommand {
     /// Records an image that the servers have.
     Push(Repository, Push),
-    /// From the platform: removes what [`State::expired_images`] names.
+    /// The platform removes what [`State::expired_images`] names.
     Prune(Repository),
     /// Removes the image with this tag or digest, and the images of an index.
     Remove(Repository, String),
@@ -112,9 +112,8 @@ impl ImageRefusal {
 /// The images of one app.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppImages {
-    /// Manifests and indexes.
+    /// Both manifests and indexes are images here.
     pub images: OrdMap<Digest, Image>,
-    /// By name.
     pub tags: OrdMap<String, Tag>,
 }
 
@@ -123,7 +122,7 @@ pub struct AppImages {
 pub struct Image {
     /// The size of its blobs.
     pub size: ByteSize,
-    /// Who pushed it last.
+    /// The actor who pushed the image last.
     pub by: Actor,
     pub at: Timestamp,
     children: Vec<Digest>,
@@ -132,7 +131,6 @@ pub struct Image {
 /// A name for an image.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tag {
-    /// The image.
     pub digest: Digest,
     scopes: Vec<RoleScope>,
     at: Timestamp,

@@ -15,9 +15,9 @@ use serde::{Deserialize, Serialize};
 pub enum BackupNote {
     /// A backup was made, read back and found right, up to `event`.
     Made {
-        /// Its name in the store.
+        /// The name of the backup in the store.
         id: String,
-        /// The store.
+        /// The store that has the backup.
         place: String,
         /// The last event it has.
         event: EventId,
@@ -47,7 +47,6 @@ impl BackupNote {
         }
     }
 
-    /// Which step it is about.
     pub const fn step(&self) -> BackupStep {
         match self {
             Self::Made { .. } => BackupStep::Backup,
@@ -83,13 +82,13 @@ pub(crate) fn decide(state: &State, note: &BackupNote, context: &Context) -> Res
 /// The last backup that was made and read back.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupMade {
-    /// Its name in the store.
+    /// The name of the backup in the store.
     pub id: String,
-    /// The store.
+    /// The store that has the backup.
     pub place: String,
     /// The last event it has.
     pub event: EventId,
-    /// When that was noted.
+    /// The time at which the log recorded the backup.
     pub at: Timestamp,
 }
 
@@ -101,7 +100,7 @@ pub struct BackupDrilled {
     pub event: EventId,
     /// Over all events of the restored log, in hexadecimal.
     pub fingerprint: String,
-    /// When that was noted.
+    /// The time at which the log recorded the drill.
     pub at: Timestamp,
 }
 
@@ -109,18 +108,18 @@ pub struct BackupDrilled {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupFailed {
     pub why: String,
-    /// When that was noted.
+    /// The time at which the log recorded the failure.
     pub at: Timestamp,
-    /// When the step worked again.
+    /// The time at which the step worked again.
     pub over: Option<Timestamp>,
 }
 
 /// The backups of this log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backups {
-    /// The last backup.
+    /// The newest backup that was made.
     pub made: Option<BackupMade>,
-    /// The last drill.
+    /// The newest drill that passed.
     pub drilled: Option<BackupDrilled>,
     /// The last failure of each step.
     pub failed: OrdMap<BackupStep, BackupFailed>,

@@ -25,14 +25,14 @@ pub struct MicrovmCommand {
     pub org: OrgId,
     /// The environment, which need not exist; none for the whole org.
     pub env: Option<EnvLabel>,
-    /// What is required from now on.
+    /// The requirement that holds from now on.
     pub required: Option<MicroVm>,
 }
 
 /// A requirement of microVMs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Requirement {
-    /// What every new instance runs in.
+    /// Every new instance runs in such a microVM.
     pub microvm: MicroVm,
     /// The event that set it.
     pub since: EventId,

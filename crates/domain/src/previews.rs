@@ -47,7 +47,6 @@ impl Preview {
     }
 }
 
-/// Commands about previews.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PreviewCommand {
     /// Decides `apply`, whose environment must be new or a preview, and lets that expire after `lifetime`.

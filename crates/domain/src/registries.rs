@@ -37,7 +37,7 @@ impl RegistryEvent {
         }
     }
 
-    /// Whose login it is.
+    /// The org that the login belongs to.
     pub const fn org(&self) -> OrgId {
         match self {
             Self::LoggedIn { org, .. } | Self::LoggedOut { org, .. } => *org,
@@ -49,9 +49,16 @@ impl RegistryEvent {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RegistryCommand {
     /// Sets the login of an org at a registry.
-    LogIn { org: OrgId, registry: Arc<str>, username: Arc<str>, sealed: Sealed },
-    /// Removes it.
-    LogOut { org: OrgId, registry: Arc<str> },
+    LogIn {
+        org: OrgId,
+        registry: Arc<str>,
+        username: Arc<str>,
+        sealed: Sealed,
+    },
+    LogOut {
+        org: OrgId,
+        registry: Arc<str>,
+    },
 }
 
 /// Decides a command about logins.
@@ -83,11 +90,10 @@ pub(crate) fn decide(state: &State, command: &RegistryCommand) -> Result<Decisio
 /// The user that an org is at a registry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RegistryLogin {
-    /// What the registry calls it.
+    /// The user's name at the registry.
     pub username: Arc<str>,
     /// Its password, sealed for the org and the registry.
     pub sealed: Sealed,
-    /// Who set it.
     pub by: Actor,
     pub at: Timestamp,
 }

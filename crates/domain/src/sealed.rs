@@ -67,7 +67,7 @@ impl fmt::Debug for KeyName {
 pub struct Wrapped {
     /// The master key that opens it.
     pub by: KeyName,
-    /// The data key.
+    /// The encrypted data key.
     pub key: Sealed,
 }
 

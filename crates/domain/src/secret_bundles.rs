@@ -13,7 +13,6 @@ use std::{
     sync::Arc,
 };
 
-/// Events of secrets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SecretEvent {
@@ -75,9 +74,8 @@ pub const SECRET_VERSIONS: u32 = 50;
 pub struct SecretValue {
     /// The version that it came with.
     pub since: u32,
-    /// What opens with the environment's data key.
+    /// The data key of the environment decrypts the value.
     pub sealed: Sealed,
-    /// Who set it.
     pub by: Actor,
     pub at: Timestamp,
 }
@@ -85,9 +83,7 @@ pub struct SecretValue {
 /// One version of a bundle. Never changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BundleVersion {
-    /// Its values, by name.
     pub values: BTreeMap<SecretKey, SecretValue>,
-    /// Who made it.
     pub by: Actor,
     pub at: Timestamp,
     /// The event that made it.
@@ -99,11 +95,11 @@ pub struct BundleVersion {
 /// The secrets of one environment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bundle {
-    /// Its data key.
+    /// The data key of the environment.
     pub key: Wrapped,
     /// Its versions: the newest ones, and those that instances have.
     pub versions: BTreeMap<u32, Arc<BundleVersion>>,
-    /// Events so far.
+    /// The number of events about this bundle so far.
     pub sequence: u64,
 }
 
@@ -113,7 +109,6 @@ impl Bundle {
         self.versions.last_key_value().map_or(0, |(number, _)| *number)
     }
 
-    /// The newest version.
     pub fn current(&self) -> Option<&Arc<BundleVersion>> {
         self.versions.last_key_value().map(|(_, version)| version)
     }
@@ -126,12 +121,11 @@ impl Bundle {
     }
 }
 
-/// All secrets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Secrets {
     /// The cluster's own data key.
     pub own: Option<Wrapped>,
-    /// Those of environments.
+    /// The bundle of each environment that has secrets.
     pub bundles: OrdMap<EnvId, Arc<Bundle>>,
 }
 

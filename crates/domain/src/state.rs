@@ -50,11 +50,10 @@ use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// An organisation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Org {
     pub name: Name,
-    /// Events so far.
+    /// The number of events about this org so far.
     pub sequence: u64,
 }
 
@@ -94,7 +93,7 @@ pub struct State {
     pub route_keys: OrdMap<RouteMatch, RouteId>,
     pub env_routes: OrdSet<(EnvId, RouteId)>,
     pub host_names: crate::routes::owners::HostNames,
-    /// What an operator has set: see [`State::domain`].
+    /// The domain that an operator has set; see [`State::domain`].
     pub app_domain: Option<holdfast_types::HostName>,
     pub nodes: OrdMap<NodeId, Arc<Node>>,
     pub node_names: OrdMap<Name, NodeId>,
@@ -105,7 +104,7 @@ pub struct State {
     pub tokens: OrdMap<TokenId, Token>,
     pub token_hashes: OrdMap<[u8; 32], TokenId>,
     pub people: OrdMap<PersonId, Person>,
-    /// Those that are there.
+    /// The users that were not removed, by name.
     pub person_names: OrdMap<Name, PersonId>,
     /// Those of them that may log in by way of a provider.
     pub identities: OrdMap<Identity, PersonId>,
@@ -114,9 +113,9 @@ pub struct State {
     pub config: Config,
     pub webhooks: Webhooks,
     pub secrets: Secrets,
-    /// At registries.
+    /// The logins at image registries.
     pub logins: RegistryLogins,
-    /// What was pushed to the servers.
+    /// The images that were pushed to the servers.
     pub images: OrdMap<holdfast_types::registry::Repository, crate::images::AppImages>,
     pub certificates: Certificates,
     pub scheduler: Scheduler,
@@ -301,7 +300,7 @@ impl State {
         self.is_deleted(instance.env) || self.is_disabled(instance.node)
     }
 
-    /// `app/env`, for people.
+    /// Names an environment as `app/env`.
     pub fn env_label(&self, id: EnvId) -> String {
         let label = || {
             let env = self.envs.get(&id)?;

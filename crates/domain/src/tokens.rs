@@ -19,14 +19,12 @@ const SCOPES: usize = 32;
 /// A new token. The caller keeps the secret; the log gets its hash.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewToken {
-    /// What people call it.
     pub name: Name,
     /// SHA-256 of the secret.
     pub hash: [u8; 32],
     pub expires: Option<Timestamp>,
 }
 
-/// Commands about tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TokenCommand {
     /// A token of an org without a holder.
@@ -138,29 +136,26 @@ pub(crate) fn usable(state: &State, join: TokenId, role: Role, now: Timestamp) -
     }
 }
 
-/// A bearer token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {
     /// Its org; none for join tokens and nodes.
     pub org: Option<OrgId>,
-    /// What people call it.
     pub name: Name,
     /// Its highest role. A token of a user has no role above this one.
     pub role: Role,
-    /// What it may do where.
+    /// The roles of the token on its scopes.
     pub granted: Granted,
     /// The node whose credential it is.
     pub node: Option<NodeId>,
     /// SHA-256 of the secret.
     pub hash: [u8; 32],
-    /// When it was made.
     pub created: Timestamp,
     pub expires: Option<Timestamp>,
     /// Its user or program, if it has one.
     pub holder: Option<Holder>,
-    /// It was revoked, or used up.
+    /// Whether the token was revoked or used up.
     pub dead: bool,
-    /// Events so far.
+    /// The number of events about this token so far.
     pub sequence: u64,
 }
 

@@ -61,7 +61,7 @@ pub enum ChannelKind {
     Slack,
 }
 
-/// What a notification channel can report.
+/// The alerts that a notification channel can report.
 pub const ALERTS: [&str; 19] = [
     "deploy.failed",
     "backup.failed",
@@ -88,7 +88,7 @@ pub const ALERTS: [&str; 19] = [
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GivenUp {
     pub event: EventId,
-    /// How often it was sent.
+    /// The number of times that the message was sent.
     pub tries: u32,
     /// The error of the last attempt.
     pub why: Arc<str>,
@@ -119,7 +119,7 @@ pub enum WebhookEvent {
     Suspended { webhook: WebhookId, why: Arc<str> },
     /// Failed events are queued again, and the suspension ends. An automatic retry queues only the missed ones.
     Retried { webhook: WebhookId, by: Who },
-    /// It gets nothing any more.
+    /// The webhook gets no more messages.
     Deleted { webhook: WebhookId, by: Who },
     /// `url` is what users see of the target.
     ChannelCreated {
@@ -163,32 +163,55 @@ impl WebhookEvent {
     }
 }
 
-/// Commands about webhooks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WebhookCommand {
-    /// Creates a webhook.
-    Create { org: OrgId, name: Name, url: Arc<str>, kinds: Vec<Arc<str>>, below: Option<NamespacePath> },
+    Create {
+        org: OrgId,
+        name: Name,
+        url: Arc<str>,
+        kinds: Vec<Arc<str>>,
+        below: Option<NamespacePath>,
+    },
     /// Signs with the next key from now on.
-    ChangeKey { webhook: WebhookId },
+    ChangeKey {
+        webhook: WebhookId,
+    },
     /// Sends an event to see whether it arrives.
-    Test { webhook: WebhookId },
+    Test {
+        webhook: WebhookId,
+    },
     /// From the leader: which events were delivered or given up.
-    Serve { webhook: WebhookId, delivered: Vec<EventId>, given_up: Vec<GivenUp> },
+    Serve {
+        webhook: WebhookId,
+        delivered: Vec<EventId>,
+        given_up: Vec<GivenUp>,
+    },
     /// Sends what was given up again.
-    Retry { webhook: WebhookId },
-    /// Deletes a webhook.
-    Delete { webhook: WebhookId },
+    Retry {
+        webhook: WebhookId,
+    },
+    Delete {
+        webhook: WebhookId,
+    },
     /// Creates a notification channel.
-    CreateChannel { org: OrgId, name: Name, url: Arc<str>, alerts: Vec<Arc<str>>, channel: Channel },
+    CreateChannel {
+        org: OrgId,
+        name: Name,
+        url: Arc<str>,
+        alerts: Vec<Arc<str>>,
+        channel: Channel,
+    },
     /// Deletes a notification channel.
-    DeleteChannel { webhook: WebhookId, confirmed: Confirmed },
+    DeleteChannel {
+        webhook: WebhookId,
+        confirmed: Confirmed,
+    },
 }
 
 /// A webhook and its undelivered events.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Webhook {
     pub org: OrgId,
-    /// What people call it.
     pub name: Name,
     pub url: Arc<str>,
     /// The kinds or families of events that it receives; all if empty.
@@ -205,7 +228,7 @@ pub struct Webhook {
     pub in_a_row: u32,
     /// How many were forgotten before they could be sent: too many waited.
     pub forgotten: u64,
-    /// How many it got.
+    /// The number of messages that were delivered.
     pub delivered: u64,
     /// The last of them, and when it was recorded.
     pub last: Option<(EventId, Timestamp)>,
@@ -213,7 +236,7 @@ pub struct Webhook {
     pub suspended: Option<Arc<str>>,
     /// The event that last changed it.
     pub changed: EventId,
-    /// Events so far.
+    /// The number of events about this webhook so far.
     pub sequence: u64,
     /// Set for notification channels.
     pub channel: Option<Channel>,
@@ -278,16 +301,15 @@ impl Webhook {
     }
 }
 
-/// All webhooks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Webhooks {
-    /// Those that are there.
+    /// The webhooks that were not deleted.
     pub all: OrdMap<WebhookId, Arc<Webhook>>,
-    /// What each is called.
+    /// The webhook of each name in each org.
     pub names: OrdMap<(OrgId, Name), WebhookId>,
-    /// What each notification channel is called.
+    /// The notification channel of each name in each org.
     pub channels: OrdMap<(OrgId, Name), WebhookId>,
-    /// Whose each is or was.
+    /// The org of each webhook, also of deleted ones.
     pub owners: OrdMap<WebhookId, OrgId>,
 }
 

@@ -74,7 +74,7 @@ mod tests {
     use super::*;
     use crate::{ByteSize, Digest, DurationMs};
 
-    /// 2024-01-01, a Monday.
+    /// The day of 2024-01-01, which is a Monday.
     const START_DAY: u64 = 19_723;
 
     /// The backups of a volume, pruned after each one.

@@ -4,25 +4,23 @@ use crate::{Digest, DurationMs, HostPattern, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt};
 
-/// What a certificate says about itself.
+/// The facts that a certificate states about itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Facts {
     /// SHA-256 of the certificate in DER.
     pub fingerprint: Digest,
-    /// Its DNS names, sorted, at least one.
+    /// The DNS names are sorted, and there is at least one.
     pub names: Vec<HostPattern>,
     /// The issuer's organization and common name, as in `Let's Encrypt E6`.
     pub issuer: String,
-    /// When it begins to be valid.
     pub not_before: Timestamp,
-    /// When it expires.
     pub not_after: Timestamp,
     /// Its identifier for renewal information (RFC 9773, 4.1); `None` if it does not name its issuer's key.
     pub renewal_id: Option<String>,
 }
 
 impl Facts {
-    /// From its beginning to its end.
+    /// The time from the beginning of the validity to its end.
     pub const fn lifetime(&self) -> DurationMs {
         self.not_after.since(self.not_before)
     }
@@ -80,7 +78,7 @@ impl Renewal {
 /// One try to get a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Try {
-    /// When it ended.
+    /// The time at which the attempt ended.
     pub at: Timestamp,
     /// The URL of the CA's directory.
     pub directory: String,
@@ -88,10 +86,9 @@ pub struct Try {
     pub failure: Option<Failure>,
 }
 
-/// Why a try failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
-    /// Where to look.
+    /// The cause tells the user where to look.
     pub cause: Cause,
     /// For people, with the CA's error word for word. One line of at most `ACME_ERROR_BYTES` bytes.
     pub message: String,
@@ -128,7 +125,6 @@ pub struct Suggestion {
     pub explanation: Option<String>,
 }
 
-/// How a CA validates a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Validation {
@@ -136,7 +132,7 @@ pub enum Validation {
     Http,
     /// A TLS handshake on port 443.
     TlsAlpn,
-    /// A TXT record.
+    /// The CA looks up a TXT record.
     Dns,
 }
 

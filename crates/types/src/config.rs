@@ -111,7 +111,6 @@ impl ValueKind {
     pub const ALL: [Self; 7] =
         [Self::String, Self::Number, Self::Boolean, Self::Json, Self::Text, Self::Binary, Self::Secret];
 
-    /// Its display name.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::String => "string",

@@ -11,21 +11,19 @@ macro_rules! counter {
         pub struct $name(u64);
 
         impl $name {
-            /// Before the first.
+            /// The value before the first one that is counted.
             pub const ZERO: Self = Self(0);
             /// The counter at exactly this value.
             pub const fn new(value: u64) -> Self {
                 Self(value)
             }
-            /// The plain number.
             pub const fn get(self) -> u64 {
                 self.0
             }
-            /// The next one.
             pub const fn next(self) -> Self {
                 Self(self.0 + 1)
             }
-            /// This many further on.
+            /// The counter that is this many steps further on.
             pub const fn plus(self, count: u64) -> Self {
                 Self(self.0 + count)
             }

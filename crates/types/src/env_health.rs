@@ -10,12 +10,12 @@ pub enum EnvHealth {
     Healthy,
     /// A change is under way, and nothing has gone wrong.
     Deploying,
-    /// It serves, but something is broken.
+    /// The environment serves, but something is broken.
     Degraded,
     /// The server lacks the reports that would tell.
     #[default]
     Unknown,
-    /// It serves no one.
+    /// The environment serves no requests.
     Down,
 }
 

@@ -46,7 +46,6 @@ macro_rules! id {
                 Self(bits)
             }
 
-            /// All 128 bits.
             pub const fn as_u128(self) -> u128 {
                 self.0
             }
@@ -134,7 +133,6 @@ impl RequestId {
     pub const fn from_u128(bits: u128) -> Self {
         Self(RawRequestId::from_u128(bits))
     }
-    /// All 128 bits.
     pub const fn as_u128(self) -> u128 {
         self.0.as_u128()
     }

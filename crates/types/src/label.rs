@@ -34,7 +34,7 @@ pub fn parse_label(text: &str) -> Result<(Name, LabelValue), ParseError> {
     Ok((name.parse()?, value.parse()?))
 }
 
-/// Labels as `disk=ssd,zone=a`.
+/// Writes labels as in `disk=ssd,zone=a`.
 pub fn labels_text<'a>(labels: impl IntoIterator<Item = (&'a Name, &'a LabelValue)>) -> String {
     labels.into_iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(",")
 }

@@ -49,7 +49,7 @@ pub const SCHEMA: u32 = 1;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Manifest {
-    /// Which shape of manifest this is.
+    /// The version of the manifest's format.
     #[serde(default = "default_schema")]
     pub schema: u32,
     /// The app's name.
@@ -63,7 +63,7 @@ pub struct Manifest {
     /// Commands that run to their end: at a deploy, on a schedule, or on request.
     #[serde(default, skip_serializing_if = "is_default")]
     pub tasks: BTreeMap<Name, Task>,
-    /// Where connections come from.
+    /// The host names and ports through which connections reach the app.
     #[serde(default)]
     pub routes: Vec<Route>,
     /// Storage that outlives instances.
@@ -75,10 +75,10 @@ pub struct Manifest {
     /// Configuration that is rendered into instances.
     #[serde(default)]
     pub config: Config,
-    /// How deploys of this app go.
+    /// The strategy and the limits of the app's deploys.
     #[serde(default)]
     pub deploy: DeployPolicy,
-    /// Who else may connect to its instances.
+    /// The other environments that may connect to the app's instances.
     #[serde(default, skip_serializing_if = "is_default")]
     pub network: Network,
 }
@@ -88,7 +88,7 @@ pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// Which image to run.
+/// The image that the app runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Image {
@@ -114,7 +114,7 @@ pub struct Process {
     /// Soft share of processor time, in cores.
     #[serde(default = "default_cpu")]
     pub cpu: MilliCpu,
-    /// How many instances.
+    /// The number of instances of the process.
     #[serde(default = "default_replicas")]
     pub replicas: u32,
     /// Ports it listens on.
@@ -149,10 +149,10 @@ pub struct Process {
     /// Never two instances at once: the next starts only when the last one is known to have stopped.
     #[serde(default, skip_serializing_if = "is_default")]
     pub unique: bool,
-    /// On which nodes its instances run.
+    /// The rules for the nodes on which the process runs.
     #[serde(default, skip_serializing_if = "is_default")]
     pub placement: Placement,
-    /// Its own image, instead of the app's.
+    /// The image of this process, if it is not the app's.
     #[serde(default, skip_serializing_if = "is_default")]
     pub image: Option<String>,
     /// Processes that a deploy makes ready first. Restarts and boots do not wait for them.
@@ -184,7 +184,7 @@ pub struct Process {
     pub runtime: Runtime,
 }
 
-/// What an instance runs in.
+/// The kind of isolation that an instance runs in.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Runtime {
@@ -199,7 +199,7 @@ pub enum Runtime {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct File {
-    /// Its absolute path.
+    /// The absolute path of the file in the instance.
     pub path: String,
     /// Its text. `${secrets.NAME}` is replaced on the host.
     pub content: String,
@@ -214,7 +214,7 @@ impl Manifest {
         self.processes.get(name).or_else(|| Some(&self.tasks.get(name)?.process))
     }
 
-    /// What each process and each task runs.
+    /// Lists every process and every task with what it runs.
     pub fn workloads(&self) -> impl Iterator<Item = (&Name, &Process)> {
         self.processes.iter().chain(self.tasks.iter().map(|(name, task)| (name, &task.process)))
     }
@@ -321,9 +321,9 @@ impl Process {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Port {
-    /// What routes and probes call it.
+    /// The name by which routes and probes refer to the port.
     pub name: Name,
-    /// Where the process listens.
+    /// The number of the port on which the process listens.
     pub port: u16,
     /// The version of HTTP that edges speak to it; absent means HTTP/1.1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -346,19 +346,19 @@ pub enum HttpVersion {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Health {
-    /// How to ask.
+    /// The way in which the probe checks the instance.
     #[serde(rename = "type")]
     pub kind: HealthKind,
     /// The name of the port to ask; none for `exec`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<Name>,
-    /// For `http`: the path.
+    /// The path that an `http` probe requests.
     #[serde(default)]
     pub path: Option<String>,
     /// For `http`: the name in the `Host` header; absent means that of a route to the port, else the address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host: Option<String>,
-    /// For `http`: more headers.
+    /// More headers for the request of an `http` probe.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub headers: BTreeMap<String, String>,
     /// For `http`: whether the request goes over TLS. Certificates are not checked.
@@ -372,10 +372,10 @@ pub struct Health {
     /// For `exec`: a program in the instance that ends with 0 if it is ready.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub command: Vec<String>,
-    /// Between two probes.
+    /// The time between two probes.
     #[serde(default = "default_interval")]
     pub interval: DurationMs,
-    /// How long one probe may take.
+    /// The longest time that one probe may take.
     #[serde(default = "default_timeout")]
     pub timeout: DurationMs,
     /// How long a fresh instance may take to become ready.
@@ -419,7 +419,7 @@ fn default_grace() -> DurationMs {
     DurationMs::from_secs(10)
 }
 
-/// How a probe asks.
+/// The way in which a probe checks an instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum HealthKind {
@@ -435,14 +435,14 @@ pub enum HealthKind {
     None,
 }
 
-/// How an HTTP probe connects.
+/// The scheme with which an HTTP probe connects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Scheme {
-    /// In plain text.
+    /// The probe connects without TLS.
     #[default]
     Http,
-    /// Over TLS.
+    /// The probe connects over TLS.
     Https,
 }
 
@@ -465,12 +465,12 @@ pub struct Secrets {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// Where they are, in the app's org.
+    /// The paths of the namespaces, in the app's org.
     #[serde(default)]
     pub namespaces: Vec<NamespacePath>,
 }
 
-/// How deploys of an app go.
+/// The strategy and the limits of an app's deploys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DeployPolicy {
@@ -494,7 +494,7 @@ pub struct DeployPolicy {
     pub keep_images: u32,
 }
 
-/// In which order a deploy replaces instances.
+/// The order in which a deploy replaces instances.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Strategy {

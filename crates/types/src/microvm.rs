@@ -8,7 +8,7 @@ const GUEST_MIB: u64 = 80;
 /// What QEMU needs beside the guest. Measured with QEMU 7.2: up to 95 MiB, most of it translated code.
 const QEMU_MIB: u64 = 128;
 
-/// How an instance runs in a microVM.
+/// The settings of an instance that runs in a microVM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MicroVm {
     /// False if an operator requires KVM. Then a node that emulates does not start it.

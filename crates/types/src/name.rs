@@ -2,13 +2,12 @@
 
 use std::borrow::Cow;
 
-/// Why a text cannot be parsed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not a valid {what}: {why}")]
 pub struct ParseError {
     /// The wanted type, for people.
     pub what: &'static str,
-    /// What was given, cut to 80 characters.
+    /// The text that was given, cut to 80 characters.
     pub text: String,
     /// The rule it breaks.
     pub why: &'static str,
@@ -55,7 +54,6 @@ macro_rules! checked_text {
         pub struct $name(pub(crate) std::sync::Arc<str>);
 
         impl $name {
-            /// The text itself.
             pub fn as_str(&self) -> &str {
                 &self.0
             }
@@ -202,7 +200,6 @@ impl HostName {
         Self::from_wire(&to_ascii(text.into()))
     }
 
-    /// `localhost`.
     pub fn localhost() -> Self {
         Self("localhost".into())
     }

@@ -52,7 +52,7 @@ pub struct Announcement {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peer {
     pub name: Name,
-    /// Its own address in the overlay: `PREFIX::1`.
+    /// The peer's own address in the overlay, which is `PREFIX::1`.
     pub address: Ipv6Addr,
     /// The networks that are routed to it, in CIDR notation.
     pub prefixes: Vec<String>,
@@ -74,13 +74,12 @@ pub struct OverlayPlan {
     pub cluster: String,
     /// The generation of that log's last adoption; zero if there was none.
     pub adopted: Generation,
-    /// How new it is.
     pub generation: Generation,
     /// The node itself, as its peers know it.
     pub own: Peer,
     /// Whether the node is to replace its key.
     pub is_key_retired: bool,
-    /// All other nodes.
+    /// Every other node is a peer.
     pub peers: BTreeMap<NodeId, Peer>,
 }
 

@@ -79,7 +79,6 @@ impl Adoption {
     }
 }
 
-/// Why a plan cannot replace another one.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Misfit {
     /// Another log made it, which has not adopted the plan that is held.

@@ -26,7 +26,7 @@ pub const FIRST_BYTE: u8 = SIGNATURE[0];
 /// A header that was received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// Its bytes.
+    /// The length of the header in bytes.
     pub length: usize,
     /// The client, and the address that it connected to. `None` for the sender's own connections, such as health checks.
     pub addresses: Option<(SocketAddr, SocketAddr)>,
@@ -37,9 +37,9 @@ pub struct Header {
 /// Why some bytes do not begin with a header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NoHeader {
-    /// They are of another protocol.
+    /// The bytes are of another protocol.
     Absent,
-    /// More are needed.
+    /// More bytes are needed to decide.
     Incomplete,
     /// They begin like one, but are malformed or too long.
     Invalid,

@@ -35,7 +35,7 @@ pub enum Resource {
 pub type Amounts = BTreeMap<Resource, u64>;
 
 impl Resource {
-    /// Those that add up over environments.
+    /// The resources that add up over environments.
     pub const SUMMED: [Self; 3] = [Self::Memory, Self::VolumeSpace, Self::Instances];
 
     /// An amount as a manifest has it: `256Mi`, `0.5`, `3`.

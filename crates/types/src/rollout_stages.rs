@@ -32,7 +32,6 @@ pub struct RolloutStage {
 pub struct Stages(Arc<[RolloutStage]>);
 
 impl Stages {
-    /// In order.
     pub fn as_slice(&self) -> &[RolloutStage] {
         &self.0
     }

@@ -28,24 +28,22 @@ pub enum Attached {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
-    /// Its program exited with 0 by itself.
+    /// The program exited with 0 by itself.
     Succeeded,
     /// Its program ended in another way, or was never started.
     Failed,
     /// Its program may have run, and its end is not known.
     Unknown,
-    /// Its scheduled instant has passed without it.
+    /// The scheduled instant has passed without a run.
     Missed,
 }
 
 /// How a run ended. Stored in events: its shape must not change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunEnd {
-    /// The verdict.
     pub outcome: Outcome,
     /// The exit status of its program, if that is known; 128 plus the signal if it was killed.
     pub code: Option<i32>,
-    /// Details for users.
     pub detail: String,
 }
 

@@ -7,7 +7,7 @@
 use crate::SecretKey;
 use std::collections::BTreeMap;
 
-/// Where instances find it.
+/// The path at which instances find the file.
 pub const PATH: &str = "/run/secrets/platform.env";
 
 /// Writes the file. Values have no zero byte: they were refused.

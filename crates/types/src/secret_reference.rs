@@ -12,7 +12,7 @@
 use crate::SecretKey;
 use std::collections::BTreeMap;
 
-/// What follows the `$` of a reference.
+/// The text that follows the `$` of a reference.
 const OPEN: &str = "{secrets.";
 /// A shorter value is not redacted: it would match ordinary output, which gives it away.
 const REDACTED_BYTES_MIN: usize = 6;

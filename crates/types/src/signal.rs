@@ -8,7 +8,7 @@ use std::{fmt, str::FromStr};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StopSignal(u8);
 
-/// From `signal(7)`; numbers of x86 and Arm.
+/// The names are from `signal(7)`, with the numbers of x86 and Arm.
 #[rustfmt::skip]
 const NAMES: [(&str, u8); 33] = [
     ("HUP", 1), ("INT", 2), ("QUIT", 3), ("ILL", 4), ("TRAP", 5), ("ABRT", 6), ("BUS", 7), ("FPE", 8), ("KILL", 9),
@@ -27,7 +27,7 @@ impl StopSignal {
     /// The signal that kills a program.
     pub const KILL: Self = Self(9);
 
-    /// Its number in the kernel.
+    /// The number of the signal in the kernel.
     pub const fn number(self) -> i32 {
         self.0 as i32
     }

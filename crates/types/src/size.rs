@@ -17,7 +17,6 @@ impl ByteSize {
     pub const fn from_bytes(bytes: u64) -> Self {
         Self(bytes)
     }
-    /// This many mebibytes.
     pub const fn from_mib(mib: u64) -> Self {
         Self(mib << 20)
     }
@@ -95,7 +94,6 @@ impl MilliCpu {
     pub const fn new(milli: u32) -> Self {
         Self(milli)
     }
-    /// The thousandths.
     pub const fn get(self) -> u32 {
         self.0
     }

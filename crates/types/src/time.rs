@@ -12,11 +12,11 @@ pub struct Timestamp(u64);
 impl Timestamp {
     /// The start of 1970.
     pub const ZERO: Self = Self(0);
-    /// From milliseconds since 1970.
+    /// Takes milliseconds since 1970.
     pub const fn from_ms(ms: u64) -> Self {
         Self(ms)
     }
-    /// Milliseconds since 1970.
+    /// The time in milliseconds since 1970.
     pub const fn as_ms(self) -> u64 {
         self.0
     }
@@ -62,14 +62,12 @@ pub struct DurationMs(u64);
 const UNITS: [(&str, u64); 5] = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)];
 
 impl DurationMs {
-    /// This many milliseconds.
     pub const fn from_ms(ms: u64) -> Self {
         Self(ms)
     }
     pub const fn from_secs(seconds: u64) -> Self {
         Self(seconds * 1000)
     }
-    /// The milliseconds.
     pub const fn as_ms(self) -> u64 {
         self.0
     }

@@ -13,10 +13,10 @@ pub struct InstanceUsage {
     pub cpu_millicores: u64,
     /// CPU time so far.
     pub cpu_ms: u64,
-    /// From the network so far, without loopback.
+    /// The bytes received from the network so far, without loopback.
     pub received_bytes: u64,
-    /// To the network so far, without loopback.
+    /// The bytes sent to the network so far, without loopback.
     pub sent_bytes: u64,
-    /// What it has written over its image.
+    /// The bytes that the instance has written over its image.
     pub scratch_bytes: u64,
 }

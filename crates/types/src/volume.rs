@@ -37,10 +37,9 @@ impl Mount {
     }
 }
 
-/// How an instance mounts a shared volume.
+/// The options with which an instance mounts a shared volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sharing {
-    /// It cannot write there.
     pub read_only: bool,
     /// The directory that it gets, relative to the top of the volume.
     pub subdir: Option<String>,
@@ -51,13 +50,11 @@ pub struct Sharing {
 /// One volume in the plan of its node. A volume that is missing from a plan is left alone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumePlan {
-    /// Its environment.
     pub env: EnvId,
     /// For people: `ORG/APP/ENV/NAME`, with `.N` after the name for replicas other than the first.
     pub label: String,
-    /// What is wanted of it.
     pub desired: DesiredVolume,
-    /// Its size. It never falls.
+    /// The size of a volume never falls.
     pub size: ByteSize,
     /// What it is first filled with. `None` once it was reported ready: it is never made again, empty or otherwise.
     pub origin: Option<Origin>,
@@ -66,9 +63,8 @@ pub struct VolumePlan {
     /// Without a writer: the instances that may start with it together, when no process of a writer has it any more.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sharers: Vec<InstanceId>,
-    /// How snapshots are made consistent.
     pub snapshot: SnapshotPolicy,
-    /// When it is backed up and verified.
+    /// The schedule by which the volume is backed up and verified.
     pub backup: Option<BackupPolicy>,
     /// Requested actions without a result yet, by their numbers, which rise from 1.
     pub tasks: BTreeMap<u64, Task>,
@@ -87,11 +83,11 @@ impl VolumePlan {
     }
 }
 
-/// What is wanted of a volume.
+/// The state that the control plane wants a volume to have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DesiredVolume {
-    /// It exists and may be used.
+    /// The volume exists and may be used.
     Active,
     /// It was replaced by a restore. Its data and snapshots are kept, and nothing writes to it or backs it up again.
     Fenced,
@@ -99,16 +95,15 @@ pub enum DesiredVolume {
     Deleted,
 }
 
-/// What a new volume is filled with.
+/// The content that a new volume is filled with.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Origin {
-    /// Nothing.
     Empty,
     /// A snapshot of another volume on the same node.
     Snapshot {
         volume: VolumeId,
-        /// [`Snapshot::number`].
+        /// The [`Snapshot::number`] of the snapshot.
         number: u32,
     },
     Backup {
@@ -125,11 +120,9 @@ pub enum Origin {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Task {
-    /// Take a snapshot.
     Snapshot,
     /// Delete the snapshot with this number.
     DeleteSnapshot(u32),
-    /// Make a backup.
     Backup,
     /// Restore the newest backup aside and check it.
     Verify,
@@ -145,7 +138,7 @@ pub struct VolumeReport {
     pub size: ByteSize,
     /// Why it has not grown to the planned size.
     pub grow_error: Option<String>,
-    /// Its snapshots, oldest first.
+    /// The snapshots are ordered oldest first.
     pub snapshots: Vec<Snapshot>,
     /// Its backups, oldest first. Older ones may be in a repository that it has left.
     pub backups: Vec<Backup>,
@@ -166,12 +159,12 @@ pub struct VolumeReport {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Condition {
-    /// It is being created or restored.
+    /// The volume is being created or restored.
     #[default]
     Creating,
     /// It could not be created or restored, for this reason. The agent tries again.
     Failed(String),
-    /// It can be used.
+    /// The volume can be used.
     Ready,
     /// Its file system is damaged or gone, as this text says. It is kept as it is, and not mounted again.
     Damaged(String),
@@ -190,7 +183,7 @@ pub struct Snapshot {
     pub before_release: Option<u32>,
     /// The room that is reserved for it.
     pub size: ByteSize,
-    /// How long writers had to wait.
+    /// The time for which writers had to wait.
     pub pause: DurationMs,
 }
 
@@ -205,9 +198,8 @@ pub struct Backup {
     pub at: Timestamp,
     /// The size of the volume then.
     pub size: ByteSize,
-    /// What it added to the repository.
+    /// The amount that the backup added to the repository.
     pub added: ByteSize,
-    /// How long it took.
     pub took: DurationMs,
     /// The hash of the image's content.
     pub content: Digest,
@@ -218,7 +210,7 @@ pub struct Backup {
 /// A restore aside, whose hash and file system were checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proof {
-    /// When it ended.
+    /// The time at which the verification ended.
     pub at: Timestamp,
     /// How long the restore took, without the checks.
     pub restored_in: DurationMs,
@@ -226,11 +218,10 @@ pub struct Proof {
     pub with_command: bool,
 }
 
-/// Something that failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
     pub at: Timestamp,
-    /// Why, for people.
+    /// The reason for the failure, for users.
     pub error: String,
 }
 
@@ -239,13 +230,12 @@ pub struct Failure {
 pub struct Handover {
     /// The instance that got it.
     pub to: InstanceId,
-    /// When that was ready.
+    /// The time at which the new writer was ready.
     pub at: Timestamp,
     /// From the old instance's stop signal until the new one was ready.
     pub gap: DurationMs,
 }
 
-/// How a task ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TaskResult {
@@ -253,7 +243,7 @@ pub enum TaskResult {
     Snapshot(u32),
     /// The backup with this id was made or verified.
     Backup(String),
-    /// It failed, for this reason.
+    /// The task failed for this reason.
     Failed(String),
 }
 
@@ -268,14 +258,14 @@ pub struct NodeVolumes {
     pub usage: BTreeMap<VolumeId, Usage>,
 }
 
-/// How full a volume is.
+/// The space and the inodes that a volume uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
-    /// What its files take.
+    /// The space that the files take.
     pub used: ByteSize,
-    /// What can still be written.
+    /// The space that can still be written.
     pub free: ByteSize,
-    /// Its files, directories and links.
+    /// The number of files, directories and links.
     #[serde(default)]
     pub inodes_used: u64,
     /// How many more of them it can have. Both are 0 from an agent that does not measure them.
@@ -376,7 +366,7 @@ pub struct RepositoryAccess {
     /// The URL of the repository that new backups go to.
     pub repository: String,
     pub password: String,
-    /// As [`BackupStore::variables`].
+    /// The variables come from [`BackupStore::variables`].
     pub variables: BTreeMap<String, String>,
     /// While the volume is restored: the passwords that the repository of its origin may have.
     #[serde(default)]

@@ -35,13 +35,13 @@ pub enum DeployWait {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "state", rename_all = "snake_case")]
 pub enum TaskWait {
-    /// Its run is about to be created.
+    /// The run of the task is about to be created.
     Due,
     /// It starts when another process or task is ready.
     Dependency {
         on: Name,
     },
-    /// Its run cannot be placed or started.
+    /// The run of the task cannot be placed or started.
     Blocked {
         run: InstanceId,
         detail: String,

@@ -7,7 +7,7 @@ use crate::{
 use holdfast_types::{AppId, DeployId, EnvId};
 
 impl Content {
-    /// What an environment declares, serves and routes.
+    /// Lists what an environment declares, serves and routes.
     pub fn of_env(state: &State, id: EnvId) -> Self {
         let mut content = Self::default();
         if let Some(env) = state.envs.get(&id) {

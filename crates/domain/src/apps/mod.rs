@@ -12,7 +12,14 @@ use holdfast_types::{AppId, EnvId};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AppCommand {
     /// Deletes an app with its environments.
-    Delete { app: AppId, shown: Content, confirmed: Option<Confirmed> },
-    /// Deletes an environment.
-    DeleteEnvironment { env: EnvId, shown: Content, confirmed: Option<Confirmed> },
+    Delete {
+        app: AppId,
+        shown: Content,
+        confirmed: Option<Confirmed>,
+    },
+    DeleteEnvironment {
+        env: EnvId,
+        shown: Content,
+        confirmed: Option<Confirmed>,
+    },
 }

@@ -8,13 +8,12 @@ use holdfast_types::{AppId, EnvId, Name, OrgId};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// An app.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct App {
     pub org: OrgId,
-    /// Its name, unique in the org.
+    /// The name is unique in the org.
     pub name: Name,
-    /// Events so far.
+    /// The number of events about this app so far.
     pub sequence: u64,
 }
 

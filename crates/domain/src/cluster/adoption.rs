@@ -53,16 +53,15 @@ pub enum PlanOrigin {
     Own,
     /// An adopted log made it: the newest plan replaces it.
     Adopted,
-    /// Neither made it.
+    /// Neither this log nor an adopted one made the plan.
     Foreign(ForeignReason),
 }
 
-/// Why a plan is foreign.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ForeignReason {
     /// Another log made it.
     OtherLog,
-    /// It is newer than this log.
+    /// The plan is newer than this log.
     Ahead,
     /// Its event has another epoch here: the log lost that event, and has grown since.
     Branch,

@@ -11,9 +11,8 @@ use holdfast_types::{InstanceId, Name, NodeId, RequestId, Timestamp};
 /// A member to be.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewMember {
-    /// What people call it.
     pub name: Name,
-    /// Where other members reach it: `host:port`.
+    /// Other members reach the new one at this `host:port`.
     pub peer: String,
     /// The URL where people reach its API; empty if they cannot.
     pub api: String,
@@ -26,7 +25,7 @@ pub struct NewMember {
 pub struct Spent {
     /// All that were born at `since` or later.
     pub ids: Vec<RequestId>,
-    /// See `ids`.
+    /// The earliest time of birth that `ids` covers.
     pub since: Timestamp,
     /// The request horizon when they were collected.
     pub horizon: Timestamp,

@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 /// A node that has, or had, a copy of the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberState {
-    /// Its name, unique among present members.
+    /// The name is unique among present members.
     pub name: Name,
-    /// Where other members reach it: `host:port`.
+    /// Other members reach this one at this `host:port`.
     pub peer: String,
     /// The URL where people reach its API; empty if they cannot.
     pub api: String,
@@ -22,7 +22,7 @@ pub struct MemberState {
     pub admitted: EventId,
     /// The event that removed it, after which it is remembered so that its id is never used again.
     pub removed: Option<EventId>,
-    /// Events so far.
+    /// The number of events about this member so far.
     pub sequence: u64,
 }
 

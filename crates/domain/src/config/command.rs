@@ -9,7 +9,6 @@ use std::{collections::BTreeSet, sync::Arc};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Edit {
     pub key: ConfigKey,
-    /// Its new value.
     pub put: Put,
     /// What it must be now, or the command is rejected.
     pub expect: Option<Expect>,
@@ -22,13 +21,13 @@ pub enum Expect {
     Version(u32),
     /// Its effective value, own or inherited, was published by one of these events.
     Event(Vec<EventId>),
-    /// It has an effective value.
+    /// The key has an effective value.
     Something,
-    /// It has no effective value.
+    /// The key has no effective value.
     Nothing,
 }
 
-/// Where a namespace is to inherit from.
+/// The namespace that another one is to inherit from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Inherits {
     /// The parent path's namespace, if there is one.
@@ -40,12 +39,11 @@ pub enum Inherits {
 /// do not undo each other's change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NamespaceChange {
-    /// Where it is to inherit from.
     pub inherits: Option<Inherits>,
     pub description: Option<Arc<str>>,
     /// Settings that it is to have.
     pub settings: Option<Arc<Settings>>,
-    /// Who is to write in it.
+    /// The users and roles that are to write in the namespace.
     pub writers: Option<Reviewers>,
     /// Settings that it is to inherit again.
     pub inherit: BTreeSet<Setting>,
@@ -53,10 +51,8 @@ pub struct NamespaceChange {
     pub expect: Option<Vec<EventId>>,
 }
 
-/// Commands about configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ConfigCommand {
-    /// Creates a namespace.
     CreateNamespace {
         org: OrgId,
         path: NamespacePath,
@@ -66,7 +62,10 @@ pub enum ConfigCommand {
         writers: Option<Reviewers>,
     },
     /// Changes settings of a namespace.
-    SetNamespace { namespace: NamespaceId, change: NamespaceChange },
+    SetNamespace {
+        namespace: NamespaceId,
+        change: NamespaceChange,
+    },
     /// Sets or removes a JSON Schema. If existing values violate it, it needs a confirmation. `expect` is as in
     /// [`NamespaceChange`].
     SetSchema {
@@ -76,25 +75,61 @@ pub enum ConfigCommand {
         forced: Option<(Content, Confirmed)>,
     },
     /// Needs a confirmation unless the namespace is empty.
-    DeleteNamespace { namespace: NamespaceId, shown: Content, confirmed: Option<Confirmed> },
+    DeleteNamespace {
+        namespace: NamespaceId,
+        shown: Content,
+        confirmed: Option<Confirmed>,
+    },
     /// All or nothing, where direct writes are allowed.
-    Write { namespace: NamespaceId, edits: Vec<Edit>, note: Arc<str> },
-    /// Drafts a change.
-    Draft { namespace: NamespaceId, title: Arc<str>, edits: Vec<Edit> },
+    Write {
+        namespace: NamespaceId,
+        edits: Vec<Edit>,
+        note: Arc<str>,
+    },
+    Draft {
+        namespace: NamespaceId,
+        title: Arc<str>,
+        edits: Vec<Edit>,
+    },
     /// A step of a change that is there.
-    Change { change: ChangeId, step: ChangeStep },
+    Change {
+        change: ChangeId,
+        step: ChangeStep,
+    },
     /// Like [`Self::Write`], rolled out in these stages instead of those of the namespace; at once if there
     /// are none.
-    WriteInStages { namespace: NamespaceId, edits: Vec<Edit>, note: Arc<str>, stages: Stages },
+    WriteInStages {
+        namespace: NamespaceId,
+        edits: Vec<Edit>,
+        note: Arc<str>,
+        stages: Stages,
+    },
     /// The default stages of rollouts; inherited if none are given. `expect` is as in [`NamespaceChange`].
-    SetStages { namespace: NamespaceId, stages: Option<Stages>, expect: Option<Vec<EventId>> },
+    SetStages {
+        namespace: NamespaceId,
+        stages: Option<Stages>,
+        expect: Option<Vec<EventId>>,
+    },
     /// Moves, pauses or ends a rollout.
-    Rollout { namespace: NamespaceId, release: u32, step: RolloutStep },
+    Rollout {
+        namespace: NamespaceId,
+        release: u32,
+        step: RolloutStep,
+    },
     /// The write, if other keys of the namespace have these versions; zero for no value.
-    OnlyIf { namespace: NamespaceId, versions: Vec<(ConfigKey, u32)>, write: Box<ConfigCommand> },
+    OnlyIf {
+        namespace: NamespaceId,
+        versions: Vec<(ConfigKey, u32)>,
+        write: Box<ConfigCommand>,
+    },
     /// A secret is about to be shown to a user who asked for it in `namespace`. `from` is where its value is
     /// set.
-    Reveal { namespace: NamespaceId, key: ConfigKey, from: NamespaceId, version: u32 },
+    Reveal {
+        namespace: NamespaceId,
+        key: ConfigKey,
+        from: NamespaceId,
+        version: u32,
+    },
 }
 
 /// Steps of a rollout.
@@ -102,37 +137,56 @@ pub enum ConfigCommand {
 pub enum RolloutStep {
     /// To the stage after `stage`; after the last one, to all clients.
     Promote { stage: u8 },
-    /// To all clients now.
+    /// Gives the release to all clients now.
     Finish,
-    /// No automatic promotion.
+    /// Stops automatic promotion.
     Pause { why: Arc<str> },
-    /// Automatic promotion again.
+    /// Resumes automatic promotion.
     Resume,
     /// Back to the previous values, for all clients at once.
     Abort { why: Arc<str> },
 }
 
-/// What can be done with a change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ChangeStep {
     /// `rebase` bases all edits on the current versions.
-    Edit { title: Option<Arc<str>>, edits: Vec<Edit>, drop: Vec<ConfigKey>, rebase: bool },
+    Edit {
+        title: Option<Arc<str>>,
+        edits: Vec<Edit>,
+        drop: Vec<ConfigKey>,
+        rebase: bool,
+    },
     /// Submits the change to reviewers.
     Submit,
-    Comment { text: Arc<str> },
+    Comment {
+        text: Arc<str>,
+    },
     /// Names the reviewed revision and its content hash.
-    Approve { revision: u32, hash: [u8; 32] },
-    Reject { revision: u32, reason: Arc<str> },
-    /// Gives it up.
-    Withdraw { reason: Arc<str> },
+    Approve {
+        revision: u32,
+        hash: [u8; 32],
+    },
+    Reject {
+        revision: u32,
+        reason: Arc<str>,
+    },
+    Withdraw {
+        reason: Arc<str>,
+    },
     /// Sets the publication time, or cancels it.
-    Schedule { at: Option<Timestamp> },
-    /// Publishes it now.
+    Schedule {
+        at: Option<Timestamp>,
+    },
     Publish,
     /// In these stages instead of those of the namespace; at once if there are none.
-    PublishInStages { stages: Stages },
+    PublishInStages {
+        stages: Stages,
+    },
     /// Without approvals; the confirmation holds the reason.
-    BreakGlass { shown: Content, confirmed: Confirmed },
-    /// From the reconciler: its time has come.
+    BreakGlass {
+        shown: Content,
+        confirmed: Confirmed,
+    },
+    /// The reconciler publishes a change whose scheduled time has come.
     PublishDue,
 }

@@ -4,7 +4,7 @@ use crate::{confirmation::Content, state::State};
 use holdfast_types::{ChangeId, NamespaceId, hex};
 
 impl Content {
-    /// What a namespace of configuration has.
+    /// Lists what a configuration namespace contains.
     pub fn of_namespace(state: &State, id: NamespaceId) -> Self {
         let mut content = Self::default();
         if let Some(namespace) = state.config.namespaces.get(&id) {
@@ -16,7 +16,7 @@ impl Content {
         content
     }
 
-    /// What a change of configuration would publish.
+    /// Lists what a configuration change would publish.
     pub fn of_change(state: &State, id: ChangeId) -> Self {
         let mut content = Self::default();
         if let Some(change) = state.config.changes.get(&id) {

@@ -19,7 +19,6 @@ pub enum Who {
     Person(PersonId),
     /// A program, or a token without a user.
     Token(TokenId),
-    /// The platform itself.
     Platform,
 }
 
@@ -33,12 +32,12 @@ impl fmt::Display for Who {
     }
 }
 
-/// What an edit does with a key.
+/// The effect of an edit on a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Put {
     Set(Arc<Value>),
-    /// It has none, and none is inherited.
+    /// The key has no value, and inherits none.
     Delete,
     /// Its own value is removed, and the inherited one is effective again.
     Inherit,
@@ -51,14 +50,12 @@ pub struct Based {
     pub key: ConfigKey,
     /// The version it was looked at in.
     pub base: u32,
-    /// Its new value.
     pub put: Put,
 }
 
 /// The reviewers or writers of a namespace: users with one of these roles, and the users named.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reviewers {
-    /// Roles of people.
     pub roles: BTreeSet<Role>,
     /// Members of the org.
     pub people: BTreeSet<PersonId>,
@@ -69,11 +66,11 @@ pub struct Reviewers {
 pub struct Settings {
     /// Whether values may be written without a change that was reviewed.
     pub direct: Option<bool>,
-    /// How many approvals a change needs.
+    /// The number of approvals that a change needs.
     pub approvals: Option<u8>,
     /// Whether only users may approve, and never their own changes.
     pub four_eyes: Option<bool>,
-    /// Who approves and publishes.
+    /// The users and roles that approve and publish changes.
     pub reviewers: Option<Reviewers>,
     /// The maximum number of values.
     pub entries: Option<u32>,
@@ -115,22 +112,20 @@ impl Settings {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Stage {
-    /// It is being written.
+    /// The change is still being written.
     Draft,
-    /// It waits for reviewers.
+    /// The change waits for reviewers.
     InReview,
     /// It has the approvals it needs, as it stands.
     Approved,
     /// A reviewer rejected it; it can be edited and submitted again.
     Rejected,
-    /// It is a release.
+    /// The change has become a release.
     Published,
-    /// Given up.
     Withdrawn,
 }
 
 impl Stage {
-    /// As people read it.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Draft => "draft",
@@ -143,7 +138,6 @@ impl Stage {
     }
 }
 
-/// Events of configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ConfigEvent {
@@ -155,7 +149,7 @@ pub enum ConfigEvent {
         description: Arc<str>,
         settings: Arc<Settings>,
     },
-    /// Its parent, description or settings were set.
+    /// The parent, description or settings of a namespace were set.
     NamespaceSet {
         namespace: NamespaceId,
         parent: Option<NamespaceId>,

@@ -6,15 +6,15 @@ use holdfast_types::NamespaceId;
 /// The review rules of a namespace, each from the nearest namespace that sets it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Rules {
-    /// Where it inherits from.
+    /// The namespace that this one inherits from.
     pub(crate) parent: Option<NamespaceId>,
     /// Whether values may be written directly. The default is yes if no review is required.
     pub(crate) direct: bool,
-    /// How many approvals a change needs.
+    /// The number of approvals that a change needs.
     pub(crate) approvals: u8,
     /// Whether only users may approve, and never their own changes.
     pub(crate) four_eyes: bool,
-    /// Who approves and publishes.
+    /// The users and roles that approve and publish changes.
     pub(crate) reviewers: Reviewers,
 }
 

@@ -57,16 +57,15 @@ const MESSAGE_CHARS: usize = 300;
 pub struct SchemaError {
     /// A JSON pointer into it, or a line and column.
     pub location: String,
-    /// What is wrong there.
     pub why: String,
 }
 
 /// A value that a schema forbids.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Whose value.
+    /// The key whose value violates the schema.
     pub key: ConfigKey,
-    /// What the schema says.
+    /// The message of the schema's validator.
     pub why: String,
 }
 
@@ -99,14 +98,14 @@ struct Compiled {
     validator: Validator,
     /// The cost for each key that the schema names.
     own: BTreeMap<String, Cost>,
-    /// What it takes for every key.
+    /// The cost that validating any key has.
     common: Cost,
 }
 
 /// The cost of validating a value.
 #[derive(Clone, Copy, Debug, Default)]
 struct Cost {
-    /// For each part of it.
+    /// The steps for each part of a value.
     steps: usize,
     /// The cost per character: the positions of all patterns.
     pattern_size: usize,
@@ -131,7 +130,7 @@ impl Cost {
 }
 
 impl Schema {
-    /// What an event holds.
+    /// Reads a schema as an event stores it.
     pub(crate) fn stored(text: Arc<str>) -> Self {
         Self { text, ready: Arc::default(), required: Arc::default() }
     }
@@ -148,7 +147,7 @@ impl Schema {
         Ok(Self { ready, ..Self::stored(text.clone()) })
     }
 
-    /// Its text, as it was given.
+    /// The text of the schema, as it was given.
     pub fn text(&self) -> &Arc<str> {
         &self.text
     }

@@ -76,11 +76,11 @@ const SEALED: u8 = 0;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Value {
     pub kind: ValueKind,
-    /// Its canonical form, see [`canonical`].
+    /// The value in its canonical form; see [`canonical`].
     pub bytes: Blob,
-    /// What it is for; may be empty.
+    /// The description may be empty.
     pub description: Arc<str>,
-    /// Sorted, each once.
+    /// The tags are sorted, and each occurs once.
     pub tags: Arc<[Name]>,
 }
 

@@ -45,7 +45,6 @@ pub enum Command {
 pub struct Context {
     /// The time of the decision.
     pub now: Timestamp,
-    /// Who sent the command.
     pub actor: Actor,
     /// The event of the state against which the caller was authorized; none for the platform.
     pub judged: Option<EventId>,

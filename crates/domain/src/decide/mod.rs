@@ -32,7 +32,7 @@ use crate::{
 };
 use holdfast_types::{AppId, EnvId, Epoch, NodeId, OrgId, TokenId, limits, volume::Task};
 
-/// What a command causes.
+/// The events and the answer that a command causes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Decision {
     /// What happened, in order. Empty when nothing has to change.
@@ -68,9 +68,9 @@ pub enum Handled {
     Repeated(Decided),
     /// Write these events; the last one is the verdict if the command came as a request.
     Decided {
-        /// To be written in one batch.
+        /// The events are written in one batch.
         events: Vec<Event>,
-        /// What to answer once they are durable.
+        /// The answer is sent once the events are durable.
         outcome: Result<Done, Rejection>,
     },
     /// Nothing is written and nothing remembered: the id itself is not acceptable, or this server cannot decide the

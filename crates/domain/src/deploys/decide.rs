@@ -293,7 +293,7 @@ fn step<'a>(
     Ok(Some(deploy))
 }
 
-/// Its first instances are being placed.
+/// Records that the first instances of a deploy are being placed.
 fn start_rolling(state: &State, id: DeployId) -> Result<Decision, Rejection> {
     let step = step(state, id, DeployState::Rolling, "start rolling")?;
     Ok(step.map_or_else(Decision::default, |_| done(vec![Event::DeployRolling { deploy: id }], "rolling")))

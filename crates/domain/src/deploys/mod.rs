@@ -18,32 +18,29 @@ use holdfast_types::{
 };
 use serde::{Deserialize, Serialize};
 
-/// Why a deploy failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DeployFailure {
     /// Its instances failed as often as they may.
     Attempts {
-        /// What the last of them failed with.
+        /// The reason with which the last attempt failed.
         reason: Reason,
-        /// More for people.
         detail: String,
     },
-    /// It was not done in time.
+    /// The deploy was not done in time.
     Deadline {
-        /// What it was still waiting for.
+        /// What the deploy was still waiting for at its deadline.
         waiting: String,
     },
     /// Another deploy of the environment took its place.
     Superseded { by: DeployId },
-    /// Its environment was deleted.
+    /// The environment of the deploy was deleted.
     Deleted,
     /// A task with `when = "deploy"` did not succeed.
     Task {
         task: Name,
-        /// Its run. Its output says more.
+        /// The run that failed. Its output says more.
         run: InstanceId,
-        /// How that ended.
         end: RunEnd,
     },
 }
@@ -83,7 +80,7 @@ pub enum DeployCommand {
     Rollback { env: EnvId, release: Option<ReleaseId>, ports: Ports },
 
     // From the rollout planner.
-    /// Its first instances are being placed.
+    /// The first instances of the deploy are being placed.
     StartRolling { deploy: DeployId },
     /// All its instances serve: routes take their new form.
     CutOver { deploy: DeployId },

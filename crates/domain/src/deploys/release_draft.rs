@@ -22,7 +22,7 @@ pub struct Draft {
     /// The manifest that runs: with what its images supply.
     pub manifest: Manifest,
     pub images: Pins,
-    /// What the user should write down.
+    /// The settings that the user should add to the manifest.
     pub warnings: Vec<String>,
 }
 

@@ -21,7 +21,6 @@ use std::{
     sync::Arc,
 };
 
-/// Where a release is in its life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ReleaseState {
@@ -29,7 +28,7 @@ pub enum ReleaseState {
     Created,
     /// Its image is pinned; it can be deployed.
     Available,
-    /// It serves.
+    /// The release serves.
     Promoted,
     /// A later one serves.
     Superseded,
@@ -68,14 +67,12 @@ pub struct Release {
     pub restricted: Vec<PinnedImage>,
     /// SHA-256 of manifest and images: equal content is one release.
     pub content: [u8; 32],
-    /// Where it is in its life.
     pub state: ReleaseState,
-    /// Who created it.
     pub author: Actor,
     /// Why a deploy of it has failed, if one has since it last served.
     pub failure: Option<DeployFailure>,
     pub created: Timestamp,
-    /// Events so far.
+    /// The number of events about this release so far.
     pub sequence: u64,
 }
 

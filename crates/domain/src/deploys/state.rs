@@ -14,7 +14,6 @@ use holdfast_types::{AppId, DeployId, EnvId, EventId, InstanceId, Name, ReleaseI
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc};
 
-/// Where a deploy is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DeployState {
@@ -24,7 +23,6 @@ pub enum DeployState {
     Rolling,
     /// All new instances serve; the edges drop the old ones.
     Cutover,
-    /// Done.
     Succeeded,
     /// Not done; the reason is in the deploy.
     Failed,
@@ -54,41 +52,38 @@ impl DeployState {
 /// An instance that failed, and why.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
-    /// Which one. Its output says more.
+    /// The instance that failed. Its output says more.
     pub instance: InstanceId,
     pub reason: Reason,
-    /// More for people.
     pub detail: String,
 }
 
 /// One attempt to bring an environment to a release.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deploy {
-    /// Which environment.
     pub env: EnvId,
     pub release: ReleaseId,
     pub kind: DeployKind,
     pub state: DeployState,
-    /// When it was decided.
+    /// The time at which the deploy was decided.
     pub started: Timestamp,
     /// When it fails if it is not done.
     pub deadline: Timestamp,
     /// How many failures of fresh instances end it.
     pub attempts: u32,
-    /// How many there were.
+    /// The number of failures so far.
     pub failures: u32,
     /// How often its instances have ended by themselves soon after it had succeeded; see `DEPLOY_CRASH_REPORT_WINDOW`.
     pub crashes: u32,
     /// The newest of all these.
     pub last_failure: Option<Failure>,
-    /// Why it failed, if it did.
     pub failure: Option<DeployFailure>,
     pub ended: Option<Timestamp>,
     /// The version of its environment's secrets that its instances get, once that is known.
     pub secrets: Option<u32>,
     /// Instances wanted of each process. The environment takes them over at cutover.
     pub scale: BTreeMap<Name, u32>,
-    /// Events so far.
+    /// The number of events about this deploy so far.
     pub sequence: u64,
 }
 
@@ -104,9 +99,9 @@ impl Deploy {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Environment {
     pub app: AppId,
-    /// Its name, unique in the app.
+    /// The name is unique in the app.
     pub name: Name,
-    /// Its releases by number, oldest first.
+    /// The releases are ordered by number, oldest first.
     pub releases: Vec<ReleaseId>,
     /// The deploy that last succeeded: what is kept running.
     pub serving: Option<DeployId>,
@@ -122,11 +117,11 @@ pub struct Environment {
     pub volume_releases: BTreeMap<Name, ReleaseId>,
     /// Failures in a row of instances that were to replace others, and the last one's time.
     pub failed_in_a_row: u32,
-    /// When the last of those failed.
+    /// The time at which the last of those deploys failed.
     pub last_failed: Timestamp,
     /// The last event that could matter to what is running here.
     pub changed: EventId,
-    /// Events so far.
+    /// The number of events about this environment so far.
     pub sequence: u64,
 }
 

@@ -255,7 +255,7 @@ fn drain(state: &State, id: InstanceId) -> Result<Decision, Rejection> {
     Ok(done(vec![Event::InstanceDraining { instance: id }], "draining"))
 }
 
-/// It may be stopped now.
+/// Records that a draining instance may be stopped now.
 fn release(state: &State, id: InstanceId, forced: bool) -> Result<Decision, Rejection> {
     let instance = find(state, id)?;
     if instance.released {
@@ -265,7 +265,7 @@ fn release(state: &State, id: InstanceId, forced: bool) -> Result<Decision, Reje
     Ok(done(vec![Event::InstanceReleased { instance: id, forced }], "released"))
 }
 
-/// Its node was lost.
+/// Records that the node of an instance was lost.
 fn lose(state: &State, id: InstanceId) -> Result<Decision, Rejection> {
     let instance = find(state, id)?;
     if !instance.is_live() {

@@ -10,7 +10,7 @@ use holdfast_types::{DeployId, EnvId, InstanceId, Name, NodeId, plan::Transition
 /// Commands about instances: the first is from agents, the others are from the rollout planner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum InstanceCommand {
-    /// What an agent saw.
+    /// An agent reports the transitions that it saw.
     Report { node: NodeId, transitions: Vec<Transition> },
     /// Places an instance on a node.
     Allocate { env: EnvId, process: Name, deploy: DeployId, node: NodeId },
@@ -22,6 +22,6 @@ pub enum InstanceCommand {
     Drain { instance: InstanceId },
     /// The instance may be stopped; `forced` if edges still send to it.
     Release { instance: InstanceId, forced: bool },
-    /// Its node is offline.
+    /// Gives up an instance whose node is offline.
     Lose { instance: InstanceId },
 }

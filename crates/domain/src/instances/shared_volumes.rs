@@ -30,7 +30,7 @@ pub(crate) struct Sharer<'a> {
 }
 
 impl Sharer<'_> {
-    /// Those of its shared volumes that exist.
+    /// The shared volumes of the process that exist.
     pub(crate) fn volumes(self, state: &State) -> Vec<(VolumeId, &Arc<Volume>)> {
         let declared = self.manifest.shared_volumes_of(self.name);
         declared.filter_map(|it| state.volumes.named(self.env, &it.name, 0)).collect()

@@ -28,7 +28,6 @@ use std::{net::Ipv6Addr, sync::Arc};
 /// or for this long.
 const CRASH_RECOVERY_TIME_MAX: DurationMs = DurationMs::from_secs(300);
 
-/// Where an instance is in its life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum InstanceState {
@@ -38,13 +37,13 @@ pub enum InstanceState {
     Preparing,
     /// Its process runs, or is started again, and is not ready.
     Booting,
-    /// It answers its probe.
+    /// The instance answers its probe.
     Ready,
     /// It is to take no new connection; once released, it is stopped.
     Draining,
-    /// Its process is gone.
+    /// The process of the instance is gone.
     Stopped,
-    /// It can never run.
+    /// The instance can never run.
     Failed,
 }
 
@@ -87,26 +86,21 @@ pub struct Crash {
     /// How often it has ended since it last ran well.
     pub in_a_row: u32,
     pub reason: Reason,
-    /// More for people.
     pub detail: String,
 }
 
 /// One isolated copy of a process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Instance {
-    /// Its environment.
     pub env: EnvId,
     /// The process it is a copy of.
     pub process: Name,
     /// Whether it is a [run](crate::runs), and no replica. A run is never ready.
     pub is_run: bool,
-    /// What it runs.
     pub release: ReleaseId,
     /// The deploy that wanted it.
     pub deploy: DeployId,
-    /// Where it runs.
     pub node: NodeId,
-    /// Its own address.
     pub address: Ipv6Addr,
     /// Its place in the IPv4 prefix of its node; none if that was full.
     pub host_number: Option<u16>,
@@ -116,25 +110,24 @@ pub struct Instance {
     pub memory: ByteSize,
     /// The processor share it asks for.
     pub cpu: MilliCpu,
-    /// Where it is in its life.
     pub state: InstanceState,
-    /// It has been ready at least once.
+    /// Whether the instance has been ready at least once.
     pub was_ready: bool,
     /// No edge sends to it any more; it may be stopped.
     pub released: bool,
     /// Why it is not running, or last was not.
     pub reason: Option<(Reason, String)>,
-    /// How often its process ended by itself.
+    /// The number of times that the process ended by itself.
     pub restarts: u32,
     /// Its last crash, until it has run well and changes again.
     pub crash: Option<Crash>,
     /// The agent's count of the last report applied.
     pub report: u64,
-    /// When it was placed.
+    /// The time at which the instance was placed.
     pub allocated: Timestamp,
-    /// When its state last changed.
+    /// The time at which `state` last changed.
     pub since: Timestamp,
-    /// When it last ceased to be ready.
+    /// The time at which the instance last ceased to be ready.
     pub fell: Option<Timestamp>,
     /// The event that last changed it.
     pub changed: EventId,
@@ -142,7 +135,7 @@ pub struct Instance {
     pub routed: Generation,
     /// The version of its environment's secrets that it has, if there are any.
     pub secrets: Option<u32>,
-    /// Events so far.
+    /// The number of events about this instance so far.
     pub sequence: u64,
 }
 

@@ -27,7 +27,7 @@ use std::{collections::BTreeSet, sync::Arc};
 /// The instances that have to stop before one with volumes starts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Predecessors {
-    /// Those that have not stopped yet.
+    /// The predecessors that have not stopped yet.
     pub awaited: Vec<InstanceId>,
     /// The one of them whose memory it takes over.
     pub memory_of: Option<InstanceId>,
@@ -51,7 +51,7 @@ pub(crate) struct VolumeAffinity {
 }
 
 impl<'a> ReplicaSlot<'a> {
-    /// Those of its volumes that exist.
+    /// The volumes of the replica that exist.
     pub(crate) fn volumes(self, state: &State) -> Vec<(VolumeId, &Arc<volumes::Volume>)> {
         let declared = self.manifest.volumes_of(self.process);
         declared.filter_map(|it| state.volumes.named(self.env, &it.name, self.replica)).collect()

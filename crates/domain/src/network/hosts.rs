@@ -29,11 +29,11 @@ pub const CHANGES_MAX: usize = 64;
 /// The addresses of a node or server. Stored in events: its shape must not change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Host {
-    /// Those of its interfaces.
+    /// The addresses of the host's interfaces.
     pub own: BTreeSet<IpAddr>,
     /// Those at which clients reach it, also through NAT or a load balancer.
     pub public: BTreeSet<IpAddr>,
-    /// That of its tunnel.
+    /// The address of the host's tunnel endpoint.
     pub endpoint: Option<IpAddr>,
     /// The TLS listener of its edge; `None` without an edge that serves routes.
     pub tls: Option<SocketAddr>,
@@ -213,7 +213,7 @@ pub(super) fn groups(state: &State) -> Vec<HostGroup> {
     groups.collect()
 }
 
-/// What listens at an address.
+/// The listeners of one address.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Listeners {
     is_edge: bool,

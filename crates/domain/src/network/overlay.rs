@@ -44,7 +44,7 @@ impl OverlayEvent {
 /// Commands about the overlay.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OverlayCommand {
-    /// From a node: its key and endpoint.
+    /// A node announces its key and endpoint.
     Announce { node: NodeId, announcement: Announcement },
     /// Has a node replace its key.
     RotateKey { node: NodeId },
@@ -65,7 +65,7 @@ struct Member {
 }
 
 impl Overlay {
-    /// What a node has announced last.
+    /// The last announcement of a node.
     pub fn announced(&self, node: NodeId) -> Option<&Announcement> {
         self.members.get(&node).map(|member| &member.announcement)
     }

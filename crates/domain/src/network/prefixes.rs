@@ -19,7 +19,7 @@ use std::{
 /// The addresses for instances in an IPv4 prefix: all but the first and the last.
 const HOST_NUMBERS: u16 = (1 << (32 - NODE_IPV4_BITS)) - 2;
 
-/// What an enrolment needs to assign prefixes.
+/// The ranges and settings that an enrolment needs to assign prefixes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Addressing {
     /// The ranges that the server is configured with. They replace the recorded ones.
@@ -29,7 +29,6 @@ pub struct Addressing {
     pub host_networks: Option<BTreeMap<IpPrefix, String>>,
 }
 
-/// Why a host gets no prefix.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RangeRefusal {
     #[error(

@@ -56,7 +56,6 @@ pub struct Exposure {
     pub label: String,
     /// The newest version of its secrets.
     pub secrets: Option<u32>,
-    /// Namespaces of configuration.
     pub namespaces: BTreeSet<NamespacePath>,
     /// The registries of its images.
     pub registries: BTreeSet<String>,

@@ -208,7 +208,7 @@ fn remove(state: &State, id: NodeId, shown: &Content, confirmed: &Confirmed) -> 
     Ok(done(vec![removed], format!("removed node {}", node.name)).with_node(id))
 }
 
-/// What the leases say.
+/// Records the health that the leases of a node show.
 fn set_health(state: &State, id: NodeId, health: NodeHealth) -> Result<Decision, Rejection> {
     if find(state, id)?.health == health || state.is_revoked(id) {
         return Ok(Decision::default());

@@ -21,13 +21,12 @@ use std::collections::BTreeSet;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeHealth {
-    /// Its lease is current.
+    /// The lease of the node is current.
     Reachable,
-    /// Its lease ran out a while ago.
+    /// The lease of the node ran out a while ago.
     Offline,
 }
 
-/// Commands about nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodeCommand {
     /// Makes a token that enrols one node.

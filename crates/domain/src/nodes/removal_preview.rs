@@ -27,7 +27,7 @@ impl Content {
     }
 }
 
-/// How many, and a fingerprint of which.
+/// Counts the items, and adds a fingerprint of them.
 fn counted(ids: impl Iterator<Item = InstanceId>) -> String {
     let mut count = 0u64;
     let mut hash = Sha256::new();

@@ -14,13 +14,12 @@ use holdfast_types::{
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, net::Ipv6Addr, sync::Arc};
 
-/// Where a node is in its life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeState {
     /// Known, not used yet.
     Enrolled,
-    /// Used.
+    /// The node takes instances.
     Active,
     /// Nothing new; what is there moves away.
     Draining,
@@ -42,13 +41,12 @@ pub(crate) const TRANSITIONS: &[(NodeState, NodeState)] = &[
 /// A machine that runs an agent, an edge or both.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
-    /// Its name, unique.
+    /// The name is unique in the cluster.
     pub name: Name,
     /// The parts it plays.
     pub roles: BTreeSet<NodeRole>,
-    /// What it can give.
     pub capacity: Capacity,
-    /// What placement rules select it by.
+    /// Placement rules select nodes by these labels.
     pub labels: Labels,
     /// How many instances move at a time while it is drained.
     pub drain_parallel: u32,
@@ -62,7 +60,6 @@ pub struct Node {
     pub ipv4: Option<holdfast_types::network::IpPrefix>,
     /// How many host numbers of that prefix were taken or skipped so far.
     pub host_numbers: u64,
-    /// Where it is in its life.
     pub state: NodeState,
     /// Whether its leases are current.
     pub health: NodeHealth,
@@ -72,7 +69,7 @@ pub struct Node {
     pub generation: Generation,
     /// The event that last changed the node itself.
     pub changed: EventId,
-    /// Events so far.
+    /// The number of events about this node so far.
     pub sequence: u64,
 }
 

@@ -39,12 +39,11 @@ const LISTED_REASONS_MAX: usize = 8;
 /// Instances that want a place.
 #[derive(Clone, Debug)]
 pub struct Ask {
-    /// Of which environment.
     pub env: EnvId,
     pub process: Name,
     /// What each runs in, unless that is a container.
     pub microvm: Option<MicroVm>,
-    /// What each takes of its node.
+    /// The memory that each instance takes of its node.
     pub memory: ByteSize,
     /// The share of each.
     pub cpu: MilliCpu,
@@ -72,16 +71,16 @@ impl Ask {
     }
 }
 
-/// Where the instances of one [`Ask`] go.
+/// The nodes that the instances of one [`Ask`] go to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Placed {
     /// A node for each instance that has found one.
     pub nodes: Vec<NodeId>,
-    /// Why the others have none.
+    /// The reason why the other instances have no node.
     pub unplaced: Option<Unplaced>,
 }
 
-/// Why there is no place.
+/// The reasons why no node takes an instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unplaced {
     /// Node by node, cut at a few.
@@ -89,7 +88,7 @@ pub struct Unplaced {
 }
 
 impl Unplaced {
-    /// From one reason for each node.
+    /// Sums up one reason for each node.
     pub(crate) fn of(mut reasons: Vec<String>) -> Self {
         let all = reasons.len();
         reasons.truncate(LISTED_REASONS_MAX);
@@ -183,7 +182,7 @@ impl Slot {
     }
 }
 
-/// A hard rule.
+/// A hard rule that excludes a node.
 pub(crate) enum Obstacle {
     Microvm(String),
     Labels,
@@ -194,11 +193,11 @@ pub(crate) enum Obstacle {
 /// Instances on one node.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Tally {
-    /// Of the asking process, that stay.
+    /// The instances of the asking process that stay.
     kept: u32,
-    /// Of the asking process.
+    /// All instances of the asking process.
     process: u32,
-    /// Of its environment.
+    /// All instances of its environment.
     env: u32,
 }
 

@@ -23,17 +23,17 @@ const CONFIG_UNHEALTHY_PERCENT: usize = 10;
 /// The newest heartbeat of one client for one namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientReport {
-    /// Who speaks for it.
+    /// The actor that reports for the client.
     pub by: Actor,
-    /// Since when they do.
+    /// The time since which this actor has reported for the client.
     pub since: Timestamp,
-    /// When it came.
+    /// The time at which the report arrived.
     pub at: Timestamp,
     /// The event of its last update.
     pub event: EventId,
     /// The release of the namespace that it runs.
     pub release: u32,
-    /// Its problem, if it is unhealthy.
+    /// The problem of the client, if it is unhealthy.
     pub trouble: Option<String>,
     /// Whether further heartbeats are expected.
     pub stays: bool,
@@ -68,7 +68,7 @@ impl ClientReport {
 /// Client heartbeats. Not events.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientReports {
-    /// When this server began to listen.
+    /// The time at which this server began to listen.
     pub since: Timestamp,
     pub reports: BTreeMap<NamespaceId, BTreeMap<ClientId, ClientReport>>,
 }
@@ -78,7 +78,7 @@ pub struct ClientReports {
 struct Health {
     all: usize,
     unhealthy: usize,
-    /// Of one of the unwell ones.
+    /// The problem of one of the unhealthy clients.
     example: Option<String>,
 }
 

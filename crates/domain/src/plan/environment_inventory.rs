@@ -27,7 +27,6 @@ use std::{
     sync::Arc,
 };
 
-/// What the environment is doing.
 #[derive(Clone, Copy)]
 pub(super) enum Mode<'a> {
     /// Nothing has ever served and nothing is under way.
@@ -72,9 +71,9 @@ impl Replica<'_> {
 /// How many of a process are available, in all and by each route that leads to it: during a rollout
 /// one release may answer a route that the other does not.
 pub(super) struct Available {
-    /// How many have to be left.
+    /// The number of instances that must stay available.
     pub(super) least: u32,
-    /// By route; `None` counts all.
+    /// The available instances of each route; `None` counts all.
     routes: BTreeMap<Option<RouteId>, u32>,
 }
 
@@ -101,7 +100,6 @@ impl Available {
 /// One process: its desired and existing instances.
 #[derive(Default)]
 pub(super) struct Group<'a> {
-    /// How many are wanted.
     pub(super) desired: u32,
     /// How many may stay: until a deploy cuts over, also as many as there were before.
     pub(super) max: u32,
@@ -134,7 +132,7 @@ pub(super) struct Group<'a> {
     pub(super) unique: bool,
     /// The instance that has to stop before another is placed, because one of the two is unique.
     pub(super) blocker: Option<InstanceId>,
-    /// Can never run.
+    /// These instances can never run.
     pub(super) failed: Vec<Replica<'a>>,
     /// Take no new connection; not released yet.
     pub(super) draining: Vec<Replica<'a>>,
@@ -193,7 +191,7 @@ pub(super) struct Inventory<'a> {
     /// A deploy that nothing is placed for yet, since its secrets are not all there. What serves is kept
     /// running meanwhile.
     pub(super) waiting: Option<(DeployId, &'a Deploy)>,
-    /// What the target runs.
+    /// The release of the target deploy.
     pub(super) release: Option<&'a Arc<Release>>,
     pub(super) strategy: Strategy,
     pub(super) edges: Arc<Edges>,
@@ -369,7 +367,7 @@ impl<'a> Inventory<'a> {
         node.is_some_and(|node| node.health == NodeHealth::Reachable)
     }
 
-    /// Its node is being emptied.
+    /// Whether the node of an instance is being drained.
     fn is_leaving(&self, instance: &Instance) -> bool {
         self.state.nodes.get(&instance.node).is_none_or(|node| node.state == NodeState::Draining)
     }

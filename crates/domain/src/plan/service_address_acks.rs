@@ -8,7 +8,7 @@ use holdfast_types::{Generation, InstanceId, NodeId, Timestamp};
 /// A node with instances that may connect to those of an environment.
 pub(super) struct Caller {
     node: NodeId,
-    /// Its newest plan.
+    /// The generation of the newest plan of the caller's node.
     newest: Generation,
     /// When it stops counting, unless its agent renews its lease.
     pub(super) expiry: Timestamp,

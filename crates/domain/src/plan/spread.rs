@@ -75,7 +75,7 @@ pub(super) enum Turn {
     Other,
 }
 
-/// When an old instance makes way.
+/// The order in which old instances make way.
 pub(super) fn turn(inventory: &Inventory<'_>, group: &Group<'_>, old: &Replica<'_>) -> Turn {
     if group.keep.iter().any(|kept| kept.instance.node == old.instance.node) {
         return Turn::Doubled;

@@ -92,7 +92,7 @@ impl<'a> Inventory<'a> {
         self.migrations().into_iter().find(|(task, _)| self.pending_dependency(task).is_none())
     }
 
-    /// When time alone changes something about runs.
+    /// The times at which runs change without an event.
     pub(super) fn run_wakes(&self) -> Vec<Timestamp> {
         let Self { state, env_id, now, .. } = *self;
         let instants = state.scheduled(env_id).filter_map(|(task, _)| state.next_instant(env_id, task));

@@ -47,7 +47,7 @@ pub(super) fn total(state: &State, org: OrgId, app: Option<&Name>, resource: Res
     })
 }
 
-/// What previews count of that.
+/// The part of that total which previews use.
 pub(super) fn of_previews(state: &State, org: OrgId, app: Option<&Name>, resource: Resource) -> u64 {
     let own = envs_of(state, org)
         .filter(|(name, id, _)| state.is_preview(*id) && app.is_none_or(|app| app == *name));

@@ -25,14 +25,14 @@ pub enum Verdict {
         /// The field of the request that is wrong, if one is.
         path: Option<String>,
     },
-    /// It may never run.
+    /// The request may never run.
     Voided,
 }
 
 /// What an executed request made. A repeated request gets the same answer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Done {
-    /// What was done, in a few words.
+    /// A few words that say what was done.
     pub summary: String,
     /// The app it concerned.
     pub app: Option<AppId>,
@@ -50,7 +50,6 @@ pub struct Done {
     pub scaled_from: Option<u32>,
 }
 
-/// Commands about requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RequestCommand {
     /// `request` may never run.

@@ -18,7 +18,7 @@ use std::sync::Arc;
 /// A verdict and where it stands.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Decided {
-    /// Who asked.
+    /// The actor that sent the request.
     pub principal: Actor,
     /// SHA-256 of what was asked.
     pub body: [u8; 32],
@@ -77,12 +77,11 @@ impl Requests {
         request.time() < self.horizon
     }
 
-    /// How many verdicts of `principal` are remembered.
+    /// Counts the remembered verdicts of `principal`.
     pub fn count(&self, principal: Actor) -> u64 {
         self.per_principal.get(&principal).copied().unwrap_or(0)
     }
 
-    /// How many verdicts are remembered.
     pub fn len(&self) -> usize {
         self.decided.len()
     }

@@ -25,7 +25,7 @@ use holdfast_types::{
 use sha2::{Digest as _, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// RFC 1035, 2.3.4.
+/// The longest label of a host name (RFC 1035, 2.3.4).
 const LABEL_BYTES: usize = 63;
 /// A host name has 253 bytes, of which a label and its dot may take 64.
 const DOMAIN_BYTES: usize = 189;

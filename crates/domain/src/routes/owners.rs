@@ -31,14 +31,14 @@ pub struct Grant {
     pub host: HostPattern,
     /// The grantee's app, in the owner's org. It need not exist yet.
     pub app: Name,
-    /// The grantee's environment.
+    /// The name of the environment that gets the grant.
     pub env: Name,
     /// The grantee's routes must be at or below this path.
     pub path: PathPrefix,
 }
 
 impl Grant {
-    /// The grantee.
+    /// The environment that gets the grant.
     pub fn to(&self) -> EnvLabel {
         EnvLabel { app: self.app.clone(), env: self.env.clone() }
     }
@@ -72,13 +72,15 @@ impl GrantEvent {
     }
 }
 
-/// Commands about grants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GrantCommand {
-    /// Gives a grant.
     Give(Grant),
     /// Withdraws the grants for a host and a grantee, and removes the routes that needed them.
-    Withdraw { owner: EnvId, host: HostPattern, to: EnvLabel },
+    Withdraw {
+        owner: EnvId,
+        host: HostPattern,
+        to: EnvLabel,
+    },
 }
 
 /// Why a host name or its certificate is not the caller's. The texts name no other environment or user.

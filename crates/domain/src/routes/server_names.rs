@@ -12,7 +12,6 @@ use crate::{event::Actor, state::State};
 use holdfast_types::{HostName, HostPattern, plan::RouteMatch};
 use std::collections::BTreeSet;
 
-/// Why a route cannot have a host.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HostRefusal {
     #[error("routes[{index}].host: {name} is the name of a Holdfast server; choose another host")]

@@ -11,11 +11,9 @@ use holdfast_types::{
 };
 use serde::{Deserialize, Serialize};
 
-/// Where a route is in its life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RouteState {
-    /// Asked for.
     Requested,
     /// Its name is free; edges are being updated.
     Validated,
@@ -39,9 +37,8 @@ pub(crate) const TRANSITIONS: &[(RouteState, RouteState)] = &[
 /// A route to a process, or a redirect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Route {
-    /// Its environment.
     pub env: EnvId,
-    /// What edges listen for.
+    /// The host name or port that edges listen for.
     pub matches: RouteMatch,
     /// The process it leads to; `None` for a redirect.
     pub process: Option<Name>,
@@ -58,11 +55,10 @@ pub struct Route {
     pub by: Actor,
     /// Whether it exists by a grant of another environment: see [`super::owners`].
     pub is_granted: bool,
-    /// Where it is in its life.
     pub state: RouteState,
     /// What an edge must have taken over to know its newest form.
     pub routed: Generation,
-    /// Events so far.
+    /// The number of events about this route so far.
     pub sequence: u64,
 }
 

@@ -18,11 +18,11 @@ use std::sync::Arc;
 
 /// What a deploy does about a task that has not succeeded for its release.
 pub(crate) enum Migration<'a> {
-    /// It creates a run.
+    /// The deploy creates a run.
     Due { attempt: u32 },
     /// It waits for this run, which may be of another task or release.
     Waits(InstanceId, &'a Run),
-    /// It fails because of this run.
+    /// The deploy fails because of this run.
     Failed(InstanceId, &'a Run),
 }
 

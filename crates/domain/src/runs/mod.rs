@@ -25,13 +25,12 @@ use holdfast_types::{
 };
 use serde::{Deserialize, Serialize};
 
-/// Why a run exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Cause {
-    /// Its release is deployed.
+    /// The release of the task is being deployed.
     Deploy,
-    /// This instant of its schedule has come.
+    /// This instant of the task's schedule has come.
     Schedule(Timestamp),
     /// A user asked for it.
     Request,
@@ -40,13 +39,11 @@ pub enum Cause {
 /// What a run is created with. Stored as text, so it may get new fields.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewRun {
-    /// Its environment.
     pub env: EnvId,
     /// The task, or the process whose workload it runs.
     pub name: Name,
     /// The release. A task that waits for a node gets the one that serves when it is placed; a command does not.
     pub release: ReleaseId,
-    /// Why it exists.
     pub cause: Cause,
     /// 1, or more for a retry.
     pub attempt: u32,
@@ -55,7 +52,7 @@ pub struct NewRun {
     /// See [`holdfast_types::run::RunSpec::attached`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attached: Option<Attached>,
-    /// How long its program may run.
+    /// The longest time that the program may run.
     pub timeout: DurationMs,
     /// How long after its creation it may still start.
     pub start_within: DurationMs,
@@ -65,7 +62,7 @@ pub struct NewRun {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RunEvent {
-    /// It waits for a node.
+    /// The new run waits for a node.
     Created {
         run: InstanceId,
         #[serde(with = "crate::codec::as_text")]
@@ -90,7 +87,7 @@ pub enum RunEvent {
 }
 
 impl RunEvent {
-    /// Its stable name, and its aggregate.
+    /// The stable name of the event, and its aggregate.
     pub(crate) const fn describe(&self) -> (&'static str, Subject) {
         match self {
             Self::Created { run, .. } => ("run.created", Subject::Instance(*run)),
@@ -103,7 +100,6 @@ impl RunEvent {
     }
 }
 
-/// Commands about runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RunCommand {
     /// Runs a task or, with a command, the workload of a task or a process.
@@ -126,7 +122,7 @@ pub enum RunCommand {
     Schedule { env: EnvId, task: Name },
     /// Places a run on a node.
     Place { run: InstanceId, node: NodeId },
-    /// It must not start any more.
+    /// The run must not start any more.
     Withdraw { run: InstanceId, why: String },
     /// Its host is silent: it is unknown until the host tells.
     Lose { run: InstanceId, why: String },

@@ -16,7 +16,7 @@ use std::{
     iter,
 };
 
-/// How far one schedule is recorded.
+/// The point up to which the instants of one schedule are recorded.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Cursor {
     /// The expression and the time zone.

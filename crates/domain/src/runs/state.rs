@@ -21,30 +21,27 @@ pub const RUNS_KEPT: usize = 10;
 /// Ended runs that are kept of one environment.
 const ENV_RUNS_KEPT: usize = 200;
 
-/// One run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Run {
     #[serde(with = "crate::codec::as_text")]
     pub of: NewRun,
     pub created: Timestamp,
-    /// Where it was placed.
     pub node: Option<NodeId>,
-    /// When its start was reported.
+    /// The time at which the agent reported the start.
     pub started: Option<Timestamp>,
-    /// Why it must not start any more.
+    /// The reason why the run must not start any more.
     pub withdrawn: Option<String>,
-    /// How it ended.
     pub end: Option<RunEnd>,
     /// When it got that verdict, and by which event.
     pub ended: Option<(Timestamp, EventId)>,
     /// A later run or a new apply has taken its place: it is not retried, and fails no deploy.
     pub(super) is_replaced: bool,
-    /// Events so far.
+    /// The number of events about this run so far.
     pub sequence: u64,
 }
 
 impl Run {
-    /// Its verdict, if it has one.
+    /// The verdict on the run, if it has one.
     pub fn outcome(&self) -> Option<Outcome> {
         self.end.as_ref().map(|end| end.outcome)
     }
@@ -89,7 +86,7 @@ impl Run {
 /// What is remembered of the tasks of one environment.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct History {
-    /// Its runs, oldest first.
+    /// The runs are ordered oldest first.
     runs: Vec<InstanceId>,
     /// The tasks with `when = "deploy"` that have succeeded, by release.
     pub(super) migrated: OrdSet<(ReleaseId, Name)>,

@@ -23,7 +23,6 @@ use crate::DeployCommand;
 use holdfast_types::{EnvId, Name, OrgId, SecretKey};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Commands about secrets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SecretsCommand {
     /// The next version, sealed for the one after `base`. `key` is a new data key, which an environment's
@@ -64,7 +63,6 @@ pub struct Preparation {
     pub base: u32,
     /// A new data key, which an environment's first secrets come with.
     pub key: Option<Wrapped>,
-    /// The values.
     pub set: BTreeMap<SecretKey, Sealed>,
     /// Decided with the new version in place.
     pub apply: Option<DeployCommand>,

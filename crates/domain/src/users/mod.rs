@@ -6,7 +6,6 @@ pub(crate) mod state;
 use crate::{event::Role, state::Identity};
 use holdfast_types::{Name, OrgId, PersonId};
 
-/// Commands about users.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum UserCommand {
     /// `hash` is Argon2id over the password.

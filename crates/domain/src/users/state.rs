@@ -8,7 +8,6 @@ use holdfast_types::{EventId, Name, OrgId, ParseError, PersonId, TokenId};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, fmt, str::FromStr};
 
-/// The longest scope.
 const SCOPE_CHARS: usize = 64;
 
 /// A user. Removed users are remembered, because events refer to them.
@@ -18,9 +17,9 @@ pub struct Person {
     pub org: OrgId,
     /// Its name, unique among users that are not removed.
     pub name: Name,
-    /// Its highest role.
+    /// The highest role of the user.
     pub role: Role,
-    /// What it may do where.
+    /// The roles of the user on their scopes.
     pub granted: Granted,
     /// Argon2id over its password, with salt and parameters, as text; empty if it has none.
     pub hash: String,
@@ -31,7 +30,7 @@ pub struct Person {
     /// The event that last changed it.
     pub changed: EventId,
     pub removed: Option<EventId>,
-    /// Events so far.
+    /// The number of events about this user so far.
     pub sequence: u64,
 }
 
@@ -41,7 +40,7 @@ impl Person {
         self.removed.is_none()
     }
 
-    /// Its scopes, each with this role.
+    /// The scopes of the user, each with this role.
     pub fn with_role(&self, role: Role) -> crate::Roles {
         self.granted.roles.keys().map(|scope| (scope.clone(), role)).collect()
     }
@@ -90,7 +89,6 @@ impl Scope {
         self.0 == REVEAL
     }
 
-    /// Its text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -141,7 +139,7 @@ impl FromStr for Scope {
     }
 }
 
-/// Whose a token is.
+/// The user or program that a token belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Holder {

@@ -44,7 +44,7 @@ const STEPS: [&str; 6] =
 const MINOR: [&str; 6] =
     ["route.", "scale.set", "deploy.failed", "environment.expiry_set", "rollout.started", "volume.deleted"];
 
-/// What decides who may see an event.
+/// The topic of an event decides who may see the event.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Topic {
     /// An org or a part of one.

@@ -16,20 +16,20 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use std::sync::Arc;
 
-/// What a version made of a key.
+/// The effect of a version on its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Became {
-    /// It got a value.
+    /// The key got a value.
     Set {
         kind: ValueKind,
         bytes: u32,
-        /// SHA-256 of them.
+        /// The SHA-256 of the value's bytes.
         hash: [u8; 32],
     },
     /// It has no value, and none is inherited.
     Deleted,
-    /// What is inherited shows again.
+    /// The inherited value applies again.
     Inherited,
 }
 
@@ -68,17 +68,15 @@ pub struct VersionRow {
 pub struct Publication {
     /// 1, 2, 3, …
     pub release: u32,
-    /// When, and by which event.
     pub published: Mark,
-    /// Who wrote or published it.
     pub by: Who,
     /// The change that it is; none for a direct write.
     pub change: Option<ChangeId>,
-    /// What its writer says of it.
+    /// The note that the author gave the release.
     pub note: Arc<str>,
-    /// How many keys it touched.
+    /// The number of keys that the release changed.
     pub keys: u32,
-    /// Which ones.
+    /// The keys that the release changed.
     pub touched: Arc<[ConfigKey]>,
     /// The reason for publishing without approvals, if it was.
     pub break_glass: Option<Arc<str>>,
@@ -92,7 +90,7 @@ impl Publication {
     }
 }
 
-/// A rollout.
+/// The stages that one rollout has gone through.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RolloutHistory {
     pub release: u32,
@@ -124,7 +122,6 @@ impl RolloutHistory {
     }
 }
 
-/// A namespace.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NamespaceRow {
     pub org: OrgId,
@@ -135,11 +132,10 @@ pub struct NamespaceRow {
     pub releases: Vector<Publication>,
     /// What it inherited from, and since which event, the oldest first.
     pub parents: Vector<(EventId, Option<NamespaceId>)>,
-    /// What it says about itself now.
+    /// The namespace's own settings, without inherited ones.
     pub settings: Arc<Settings>,
     /// Releases that were rolled out in stages, oldest first.
     pub outgoing: Vector<RolloutHistory>,
-    /// When it was made.
     pub created: Mark,
     pub deleted: Option<Mark>,
 }
@@ -195,7 +191,7 @@ impl NamespaceRow {
 pub struct ProposedRow {
     /// The version that it was made on.
     pub base: u32,
-    /// What the key is to become.
+    /// The effect that the edit would have on the key.
     pub became: Became,
     /// The event that holds its value.
     pub held: EventId,
@@ -205,7 +201,6 @@ pub struct ProposedRow {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StepRow {
     pub what: ChangeStepKind,
-    /// When, and by which event.
     pub mark: Mark,
     /// The actor; none for automatic steps.
     pub by: Option<Who>,
@@ -216,26 +211,22 @@ pub struct StepRow {
 /// A change, open or not.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeRow {
-    /// Where its keys are.
     pub namespace: NamespaceId,
-    /// What people call it.
     pub title: Arc<str>,
-    /// Who drafted it.
     pub author: Who,
-    /// Where it is in its life.
     pub stage: Stage,
-    /// How often it was submitted.
+    /// The number of times that the change was submitted.
     pub revision: u32,
-    /// Of the content that was submitted last.
+    /// The hash of the content that was submitted last.
     pub hash: [u8; 32],
     /// How many approvals it has, or had when it was closed.
     pub approvals: u32,
     pub edits: OrdMap<ConfigKey, ProposedRow>,
     pub release: Option<u32>,
-    /// How it went, the oldest first.
+    /// The steps are ordered oldest first.
     pub steps: Vector<StepRow>,
     pub drafted: Mark,
-    /// When something last happened to it.
+    /// The last event of the change.
     pub changed: Mark,
 }
 
@@ -249,7 +240,6 @@ impl ChangeRow {
 /// How often reviews were bypassed in one way.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReviewBypasses {
-    /// How many times.
     pub count: u64,
     pub last: Option<Mark>,
 }
@@ -260,7 +250,7 @@ impl ReviewBypasses {
     }
 }
 
-/// The view.
+/// The view with the history of all configuration.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Configs {
     /// Every namespace that there was.
@@ -269,7 +259,7 @@ pub struct Configs {
     pub changes: OrdMap<ChangeId, Arc<ChangeRow>>,
     /// The same by namespace.
     pub of_namespace: OrdSet<(NamespaceId, ChangeId)>,
-    /// What was published by break-glass.
+    /// The publications by break-glass.
     pub unreviewed: ReviewBypasses,
     /// Namespaces that let something through that had to be reviewed before, or that were deleted though they
     /// asked for reviews.
@@ -291,7 +281,7 @@ impl Configs {
         self.moved.skip(before(&self.moved, |(at, _)| *at <= event)).into_iter().map(|(_, id)| id)
     }
 
-    /// How values of a namespace change now.
+    /// The review rules that apply to a namespace now.
     fn rules(&self, id: NamespaceId) -> Rules {
         let parent = |row: &NamespaceRow| row.parents.last().and_then(|(_, parent)| *parent);
         let mut chain: Vec<&Settings> = Vec::new();

@@ -21,31 +21,26 @@ const TIMELINES_KEPT: usize = 50;
 /// One step of a deploy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeployStep {
-    /// Where it came to.
+    /// The state that the deploy entered.
     pub state: DeployState,
-    /// When, by which event.
     pub mark: Mark,
 }
 
-/// A deploy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeployRow {
-    /// Of which environment.
     pub env: EnvId,
     pub release: ReleaseId,
     pub kind: DeployKind,
-    /// Who started it.
     pub by: Actor,
     pub state: DeployState,
     /// When it fails if it is not done.
     pub deadline: Timestamp,
-    /// How many failures end it.
+    /// The number of failures that end the deploy.
     pub attempts: u32,
-    /// Why it failed, if it did.
     pub failure: Option<DeployFailure>,
-    /// How it went, oldest first.
+    /// The steps are ordered oldest first.
     pub steps: Vec<DeployStep>,
-    /// What its instances and runs did meanwhile.
+    /// The phases of the instances and runs during the deploy.
     pub timeline: Timeline,
 }
 
@@ -59,7 +54,7 @@ pub struct DeployHistory {
     pub scopes: SubjectScopes,
     /// The instances that are not collected yet, for the deploy that drains them.
     pub(super) placed: OrdMap<InstanceId, Arc<Placed>>,
-    /// What users and Holdfast did, everywhere.
+    /// The index of what users and Holdfast did in all apps.
     pub activity: ActivityIndex,
 }
 

@@ -20,20 +20,19 @@ const BARS_MAX: usize = 500;
 /// Phases that it keeps of each.
 const PHASES_MAX: usize = 64;
 
-/// What an instance or a run does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
     /// Its agent has not begun, or cannot go on yet.
     Waiting,
     /// Its agent fetches the image, unless it has it, and makes the root.
     Pulling,
-    /// Its program runs, and is not ready.
+    /// The program runs, and is not ready.
     Starting,
-    /// It answers its probe.
+    /// The instance answers its probe.
     Ready,
     /// It has crashed, stopped answering, or cannot run.
     Failed,
-    /// It gets no new connections.
+    /// The instance gets no new connections.
     Draining,
     /// It is gone, or its run has succeeded.
     Ended,
@@ -42,9 +41,8 @@ pub enum Phase {
 /// What an instance runs, and where. Only the event that places it tells.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placed {
-    /// Its environment.
     pub env: EnvId,
-    /// Its process or task.
+    /// The process or task of the instance.
     pub process: Name,
     pub release: ReleaseId,
     pub node: NodeId,
@@ -54,20 +52,19 @@ pub struct Placed {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bar {
     pub instance: InstanceId,
-    /// What it runs, and where.
     pub placed: Arc<Placed>,
     /// Whether it is of an earlier deploy. Its bar begins when it drains.
     pub is_old: bool,
     /// Each phase with its beginning.
     pub phases: Vec<(Phase, Timestamp)>,
-    /// Why it last failed or waited.
+    /// The reason why the instance last failed or waited.
     pub reason: Option<String>,
 }
 
 /// The instances and runs that a deploy has placed or drained, in that order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timeline {
-    /// One for each.
+    /// Each instance and run has one bar.
     pub bars: Vec<Bar>,
     /// Whether there were more bars or phases than are kept.
     pub is_partial: bool,

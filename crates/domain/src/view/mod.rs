@@ -31,7 +31,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 /// The names of all views, in the order in which they apply an event.
 pub const NAMES: [&str; 2] = [DeployHistory::NAME, Configs::NAME];
 
-/// Why a view cannot apply an event.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
     /// The event is not the next one.
@@ -44,11 +43,7 @@ pub enum Fault {
     },
     /// The event refers to a row that is not in the view.
     #[error("event {event} is about {what}, which is not in the view")]
-    Missing {
-        event: EventId,
-        /// The missing row.
-        what: String,
-    },
+    Missing { event: EventId, what: String },
     /// The view panicked. The message goes only to standard error: it may quote data, and faults are public.
     #[error("the view panicked at event {event}")]
     Panic { event: EventId },
@@ -77,7 +72,6 @@ pub struct Quarantine {
 /// A view with its checkpoint.
 #[derive(Clone, Debug, Default)]
 pub struct Checkpointed<V> {
-    /// The rows.
     pub view: V,
     /// The last event applied.
     pub checkpoint: EventId,
@@ -209,7 +203,6 @@ impl Views {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark {
     pub event: EventId,
-    /// When it was written.
     pub at: holdfast_types::Timestamp,
 }
 

@@ -47,7 +47,7 @@ impl State {
         backups_of(&self.predecessors(id))
     }
 
-    /// Those and its own.
+    /// The backups of a volume's predecessors, and its own.
     pub fn backup_history(&self, id: VolumeId) -> Vec<VolumeBackup<'_>> {
         let own = self.volumes.get(id).into_iter().flat_map(|volume| &volume.report.backups);
         self.earlier_backups(id).into_iter().chain(own.map(|backup| (id, backup))).collect()

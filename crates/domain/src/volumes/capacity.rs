@@ -37,7 +37,7 @@ struct DiskReport {
 }
 
 impl Rooms {
-    /// By the newest leases.
+    /// Computes the room of each node from the newest leases.
     pub fn of(observed: &Observed) -> Self {
         let seen = |agent: &RoleStatus| DiskReport {
             volumes: agent.volumes.clone(),

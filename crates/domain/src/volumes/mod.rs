@@ -56,7 +56,7 @@ pub enum VolumeEvent {
     },
     /// An instance has the volume for its whole life. Written with the instance's allocation.
     Attached { volume: VolumeId, instance: InstanceId },
-    /// It is to have this larger size.
+    /// The volume is to grow to this size.
     Resized { volume: VolumeId, size: ByteSize },
     /// A user asked for an action.
     TaskRequested { volume: VolumeId, number: u64, task: Task },
@@ -75,7 +75,7 @@ pub enum VolumeEvent {
     StoreSet { org: OrgId, url: String, sealed: Sealed },
     /// A condition of the volume began. The channels of its org report it.
     AlertRaised { volume: VolumeId, alert: Alert, text: String },
-    /// It ended.
+    /// The condition of the alert ended.
     AlertCleared { volume: VolumeId, alert: Alert },
     /// An instance starts only after these have stopped. Written with its allocation, for one of its volumes.
     Queued { volume: VolumeId, instance: InstanceId, predecessors: crate::state::Predecessors },
@@ -90,13 +90,12 @@ pub enum VolumeEvent {
 /// The volume that a restore makes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restored {
-    /// Its environment.
     pub env: EnvId,
     pub name: Name,
     pub replica: u32,
     pub node: NodeId,
     pub size: ByteSize,
-    /// What it is filled with.
+    /// The content that the volume is filled with.
     pub origin: Origin,
     /// The time of that snapshot or backup, if the log knows it.
     pub as_of: Option<Timestamp>,
@@ -110,7 +109,6 @@ pub struct Restored {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum VolumeChange {
-    /// It is in this condition now.
     Condition(Condition),
     /// Its file system has this size; if it could not grow, with the reason.
     Size(ByteSize, Option<String>),
@@ -130,7 +128,7 @@ pub enum VolumeChange {
     BackupFailure(Option<Failure>),
     /// A verification failed; with `None`, verifications pass again.
     VerifyFailure(Option<Failure>),
-    /// It got another writer.
+    /// The volume got another writer.
     HandedOver(Handover),
     /// The tasks with these numbers ended.
     TasksEnded(BTreeMap<u64, TaskResult>),
@@ -163,7 +161,7 @@ impl VolumeChange {
 }
 
 impl VolumeEvent {
-    /// Its stable name, and its aggregate.
+    /// The stable name of the event, and its aggregate.
     pub(crate) const fn describe(&self) -> (&'static str, Subject) {
         let (kind, volume) = match self {
             Self::Created { volume, .. } => ("volume.created", volume),
@@ -186,7 +184,6 @@ impl VolumeEvent {
     }
 }
 
-/// Commands about volumes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum VolumeCommand {
     /// Makes an empty volume, on this node or on one that has room.

@@ -29,7 +29,7 @@ pub struct Restore {
     pub replica: u32,
     /// The volume whose snapshots and backups are meant. `None`: the one that has the name, else the last that had it.
     pub of: Option<VolumeId>,
-    /// What it is filled with.
+    /// The content that the new volume is filled with.
     pub from: Source,
     /// Its node. `None`: that of the volume that has the name, else one with room.
     pub to: Option<NodeId>,
@@ -37,10 +37,10 @@ pub struct Restore {
     pub size: Option<ByteSize>,
 }
 
-/// What a restore reads.
+/// The snapshot or backup that a restore reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Source {
-    /// [`Volume::last_proven`].
+    /// The backup that [`Volume::last_proven`] names.
     LastProven,
     /// The snapshot with this number.
     Snapshot(u32),
@@ -72,7 +72,7 @@ impl Loss {
     }
 }
 
-/// What a restore would do now.
+/// The effects that a restore would have now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restoration {
     /// The volume that it makes.
@@ -88,7 +88,7 @@ pub struct Restoration {
     pub content: Content,
 }
 
-/// What a source turned out to be.
+/// The snapshot or backup that a [`Source`] names at present.
 struct ResolvedSource {
     origin: Origin,
     as_of: Option<Timestamp>,

@@ -28,7 +28,7 @@ pub struct Volume {
     pub env: EnvId,
     /// That is a preview, so the volume is deleted with it.
     is_of_preview: bool,
-    /// Its name in the environment.
+    /// The name is unique in the environment.
     pub name: Name,
     /// The replica that it is for, from 0.
     pub replica: u32,
@@ -38,7 +38,7 @@ pub struct Volume {
     pub node: NodeId,
     /// The size that it is to have.
     pub size: ByteSize,
-    /// What it was first filled with.
+    /// The content that the volume was first filled with.
     pub origin: Origin,
     /// The time of the snapshot or backup that it was filled with, if the log knows it.
     pub as_of: Option<Timestamp>,
@@ -48,13 +48,12 @@ pub struct Volume {
     heirs: Vec<VolumeId>,
     /// The time of the newest backup that was ever proven.
     best_proven: Option<Timestamp>,
-    /// What is wanted of it.
     pub desired: DesiredVolume,
     /// It is being restored, and takes the name of `replaces` when it is ready.
     pub is_pending: bool,
-    /// When it was first reported ready.
+    /// The time at which the volume was first reported ready.
     pub ready: Option<Timestamp>,
-    /// What its agent reported.
+    /// The last report of the volume's agent.
     pub report: VolumeReport,
     /// The ids of its backups that users asked for.
     pub(super) manual: BTreeSet<String>,
@@ -77,9 +76,9 @@ pub struct Volume {
     pub guest_since: Option<Timestamp>,
     /// An operator lets a container have it, until another microVM becomes its writer.
     pub is_trusted: bool,
-    /// When its last instance stopped.
+    /// The time at which the last instance of the volume stopped.
     pub detached: Option<Timestamp>,
-    /// Since when its node is offline.
+    /// The time since which the volume's node is offline.
     pub offline: Option<Timestamp>,
     /// The volume whose name it took, or takes when it is ready.
     pub replaces: Option<VolumeId>,
@@ -90,7 +89,7 @@ pub struct Volume {
     pub created: Timestamp,
     /// The request that created it.
     pub request: Option<RequestId>,
-    /// When it was first fenced or deleted.
+    /// The time at which the volume was first fenced or deleted.
     pub ended: Option<Timestamp>,
     /// How its snapshots are made, by the last serving release that declared it.
     #[serde(with = "crate::codec::as_text")]
@@ -98,10 +97,10 @@ pub struct Volume {
     /// When it is backed up, by that release.
     #[serde(with = "crate::codec::as_text")]
     pub backup: Option<BackupPolicy>,
-    /// Since when it has a backup policy.
+    /// The time since which the volume has a backup policy.
     pub(crate) scheduled: Timestamp,
     pub alerts: BTreeMap<Alert, RaisedAlert>,
-    /// Events so far.
+    /// The number of events about this volume so far.
     pub sequence: u64,
 }
 
@@ -148,7 +147,6 @@ pub struct Store {
     pub url: String,
     /// Its password and variables, sealed for the org.
     pub sealed: Sealed,
-    /// Who set it.
     pub by: Actor,
     pub at: Timestamp,
 }
@@ -167,7 +165,7 @@ pub struct Volumes {
     pub is_rehearsal: bool,
     names: OrdMap<(EnvId, Name, u32), VolumeId>,
     by_env: OrdSet<(EnvId, VolumeId)>,
-    /// Those that are not gone.
+    /// The volumes of each node, without those that are gone.
     by_node: OrdSet<(NodeId, VolumeId)>,
     by_instance: OrdSet<(InstanceId, VolumeId)>,
 }

@@ -31,7 +31,7 @@ pub struct ImageDefaults {
     /// The paths of `VOLUME`.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub volumes: BTreeSet<String>,
-    /// Its `HEALTHCHECK`.
+    /// The check that the image declares with `HEALTHCHECK`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health: Option<Health>,
 }
@@ -39,7 +39,6 @@ pub struct ImageDefaults {
 /// An image as its registry had it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResolvedImage {
-    /// Its reference and digest.
     pub pinned: PinnedImage,
     pub defaults: ImageDefaults,
 }
@@ -85,7 +84,7 @@ impl Pins {
         workload.and_then(|name| self.own.get(name)).unwrap_or(&self.main)
     }
 
-    /// What a process or task runs.
+    /// The image that a process or task runs.
     pub fn of(&self, workload: &Name) -> &PinnedImage {
         &self.get(Some(workload)).pinned
     }

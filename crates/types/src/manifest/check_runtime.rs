@@ -8,9 +8,9 @@ use std::path::Path;
 const HOSTNAME_BYTES: usize = 64;
 /// Bytes of a name in `/etc/hosts`, as DNS allows.
 const DOMAIN_BYTES: usize = 253;
-/// Entries of `extra_hosts`.
+/// The maximum number of entries in `extra_hosts`.
 const EXTRA_HOSTS: usize = 64;
-/// Entries of `tmpfs`.
+/// The maximum number of entries in `tmpfs`.
 const TMPFS_MOUNTS: usize = 16;
 /// The smallest tmpfs: one page. To the kernel, zero means no limit.
 const TMPFS_MIN: ByteSize = ByteSize::from_bytes(4 << 10);

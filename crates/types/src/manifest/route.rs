@@ -54,7 +54,7 @@ pub struct Route {
     /// For `tls` and `tcp`: whether backends get the client's address in a PROXY protocol header.
     #[serde(default)]
     pub proxy_protocol: ProxyProtocol,
-    /// For `http`: limits and options.
+    /// The limits and options of an `http` route.
     #[serde(default, skip_serializing_if = "is_default")]
     pub http: HttpOptions,
 }
@@ -130,13 +130,13 @@ impl Manifest {
     }
 }
 
-/// How connections find a route.
+/// The way in which connections find a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum RouteMode {
-    /// By server name; TLS is passed through.
+    /// Connections are routed by server name, and TLS is passed through.
     Tls,
-    /// By a port of its own.
+    /// The route has a TCP port of its own.
     Tcp,
     /// Each request by its host and path; TLS ends at the edge.
     Http,
@@ -148,7 +148,7 @@ pub enum RouteMode {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum ProxyProtocol {
-    /// No header.
+    /// Connections begin without a PROXY header.
     #[default]
     Off,
     /// A header of version 2.
@@ -212,7 +212,7 @@ impl Default for HttpOptions {
     }
 }
 
-/// How a connection finds its route.
+/// The host name, path or port by which a connection finds its route.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RouteMatch {
@@ -221,7 +221,7 @@ pub enum RouteMatch {
         /// The name, lower case.
         host: HostName,
     },
-    /// By a TCP port of its own.
+    /// The route has a TCP port of its own.
     Tcp {
         /// The port the edge listens on.
         listen: u16,
@@ -233,7 +233,7 @@ pub enum RouteMatch {
         /// The prefix that the path of a request must have.
         path: PathPrefix,
     },
-    /// By a UDP port of its own.
+    /// The route has a UDP port of its own.
     Udp {
         /// The port the edge listens on.
         listen: u16,

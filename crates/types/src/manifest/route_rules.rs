@@ -67,11 +67,11 @@ plain_schema!(ClientRange, "range", "string");
 pub struct RedirectTarget {
     /// `None` for a host that edges serve: they know its scheme and port.
     pub scheme: Option<Scheme>,
-    /// The host.
+    /// The host that clients are redirected to.
     pub host: HostName,
     /// The port, if it is named.
     pub port: Option<NonZeroU16>,
-    /// What replaces the path of the route.
+    /// The prefix that replaces the path of the route.
     pub path: PathPrefix,
 }
 

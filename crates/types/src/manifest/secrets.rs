@@ -44,7 +44,7 @@ impl Manifest {
         })
     }
 
-    /// `processes.NAME` or `tasks.NAME`.
+    /// The key of a workload: `processes.NAME` or `tasks.NAME`.
     pub fn workload_path(&self, name: &Name) -> String {
         format!("{}.{name}", if self.processes.contains_key(name) { "processes" } else { "tasks" })
     }
@@ -129,7 +129,7 @@ impl Process {
     }
 }
 
-/// Where a text is in its process.
+/// The position of a text in its process.
 enum Key<'a> {
     Item(&'static str, usize),
     Variable(&'a str),

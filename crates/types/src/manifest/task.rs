@@ -64,12 +64,12 @@ impl Task {
         }
     }
 
-    /// How long a run may take.
+    /// The longest time that a run may take.
     pub fn timeout(&self) -> DurationMs {
         self.timeout.unwrap_or(Self::TIMEOUT)
     }
 
-    /// How late a run may still start.
+    /// The longest delay with which a run may still start.
     pub fn start_within(&self) -> DurationMs {
         self.start_within.unwrap_or(Self::START_WITHIN)
     }

@@ -10,12 +10,12 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Volume {
-    /// Its name within the environment.
+    /// The name of the volume, which is unique in the environment.
     pub name: Name,
     /// The process that has it to itself.
     #[serde(default, skip_serializing_if = "is_default")]
     pub process: Option<Name>,
-    /// Where that process mounts it.
+    /// The path at which that process mounts the volume.
     #[serde(default, skip_serializing_if = "is_default")]
     pub path: Option<String>,
     /// The processes and tasks that share it, with all their replicas. They run on its node. Snapshot commands and
@@ -24,7 +24,7 @@ pub struct Volume {
     pub mounts: Vec<VolumeMount>,
     /// Its size. A volume that is larger already stays so.
     pub size: ByteSize,
-    /// When it is backed up.
+    /// The schedule and the retention of the volume's backups.
     #[serde(default)]
     pub backup: Option<BackupPolicy>,
     /// Its data can be lost, as that of a cache: it gets no scheduled backups, and a recovery does not need one.
@@ -34,7 +34,7 @@ pub struct Volume {
     /// unless that is root, else the image's user. When that changes, the old owner's files pass to the new one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
-    /// How its snapshots are made consistent.
+    /// The way in which snapshots of the volume are made consistent.
     #[serde(default, skip_serializing_if = "is_default")]
     pub snapshot: SnapshotPolicy,
 }
@@ -45,7 +45,7 @@ pub struct Volume {
 pub struct VolumeMount {
     /// The process or the task.
     pub process: Name,
-    /// Where it is mounted.
+    /// The path at which the volume is mounted.
     pub path: String,
     /// Whether it can only be read there.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -101,7 +101,7 @@ pub struct SnapshotPolicy {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BackupPolicy {
-    /// Between two backups.
+    /// The time between two backups.
     pub every: DurationMs,
     /// How many of the newest scheduled backups are kept. Manual ones and the newest verified one are kept too.
     #[serde(default)]

@@ -31,7 +31,6 @@ pub(super) const CONFIG_APPROVALS: u8 = 16;
 /// How far ahead a change can be scheduled.
 const CONFIG_SCHEDULE_DELAY_MAX: DurationMs = DurationMs::from_secs(366 * 24 * 3600);
 
-/// Begins a change.
 pub(super) fn draft(
     state: &State,
     namespace: NamespaceId,
@@ -98,7 +97,7 @@ impl ChangeContext<'_> {
         self.change.namespace
     }
 
-    /// Its name in summaries.
+    /// Names the change in summaries.
     fn label(&self) -> String {
         format!("{} of {}", self.id, self.namespace.path)
     }

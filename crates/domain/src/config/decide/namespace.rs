@@ -29,7 +29,6 @@ pub(super) struct NewNamespace<'a> {
     pub(super) writers: Option<&'a Reviewers>,
 }
 
-/// Makes a namespace.
 pub(super) fn create(state: &State, new: NewNamespace<'_>, context: &Context) -> Result<Decision, Rejection> {
     let NewNamespace { org, path, inherits, description, settings, writers } = new;
     if !state.orgs.contains_key(&org) {

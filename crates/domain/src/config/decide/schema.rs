@@ -25,12 +25,12 @@ const INHERITANCE_CHECK_STEPS: u64 = 100;
 pub(crate) struct SchemaViolation {
     /// `namespace key`, for people.
     pub(crate) location: String,
-    /// What the schema says.
+    /// The message of the schema's validator.
     pub(crate) why: String,
 }
 
 impl Content {
-    /// What a schema would break.
+    /// Lists the values that a schema would reject.
     pub fn of_schema(state: &State, id: NamespaceId, schema: &Schema) -> Self {
         let mut content = Self::default();
         find_violations(&state.config, id, schema)

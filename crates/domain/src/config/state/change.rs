@@ -61,7 +61,6 @@ impl Stage {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProposedEdit {
     pub edit: Based,
-    /// Its position in the log.
     pub event: EventId,
 }
 
@@ -75,7 +74,7 @@ pub struct Approval {
 /// When an approved change is to be published.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Schedule {
-    /// When it is published.
+    /// The time at which the change is published.
     pub at: Timestamp,
     /// Who scheduled it, and counts as its publisher.
     pub by: Who,
@@ -84,38 +83,34 @@ pub struct Schedule {
 /// A change that is neither published nor withdrawn.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
-    /// Where its keys are.
     pub namespace: NamespaceId,
-    /// What people call it.
     pub title: Arc<str>,
-    /// Who drafted it.
+    /// The author is who drafted the change.
     pub author: Who,
-    /// All its authors.
+    /// Everyone who has edited the change.
     pub writers: Arc<BTreeSet<Who>>,
-    /// Where it is in its life.
     pub stage: Stage,
-    /// How often it was submitted.
+    /// The number of times that the change was submitted.
     pub revision: u32,
-    /// Of the content that was submitted last.
+    /// The hash of the content that was submitted last.
     pub hash: [u8; 32],
     pub edits: OrdMap<ConfigKey, ProposedEdit>,
     /// Bytes of its values.
     pub bytes: u64,
-    /// Of the content as it stands.
+    /// The approvals of the content as it stands.
     pub approvals: Vec<Approval>,
-    /// When it is to be published.
     pub schedule: Option<Schedule>,
     /// Why it was not published when it should have been.
     pub suspended: Option<Arc<str>>,
     /// The release that moved what it was based on, since it was edited last.
     pub moved: Option<u32>,
     pub comments: u32,
-    /// How often it was edited.
+    /// The number of times that the change was edited.
     pub steps: u32,
     pub drafted: EventId,
     /// The event that last changed it.
     pub changed: EventId,
-    /// Events so far.
+    /// The number of events about this change so far.
     pub sequence: u64,
 }
 

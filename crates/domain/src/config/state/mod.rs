@@ -33,7 +33,7 @@ pub enum Held {
     Value(Arc<Value>),
     /// It has none, and hides what would be inherited.
     Deleted,
-    /// It has no own value any more.
+    /// The namespace no longer has a value of its own.
     Inherited,
 }
 
@@ -50,7 +50,6 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// Its value, if it has one.
     pub const fn value(&self) -> Option<&Arc<Value>> {
         match &self.held {
             Held::Value(value) => Some(value),
@@ -59,7 +58,6 @@ impl Entry {
     }
 }
 
-/// A namespace.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Namespace {
     pub org: OrgId,
@@ -67,7 +65,7 @@ pub struct Namespace {
     /// The one it inherits from.
     pub parent: Option<NamespaceId>,
     pub description: Arc<str>,
-    /// What it says about itself.
+    /// The namespace's own settings, without inherited ones.
     pub settings: Arc<Settings>,
     /// Who writes in it, if it says so.
     pub writers: Option<Reviewers>,
@@ -81,7 +79,7 @@ pub struct Namespace {
     pub entries: OrdMap<ConfigKey, Entry>,
     /// Those whose last value was a secret, whether they still have it or not.
     pub secrets: OrdSet<ConfigKey>,
-    /// How many of them have a value.
+    /// The number of entries that have a value.
     pub values: u32,
     /// Bytes of those values.
     pub bytes: u64,
@@ -91,7 +89,7 @@ pub struct Namespace {
     pub released: EventId,
     /// The event that last changed the namespace itself: its settings, parent or schema.
     pub changed: EventId,
-    /// Events so far.
+    /// The number of events about this namespace so far.
     pub sequence: u64,
 }
 
@@ -121,23 +119,23 @@ impl Namespace {
 /// The effective settings of a namespace, own and inherited.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Policy {
-    /// Whose settings these are.
+    /// The namespace whose settings these are.
     pub namespace: NamespaceId,
     /// Whether values may be written directly. The default is yes if no review is required.
     pub direct: bool,
-    /// How many approvals a change needs.
+    /// The number of approvals that a change needs.
     pub approvals: u8,
     /// Whether only users may approve, and never their own changes.
     pub four_eyes: bool,
-    /// Who approves and publishes.
+    /// The users and roles that approve and publish changes.
     pub reviewers: Reviewers,
-    /// Who writes values, and drafts changes.
+    /// The users and roles that write values and draft changes.
     pub writers: Reviewers,
     /// The maximum number of values.
     pub entries: u32,
     /// The maximum total size of values.
     pub bytes: u64,
-    /// How releases go out.
+    /// The stages in which releases reach clients.
     pub stages: Stages,
 }
 
@@ -149,19 +147,17 @@ pub struct Usage {
     pub bytes: u64,
 }
 
-/// All configuration.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Config {
     pub namespaces: OrdMap<NamespaceId, Arc<Namespace>>,
-    /// Where each is.
+    /// The namespace at each path of each org.
     pub paths: OrdMap<(OrgId, NamespacePath), NamespaceId>,
     /// Each with those that inherit from it.
     pub children: OrdSet<(NamespaceId, NamespaceId)>,
     /// Each namespace with those below it that have a schema of their own: a write is checked against these.
     pub schemas: OrdSet<(NamespaceId, NamespaceId)>,
-    /// Whose each namespace is or was.
+    /// The org of each namespace, also of deleted ones.
     pub owners: OrdMap<NamespaceId, OrgId>,
-    /// What each org uses.
     pub usage: OrdMap<OrgId, Usage>,
     /// Changes that are neither published nor withdrawn.
     pub changes: OrdMap<ChangeId, Arc<Change>>,
@@ -554,12 +550,10 @@ impl Change {
 }
 
 impl Reviewers {
-    /// The default reviewers.
     pub fn by_role() -> Self {
         Self { roles: BTreeSet::from([Role::Owner, Role::Admin, Role::Operator]), people: BTreeSet::new() }
     }
 
-    /// The default writers.
     pub fn writers_by_role() -> Self {
         Self { roles: BTreeSet::from(WRITERS), people: BTreeSet::new() }
     }

@@ -26,15 +26,15 @@ impl<'r> From<Option<&'r str>> for Reader<'r> {
 /// What a namespace contributes to the effective value of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Layer<'c> {
-    /// Its value holds.
+    /// The value of this namespace is the effective one.
     Holds(&'c Entry),
     /// It has a value that a nearer namespace overrides.
     Shadowed(&'c Entry),
     /// It hides what would be inherited from further away.
     Deletes(&'c Entry),
-    /// It has no value any more.
+    /// This namespace no longer has a value.
     Inherits(&'c Entry),
-    /// It never had a value.
+    /// This namespace never had a value.
     Silent,
 }
 

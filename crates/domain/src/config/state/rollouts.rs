@@ -23,17 +23,16 @@ pub struct Rollout {
     pub release: u32,
     /// The previous release, which the other clients have, and the event that made it.
     pub older: (u32, EventId),
-    /// How it goes out.
     pub stages: Stages,
-    /// Where it is, counted from zero.
+    /// The index of the present stage, counted from zero.
     pub stage: u8,
     /// When it entered this stage, or was resumed.
     pub since: Timestamp,
     /// When it entered each stage, up to the one where it is.
     pub entered: Vec<Timestamp>,
-    /// Who published it.
+    /// The author who published the release.
     pub by: Who,
-    /// Why it goes no further by itself.
+    /// The reason why the rollout does not advance by itself.
     pub paused: Option<Arc<str>>,
     /// What each key that it touches was before, if it was anything.
     pub before: OrdMap<ConfigKey, Option<Entry>>,
