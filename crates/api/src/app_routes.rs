@@ -15,11 +15,11 @@ named_enum! {
     pub enum RouteState {
         /// A deploy has asked for it.
         Requested = "requested",
-        /// It is accepted, and not every edge has it yet.
+        /// The route is accepted, and not every edge has it yet.
         Validated = "validated",
         /// Every edge has it.
         Active = "active",
-        /// It has changed, and not every edge has the change yet.
+        /// The route has changed, and not every edge has the change yet.
         Updating = "updating",
     }
 }
@@ -47,7 +47,7 @@ pub struct RouteRow {
     pub process: Option<Name>,
     /// The name of the port of the process that the route leads to.
     pub port: Option<Name>,
-    /// For a redirect: where clients are sent.
+    /// The target that clients are sent to, if the route is a redirect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub redirect_to: Option<String>,
     /// The networks of the clients that it serves; absent means all.
@@ -55,15 +55,15 @@ pub struct RouteRow {
     pub allow_from: Vec<String>,
     /// How connections are matched to it.
     pub mode: RouteMode,
-    /// For `http` and `tls`: the host.
+    /// The host name of an `http` or `tls` route.
     pub host: Option<HostPattern>,
-    /// For `http`: the prefix of paths.
+    /// The prefix of the paths that an `http` route matches.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<PathPrefix>,
     /// For `http`, unless its host is a wildcard: its address in a browser.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
-    /// For `tcp` and `udp`: the port that edges listen on.
+    /// The port that edges listen on for a `tcp` or `udp` route.
     pub listen: Option<u16>,
     /// The point that the route has reached in its lifecycle.
     pub state: RouteState,
@@ -90,10 +90,10 @@ pub struct RouteRow {
 pub struct RouteGrant {
     /// The host, as the other environment's route has it.
     pub host: HostPattern,
-    /// Its routes must be at or below this path; `/` by default.
+    /// The grantee's routes must be at or below this path; `/` by default.
     #[serde(default)]
     pub path: PathPrefix,
-    /// Its app, which need not exist yet.
+    /// The grantee's app, which need not exist yet.
     pub app: Name,
     /// The name of the environment that gets the grant.
     pub env: Name,
@@ -172,7 +172,7 @@ impl RouteRow {
 }
 
 impl RouteGrant {
-    /// Its host and path, as `shop.example/blog`.
+    /// The host and path of the grant, as `shop.example/blog`.
     pub fn route(&self) -> String {
         format!("{}{}", self.host, if self.path.is_root() { "" } else { self.path.as_str() })
     }

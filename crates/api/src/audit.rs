@@ -73,7 +73,7 @@ pub struct UnknownAuditType(pub String);
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AuditRequest {
-    /// Its request id, if it had one.
+    /// The id of the request, if it had one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<RequestId>,
     /// The HTTP method; empty for a command that ran without a server.
@@ -144,7 +144,7 @@ pub struct AuditRow {
     /// The member whose journal holds the row; absent for rows from the log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,
-    /// Its line number in that journal, or its event number.
+    /// The row's line number in that journal, or its event number.
     pub seq: u64,
     /// The epoch known to that member.
     pub epoch: Epoch,
@@ -182,7 +182,7 @@ pub struct AuditQuery {
     /// The maximum number of rows in a page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<usize>,
-    /// Only rows of this actor, as named in rows.
+    /// Limits the rows to those of this actor, as rows name it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub actor: Option<String>,
     /// Limits the rows to those of this type.
@@ -191,7 +191,7 @@ pub struct AuditQuery {
     /// Limits the rows to those with this outcome.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outcome: Option<Outcome>,
-    /// Only from this time on, in milliseconds since 1970.
+    /// Limits the rows to those from this time on, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<Timestamp>,
     /// Limits the rows to those of the request with this id.
@@ -216,7 +216,7 @@ pub struct AuditJournal {
     /// When its rows were read; absent if none are shown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub as_of: Option<Timestamp>,
-    /// Its last line number at that time.
+    /// The number of the journal's last line at that time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_line: Option<u64>,
 }

@@ -25,13 +25,13 @@ pub struct CertificateRequest {
 pub enum CertificateState {
     /// The host has a certificate that is valid.
     Valid,
-    /// Its certificate expires soon, and should have been renewed.
+    /// The host's certificate expires soon, and should have been renewed.
     Expiring,
     /// The certificate of the host has expired.
     Expired,
-    /// It has a route and no certificate.
+    /// The host has a route and no certificate.
     Missing,
-    /// It has a certificate that no route uses.
+    /// The host has a certificate that no route uses.
     Unused,
 }
 
@@ -121,7 +121,7 @@ pub struct NodeCertificatesQuery {
 /// Certificates with their keys, for an edge.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NodeCertificates {
-    /// Those that were asked for and are in the current plan.
+    /// The certificates that were asked for and are in the current plan.
     pub certificates: Vec<CertifiedKey>,
 }
 

@@ -68,9 +68,9 @@ named_enum! {
     /// The lifecycle state of a release.
     #[derive(ToSchema)]
     pub enum ReleaseState {
-        /// It is recorded.
+        /// The release is recorded.
         Created = "created",
-        /// It can be deployed.
+        /// The release can be deployed.
         Available = "available",
         /// A deploy of it has succeeded, and it serves.
         Promoted = "promoted",
@@ -100,11 +100,11 @@ named_enum! {
     pub enum DeployKind {
         /// A manifest was applied, or an image was deployed.
         Deploy = "deploy",
-        /// It goes back to an earlier release.
+        /// The deploy goes back to an earlier release.
         Rollback = "rollback",
-        /// It replaces the instances of the same release.
+        /// The deploy replaces the instances of the same release.
         Restart = "restart",
-        /// It gives the same release new secrets.
+        /// The deploy gives the same release new secrets.
         Secrets = "secrets",
     }
 }
@@ -342,7 +342,7 @@ named_enum! {
     /// What an instance or run does in a phase of a deploy.
     #[derive(ToSchema)]
     pub enum PhaseKind {
-        /// It is placed, and its node has not begun.
+        /// The instance is placed, and its node has not begun.
         Waiting = "waiting",
         /// The instance's node fetches the image.
         Pulling = "pulling",
@@ -350,13 +350,13 @@ named_enum! {
         Starting = "starting",
         /// The program of a task runs.
         Running = "running",
-        /// It answers its probe.
+        /// The instance answers its probe.
         Ready = "ready",
-        /// It has been ready for long enough.
+        /// The instance has been ready for long enough.
         Stable = "stable",
-        /// It has crashed or cannot start.
+        /// The instance has crashed or cannot start.
         Failed = "failed",
-        /// It takes no new connections.
+        /// The instance takes no new connections.
         Draining = "draining",
     }
 }
@@ -397,7 +397,7 @@ pub struct ScaleRequest {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RestartRequest {
-    /// Only this process; absent means all.
+    /// The process to restart; absent means all.
     #[serde(default)]
     pub process: Option<Name>,
 }

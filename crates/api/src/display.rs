@@ -31,9 +31,9 @@ pub struct Side<'a> {
     pub kind: ValueKind,
     /// The value on this side of the difference.
     pub value: &'a Json,
-    /// Its description; none if it is unspecified.
+    /// The description of the value; none if it is unspecified.
     pub description: Option<&'a str>,
-    /// Its tags; none if they are unspecified.
+    /// The tags of the value; none if they are unspecified.
     pub tags: Option<&'a [Name]>,
 }
 

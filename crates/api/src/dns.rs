@@ -24,7 +24,7 @@ pub struct DnsStatus {
 /// The parameters of a check of DNS records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DnsQuery {
-    /// Only the names of this environment, and no connections to edges.
+    /// Limits the check to the names of this environment, and makes no connections to edges.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub env: Option<EnvId>,
 }

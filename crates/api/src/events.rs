@@ -7,13 +7,13 @@ use utoipa::ToSchema;
 /// The filter and the page of a read of events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventsQuery {
-    /// Only events after this one; 0 is from the first.
+    /// The page begins after this event; 0 reads from the first.
     #[serde(default)]
     pub after: EventId,
-    /// At most this many in a page.
+    /// The maximum number of events in a page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<usize>,
-    /// For pages: wait for an event, up to the long-poll timeout.
+    /// Whether a read of a page waits for an event, up to the long-poll timeout.
     #[serde(default)]
     pub wait: bool,
 }

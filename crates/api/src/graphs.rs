@@ -47,9 +47,9 @@ impl GraphRange {
 pub struct GraphQuery {
     /// The span of time that the graphs cover, up to now.
     pub range: GraphRange,
-    /// Only this instance of the environment.
+    /// Limits the graphs to this instance of the environment.
     pub instance: Option<InstanceId>,
-    /// Only this route of the environment, by its name in [`GraphSet::routes`].
+    /// Limits the graphs to this route of the environment, by its name in [`GraphSet::routes`].
     pub route: Option<String>,
 }
 

@@ -64,10 +64,10 @@ pub struct LogsQuery {
     /// Only what was printed before the present run began; all of it if the instance does not run.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub previous: bool,
-    /// Only lines printed at this time or later, in milliseconds since 1970.
+    /// Limits the output to lines printed at this time or later, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<Timestamp>,
-    /// Only lines printed before this time.
+    /// Limits the output to lines printed before this time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until: Option<Timestamp>,
     /// Limits the output to the lines of this stream.
@@ -161,7 +161,7 @@ impl LogLine {
         Self { at, stream, text, bytes, partial: !ends, is_refusal: false }
     }
 
-    /// Its bytes as they were printed.
+    /// The bytes of the line as they were printed.
     pub fn bytes(&self) -> Cow<'_, [u8]> {
         let exact = self.bytes.as_ref().and_then(|bytes| STANDARD.decode(bytes).ok());
         exact.map_or(Cow::Borrowed(self.text.as_bytes()), Cow::Owned)
@@ -231,11 +231,11 @@ pub struct LogRow {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum LogEnding {
-    /// Its agent stopped it.
+    /// The agent stopped the instance.
     Stopped,
-    /// It was the run of a task, which succeeded.
+    /// The instance was the run of a task, which succeeded.
     Succeeded,
-    /// It crashed or failed, for this reason.
+    /// The instance crashed or failed, for this reason.
     Failed(String),
 }
 

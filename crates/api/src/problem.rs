@@ -15,11 +15,11 @@ use utoipa::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
-    /// It took effect and is durable.
+    /// The request took effect and is durable.
     Executed,
-    /// It had no effect and never will.
+    /// The request had no effect and never will.
     NotExecuted,
-    /// Not known yet: look up the request by its id.
+    /// The outcome is not known yet: look up the request by its id.
     Unknown,
 }
 
@@ -65,7 +65,7 @@ macro_rules! codes {
                 match self { $(Self::$name => $title,)* }
             }
 
-            /// Its page under `docs/errors/`, in Markdown.
+            /// The page of the code under `docs/errors/`, in Markdown.
             pub const fn page(self) -> &'static str {
                 match self { $(Self::$name => include_str!(concat!("../../../docs/errors/", $text, ".md")),)* }
             }
@@ -189,7 +189,7 @@ codes! {
     Denied = "denied", 409, 5, "Invariant violation";
     /// A majority of the members is unreachable, so the current state is unknown.
     NoQuorum = "no_quorum", 503, 6, "No quorum";
-    /// It may or may not have been executed.
+    /// The request may or may not have been executed.
     UnknownOutcome = "unknown_outcome", 504, 7, "The outcome is not known";
     /// The disk of the server is full; it was not executed.
     StorageFull = "storage_full", 507, 6, "The server's disk is full";

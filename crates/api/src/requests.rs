@@ -11,13 +11,13 @@ use utoipa::ToSchema;
 pub enum RequestVerdict {
     /// The request took effect.
     Executed,
-    /// It was refused and had no effect.
+    /// The request was refused and had no effect.
     Refused,
-    /// It was voided and will never run.
+    /// The request was voided and will never run.
     Voided,
     /// It is older than the horizon: it will never run, and whether it ran is no longer known.
     Expired,
-    /// It has not been seen; it may still arrive.
+    /// The server has not seen the request, which may still arrive.
     NotSeen,
 }
 

@@ -47,7 +47,7 @@ impl TokenRole {
     pub const ALL: [Self; 6] =
         [Self::Owner, Self::Admin, Self::Operator, Self::Developer, Self::Viewer, Self::Auditor];
 
-    /// Its name in the API and on the command line.
+    /// The name of the role in the API and on the command line.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Owner => "owner",

@@ -10,7 +10,7 @@ pub struct ResourceRef {
     /// The type of an event's subject, or `run`, `channel`, `key` or `event`.
     #[serde(rename = "type")]
     pub kind: ResourceKind,
-    /// Its id; the name of a key, the number of an event.
+    /// The id of the resource; for a key this is its name, and for an event its number.
     pub id: String,
     /// The name by which users know the resource.
     pub name: String,
@@ -37,7 +37,7 @@ pub struct OrgSearchQuery {
     /// Limits the search to resources of this type.
     #[serde(default, rename = "type", skip_serializing_if = "Option::is_none")]
     pub kind: Option<ResourceKind>,
-    /// At most this many of each type.
+    /// The maximum number of matches of each type.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<usize>,
 }

@@ -35,7 +35,7 @@ pub struct SseParser {
     line: Vec<u8>,
     /// The previous line ended in a carriage return, which a line feed may follow.
     after_cr: bool,
-    /// At the beginning, where a byte order mark is allowed.
+    /// Whether the parser is at the beginning, where a byte order mark is allowed.
     at_start: bool,
     message: SseMessage,
     has_data: bool,

@@ -73,7 +73,7 @@ pub enum ViewVerdict {
     Equal,
     /// The live view differs from the rebuilt one.
     Different,
-    /// At least one of them is quarantined.
+    /// At least one of the two views is quarantined.
     Quarantined,
     /// The server did not answer, refused, or cannot read its log.
     Unverified,
@@ -103,7 +103,7 @@ pub struct Live {
 pub struct Ready {
     /// Whether the server accepts writes.
     pub ready: bool,
-    /// Its role in the cluster; `leader` for a standalone server.
+    /// The server's role in the cluster; `leader` for a standalone server.
     pub role: MemberRole,
     /// The epoch that the server is in.
     pub epoch: Epoch,

@@ -25,11 +25,11 @@ pub struct TaskRow {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum TaskTrigger {
-    /// It runs in each deploy, before the release serves.
+    /// The task runs in each deploy, before the release serves.
     Deploy,
-    /// It runs only when a user asks.
+    /// The task runs only when a user asks.
     Request,
-    /// It runs on a schedule.
+    /// The task runs on a schedule.
     Schedule {
         /// The schedule, as the manifest has it.
         cron: String,
@@ -54,7 +54,7 @@ named_enum! {
     pub enum RunCause {
         /// A deploy waits for it.
         Deploy = "deploy",
-        /// Its scheduled instant has come.
+        /// The scheduled instant of the task has come.
         Schedule = "schedule",
         /// A user has asked for it.
         Request = "request",
@@ -65,19 +65,19 @@ named_enum! {
     /// The lifecycle state of a run.
     #[derive(ToSchema)]
     pub enum RunState {
-        /// It waits for a node.
+        /// The run waits for a node.
         Pending = "pending",
-        /// Its node prepares it.
+        /// The node prepares the run.
         Starting = "starting",
-        /// Its program runs.
+        /// The program of the run has started.
         Running = "running",
-        /// Its program exited with 0.
+        /// The program exited with 0.
         Succeeded = "succeeded",
-        /// Its program ended in another way, or was never started.
+        /// The program ended in another way, or was never started.
         Failed = "failed",
         /// Its program may have run. Its host may still tell how it ended.
         Unknown = "unknown",
-        /// Its scheduled instant has passed without it.
+        /// The scheduled instant has passed without a run.
         Missed = "missed",
     }
 }
@@ -151,7 +151,7 @@ pub struct RunRequest {
     /// Its program waits for an exec session that attaches to it, and its output goes there instead of to its log.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub attached: bool,
-    /// With `attached`: it has a terminal instead of pipes.
+    /// Whether an `attached` run has a terminal instead of pipes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub terminal: bool,
 }

@@ -115,9 +115,9 @@ pub struct VolumeRow {
 pub enum VolumeState {
     /// The node is still creating the volume.
     Creating,
-    /// Its node fills it from a snapshot or a backup.
+    /// The node fills the volume from a snapshot or a backup.
     Restoring,
-    /// It could not be created or restored. Its node tries again.
+    /// The volume could not be created or restored. Its node tries again.
     Failed,
     /// A process mounts it, but no instance has it now.
     Attached,
@@ -125,15 +125,15 @@ pub enum VolumeState {
     InUse,
     /// No process mounts it. Its data is kept.
     Detached,
-    /// Its file system is damaged. It is kept as it is.
+    /// The file system of the volume is damaged. It is kept as it is.
     Damaged,
     /// The node of the volume is offline.
     NodeLost,
     /// A restore has replaced it. It is kept, and never written again.
     Fenced,
-    /// Its node has not removed it yet.
+    /// The node has not removed the volume yet.
     Deleting,
-    /// It is gone from its node. Its backups stay.
+    /// The volume is gone from its node. Its backups stay.
     Deleted,
 }
 
@@ -204,7 +204,7 @@ pub struct VolumesQuery {
     /// Limits the list to the volumes of this app.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub app: Option<Name>,
-    /// Only those of environments with this name.
+    /// Limits the list to the volumes of environments with this name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub env: Option<Name>,
     /// Also deleted ones, whose backups can still be restored.

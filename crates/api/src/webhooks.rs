@@ -20,7 +20,7 @@ pub struct WebhookRequest {
     /// The event kinds to send, such as `change.published`, or families, such as `change`. Empty means all.
     #[serde(default)]
     pub events: Vec<String>,
-    /// Only events in this namespace and below it.
+    /// Limits the webhook to events in this namespace and below it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub below: Option<NamespacePath>,
 }
@@ -36,7 +36,7 @@ pub struct WebhookRow {
     pub url: String,
     /// The event kinds or families that it receives. Empty means all.
     pub events: Vec<String>,
-    /// Only events in this namespace and below it.
+    /// The webhook gets only events in this namespace and below it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub below: Option<NamespacePath>,
     /// The number of the webhook's key: 1, 2, 3, …

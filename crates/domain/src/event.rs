@@ -214,7 +214,7 @@ pub enum Event {
         images: holdfast_types::image::Pins,
         content: [u8; 32],
     },
-    /// Its image is pinned; it can be deployed.
+    /// The images are pinned, so the release can be deployed.
     ReleaseAvailable {
         release: ReleaseId,
     },
@@ -440,7 +440,7 @@ pub enum Event {
         node: NodeId,
         confirmed: Confirmed,
     },
-    /// Its credential stops working, and its instances are forgotten.
+    /// The node's credential stops working, and its instances are forgotten.
     NodeRemoved {
         node: NodeId,
         confirmed: Confirmed,

@@ -42,7 +42,7 @@ pub struct Push {
     pub size: ByteSize,
     /// The manifests of an index.
     pub children: Vec<Digest>,
-    /// Its tag, and where the pusher may deploy.
+    /// The tag of the image, and where the pusher may deploy.
     pub tag: Option<(String, Vec<RoleScope>)>,
 }
 

@@ -92,7 +92,7 @@ pub(crate) fn decide(state: &State, command: &RegistryCommand) -> Result<Decisio
 pub struct RegistryLogin {
     /// The user's name at the registry.
     pub username: Arc<str>,
-    /// Its password, sealed for the org and the registry.
+    /// The password, sealed for the org and the registry.
     pub sealed: Sealed,
     pub by: Actor,
     pub at: Timestamp,

@@ -138,7 +138,7 @@ pub(crate) fn usable(state: &State, join: TokenId, role: Role, now: Timestamp) -
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {
-    /// Its org; none for join tokens and nodes.
+    /// Join tokens and the tokens of nodes have no org.
     pub org: Option<OrgId>,
     pub name: Name,
     /// Its highest role. A token of a user has no role above this one.
@@ -151,7 +151,7 @@ pub struct Token {
     pub hash: [u8; 32],
     pub created: Timestamp,
     pub expires: Option<Timestamp>,
-    /// Its user or program, if it has one.
+    /// The user or program that the token belongs to, if any.
     pub holder: Option<Holder>,
     /// Whether the token was revoked or used up.
     pub dead: bool,

@@ -222,7 +222,7 @@ pub struct Webhook {
     pub key: u32,
     /// Events that it is to get, the oldest first.
     pub waiting: OrdSet<EventId>,
-    /// Those that were given up, the newest ones.
+    /// The newest of the messages that were given up.
     pub given_up: OrdMap<EventId, GivenUp>,
     /// How many were given up in a row.
     pub in_a_row: u32,

@@ -201,7 +201,7 @@ pub enum Runtime {
 pub struct File {
     /// The absolute path of the file in the instance.
     pub path: String,
-    /// Its text. `${secrets.NAME}` is replaced on the host.
+    /// The text of the file. `${secrets.NAME}` is replaced on the host.
     pub content: String,
     /// Whether it can be run.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -365,7 +365,7 @@ pub struct Health {
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
     pub scheme: Scheme,
-    /// For `http`: the status codes that mean *ready*.
+    /// The status codes that mean *ready* to an `http` probe.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
     pub status: StatusCodes,

@@ -8,13 +8,13 @@ named_enum! {
     pub enum MemberRole {
         /// It orders all writes. A standalone server is always the leader.
         Leader = "leader",
-        /// It votes, and copies the log of the leader.
+        /// The member votes, and copies the log of the leader.
         Follower = "follower",
-        /// It has asked for votes.
+        /// The member has asked for votes.
         Candidate = "candidate",
-        /// It copies the log and has no vote.
+        /// The member copies the log and has no vote.
         Learner = "learner",
-        /// It takes no part.
+        /// The member takes no part in consensus.
         #[default]
         Stopped = "stopped",
     }

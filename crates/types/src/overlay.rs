@@ -56,7 +56,7 @@ pub struct Peer {
     pub address: Ipv6Addr,
     /// The networks that are routed to it, in CIDR notation.
     pub prefixes: Vec<String>,
-    /// Its key and endpoint, once it has announced them.
+    /// The key and endpoint of the peer, once it has announced them.
     pub announced: Option<Announcement>,
     /// Other addresses of its host, which are tried while the link is down. They are not verified.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

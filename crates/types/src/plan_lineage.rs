@@ -23,7 +23,7 @@ pub struct Held {
     /// The event that it reflects. Zero where it is not known.
     #[serde(default)]
     pub event: EventId,
-    /// Its generation; zero if there is no plan.
+    /// The generation is zero if there is no plan.
     pub generation: Generation,
 }
 

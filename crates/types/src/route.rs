@@ -92,7 +92,7 @@ impl PathPrefix {
         self.is_root() || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     }
 
-    /// Its text without a trailing slash: empty for `/`.
+    /// The prefix without a trailing slash, which is empty for `/`.
     pub fn base(&self) -> &str {
         self.as_str().trim_end_matches('/')
     }

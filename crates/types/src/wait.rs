@@ -37,7 +37,7 @@ pub enum DeployWait {
 pub enum TaskWait {
     /// The run of the task is about to be created.
     Due,
-    /// It starts when another process or task is ready.
+    /// The task starts when another process or task is ready.
     Dependency {
         on: Name,
     },

@@ -15,7 +15,7 @@ pub struct Session {
     pub answer: LoginAnswer,
 }
 
-/// Its debug output hides the value.
+/// A session cookie, whose debug output hides the value.
 #[derive(Clone)]
 struct Cookie(String);
 

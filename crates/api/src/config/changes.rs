@@ -94,7 +94,7 @@ pub struct ChangesQuery {
     /// Limits the list to the changes of this namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<NamespacePath>,
-    /// Only those that are neither published nor withdrawn.
+    /// Limits the list to changes that are neither published nor withdrawn.
     #[serde(default)]
     pub open: bool,
     /// Only those in review that the caller may approve and has not approved yet.

@@ -132,7 +132,7 @@ pub struct ClientWord {
     pub event: EventId,
     /// The namespace release of that update.
     pub release: u32,
-    /// Its current problem; absent if it is healthy.
+    /// The client's current problem; absent if it is healthy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,
     /// Whether more heartbeats follow. If set, a client that goes silent counts as unhealthy.

@@ -110,13 +110,13 @@ pub struct ValuesQuery {
     /// The maximum number of rows in the response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<usize>,
-    /// Only keys that begin with this.
+    /// Limits the list to keys that begin with this text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prefix: Option<String>,
     /// Limits the list to the values with this tag.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tag: Option<String>,
-    /// Only keys, descriptions and readable values with this text in them.
+    /// Limits the list to keys, descriptions and readable values that contain this text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub search: Option<String>,
     /// The effective values, including inherited ones, when this release was published.
@@ -145,7 +145,7 @@ pub struct SearchQuery {
     /// The maximum number of rows in the response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<usize>,
-    /// Only keys, descriptions and readable values with this text in them.
+    /// The text to search for in keys, descriptions and readable values.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub search: Option<String>,
     /// Limits the search to the values with this tag.
@@ -196,7 +196,7 @@ pub struct ValueWriteQuery {
     /// A note for the history.
     #[serde(default)]
     pub note: String,
-    /// For a deletion: restore the inherited value instead of hiding it.
+    /// Whether a deletion restores the inherited value instead of hiding it.
     #[serde(default)]
     pub inherit: bool,
 }
@@ -208,7 +208,7 @@ pub struct LayerRow {
     pub namespace: NamespacePath,
     /// The effect that the namespace has on the key.
     pub says: LayerSays,
-    /// Its value, if it has one.
+    /// The value that this namespace has for the key, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<ValueRow>,
 }
@@ -217,7 +217,7 @@ pub struct LayerRow {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum LayerSays {
-    /// Its value is the effective one.
+    /// The value of this namespace is the effective one.
     Holds,
     /// A nearer namespace overrides the value of this one.
     Shadowed,
@@ -245,7 +245,7 @@ impl LayerSays {
 /// The user or program that performed an action.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ByWhom {
-    /// Its id, as events name it.
+    /// The id of the author, as events name it.
     pub id: String,
     /// The name of the user or token.
     pub name: String,
@@ -255,11 +255,11 @@ named_enum! {
     /// What a version did to its key.
     #[derive(ToSchema)]
     pub enum VersionKind {
-        /// It gave the key a value.
+        /// The version gave the key a value.
         Set = "set",
-        /// It deleted the key.
+        /// The version deleted the key.
         Deleted = "deleted",
-        /// It made the key inherit from the parent namespace.
+        /// The version made the key inherit from the parent namespace.
         Inherited = "inherited",
     }
 }

@@ -17,7 +17,7 @@ pub struct WatchQuery {
     /// The `epoch` of that update, to detect a log that has lost its tail.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub epoch: Option<Epoch>,
-    /// Only keys that begin with this.
+    /// Limits the changes to keys that begin with this text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prefix: Option<String>,
     /// The client id. During a staged rollout it selects the release.

@@ -41,7 +41,7 @@ pub struct Request {
     /// Gives a command a terminal instead of pipes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub terminal: Option<Terminal>,
-    /// Only check the request and choose the instance.
+    /// Whether the server only checks the request and chooses the instance.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
 }
@@ -63,7 +63,7 @@ pub enum Action {
 /// The terminal of a client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Terminal {
-    /// Its type, for the variable `TERM`.
+    /// The type of the terminal, for the variable `TERM`.
     pub term: String,
     /// The size of the terminal when the session starts.
     pub size: Size,
@@ -149,7 +149,7 @@ impl From<Problem> for Frame {
 }
 
 impl Frame {
-    /// It as a message of a WebSocket.
+    /// Encodes the frame as a message of a WebSocket.
     pub fn encode(&self) -> Message {
         match self {
             Self::Data(bytes) => Message::binary([&[0], &bytes[..]].concat()),

@@ -116,7 +116,7 @@ pub enum Stage {
     Draft,
     /// The change waits for reviewers.
     InReview,
-    /// It has the approvals it needs, as it stands.
+    /// The change has the approvals that it needs, as it stands.
     Approved,
     /// A reviewer rejected it; it can be edited and submitted again.
     Rejected,
@@ -247,7 +247,7 @@ pub enum ConfigEvent {
         by: Who,
         at: Option<Timestamp>,
     },
-    /// Its time came and it could not be published.
+    /// The scheduled time came, and the change could not be published.
     Suspended {
         change: ChangeId,
         namespace: NamespaceId,

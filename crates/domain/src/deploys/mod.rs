@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DeployFailure {
-    /// Its instances failed as often as they may.
+    /// The instances failed as often as the deploy allows.
     Attempts {
         /// The reason with which the last attempt failed.
         reason: Reason,

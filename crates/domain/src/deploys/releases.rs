@@ -26,7 +26,7 @@ use std::{
 pub enum ReleaseState {
     /// Recorded in the log.
     Created,
-    /// Its image is pinned; it can be deployed.
+    /// The images are pinned, so the release can be deployed.
     Available,
     /// The release serves.
     Promoted,

@@ -24,7 +24,7 @@ pub enum DeployState {
     /// All new instances serve; the edges drop the old ones.
     Cutover,
     Succeeded,
-    /// Not done; the reason is in the deploy.
+    /// The deploy was given up; [`Deploy::failure`] has the reason.
     Failed,
 }
 

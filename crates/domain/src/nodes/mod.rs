@@ -55,6 +55,6 @@ pub enum NodeCommand {
     Revoke { node: NodeId, confirmed: Confirmed },
     /// Removes a disabled node.
     Remove { node: NodeId, shown: Content, confirmed: Confirmed },
-    /// From the reconciler: what the node's leases say.
+    /// The reconciler records the health that the node's leases show.
     SetHealth { node: NodeId, health: NodeHealth },
 }

@@ -63,7 +63,7 @@ pub struct Node {
     pub state: NodeState,
     /// Whether its leases are current.
     pub health: NodeHealth,
-    /// It has no credential, and stays disabled and offline.
+    /// A revoked node has no credential, and stays disabled and offline.
     pub is_revoked: bool,
     /// The event that last changed its own part of its plan; see [`State::plan_generation`].
     pub generation: Generation,

@@ -95,7 +95,7 @@ impl Unplaced {
         Self::among(reasons, all)
     }
 
-    /// From the first reasons of so many nodes.
+    /// Sums up the first reasons of this many nodes.
     fn among(mut reasons: Vec<String>, nodes: usize) -> Self {
         let more = nodes - reasons.len();
         if more > 0 {

@@ -63,7 +63,7 @@ pub enum GrantEvent {
 }
 
 impl GrantEvent {
-    /// Its stable name, and the aggregate it belongs to.
+    /// The stable name of the event, and its aggregate.
     pub(crate) const fn describe(&self) -> (&'static str, Subject) {
         match self {
             Self::Given(grant) => ("route.grant_given", Subject::Environment(grant.owner)),

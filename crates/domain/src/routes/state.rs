@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "snake_case")]
 pub enum RouteState {
     Requested,
-    /// Its name is free; edges are being updated.
+    /// The name of the route is free, and edges are being updated.
     Validated,
     /// Every edge has it.
     Active,
@@ -45,7 +45,7 @@ pub struct Route {
     pub port: Option<Name>,
     /// Whether backends get a PROXY protocol header.
     pub proxy_protocol: ProxyProtocol,
-    /// For an HTTP route: its limits and options.
+    /// The limits and options of an HTTP route.
     #[serde(with = "crate::codec::as_text")]
     pub http: HttpOptions,
     /// Which clients it serves, and where it redirects them.

@@ -15,7 +15,7 @@ const SCOPE_CHARS: usize = 64;
 pub struct Person {
     /// The org it belongs to.
     pub org: OrgId,
-    /// Its name, unique among users that are not removed.
+    /// The name is unique among users that are not removed.
     pub name: Name,
     /// The highest role of the user.
     pub role: Role,

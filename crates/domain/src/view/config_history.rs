@@ -27,7 +27,7 @@ pub enum Became {
         /// The SHA-256 of the value's bytes.
         hash: [u8; 32],
     },
-    /// It has no value, and none is inherited.
+    /// The key has no value, and inherits none.
     Deleted,
     /// The inherited value applies again.
     Inherited,

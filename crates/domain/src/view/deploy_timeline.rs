@@ -30,11 +30,11 @@ pub enum Phase {
     Starting,
     /// The instance answers its probe.
     Ready,
-    /// It has crashed, stopped answering, or cannot run.
+    /// The instance has crashed, stopped answering, or cannot run.
     Failed,
     /// The instance gets no new connections.
     Draining,
-    /// It is gone, or its run has succeeded.
+    /// The instance is gone, or its run has succeeded.
     Ended,
 }
 

@@ -145,7 +145,7 @@ impl Volume {
 pub struct Store {
     /// A directory, or `s3://BUCKET/PREFIX`.
     pub url: String,
-    /// Its password and variables, sealed for the org.
+    /// The password and the variables, sealed for the org.
     pub sealed: Sealed,
     pub by: Actor,
     pub at: Timestamp,

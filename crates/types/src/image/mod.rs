@@ -54,7 +54,7 @@ impl From<PinnedImage> for ResolvedImage {
 pub struct Pins {
     /// The app's image or, if nothing runs that, the first of `own`.
     main: Arc<ResolvedImage>,
-    /// Of the processes and tasks that name their own.
+    /// The images of the processes and tasks that name their own.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     own: BTreeMap<Name, Arc<ResolvedImage>>,
 }

@@ -267,7 +267,7 @@ impl RouteMatch {
         }
     }
 
-    /// Its host; `None` for a TCP or UDP route.
+    /// The host of the route; `None` for a TCP or UDP route.
     pub fn host(&self) -> Option<HostPattern> {
         match self {
             Self::Tls { host } => Some(host.clone().into()),

@@ -74,7 +74,7 @@ impl Task {
         self.start_within.unwrap_or(Self::START_WITHIN)
     }
 
-    /// Its schedule, if it has a valid one.
+    /// The schedule of the task, if it has a valid one.
     pub fn parsed_schedule(&self) -> Option<Schedule> {
         let cron = schedule::cron(self.schedule.as_deref()?).ok()?;
         Some(Schedule::new(cron, schedule::zone(self.timezone.as_deref())?))

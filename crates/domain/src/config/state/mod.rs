@@ -31,7 +31,7 @@ pub const WRITERS: [Role; 4] = [Role::Owner, Role::Admin, Role::Operator, Role::
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Held {
     Value(Arc<Value>),
-    /// It has none, and hides what would be inherited.
+    /// The key has no value here, and hides the one that it would inherit.
     Deleted,
     /// The namespace no longer has a value of its own.
     Inherited,
@@ -69,7 +69,7 @@ pub struct Namespace {
     pub settings: Arc<Settings>,
     /// Who writes in it, if it says so.
     pub writers: Option<Reviewers>,
-    /// Its own schema, with the event that set it.
+    /// The namespace's own schema, with the event that set it.
     pub schema: Option<(Schema, EventId)>,
     /// How its releases go out, if it says so.
     pub stages: Option<Stages>,

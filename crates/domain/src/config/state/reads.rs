@@ -28,9 +28,9 @@ impl<'r> From<Option<&'r str>> for Reader<'r> {
 pub enum Layer<'c> {
     /// The value of this namespace is the effective one.
     Holds(&'c Entry),
-    /// It has a value that a nearer namespace overrides.
+    /// This namespace has a value that a nearer one overrides.
     Shadowed(&'c Entry),
-    /// It hides what would be inherited from further away.
+    /// This namespace hides the value that would be inherited from further away.
     Deletes(&'c Entry),
     /// This namespace no longer has a value.
     Inherits(&'c Entry),
