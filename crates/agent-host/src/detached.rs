@@ -34,15 +34,6 @@ pub fn command(program: impl AsRef<OsStr>) -> Command {
     command
 }
 
-/// Moves a process that an earlier version has started in the control group of the agent's service.
-pub fn release(pid: Pid) {
-    for mut group in groups() {
-        if let Err(error) = group.write(pid.as_raw_nonzero().to_string().as_bytes()) {
-            tracing::debug!(%error, pid = pid.as_raw_nonzero(), "a process stays in its control group");
-        }
-    }
-}
-
 /// The lists of processes of [`GROUP`], one for each hierarchy, open for writing.
 fn groups() -> Vec<File> {
     let open = |root: PathBuf| {

@@ -122,16 +122,12 @@ pub struct InstancePaths {
     pub scratch: PathBuf,
     /// The work directory that overlayfs needs beside the scratch layer.
     pub scratch_work: PathBuf,
-    /// `scratch` and `scratch_work` of a run that an earlier version started.
-    pub scratch_before: [PathBuf; 2],
     /// The file that `conmon` writes output to.
     pub log: PathBuf,
     /// The file that `conmon` writes to next; `conmon` defines its name.
     pub log_next: PathBuf,
     /// All output; see `logs/store.rs`.
     pub logs: PathBuf,
-    /// Output of earlier runs, as earlier versions kept it.
-    pub log_before: PathBuf,
 }
 
 impl InstancePaths {
@@ -149,11 +145,9 @@ impl InstancePaths {
             disk: dir.join("disk"),
             scratch: dir.join("disk/scratch"),
             scratch_work: dir.join("disk/scratch.work"),
-            scratch_before: [dir.join("scratch"), dir.join("scratch.work")],
             log: dir.join("log"),
             log_next: dir.join("log.tmp"),
             logs: dir.join("logs"),
-            log_before: dir.join("log.1"),
             dir,
         }
     }

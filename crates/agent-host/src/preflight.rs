@@ -61,7 +61,7 @@ pub struct Tools {
     pub ip: PathBuf,
     pub nsenter: PathBuf,
     pub nft: PathBuf,
-    /// The init program of instances. It may be missing on hosts that were set up for an earlier version.
+    /// The init program of instances. Instances run without it if it is removed.
     pub init: PathBuf,
 }
 
@@ -109,7 +109,7 @@ pub fn find(tool: &'static str, package: &'static str) -> Result<PathBuf, Prefli
 pub fn preflight(data_dir: &Path) -> Result<(), PreflightError> {
     let tools = check(data_dir)?;
     find("nft", "nftables")?;
-    // After an upgrade the init may be missing. Then instances run without it and have a note about that.
+    // A missing init does not stop a host that has run instances. They run without it and have a note about that.
     if !data_dir.join("instances").exists() {
         find(INIT, "tini")?;
     }

@@ -22,8 +22,8 @@ pub struct Access(Option<Origin>);
 /// A repository that has delivered some content.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Origin {
-    /// The org that pulled it. None for content of a version that did not record that: it counts for all.
-    org: Option<Name>,
+    /// The org that pulled the content.
+    org: Name,
     repository: String,
 }
 
@@ -37,7 +37,7 @@ impl Access {
 
     /// The rights of an org's developers, for one image.
     pub fn restricted(org: &Name, image: &PinnedImage) -> Self {
-        Self(Some(Origin { org: Some(org.clone()), repository: repository_of(&image.reference) }))
+        Self(Some(Origin { org: org.clone(), repository: repository_of(&image.reference) }))
     }
 
     /// The rights with which the image of an instance is pulled.
@@ -57,8 +57,7 @@ impl Access {
     /// Whether cached content may be used without a download.
     pub fn may_use(&self, origins: &Origins) -> bool {
         let Some(own) = &self.0 else { return true };
-        let origins = origins.0.lock();
-        origins.contains(own) || origins.contains(&Origin { org: None, ..own.clone() })
+        origins.0.lock().contains(own)
     }
 
     /// The name of a download or a lock. Only pulls with the same rights share them.
@@ -77,13 +76,6 @@ impl Access {
     /// The org's login. Without one, only unrestricted pulls use the machine's.
     pub fn login(&self, credential: Option<Credential>) -> Login {
         if self.is_restricted() { credential.map_or(Login::None, Login::User) } else { credential.into() }
-    }
-}
-
-impl Origin {
-    /// The origin of an image that an earlier version has pulled.
-    pub fn unrecorded(reference: &str) -> Self {
-        Self { org: None, repository: repository_of(reference) }
     }
 }
 

@@ -1,5 +1,4 @@
 //! Manifests and configurations, by digest. Each is verified again when it is read, and any may be deleted at any time.
-//! Earlier versions also stored compressed layers here, which are still used.
 
 use crate::error::{PullError, ok_if_missing};
 use holdfast_types::{ByteSize, Digest};
@@ -76,11 +75,6 @@ impl Blobs {
         .await
         .ok()
         .flatten()
-    }
-
-    /// Deletes a blob.
-    pub fn remove(&self, digest: &Digest) {
-        let _may_be_missing = fs::remove_file(self.path(digest));
     }
 
     /// Deletes blobs, the oldest first, until `enough` returns true. Returns the freed space.

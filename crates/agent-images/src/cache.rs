@@ -230,14 +230,6 @@ impl Cache {
             state.add(&self.dir, record, layers, used);
             true
         })?;
-        self.each("roots", |path| {
-            let Some((record, disk)) = record::read_legacy(path) else { return false };
-            let layer = Arc::new(Layer::whole_image(path.to_owned(), record.digest.clone(), disk));
-            state.layers.insert(record.digest.clone(), layer.clone());
-            let used = fs::metadata(path).and_then(|meta| meta.modified()).unwrap_or(SystemTime::UNIX_EPOCH);
-            state.add(&self.dir, record, vec![layer], used);
-            true
-        })?;
         self.each("disks", |path| state.images.values().any(|cached| cached.image.disk == path))?;
         *self.state.lock() = state;
         Ok(())
@@ -379,7 +371,7 @@ pub fn open(dir: &Path, registries: Registries) -> io::Result<Cache> {
     let blobs = dir.join("blobs/sha256");
     let tmp = dir.join("tmp");
     remove_tree(&tmp)?;
-    for each in ["blobs/sha256", "disks", "empty", "layers", "partial", "records", "roots", "tmp"] {
+    for each in ["blobs/sha256", "disks", "empty", "layers", "partial", "records", "tmp"] {
         fs::create_dir_all(dir.join(each))?;
     }
     let store = Cache {

@@ -99,27 +99,6 @@ impl Layer {
             .then(|| Self::new(dir, marker))
     }
 
-    /// An image that an earlier version has unpacked as a whole.
-    pub fn whole_image(dir: PathBuf, digest: Digest, disk: ByteSize) -> Self {
-        let marker = Marker {
-            version: VERSION,
-            chain: digest,
-            unpacked: disk,
-            entries: 0,
-            disk,
-            app: None,
-            is_opaque: true,
-            boot: None,
-        };
-        Self {
-            files: dir.join("rootfs"),
-            dir,
-            marker,
-            origins: Origins::default(),
-            durable: AtomicBool::new(true),
-        }
-    }
-
     pub fn is_durable(&self) -> bool {
         self.durable.load(Ordering::Relaxed)
     }

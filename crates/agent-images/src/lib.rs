@@ -7,7 +7,6 @@
 //! images/disks/<digest>              the root disk of an image, for microVMs
 //! images/blobs/sha256/<digest>       manifests and configurations
 //! images/partial/<key>               incomplete downloads
-//! images/roots/<digest>/rootfs       images that an earlier version unpacked as a whole
 //! images/tmp/                        temporary files, deleted at start
 //! ```
 //!

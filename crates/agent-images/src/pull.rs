@@ -11,7 +11,7 @@ use crate::{
     disk_share::Room,
     download::{Download, PullProgress},
     error::PullError,
-    layer::{self, Layer, Marker},
+    layer::{Layer, Marker},
     overlayfs,
     record::Record,
     tree::Tree,
@@ -25,29 +25,13 @@ use tokio::sync::Semaphore;
 /// Layers of one image that are fetched at once, as Docker does it.
 const IMAGE_DOWNLOADS: usize = 3;
 
-/// The compressed content of a layer.
-enum Packed {
-    /// A verified file that an earlier version has stored.
-    Cached(fs::File),
-    Download(Arc<Download>),
-}
-
 /// A layer that is not unpacked yet.
 struct MissingLayer {
     chain: Digest,
     diff_id: Digest,
     blob: Descriptor,
-    packed: Packed,
+    download: Arc<Download>,
     room: Option<Arc<Room>>,
-}
-
-impl MissingLayer {
-    /// Deletes the downloaded file when it is not used any more.
-    fn delete_download(&self) {
-        if let Packed::Download(download) = &self.packed {
-            download.delete_on_drop();
-        }
-    }
 }
 
 /// Pulls and unpacks all missing layers of an image.
@@ -80,18 +64,12 @@ pub async fn pull(
     let slots = Arc::new(Semaphore::new(IMAGE_DOWNLOADS));
     let mut missing = Vec::new();
     for (number, blob) in manifest.layers.iter().enumerate().skip(layers.len()) {
-        let packed = match store.blobs.cached(&blob.digest).await.filter(|_| !access.is_restricted()) {
-            Some(file) => Packed::Cached(file),
-            None => Packed::Download(store.download(&access.key(&blob.digest), blob, &source, &slots)),
-        };
+        let download = store.download(&access.key(&blob.digest), blob, &source, &slots);
         let chain = chains[number].clone();
         let diff_id = config.diff_ids[number].clone();
-        missing.push(MissingLayer { chain, diff_id, blob: blob.clone(), packed, room: room.cloned() });
+        missing.push(MissingLayer { chain, diff_id, blob: blob.clone(), download, room: room.cloned() });
     }
-    let downloads = missing.iter().filter_map(|layer| match &layer.packed {
-        Packed::Download(download) => Some((&**download, layer.blob.size)),
-        Packed::Cached(_) => None,
-    });
+    let downloads = missing.iter().map(|layer| (&*layer.download, layer.blob.size));
     store.track_pull(&image.digest, PullProgress::of(downloads));
     for layer in &missing {
         match unpack_layer(store, access, layer, &layers).await {
@@ -110,7 +88,7 @@ pub async fn pull(
 
 /// Deletes the downloads and layers of an image that cannot be used.
 async fn clean_up(store: &Arc<Cache>, missing: &[MissingLayer], layers: Vec<Arc<Layer>>) {
-    missing.iter().for_each(MissingLayer::delete_download);
+    missing.iter().for_each(|layer| layer.download.delete_on_drop());
     drop(layers);
     let store = store.clone();
     if let Err(error) = blocking(move || store.remove_unused_layers()).await {
@@ -164,13 +142,10 @@ async fn unpack_layer(
     let lock = store.unpack_lock(&access.key(&missing.chain));
     let _guard = lock.lock().await;
     if let Some(layer) = usable_layer(store, access, &missing.chain) {
-        missing.delete_download();
+        missing.download.delete_on_drop();
         return Ok(layer);
     }
-    let packed: Box<dyn Read + Send> = match &missing.packed {
-        Packed::Cached(file) => Box::new(file.try_clone()?),
-        Packed::Download(download) => Box::new(download.reader()),
-    };
+    let packed = missing.download.reader();
     let dir = store.scratch("layer");
     let target = dir.clone();
     let below = below.to_vec();
@@ -180,32 +155,27 @@ async fn unpack_layer(
     let unpacked = blocking(move || unpack(&target, packed, &below, chain, &diff_id, room)).await;
     missing.room.iter().for_each(|room| room.unpack(0));
     // If the download has failed, its error is the cause of the other one.
-    let downloaded = match (&missing.packed, &unpacked) {
-        (Packed::Download(download), Ok(_)) => download.finish().await,
-        (Packed::Download(download), Err(_)) => download.failed(),
-        (Packed::Cached(_), _) => Ok(()),
-    };
+    let downloaded =
+        if unpacked.is_ok() { missing.download.finish().await } else { missing.download.failed() };
     let store = store.clone();
-    let digest = missing.blob.digest.clone();
     let layer = blocking(move || {
         let installed = downloaded.and(unpacked).and_then(|marker| Ok(store.install(&dir, marker)?));
-        match &installed {
-            Ok(_) => store.blobs.remove(&digest),
-            // If this fails, it is deleted at the next start.
-            Err(_) => drop(fs::remove_dir_all(&dir)),
+        if installed.is_err() {
+            // If this fails, the directory is deleted at the next start.
+            drop(fs::remove_dir_all(&dir));
         }
         installed
     })
     .await?;
     layer.origins.add(access.origin());
-    missing.delete_download();
+    missing.download.delete_on_drop();
     Ok(layer)
 }
 
 /// Unpacks a layer into a new directory. Blocks.
 fn unpack(
     dir: &Path,
-    packed: Box<dyn Read + Send>,
+    packed: impl Read + Send + 'static,
     below: &[Arc<Layer>],
     chain: Digest,
     diff_id: &Digest,

@@ -5,7 +5,7 @@ use crate::{
     layer::read_json,
 };
 use holdfast_oci::ImageConfig;
-use holdfast_types::{ByteSize, Digest, limits, plan::PinnedImage};
+use holdfast_types::{Digest, limits, plan::PinnedImage};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeSet,
@@ -30,9 +30,7 @@ pub struct Record {
     /// The chain ids of its layers, lowest first.
     pub layers: Vec<Digest>,
     pub config: ImageConfig,
-    /// None in records of earlier versions.
-    #[serde(default)]
-    origins: Option<BTreeSet<Origin>>,
+    origins: BTreeSet<Origin>,
 }
 
 impl Record {
@@ -44,18 +42,18 @@ impl Record {
             digest,
             layers,
             config,
-            origins: Some(access.origin().into_iter().collect()),
+            origins: access.origin().into_iter().collect(),
         }
     }
 
     /// The repositories that have delivered all of the image.
     pub fn origins(&self) -> BTreeSet<Origin> {
-        self.origins.clone().unwrap_or_else(|| [Origin::unrecorded(&self.reference)].into())
+        self.origins.clone()
     }
 
     /// Adds the origins of an earlier pull of the image.
     pub fn add_origins(&mut self, origins: BTreeSet<Origin>) {
-        self.origins.get_or_insert_default().extend(origins);
+        self.origins.extend(origins);
     }
 
     /// Writes it into a directory. It becomes durable together with the layers.
@@ -81,23 +79,4 @@ pub fn path(dir: &Path, digest: &Digest) -> PathBuf {
 pub fn touch(dir: &Path, digest: &Digest, at: SystemTime) {
     let file = fs::File::options().write(true).open(path(dir, digest));
     let _best_effort = file.and_then(|file| file.set_times(FileTimes::new().set_modified(at)));
-}
-
-/// The record that an earlier version wrote for images that it unpacked as a whole.
-#[derive(Deserialize)]
-struct LegacyRecord {
-    version: u32,
-    digest: Digest,
-    unpacked: ByteSize,
-    config: ImageConfig,
-}
-
-/// Reads the record of an image that an earlier version has unpacked as a whole, and the size of the image.
-pub fn read_legacy(dir: &Path) -> Option<(Record, ByteSize)> {
-    let LegacyRecord { version, digest, unpacked, config } = read_json(&dir.join("complete"), MAX_BYTES)?;
-    let is_named = dir.file_name().is_some_and(|name| name == digest.hex());
-    // The reference was not stored.
-    let record =
-        Record { version: VERSION, reference: "-".into(), digest, layers: Vec::new(), config, origins: None };
-    (version == 1 && is_named && dir.join("rootfs").is_dir()).then_some((record, unpacked))
 }

@@ -55,7 +55,7 @@ impl UnpackedImage {
         self.disk_bytes.load(Ordering::Relaxed)
     }
 
-    /// The app that its disk counts for. One of an earlier agent counts as its top layer does.
+    /// The app that its disk counts for. After a restart of the agent that is its top layer's.
     pub fn disk_app(&self) -> Option<&str> {
         self.disk_app.get().or_else(|| self.pinned_layers.last()?.marker.app.as_ref()).map(String::as_str)
     }

@@ -547,36 +547,6 @@ async fn restricted_pull_proves_access_once_and_shares_layers() {
     assert!(names(&fixture.images().join("tmp")).is_empty());
 }
 
-#[tokio::test]
-async fn record_without_origins_serves_its_own_repository() {
-    let mut fixture = Fixture::new();
-    let image = fixture.add_image("1", &two_layers());
-    fixture.store().ensure(&image).await.expect("read");
-    let path = fixture.images().join("records").join(image.digest.hex());
-    let record = fs::read_to_string(&path).expect("a record");
-    fs::write(&path, record.replace(r#","origins":[]"#, "")).expect("written");
-    fs::remove_dir_all(&fixture.layout.path).expect("removed");
-    let store = fixture.store();
-    restricted(&store, "main", &image).await.expect("cached");
-    restricted(&store, "main", &pin("oci:/nowhere", &image.digest)).await.expect_err("another repository");
-}
-
-#[tokio::test]
-async fn reuses_image_unpacked_by_previous_version() {
-    let fixture = Fixture::new();
-    let wanted = digest(b"an old image");
-    let root = fixture.images().join("roots").join(wanted.hex());
-    fs::create_dir_all(root.join("rootfs")).expect("made");
-    fs::write(root.join("rootfs/old"), "as it was").expect("written");
-    let marker = format!(
-        r#"{{"version":1,"digest":"{wanted}","unpacked":"9B","config":{{"entrypoint":["/a"],"cmd":[],"env":[],
-            "working_dir":"","user":"7","stop_signal":null,"diff_ids":[]}}}}"#
-    );
-    fs::write(root.join("complete"), marker).expect("written");
-    let found = fixture.store().cached(&wanted).expect("it is whole");
-    assert_eq!((text(&found, "old"), found.config.user.as_str()), ("as it was".into(), "7"));
-}
-
 /// A disk of a few megabytes.
 struct SmallDisk(PathBuf);
 

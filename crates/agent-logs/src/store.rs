@@ -277,7 +277,7 @@ impl Store {
         }
     }
 
-    /// Creates the missing `origin.json` of an instance that an earlier version has started.
+    /// Creates the `origin.json` of an instance if it is missing, as after a full disk.
     fn adopt(own: &InstancePaths) -> io::Result<()> {
         if origin(&own.logs).is_some() {
             return Ok(());
@@ -517,10 +517,6 @@ fn name_files(own: &InstancePaths) -> io::Result<()> {
         last += 1;
         dir.join(format!("{last:08}"))
     };
-    // Earlier versions kept one file of previous runs.
-    if own.log_before.exists() {
-        fs::rename(&own.log_before, next())?;
-    }
     if fs::metadata(&own.log).is_ok_and(|log| log.nlink() < 2) {
         fs::hard_link(&own.log, next())?;
     }

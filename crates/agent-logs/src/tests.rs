@@ -91,12 +91,13 @@ async fn read_selected(store: &Arc<Store>, select: LogSelect) -> String {
 }
 
 #[tokio::test]
-async fn the_last_lines_are_read_across_files_runs_and_versions() {
+async fn the_last_lines_are_read_across_files_and_runs() {
     let dir = tempfile::tempdir().expect("a directory");
     let (store, own) = store(dir.path());
     assert_eq!(read(&store, tail_request(10)).await, "", "nothing printed yet");
-    std::fs::write(&own.log_before, "t stdout F one\nt stdout F two\n").expect("an earlier version's file");
     let mut monitor = Monitor::begin(own.clone());
+    monitor.line("one");
+    monitor.line("two");
     for (stream, tag, text) in [("stdout", "P", "thr"), ("stderr", "F", "fo ur"), ("stdout", "F", "ee")] {
         monitor.print(stream, tag, text);
     }

@@ -112,8 +112,6 @@ pub struct AddressPool {
     /// A network of the host that overlapped at the last check.
     overlap: Mutex<Option<String>>,
     assigned: Mutex<BTreeMap<InstanceId, (EnvId, Endpoint)>>,
-    /// Whether there may be instances that an earlier version has connected without IPv4.
-    pub has_older: bool,
 }
 
 /// A route in the output of `ip -json`.
@@ -364,9 +362,8 @@ impl AddressPool {
             }
             tracing::info!(%range, "IPv4 addresses of instances");
             let assigned = if is_new { BTreeMap::new() } else { assigned };
-            let has_older = instances.len() > assigned.len();
             let assigned = Mutex::new(assigned);
-            let pool = Self { range, refusal, overlap: Mutex::default(), assigned, has_older };
+            let pool = Self { range, refusal, overlap: Mutex::default(), assigned };
             for (id, env) in instances {
                 if let Err(error) = pool.assign(*id, *env) {
                     tracing::error!(instance = %id, %error, "it gets no IPv4 address");
@@ -606,7 +603,6 @@ mod tests {
             refusal: None,
             overlap: Mutex::default(),
             assigned: Mutex::default(),
-            has_older: false,
         }
     }
 

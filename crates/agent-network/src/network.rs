@@ -12,7 +12,7 @@ use crate::{
     nat64::Translation,
     veth::{self, Endpoint, InterfaceConfig, NetworkError},
 };
-use holdfast_agent_host::{command::ToolError, paths::AgentPaths, preflight::Tools};
+use holdfast_agent_host::{paths::AgentPaths, preflight::Tools};
 use holdfast_types::{
     EnvId, InstanceId,
     plan::{Desired, InstancePlan, NodePlan},
@@ -81,11 +81,6 @@ impl Network {
         // The previous agent may have led connections to any of them.
         let used = network.table().instances.into_iter().flat_map(|entry| entry.addresses).collect();
         *network.used.get_mut() = used;
-        // An earlier version has added no filters for the edges' address, which the first rules of this agent use.
-        for (id, address) in network.translated_for_edges() {
-            // This fails for an instance that does not run. Its probe adds them.
-            let _ = network.attach_filters(id, address).await;
-        }
         Ok(network)
     }
 
@@ -128,7 +123,7 @@ impl Network {
                 BTreeSet::new()
             });
         }
-        *self.draining.lock() = open.iter().filter_map(|address| table.at(*address)?.id).collect();
+        *self.draining.lock() = open.iter().filter_map(|address| Some(table.at(*address)?.id)).collect();
         *used = &ready | &open;
     }
 
@@ -190,16 +185,6 @@ impl Network {
         Some([others, Translation { client: EDGE_IPV4, number: 1, ..others }])
     }
 
-    /// The instances with an HTTP route to an IPv4-only port.
-    fn translated_for_edges(&self) -> Vec<(InstanceId, Ipv6Addr)> {
-        let policy = self.policy.lock();
-        let translated = policy.ipv4_only.iter().filter_map(|(id, ports)| {
-            let spec = &policy.plan.as_ref()?.instances.get(id)?.spec;
-            http_ports(spec).iter().any(|port| ports.contains(port)).then_some((*id, spec.address))
-        });
-        translated.collect()
-    }
-
     async fn attach_filters(&self, id: InstanceId, ipv6: Ipv6Addr) -> io::Result<()> {
         let all = self.translations(id, ipv6).ok_or(io::ErrorKind::AddrNotAvailable)?;
         let attach = move || all.into_iter().try_for_each(|one| one.attach(&veth::host_end(id)));
@@ -221,12 +206,6 @@ impl Network {
             self.firewall.apply(|| self.access()).await.map_err(io::Error::other)?;
         }
         Ok(())
-    }
-
-    /// Whether all ready instances can be reached over IPv6.
-    pub fn is_translated(&self) -> bool {
-        let policy = self.policy.lock();
-        self.is_firewalled() && policy.ready.iter().all(|id| policy.ipv4_only.contains_key(id))
     }
 
     /// Notes on the connections of an instance that the firewall had refused at the last check. `table` is made once
@@ -259,7 +238,7 @@ impl Network {
             }
         };
         let denied: Vec<SocketAddr> = denied.into_iter().filter(needs_grant).collect();
-        refusals::not_allowed(table, table.instances.iter().find(|entry| entry.id == Some(id))?, &denied)
+        refusals::not_allowed(table, table.instances.iter().find(|entry| entry.id == id)?, &denied)
     }
 
     /// Whether the firewall was in force at the last check.
@@ -284,20 +263,6 @@ impl Network {
     ) -> Result<(), NetworkError> {
         self.firewall.apply(|| self.access()).await.map_err(NetworkError::NoFirewall)?;
         veth::connect(&self.tools, id, pid, self.interface(address, endpoint)).await
-    }
-
-    /// Adds IPv4 to an instance that an earlier version connected without it.
-    ///
-    /// # Errors
-    /// `ip` failed.
-    pub async fn connect_ipv4(
-        &self,
-        id: InstanceId,
-        pid: i32,
-        address: Ipv6Addr,
-        endpoint: Endpoint,
-    ) -> Result<(), ToolError> {
-        veth::connect_ipv4(&self.tools, id, pid, self.interface(address, endpoint)).await
     }
 
     /// Removes the firewall and the address range. Only for an agent without instances.

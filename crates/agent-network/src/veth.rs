@@ -113,19 +113,6 @@ pub async fn connect(
     Ok(tools.ip(&outside).await?)
 }
 
-/// Adds IPv4 to a running instance that an earlier version has connected without it.
-pub async fn connect_ipv4(
-    tools: &Tools,
-    id: InstanceId,
-    pid: i32,
-    config: InterfaceConfig,
-) -> Result<(), ToolError> {
-    let host = host_end(id);
-    tools.ip_in_namespace(pid, &config.inside()).await?;
-    let group = format!("link set {host} group {}\n", config.endpoint.group);
-    tools.ip(&(group + &config.outside(&host))).await
-}
-
 /// Removes the host's end. The kernel would do that later, but the next run of the instance needs the name and the route.
 pub async fn disconnect(tools: &Tools, id: InstanceId) -> Result<(), ToolError> {
     let host = host_end(id);

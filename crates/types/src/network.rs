@@ -216,9 +216,7 @@ pub struct RemoteEnv {
 /// An instance on another node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoteInstance {
-    /// Its id. Older servers name none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub id: Option<InstanceId>,
+    pub id: InstanceId,
     pub process: Name,
     pub address: Ipv6Addr,
     /// Its address in the IPv4 prefix of its node, if that has one.
@@ -238,8 +236,8 @@ impl RemoteInstance {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Services {
-    /// The names of the environments on this node, and of those that admit them. For any other, as in plans of older
-    /// servers, the process of each instance is a name.
+    /// The names of the environments on this node, and of those that admit them. For any other, the
+    /// process of each instance is a name.
     pub envs: BTreeMap<EnvId, EnvServices>,
     /// Instances of this node that are to get no new connections.
     pub draining: BTreeSet<InstanceId>,

@@ -90,9 +90,7 @@ fn service_addresses(env: EnvId, process: &Name) -> [IpAddr; 2] {
 /// One instance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// Older servers and agents name none.
-    #[serde(default)]
-    pub id: Option<InstanceId>,
+    pub id: InstanceId,
     pub org: Name,
     pub app: Name,
     pub env: Name,
@@ -107,7 +105,7 @@ impl Entry {
     /// The entry of an instance with these addresses.
     pub fn of(id: InstanceId, spec: &InstanceSpec, ipv4: Option<Ipv4Addr>, is_ready: bool) -> Self {
         Self {
-            id: Some(id),
+            id,
             org: spec.org.clone(),
             app: spec.app.clone(),
             env: spec.env.clone(),
@@ -122,8 +120,8 @@ impl Entry {
         [&self.org, &self.app, &self.env, &self.process]
     }
 
-    fn name(&self) -> Option<String> {
-        Some(instance_name(self.id?, &self.process))
+    pub(super) fn name(&self) -> String {
+        instance_name(self.id, &self.process)
     }
 
     pub(super) fn tenant(&self) -> Tenant {
@@ -229,7 +227,7 @@ impl Table {
         }
         let mut near =
             self.instances.iter().filter(|entry| !name.contains('.') && is_in(client, app, entry.path()));
-        near.find(|entry| entry.name().as_deref() == Some(name)).map(|entry| entry.addresses.clone())
+        near.find(|entry| entry.name() == name).map(|entry| entry.addresses.clone())
     }
 
     /// From the end, because instances of a deleted environment may run beside a new one of its name.
@@ -249,8 +247,7 @@ impl Table {
     pub fn name_of(&self, client: &Entry, address: IpAddr) -> Option<String> {
         let is_near = |[org, _, env, _]: [&Name; 4]| *org == client.org && *env == client.env;
         let instance = self.at(address).filter(|entry| is_near(entry.path()));
-        let instance =
-            instance.map(|entry| (entry.name().unwrap_or_else(|| entry.process.to_string()), &entry.app));
+        let instance = instance.map(|entry| (entry.name(), &entry.app));
         let service =
             self.services.iter().find(|one| one.addresses.contains(&address) && is_near(one.path()));
         let (name, app) = instance.or(service.map(|one| (one.process.to_string(), &one.app)))?;
@@ -272,7 +269,7 @@ pub(super) mod tests {
         let mut names = path.split('/').map(|name| name.parse::<Name>().expect("a name"));
         let mut next = || names.next().expect("four names");
         Entry {
-            id: None,
+            id: InstanceId::from_u128(0),
             org: next(),
             app: next(),
             env: next(),
@@ -320,7 +317,7 @@ pub(super) mod tests {
         let table = table_of(vec![
             entry("acme/shop/prod/web", &["fd00::1", "10.0.0.1"], true),
             entry("acme/shop/prod/db", &["fd00::2", "10.0.0.2"], true),
-            Entry { id: Some(id), ..entry("acme/shop/prod/db", &["fd00::3"], false) },
+            Entry { id, ..entry("acme/shop/prod/db", &["fd00::3"], false) },
             entry("acme/shop/test/db", &["fd00::4"], true),
             entry("acme/orders/prod/db", &["fd00::5"], true),
             entry("acme/orders/test/api", &["fd00::6"], true),

@@ -208,7 +208,8 @@ async fn instance_names_are_internal_and_follow_the_agent() {
     let found: Vec<String> = both.iter().flat_map(addresses).collect();
     assert_eq!(found, ["10.9.0.2", "fd00::2"]);
     let name = resolver.query("2.0.9.10.in-addr.arpa", TYPE::PTR).await;
-    assert!(matches!(&name.answers[0].rdata, RData::PTR(name) if name.0.to_string() == "db.internal"));
+    let expected = format!("{}.internal", db.name());
+    assert!(matches!(&name.answers[0].rdata, RData::PTR(name) if name.0.to_string() == expected));
 
     resolver.set_table(&table_of(vec![web, super::Entry { is_ready: false, ..db }]));
     assert_eq!(resolver.query("db", TYPE::A).await.answers.len(), 1, "its service address stays");

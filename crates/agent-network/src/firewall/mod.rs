@@ -99,8 +99,6 @@ pub struct Firewall {
     gateway: Ipv4Addr,
     /// All groups of this agent.
     groups: RangeInclusive<u32>,
-    /// The group of instances that an earlier version has connected, until they are moved to new groups.
-    older: Option<u32>,
     edges: Vec<Ipv6Addr>,
     services: Vec<SocketAddr>,
     /// Locked while rules are loaded.
@@ -130,7 +128,6 @@ impl Firewall {
             table: paths.name.clone(),
             gateway: addresses.gateway(),
             groups: addresses.groups(),
-            older: addresses.has_older.then_some(GROUPS | paths.seed),
             edges: config.edges.clone(),
             services: config.services.clone(),
             update: tokio::sync::Mutex::default(),
@@ -169,7 +166,7 @@ impl Firewall {
     }
 
     /// Checks that the rules are in force, loads them if necessary, and turns on forwarding. `instances`: with their
-    /// groups, because an earlier version may have connected them without one. `is_untouched`: a [`RulesetMonitor`] has
+    /// groups, which change with the address range. `is_untouched`: a [`RulesetMonitor`] has
     /// seen no change since the last call.
     pub async fn enforce(
         &self,
@@ -323,8 +320,7 @@ impl Firewall {
     }
 
     fn rules(&self, access: Access) -> Rules {
-        let older = self.older.map(|group| format!("{group}, ")).unwrap_or_default();
-        let ours = format!("{{ {older}{}-{} }}", self.groups.start(), self.groups.end());
+        let ours = format!("{{ {}-{} }}", self.groups.start(), self.groups.end());
         let pairs = access.pairs.iter().map(|(from, to)| format!("{from} . {to}"));
         let services = access.services.rules(&ours);
         let mut elements = access.services.elements;

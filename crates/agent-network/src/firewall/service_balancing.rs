@@ -43,9 +43,9 @@ impl Services {
         table.instances.iter().for_each(|entry| instances.entry(entry.path()).or_default().push(entry));
         // A run may have the name of a process. It only calls that, as in `holdfast run db -- psql -h db`.
         let serves = |id: InstanceId| plan.instances.get(&id).is_some_and(|it| it.spec.run.is_none());
-        let serves_here = |entry: &&Entry| entry.id.is_some_and(|id| local.contains_key(&id) && serves(id));
+        let serves_here = |entry: &&Entry| local.contains_key(&entry.id) && serves(entry.id);
         let caller = |entry: &Entry| {
-            let (env, endpoint) = local.get(&entry.id?)?;
+            let (env, endpoint) = local.get(&entry.id)?;
             Some((*env, (entry.env.clone(), endpoint.group)))
         };
         let callers: BTreeMap<_, _> = table.instances.iter().filter_map(caller).collect();

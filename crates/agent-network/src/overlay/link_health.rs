@@ -142,7 +142,7 @@ impl LinkState {
         let name = &peer.name;
         let Some(endpoint) = peer.announced.as_ref().map(|announced| announced.endpoint) else {
             return Some(format!(
-                "{name} has not announced a WireGuard key: it is not running, needs an upgrade, or has an overlay error"
+                "{name} has not announced a WireGuard key: it is not running, or has an overlay error"
             ));
         };
         let port = endpoint.port();

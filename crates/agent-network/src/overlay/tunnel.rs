@@ -89,7 +89,7 @@ impl Tunnel {
             return;
         }
         match wireguard::ip(&["link", "del", &self.name], "").await {
-            // An earlier version made none.
+            // The table may not have been made yet.
             Ok(_) => drop(wireguard::nft(&["delete", "table", "inet", &self.name], "").await),
             Err(error) => tracing::warn!(%error, interface = self.name, "cannot delete the tunnel"),
         }

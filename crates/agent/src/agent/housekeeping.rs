@@ -1,14 +1,13 @@
 //! Regular work on the host: resolver data, firewall, disk space and the image cache.
 
 use super::Inner;
-use holdfast_agent_host::{disk_pressure, helper::Helper, limits::AGENT_RECONCILE, usage::Meter};
+use holdfast_agent_host::{disk_pressure, limits::AGENT_RECONCILE, usage::Meter};
 use holdfast_agent_images::Evict;
 use holdfast_agent_network::firewall::{AddressMonitor, RulesetMonitor};
 use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{Digest, DurationMs, InstanceId, limits};
 use std::{
     collections::BTreeSet,
-    path::PathBuf,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
 };
@@ -26,8 +25,6 @@ const IMAGE_GC_INTERVAL: DurationMs = DurationMs::from_secs(600);
 const FIREWALL_CHECK_MIN_INTERVAL: DurationMs = DurationMs::from_ms(500);
 /// The first interval at which connections to draining instances are looked for. It grows while they stay open.
 const DRAIN_CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// How long the relay of an earlier version still accepts connections that were on their way.
-const RELAY_STOP_DELAY: DurationMs = DurationMs::from_secs(2);
 
 impl Inner {
     /// Sends the instances and their readiness to the resolver and the firewall after each change.
@@ -69,21 +66,6 @@ impl Inner {
         if let Err(error) = shared.dns.update(table) {
             tracing::error!(%error, "cannot update the DNS resolver; retrying");
         }
-    }
-
-    /// Stops the relay through which earlier versions reached IPv4-only apps, once new connections no longer go there.
-    /// It ends with its last connection.
-    pub(super) async fn stop_old_relay(self: Arc<Self>) {
-        let relay =
-            Helper { role: "relay", directory: self.shared.paths.helper("relay"), program: PathBuf::new() };
-        while relay.directory.exists() {
-            let is_translated = self.shared.network.is_translated();
-            sleep(RELAY_STOP_DELAY.into()).await;
-            if is_translated {
-                relay.stop();
-            }
-        }
-        std::future::pending().await
     }
 
     /// Restores the firewall rules as soon as another program changes them.

@@ -162,7 +162,7 @@ impl Agent {
         make_dirs(disk.as_ref(), &paths)?;
         let plans = PlanStore::open(Arc::clone(&disk), &config.data_dir, config.node, &config.cluster)?;
         let plan = plans.current().cloned();
-        let secrets = Arc::new(Secrets::open(&disk, &paths, config.node, plan.as_deref(), link.clone())?);
+        let secrets = Arc::new(Secrets::open(&disk, &paths, config.node, link.clone())?);
         let journal = Journal::open(Arc::clone(&disk), &config.data_dir, SystemClock.now())?;
         plan.iter().for_each(|plan| journal.report_to(plan, SystemClock.now()));
         let metrics = bind_metrics(config.metrics).await?;
@@ -253,10 +253,8 @@ impl Agent {
         }
         tasks.spawn(Arc::clone(&inner).update_services());
         let helpers = Arc::clone(&shared);
-        // The table of an earlier version has no services.
         inner.update_dns_table();
         tasks.spawn(async move { helpers.dns.run().await });
-        tasks.spawn(Arc::clone(&inner).stop_old_relay());
         tasks.spawn(Arc::clone(&inner).store_reports());
         tasks.spawn(Arc::clone(&inner).send_reports());
         tasks.spawn(Arc::clone(&shared.volumes).run());
@@ -370,7 +368,7 @@ async fn open_network(
     Network::open(tools, paths, &config, &known, plan).await
 }
 
-/// Creates the directories of the agent, accessible to their owner only; also those of earlier versions. Instances can
+/// Creates the directories of the agent, accessible to their owner only. Instances can
 /// create set-user-id programs and device files there, which other users of this machine must not reach, and the
 /// directories contain variables of instances.
 fn make_dirs(disk: &dyn Disk, paths: &AgentPaths) -> Result<(), StartError> {

@@ -210,7 +210,7 @@ impl<'a> Prober<'a> {
             let result = match self.probe_once(&mut answered).await {
                 Ok(()) if !has_all_ports => self.translate(&mut translated).await.or_else(|why| {
                     tracing::warn!(instance = %self.id, "{why}");
-                    // The relay of an earlier version still serves one that was adopted.
+                    // An instance that was ready before it was adopted stays ready.
                     if was_ready { Ok(true) } else { Err(why) }
                 }),
                 // The check may call the name of its own process over IPv6.

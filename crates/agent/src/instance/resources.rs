@@ -83,24 +83,7 @@ impl Shared {
 
     /// Takes over an instance that already runs. Fails if it has ended.
     pub(super) async fn adopt(&self, id: InstanceId) -> io::Result<()> {
-        self.runtime.adopt(id)?;
-        if !self.paths.instance(id).endpoint.exists()
-            && let Err(error) = self.connect_ipv4(id).await
-        {
-            tracing::warn!(instance = %id, %error, "started by an earlier version; it has no IPv4 address");
-        }
-        Ok(())
-    }
-
-    /// Adds IPv4 to a running instance that an earlier version started without it.
-    async fn connect_ipv4(&self, id: InstanceId) -> Result<(), ToolError> {
-        let (Some(started), Some(endpoint)) = (self.started_with(id), self.network.addresses.of(id)) else {
-            return Ok(());
-        };
-        let failed = |error: io::Error| ToolError::new("its address", &error);
-        let namespace = self.runtime.namespace(id).map_err(failed)?;
-        self.network.connect_ipv4(id, namespace.pid(), started.spec.address, endpoint).await?;
-        store_endpoint(&self.paths.instance(id), endpoint).map_err(failed)
+        self.runtime.adopt(id)
     }
 
     /// Removes a run that is of no use. If that fails, the next start or the collection does it.

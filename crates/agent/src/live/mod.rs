@@ -381,20 +381,29 @@ impl Host {
         Agent::start(config, Arc::new(holdfast_rt::RealDisk), Arc::new(Arc::clone(&self.control))).await
     }
 
-    /// Adds the directory `image` to the image cache, in the form of an earlier version.
+    /// Adds the directory `image` to the image cache, as an image with one layer.
     fn add_image(&self) {
         let digest = fixtures::spec(1).image.digest;
-        let dir = self.paths().images.join("roots").join(digest.hex());
-        if exists(&dir) {
-            return;
+        let images = &self.paths().images;
+        let layer = images.join("layers").join(digest.hex());
+        if !exists(&layer) {
+            std::fs::create_dir_all(&layer).expect("made");
+            std::os::unix::fs::symlink(self.dir.path().join("image"), layer.join("diff")).expect("a link");
+            let size = ByteSize::from_mib(1);
+            let marker = serde_json::json!({
+                "version": 1, "chain": digest, "unpacked": size, "entries": 0, "disk": size, "is_opaque": true
+            });
+            std::fs::write(layer.join("complete"), marker.to_string()).expect("written");
         }
-        std::fs::create_dir_all(&dir).expect("made");
-        std::os::unix::fs::symlink(self.dir.path().join("image"), dir.join("rootfs")).expect("a link");
-        let config = holdfast_agent_images::ImageConfig::default();
-        let record = serde_json::json!({
-            "version": 1, "digest": digest, "unpacked": ByteSize::from_mib(1), "config": config
-        });
-        std::fs::write(dir.join("complete"), record.to_string()).expect("written");
+        let records = images.join("records");
+        if !exists(&records.join(digest.hex())) {
+            let record = serde_json::json!({
+                "version": 1, "reference": "-", "digest": digest, "layers": [digest], "origins": [],
+                "config": holdfast_agent_images::ImageConfig::default()
+            });
+            std::fs::create_dir_all(&records).expect("made");
+            std::fs::write(records.join(digest.hex()), record.to_string()).expect("written");
+        }
     }
 
     async fn start_agent(&mut self) {

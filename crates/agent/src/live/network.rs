@@ -272,24 +272,3 @@ async fn forwarding_is_instance_only_unless_enabled_externally() {
     host.stop_agent().await;
     assert_eq!([read(FOUR), read(SIX)], ["1", "0"], "the agent reverts only its own changes");
 }
-
-#[tokio::test]
-async fn running_legacy_instance_gains_ipv4() {
-    let (machine, port) = host_of_a_cloud().await;
-    let mut host = Host::new();
-    let [Running { app, pid, .. }] = run_in(&mut host, [1]).await;
-    host.kill_agent().await;
-    std::fs::remove_file(&host.paths().instance(app.id).endpoint).expect("it was there");
-    within(pid, || must("ip", "-4 address flush dev eth0"));
-    let end = holdfast_agent_network::veth::host_end(app.id);
-    must("ip", &format!("-4 address flush dev {end}"));
-    must("ip", &format!("link set {end} group {}", holdfast_agent_network::ipam::GROUPS | host.paths().seed));
-    assert!(!connects(pid, (MACHINE_FOUR, port)).await);
-    host.start_agent().await;
-    eventually!("it reaches the outside", connects(pid, (MACHINE_FOUR, port)).await);
-    assert_eq!(host.pid(app.id), pid, "it was not started anew");
-    assert!(fetch(&app, "/").await.is_ok());
-    let address = endpoint(&host, app.id).address;
-    assert!(tokio::net::TcpStream::connect((address, 8080)).await.is_ok(), "its host reaches it");
-    drop(machine);
-}

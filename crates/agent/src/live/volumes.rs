@@ -278,16 +278,9 @@ async fn fenced_volume_is_never_written_and_kept_until_deleted() {
 #[tokio::test]
 async fn container_waits_for_trust_in_what_a_guest_has_written() {
     let (host, _) = host_with_writer().await;
-    let version = || {
-        let disk = Arc::new(holdfast_rt::RealDisk);
-        let slot = holdfast_rt::Slot::open(disk, &host.paths().volumes, &VOLUME.to_string()).ok()?;
-        serde_json::from_slice::<serde_json::Value>(&slot.load().ok()??.bytes).ok()?["version"].as_u64()
-    };
-    wait_until("older agents read its record", || version() == Some(1)).await;
     host.control.declare(&[]);
     host.wait_unmounted().await;
     std::os::unix::fs::chown(host.volume_image(), Some(holdfast_pool::GUEST_OWNER), None).expect("marked");
-    wait_until("older agents refuse its record", || version() == Some(2)).await;
 
     let b = writer("b", 1);
     host.plan_volume(&[&b], |plan| plan.writer = Some(b.id));

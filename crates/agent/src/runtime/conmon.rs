@@ -17,7 +17,6 @@ use holdfast_agent_host::{
     preflight::Tools,
 };
 use holdfast_types::{ByteSize, InstanceId, run::Attached};
-use rustix::process::Pid;
 use serde::Deserialize;
 use std::{
     io,
@@ -142,14 +141,6 @@ fn spawn(
     let child = command.spawn();
     drop(pipe);
     child
-}
-
-/// The monitor of an instance, from the instance's first process.
-pub(crate) fn of(pid: i32) -> Option<Pid> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let parent: i32 = status.lines().find_map(|line| line.strip_prefix("PPid:"))?.trim().parse().ok()?;
-    let name = std::fs::read_to_string(format!("/proc/{parent}/comm")).ok()?;
-    if name.trim() == "conmon" { Pid::from_raw(parent) } else { None }
 }
 
 /// Waits up to a second for the exit status, which the monitor writes after the instance has ended. `None` if the monitor

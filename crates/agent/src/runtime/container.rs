@@ -29,7 +29,6 @@ use holdfast_agent_host::{
     cgroup::{self, Cgroups},
     cleanup::{remove_tree, remove_trees, unmount},
     command::{self, AGENT_COMMAND_TIMEOUT, ToolError},
-    detached,
     paths::{AgentPaths, InstancePaths},
     pidfd::Process,
     preflight::{PreflightError, Tools},
@@ -400,7 +399,7 @@ impl Containers {
     ) -> Result<bool, StartError> {
         let invalid = |error: &dyn std::fmt::Display| StartError::new(Reason::CommandInvalid, error);
         let command = spec::command(spec, &image.config).map_err(|error| invalid(&error))?;
-        // A host may have no init after an upgrade. Its instances then run without one and have a note about it.
+        // The init may have been removed from the host. Its instances then run without one and have a note about it.
         let has_init = spec.init && !programs::is_init(&command[0]) && self.tools.init.exists();
         // Without one `runc` checks it. The client of a run gets the init's report, and the exit code of a shell.
         if !has_init && spec.microvm.is_none() || spec.attached().is_some() {
@@ -481,9 +480,6 @@ impl Runtime for Containers {
 
     fn adopt(&self, id: InstanceId) -> io::Result<()> {
         let process = self.hold(id)?;
-        if let Some(monitor) = conmon::of(process.pid()) {
-            detached::release(monitor);
-        }
         // The clients of an earlier agent are gone.
         for group in self.cgroups.subgroups(id) {
             tokio::spawn(cgroup::destroy(group));
@@ -554,7 +550,7 @@ impl Runtime for Containers {
         bind_mounts::shared::unmount_subdirs(&own).map_err(|error| ToolError::new("volumes", &error))?;
         unmount(&own.root).map_err(|error| ToolError::new("unmount", &error))?;
         self.shares.release(&own).await.map_err(|error| ToolError::new("scratch space", &error))?;
-        let left = own.scratch_before.into_iter().chain([own.root, own.bundle]).collect();
+        let left = vec![own.root, own.bundle];
         remove_trees(left).await.map_err(|error| ToolError::new("scratch layer", &error))
     }
 
@@ -666,12 +662,7 @@ impl Runtime for Containers {
 
     fn lost_at_restart(&self, id: InstanceId) -> Option<String> {
         let own = self.paths.instance(id);
-        let [before, _] = &own.scratch_before;
-        scratch::lost_at_restart(shared::scratch::written(if before.exists() {
-            before
-        } else {
-            &own.scratch
-        }))
+        scratch::lost_at_restart(shared::scratch::written(&own.scratch))
     }
 
     fn balance(&self) {

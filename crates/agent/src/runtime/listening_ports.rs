@@ -20,7 +20,7 @@ struct Reach {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct InstanceAddresses {
     pub(crate) ipv6: Ipv6Addr,
-    /// Instances of earlier versions may have none.
+    /// None if the host had no IPv4 address for the instance.
     pub(crate) ipv4: Option<Ipv4Addr>,
 }
 

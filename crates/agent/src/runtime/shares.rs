@@ -1,7 +1,6 @@
 //! Shares of the host's disk and process ids for its containers (`docs/decisions/0092-scratch-and-process-ids.md`).
 //!
 //! The kernel enforces every limit. The agent only moves them as usage changes, so they also hold while no agent runs.
-//! Containers that an earlier version started have no share; they get one at their next start.
 
 use holdfast_agent_host::{
     cgroup::Cgroups,
@@ -119,7 +118,7 @@ impl Shares {
         cgroups: &Cgroups,
     ) {
         match Scratch::open(&paths.disk) {
-            // An earlier version started it, or the host has restarted.
+            // The host has restarted.
             Ok(None) if !paths.scratch.exists() => {}
             Ok(scratch) => {
                 self.has_had_scratch.fetch_or(scratch.is_some(), Relaxed);

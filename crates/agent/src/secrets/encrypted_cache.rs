@@ -65,15 +65,12 @@ impl SealedStore {
 
     /// Decrypts a copy; `None` if there is none.
     pub(super) fn get(&self, wanted: SecretsId) -> Result<Option<String>, SealedError> {
-        self.opened(&self.path(wanted), self.context(wanted))
-    }
-
-    fn opened(&self, path: &Path, context: Vec<u8>) -> Result<Option<String>, SealedError> {
-        let sealed = match self.disk.read(path) {
+        let sealed = match self.disk.read(&self.path(wanted)) {
             Err(error) if error.is_not_found() => return Ok(None),
             sealed => sealed?,
         };
-        let text = self.key.unseal(&context, &sealed).and_then(|plain| String::from_utf8(plain).ok());
+        let text =
+            self.key.unseal(&self.context(wanted), &sealed).and_then(|plain| String::from_utf8(plain).ok());
         text.map(Some).ok_or(SealedError::Damaged)
     }
 
@@ -81,34 +78,6 @@ impl SealedStore {
     pub(super) fn put(&self, wanted: SecretsId, text: &str, random: &dyn Random) -> Result<(), DiskError> {
         let sealed = self.key.seal(&self.context(wanted), text.as_bytes(), random);
         replace_file(self.disk.as_ref(), &self.path(wanted), &sealed)
-    }
-
-    /// Creates the copies of these instances from those of an earlier version of this program, which stored one for all
-    /// instances of an environment.
-    pub(super) fn split_shared(
-        &self,
-        wanted: &BTreeSet<SecretsId>,
-        random: &dyn Random,
-    ) -> Result<(), DiskError> {
-        for wanted in wanted {
-            let (path, context) = self.shared(*wanted);
-            // If this fails, the secrets are fetched when they are needed.
-            if !self.disk.exists(&self.path(*wanted))?
-                && let Ok(Some(text)) = self.opened(&path, context)
-            {
-                self.put(*wanted, &text, random)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// The path and context of a copy of an earlier version.
-    fn shared(&self, SecretsId { env, version, .. }: SecretsId) -> (PathBuf, Vec<u8>) {
-        let mut context = b"holdfast kept secrets 1\0".to_vec();
-        context.extend(self.node.as_u128().to_be_bytes());
-        context.extend(env.as_u128().to_be_bytes());
-        context.extend(version.to_be_bytes());
-        (self.dir.join(format!("{env}.{version}")), context)
     }
 
     /// Deletes all other copies.
@@ -170,22 +139,5 @@ mod tests {
         kept.retain(&BTreeSet::from([one])).expect("removed");
         assert_eq!(kept.get(two).expect("gone"), None);
         assert!(kept.get(one).expect("opens").is_some());
-    }
-
-    #[test]
-    fn a_shared_copy_is_split_among_its_instances() {
-        let disk = Arc::new(SimDisk::new(1));
-        let rng = SimRandom::new(2);
-        let kept = open(&disk, 1);
-        let all = BTreeSet::from([wanted(1), wanted(2)]);
-        let (path, home) = kept.shared(wanted(1));
-        let sealed = kept.key.seal(&home, b"A='b'\n", &rng);
-        replace_file(disk.as_ref(), &path, &sealed).expect("as it was kept before");
-        kept.split_shared(&all, &rng).expect("shared out");
-        kept.retain(&all).expect("removed");
-        assert!(!disk.exists(&path).expect("a good disk"));
-        for each in all {
-            assert_eq!(kept.get(each).expect("opens").as_deref(), Some("A='b'\n"));
-        }
     }
 }

@@ -59,18 +59,16 @@ pub(crate) struct Secrets {
 }
 
 impl Secrets {
-    /// Opens the stored copies. `plan`: the stored plan.
+    /// Opens the stored copies.
     pub(crate) fn open(
         disk: &Arc<dyn Disk>,
         paths: &AgentPaths,
         node: NodeId,
-        plan: Option<&NodePlan>,
         link: Arc<dyn ControlLink>,
     ) -> Result<Self, DiskError> {
         let open = |dir: &Path| SealedStore::open(Arc::clone(disk), dir.to_owned(), node, &OsRandom);
         let copies = open(&paths.sealed)?;
         let logins = open(&paths.logins)?;
-        copies.split_shared(&plan.map(SecretsId::in_plan).unwrap_or_default(), &OsRandom)?;
         Ok(Self { link, copies: Arc::new(copies), logins: Arc::new(logins) })
     }
 

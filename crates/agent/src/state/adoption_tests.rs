@@ -5,7 +5,7 @@ use super::{
     plan_store::{OpenError, PlanStore, Refusal},
 };
 use crate::fixtures;
-use holdfast_rt::{Fault, Random, SimDisk, SimRandom, Slot};
+use holdfast_rt::{Fault, Random, SimDisk, SimRandom};
 use holdfast_types::{
     EventId, Generation, InstanceId, Timestamp,
     plan::{Change, NodePlan},
@@ -60,40 +60,6 @@ fn agent_without_plan_awaits_enrolling_log_or_successor() {
     let foreign = NodePlan { cluster: "new".into(), ..fixtures::plan(4, &[]) };
     assert!(matches!(plans.accept(foreign), Err(Refusal::Misfit(Misfit::OtherLog { .. }))));
     plans.accept(adopting(4, 0)).expect("adopted");
-}
-
-#[test]
-fn reads_legacy_plan_without_epoch() {
-    let disk = SimDisk::new(1);
-    let mut text = serde_json::to_value(fixtures::plan(5, &[1])).expect("JSON");
-    let fields = text.as_object_mut().expect("an object");
-    assert!(fields.remove("epoch").is_some());
-    assert!(!fields.contains_key("adoption"), "as it was stored then");
-    let stored = serde_json::json!({ "version": 1, "plan": text });
-    let mut slot = Slot::open(Arc::new(disk.clone()), Path::new(DIR), "plan").expect("an empty disk");
-    slot.store(stored.to_string().as_bytes()).expect("stored");
-    let mut plans = open(&disk).expect("it is read");
-    assert_eq!(plans.held().generation, Generation::new(5));
-    assert!(matches!(plans.accept(fixtures::plan(5, &[1])), Ok(None)), "the same plan, named");
-    plans.accept(fixtures::plan(6, &[1])).expect("the next");
-}
-
-#[test]
-fn older_agents_reject_plans_with_volumes_or_microvms() {
-    let disk = SimDisk::new(1);
-    let version = |plan: NodePlan| {
-        open(&disk).expect("it is read").accept(plan).expect("stored");
-        let slot = Slot::open(Arc::new(disk.clone()), Path::new(DIR), "plan").expect("it opens");
-        let stored = slot.load().expect("it is read").expect("a plan").bytes;
-        serde_json::from_slice::<serde_json::Value>(&stored).expect("JSON")["version"].as_u64()
-    };
-    let volumes = [(holdfast_types::VolumeId::from_u128(1), fixtures::volume_plan())].into();
-    assert_eq!(version(NodePlan { volumes, ..fixtures::plan(5, &[1]) }), Some(2));
-    assert_eq!(version(fixtures::plan(6, &[1])), Some(1));
-    let mut plan = fixtures::plan(7, &[2]);
-    let microvm = holdfast_types::microvm::MicroVm { allow_emulation: true };
-    plan.instances.values_mut().for_each(|instance| instance.spec.microvm = Some(microvm));
-    assert_eq!(version(plan), Some(3));
 }
 
 #[test]

@@ -16,11 +16,7 @@ use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, net::Ipv6Addr, path::Path, sync::Arc};
 
 /// The version of the stored form.
-const VERSION: u32 = 3;
-/// That of a plan without microVMs. Agents that know only this one would start them as containers.
-const WITHOUT_MICROVMS: u32 = 2;
-/// That of a plan without volumes. Agents that know only this one would start instances without their volumes.
-const WITHOUT_VOLUMES: u32 = 1;
+const VERSION: u32 = 1;
 
 #[derive(Serialize, Deserialize)]
 struct Stored<P> {
@@ -138,19 +134,13 @@ impl PlanStore {
         }
         follows(&self.held(), &plan.name(), plan.adoption.as_ref())?;
         if let Some(current) = self.current.as_ref().filter(|current| current.generation == plan.generation) {
-            // Plans stored by older versions have no epoch.
+            // The epoch is no part of what a plan asks for.
             let same = **current == NodePlan { epoch: current.epoch, ..plan.clone() };
             return if same { Ok(None) } else { Err(Refusal::Ambiguous(plan.generation)) };
         }
         check(&plan)?;
-        let version = if plan.instances.values().any(|instance| instance.spec.microvm.is_some()) {
-            VERSION
-        } else if plan.volumes.is_empty() {
-            WITHOUT_VOLUMES
-        } else {
-            WITHOUT_MICROVMS
-        };
-        let bytes = serde_json::to_vec(&Stored { version, plan: &plan }).expect("a plan has only text keys");
+        let bytes =
+            serde_json::to_vec(&Stored { version: VERSION, plan: &plan }).expect("a plan has only text keys");
         self.slot.store(&bytes)?;
         let plan = Arc::new(plan);
         self.current = Some(Arc::clone(&plan));

@@ -285,12 +285,6 @@ fn inspect(volume: &Volume) -> Option<Usage> {
         },
     }
     let is_marked = pool.is_marked(volume.id);
-    if is_marked
-        && !record.was_marked
-        && let Err(error) = volume.update_blocking(|record| record.was_marked = true)
-    {
-        tracing::debug!(volume = %volume.id, %error, "cannot record the mark of guests; retrying");
-    }
     let holdfast_pool::Usage { mut used, mut free, size, mut inodes_used, mut inodes_free } =
         pool.usage(volume.id).ok()?;
     if is_marked && let Some(space) = volume.context.runtime.volume_space(volume.id) {

@@ -12,9 +12,7 @@ use serde::{Deserialize, Serialize};
 use std::{path::Path, sync::Arc};
 
 /// The version of the stored form.
-const VERSION: u32 = 2;
-/// That of a volume that no guest has had. Agents that know only this one would mount what a guest has written.
-const WITHOUT_GUESTS: u32 = 1;
+const VERSION: u32 = 1;
 
 /// The durable state of one volume.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -26,8 +24,6 @@ pub(crate) struct Record {
     pub(crate) is_fenced: bool,
     /// The instance that has it, or had it last. Of a shared volume: the last of the process that runs its commands.
     pub(crate) writer: Option<Writer>,
-    /// The volume has had the mark of guests, which its snapshots and backups may keep.
-    pub(crate) was_marked: bool,
     /// The volume's usage at earlier times.
     pub(crate) samples: Samples,
     /// The state of snapshots, backups and verifications.
@@ -144,6 +140,5 @@ fn next_sequence(last: u64, clock: &dyn Clock) -> u64 {
 }
 
 fn store(slot: &mut Slot, record: &Record) -> Result<(), RecordError> {
-    let version = if record.was_marked { VERSION } else { WITHOUT_GUESTS };
-    Ok(slot.store(&serde_json::to_vec(&Stored { version, record })?)?)
+    Ok(slot.store(&serde_json::to_vec(&Stored { version: VERSION, record })?)?)
 }

@@ -213,7 +213,7 @@ fn remote_env(state: &State, id: EnvId, here: NodeId) -> Option<RemoteEnv> {
         .instances_of(id)
         .filter(|(_, instance)| instance.node != here)
         .map(|(id, instance)| RemoteInstance {
-            id: Some(id),
+            id,
             process: instance.process.clone(),
             address: instance.address,
             ipv4: state
