@@ -123,9 +123,9 @@ pub struct Explanation {
 }
 
 impl Default for Explanation {
-    /// What a server of an earlier version says.
+    /// The verdict of a status that has none.
     fn default() -> Self {
-        let summary = "the health is unknown: the server needs an upgrade to tell".to_owned();
+        let summary = "the health is unknown".to_owned();
         Self { health: EnvHealth::Unknown, summary, lines: Vec::new(), placement: Vec::new() }
     }
 }
@@ -154,7 +154,7 @@ pub struct ExplanationLine {
     pub awaited: bool,
     /// The subject.
     pub subject: String,
-    /// What the subject is; `other` from a server of an earlier version.
+    /// What the subject is.
     #[serde(default)]
     pub kind: FaultKind,
     /// The id of the deploy, volume or task's run, the name of the process or node, or the host of the route.

@@ -137,7 +137,7 @@ mod tests {
     #[test]
     fn event_shows_actor_and_cause_escaped() {
         let page: EventPage = serde_json::from_value(json!({ "head": 60, "events": [{
-            "id": 51, "at": 1000, "kind": "deploy.started", "version": 1,
+            "id": 51, "at": 1000, "kind": "deploy.started",
             "subject": { "type": "deploy", "id": "dep_1", "sequence": 1 }, "actor": "tok_<i>", "epoch": 1,
             "cause": 50, "data": { "<b>": { "reason": "<script>" } } }] }))
         .expect("a page");

@@ -228,7 +228,7 @@ fn edges_get_no_certificate_for_the_consoles_name() {
     assert_eq!(served(&sim, SHOP), Some(fingerprint(1)), "the route gets its own again");
 }
 
-/// The events of format 6.
+/// The events of the console's name.
 pub fn events_of_console() -> Vec<Event> {
     vec![Event::Certificate(CertificateEvent::ConsoleNamed { host: Some(host("console.example")) })]
 }

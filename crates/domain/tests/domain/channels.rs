@@ -77,7 +77,7 @@ fn rejects_unsupported_alerts_and_duplicate_names() {
     assert!(sim.state.webhooks.all.is_empty());
 }
 
-/// The events that are only sent to members that support format 3.
+/// The events of channels.
 pub fn events() -> Vec<Event> {
     let created = WebhookEvent::ChannelCreated {
         webhook: WebhookId::from_u128(30),

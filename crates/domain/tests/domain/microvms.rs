@@ -25,7 +25,7 @@ pub const ANY: Option<MicroVm> = Some(MicroVm { allow_emulation: true });
 pub const KVM: Option<MicroVm> = Some(MicroVm { allow_emulation: false });
 const MEMORY: ByteSize = ByteSize::from_mib(128);
 
-/// The events of format 8.
+/// The events of microVMs.
 pub fn events() -> Vec<Event> {
     let org = OrgId::from_u128(2);
     let env = Some("shop/prod".parse().expect("a label"));

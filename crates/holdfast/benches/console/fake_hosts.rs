@@ -14,7 +14,7 @@ use holdfast_testkit::{
     wait_for,
 };
 use holdfast_types::{
-    ByteSize, DurationMs, EnvHealth, InstanceUsage, MilliCpu, RequestId, limits,
+    ByteSize, DurationMs, EnvHealth, InstanceUsage, MilliCpu, RequestId,
     plan::{Capacity, Change, Lease, NodeRole, Transition},
     plan_lineage::Held,
 };
@@ -131,7 +131,7 @@ fn lease(role: NodeRole) -> Lease {
     let http = json!({ "tls": "0.0.0.0:443", "plain": "0.0.0.0:80", "public": ["192.0.2.1"] });
     let ports =
         if role == NodeRole::Edge { json!({ "own": [443], "http": http }) } else { json!({ "own": [9101] }) };
-    let lease = json!({ "role": role, "generation": 0, "running": [], "ports": ports, "format": limits::EVENT_FORMAT });
+    let lease = json!({ "role": role, "generation": 0, "running": [], "ports": ports });
     serde_json::from_value(lease).expect("a lease")
 }
 

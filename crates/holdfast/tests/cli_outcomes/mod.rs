@@ -197,7 +197,7 @@ fn refusal(status: u16, code: &str) -> Reaction {
 
 /// A page of events that holds the request's only event.
 fn page(kind: &str, subject: &str, id: &str) -> Value {
-    json!({ "head": 42, "events": [{ "id": 42, "at": 1, "kind": kind, "version": 1,
+    json!({ "head": 42, "events": [{ "id": 42, "at": 1, "kind": kind,
         "subject": { "type": subject, "id": id, "sequence": 2 },
         "actor": "system", "request_id": ID, "epoch": 1, "data": {} }] })
 }
@@ -606,7 +606,7 @@ fn ignored_flag_is_refused_before_anything_is_sent() {
 #[test]
 fn events_are_filtered_only_by_a_typed_app() {
     let event = |id: u64, subject: &str, app: Option<&str>| {
-        json!({ "id": id, "at": 0, "kind": "instance.ready", "version": 1, "actor": "system", "epoch": 1,
+        json!({ "id": id, "at": 0, "kind": "instance.ready", "actor": "system", "epoch": 1,
             "subject": { "type": "instance", "id": subject, "sequence": id }, "app": app, "data": {} })
     };
     let of = |id| if id <= 3 { event(id, "ins_a", Some("shop")) } else { event(id, "ins_b", Some("blog")) };
@@ -737,7 +737,7 @@ fn explain_reports_converged_process_or_not_found() {
         })
     });
     fake.cli(&["explain", "web"]).success().stdout_has(&["shop/prod is healthy", "2 of 2 ready"]);
-    // This status has no verdict, as from an earlier version.
+    // This status has no verdict.
     fake.cli(&["wait"]).success().stdout_has(&["the health is unknown"]);
     fake.cli(&["explain", "wbe"]).fails(4, &["no process, instance or route \"wbe\"; available: web"]);
 }
