@@ -1,12 +1,8 @@
-//! `ps`, `top`, `scale` and `restart`
+//! `ps` and `top`
 
-use super::write_progress;
-use crate::{args::YesArgs, context::Context, failure::Failure, output, prompt::confirm};
-use holdfast_api::{
-    EnvStatus, InstanceRow, InstanceState, RestartRequest, ScaleRequest, percent, rounded_size, routes,
-};
-use holdfast_types::{ByteSize, Name, plan::LOST_AT_RESTART};
-use std::io::IsTerminal as _;
+use crate::{context::Context, failure::Failure, output};
+use holdfast_api::{InstanceRow, InstanceState, percent, rounded_size, routes};
+use holdfast_types::ByteSize;
 
 /// Lists instances; stopped ones only if `all` is set.
 pub async fn ps(context: &Context, all: bool) -> Result<(), Failure> {
@@ -46,58 +42,4 @@ pub async fn top(context: &Context) -> Result<(), Failure> {
 /// Whether an instance has not ended, or has failed.
 pub fn is_present(row: &InstanceRow) -> bool {
     row.state != InstanceState::Stopped
-}
-
-/// Parses `PROCESS=N`.
-pub fn scale_of(text: &str) -> Result<(Name, u32), String> {
-    let (process, replicas) = text.split_once('=').ok_or("must be PROCESS=N, as in web=3")?;
-    let process = process.parse().map_err(|error: holdfast_types::ParseError| error.to_string())?;
-    let replicas = replicas.parse().map_err(|_| format!("{replicas:?} is not a number of instances"))?;
-    if replicas > holdfast_types::limits::REPLICAS {
-        return Err(format!(
-            "{replicas} instances are more than the limit of {}",
-            holdfast_types::limits::REPLICAS
-        ));
-    }
-    Ok((process, replicas))
-}
-
-/// Sets how many instances of a process there are, and waits until there are as many.
-pub async fn scale(context: &Context, process: Name, replicas: u32) -> Result<(), Failure> {
-    let env = context.environment()?;
-    let request = ScaleRequest { process, replicas };
-    let done = context.write(routes::SCALE, &env.names(), &request).await?;
-    let receipt = &done.receipt;
-    if !context.wait || receipt.result.deploy.is_some() || done.unread.is_some() {
-        return write_progress::finish(context, Some(&env), done).await;
-    }
-    let is_scaled = |status: &EnvStatus| {
-        let mut own = status.processes.iter().filter(|row| row.process == request.process);
-        own.all(|row| row.ready == row.desired && row.placed == row.desired)
-    };
-    let reached = write_progress::until(context, &env, receipt.event, "scaled", is_scaled).await;
-    let reached = reached.map(drop).map_err(|ended| ended.of_write(receipt, &env.wait_converged()));
-    write_progress::finish(context, Some(&env), done).await?;
-    reached
-}
-
-/// Replaces instances by new ones of the same release.
-pub async fn restart(context: &Context, process: Option<Name>) -> Result<(), Failure> {
-    let env = context.environment()?;
-    // Without the list there are no warnings.
-    let rows = context.client.rows(routes::INSTANCES, &env.names()).await.unwrap_or_default();
-    let restarted = rows.iter().filter(|row| process.as_ref().is_none_or(|process| *process == row.process));
-    let lost = restarted
-        .filter_map(|row| Some((row, row.notes.iter().find(|note| note.starts_with(LOST_AT_RESTART))?)));
-    let lost: Vec<String> =
-        lost.map(|(row, note)| format!("warning: {} {}: {note}", row.process, row.id)).collect();
-    if context.form.is_text() && !lost.is_empty() {
-        lost.iter().for_each(|line| output::note(line));
-        // Scripts get the warning, people can change their mind.
-        let yes = !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal();
-        confirm(YesArgs { yes }, &format!("restart {env} anyway?"))?;
-    }
-    let request = RestartRequest { process };
-    let done = context.write(routes::RESTART, &env.names(), &request).await?;
-    write_progress::finish(context, Some(&env), done).await
 }

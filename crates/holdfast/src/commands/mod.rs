@@ -28,6 +28,7 @@ mod images;
 mod init_from_compose;
 mod instances;
 mod join_token;
+mod login;
 mod logs;
 mod microvms;
 mod next_step;
@@ -43,6 +44,7 @@ mod registries;
 mod requests;
 mod role_scopes;
 mod route_grants;
+mod scale_restart;
 mod secrets;
 mod tasks;
 mod tokens;
@@ -129,7 +131,7 @@ pub enum Daily {
     #[command(after_help = example("scale web=3"))]
     Scale {
         /// The process and the number, as in web=3
-        #[arg(value_name = "PROCESS=N", value_parser = instances::scale_of)]
+        #[arg(value_name = "PROCESS=N", value_parser = scale_restart::scale_of)]
         to: (Name, u32),
     },
     /// Restart an environment or a process, one instance at a time
@@ -223,7 +225,7 @@ pub enum Daily {
     Contexts(OptionalVerb<contexts::ContextsVerb>),
     /// Log in with name and password, and save the token
     #[command(after_help = example("login ann --server https://holdfast.example:7070"))]
-    Login(users::LoginArgs),
+    Login(login::LoginArgs),
     /// Log out: revoke and delete the saved token
     Logout,
     /// Show or void a request
@@ -368,8 +370,8 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Run(args) => exec::run(context, args).await,
         Daily::Shell(args) => exec::shell(context, args).await,
         Daily::PortForward(args) => exec::port_forward::run(context, args).await,
-        Daily::Scale { to: (process, replicas) } => instances::scale(context, process, replicas).await,
-        Daily::Restart { process } => instances::restart(context, process).await,
+        Daily::Scale { to: (process, replicas) } => scale_restart::scale(context, process, replicas).await,
+        Daily::Restart { process } => scale_restart::restart(context, process).await,
         Daily::Rollback { release, yes } => apply::rollback(context, release, yes).await,
         Daily::Releases => context.list(routes::RELEASES, &context.environment()?.names()).await,
         Daily::Tasks(OptionalVerb { verb }) => tasks::run(context, verb).await,
@@ -395,8 +397,8 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Webhooks(OptionalVerb { verb }) => webhooks::run(context, verb).await,
         Daily::Certs(OptionalVerb { verb }) => certificates::run(context, verb).await,
         Daily::Channels(OptionalVerb { verb }) => channels::run(context, verb).await,
-        Daily::Login(args) => users::login(context, global, args).await,
-        Daily::Logout => users::logout(context, global).await,
+        Daily::Login(args) => login::login(context, global, args).await,
+        Daily::Logout => login::logout(context, global).await,
         Daily::Requests(verb) => requests::run(context, verb).await,
         Daily::Cluster(verb) => cluster::run(context, verb).await,
         Daily::Config(verb) => config::run(context, *verb).await,

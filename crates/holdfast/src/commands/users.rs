@@ -1,22 +1,10 @@
-//! `users`, `login` and `logout`
+//! `users`
 
 use super::{role_scopes::ScopeArgs, write_progress};
-use crate::{
-    args::Global,
-    context::{
-        Context,
-        saved::{SavedContexts, saved_path},
-    },
-    failure::Failure,
-    files, output, password,
-};
-use clap::{Args, Subcommand};
-use holdfast_api::{
-    ClientError, Code, GrantRequest, LoginRequest, Outcome, OwnTokenRequest, PasswordChange, PersonChange,
-    PersonIdentity, PersonRequest, Problem, routes,
-};
-use holdfast_types::DurationMs;
-use holdfast_types::{Name, RequestId};
+use crate::{args::Global, context::Context, failure::Failure, password};
+use clap::Subcommand;
+use holdfast_api::{GrantRequest, PasswordChange, PersonChange, PersonIdentity, PersonRequest, routes};
+use holdfast_types::Name;
 
 #[derive(Debug, Subcommand)]
 pub enum UsersVerb {
@@ -81,24 +69,6 @@ pub enum UsersVerb {
     Password,
 }
 
-#[derive(Debug, Args)]
-pub struct LoginArgs {
-    /// The user; the password is prompted for, or read as one line from standard input
-    pub name: Name,
-    /// The role of the token [default: the role of the user]
-    #[arg(long)]
-    pub role: Option<holdfast_api::TokenRole>,
-    /// The name of the token
-    #[arg(long, default_value = "login", value_name = "NAME")]
-    pub token_name: Name,
-    /// The lifetime of the token
-    #[arg(long, default_value = "12h", value_name = "DURATION")]
-    pub expires_in: DurationMs,
-    /// Replace the saved token, which may be the only copy
-    #[arg(long)]
-    pub replace: bool,
-}
-
 /// Lists, adds, changes, removes.
 pub async fn run(context: &Context, global: &Global, verb: Option<UsersVerb>) -> Result<(), Failure> {
     let done = match verb.unwrap_or(UsersVerb::List) {
@@ -141,101 +111,5 @@ pub async fn run(context: &Context, global: &Global, verb: Option<UsersVerb>) ->
             done
         }
     };
-    write_progress::print_receipt(context, done).await
-}
-
-/// Asks for the password, makes a token of the member's own, and saves it for the commands that follow.
-/// The session it takes for that ends at once.
-pub async fn login(context: &Context, global: &Global, args: LoginArgs) -> Result<(), Failure> {
-    let Some(path) = saved_path() else {
-        let hint = "name a file with HOLDFAST_CONFIG";
-        return Err(Failure::usage("no config file to save the token in", hint));
-    };
-    let mut saved = SavedContexts::load(Some(&path))?;
-    saved.choose(global)?;
-    if saved.token.is_some() && saved.servers().join(",") != context.servers() {
-        saved.begin(saved.name_for(&context.servers()));
-    }
-    if saved.token.is_some() && !args.replace {
-        let what = format!("{} has a token already, which may be the only copy", path.display());
-        let hint = format!(
-            "holdfast logout, another file in HOLDFAST_CONFIG, or: holdfast login {} --replace",
-            args.name
-        );
-        return Err(Failure::usage(what, hint));
-    }
-    let password = password::ask(&format!("password of {}: ", args.name))?;
-    let request = LoginRequest { name: args.name.to_string(), password };
-    // Identifies this client, so that failed logins of others do not lock it out.
-    let known = path.with_extension("device");
-    let servers = context.servers();
-    let device = std::fs::read_to_string(&known).unwrap_or_default();
-    let device = device.split_once('\n').filter(|(of, _)| *of == servers).map(|(_, device)| device);
-    let session = context.client.login(&request, device).await.map_err(Failure::of_read)?;
-    if let Some(device) = &session.device
-        && let Err(error) = files::replace_private(&known, &format!("{servers}\n{device}"))
-    {
-        output::note(&format!("{} cannot be written: {error}", known.display()));
-    }
-    let token = OwnTokenRequest { name: args.token_name, role: args.role, expires_in: args.expires_in };
-    let id = context.intent();
-    let made = session.create_token(id, &token).await;
-    let who = session.answer.clone();
-    let ended = session.logout().await;
-    if let Err(error) = ended {
-        output::note(&format!("the session is still open until it expires: {error}"));
-    }
-    let receipt = made.map_err(|error| token_failure(&error, id, &args.name))?;
-    let Some(secret) = receipt.result.secret else {
-        let what = format!("request {id} already created a token; its secret was only in the first response");
-        let failed = Problem::new(Code::Conflict, what).with_outcome(Outcome::Executed).with_request(id);
-        return Err(failed.with_hint(format!("holdfast login {} (without --request-id)", args.name)).into());
-    };
-    saved.server = Some(context.servers());
-    saved.token = Some(secret);
-    saved.org = saved.org.or(who.org.clone().filter(|org| *org != context.org));
-    saved.save(&path).map_err(|error| {
-        let what = format!("the token cannot be saved in {}: {error}", path.display());
-        Failure::usage(what, "name another file with HOLDFAST_CONFIG and log in again")
-    })?;
-    context.form.print(&who, || {
-        output::line(&format!("{} is logged in as {} until the token expires", who.name, who.role))
-    });
-    Ok(())
-}
-
-/// There was no answer with a token. If one was created, its secret is lost, and it expires.
-fn token_failure(error: &ClientError, id: RequestId, name: &Name) -> Failure {
-    match error {
-        ClientError::Unknown { .. } | ClientError::BadAnswer { .. } => {
-            let what = format!("{error}; a token may have been created, but its secret was not received");
-            Problem::new(Code::UnknownOutcome, what)
-                .with_request(id)
-                .with_hint(format!("holdfast login {name} (the other token, if there is one, will expire)"))
-                .into()
-        }
-        ClientError::Problem(problem) => Failure::of_write(problem.clone()),
-        ClientError::NotSent { .. } => Failure::not_executed(error, id),
-    }
-}
-
-/// Revokes the current token and forgets it.
-pub async fn logout(context: &Context, global: &Global) -> Result<(), Failure> {
-    let who = context.read(routes::WHOAMI, &[]).await?;
-    let Some(token) = who.token else {
-        return Err(Failure::usage("there is no token to revoke", "holdfast whoami"));
-    };
-    let done = context.write(routes::OWN_TOKEN_REVOKE, &[&token], &()).await?;
-    if let Some(path) = saved_path() {
-        let mut saved = SavedContexts::load(Some(&path))?;
-        let before = saved.name();
-        let _ = saved.choose(global)?;
-        saved.token = None;
-        saved.select(&before)?;
-        saved.save(&path).map_err(|error| {
-            let what = format!("the token is revoked, but is still saved in {}: {error}", path.display());
-            Failure::usage(what, format!("rm {}", path.display()))
-        })?;
-    }
     write_progress::print_receipt(context, done).await
 }
