@@ -8,9 +8,9 @@
 
 use crate::{
     backend::{Backends, InstanceMetrics},
-    host_health::Host,
     ports::Reserved,
     routing_table::{LeftOut, Table},
+    target::Host,
 };
 use holdfast_types::{Generation, InstanceId, plan::EdgePlan};
 use parking_lot::{Mutex, RwLock};
@@ -72,7 +72,7 @@ impl ActiveTable {
         replaced.retain(|(_, table)| table.strong_count() > 0);
         replaced.push((before.generation, Arc::downgrade(&before)));
         drop(before);
-        backends.forget_unused(plan, &table);
+        backends.forget_unused(plan, &table.instances().collect());
         self.changed.notify_one();
         self.table_replaced.notify_one();
         table.left_out.clone()

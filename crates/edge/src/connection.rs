@@ -11,20 +11,23 @@
 //! [`crate::active_table`].
 
 use crate::{
-    backend::{Awaited, OpenConnection},
     certificates::ACME_PROTOCOL,
-    client_hello, console,
-    edge::Shared,
-    host_health::Lost,
-    http,
+    client_hello,
+    connection_labels::{Outcome, Source},
+    console, http,
+    instance_counters::{Awaited, OpenConnection},
     load_balancer::{self, Candidates},
     postgres,
     relay::{Side, relay, reset},
-    routing_table::{Named, Route, RouteCounters},
+    route_counters::RouteCounters,
+    routing_table::{Named, Route},
+    state::EdgeState,
+    target::Lost,
+    tcp::EDGE_CONNECT_TOTAL,
     trusted_proxies::Peer,
 };
 use holdfast_rt::ConnectionUsage;
-use holdfast_types::{DurationMs, HostName, limits, manifest::ProxyProtocol, proxy_header};
+use holdfast_types::{HostName, limits, manifest::ProxyProtocol, proxy_header};
 use socket2::SockRef;
 use std::{
     cell::RefCell,
@@ -37,105 +40,6 @@ use tokio::{
     net::TcpStream,
     time::{Instant, timeout},
 };
-
-/// The total time that an edge tries backends for one connection.
-pub(crate) const EDGE_CONNECT_TOTAL: DurationMs = DurationMs::from_secs(10);
-
-/// The listener that accepted a connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Source {
-    /// The listener for TLS, shared by all routes with a server name.
-    Tls,
-    /// The port of one TCP route.
-    Tcp(u16),
-    /// The listener for plain HTTP.
-    Http,
-}
-
-/// How a connection ended: the `result` label of the metrics.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
-    /// Relayed, and ended by the client first.
-    ClientClosed,
-    /// Relayed, and ended by the backend first.
-    BackendClosed,
-    /// Refused: all slots are taken, and its address or environment has the most.
-    OverBound,
-    /// The first bytes were not a valid ClientHello or PROXY header.
-    NotTls,
-    /// The ClientHello had no usable name.
-    NoName,
-    /// The ClientHello was too long.
-    HelloTooLong,
-    /// The ClientHello or PROXY header did not come in time.
-    HelloTooSlow,
-    /// The client left before the server name was known.
-    ClientLeft,
-    /// No route has the name or port.
-    NoRoute,
-    /// The client is outside of the route's `allow_from`.
-    NotAllowed,
-    /// The route has no backend.
-    NoBackend,
-    /// All backends of the route refused.
-    BackendsFailed,
-    /// Closed because the edge stopped.
-    Stopped,
-    /// The TLS handshake of an HTTP route failed, as it does while the host has no certificate.
-    HandshakeFailed,
-    /// The edge has served HTTP on it.
-    HttpClosed,
-    /// Relayed, and reset because the host of its backend did not answer.
-    HostSilent,
-    /// Closed to make room for another client or environment.
-    Evicted,
-}
-
-impl Outcome {
-    /// All outcomes, in the order of the metrics.
-    pub const ALL: [Self; 17] = [
-        Self::ClientClosed,
-        Self::BackendClosed,
-        Self::OverBound,
-        Self::NotTls,
-        Self::NoName,
-        Self::HelloTooLong,
-        Self::HelloTooSlow,
-        Self::ClientLeft,
-        Self::NoRoute,
-        Self::NotAllowed,
-        Self::NoBackend,
-        Self::BackendsFailed,
-        Self::Stopped,
-        Self::HandshakeFailed,
-        Self::HttpClosed,
-        Self::HostSilent,
-        Self::Evicted,
-    ];
-
-    /// The value in the metrics.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::ClientClosed => "client_closed",
-            Self::BackendClosed => "backend_closed",
-            Self::OverBound => "over_bound",
-            Self::NotTls => "not_tls",
-            Self::NoName => "no_name",
-            Self::HelloTooLong => "hello_too_long",
-            Self::HelloTooSlow => "hello_too_slow",
-            Self::ClientLeft => "client_left",
-            Self::NoRoute => "no_route",
-            Self::NotAllowed => "not_allowed",
-            Self::NoBackend => "no_backend",
-            Self::BackendsFailed => "backends_failed",
-            Self::Stopped => "stopped",
-            Self::HandshakeFailed => "handshake_failed",
-            Self::HttpClosed => "http_closed",
-            Self::HostSilent => "host_silent",
-            Self::Evicted => "evicted",
-        }
-    }
-}
 
 thread_local! {
     /// The buffer for first bytes. One in each task would stay allocated as long as its connection.
@@ -173,7 +77,7 @@ impl Drop for End<'_> {
 
 /// Serves one accepted connection until it ends.
 pub async fn serve(
-    shared: &Arc<Shared>,
+    shared: &Arc<EdgeState>,
     source: Source,
     mut client: TcpStream,
     from: SocketAddr,
@@ -206,7 +110,7 @@ pub async fn serve(
 
 /// Serves a connection by its server name or its port.
 async fn dispatch(
-    shared: &Arc<Shared>,
+    shared: &Arc<EdgeState>,
     source: Source,
     client: TcpStream,
     peer: &Peer,
@@ -217,7 +121,10 @@ async fn dispatch(
         && shared.console.has_name(&hello.name)
         && !is_validation(shared, hello)
     {
-        return Box::pin(console::pass_through(shared, client, peer, usage, &hello.bytes)).await;
+        let Some(addresses) = peer.addresses(&client) else { return Outcome::ClientLeft };
+        let passed =
+            console::pass_through(&shared.console, &shared.config, client, addresses, usage, &hello.bytes);
+        return Box::pin(passed).await;
     }
     // Held until the connection is counted as open: `acked_means_unused` depends on it.
     let table = shared.active.table();
@@ -260,13 +167,13 @@ async fn dispatch(
 }
 
 /// Whether a CA validates a challenge of ours. The name may still have a `tls` route that an HTTP route is to replace.
-fn is_validation(shared: &Shared, hello: &Hello) -> bool {
+fn is_validation(shared: &EdgeState, hello: &Hello) -> bool {
     shared.certificates.challenge(hello.name.as_str()).is_some()
         && hello.bytes.windows(ACME_PROTOCOL.len()).any(|bytes| bytes == ACME_PROTOCOL)
 }
 
 async fn pass_through(
-    shared: &Shared,
+    shared: &EdgeState,
     client: TcpStream,
     peer: &Peer,
     usage: &ConnectionUsage,
@@ -360,7 +267,7 @@ async fn read_hello(client: &mut TcpStream, reader: &mut client_hello::Reader) -
 }
 
 /// Connects to the first backend of a route that accepts. `has_hello`: the client has already spoken.
-async fn connect_any(shared: &Shared, route: &Route, has_hello: bool) -> Result<Connected, Outcome> {
+async fn connect_any(shared: &EdgeState, route: &Route, has_hello: bool) -> Result<Connected, Outcome> {
     let deadline = Instant::now() + Duration::from(EDGE_CONNECT_TOTAL);
     for backend in Candidates::new(shared, route) {
         let proxy_protocol = backend.proxy_protocol;

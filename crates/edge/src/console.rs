@@ -2,11 +2,12 @@
 //!
 //! The name comes with each lease and is not stored: without a server there is no console.
 
-use crate::{connection::Outcome, edge::Shared, listener, relay::Side, trusted_proxies::Peer};
+use crate::{config::Config, connection_labels::Outcome, relay::Side, tcp::set_keepalive};
 use holdfast_api::ServerAddress;
 use holdfast_rt::{ClientAddress, ConnectionUsage, SharedPool};
 use holdfast_types::{HostName, proxy_header};
 use parking_lot::RwLock;
+use std::net::SocketAddr;
 use tokio::{net::TcpStream, time::timeout};
 
 /// Connections that one edge passes to servers, which need most of theirs for nodes.
@@ -48,22 +49,22 @@ impl Console {
 
 /// Relays a connection, of which `hello` was read already, to the first server that accepts it.
 pub async fn pass_through(
-    shared: &Shared,
+    console: &Console,
+    config: &Config,
     mut client: TcpStream,
-    peer: &Peer,
+    (from, to): (SocketAddr, SocketAddr),
     usage: &ConnectionUsage,
     hello: &[u8],
 ) -> Outcome {
-    let Some((from, to)) = peer.addresses(&client) else { return Outcome::ClientLeft };
-    let Ok(_slot) = shared.console.slots.try_take(from.ip().into()) else { return Outcome::OverBound };
-    let servers = shared.console.servers.read().clone();
+    let Ok(_slot) = console.slots.try_take(from.ip().into()) else { return Outcome::OverBound };
+    let servers = console.servers.read().clone();
     for (host, port) in servers {
-        let connected = timeout(shared.config.connect_wait, TcpStream::connect((host.as_str(), port))).await;
+        let connected = timeout(config.connect_wait, TcpStream::connect((host.as_str(), port))).await;
         let Ok(Ok(mut server)) = connected else { continue };
         let _best_effort = server.set_nodelay(true);
-        listener::set_keepalive(&server);
+        set_keepalive(&server);
         let first_bytes = [&proxy_header::header(from, to)[..], hello].concat();
-        let wait = shared.config.half_closed_wait;
+        let wait = config.half_closed_wait;
         return match crate::relay::relay(&mut client, &mut server, first_bytes, wait, usage, |_| ()).await {
             Side::Client => Outcome::ClientClosed,
             Side::Backend => Outcome::BackendClosed,

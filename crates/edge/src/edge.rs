@@ -3,121 +3,39 @@
 use crate::{
     access_log::AccessLog,
     active_table::ActiveTable,
-    backend::BACKEND_CONNECT,
+    body_buffer::Room,
     certificates::{Certificates, store::Store},
-    connection::Source,
+    config::Config,
+    connection_labels::Source,
     console::Console,
     control_link::ControlLink,
-    host_health,
-    http::buffer::Room,
-    http::shares::{self, Streams},
-    listener,
-    metrics::{self, Meter},
+    host_health, listener,
+    local_instances::LocalInstances,
+    meter::Meter,
+    metrics,
     plan_follower::{self, Follower},
     plan_store::{self, PlanStore},
     ports::Ports,
+    request_shares::{self, Streams},
     signal::{RaiseOnDrop, Signal},
-    trusted_proxies::LocalInstances,
+    state::EdgeState,
+    tcp::BACKEND_CONNECT,
     udp,
 };
 use holdfast_rt::{ConnectionPool, Disk, OsRandom, Random, SimRandom};
-use holdfast_types::{DurationMs, Generation, limits, network::IpPrefix};
+use holdfast_types::{Generation, limits};
 use parking_lot::Mutex;
 use std::{
-    collections::BTreeSet,
     io,
-    net::{IpAddr, Ipv6Addr, SocketAddr},
-    path::PathBuf,
+    net::SocketAddr,
     sync::{Arc, OnceLock},
     time::Duration,
 };
 use tokio::{net::TcpListener, sync::Notify, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-/// How long a client may take to send its ClientHello.
-const CLIENT_HELLO_WAIT: DurationMs = DurationMs::from_secs(5);
-/// A connection whose backend has ended may stay this long without a byte before it is closed.
-const EDGE_HALF_CLOSE_TIMEOUT: DurationMs = DurationMs::from_secs(30);
-/// How long a client may take for the TLS handshake after its ClientHello, and for the head of a request.
-pub(crate) const HTTP_HEAD_WAIT: DurationMs = DurationMs::from_secs(10);
-/// How long a client's connection stays open without a request (`keepalive_timeout`: 75 s).
-const HTTP_KEEPALIVE: DurationMs = DurationMs::from_secs(75);
-/// How long a client may accept no byte of a response (`send_timeout`: 60 s).
-const HTTP_SEND_WAIT: DurationMs = DurationMs::from_secs(60);
-/// The most disk space for buffered request bodies, however much is free.
-const HTTP_BUFFER_BYTES: u64 = 256 << 30;
 /// Open files for everything but connections: listeners, the plan, the control plane, the runtime.
 const OTHER_DESCRIPTORS: usize = 256;
-
-/// The configuration of an edge. Only tests change the timeouts and the room for bodies.
-#[derive(Clone, Debug)]
-pub struct Config {
-    /// The directory of the stored plan, and of the files of request bodies.
-    pub data_dir: PathBuf,
-    /// The address for TLS connections; `None` for an edge with TCP routes only.
-    pub listen_tls: Option<SocketAddr>,
-    /// The address for plain HTTP, bound while there is an HTTP route; `None` to serve HTTPS only.
-    pub listen_http: Option<SocketAddr>,
-    /// The address on which the ports of TCP and UDP routes are opened.
-    pub listen_tcp_address: IpAddr,
-    /// The addresses at which clients reach it; if empty, those of this machine.
-    pub public_addresses: Vec<IpAddr>,
-    /// The networks of proxies whose forwarded headers and PROXY headers are believed.
-    pub trusted_proxies: Vec<IpPrefix>,
-    /// The ports of TCP routes at which those send a PROXY header.
-    pub proxy_protocol_ports: Vec<u16>,
-    /// The address of the metrics; `None` to serve none.
-    pub metrics: Option<SocketAddr>,
-    /// The ports of known servers: no route gets one of them, nor one that the edge itself uses.
-    pub servers: BTreeSet<u16>,
-    /// The maximum of open connections. For each further one, one of the largest holder is closed.
-    pub max_connections: usize,
-    /// The timeout for the whole ClientHello.
-    pub hello_wait: Duration,
-    /// The timeout for connecting to one backend.
-    pub connect_wait: Duration,
-    /// How long a client may be idle after its backend has closed the connection.
-    pub half_closed_wait: Duration,
-    /// The timeout for the TLS handshake of an HTTP route, and for the head of a request.
-    pub head_wait: Duration,
-    /// How long a connection of an HTTP route stays open without a request.
-    pub keepalive: Duration,
-    /// How long a client may accept nothing of a response.
-    pub send_wait: Duration,
-    /// The most disk space for buffered request bodies, in bytes.
-    pub buffer_bytes: u64,
-    /// How long open connections may go on after the stop.
-    pub drain_wait: Duration,
-    /// Whether the next edge of this node may start during that time. Then only the next one renews leases.
-    pub successor: bool,
-}
-
-impl Config {
-    /// The default configuration with this data directory.
-    pub fn new(data_dir: impl Into<PathBuf>) -> Self {
-        Self {
-            data_dir: data_dir.into(),
-            listen_tls: Some(SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), 443)),
-            listen_http: Some(SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), 80)),
-            listen_tcp_address: Ipv6Addr::UNSPECIFIED.into(),
-            metrics: Some(SocketAddr::new(IpAddr::from([127, 0, 0, 1]), 7072)),
-            public_addresses: Vec::new(),
-            trusted_proxies: Vec::new(),
-            proxy_protocol_ports: Vec::new(),
-            servers: BTreeSet::new(),
-            max_connections: limits::EDGE_CONNECTIONS,
-            hello_wait: CLIENT_HELLO_WAIT.into(),
-            connect_wait: BACKEND_CONNECT.into(),
-            half_closed_wait: EDGE_HALF_CLOSE_TIMEOUT.into(),
-            head_wait: HTTP_HEAD_WAIT.into(),
-            keepalive: HTTP_KEEPALIVE.into(),
-            send_wait: HTTP_SEND_WAIT.into(),
-            buffer_bytes: HTTP_BUFFER_BYTES,
-            drain_wait: limits::EDGE_DRAIN.into(),
-            successor: false,
-        }
-    }
-}
 
 /// The edge could not start.
 #[derive(Debug, thiserror::Error)]
@@ -134,43 +52,9 @@ pub enum StartError {
     Plan(#[from] plan_store::OpenError),
 }
 
-/// State shared by all tasks of an edge.
-#[derive(Debug)]
-pub(crate) struct Shared {
-    pub config: Config,
-    pub active: ActiveTable,
-    pub meter: Meter,
-    /// The slots of clients' connections.
-    pub slots: ConnectionPool,
-    pub udp_sessions: ConnectionPool,
-    pub streams: Streams,
-    pub bodies: Arc<Room>,
-    pub connections: TaskTracker,
-    /// The tasks that accept connections. Each may add connections until it has ended.
-    pub acceptors: TaskTracker,
-    /// Raised when the edge begins to stop.
-    pub stopping: Signal,
-    /// Closes the connections that are still open at the end of the drain.
-    pub abort: Signal,
-    pub ports: Ports,
-    pub console: Console,
-    pub tls_address: Option<SocketAddr>,
-    pub metrics_address: OnceLock<SocketAddr>,
-    /// The address for plain HTTP, or why it is not listened on; `None` while it is not needed.
-    pub http_listener: Mutex<Option<Result<SocketAddr, String>>>,
-    pub certificates: Arc<Certificates>,
-    pub tls: Arc<rustls::ServerConfig>,
-    /// The same, with a self-signed certificate where that has none.
-    pub fallback_tls: Arc<rustls::ServerConfig>,
-    pub local_instances: LocalInstances,
-    /// Request ids must differ, and need not be secret.
-    pub request_ids: SimRandom,
-    pub access_log: AccessLog,
-}
-
 /// An edge that is ready to run.
 pub struct Edge {
-    shared: Arc<Shared>,
+    shared: Arc<EdgeState>,
     follower: Follower,
     tls: Option<TcpListener>,
     link: Option<Arc<dyn ControlLink>>,
@@ -179,7 +63,7 @@ pub struct Edge {
 
 /// A view of a running edge.
 #[derive(Clone, Debug)]
-pub struct Handle(Arc<Shared>);
+pub struct Handle(Arc<EdgeState>);
 
 impl Edge {
     /// Applies the stored plan and certificates, and binds the listener for TLS. Must be called within a tokio runtime. No connection is
@@ -205,7 +89,7 @@ impl Edge {
         let tls_address = tls.as_ref().and_then(|listener| listener.local_addr().ok());
         let listens = tls_address.iter().chain(&config.metrics).map(SocketAddr::port);
         let own = config.servers.iter().copied().chain(listens).chain(limits::HOLDFAST_PORTS).collect();
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(EdgeState {
             active: ActiveTable::new(),
             meter: Meter::default(),
             slots: ConnectionPool::new("edge connections", config.max_connections),
@@ -294,7 +178,7 @@ async fn tick() {
 /// HTTP/2 stream and UDP session may need one. Each request may have another for its body.
 fn raise_open_files(connections: usize) {
     let needed = 2 * connections + OTHER_DESCRIPTORS;
-    let streams = shares::streams_max(connections);
+    let streams = request_shares::streams_max(connections);
     let bodies = connections + streams;
     let allowed = holdfast_rt::open_files(needed + streams + bodies + udp::SESSIONS_MAX);
     if allowed < needed {
@@ -306,7 +190,7 @@ fn raise_open_files(connections: usize) {
     }
 }
 
-async fn drain(shared: &Shared) {
+async fn drain(shared: &EdgeState) {
     shared.connections.close();
     let open = shared.connections.len();
     tracing::info!(open, "accepting no more connections; waiting until the open ones end");

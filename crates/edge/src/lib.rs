@@ -11,7 +11,7 @@
 //! - `acked_means_unused`: after a generation is acknowledged, no new connection goes to a backend that is not in its
 //!   plan ([`active_table`]). The lease lists instances that still have open connections, other than WebSockets and event
 //!   streams.
-//! - The backends of a host that does not answer are tried last, whatever the plan says ([`hosts`]).
+//! - The backends of a host that does not answer are tried last, whatever the plan says ([`host_health`]).
 //! - A new plan closes no open connection and no listener that it still contains.
 //! - A port that Holdfast itself uses is never opened for a route, even if the plan says so ([`routing_table`]).
 //! - Only a trusted proxy can name another client, and no instance is one ([`trusted_proxies`]).
@@ -26,16 +26,22 @@
 mod access_log;
 mod active_table;
 mod backend;
+mod body_buffer;
 mod certificates;
 mod client_hello;
+mod config;
 mod connection;
+mod connection_labels;
 mod console;
 mod control_link;
 mod edge;
 mod host_health;
 mod http;
+mod instance_counters;
 mod listener;
 mod load_balancer;
+mod local_instances;
+mod meter;
 mod metrics;
 mod plan_follower;
 mod plan_store;
@@ -43,13 +49,19 @@ mod ports;
 mod postgres;
 mod public_addresses;
 mod relay;
+mod request_shares;
+mod route_counters;
 mod routing_table;
 mod signal;
+mod state;
 mod sticky;
+mod target;
+mod tcp;
 mod traffic;
 mod trusted_proxies;
 mod udp;
 
+pub use crate::config::Config;
 pub use control_link::{ControlLink, Plans};
-pub use edge::{Config, Edge, Handle, StartError};
+pub use edge::{Edge, Handle, StartError};
 pub use plan_store::OpenError;

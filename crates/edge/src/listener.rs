@@ -4,12 +4,14 @@
 //! connections in its backlog stay. If another program uses a port, binding it is retried.
 
 use crate::{
-    connection::{self, Outcome, Source},
-    edge::Shared,
+    connection,
+    connection_labels::{Outcome, Source},
+    state::EdgeState,
+    tcp::KEEPALIVE,
 };
 use holdfast_rt::{Backoff, jittered};
 use holdfast_types::limits;
-use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
+use socket2::{Domain, Protocol, Socket, Type};
 use std::{
     future::poll_fn, io, mem::MaybeUninit, net::SocketAddr, os::fd::AsRawFd, sync::Arc, time::Duration,
 };
@@ -21,23 +23,8 @@ use tokio_util::sync::CancellationToken;
 
 /// Connections that may wait to be accepted on one listener of an edge.
 const EDGE_BACKLOG: i32 = 4096;
-/// How long a connection may be idle before TCP checks whether the peer is still there.
-pub const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
-const KEEPALIVE_PROBES: u32 = 3;
 /// The wait after an accept that failed because descriptors or memory are used up.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
-
-const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
-    .with_time(KEEPALIVE_IDLE)
-    .with_interval(KEEPALIVE_INTERVAL)
-    .with_retries(KEEPALIVE_PROBES);
-
-/// Lets TCP notice that a backend is gone.
-pub fn set_keepalive(stream: &TcpStream) {
-    // This fails only if the connection is broken, which its next use shows.
-    let _ = SockRef::from(stream).set_tcp_keepalive(&KEEPALIVE);
-}
 
 /// Listens on an address. `[::]` includes IPv4.
 pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
@@ -93,7 +80,7 @@ pub async fn with_retries<T>(
 }
 
 /// Accepts connections until `stop`. Open ones continue after that.
-pub async fn accept(shared: Arc<Shared>, listener: TcpListener, source: Source, stop: CancellationToken) {
+pub async fn accept(shared: Arc<EdgeState>, listener: TcpListener, source: Source, stop: CancellationToken) {
     // SAFETY: the registered value owns the descriptor.
     let register = |listener| Ok(unsafe { AsyncFd::register(Socket::from(listener)) }?);
     let listener = match listener.into_std().and_then(register) {
@@ -151,7 +138,7 @@ fn has_backlog(listener: &Socket) -> bool {
 
 /// Starts the task of a connection, or closes it. Refusing must cost the edge less than connecting costs the client, so
 /// it comes before the runtime knows the socket.
-fn serve(shared: &Arc<Shared>, source: Source, socket: Socket, from: SocketAddr) -> io::Result<()> {
+fn serve(shared: &Arc<EdgeState>, source: Source, socket: Socket, from: SocketAddr) -> io::Result<()> {
     shared.meter.accepted(source);
     let env = match source {
         Source::Tcp(port) => shared.active.table().by_port(port).map(|route| route.env),

@@ -1,30 +1,26 @@
 //! Chooses among the backends of a route, and connects to them.
 
 use crate::{
-    backend::{Admission, Target},
-    edge::Shared,
-    relay::Side,
     routing_table::{Route, RouteBackend},
+    state::EdgeState,
     sticky::Affinity,
+    target::{Admission, Target},
+    tcp::{dial, is_local},
 };
 use std::{
     collections::VecDeque,
     io,
-    net::SocketAddr,
-    sync::{
-        Arc,
-        atomic::{AtomicU8, Ordering::Relaxed},
-    },
+    sync::{Arc, atomic::Ordering::Relaxed},
 };
 use tokio::{
-    net::{TcpSocket, TcpStream},
+    net::TcpStream,
     time::{Instant, timeout_at},
 };
 
 /// Each backend of a route once: in turn those that are healthy or on trial, then the ejected ones, then those of
 /// silent hosts.
 pub struct Candidates<'a> {
-    shared: &'a Shared,
+    shared: &'a EdgeState,
     backends: &'a [RouteBackend],
     /// Places in `backends`, counted on beyond their end.
     turns: std::ops::Range<usize>,
@@ -35,7 +31,7 @@ pub struct Candidates<'a> {
 
 impl<'a> Candidates<'a> {
     /// Begins one backend after the one with which the previous caller began.
-    pub fn new(shared: &'a Shared, route: &'a Route) -> Self {
+    pub fn new(shared: &'a EdgeState, route: &'a Route) -> Self {
         let backends = &route.backends[..];
         let start = route.counters.next.fetch_add(1, Relaxed) % backends.len().max(1);
         let turns = start..start + backends.len();
@@ -76,26 +72,9 @@ impl<'a> Iterator for Candidates<'a> {
     }
 }
 
-/// Who has sent the first bytes on the connections of a route.
-#[derive(Debug, Default)]
-pub struct FirstSpeakers(AtomicU8);
-
-impl FirstSpeakers {
-    /// Notes it for one connection.
-    pub fn note(&self, side: Side) {
-        self.0.fetch_or(1 << side as u8, Relaxed);
-    }
-
-    /// Whether it was always the client. Once a backend has spoken first this stays false, so only the connections
-    /// until then can wait for a delayed handshake ([`dial`]).
-    pub fn is_client(&self) -> bool {
-        self.0.load(Relaxed) == 1 << Side::Client as u8
-    }
-}
-
 /// Connects to a target, and ejects it if that fails. Gives up when its host falls silent. `sends`: see [`dial`].
 pub async fn to(
-    shared: &Shared,
+    shared: &EdgeState,
     deadline: Instant,
     route: &Route,
     target: &Target,
@@ -132,23 +111,6 @@ pub async fn to(
         );
     }
     None
-}
-
-/// Whether this machine is the cause of a failed connect: it has no descriptor, port or memory left.
-pub fn is_local(error: &io::Error) -> bool {
-    let local = [libc::EMFILE, libc::ENFILE, libc::EADDRNOTAVAIL, libc::ENOBUFS, libc::ENOMEM];
-    error.raw_os_error().is_some_and(|code| local.contains(&code))
-}
-
-/// Connects without a timeout. If the caller `sends` first, the last packet of the handshake goes with its data, or after
-/// 200 ms without any. The backend sees the connection only then.
-pub async fn dial(address: SocketAddr, sends: bool) -> io::Result<TcpStream> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    socket.set_nodelay(true)?;
-    if sends {
-        socket2::SockRef::from(&socket).set_tcp_quickack(false)?;
-    }
-    socket.connect(address).await
 }
 
 #[cfg(test)]

@@ -6,14 +6,14 @@
 
 use crate::{
     backend::InstanceMetrics,
-    connection::{Outcome, Source},
-    edge::Shared,
+    connection_labels::Outcome,
     listener,
+    meter::{Meter, REFUSALS},
     routing_table::{Route, Table},
+    state::EdgeState,
 };
-use holdfast_rt::{metrics::Page, share};
-use holdfast_types::{RouteId, manifest::RouteMode};
-use parking_lot::Mutex;
+use holdfast_rt::metrics::Page;
+use holdfast_types::manifest::RouteMode;
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
@@ -28,82 +28,9 @@ use tokio_util::sync::CancellationToken;
 const METRICS_ROUTES_MAX: usize = 1024;
 /// Instances that have lines of their own in an edge's metrics, those that left the plan included.
 const METRICS_INSTANCES_MAX: usize = 4096;
-/// Failed requests that an edge writes to its own log in one second.
-const HTTP_ERROR_LOGS_PER_SECOND: u64 = 20;
-/// The status codes of requests that get no route.
-const REFUSALS: [u16; 5] = [400, 403, 404, 421, 501];
-
-/// The counters of the whole edge.
-#[derive(Debug, Default)]
-pub struct Meter {
-    accepted_tls: AtomicU64,
-    accepted_tcp: AtomicU64,
-    accepted_http: AtomicU64,
-    /// Requests that got no route, by the places of their status in [`REFUSALS`].
-    refused: [AtomicU64; REFUSALS.len()],
-    /// The second of the last report of a failed request, and the routes of the reports in that second.
-    reports: Mutex<(u64, Vec<RouteId>)>,
-    ended: [AtomicU64; Outcome::ALL.len()],
-    /// How often a host fell silent.
-    pub host_ejections: AtomicU64,
-    /// Plans put in effect.
-    pub plans: AtomicU64,
-    /// Plans refused: older, of another cluster, or not storable.
-    pub plans_refused: AtomicU64,
-    /// Parts of the plan in effect that were left out.
-    pub left_out: AtomicU64,
-    /// Ports of the plan that are not listened on (yet).
-    pub ports_waiting: AtomicU64,
-    /// Whether the control plane answers: 1 or 0.
-    pub linked: AtomicU64,
-    /// When the control plane answered last, in the clock of the active table; 0: never since the start.
-    pub answered_ms: AtomicU64,
-}
-
-impl Meter {
-    /// Counts an accepted connection.
-    pub fn accepted(&self, source: Source) {
-        let counter = match source {
-            Source::Tls => &self.accepted_tls,
-            Source::Tcp(_) => &self.accepted_tcp,
-            Source::Http => &self.accepted_http,
-        };
-        counter.fetch_add(1, Relaxed);
-    }
-
-    /// Counts a request that got no route.
-    pub fn refused(&self, status: u16) {
-        if let Some(index) = REFUSALS.iter().position(|known| *known == status) {
-            self.refused[index].fetch_add(1, Relaxed);
-        }
-    }
-
-    /// Whether one more failed request of a route may be written to the log.
-    pub fn may_report(&self, route: RouteId, now_ms: u64) -> bool {
-        let mut reports = self.reports.lock();
-        let (second, routes) = &mut *reports;
-        if std::mem::replace(second, now_ms / 1000) != now_ms / 1000 {
-            routes.clear();
-        }
-        let held = routes.iter().filter(|other| **other == route).count() as u64;
-        let may = held < share(held, HTTP_ERROR_LOGS_PER_SECOND - routes.len() as u64);
-        routes.extend(may.then_some(route));
-        may
-    }
-
-    /// Counts a connection that has ended.
-    pub fn ended(&self, outcome: Outcome) {
-        self.ended[outcome as usize].fetch_add(1, Relaxed);
-    }
-
-    /// The number of connections with this outcome.
-    pub fn count(&self, outcome: Outcome) -> u64 {
-        self.ended[outcome as usize].load(Relaxed)
-    }
-}
 
 /// Serves the metrics on an address until `stop`.
-pub async fn serve(shared: Arc<Shared>, address: SocketAddr, stop: CancellationToken) {
+pub async fn serve(shared: Arc<EdgeState>, address: SocketAddr, stop: CancellationToken) {
     let Some(listener) = listener::bind_with_retries(address, &stop, |_| ()).await else { return };
     if let Ok(bound) = listener.local_addr() {
         // Set once: this task is the only one that binds.
@@ -113,7 +40,7 @@ pub async fn serve(shared: Arc<Shared>, address: SocketAddr, stop: CancellationT
 }
 
 /// All metrics of the edge.
-pub fn render(shared: &Shared) -> String {
+pub fn render(shared: &EdgeState) -> String {
     let mut page = Page::new("holdfast_edge", None);
     let meter = &shared.meter;
     let read = |counter: &AtomicU64| counter.load(Relaxed);
@@ -197,7 +124,7 @@ fn hosts(page: &mut Page, meter: &Meter, table: &Table) {
     page.by("host_silent", "gauge", help, "address", remote.into_iter().take(METRICS_INSTANCES_MAX));
 }
 
-fn http(page: &mut Page, shared: &Shared, table: &Table) {
+fn http(page: &mut Page, shared: &EdgeState, table: &Table) {
     page.gauge("certificates", "Hosts that have a certificate.", shared.certificates.count());
     page.counter(
         "access_log_dropped_total",
@@ -235,7 +162,7 @@ fn http(page: &mut Page, shared: &Shared, table: &Table) {
     }
 }
 
-fn instances(page: &mut Page, shared: &Shared) {
+fn instances(page: &mut Page, shared: &EdgeState) {
     let shown = shared.active.instance_metrics();
     let mut add = |name, kind, help, value: fn(&InstanceMetrics) -> u64| {
         let shown = shown.iter().take(METRICS_INSTANCES_MAX);

@@ -5,12 +5,12 @@
 //! plan is sent again.
 
 use crate::{
-    connection::Source,
+    connection_labels::Source,
     control_link::ControlLink,
-    edge::Shared,
     listener,
     plan_store::{Accepted, PlanStore, Refused},
     ports::Reserved,
+    state::EdgeState,
     traffic::Reported,
     udp,
 };
@@ -42,7 +42,7 @@ const LAGGING_LEASES: u32 = 3;
 
 /// Stores and applies plans, and owns the listeners of TCP and UDP routes.
 pub struct Follower {
-    shared: Arc<Shared>,
+    shared: Arc<EdgeState>,
     store: Option<PlanStore>,
     /// The open ports of routes. Cancelling a token closes the listener.
     ports: BTreeMap<(RouteMode, u16), CancellationToken>,
@@ -54,7 +54,7 @@ pub struct Follower {
 
 impl Follower {
     /// Applies the stored plan.
-    pub fn new(shared: Arc<Shared>, store: PlanStore) -> Self {
+    pub fn new(shared: Arc<EdgeState>, store: PlanStore) -> Self {
         let current = store.current().cloned();
         let reserved = shared.ports.by_servers.subscribe();
         let follower = Self { shared, store: Some(store), ports: BTreeMap::new(), http: None, reserved };
@@ -234,7 +234,7 @@ enum StreamError {
     Refused(#[from] Refused),
 }
 
-async fn listen_on(shared: Arc<Shared>, port: u16, stop: CancellationToken) {
+async fn listen_on(shared: Arc<EdgeState>, port: u16, stop: CancellationToken) {
     let address = SocketAddr::new(shared.config.listen_tcp_address, port);
     shared.meter.ports_waiting.fetch_add(1, Relaxed);
     let listener = listener::bind_with_retries(address, &stop, |_| ()).await;
@@ -246,7 +246,7 @@ async fn listen_on(shared: Arc<Shared>, port: u16, stop: CancellationToken) {
     }
 }
 
-async fn listen_for_http(shared: Arc<Shared>, address: SocketAddr, stop: CancellationToken) {
+async fn listen_for_http(shared: Arc<EdgeState>, address: SocketAddr, stop: CancellationToken) {
     let note = |state| {
         let mut noted = shared.http_listener.lock();
         if !stop.is_cancelled() {
@@ -269,7 +269,7 @@ fn without_http(address: SocketAddr, why: &dyn std::fmt::Display) -> String {
 }
 
 /// Renews the lease: regularly, and when its content has changed.
-pub async fn renew_lease(shared: Arc<Shared>, link: Arc<dyn ControlLink>, reopen: Arc<Notify>) {
+pub async fn renew_lease(shared: Arc<EdgeState>, link: Arc<dyn ControlLink>, reopen: Arc<Notify>) {
     let mut confirmed: Option<Lease> = None;
     let mut lagging = 0;
     let mut others = [BTreeSet::new(), BTreeSet::new()];
@@ -336,7 +336,7 @@ pub async fn renew_lease(shared: Arc<Shared>, link: Arc<dyn ControlLink>, reopen
 
 /// The current state. The acknowledged generation is read before the open connections: so a connection that is just
 /// being opened either delays the acknowledgement or is counted.
-fn lease(shared: &Shared, [others, others_udp]: &[BTreeSet<u16>; 2]) -> Lease {
+fn lease(shared: &EdgeState, [others, others_udp]: &[BTreeSet<u16>; 2]) -> Lease {
     let generation = shared.active.acknowledged();
     let plain = shared.http_listener.lock().clone();
     let bound = plain.as_ref().and_then(|plain| plain.as_ref().ok()).copied();

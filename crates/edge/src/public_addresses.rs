@@ -1,7 +1,7 @@
 //! The addresses at which clients reach an edge. They are found anew for each heartbeat: an edge starts before the
 //! network is up.
 
-use crate::edge::Config;
+use crate::config::Config;
 use holdfast_rt::own_addresses;
 use std::net::{IpAddr, SocketAddr};
 

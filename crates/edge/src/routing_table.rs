@@ -8,12 +8,8 @@
 //!
 //! Parts of the plan that break an invariant are left out and listed in [`Table::left_out`]. The rest is used.
 
-use crate::{
-    backend::{Backends, Target},
-    load_balancer::FirstSpeakers,
-    ports::Reserved,
-};
-use holdfast_rt::{ClientAddress, SharedPool, metrics::Histogram};
+use crate::{backend::Backends, ports::Reserved, route_counters::RouteCounters, target::Target};
+use holdfast_rt::{ClientAddress, SharedPool};
 use holdfast_types::{
     EnvId, Generation, HostName, HostPattern, InstanceId, PathPrefix, RouteId,
     limits::HOLDFAST_UDP_PORTS,
@@ -24,10 +20,7 @@ use holdfast_types::{
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     fmt,
-    sync::{
-        Arc,
-        atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed},
-    },
+    sync::Arc,
 };
 use tokio::sync::Notify;
 
@@ -110,34 +103,8 @@ pub struct Route {
     pub backends: Vec<RouteBackend>,
     /// The counters are shared with earlier and later tables.
     pub counters: Arc<RouteCounters>,
-    /// For an HTTP route: the upper half of its `max_connections`; see [`crate::http::shares`].
+    /// For an HTTP route: the upper half of its `max_connections`; see [`crate::request_shares`].
     pub requests: SharedPool<ClientAddress>,
-}
-
-/// The counters of one route.
-#[derive(Debug, Default)]
-pub struct RouteCounters {
-    /// The index of the backend that is tried first by the next connection.
-    pub next: AtomicUsize,
-    /// Connections carried to a backend.
-    pub carried: AtomicU64,
-    /// Connections closed because no backend accepted them.
-    pub closed: AtomicU64,
-    /// Who speaks first.
-    pub first_speakers: FirstSpeakers,
-    /// Requests in progress.
-    pub in_progress: AtomicU32,
-    /// Responses with a status of 1xx to 5xx.
-    pub responses: [AtomicU64; 5],
-    /// The time from the head of a request to that of its response.
-    pub latency: Histogram,
-}
-
-impl RouteCounters {
-    /// Counts a response. A status above 599 counts as a server error (RFC 9110, 15).
-    pub fn count_response(&self, status: u16) {
-        self.responses[usize::from(status / 100).clamp(1, 5) - 1].fetch_add(1, Relaxed);
-    }
 }
 
 /// A backend of a route.

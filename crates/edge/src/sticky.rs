@@ -4,7 +4,7 @@
 //! 1998), so an instance that comes or goes moves only its own clients. The hash must never change: edges of different
 //! versions serve side by side, and browsers keep their cookies.
 
-use crate::{backend::Target, routing_table::RouteBackend};
+use crate::{routing_table::RouteBackend, target::Target};
 use holdfast_types::{PathPrefix, cookie};
 use hyper::{
     HeaderMap,

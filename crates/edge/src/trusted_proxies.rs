@@ -6,27 +6,23 @@
 //! one has, only loopback can be trusted. The reasons are in docs/decisions/0111-proxies.md.
 
 use crate::{
-    connection::{Outcome, Source},
-    edge::Shared,
+    connection_labels::{Outcome, Source},
+    state::EdgeState,
 };
 use holdfast_types::{
-    limits,
     network::IpPrefix,
     proxy_header::{self, Header, NoHeader},
 };
-use parking_lot::Mutex;
 use std::{
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{IpAddr, SocketAddr},
     time::Duration,
 };
 use tokio::{
     io::AsyncReadExt as _,
     net::TcpStream,
-    time::{Instant, sleep, timeout},
+    time::{sleep, timeout},
 };
 
-/// How long the instance ranges of this machine are cached. An agent takes longer from claiming one to running an app.
-const LOCAL_RANGES_TTL: Duration = Duration::from_millis(100);
 /// The wait for the rest of a PROXY header. Senders write it at once, and a peek cannot wait for more bytes.
 const PARTIAL_HEADER_PAUSE: Duration = Duration::from_millis(10);
 
@@ -49,7 +45,7 @@ impl Peer {
     /// # Errors
     /// The header is late or invalid, or missing at a port that needs one.
     pub async fn identify(
-        shared: &Shared,
+        shared: &EdgeState,
         source: Source,
         stream: &mut TcpStream,
         from: SocketAddr,
@@ -88,7 +84,7 @@ impl Peer {
 }
 
 /// Whether an address is that of a trusted proxy.
-pub fn trusts(shared: &Shared, address: IpAddr) -> bool {
+pub fn trusts(shared: &EdgeState, address: IpAddr) -> bool {
     let has_it = |network: &IpPrefix| network.contains(address);
     if !shared.config.trusted_proxies.iter().any(has_it) {
         return false;
@@ -124,31 +120,4 @@ async fn read_header(stream: &mut TcpStream) -> Result<Option<Header>, Outcome> 
             Err(NoHeader::Invalid) => return Err(Outcome::NotTls),
         }
     }
-}
-
-/// The IPv4 ranges of the agents on this machine, which no server knows, and when they were read.
-#[derive(Debug, Default)]
-pub struct LocalInstances(Mutex<Option<(Instant, Vec<IpPrefix>)>>);
-
-impl LocalInstances {
-    /// True also if the routes cannot be read.
-    fn may_have(&self, address: IpAddr) -> bool {
-        let mut known = self.0.lock();
-        if known.as_ref().is_none_or(|(read, _)| read.elapsed() >= LOCAL_RANGES_TTL) {
-            let routes = std::fs::read_to_string("/proc/thread-self/net/route").ok();
-            *known =
-                routes.map(|routes| (Instant::now(), routes.lines().filter_map(instance_range).collect()));
-        }
-        known.as_ref().is_none_or(|(_, ranges)| ranges.iter().any(|range| range.contains(address)))
-    }
-}
-
-/// The destination of a line of `/proc/net/route`, if it is an agent's *unreachable* route to its instances.
-fn instance_range(line: &str) -> Option<IpPrefix> {
-    let fields: Vec<&str> = line.split_ascii_whitespace().collect();
-    let ["*", destination, _, _, _, _, metric, mask, ..] = fields[..] else { return None };
-    let number = |hex: &str| u32::from_str_radix(hex, 16).ok();
-    let range =
-        IpPrefix::v4(Ipv4Addr::from(number(destination)?.to_ne_bytes()), number(mask)?.count_ones() as u8);
-    (metric.parse::<u32>() == Ok(limits::INSTANCE_ROUTE_METRIC)).then_some(range)
 }

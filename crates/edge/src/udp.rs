@@ -8,8 +8,8 @@
 //! - Nothing is queued: a datagram that finds a buffer full is lost.
 
 use crate::{
-    backend::Target, edge::Shared, listener, load_balancer::Candidates, routing_table::Route,
-    sticky::Affinity,
+    listener, load_balancer::Candidates, routing_table::Route, state::EdgeState, sticky::Affinity,
+    target::Target,
 };
 use holdfast_rt::{ConnectionPermit, Transport};
 use holdfast_types::{RouteId, limits};
@@ -60,7 +60,7 @@ struct Flow {
 
 /// The port of a route.
 struct Port {
-    shared: Arc<Shared>,
+    shared: Arc<EdgeState>,
     number: u16,
     socket: UdpSocket,
 }
@@ -84,7 +84,7 @@ struct Sessions {
 }
 
 /// Serves a port until `stop`.
-pub async fn listen_on(shared: Arc<Shared>, number: u16, stop: CancellationToken) {
+pub async fn listen_on(shared: Arc<EdgeState>, number: u16, stop: CancellationToken) {
     let address = SocketAddr::new(shared.config.listen_tcp_address, number);
     shared.meter.ports_waiting.fetch_add(1, Relaxed);
     let socket = listener::with_retries(address, &stop, || bind(address)).await;
@@ -149,7 +149,7 @@ impl Flow {
 
 impl Session {
     /// `None` without a backend, a slot or a socket.
-    fn open(shared: &Shared, route: &Route, flow: Flow) -> Option<Arc<Self>> {
+    fn open(shared: &EdgeState, route: &Route, flow: Flow) -> Option<Arc<Self>> {
         let mut candidates = Candidates::new(shared, route);
         candidates.prefer(Affinity::of_address(flow.address()));
         let target = Arc::clone(&candidates.next()?.target);
@@ -170,7 +170,7 @@ impl Session {
 
     /// Returns `false` if an earlier datagram found the port closed. The session must end then: an app that opens its port
     /// later may need NAT64, which the kernel applies only to new flows.
-    fn send(&self, shared: &Shared, datagram: &[u8]) -> bool {
+    fn send(&self, shared: &EdgeState, datagram: &[u8]) -> bool {
         self.used_ms.store(shared.active.now_ms(), Relaxed);
         if self.is_answered.load(Relaxed) {
             self.permit.usage().set_spoken();

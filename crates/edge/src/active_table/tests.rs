@@ -1,8 +1,8 @@
 use super::*;
 use crate::{
     backend::METRICS_RETIRED_INSTANCES_MAX,
-    backend::{Awaited, InstanceCounters, OpenConnection},
-    connection::Outcome,
+    connection_labels::Outcome,
+    instance_counters::{Awaited, InstanceCounters, OpenConnection},
 };
 use holdfast_types::{
     EnvId, RouteId,

@@ -1,7 +1,6 @@
 //! Bodies on their way through the edge: collected, or passed on frame by frame, with the limits of their route.
 
 use super::{
-    buffer::{Buffer, Holders},
     client_connection::Client,
     error_pages::Refusal,
     exchange::Exchange,
@@ -10,7 +9,10 @@ use super::{
     proxy,
     read_ahead::{READ_AHEAD_MIN_BYTES, ReadAhead},
 };
-use crate::host_health::Lost;
+use crate::{
+    body_buffer::{Buffer, Holders},
+    target::Lost,
+};
 use bytes::Bytes;
 use holdfast_types::{DurationMs, manifest::HttpVersion};
 use hyper::{

@@ -7,7 +7,7 @@ use super::{
     upgrade::Tunnel,
 };
 use crate::{
-    edge::Shared,
+    state::EdgeState,
     trusted_proxies::{self, Peer},
 };
 use holdfast_rt::ConnectionUsage;
@@ -50,7 +50,7 @@ impl Deref for Client {
 
 /// The state of one connection.
 pub struct ClientConnection {
-    pub shared: Arc<Shared>,
+    pub shared: Arc<EdgeState>,
     /// Whether it comes from a trusted proxy.
     pub is_proxy: bool,
     /// The name of its TLS handshake, whose certificate limits its hosts; `None` without TLS, and for a proxy.
@@ -79,7 +79,7 @@ pub struct InProgress {
 impl Client {
     /// `None` if the client has already left.
     pub fn new(
-        shared: &Arc<Shared>,
+        shared: &Arc<EdgeState>,
         stream: &TcpStream,
         peer: &Peer,
         usage: &Arc<ConnectionUsage>,

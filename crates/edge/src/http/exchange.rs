@@ -1,16 +1,13 @@
 //! One request of a route from its head to the end of its response: what it holds, and what is recorded of it.
 
-use super::{
-    body::UploadHandle,
-    buffer::{Holder, Holders},
-    client_connection::InProgress,
-    headers::Origin,
-    route_rules::Rewrite,
-    shares::{self, Shares},
-};
+use super::{body::UploadHandle, client_connection::InProgress, headers::Origin, route_rules::Rewrite};
 use crate::{
-    backend::{Awaited, OpenConnection, Target},
-    routing_table::{Route, RouteCounters},
+    body_buffer::{Holder, Holders},
+    instance_counters::{Awaited, OpenConnection},
+    request_shares::{self, Shares},
+    route_counters::RouteCounters,
+    routing_table::Route,
+    target::Target,
 };
 use holdfast_types::{
     RouteId,
@@ -88,7 +85,9 @@ impl Exchange {
             })
         });
         request.client.usage.set_env(route.env);
-        let shares = (others < route.options.max_connections).then(|| shares::take(&request, route, others));
+        let streams = request.is_parallel.then_some(&request.client.shared.streams);
+        let shares = (others < route.options.max_connections)
+            .then(|| request_shares::take(streams, request.client.address.into(), route, others));
         let has_http1 = route.backends.iter().any(|backend| backend.version == HttpVersion::Http1);
         let holders =
             [Holder::Env(route.env), Holder::Route(route.id), Holder::Client(request.client.address.into())];

@@ -7,12 +7,11 @@
 //! ```
 //!
 //! hyper reads and writes HTTP, but for HTTP/2 to clients ([`http2`]). The body of a request for an HTTP/1 app is
-//! collected first ([`buffer`]), and its large responses are read ahead ([`read_ahead`]). Nothing else is buffered beyond
+//! collected first ([`crate::body_buffer`]), and its large responses are read ahead ([`read_ahead`]). Nothing else is buffered beyond
 //! its window: a slow reader slows its writer.
 
 mod app_socket;
 mod body;
-pub mod buffer;
 mod client_connection;
 mod error_pages;
 mod exchange;
@@ -20,17 +19,16 @@ mod forwarded;
 mod headers;
 mod http2;
 mod interim;
-pub mod pool;
+mod pool;
 mod proxy;
 mod read_ahead;
 mod request_validation;
 mod route_rules;
-pub mod shares;
 mod socket;
 mod upgrade;
 
 use crate::{
-    certificates::ACME_PROTOCOL, connection::Outcome, edge::HTTP_HEAD_WAIT, edge::Shared,
+    certificates::ACME_PROTOCOL, config::HTTP_HEAD_WAIT, connection_labels::Outcome, state::EdgeState,
     trusted_proxies::Peer,
 };
 use client_connection::{Client, ClientIo};
@@ -71,7 +69,7 @@ const SHORT_IDLE: Duration = Duration::from_secs(1);
 
 /// Serves a connection whose ClientHello, `hello`, asks for `name`. Only a trusted proxy may ask for none.
 pub async fn serve_tls(
-    shared: &Arc<Shared>,
+    shared: &Arc<EdgeState>,
     stream: TcpStream,
     peer: &Peer,
     usage: &Arc<ConnectionUsage>,
@@ -99,7 +97,7 @@ pub async fn serve_tls(
 
 /// Serves a connection without TLS.
 pub async fn serve_plain(
-    shared: &Arc<Shared>,
+    shared: &Arc<EdgeState>,
     stream: TcpStream,
     peer: &Peer,
     usage: &Arc<ConnectionUsage>,

@@ -7,7 +7,10 @@ use super::{
     HTTP_FIELDS, HTTP_HEAD_BYTES, HTTP_RESPONSE_HEAD_BYTES, HTTP2_FIELDS_OVERHEAD, app_socket::AppSocket,
     body::Upload, socket::Socket,
 };
-use crate::{backend::Target, connection::EDGE_CONNECT_TOTAL};
+use crate::{
+    target::{KeptConnections, Target},
+    tcp::EDGE_CONNECT_TOTAL,
+};
 use holdfast_types::{DurationMs, manifest::HttpVersion};
 use hyper::{
     Request, Response,
@@ -17,6 +20,7 @@ use hyper::{
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use parking_lot::Mutex;
 use std::{
+    any::Any,
     future::poll_fn,
     pin::Pin,
     sync::{
@@ -39,11 +43,17 @@ const WINDOW: u32 = 256 << 10;
 
 /// The idle and shared connections of one target.
 #[derive(Debug, Default)]
-pub struct Pool(Mutex<Connections>);
+struct Pool(Mutex<Connections>);
 
 impl Pool {
-    /// Gives no further request to any of them.
-    pub fn clear(&self) {
+    fn of(target: &Target) -> &Self {
+        let pool: &dyn Any = &**target.pool.get_or_init(|| Box::<Self>::default());
+        pool.downcast_ref().expect("only this module gives a target its pool")
+    }
+}
+
+impl KeptConnections for Pool {
+    fn clear(&self) {
         self.0.lock().all.clear();
     }
 }
@@ -97,7 +107,7 @@ pub struct Borrowed {
 impl Borrowed {
     /// A connection from the pool of a target.
     pub fn pooled(target: &Arc<Target>, version: HttpVersion, now: Instant) -> Option<Self> {
-        let all = &mut target.pool.0.lock().all;
+        let all = &mut Pool::of(target).0.lock().all;
         let is_usable =
             |(sender, used): &(Sender, Instant)| is_fresh(*used, now) && sender.is_ready_for(version);
         let index = all.iter().rposition(is_usable)?;
@@ -210,7 +220,7 @@ fn is_fresh(used: Instant, now: Instant) -> bool {
 }
 
 fn keep(target: &Arc<Target>, sender: Sender) {
-    let mut pool = target.pool.0.lock();
+    let mut pool = Pool::of(target).0.lock();
     if pool.all.len() >= HTTP_POOL {
         pool.all.remove(0);
     }
@@ -224,7 +234,7 @@ fn keep(target: &Arc<Target>, sender: Sender) {
 async fn sweep(target: Arc<Target>) {
     loop {
         tokio::time::sleep(Duration::from(HTTP_POOL_IDLE) / 4).await;
-        let mut pool = target.pool.0.lock();
+        let mut pool = Pool::of(&target).0.lock();
         let now = Instant::now();
         pool.all.retain(|(_, used)| is_fresh(*used, now));
         if pool.all.is_empty() {

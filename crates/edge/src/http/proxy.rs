@@ -4,7 +4,7 @@
 //! - the connection was refused, or closed before a byte of the request was written: any request;
 //! - the connection was reset, as the kernel does if a program closes it without reading: a request with a safe method
 //!   (RFC 9110, 9.2.1) and no body, once;
-//! - the instance's host has fallen silent ([`crate::hosts`]): the same, although the request may have been processed.
+//! - the instance's host has fallen silent ([`crate::host_health`]): the same, although the request may have been processed.
 //!
 //! If an instance closes a kept-alive connection in the ordinary way while such a request is on its way, the request is
 //! sent once more to the same instance. So a request that crashes an instance reaches no second one.
@@ -22,12 +22,12 @@ use super::{
     upgrade::Tunnel,
 };
 use crate::{
-    backend::Target,
-    connection::EDGE_CONNECT_TOTAL,
-    edge::Shared,
     load_balancer::{self, Candidates},
     routing_table::{Named, Route, Table},
+    state::EdgeState,
     sticky::Affinity,
+    target::Target,
+    tcp::EDGE_CONNECT_TOTAL,
 };
 use futures_util::future::BoxFuture;
 use holdfast_types::{
@@ -97,7 +97,7 @@ fn finish(
 }
 
 /// The id that the client has given the request, if it is short and plain; else a new one.
-fn request_id(shared: &Shared, head: &Parts) -> HeaderValue {
+fn request_id(shared: &EdgeState, head: &Parts) -> HeaderValue {
     let is_plain = |id: &&HeaderValue| {
         (8..=128).contains(&id.len())
             && id.as_bytes().iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(byte))
@@ -183,7 +183,7 @@ fn admit(mut request: InProgress, id: &HeaderValue, head: &Parts) -> Result<Admi
 }
 
 /// An edge without routes has no plan yet, or its node is disabled.
-fn health(shared: &Shared, head: &Parts) -> Result<Admitted, Refusal> {
+fn health(shared: &EdgeState, head: &Parts) -> Result<Admitted, Refusal> {
     if shared.stopping.is_raised() || shared.active.table().route_count() == 0 {
         return Err(Refusal::Unavailable);
     }
@@ -199,14 +199,14 @@ fn no_route(client: &Client, host: Option<&HostName>) -> Refusal {
 }
 
 /// The redirect to HTTPS.
-fn redirect(shared: &Shared, origin: &Origin, host: &HostName, head: &Parts) -> Result<Admitted, Refusal> {
+fn redirect(shared: &EdgeState, origin: &Origin, host: &HostName, head: &Parts) -> Result<Admitted, Refusal> {
     let target = head.uri.path_and_query().map(|target| target.as_str()).filter(|target| *target != "*");
     let port = https_port(shared, origin);
     error_pages::redirect(&format!("https://{host}{port}{}", target.unwrap_or("/"))).map(Admitted::Answered)
 }
 
 /// The port in such a redirect. A client that came to port 80 is sent to 443, also if a router maps these to other ports.
-pub(super) fn https_port(shared: &Shared, origin: &Origin) -> String {
+pub(super) fn https_port(shared: &EdgeState, origin: &Origin) -> String {
     match (origin.port, shared.tls_address.map(|address| address.port())) {
         (None | Some(80), _) | (_, None | Some(443)) => String::new(),
         (_, Some(port)) => format!(":{port}"),
@@ -481,7 +481,7 @@ async fn borrow(
 }
 
 async fn connection_of(
-    shared: &Shared,
+    shared: &EdgeState,
     route: &Route,
     choice: &Choice,
     affinity: Option<Affinity>,
@@ -512,7 +512,7 @@ async fn connection_of(
         let new = Box::pin(async {
             let deadline = now + Duration::from(EDGE_CONNECT_TOTAL);
             let stream = load_balancer::to(shared, deadline, route, target, true).await?;
-            crate::listener::set_keepalive(&stream);
+            crate::tcp::set_keepalive(&stream);
             Borrowed::new(target, version, stream).await.ok()
         });
         if let Some(connection) = new.await {

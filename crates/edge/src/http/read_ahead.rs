@@ -5,9 +5,9 @@
 
 use super::{
     body::{Downloading, HTTP_DISK_WAIT, Polled},
-    buffer::{Buffer, Holders},
     error_pages::Refusal,
 };
+use crate::body_buffer::{Buffer, Holders};
 use bytes::Bytes;
 use hyper::body::Frame;
 use std::{

@@ -10,9 +10,9 @@ use super::{
     request_validation::{has_parent_segment, normalized},
 };
 use crate::{
-    backend::Target,
     routing_table::{Paths, Route},
     sticky::Affinity,
+    target::Target,
 };
 use holdfast_types::{
     PathPrefix,

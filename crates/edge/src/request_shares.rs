@@ -5,9 +5,8 @@
 //! to an instance of its own. The lower half of each limit is for anyone, so that a request takes no lock here while the
 //! edge has room.
 
-use super::client_connection::InProgress;
 use crate::routing_table::Route;
-use holdfast_rt::{ClientAddress, DualPool, OverShare, Permit, SharedPool};
+use holdfast_rt::{ClientAddress, DualPool, OverShare, Permit};
 use holdfast_types::EnvId;
 use std::sync::Arc;
 
@@ -17,11 +16,6 @@ const STREAMS_MIN: usize = 1024;
 /// The streams of an edge with this limit of connections.
 pub fn streams_max(connections: usize) -> usize {
     connections.max(STREAMS_MIN)
-}
-
-/// The upper half of a route's `max_connections`.
-pub fn route_pool(limit: u32) -> SharedPool<ClientAddress> {
-    SharedPool::new("requests in the upper half of a route's max_connections", limit.div_ceil(2) as usize)
 }
 
 /// The streams of an edge.
@@ -57,13 +51,17 @@ impl Streams {
     }
 }
 
-/// Takes the shares of a request whose route has `others` in progress.
-pub fn take(request: &InProgress, route: &Route, others: u32) -> Result<Shares, OverShare> {
-    let client = &request.client;
-    let address = ClientAddress::from(request.client.address);
+/// Takes the shares of a request whose route has `others` in progress. `streams` is given if the request runs beside
+/// another on its connection.
+pub fn take(
+    streams: Option<&Streams>,
+    address: ClientAddress,
+    route: &Route,
+    others: u32,
+) -> Result<Shares, OverShare> {
     let is_upper = others >= route.options.max_connections / 2;
     let of_route = is_upper.then(|| route.requests.try_take(address)).transpose()?;
-    let stream = request.is_parallel.then(|| client.shared.streams.take(route.env, address)).transpose()?;
+    let stream = streams.map(|streams| streams.take(route.env, address)).transpose()?;
     Ok(Shares { _route: of_route, ..stream.unwrap_or_default() })
 }
 

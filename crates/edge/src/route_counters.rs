@@ -1,0 +1,48 @@
+//! What an edge counts and learns about a route, across plans.
+
+use crate::relay::Side;
+use holdfast_rt::metrics::Histogram;
+use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};
+
+/// Who has sent the first bytes on the connections of a route.
+#[derive(Debug, Default)]
+pub struct FirstSpeakers(AtomicU8);
+
+impl FirstSpeakers {
+    /// Notes it for one connection.
+    pub fn note(&self, side: Side) {
+        self.0.fetch_or(1 << side as u8, Relaxed);
+    }
+
+    /// Whether it was always the client. Once a backend has spoken first this stays false, so only the connections
+    /// until then can wait for a delayed handshake ([`crate::tcp::dial`]).
+    pub fn is_client(&self) -> bool {
+        self.0.load(Relaxed) == 1 << Side::Client as u8
+    }
+}
+
+/// The counters of one route.
+#[derive(Debug, Default)]
+pub struct RouteCounters {
+    /// The index of the backend that is tried first by the next connection.
+    pub next: AtomicUsize,
+    /// Connections carried to a backend.
+    pub carried: AtomicU64,
+    /// Connections closed because no backend accepted them.
+    pub closed: AtomicU64,
+    /// Who speaks first.
+    pub first_speakers: FirstSpeakers,
+    /// Requests in progress.
+    pub in_progress: AtomicU32,
+    /// Responses with a status of 1xx to 5xx.
+    pub responses: [AtomicU64; 5],
+    /// The time from the head of a request to that of its response.
+    pub latency: Histogram,
+}
+
+impl RouteCounters {
+    /// Counts a response. A status above 599 counts as a server error (RFC 9110, 15).
+    pub fn count_response(&self, status: u16) {
+        self.responses[usize::from(status / 100).clamp(1, 5) - 1].fetch_add(1, Relaxed);
+    }
+}

@@ -1,0 +1,47 @@
+//! The state that all tasks of an edge share.
+
+use crate::{
+    access_log::AccessLog, active_table::ActiveTable, body_buffer::Room, certificates::Certificates,
+    config::Config, console::Console, local_instances::LocalInstances, meter::Meter, ports::Ports,
+    request_shares::Streams, signal::Signal,
+};
+use holdfast_rt::{ConnectionPool, SimRandom};
+use parking_lot::Mutex;
+use std::{
+    net::SocketAddr,
+    sync::{Arc, OnceLock},
+};
+use tokio_util::task::TaskTracker;
+
+#[derive(Debug)]
+pub(crate) struct EdgeState {
+    pub config: Config,
+    pub active: ActiveTable,
+    pub meter: Meter,
+    /// The slots of clients' connections.
+    pub slots: ConnectionPool,
+    pub udp_sessions: ConnectionPool,
+    pub streams: Streams,
+    pub bodies: Arc<Room>,
+    pub connections: TaskTracker,
+    /// The tasks that accept connections. Each may add connections until it has ended.
+    pub acceptors: TaskTracker,
+    /// Raised when the edge begins to stop.
+    pub stopping: Signal,
+    /// Closes the connections that are still open at the end of the drain.
+    pub abort: Signal,
+    pub ports: Ports,
+    pub console: Console,
+    pub tls_address: Option<SocketAddr>,
+    pub metrics_address: OnceLock<SocketAddr>,
+    /// The address for plain HTTP, or why it is not listened on; `None` while it is not needed.
+    pub http_listener: Mutex<Option<Result<SocketAddr, String>>>,
+    pub certificates: Arc<Certificates>,
+    pub tls: Arc<rustls::ServerConfig>,
+    /// The same, with a self-signed certificate where that has none.
+    pub fallback_tls: Arc<rustls::ServerConfig>,
+    pub local_instances: LocalInstances,
+    /// Request ids must differ, and need not be secret.
+    pub request_ids: SimRandom,
+    pub access_log: AccessLog,
+}
