@@ -4,8 +4,8 @@ use crate::{
     ConfigError, ExternalAccount, Host, Secret,
     ca::{Transport, with_nonces},
     error::Error,
-    issuer::Shared,
     rate_limit::Limit,
+    state::IssuerState,
 };
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use holdfast_types::certificate::Cause;
@@ -34,7 +34,7 @@ pub(crate) fn is_gone(error: &Error) -> bool {
     error.is("accountDoesNotExist") || (error.is("unauthorized") && error.message.contains("deactivated"))
 }
 
-impl<H: Host> Shared<H> {
+impl<H: Host> IssuerState<H> {
     /// The stored account, or a new one if there is none or its URL is `gone`.
     pub(crate) async fn account(&self, transport: &Transport, gone: Option<&str>) -> Result<Account, Error> {
         let _alone = self.account_turn.lock().await;

@@ -1,11 +1,13 @@
 //! What is stored after a try or a suggestion of the CA, and how long to wait. Waits shrink with a certificate's lifetime.
 
-use crate::{Wanted, issuer::ACME_RETRY_MAX};
+use crate::Wanted;
 use holdfast_types::{
     DurationMs, Timestamp,
     certificate::{Cause, Facts, Failure, Renewal, Suggestion, Try},
 };
 
+/// The longest wait after a failed try, and the longest `Retry-After` that holds up all names.
+pub(crate) const ACME_RETRY_MAX: DurationMs = DurationMs::from_secs(24 * 3600);
 /// The wait after a name's first failed try. Each further failure makes it four times as long.
 pub(crate) const ACME_RETRY: DurationMs = DurationMs::from_secs(4);
 /// The longest wait after a failure that costs nothing of the CA's limits: of DNS, of edges, or of the CA itself.

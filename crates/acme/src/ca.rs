@@ -1,6 +1,9 @@
 //! Requests to the CA: bounded in time and size, repeated when the CA fails, and with its errors kept word for word.
 
-use crate::{Config, ConfigError, error::Error};
+use crate::{
+    Config, ConfigError,
+    error::{ACME_ERROR_BYTES, Error},
+};
 use bytes::Bytes;
 use holdfast_types::{DurationMs, Timestamp, certificate::Cause};
 use http_body_util::BodyExt;
@@ -15,8 +18,6 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-/// Bytes of the message of a failed try.
-pub(crate) const ACME_ERROR_BYTES: usize = 2000;
 /// Bytes of an answer of a CA.
 const ACME_RESPONSE_BYTES: usize = 256 * 1024;
 /// How long a CA may take for one answer.

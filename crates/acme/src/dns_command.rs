@@ -101,7 +101,7 @@ async fn read_tail(stderr: &mut ChildStderr, tail: &mut Vec<u8>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ca::ACME_ERROR_BYTES;
+    use crate::error::ACME_ERROR_BYTES;
     use std::{fs, os::unix::fs::PermissionsExt};
 
     #[tokio::test]

@@ -1,11 +1,12 @@
 //! The addresses of a name, from the system's resolver or from one DNS server.
 
-use crate::reachability_check::NAME_CHECK_TIMEOUT;
-use holdfast_types::HostName;
+use holdfast_types::{DurationMs, HostName};
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE, rdata::RData};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use tokio::{net::UdpSocket, time::timeout};
 
+/// How long a lookup or a request may take in the check of a name.
+pub(crate) const NAME_CHECK_TIMEOUT: DurationMs = DurationMs::from_secs(5);
 /// What glibc and musl say for a name without addresses. The standard library does not show the error's number.
 const NO_ADDRESS: [&str; 4] = ["not known", "No address", "does not resolve", "no usable address"];
 

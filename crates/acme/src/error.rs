@@ -1,10 +1,13 @@
 //! Why a try ends without a certificate.
 
-use crate::{HostError, ca::ACME_ERROR_BYTES};
+use crate::HostError;
 use holdfast_types::{
     DurationMs,
     certificate::{Cause, Failure},
 };
+
+/// Bytes of the message of a failed try.
+pub(crate) const ACME_ERROR_BYTES: usize = 2000;
 
 /// A [`Failure`] with what the CA said for programs.
 #[derive(Clone, Debug, thiserror::Error)]

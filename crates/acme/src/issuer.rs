@@ -1,32 +1,28 @@
 //! The loop that starts what `schedule` decides, and stores what comes of it.
 
 use crate::{
-    Config, ConfigError, Host, Wanted, account, backoff,
-    ca::{Ca, Directory, Transport},
+    Config, ConfigError, Host, Wanted, account,
+    backoff::{
+        self, ACME_RECHECK_MAX, ACME_REISSUE_MIN_INTERVAL, ACME_RENEWAL_INFO_INTERVALS, ACME_RETRY,
+        ACME_RETRY_MAX,
+    },
+    ca::Ca,
     eligible_names::may_use_dns,
     error::Error,
     order::Attempt,
     random,
     rate_limit::{self, Limit},
     schedule::{Job, Memory, View},
-};
-use crate::{
-    backoff::ACME_RECHECK_MAX, backoff::ACME_REISSUE_MIN_INTERVAL, backoff::ACME_RENEWAL_INFO_INTERVALS,
-    backoff::ACME_RETRY,
+    state::IssuerState,
 };
 use futures_util::FutureExt;
 use holdfast_types::{
-    DurationMs, HostPattern, Timestamp,
+    HostPattern, Timestamp,
     certificate::{Cause, Ledger, Renewal, Validation},
 };
 use parking_lot::Mutex;
 use std::{convert::Infallible, os::unix::fs::PermissionsExt, panic::AssertUnwindSafe, sync::Arc};
 use tokio::task::JoinSet;
-
-/// How long a CA's directory is used before it is read again.
-const ACME_DIRECTORY_AGE: DurationMs = DurationMs::from_secs(6 * 3600);
-/// The longest wait after a failed try, and the longest `Retry-After` that holds up all names.
-pub(crate) const ACME_RETRY_MAX: DurationMs = DurationMs::from_secs(24 * 3600);
 
 /// Orders and renews certificates. Cheap to clone.
 #[derive(Clone)]
@@ -59,7 +55,7 @@ impl Issuer {
     /// Works for `host` until it is dropped, which ends all that it has started. Run it anew for each term as leader.
     /// It asks the CA nothing while no name is wanted.
     pub async fn run<H: Host>(&self, host: Arc<H>) -> Infallible {
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(IssuerState {
             config: self.config.clone(),
             ca: self.ca.clone(),
             ledger: Mutex::new(host.ledger()),
@@ -81,20 +77,7 @@ impl Issuer {
     }
 }
 
-/// What the jobs of one run share.
-pub(crate) struct Shared<H> {
-    pub host: Arc<H>,
-    pub config: Config,
-    /// Held while the account is read or made, so that only one is made.
-    pub account_turn: tokio::sync::Mutex<()>,
-    ca: Arc<Ca>,
-    /// The host's, with what is on its way there.
-    pub ledger: Mutex<Ledger>,
-    memory: Mutex<Memory>,
-    directory: Mutex<Option<(Timestamp, Arc<Directory>)>>,
-}
-
-impl<H: Host> Shared<H> {
+impl<H: Host> IssuerState<H> {
     /// Returns when to look again.
     fn start_jobs(self: &Arc<Self>, jobs: &mut JoinSet<HostPattern>) -> Timestamp {
         let wanted = self.host.wanted();
@@ -144,16 +127,6 @@ impl<H: Host> Shared<H> {
         let until = self.host.now().plus(rest);
         self.memory.lock().paused_until.insert(wanted.name.clone(), until);
         wanted.name
-    }
-
-    /// Why DNS-01 has failed for a name, while it is not tried again. A user's request ends that time.
-    pub fn paused_dns_failure(&self, wanted: &Wanted) -> Option<Error> {
-        let is_requested = wanted.renewal.requested && wanted.renewal.retry_at == Timestamp::ZERO;
-        let now = self.host.now();
-        let memory = self.memory.lock();
-        let last =
-            memory.dns_failures.get(&wanted.name).filter(|last| !is_requested && now < last.retry_at)?;
-        Some(Error::new(Cause::Dns, last.message.as_str()))
     }
 
     /// Makes a try and stores how it went.
@@ -265,56 +238,5 @@ impl<H: Host> Shared<H> {
             .wanted()
             .into_iter()
             .find(|now| now.name == before.name && now.certificate == before.certificate)
-    }
-
-    /// A client for one try, with a directory that is fresh enough.
-    pub async fn transport(&self) -> Result<Transport, Error> {
-        let known = self.directory.lock().clone();
-        let now = self.host.now();
-        let directory = match known {
-            Some((read_at, directory)) if now.since(read_at) < ACME_DIRECTORY_AGE => directory,
-            _ => {
-                let directory = Arc::new(self.ca.directory().await?);
-                *self.directory.lock() = Some((now, directory.clone()));
-                directory
-            }
-        };
-        Ok(Transport { ca: self.ca.clone(), directory, poll_after: Arc::default() })
-    }
-
-    /// Fails if a limit has no token left.
-    pub fn check(&self, limit: Limit<'_>, ledger: &Ledger) -> Result<(), Error> {
-        if self.config.counts_limits && limit.room_at(ledger, 1) > self.host.now() {
-            return Err(Error::new(Cause::RateLimit, limit.message()));
-        }
-        Ok(())
-    }
-
-    /// Takes a token before the act that needs it.
-    pub async fn take(&self, limit: Limit<'_>) -> Result<(), Error> {
-        let spent = {
-            let mut ledger = self.ledger.lock();
-            self.check(limit, &ledger)?;
-            self.debit(limit, &mut ledger)
-        };
-        self.store(spent).await
-    }
-
-    /// Takes a token for what has happened, even if there is none.
-    pub async fn count(&self, limit: Limit<'_>) -> Result<(), Error> {
-        let spent = self.debit(limit, &mut self.ledger.lock());
-        self.store(spent).await
-    }
-
-    fn debit(&self, limit: Limit<'_>, ledger: &mut Ledger) -> Option<Ledger> {
-        let now = self.host.now();
-        let spent = self.config.counts_limits.then(|| limit.take(ledger, now))?;
-        ledger.merge(&spent, now);
-        Some(spent)
-    }
-
-    async fn store(&self, spent: Option<Ledger>) -> Result<(), Error> {
-        let Some(spent) = spent else { return Ok(()) };
-        Ok(self.host.spend(spent).await?)
     }
 }

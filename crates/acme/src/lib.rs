@@ -23,6 +23,7 @@ mod error;
 mod issuer;
 mod order;
 mod reachability_check;
+mod state;
 
 pub use config::{Config, ConfigError, ExternalAccount, LETS_ENCRYPT};
 pub use dns_lookup::addresses as resolve;

@@ -9,16 +9,15 @@
 
 use crate::{
     Certificate, Host, Secret, Wanted, account, backoff,
-    ca::{Transport, is_transient, with_nonces},
+    ca::{ACME_REQUEST_ATTEMPTS_MAX, ACME_REQUEST_TIMEOUT, Transport, is_transient, with_nonces},
     dns_command::{self, Action},
     eligible_names::{NOT_APPROVED, may_use_dns},
     error::Error,
-    issuer::Shared,
     parse_certificate,
     rate_limit::{self, Limit},
     reachability_check,
+    state::IssuerState,
 };
-use crate::{ca::ACME_REQUEST_ATTEMPTS_MAX, ca::ACME_REQUEST_TIMEOUT};
 use holdfast_types::{
     DurationMs, Timestamp,
     certificate::{Cause, Validation},
@@ -58,7 +57,7 @@ struct Stored {
 
 /// A try in progress.
 pub(crate) struct Attempt<'a, H> {
-    shared: &'a Shared<H>,
+    shared: &'a IssuerState<H>,
     wanted: &'a Wanted,
     stored: Option<Stored>,
     /// The way of validation that has just failed.
@@ -68,7 +67,7 @@ pub(crate) struct Attempt<'a, H> {
 }
 
 impl<'a, H: Host> Attempt<'a, H> {
-    pub fn new(shared: &'a Shared<H>, wanted: &'a Wanted) -> Self {
+    pub fn new(shared: &'a IssuerState<H>, wanted: &'a Wanted) -> Self {
         Self { shared, wanted, stored: None, failed_method: None, needs_dns: false }
     }
 

@@ -4,10 +4,15 @@
 //! challenge of our own, as the CA would ask. Silence is no evidence, since many routers do not lead a network to its own
 //! public address. A tenant chooses the name, and so the address: nothing of an answer is ever shown.
 
-use crate::{Edges, Host, dns_lookup, error::Error, issuer::Shared};
+use crate::{
+    Edges, Host,
+    dns_lookup::{self, NAME_CHECK_TIMEOUT},
+    error::Error,
+    state::IssuerState,
+};
 use futures_util::future::join_all;
 use holdfast_types::{
-    DurationMs, HostName,
+    HostName,
     certificate::{Cause, Validation},
     plan::Challenge,
 };
@@ -25,8 +30,6 @@ use std::{
 };
 use tokio::{net::TcpStream, time::timeout};
 
-/// How long a lookup or a request may take in the check of a name.
-pub(crate) const NAME_CHECK_TIMEOUT: DurationMs = DurationMs::from_secs(5);
 /// Addresses of a name that are checked.
 const NAME_CHECK_ADDRESSES: usize = 8;
 
@@ -42,7 +45,7 @@ pub(crate) enum ProbeResult {
 
 /// The ways of validation, the best first, and what could not be confirmed.
 pub(crate) async fn check<H: Host>(
-    shared: &Shared<H>,
+    shared: &IssuerState<H>,
     host: &HostName,
     preferred: Option<Validation>,
 ) -> Result<(Vec<Validation>, Option<String>), Error> {

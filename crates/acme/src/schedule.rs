@@ -4,11 +4,11 @@
 //! wait. A name that waits is told once, so that waiting causes no writes.
 
 use crate::{
-    Config, Edges, Wanted, backoff,
+    Config, Edges, Wanted,
+    backoff::{self, ACME_RECHECK_MAX, ACME_RETRY_MAX},
     eligible_names::lacks_setup,
     rate_limit::{Limit, base, retry_after_entry},
 };
-use crate::{backoff::ACME_RECHECK_MAX, issuer::ACME_RETRY_MAX};
 use holdfast_types::{
     Digest, DurationMs, HostPattern, Timestamp,
     certificate::{Cause, Failure, Ledger},

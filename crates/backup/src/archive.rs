@@ -5,14 +5,15 @@
 //! entries are at worst sent twice.
 
 use crate::{
+    blocking::blocking,
     encryption::{self, Binding},
     key::{Key, sha256},
     manifest::{Digest, Manifest, list},
     part::Part,
     source::{Source, reach},
     store::{BACKUP_OBJECT_BYTES, ObjectError, Store},
-    verify::VerifyError,
-    write::{Sum, blocking},
+    sum::Sum,
+    verify_error::VerifyError,
 };
 use holdfast_log::{
     Head,

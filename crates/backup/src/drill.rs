@@ -3,20 +3,20 @@
 use crate::{
     key::Key,
     manifest::{Digest, Id},
-    restore::{Destination, Fingerprinter, NewIdentity, RestoreError, Restored, To, restore_into},
+    restore::{
+        DRILL_MIN_FREE_BYTES, Destination, Fingerprinter, NewIdentity, RestoreError, Restored, To,
+        restore_into,
+    },
     store::Store,
-    write::Sum,
+    sum::Sum,
 };
 use holdfast_log::{
     Head, Record,
     wal::{Options, Wal},
 };
 use holdfast_rt::{Clock, Disk};
-use holdfast_types::{ByteSize, DurationMs, EventId, NodeId};
+use holdfast_types::{DurationMs, EventId, NodeId};
 use std::{io, path::Path, path::PathBuf, sync::Arc};
-
-/// A drill aborts rather than leave less free space than this.
-pub(crate) const DRILL_MIN_FREE_BYTES: ByteSize = ByteSize::from_mib(256);
 
 /// What a drill proved.
 #[derive(Clone, Debug)]

@@ -18,11 +18,13 @@
 //!   of its own. A directory that is half restored is no log.
 
 mod archive;
+mod blocking;
 mod drill;
 mod encryption;
 mod files;
 pub mod key;
 mod manifest;
+mod origin;
 mod owner;
 mod part;
 mod prune;
@@ -30,7 +32,9 @@ mod restore;
 mod separate_clusters;
 mod source;
 mod store;
+mod sum;
 mod verify;
+mod verify_error;
 mod write;
 
 #[cfg(test)]
@@ -40,16 +44,19 @@ pub use archive::{ArchiveError, Archiver, Step};
 pub use drill::{Drilled, clear_drill, drill};
 pub use files::{FILE_CHUNK, Files, master_keys, store_master_keys};
 pub use key::{Key, KeyError, KeyId};
-pub use manifest::{Digest, Id, IdError, Listed, Origin, Surveyed, list, survey};
+pub use manifest::{Digest, Id, IdError, Listed, Surveyed, list, survey};
 pub use object_store::aws::AmazonS3Builder;
+pub use origin::Origin;
 pub use owner::Owner;
 pub use prune::{Pruned, prune};
 pub use restore::{Fingerprinter, NewIdentity, RestoreError, Restored, To, restore};
 pub use separate_clusters::{RepairError, RepairPlan, Share, plan_repair, repair};
 pub use source::{Directory, Live, Source};
 pub use store::{ObjectError, OpenStoreError, Store};
-pub use verify::{Verified, VerifyError, newest, verify};
-pub use write::{BackupError, Done, Reuse, Sum, backup};
+pub use sum::Sum;
+pub use verify::{Verified, newest, verify};
+pub use verify_error::VerifyError;
+pub use write::{BackupError, Done, Reuse, backup};
 
 // Limits that tests and benchmarks go by.
-pub use part::BACKUP_PART;
+pub use store::BACKUP_PART;

@@ -17,7 +17,7 @@
 use crate::{
     key::Key,
     manifest::{Manifest, list, survey},
-    store::{ObjectError, ObjectInfo, Put, Store},
+    store::{BACKUP_CLAIM_TTL, ObjectError, ObjectInfo, Put, Store},
 };
 use holdfast_rt::{OsRandom, Random};
 use holdfast_types::{DurationMs, Timestamp, limits};
@@ -26,8 +26,6 @@ use holdfast_types::{DurationMs, Timestamp, limits};
 const BACKUP_CLAIM_CONFLICT_TIMEOUT: DurationMs = DurationMs::from_secs(10);
 /// The timeout for claiming a place for backups; well below [`BACKUP_CLAIM_TTL`].
 const CLAIM_TIMEOUT: DurationMs = DurationMs::from_secs(600);
-/// Older claims are ignored: their server was killed.
-pub(crate) const BACKUP_CLAIM_TTL: DurationMs = DurationMs::from_secs(3600);
 const CLUSTER: &str = "cluster";
 const CLAIMS: &str = "claims";
 const TITLE: &str = "holdfast log backup\nversion 1\n";

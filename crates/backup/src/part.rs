@@ -7,7 +7,7 @@
 //! entries          as `holdfast_log::wal::ExportedEntry` lays them out
 //! ```
 
-use crate::store::{ObjectError, Store};
+use crate::store::{BACKUP_PART, ObjectError, Store};
 use bytes::Bytes;
 use holdfast_log::{
     Head,
@@ -15,8 +15,6 @@ use holdfast_log::{
 };
 use holdfast_types::Index;
 
-/// Approximate bytes of log entries in one backup object; exceeded by at most one batch.
-pub const BACKUP_PART: usize = 8 << 20;
 const MAGIC: &[u8; 8] = b"HFPART\0\x01";
 const HEADER: usize = 8 + 2 * Head::BYTES;
 

@@ -6,7 +6,7 @@ use crate::{
     manifest::{Id, MANIFESTS, Manifest, OBJECTS, survey},
     separate_clusters::shares,
     store::{ObjectError, Store},
-    write::Sum,
+    sum::Sum,
 };
 use holdfast_rt::Clock;
 use holdfast_types::DurationMs;

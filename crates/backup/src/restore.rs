@@ -11,13 +11,13 @@
 
 use crate::{
     archive::ArchiveCursor,
-    drill::DRILL_MIN_FREE_BYTES,
     key::Key,
     manifest::{Digest, Id, Manifest},
     part::{Part, Walk},
     store::{ObjectError, Store},
-    verify::{self, VerifyError},
-    write::Sum,
+    sum::Sum,
+    verify,
+    verify_error::VerifyError,
 };
 use holdfast_log::{
     Head, ReadError, Record,
@@ -27,6 +27,9 @@ use holdfast_rt::{Disk, DiskError};
 use holdfast_types::{ByteSize, EventId, NodeId, Timestamp};
 use ring::digest;
 use std::{fmt, io, path::Path, path::PathBuf, sync::Arc};
+
+/// A drill aborts rather than leave less free space than this.
+pub(crate) const DRILL_MIN_FREE_BYTES: ByteSize = ByteSize::from_mib(256);
 
 /// How far a restore goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -14,12 +14,13 @@ use crate::{
     archive::LOG,
     encryption::{self, Binding},
     key::{Key, sha256},
-    manifest::BACKUP_MANIFEST,
-    manifest::{Id, MANIFESTS, Manifest, OBJECTS, Origin, Surveyed, survey},
+    manifest::{BACKUP_MANIFEST, Id, MANIFESTS, Manifest, OBJECTS, Surveyed, survey},
+    origin::Origin,
     owner::Owner,
     store::{BACKUP_OBJECT_BYTES, ObjectError, ObjectInfo, Store},
-    verify::{self, VerifyError},
-    write::Sum,
+    sum::Sum,
+    verify,
+    verify_error::VerifyError,
 };
 use bytes::Bytes;
 use holdfast_types::Timestamp;
@@ -43,10 +44,7 @@ pub enum RepairError {
     },
     /// The store has nothing of this cluster.
     #[error("{store} holds no backup of cluster {requested} that this key opens")]
-    NotThere {
-        store: String,
-        requested: String,
-    },
+    NotThere { store: String, requested: String },
 }
 
 impl From<ObjectError> for RepairError {

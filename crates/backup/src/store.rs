@@ -11,19 +11,23 @@
 //! others/<cluster>/…             the same once more, of a cluster that used this place by mistake
 //! ```
 
-use crate::{encryption, key::KeyId, manifest::Origin, owner::BACKUP_CLAIM_TTL};
+use crate::{encryption, key::KeyId, origin::Origin};
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use holdfast_store::Location;
 pub use holdfast_store::OpenStoreError;
-use holdfast_types::{ByteSize, Timestamp, limits};
+use holdfast_types::{ByteSize, DurationMs, Timestamp, limits};
 use object_store::{
     ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions, aws::AmazonS3Builder, path::Path as Name,
 };
 use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
 
+/// Approximate bytes of log entries in one backup object; exceeded by at most one batch.
+pub const BACKUP_PART: usize = 8 << 20;
+/// Older claims are ignored: their server was killed.
+pub(crate) const BACKUP_CLAIM_TTL: DurationMs = DurationMs::from_secs(3600);
 /// The largest object of a backup besides its manifest, sealed or not.
-pub(crate) const BACKUP_OBJECT_BYTES: usize = 2 * (crate::BACKUP_PART + limits::BATCH_BYTES);
+pub(crate) const BACKUP_OBJECT_BYTES: usize = 2 * (BACKUP_PART + limits::BATCH_BYTES);
 
 /// Why an object cannot be used.
 #[derive(Debug, thiserror::Error)]

@@ -3,36 +3,14 @@
 use crate::{
     archive::ArchiveCursor,
     key::Key,
-    manifest::{self, Id, Manifest, Origin, Surveyed, list},
+    manifest::{self, Id, Manifest, Surveyed, list},
+    origin::Origin,
     part::{self, Part},
     store::{ObjectError, Store},
-    write::Sum,
+    sum::Sum,
+    verify_error::VerifyError,
 };
 use holdfast_log::Head;
-use holdfast_types::Index;
-
-/// Why a backup is not right.
-#[derive(Debug, thiserror::Error)]
-pub enum VerifyError {
-    /// An object is missing or damaged.
-    #[error(transparent)]
-    Object(#[from] ObjectError),
-    /// There is no backup.
-    #[error("{store} holds no backup")]
-    None {
-        store: String,
-    },
-    /// The objects are valid, but do not match the manifest.
-    #[error("the backup {id} ends at entry {found}, where its manifest says {wanted}")]
-    Ends {
-        /// The backup.
-        id: Id,
-        /// By its manifest.
-        wanted: Index,
-        /// By its entries.
-        found: Index,
-    },
-}
 
 /// A backup that is right.
 #[derive(Clone, Debug)]

@@ -13,12 +13,15 @@
 //! - One part of the log is in memory at a time.
 
 use crate::{
+    blocking::blocking,
     key::Key,
     manifest::{Id, Manifest, Object, Run, Snapshot, VERSION, list},
     part::{Part, pieces},
     source::{Source, reach},
     store::{ObjectError, Put, Store},
-    verify::{self, VerifyError},
+    sum::Sum,
+    verify,
+    verify_error::VerifyError,
 };
 use bytes::Bytes;
 use holdfast_log::{
@@ -85,20 +88,6 @@ pub struct Done {
     pub reused: Sum,
     /// How long it took, verifying included.
     pub took: DurationMs,
-}
-
-/// A number of objects, and their total stored size.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Sum {
-    pub objects: u64,
-    pub bytes: u64,
-}
-
-impl Sum {
-    pub(crate) fn add(&mut self, bytes: u64) {
-        self.objects += 1;
-        self.bytes += bytes;
-    }
 }
 
 /// Backs up the log up to its current head. Appends continue meanwhile.
@@ -248,11 +237,4 @@ fn same_history(known: Option<Head>, passed: &Head) -> Result<(), EntriesError> 
         }
         _ => Ok(()),
     }
-}
-
-/// Runs blocking work on another thread.
-pub(crate) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, EntriesError> + Send + 'static,
-) -> Result<T, EntriesError> {
-    tokio::task::spawn_blocking(work).await.expect("reading and sealing do not panic")
 }

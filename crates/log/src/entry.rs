@@ -7,6 +7,9 @@ use bytes::Bytes;
 use holdfast_types::{Epoch, EventId, Index, NodeId, Term};
 use sha2::{Digest, Sha256};
 
+/// The maximum size of the reason in the entry that opens an epoch.
+pub(crate) const EPOCH_REASON_BYTES: usize = 4 << 10;
+
 /// The hash over an entry and the hash of the one before it.
 pub type Chain = [u8; 32];
 
@@ -86,9 +89,9 @@ impl EntryHeader {
     }
 
     /// The head after this entry.
-    pub(crate) fn head(&self) -> crate::Head {
+    pub(crate) fn head(&self) -> Head {
         let Self { index, term, epoch, chain, .. } = *self;
-        crate::Head { event: self.last(), index, term, epoch, chain }
+        Head { event: self.last(), index, term, epoch, chain }
     }
 
     /// Encodes the fields in little-endian order, without the hash chain.
@@ -163,7 +166,7 @@ pub(crate) fn events_in(payload: &Bytes, from: usize) -> Result<Vec<Bytes>, Stri
 }
 
 /// Whether a proposal takes effect after this head.
-pub(crate) fn takes_effect(payload: &[u8], before: &crate::Head) -> Result<bool, String> {
+pub(crate) fn takes_effect(payload: &[u8], before: &Head) -> Result<bool, String> {
     let number = |at: usize| {
         let bytes = payload.get(at..at + 8).ok_or("it is shorter than a proposal")?;
         Ok::<u64, String>(u64::from_le_bytes(bytes.try_into().expect("a range of eight bytes")))
@@ -189,3 +192,18 @@ pub(crate) fn payload_size(events: &[Bytes]) -> usize {
 
 /// The size of a record without its payload: length, checksum, fields, last durable index, and hash chain.
 pub(crate) const FRAME: usize = 4 + 4 + FIELDS + 8 + 32;
+
+/// The end of the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Head {
+    /// The last event; [`EventId::ZERO`] when there is none.
+    pub event: EventId,
+    /// The last entry. Entries without events count too.
+    pub index: Index,
+    /// The term of the last entry.
+    pub term: Term,
+    /// The current epoch.
+    pub epoch: Epoch,
+    /// The hash chain up to here.
+    pub chain: [u8; 32],
+}

@@ -23,14 +23,17 @@ mod memory;
 mod traits;
 pub mod wal;
 
-pub use crate::traits::{
-    AppendError, AppendFuture, Appended, Authority, Batch, Head, Log, Pending, ReadError, Record,
-    SnapshotError, SnapshotWriter,
+pub use crate::{
+    entry::Head,
+    traits::{
+        AppendError, AppendFuture, Appended, Authority, Batch, Log, Pending, ReadError, Record,
+        SnapshotError, SnapshotWriter,
+    },
 };
 pub use cluster_time::Clocks;
 pub use entry::{Chain, EntryHeader, Kind};
 pub use memory::MemoryLog;
 
 // Limits that tests and benchmarks go by.
-pub use wal::READ_BYTES;
+pub use traits::READ_BYTES;
 pub use wal::TRUNCATED_ENTRY_FILES_MAX;

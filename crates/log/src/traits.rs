@@ -2,7 +2,7 @@
 //!
 //! Implementations: [`crate::cluster::ClusterLog`], and [`crate::MemoryLog`] for tests.
 
-use crate::{Clocks, wal::READ_BYTES};
+use crate::{Clocks, entry::Head};
 use bytes::Bytes;
 use holdfast_types::{Epoch, EventId, Index, Term, limits};
 use std::{
@@ -14,6 +14,9 @@ use std::{
     time::Duration,
 };
 use tokio::sync::{oneshot, watch};
+
+/// The maximum bytes of events in one read of the log, to bound the reader's memory. At least one event is returned.
+pub const READ_BYTES: usize = 8 << 20;
 
 /// An event in the log. Its content is opaque.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,21 +63,6 @@ pub struct Appended {
     pub index: Index,
 }
 
-/// The end of the log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Head {
-    /// The last event; [`EventId::ZERO`] when there is none.
-    pub event: EventId,
-    /// The last entry. Entries without events count too.
-    pub index: Index,
-    /// The term of the last entry.
-    pub term: Term,
-    /// The current epoch.
-    pub epoch: Epoch,
-    /// The hash chain up to here.
-    pub chain: [u8; 32],
-}
-
 /// Why an append failed.
 ///
 /// Except for [`Self::Unknown`], the batch was certainly not written.
@@ -98,9 +86,7 @@ pub enum AppendError {
     },
     /// [`holdfast_types::limits::BATCHES_IN_FLIGHT`] batches are waiting. Try again later.
     #[error("write queue full: {waiting} batches are waiting")]
-    Busy {
-        waiting: usize,
-    },
+    Busy { waiting: usize },
     /// The disk is full. Reads still work, and appends work again when there is space.
     #[error("the disk of the log has no space")]
     NoSpace,
@@ -161,9 +147,7 @@ pub enum SnapshotError {
     Disk(#[source] holdfast_rt::DiskError),
     /// The snapshot was saved, but segments before it could not be archived.
     #[error("the snapshot is saved, but segments behind it could not be sealed: {why}")]
-    Seal {
-        why: String,
-    },
+    Seal { why: String },
 }
 
 /// Writes the content of a snapshot.

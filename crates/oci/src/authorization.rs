@@ -3,7 +3,7 @@
 //! This is the protocol of the `distribution` project: a registry that refuses a request sends the URL of its token service
 //! (`realm`), which issues a token for the password or identity token of the user.
 
-use crate::shared_state::Authorization;
+use crate::registries::Authorization;
 use holdfast_types::registry::Credential;
 use http_auth::ChallengeParser;
 use reqwest::{Response, Url, header};

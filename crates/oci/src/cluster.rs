@@ -1,6 +1,6 @@
 //! Images that were pushed to the cluster. Agents read them from servers, and servers from their own store.
 
-use crate::{FetchError, Registries};
+use crate::FetchError;
 use bytes::Bytes;
 use futures_util::{TryStreamExt as _, future::BoxFuture, stream::BoxStream};
 use holdfast_types::{
@@ -52,13 +52,12 @@ impl Cluster {
     pub(crate) fn new(
         reference: &str,
         digest: Option<Digest>,
-        registries: &Registries,
+        images: Option<Arc<dyn ClusterImages>>,
     ) -> Result<Self, FetchError> {
         let why = format_args!("expected {CLUSTER_REGISTRY}/ORG/APP:TAG");
         let (repository, _) =
             Repository::of(reference).ok_or_else(|| FetchError::invalid("the reference", reference, why))?;
-        let images =
-            registries.cluster.clone().ok_or_else(|| FetchError::of_cluster("there is no server"))?;
+        let images = images.ok_or_else(|| FetchError::of_cluster("there is no server"))?;
         Ok(Self { images, repository, digest })
     }
 

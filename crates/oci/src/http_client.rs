@@ -4,10 +4,10 @@
 //! the content of responses, because the reader may have no access to it.
 
 use crate::{
-    FetchError, Login, Registries, RegistryName, Trust,
+    FetchError, Login, Reference, Registries, RegistryName, Trust,
     authorization::{self, Challenge, Service},
     mirror_failover::MIRROR_BACKOFF,
-    shared_state::{Account, Authorization, now},
+    registries::{Account, Authorization, now},
 };
 use holdfast_egress::{Client, Refused, Untrusted, error_chain};
 use holdfast_types::{
@@ -455,4 +455,25 @@ fn retry_after(response: &Response) -> Option<Timestamp> {
     }
     let date = httpdate::parse_http_date(text).ok()?.duration_since(std::time::UNIX_EPOCH).ok()?;
     Some(Timestamp::from_ms(date.as_millis() as u64))
+}
+
+impl Registries {
+    /// Checks a login with the registry.
+    ///
+    /// # Errors
+    /// See [`FetchError`]. `Unauthorized` if the registry refuses it.
+    pub async fn check(
+        &self,
+        registry: &str,
+        credential: Credential,
+        trust: Trust,
+    ) -> Result<(), FetchError> {
+        let parsed = format!("{registry}/login").parse();
+        let Ok(Reference::Registry(RegistryName { registry, .. })) = parsed else {
+            let why = "invalid registry: expected HOST or HOST:PORT";
+            return Err(FetchError::invalid("the login", format_args!("{registry:.80}"), why));
+        };
+        let name = RegistryName { registry, repository: String::new(), tag: None, digest: None };
+        Endpoint::of_registry(&name, self, trust, Login::User(credential))?.check().await
+    }
 }

@@ -20,11 +20,12 @@ mod layout;
 mod manifest;
 mod mirror_failover;
 mod reference;
+mod registries;
 mod registry;
 mod resolve;
 mod settings;
-mod shared_state;
 mod source;
+mod trust;
 
 pub use crate::docker_config::{DockerConfig, DockerConfigError};
 pub use crate::manifest::{Descriptor, ImageConfig, ImageManifest, Platform, References};
@@ -32,10 +33,11 @@ pub use cluster::{Chunks, ClusterImages};
 pub use digest_check::digest_of;
 pub use error::{FetchError, ResolveError};
 pub use reference::{LayoutName, Reference, RegistryName, is_tag, repository_of};
-pub use resolve::{Found, RegistryAccess, resolve};
+pub use registries::{Login, Registries};
+pub use resolve::{FoundImage, RegistryAccess, resolve};
 pub use settings::{Settings, SettingsError};
-pub use shared_state::{Login, Registries};
-pub use source::{Source, Trust};
+pub use source::Source;
+pub use trust::Trust;
 
 // Limits that tests and benchmarks go by.
 pub use manifest::IMAGE_LAYERS;

@@ -6,7 +6,7 @@ use crate::{
     Descriptor, FetchError, ImageConfig, Login, Platform, Registries, ResolveError, Source, Trust, defaults,
     digest_check::digest_of,
     manifest::{Document, choose},
-    shared_state::now,
+    registries::now,
     source::Backend,
 };
 use holdfast_types::{Digest, image::ResolvedImage, limits, plan::PinnedImage};
@@ -33,14 +33,14 @@ pub struct RegistryAccess<'a> {
 }
 
 /// An image that exists.
-pub struct Found {
+pub struct FoundImage {
     /// The image's reference and digest.
     pub pinned: PinnedImage,
     pub source: Source,
     config: Descriptor,
 }
 
-impl Found {
+impl FoundImage {
     /// Fetches its configuration.
     ///
     /// # Errors
@@ -67,7 +67,7 @@ pub async fn resolve(
     pinned: Option<Digest>,
     platform: &Platform,
     access: RegistryAccess<'_>,
-) -> Result<Found, ResolveError> {
+) -> Result<FoundImage, ResolveError> {
     let source = Source::new(reference, access.registries, access.trust, access.login)?;
     let end = Instant::now() + Duration::from(limits::IMAGE_RESOLVE_TIMEOUT);
     let mut pauses = PAUSES.into_iter();
@@ -88,7 +88,7 @@ pub async fn resolve(
             Some(pause) => sleep(pause).await,
             None => {
                 let (digest, config) = found?;
-                return Ok(Found {
+                return Ok(FoundImage {
                     pinned: PinnedImage { reference: reference.to_owned(), digest },
                     source,
                     config,

@@ -7,8 +7,9 @@ use crate::{
     http_client::REGISTRY_BACKOFF,
     layout::Layout,
     manifest::Document,
+    registries::{Login, Registries, now},
     registry::{Registry, pause_after},
-    shared_state::{Login, Registries, now},
+    trust::Trust,
 };
 use futures_util::TryStreamExt as _;
 use holdfast_types::{Digest, limits};
@@ -20,15 +21,6 @@ use tokio::{
 
 /// How often in a row a download may break without a new byte before it fails.
 const IMAGE_DOWNLOAD_FAILURES_MAX: u32 = 5;
-
-/// Whether an operator has configured or approved the location of an image.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Trust {
-    /// The policy applies to registries. Layouts must be in directories that all users of this machine can enter.
-    Untrusted,
-    /// All locations are allowed. The policy still applies to redirects.
-    Trusted,
-}
 
 /// The registry or layout of an image.
 pub struct Source(pub(crate) Backend);
@@ -57,7 +49,7 @@ impl Source {
         })?;
         Ok(Self(match parsed {
             Reference::Registry(name) if name.registry == holdfast_types::registry::CLUSTER_REGISTRY => {
-                Backend::Cluster(Cluster::new(reference, name.digest, registries)?)
+                Backend::Cluster(Cluster::new(reference, name.digest, registries.cluster.clone())?)
             }
             Reference::Registry(name) => {
                 Backend::Registry(Box::new(Registry::new(name, registries, trust, login)?))

@@ -131,7 +131,7 @@ pub(crate) fn make(image: &File, scratch: &Path) -> Result<(), Error> {
 
 /// Checks an image that is not attached, without changing it.
 pub(crate) fn check(path: &Path, depth: Depth) -> Result<(), Error> {
-    crate::guests::refuse(path)?;
+    crate::guest_mark::refuse(path)?;
     let superblock = Superblock::read(path)?;
     superblock.check()?;
     if depth == Depth::BeforeMount && superblock.inodes_used > limits::FULL_CHECK_INODES {

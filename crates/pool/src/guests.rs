@@ -1,36 +1,16 @@
 //! Images that the guest of a microVM may have written. A file system is not safe to parse, so the host never mounts,
 //! checks or resizes one of them.
-//!
-//! The mark is the owner of the image. It is also what lets QEMU open it, so no guest writes an image without the mark,
-//! and snapshots inherit it.
+//! They are known by [`crate::guest_mark`].
 
 use crate::{
     error::{Context, Error},
     ext4::Superblock,
+    guest_mark::{is_marked, mark},
     layout::{Entry, Image},
     pool::Pool,
     sys,
 };
-use std::{
-    fs::{self, File},
-    io,
-    os::unix::fs::{MetadataExt, fchown},
-    path::Path,
-};
-
-/// The user of QEMU: `nobody`.
-pub const GUEST_OWNER: u32 = 65534;
-
-/// Whether the file of an image or of a snapshot has the mark. True also if that cannot be found out.
-pub fn is_marked(image: &Path) -> bool {
-    fs::metadata(image)
-        .map_or_else(|error| error.kind() != io::ErrorKind::NotFound, |found| found.uid() == GUEST_OWNER)
-}
-
-/// Marks an image that is being filled from the backup of a marked one.
-pub fn mark(image: &File) -> io::Result<()> {
-    fchown(image, Some(GUEST_OWNER), None)
-}
+use std::os::unix::fs::fchown;
 
 impl Pool {
     /// Whether an image has the mark.
@@ -64,9 +44,4 @@ impl Pool {
         drop(lock);
         self.grow(id, holdfast_types::ByteSize::from_bytes(file.metadata().context("inspect", &path)?.len()))
     }
-}
-
-/// Fails for the file of a marked image.
-pub(crate) fn refuse(image: &Path) -> Result<(), Error> {
-    if is_marked(image) { Err(Error::WrittenByGuest) } else { Ok(()) }
 }

@@ -5,8 +5,8 @@ use crate::{
     error::{Context, Error, if_exists},
     ext4, fs_tools,
     layout::{Entry, GROWN_IMAGE, Image, Layout},
+    ledger::Ledger,
     loop_device::{self, LoopDevice, Role},
-    reservations::Ledger,
     sys,
 };
 use parking_lot::{Condvar, Mutex};

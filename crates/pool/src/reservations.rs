@@ -20,6 +20,7 @@
 use crate::{
     btrfs,
     error::{Context, Error, if_exists},
+    ledger::Ledger,
     limits,
     pool::Pool,
     sys,
@@ -33,16 +34,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// What is promised beyond the files of the pool, and the last measurement of those.
-#[derive(Debug, Default)]
-pub(crate) struct Ledger {
-    reservations: usize,
-    reserved: u64,
-    measured: Option<(Instant, u64)>,
-    /// The file cannot shrink until something is created or deleted.
-    is_shrunk: bool,
-}
-
 /// Room for an operation, held until its effect can be measured.
 pub(crate) struct Reservation<'a>(&'a Pool, u64);
 
@@ -54,16 +45,6 @@ struct Budget {
     capacity: u64,
     /// The size to which the pool's file may grow.
     limit: u64,
-}
-
-impl Ledger {
-    pub(crate) fn forget(&mut self) {
-        (self.measured, self.is_shrunk) = (None, false);
-    }
-
-    pub(crate) fn has_reservations(&self) -> bool {
-        self.reservations > 0
-    }
 }
 
 impl Drop for Reservation<'_> {

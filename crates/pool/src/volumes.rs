@@ -254,7 +254,7 @@ impl Pool {
     }
 
     pub(crate) fn mount_device(&self, image: Image, device: &LoopDevice) -> Result<(), Error> {
-        crate::guests::refuse(&self.image_path(image))?;
+        crate::guest_mark::refuse(&self.image_path(image))?;
         let path = self.layout.mount_point(image);
         sys::make_dir(&path)?;
         let flags = if matches!(image, Image::Copy(_)) { MountFlags::RDONLY } else { MountFlags::empty() };

@@ -9,37 +9,18 @@ use crate::{
     lock::{Lock, Mode},
     objects::Kind,
     packer::Packer,
-    snapshot::{SnapshotFile, Tree},
+    snapshot::{SnapshotFile, Source, Tree},
 };
-use holdfast_types::{ByteSize, DurationMs, Timestamp, VolumeId, volume::Backup};
+use holdfast_types::{ByteSize, DurationMs, volume::Backup};
 use rustic_core::{Id, repofile::BlobType};
 use std::{
     collections::{BTreeMap, btree_map::Entry},
     iter,
-    path::Path,
     time::Instant,
 };
 
 /// `restic restore --sparse` leaves holes only in a file that has a chunk of exactly so many zeros.
 const SPARSE_MARK: u64 = 512 << 10;
-
-/// What is backed up.
-#[derive(Clone, Copy, Debug)]
-pub struct Source<'a> {
-    /// The image. It must not change meanwhile.
-    pub image: &'a Path,
-    /// The id of the cluster.
-    pub cluster: &'a str,
-    pub volume: VolumeId,
-    /// The volume's name for people.
-    pub label: &'a str,
-    /// When the image was frozen.
-    pub at: Timestamp,
-    /// The most bytes per second that are uploaded, on average over a pack.
-    pub rate: Option<ByteSize>,
-    /// Whether the guest of a microVM may have written the image.
-    pub is_guest_written: bool,
-}
 
 impl Repository {
     /// Makes a backup. What an interrupted one has uploaded is not uploaded again, unless a prune came between.

@@ -5,12 +5,14 @@ use crate::{
     error::Result,
     format::{Key, OVERHEAD, hash, unpack},
     objects::Kind,
-    packer::VOLUME_BACKUP_PACK,
     parallel,
 };
 use rustic_core::{Id, repofile::BlobType};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, num::NonZeroU32, ops::Range};
+
+/// The size from which a pack of a volume's repository is uploaded. An interrupted backup loses those in progress.
+pub(crate) const VOLUME_BACKUP_PACK: usize = 8 << 20;
 
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct IndexFile {

@@ -30,10 +30,10 @@ mod format;
 mod objects;
 mod rustic;
 
-pub use backup::Source;
 pub use chunker::content_hash;
 pub use contents::Contents;
 pub use error::Error;
+pub use snapshot::Source;
 
 use error::Result;
 use objects::Kind;

@@ -6,7 +6,7 @@
 use crate::{
     error::{Error, Result},
     format::{Key, hash, parse_time, time_text},
-    objects::{Kind, Objects},
+    objects::{Kind, Objects, guard},
 };
 use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{DurationMs, Timestamp, limits};
@@ -15,7 +15,7 @@ use rustix::process::{Pid, test_kill_process};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeSet,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -30,10 +30,6 @@ const REPOSITORY_LOCK_UNREAD: DurationMs = DurationMs::from_secs(24 * 3600);
 
 /// The locks that this process holds. Others with its pid could not be removed when their work ended.
 static OWN_LOCKS: Mutex<BTreeSet<Id>> = Mutex::new(BTreeSet::new());
-
-pub(crate) fn guard<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mode {

@@ -2,9 +2,7 @@
 
 use crate::{
     error::{Error, Result},
-    format::VOLUME_BACKUP_FILE_BYTES,
-    format::hash,
-    lock::guard,
+    format::{VOLUME_BACKUP_FILE_BYTES, hash},
 };
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt};
@@ -16,7 +14,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 use tokio::runtime::Handle;
@@ -272,4 +270,8 @@ impl Objects {
         }
         Ok(())
     }
+}
+
+pub(crate) fn guard<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

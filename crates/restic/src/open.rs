@@ -8,8 +8,8 @@ use crate::{
     chunker::CHUNK,
     error::{Error, Result},
     format::Key,
+    index::VOLUME_BACKUP_PACK,
     objects::{Kind, Objects},
-    packer::VOLUME_BACKUP_PACK,
     rustic,
 };
 use holdfast_rt::{OsRandom, Random};

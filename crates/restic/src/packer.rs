@@ -6,10 +6,9 @@ use crate::{
     Repository,
     error::Result,
     format::{ZSTD_LEVEL, hash},
-    index::{Blob, IndexFile, Pack},
-    lock::REPOSITORY_LOCK_RENEW,
-    lock::{Lock, guard},
-    objects::Kind,
+    index::{Blob, IndexFile, Pack, VOLUME_BACKUP_PACK},
+    lock::{Lock, REPOSITORY_LOCK_RENEW},
+    objects::{Kind, guard},
 };
 use holdfast_types::ByteSize;
 use rustic_core::{Id, repofile::BlobType};
@@ -21,8 +20,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The size from which a pack of a volume's repository is uploaded. An interrupted backup loses those in progress.
-pub(crate) const VOLUME_BACKUP_PACK: usize = 8 << 20;
 /// Chunks in one index file of a volume's repository.
 const VOLUME_BACKUP_INDEX_CHUNKS_MAX: usize = 20_000;
 

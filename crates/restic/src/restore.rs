@@ -6,10 +6,9 @@ use crate::{
     Progress, Repository,
     chunker::{Content, is_zero, next_data},
     error::{Error, Result},
-    index::{Blob, Index},
+    index::{Blob, Index, VOLUME_BACKUP_PACK},
     lock::{self, Mode},
     objects::Kind,
-    packer::VOLUME_BACKUP_PACK,
     parallel,
     snapshot::{IMAGE, Tree},
 };

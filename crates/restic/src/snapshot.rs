@@ -1,18 +1,19 @@
 //! Backups as restic's snapshots. What Holdfast knows of one is in its tags, which `restic tag` and `restic copy` keep.
 
 use crate::{
-    Repository, Source,
+    Repository,
     error::{Error, Result},
     format::{parse_time, time_text},
     objects::Kind,
     parallel,
 };
 use holdfast_types::{
-    ByteSize, DurationMs,
+    ByteSize, DurationMs, Timestamp, VolumeId,
     volume::{Backup, RepositoryName},
 };
 use rustic_core::Id;
 use serde::{Deserialize, Serialize};
+use std::path::Path;
 
 /// The name of the one file in a snapshot.
 pub(crate) const IMAGE: &str = "volume.img";
@@ -117,7 +118,7 @@ impl Repository {
 
     /// Names backups that the repository may have. If it has one and the store does not list it, calls fail.
     pub fn expect_backups(&self, ids: &[String]) {
-        crate::lock::guard(&self.objects.known).extend(ids.iter().filter_map(|id| id.parse::<Id>().ok()));
+        crate::objects::guard(&self.objects.known).extend(ids.iter().filter_map(|id| id.parse::<Id>().ok()));
     }
 
     /// [`Source::is_guest_written`] of a backup.
@@ -182,4 +183,22 @@ impl Repository {
         ours.sort_by(|(a, _), (b, _)| (a.at, &a.id).cmp(&(b.at, &b.id)));
         ours
     }
+}
+
+/// What is backed up.
+#[derive(Clone, Copy, Debug)]
+pub struct Source<'a> {
+    /// The image. It must not change meanwhile.
+    pub image: &'a Path,
+    /// The id of the cluster.
+    pub cluster: &'a str,
+    pub volume: VolumeId,
+    /// The volume's name for people.
+    pub label: &'a str,
+    /// When the image was frozen.
+    pub at: Timestamp,
+    /// The most bytes per second that are uploaded, on average over a pack.
+    pub rate: Option<ByteSize>,
+    /// Whether the guest of a microVM may have written the image.
+    pub is_guest_written: bool,
 }

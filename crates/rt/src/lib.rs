@@ -46,9 +46,10 @@ pub use shares::{
     SharedPool, share,
 };
 pub use sim_disk::{Fault, SimDisk};
-pub use sim_tasks::{Process, SimTaskSpawner, SimTasks};
+pub use sim_tasks::{Process, SimTasks};
 pub use slot::{Fallback, Loaded, Slot, SlotError};
 pub use tasks::{JoinHandle, TaskGone, block_on, blocking, spawn, yield_now};
+pub use threads::SimTaskSpawner;
 pub use threads::{Spawner, Task, TaskHandle, ThreadSpawner, lower_priority};
 
 // Limits that tests and benchmarks go by.

@@ -10,14 +10,13 @@
 //! were woken: so tokio's own randomness has no effect. Every task belongs to a process; a process can be stopped for a
 //! while, and killed, which drops all its tasks where they are.
 
-use crate::{JoinHandle, SimRandom, Spawner, Task, TaskHandle};
+use crate::SimRandom;
 use std::{
     any::Any,
     cell::{Cell, RefCell},
     collections::{BTreeMap, BTreeSet},
     fmt,
     future::{Future, poll_fn},
-    io,
     panic::{AssertUnwindSafe, catch_unwind},
     pin::Pin,
     rc::Rc,
@@ -39,6 +38,13 @@ pub struct Process(pub u64);
 /// The tasks of one simulation. Clones are the same.
 #[derive(Clone)]
 pub struct SimTasks(Rc<Inner>);
+
+/// A task that a simulation has started.
+#[derive(Debug)]
+pub(crate) struct SimTask<T> {
+    pub(crate) id: u64,
+    pub(crate) result: oneshot::Receiver<T>,
+}
 
 struct Inner {
     slots: RefCell<BTreeMap<u64, Slot>>,
@@ -167,16 +173,11 @@ impl SimTasks {
         self.0.panics.take()
     }
 
-    /// Starts a task of the process that runs now.
-    pub fn spawn<F: Future + 'static>(&self, future: F) -> JoinHandle<F::Output> {
-        self.spawn_in(self.process(), future)
-    }
-
     /// Starts a task of this process. One that was killed starts nothing any more.
-    pub fn spawn_in<F: Future + 'static>(&self, process: Process, future: F) -> JoinHandle<F::Output> {
+    pub(crate) fn start_task<F: Future + 'static>(&self, process: Process, future: F) -> SimTask<F::Output> {
         let (sender, receiver) = oneshot::channel();
         let task = self.0.next.replace(self.0.next.get() + 1);
-        let handle = JoinHandle::of_sim(task, receiver);
+        let handle = SimTask { id: task, result: receiver };
         if self.0.killed.borrow().contains(&process) {
             return handle;
         }
@@ -224,7 +225,7 @@ impl SimTasks {
     pub async fn run<T: 'static>(&self, main: impl Future<Output = T> + 'static) -> T {
         let done = Rc::new(RefCell::new(None));
         let result = Rc::clone(&done);
-        self.spawn_in(Process::default(), async move {
+        self.start_task(Process::default(), async move {
             *result.borrow_mut() = Some(main.await);
         });
         // Disables tokio's cooperative budget, which would cause needless waits.
@@ -251,17 +252,6 @@ impl SimTasks {
     pub fn settle(&self, is_done: impl Fn() -> bool) {
         let process = self.process();
         while !is_done() && self.step(|other| other == process) {}
-    }
-
-    /// Starts a task in place of a thread.
-    pub fn spawn_loop(&self, future: impl Future<Output = ()> + 'static) -> TaskHandle {
-        let done = Arc::new(AtomicBool::new(false));
-        let ended = Arc::clone(&done);
-        self.spawn(async move {
-            future.await;
-            ended.store(true, Ordering::SeqCst);
-        });
-        TaskHandle::of_sim(done)
     }
 
     pub(crate) fn forget(&self, task: u64) {
@@ -343,21 +333,6 @@ impl SimTasks {
 fn text_of(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().cloned();
     text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned())).unwrap_or_default()
-}
-
-/// Starts tasks of the simulation in place of threads.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct SimTaskSpawner;
-
-impl Spawner for SimTaskSpawner {
-    /// Only what waits by `await` can share a thread with everything else: see [`Spawner::tasks`].
-    fn spawn(&self, name: &str, _task: Task) -> io::Result<TaskHandle> {
-        Err(io::Error::other(format!("{name} blocks its thread, and a simulation has only one")))
-    }
-
-    fn tasks(&self) -> Option<SimTasks> {
-        SimTasks::here()
-    }
 }
 
 #[cfg(test)]

@@ -3,14 +3,13 @@
 //! A task spawned here runs on tokio, unless the thread is inside of a simulation (see [`crate::SimTasks`]): then it
 //! belongs to the simulated process that spawned it, and dies with it.
 
-use crate::SimTasks;
+use crate::{Process, SimTasks, sim_tasks::SimTask};
 use std::{
     fmt,
     future::Future,
     pin::Pin,
     task::{Context, Poll},
 };
-use tokio::sync::oneshot;
 
 /// A handle to a task. Dropping it does not stop the task.
 #[derive(Debug)]
@@ -19,7 +18,7 @@ pub struct JoinHandle<T>(Kind<T>);
 #[derive(Debug)]
 enum Kind<T> {
     Tokio(tokio::task::JoinHandle<T>),
-    Sim(u64, oneshot::Receiver<T>),
+    Sim(SimTask<T>),
 }
 
 /// A task ended without a result.
@@ -46,7 +45,7 @@ impl<T> Future for JoinHandle<T> {
                 let gone = |error: tokio::task::JoinError| TaskGone { panicked: error.is_panic() };
                 Pin::new(handle).poll(context).map(|result| result.map_err(gone))
             }
-            Kind::Sim(_, receiver) => Pin::new(receiver)
+            Kind::Sim(task) => Pin::new(&mut task.result)
                 .poll(context)
                 .map(|result| result.map_err(|_| TaskGone { panicked: false })),
         }
@@ -54,20 +53,28 @@ impl<T> Future for JoinHandle<T> {
 }
 
 impl<T> JoinHandle<T> {
-    pub(crate) fn of_sim(task: u64, receiver: oneshot::Receiver<T>) -> Self {
-        Self(Kind::Sim(task, receiver))
-    }
-
     /// Stops the task at its next await.
     pub fn abort(&self) {
         match &self.0 {
             Kind::Tokio(handle) => handle.abort(),
-            Kind::Sim(task, _) => {
+            Kind::Sim(task) => {
                 if let Some(tasks) = SimTasks::here() {
-                    tasks.forget(*task);
+                    tasks.forget(task.id);
                 }
             }
         }
+    }
+}
+
+impl SimTasks {
+    /// Starts a task of the process that runs now.
+    pub fn spawn<F: Future + 'static>(&self, future: F) -> JoinHandle<F::Output> {
+        self.spawn_in(self.process(), future)
+    }
+
+    /// Starts a task of this process. One that was killed starts nothing any more.
+    pub fn spawn_in<F: Future + 'static>(&self, process: Process, future: F) -> JoinHandle<F::Output> {
+        JoinHandle(Kind::Sim(self.start_task(process, future)))
     }
 }
 

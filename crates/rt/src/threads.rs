@@ -37,10 +37,6 @@ enum Started {
 }
 
 impl TaskHandle {
-    pub(crate) fn of_sim(ended: Arc<AtomicBool>) -> Self {
-        Self(Started::Sim(ended))
-    }
-
     /// Waits until it has ended, and returns whether it ended without a panic. In a simulation it waits only
     /// as long as no time passes.
     pub fn join(self) -> bool {
@@ -70,6 +66,34 @@ impl Spawner for ThreadSpawner {
 pub fn lower_priority() {
     if let Err(error) = rustix::process::nice(10) {
         tracing::debug!(%error, "a thread keeps its priority");
+    }
+}
+
+/// Starts tasks of the simulation in place of threads.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SimTaskSpawner;
+
+impl Spawner for SimTaskSpawner {
+    /// Only what waits by `await` can share a thread with everything else: see [`Spawner::tasks`].
+    fn spawn(&self, name: &str, _task: Task) -> io::Result<TaskHandle> {
+        Err(io::Error::other(format!("{name} blocks its thread, and a simulation has only one")))
+    }
+
+    fn tasks(&self) -> Option<SimTasks> {
+        SimTasks::here()
+    }
+}
+
+impl SimTasks {
+    /// Starts a task in place of a thread.
+    pub fn spawn_loop(&self, future: impl Future<Output = ()> + 'static) -> TaskHandle {
+        let done = Arc::new(AtomicBool::new(false));
+        let ended = Arc::clone(&done);
+        self.spawn(async move {
+            future.await;
+            ended.store(true, Ordering::SeqCst);
+        });
+        TaskHandle(Started::Sim(done))
     }
 }
 

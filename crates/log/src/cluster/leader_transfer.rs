@@ -18,14 +18,13 @@
 //! the target never wins.
 
 use super::{
-    EPOCH_REASON_BYTES,
     health::Unfit,
     log::{ClusterLog, POLL_INTERVAL, lock},
     promotion::Position,
     transport::{Message, TransportError},
     type_config::{Member, TypeConfig, from_raft_index},
 };
-use crate::Authority;
+use crate::{Authority, entry::EPOCH_REASON_BYTES};
 use holdfast_rt::Failpoint;
 use holdfast_types::{Epoch, Index, NodeId};
 use openraft::{

@@ -1,7 +1,6 @@
 //! A member of a cluster: opens its log, starts consensus, and implements [`Log`].
 
 use super::{
-    EPOCH_REASON_BYTES,
     backend::Backend,
     consensus::{Start, leader_lease},
     health::Monitor,
@@ -16,6 +15,7 @@ use super::{
 use crate::{
     AppendError, AppendFuture, Authority, Batch, Clocks, Head, Log, ReadError, Record, SnapshotError,
     SnapshotWriter,
+    entry::EPOCH_REASON_BYTES,
     traits::check_batch,
     wal::{Fatal, LogStopped, MemberLog, OpenError, Recovered, read_epoch},
 };
@@ -115,9 +115,7 @@ pub enum OpenClusterError {
     Database(#[from] DatabaseError),
     /// openraft rejected the log or the options.
     #[error("cannot start consensus: {why}")]
-    Consensus {
-        why: String,
-    },
+    Consensus { why: String },
 }
 
 impl OpenClusterError {

@@ -49,6 +49,3 @@ pub use self::{
 };
 pub use leader_transfer::{HandOverError, HandedOver};
 pub use type_config::{Member, TypeConfig};
-
-/// The maximum size of the reason in the entry that opens an epoch.
-pub(crate) const EPOCH_REASON_BYTES: usize = 4 << 10;

@@ -75,7 +75,5 @@ pub use shared_state::Store;
 pub use truncated::{TruncatedEntries, aside};
 pub use writer::{Fatal, Synced};
 
-/// The maximum bytes of events in one read of the log, to bound the reader's memory. At least one event is returned.
-pub const READ_BYTES: usize = 8 << 20;
 /// Files of truncated entries that are kept; beyond that only the oldest remain.
 pub const TRUNCATED_ENTRY_FILES_MAX: usize = 64;

@@ -18,7 +18,7 @@ use super::{
     shared_state::{Recent, Store, View},
     stale_copy_marker,
 };
-use crate::{Head, Kind, cluster::EPOCH_REASON_BYTES};
+use crate::{Head, Kind, entry::EPOCH_REASON_BYTES};
 use bytes::Bytes;
 use holdfast_rt::{Disk, DiskError};
 use holdfast_types::{Epoch, Index, NodeId, Term};

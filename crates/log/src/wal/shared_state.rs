@@ -4,7 +4,6 @@
 //! offset, and read without the lock, because committed entries do not change.
 
 use super::{
-    READ_BYTES,
     archive::{self, Archived},
     format::SEGMENT_HEADER,
     frame::Check,
@@ -12,7 +11,10 @@ use super::{
     segment_reader::{Reader, Source, Step},
     truncated::TruncatedEntries,
 };
-use crate::{Head, ReadError, Record, traits::one_read};
+use crate::{
+    Head, ReadError, Record,
+    traits::{READ_BYTES, one_read},
+};
 use bytes::Bytes;
 use holdfast_rt::{Disk, DiskFile};
 use holdfast_types::{EventId, Index};

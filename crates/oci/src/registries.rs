@@ -1,9 +1,6 @@
 //! The state of a process for all registries: egress policy, settings, logins and rate limits.
 
-use crate::{
-    DockerConfig, FetchError, Reference, RegistryName, Settings, Trust, http_client::Endpoint,
-    settings::Setting,
-};
+use crate::{DockerConfig, Settings, settings::Setting};
 use holdfast_egress::Policy;
 use holdfast_types::{
     Timestamp, limits,
@@ -24,7 +21,7 @@ pub struct Registries {
     settings: Arc<Settings>,
     machine: Option<DockerConfig>,
     pub(crate) cluster: Option<Arc<dyn crate::ClusterImages>>,
-    shared: Arc<Shared>,
+    sessions: Arc<Sessions>,
 }
 
 /// The login for a registry.
@@ -55,22 +52,23 @@ pub(crate) enum Authorization {
     Bearer(String),
 }
 
+/// What registries have granted and refused so far.
 #[derive(Default)]
-struct Shared {
+struct Sessions {
     /// By account and repository, with their expiry.
     authorized: Mutex<BTreeMap<(Account, String), (Authorization, Instant)>>,
     paused: Mutex<BTreeMap<Account, Timestamp>>,
 }
 
-impl fmt::Debug for Shared {
+impl fmt::Debug for Sessions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Shared(…)")
+        f.write_str("Sessions(…)")
     }
 }
 
 impl From<Policy> for Registries {
     fn from(policy: Policy) -> Self {
-        Self { policy, settings: Arc::default(), machine: None, cluster: None, shared: Arc::default() }
+        Self { policy, settings: Arc::default(), machine: None, cluster: None, sessions: Arc::default() }
     }
 }
 
@@ -85,25 +83,6 @@ impl Registries {
     #[must_use]
     pub fn with_cluster(self, cluster: Arc<dyn crate::ClusterImages>) -> Self {
         Self { cluster: Some(cluster), ..self }
-    }
-
-    /// Checks a login with the registry.
-    ///
-    /// # Errors
-    /// See [`FetchError`]. `Unauthorized` if the registry refuses it.
-    pub async fn check(
-        &self,
-        registry: &str,
-        credential: Credential,
-        trust: Trust,
-    ) -> Result<(), FetchError> {
-        let parsed = format!("{registry}/login").parse();
-        let Ok(Reference::Registry(RegistryName { registry, .. })) = parsed else {
-            let why = "invalid registry: expected HOST or HOST:PORT";
-            return Err(FetchError::invalid("the login", format_args!("{registry:.80}"), why));
-        };
-        let name = RegistryName { registry, repository: String::new(), tag: None, digest: None };
-        Endpoint::of_registry(&name, self, trust, Login::User(credential))?.check().await
     }
 
     pub(crate) fn setting(&self, registry: &str) -> Setting {
@@ -124,7 +103,7 @@ impl Registries {
 
     /// An authorization that the registry has accepted for a repository and that has not expired.
     pub(crate) fn authorization(&self, key: &(Account, String)) -> Option<Authorization> {
-        let authorized = self.shared.authorized.lock();
+        let authorized = self.sessions.authorized.lock();
         authorized.get(key).filter(|(_, end)| Instant::now() < *end).map(|(found, _)| found.clone())
     }
 
@@ -134,7 +113,7 @@ impl Registries {
         authorization: Authorization,
         lifetime: Duration,
     ) {
-        let mut authorized = self.shared.authorized.lock();
+        let mut authorized = self.sessions.authorized.lock();
         let now = Instant::now();
         authorized.retain(|_, (_, end)| now < *end);
         if authorized.len() < limits::REGISTRY_TOKENS {
@@ -144,11 +123,11 @@ impl Registries {
 
     /// The end of the current pause, if there is one.
     pub(crate) fn paused(&self, account: &Account) -> Option<Timestamp> {
-        self.shared.paused.lock().get(account).copied().filter(|until| now() < *until)
+        self.sessions.paused.lock().get(account).copied().filter(|until| now() < *until)
     }
 
     pub(crate) fn pause(&self, account: Account, until: Timestamp) {
-        let mut paused = self.shared.paused.lock();
+        let mut paused = self.sessions.paused.lock();
         let now = now();
         paused.retain(|_, until| now < *until);
         if paused.len() < limits::REGISTRY_TOKENS {
