@@ -2,7 +2,7 @@
 
 use crate::Wanted;
 use holdfast_types::{
-    DurationMs, Timestamp,
+    Backoff, DurationMs, Timestamp,
     certificate::{Cause, Facts, Failure, Renewal, Suggestion, Try},
 };
 
@@ -31,8 +31,7 @@ pub(crate) fn max_wait(facts: &Facts, now: Timestamp) -> DurationMs {
 
 /// The wait after so many failures in a row, less a random part of up to a quarter.
 pub(crate) fn wait(failures: u32, max: DurationMs, random: u64) -> DurationMs {
-    let grown = ACME_RETRY.as_ms().saturating_mul(4_u64.saturating_pow(failures.saturating_sub(1)));
-    let whole = grown.min(max.as_ms());
+    let whole = Backoff::new(ACME_RETRY, max).with_factor(4).nth_wait(failures.saturating_sub(1)).as_ms();
     DurationMs::from_ms(whole - random % (whole / 4 + 1))
 }
 

@@ -5,7 +5,7 @@ use crate::{
     error::{ACME_ERROR_BYTES, Error},
 };
 use bytes::Bytes;
-use holdfast_types::{DurationMs, Timestamp, certificate::Cause};
+use holdfast_types::{Backoff, DurationMs, Timestamp, certificate::Cause};
 use http_body_util::BodyExt;
 use hyper::{HeaderMap, Method, Request, Response, StatusCode, header, http::response::Parts};
 use instant_acme::{BodyWrapper, BytesResponse, HttpClient, Problem, RenewalInfo};
@@ -101,7 +101,7 @@ impl Ca {
 
     /// The pause after so many earlier ones.
     pub fn pause(&self, earlier: u32) -> Duration {
-        DurationMs::from_ms(self.pause.as_ms() << earlier.min(16)).min(ACME_REQUEST_BACKOFF_MAX).into()
+        Backoff::new(self.pause, ACME_REQUEST_BACKOFF_MAX).nth_wait(earlier).into()
     }
 
     async fn get(&self, url: &str) -> Result<(Parts, Bytes), Error> {

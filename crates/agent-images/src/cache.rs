@@ -41,7 +41,12 @@ const IMAGE_PULLS: usize = 16;
 pub const IMAGE_UNUSED_TTL: DurationMs = DurationMs::from_secs(24 * 60 * 60);
 
 /// Pulls with the same image, rights and login are shared. Others may succeed where one has failed.
-pub type PullKey = (PinnedImage, Access, Option<Credential>);
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PullKey {
+    pub image: PinnedImage,
+    pub access: Access,
+    pub login: Option<Credential>,
+}
 
 pub type Pull = Shared<BoxFuture<'static, Result<Arc<UnpackedImage>, ImageError>>>;
 

@@ -79,7 +79,7 @@ impl ImageStore {
         if let Some(found) = self.cached(&image.digest).filter(|found| access.may_use(&found.origins)) {
             return Ok(found);
         }
-        let key = (image.clone(), access.clone(), login.await);
+        let key = PullKey { image: image.clone(), access: access.clone(), login: login.await };
         let mut released = self.cache.slots.releases();
         let pull = loop {
             {
@@ -169,7 +169,7 @@ impl ImageStore {
         let store = self.cache.clone();
         let task_key = key.clone();
         let task = tokio::spawn(async move {
-            let (image, access, login) = &task_key;
+            let PullKey { image, access, login } = &task_key;
             store.started.fetch_add(1, Ordering::Relaxed);
             let result = pull::pull(&store, image, access, login.clone(), room.as_ref()).await;
             let result = result.and_then(|(record, layers)| Ok(store.add(record, layers)?));
@@ -200,7 +200,7 @@ impl ImageStore {
         async move {
             task.await.unwrap_or_else(|error| {
                 store.state.lock().pulls.remove(&key);
-                Err(PullError::Interrupted(format!("background task failed: {error}")).about(&key.0))
+                Err(PullError::Interrupted(format!("background task failed: {error}")).about(&key.image))
             })
         }
         .boxed()

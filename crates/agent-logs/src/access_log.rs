@@ -38,7 +38,7 @@ pub async fn receive(store: Arc<Store>, mut plans: watch::Receiver<Option<Arc<No
 /// Takes one batch after another, forever.
 pub(crate) async fn listen(store: &Arc<Store>, network: u64) {
     let socket = access_log::socket(network);
-    let mut backoff = holdfast_rt::Backoff::restart();
+    let mut backoff = holdfast_types::Backoff::restart();
     let listener = loop {
         match UnixListener::bind(&socket) {
             Ok(listener) => break listener,

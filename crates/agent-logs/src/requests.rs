@@ -3,7 +3,7 @@
 use crate::{
     cursor::{Cursor, LogSource, Step},
     lines::{Line, LineJoiner},
-    store::{self, Position, Store, Writer},
+    store::{self, KnownLog, Position, Store, Writer},
 };
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
@@ -67,7 +67,7 @@ pub fn answer(store: Arc<Store>, request: LogsAsk) -> BoxStream<'static, Bytes> 
 }
 
 fn list(store: &Store, env: holdfast_types::EnvId) -> Bytes {
-    let row = |(instance, origin, gone): (_, store::Origin, _)| LogRow {
+    let row = |KnownLog { instance, origin, gone }| LogRow {
         instance,
         env: origin.env_id,
         process: origin.process,

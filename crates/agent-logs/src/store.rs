@@ -172,6 +172,14 @@ pub struct Store {
     rotated: Mutex<BTreeSet<InstanceId>>,
 }
 
+/// The log of an instance, with what is known of its runs.
+pub struct KnownLog {
+    pub instance: InstanceId,
+    pub origin: Origin,
+    /// Whether the instance is deleted.
+    pub gone: bool,
+}
+
 impl Store {
     pub fn new(paths: AgentPaths) -> Self {
         Self { paths, current: Mutex::default(), compression: Mutex::default(), rotated: Mutex::default() }
@@ -350,7 +358,7 @@ impl Store {
     }
 
     /// The origins of all logs, or of those of one environment, and whether the instance is deleted.
-    pub fn list(&self, env: Option<EnvId>) -> Vec<(InstanceId, Origin, bool)> {
+    pub fn list(&self, env: Option<EnvId>) -> Vec<KnownLog> {
         let present = self.present().into_iter().map(|id| (id, self.paths.instance(id).logs, false));
         let envs = match env {
             Some(env) => vec![env.to_string()],
@@ -360,8 +368,10 @@ impl Store {
             let dir = self.paths.logs.join(env);
             names(&dir).into_iter().filter_map(move |name| Some((name.parse().ok()?, dir.join(name), true)))
         });
-        let known = present.chain(gone).filter_map(|(id, dir, gone)| Some((id, origin(&dir)?, gone)));
-        known.filter(|(_, origin, _)| env.is_none_or(|env| origin.env_id == env)).collect()
+        let known = present
+            .chain(gone)
+            .filter_map(|(instance, dir, gone)| Some(KnownLog { instance, origin: origin(&dir)?, gone }));
+        known.filter(|log| env.is_none_or(|env| log.origin.env_id == env)).collect()
     }
 
     /// The logs of all instances.

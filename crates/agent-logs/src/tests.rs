@@ -3,7 +3,7 @@
 use crate::{
     access_log,
     requests::{admit, answer},
-    store::{LOG_ROTATE_BYTES, Store},
+    store::{KnownLog, LOG_ROTATE_BYTES, Store},
 };
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -172,7 +172,7 @@ async fn follow_spans_files_and_drains_removed_instance() {
     assert_eq!(next().await.as_deref(), Some("goodbye\n"));
     assert_eq!(next().await, None);
     assert_eq!(read_selected(&store, select()).await, "old\nnew\nlast of this file\nnext file\ngoodbye\n");
-    let (id, origin, gone) = store.list(Some(select().env)).pop().expect("it is listed");
+    let KnownLog { instance: id, origin, gone } = store.list(Some(select().env)).pop().expect("it is listed");
     assert_eq!((id, gone, origin.ended.expect("it ended").1), (ID, true, LogEnding::Stopped));
 }
 
@@ -293,7 +293,7 @@ fn frequent_task_evicts_only_its_own_logs() {
     }
     store.evict(SystemClock.now(), 1);
     let left = store.list(Some(task.env_id));
-    let own = left.iter().filter(|(_, origin, _)| origin.process == task.process);
+    let own = left.iter().filter(|log| log.origin.process == task.process);
     assert_eq!((own.count(), left.len()), (kept, kept + 1));
 }
 
@@ -306,7 +306,9 @@ fn archive_that_is_repeated_after_a_crash_keeps_the_log() {
     store.ended(ID, LogEnding::Succeeded, Timestamp::ZERO);
     for _ in 0..2 {
         store.archive(ID, Timestamp::ZERO).expect("archived");
-        let [(_, origin, true)] = &store.list(None)[..] else { panic!("one deleted instance") };
+        let [KnownLog { origin, gone: true, .. }] = &store.list(None)[..] else {
+            panic!("one deleted instance")
+        };
         assert_eq!(origin.ended.as_ref().map(|(_, how)| how), Some(&LogEnding::Succeeded));
     }
 }

@@ -1,7 +1,7 @@
 //! Exec sessions: runs the command of a grant, or connects to its port, and passes the streams. See [`holdfast_api::exec`].
 
 use crate::{
-    instance::supervisor::Shared,
+    instance::subsystems::Subsystems,
     runtime::{Exec, Execution, INPUT_BYTES, Resize, SessionStreams, Streams, Unrunnable},
 };
 use bytes::{Bytes, BytesMut};
@@ -59,7 +59,7 @@ impl Default for Sessions {
 
 impl Sessions {
     /// Serves a session until its client has left.
-    pub(crate) async fn serve(&self, shared: &Shared, Session { grant, sender, mut receiver }: Session) {
+    pub(crate) async fn serve(&self, shared: &Subsystems, Session { grant, sender, mut receiver }: Session) {
         let mut slot = None;
         let work = async {
             let started = Started::read(&shared.paths.instance(grant.instance));
@@ -99,7 +99,7 @@ impl Sessions {
     }
 }
 
-async fn start(shared: &Shared, grant: &Grant, spec: &InstanceSpec) -> io::Result<Box<dyn Execution>> {
+async fn start(shared: &Subsystems, grant: &Grant, spec: &InstanceSpec) -> io::Result<Box<dyn Execution>> {
     let tenant = Tenant::of(spec);
     let commands = match &grant.action {
         Action::Command(command) => vec![command.clone()],
@@ -242,7 +242,7 @@ async fn feed(
 
 /// Passes a connection until both sides have closed it.
 async fn forward(
-    shared: &Shared,
+    shared: &Subsystems,
     grant: &Grant,
     spec: &InstanceSpec,
     port: u16,
@@ -284,7 +284,12 @@ async fn forward(
 }
 
 /// Connects to the first address of the instance that has a listener on this port.
-async fn connect(shared: &Shared, grant: &Grant, spec: &InstanceSpec, port: u16) -> io::Result<TcpStream> {
+async fn connect(
+    shared: &Subsystems,
+    grant: &Grant,
+    spec: &InstanceSpec,
+    port: u16,
+) -> io::Result<TcpStream> {
     let ipv4 = shared.network.addresses.of(grant.instance).map(|endpoint| endpoint.address.into());
     let others = [IpAddr::from(Ipv6Addr::LOCALHOST), spec.address.into()].into_iter().chain(ipv4);
     let mut connected = shared.runtime.connect(grant.instance, (Ipv4Addr::LOCALHOST, port).into()).await;

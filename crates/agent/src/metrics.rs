@@ -5,8 +5,8 @@ use holdfast_agent_images::Pulls;
 use holdfast_agent_logs::Delivery;
 use holdfast_agent_network::dns;
 use holdfast_api::graphs::HostUsage;
-use holdfast_rt::{Backoff, Clock, SystemClock, metrics::Page};
-use holdfast_types::{ByteSize, InstanceId, InstanceUsage, Name, Timestamp, volume::Condition};
+use holdfast_rt::{Clock, SystemClock, metrics::Page};
+use holdfast_types::{Backoff, ByteSize, InstanceId, InstanceUsage, Name, Timestamp, volume::Condition};
 use std::{
     net::SocketAddr,
     sync::{
@@ -33,12 +33,26 @@ pub(crate) struct Gauges {
     pub(crate) resolver: dns::Status,
     pub(crate) resolver_restarts: u64,
     pub(crate) volumes: Vec<Condition>,
-    /// Counters, with name and help.
-    pub(crate) volume_jobs: Vec<(&'static str, &'static str, u64)>,
+    pub(crate) volume_jobs: Vec<NamedCount>,
     pub(crate) volume_room: ByteSize,
-    /// Running instances, with their org, app, environment and process.
-    pub(crate) usage: Vec<(InstanceId, [Name; 4], InstanceUsage)>,
+    pub(crate) usage: Vec<RunningInstance>,
     pub(crate) host: Option<HostUsage>,
+}
+
+/// A counter as the metrics show it.
+#[derive(Clone, Debug)]
+pub(crate) struct NamedCount {
+    pub(crate) name: &'static str,
+    pub(crate) help: &'static str,
+    pub(crate) count: u64,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct RunningInstance {
+    pub(crate) id: InstanceId,
+    /// The instance's org, app, environment and process.
+    pub(crate) names: [Name; 4],
+    pub(crate) usage: InstanceUsage,
 }
 
 /// The metrics of the agent.
@@ -115,7 +129,7 @@ fn host(page: &mut Page, usage: Option<HostUsage>) {
 fn usage(page: &mut Page, gauges: &Gauges) {
     let mut add = |name: &str, help, value: fn(&InstanceUsage) -> f64| {
         page.head(name, if name.ends_with("_total") { "counter" } else { "gauge" }, help);
-        for (id, names, usage) in &gauges.usage {
+        for RunningInstance { id, names, usage } in &gauges.usage {
             let [org, app, env, process] = names.each_ref().map(Name::as_str);
             let id = id.to_string();
             let labels = [("org", org), ("app", app), ("env", env), ("process", process), ("id", &id)];
@@ -146,7 +160,7 @@ fn volumes(page: &mut Page, gauges: &Gauges) {
     page.by("volumes", "gauge", help, "condition", ["creating", "failed", "ready", "damaged"].map(count));
     let help = "Space available for new volumes.";
     page.gauge("volume_room_bytes", help, gauges.volume_room.bytes());
-    for (name, help, count) in &gauges.volume_jobs {
+    for NamedCount { name, help, count } in &gauges.volume_jobs {
         page.counter(name, help, count);
     }
 }

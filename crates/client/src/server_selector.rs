@@ -10,7 +10,7 @@
 //! have jitter, so that clients that lost a server together do not reconnect together.
 
 use holdfast_rt::Random;
-use holdfast_types::{DurationMs, limits};
+use holdfast_types::{Backoff, DurationMs, limits};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -114,10 +114,10 @@ impl ServerSelector {
         let was_good = self.servers[index].failures == 0;
         let server = &mut self.servers[index];
         server.failures = server.failures.saturating_add(1);
-        let doubled = CONFIG_RETRY_MIN.as_ms() << server.failures.min(16);
-        let min =
-            if server.failures >= CONFIG_BREAKER_FAILURES { CONFIG_BREAKER_COOLDOWN.as_ms() } else { 0 };
-        let wait = DurationMs::from_ms(doubled.clamp(min, limits::CONFIG_RETRY_MAX.as_ms()));
+        let mut wait = Backoff::new(CONFIG_RETRY_MIN, limits::CONFIG_RETRY_MAX).nth_wait(server.failures);
+        if server.failures >= CONFIG_BREAKER_FAILURES {
+            wait = wait.max(CONFIG_BREAKER_COOLDOWN);
+        }
         server.not_before = now + jittered(wait.into(), random);
         self.at = (index + 1) % self.servers.len();
         if was_good {

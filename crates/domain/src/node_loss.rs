@@ -17,7 +17,7 @@ use crate::{
     nodes::{NodeHealth, decide::PARTIAL_VIEW_REMOVES_NOTHING},
     state::{Instance, Release, State},
 };
-use holdfast_types::{DurationMs, EnvId, EventId, InstanceId, Name, NodeId, Timestamp, limits};
+use holdfast_types::{Backoff, DurationMs, EnvId, EventId, InstanceId, Name, NodeId, Timestamp, limits};
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -111,8 +111,8 @@ impl Scheduler {
     pub(crate) fn backoff_until(&self, env: EnvId, node: NodeId, now: Timestamp) -> Option<Timestamp> {
         // A time in the future is of a clock that was corrected since.
         let last = self.last_losses.get(&env).filter(|last| last.at <= now)?;
-        let wait = MOVE_BACKOFF_MIN.as_ms() << last.in_a_row.saturating_sub(1).min(16);
-        let until = last.at.plus(DurationMs::from_ms(wait).min(MOVE_BACKOFF_MAX));
+        let wait = Backoff::new(MOVE_BACKOFF_MIN, MOVE_BACKOFF_MAX).nth_wait(last.in_a_row.saturating_sub(1));
+        let until = last.at.plus(wait);
         (*self.offline.get(&node)? > last.offline && now < until).then_some(until)
     }
 

@@ -9,8 +9,8 @@ use crate::{
     state::EdgeState,
     tcp::KEEPALIVE,
 };
-use holdfast_rt::{Backoff, jittered};
-use holdfast_types::limits;
+use holdfast_rt::jittered;
+use holdfast_types::{Backoff, limits};
 use socket2::{Domain, Protocol, Socket, Type};
 use std::{
     future::poll_fn, io, mem::MaybeUninit, net::SocketAddr, os::fd::AsRawFd, sync::Arc, time::Duration,

@@ -16,9 +16,9 @@ use crate::{
 };
 use futures_util::StreamExt;
 use holdfast_api::ClientError;
-use holdfast_rt::{Backoff, Transport, jittered};
+use holdfast_rt::{Transport, jittered};
 use holdfast_types::{
-    DurationMs, limits,
+    Backoff, DurationMs, limits,
     manifest::RouteMode,
     plan::{EdgePlan, HttpListeners, Lease, Listening, NodeRole},
 };

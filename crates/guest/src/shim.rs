@@ -165,13 +165,17 @@ fn update(change: impl FnOnce(&mut Status)) -> impl Sized {
     state
 }
 
-/// The exit code of the app, and the sample after its end.
-type Exit = (u8, Option<Box<Sample>>);
+/// How the app has ended.
+struct Exit {
+    code: u8,
+    /// The sample after the end.
+    last: Option<Box<Sample>>,
+}
 
 fn end(how: Result<Exit, Failure>) -> ! {
-    let code = how.as_ref().map_or(FAILED, |(code, _)| i32::from(*code));
+    let code = how.as_ref().map_or(FAILED, |exit| i32::from(exit.code));
     let _so_that_nothing_replaces_it = update(|status| match how {
-        Ok((_, last)) => last.into_iter().for_each(|last| status.sample = *last),
+        Ok(Exit { last, .. }) => last.into_iter().for_each(|last| status.sample = *last),
         Err(failure) => {
             // For the log, or the client of a run. A reader that is stuck must not hold up the end.
             let _ = rustix::io::ioctl_fionbio(io::stderr(), true);

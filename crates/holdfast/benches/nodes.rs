@@ -73,7 +73,7 @@ impl Simulated {
             (lease.generation, lease.held) = (plan.generation, Some(plan));
             let answer = self.client.renew(&lease).await;
             self.count(if answer.is_ok() { |all| &all.renewals } else { |all| &all.failures });
-            let pause = answer.map_or(holdfast_rt::LINK_RETRY_MIN.into(), |answer| answer.pause());
+            let pause = answer.map_or(holdfast_types::limits::LINK_RETRY_MIN.into(), |answer| answer.pause());
             if let Ok(Err(_stream_ended)) = tokio::time::timeout(pause, held.changed()).await {
                 return self.count(|all| &all.failures);
             }

@@ -19,13 +19,13 @@ mod cluster_time;
 mod entry;
 #[cfg(test)]
 mod fixtures;
+mod interface;
 mod memory;
-mod traits;
 pub mod wal;
 
 pub use crate::{
     entry::Head,
-    traits::{
+    interface::{
         AppendError, AppendFuture, Appended, Authority, Batch, Log, Pending, ReadError, Record,
         SnapshotError, SnapshotWriter,
     },
@@ -35,5 +35,5 @@ pub use entry::{Chain, EntryHeader, Kind};
 pub use memory::MemoryLog;
 
 // Limits that tests and benchmarks go by.
-pub use traits::READ_BYTES;
+pub use interface::READ_BYTES;
 pub use wal::TRUNCATED_ENTRY_FILES_MAX;

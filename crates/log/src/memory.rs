@@ -6,7 +6,7 @@ use crate::{
     AppendError, AppendFuture, Appended, Authority, Batch, Head, Kind, Log, Pending, ReadError, Record,
     SnapshotError, SnapshotWriter,
     entry::{self, EntryHeader},
-    traits::{check_batch, one_read},
+    interface::{check_batch, one_read},
 };
 use holdfast_types::{Epoch, EventId, Index, NodeId, Term, limits};
 use std::{

@@ -142,7 +142,7 @@ impl Endpoint {
     /// Sends no requests to it for a while.
     pub(crate) fn pause(&self) {
         let user = self.user.get().and_then(|(user, _)| user.clone());
-        self.registries.pause((self.name.clone(), user), now().plus(MIRROR_BACKOFF));
+        self.registries.pause(Account { registry: self.name.clone(), user }, now().plus(MIRROR_BACKOFF));
     }
 
     /// Requests a manifest or blob. The response can be complete even if a part was requested.
@@ -182,7 +182,7 @@ impl Endpoint {
         if response.status() != StatusCode::UNAUTHORIZED {
             return Ok(response);
         }
-        let user = key.0.1.as_ref();
+        let user = key.0.user.as_ref();
         let fresh = match Challenge::of(&response) {
             Some(Challenge::Bearer(service)) => self.token(&service, scope, user, &response).await?,
             Some(Challenge::Basic) => user
@@ -211,7 +211,7 @@ impl Endpoint {
                 },
             }
         });
-        (self.name.clone(), user.await.0.clone())
+        Account { registry: self.name.clone(), user: user.await.0.clone() }
     }
 
     fn url(&self, path: &str) -> Url {
@@ -357,7 +357,7 @@ impl Endpoint {
                 let until = retry_after(response).unwrap_or_else(|| now().plus(REGISTRY_BACKOFF));
                 let until = until.min(now().plus(REGISTRY_BACKOFF_MAX));
                 let user = self.user.get().and_then(|(user, _)| user.clone());
-                self.registries.pause((self.name.clone(), user), until);
+                self.registries.pause(Account { registry: self.name.clone(), user }, until);
                 self.limited(until)
             }
             408 | 300..=399 | 500..=599 => self.unreachable(&format!("it returned {status}")),

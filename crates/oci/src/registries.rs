@@ -43,7 +43,11 @@ impl From<Option<Credential>> for Login {
 }
 
 /// A registry or mirror, and the user. Rate limits and authorizations belong to both.
-pub(crate) type Account = (String, Option<Credential>);
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Account {
+    pub(crate) registry: String,
+    pub(crate) user: Option<Credential>,
+}
 
 /// The content of the `Authorization` header.
 #[derive(Clone, PartialEq, Eq)]

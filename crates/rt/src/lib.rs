@@ -8,11 +8,11 @@
 //! [`SharedPool`] gives each tenant a share of a limited number of slots, and [`ConnectionPool`] of connections.
 
 mod atomic_replace;
-mod backoff;
 mod clock;
 mod disk;
 mod failpoint;
 mod interfaces;
+mod jitter;
 #[cfg(target_os = "linux")]
 mod listeners;
 pub mod metrics;
@@ -32,10 +32,10 @@ pub use crate::failpoint::Failpoint;
 #[cfg(target_os = "linux")]
 pub use crate::precise_timer::PreciseTimer;
 pub use atomic_replace::replace_file;
-pub use backoff::{Backoff, jittered};
 pub use clock::{Clock, SimClock, SystemClock, since_boot};
 pub use disk::{Disk, DiskError, DiskFile, DiskLock, Operation, if_exists};
 pub use interfaces::{host_addresses, own_addresses};
+pub use jitter::jittered;
 #[cfg(target_os = "linux")]
 pub use listeners::{Listener, Transport, in_network_of, listeners, parse_socket_row};
 pub use random::{OsRandom, Random, SimRandom};
@@ -53,5 +53,4 @@ pub use threads::SimTaskSpawner;
 pub use threads::{Spawner, Task, TaskHandle, ThreadSpawner, lower_priority};
 
 // Limits that tests and benchmarks go by.
-pub use backoff::LINK_RETRY_MIN;
 pub use clock::CLOCK_BOOT_GRACE_PERIOD;

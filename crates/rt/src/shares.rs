@@ -36,11 +36,11 @@ struct Pool<K> {
 #[derive(Debug)]
 struct Usage<K> {
     total: u64,
-    holders: HashMap<K, Held>,
+    holders: HashMap<K, Holding>,
 }
 
 #[derive(Debug, Default)]
-struct Held {
+struct Holding {
     slots: u64,
     /// The holder was logged as over its share; once until it holds nothing.
     is_named: bool,

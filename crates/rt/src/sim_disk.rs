@@ -32,12 +32,12 @@ pub enum Fault {
 /// A file system in memory with injected faults. Clones are the same disk.
 #[derive(Clone, Debug)]
 pub struct SimDisk {
-    inner: Arc<Mutex<Inner>>,
+    inner: Arc<Mutex<DiskState>>,
     hangs: Arc<RwLock<()>>,
 }
 
 #[derive(Debug)]
-struct Inner {
+struct DiskState {
     random: SimRandom,
     files: BTreeMap<u64, File>,
     next_file: u64,
@@ -185,7 +185,7 @@ enum Outcome {
     Mixed,
 }
 
-impl Inner {
+impl DiskState {
     /// Counts an operation and returns its fault, if any.
     fn begin(
         &mut self,
@@ -293,7 +293,7 @@ impl SimDisk {
         let mut dirs = BTreeSet::new();
         dirs.insert(PathBuf::from("/"));
         Self {
-            inner: Arc::new(Mutex::new(Inner {
+            inner: Arc::new(Mutex::new(DiskState {
                 random: SimRandom::new(seed),
                 files: BTreeMap::new(),
                 next_file: 1,
@@ -422,7 +422,7 @@ impl SimDisk {
             .collect()
     }
 
-    fn inner(&self) -> MutexGuard<'_, Inner> {
+    fn inner(&self) -> MutexGuard<'_, DiskState> {
         self.inner.lock().expect("no code panics while it holds this lock")
     }
 
@@ -577,7 +577,7 @@ impl SimFile {
         let mut inner = self.disk.inner();
         let mut fault = inner.begin(operation, &self.path, Some(self.life))?;
         let room = inner.room();
-        let Inner { files, random, faulted, .. } = &mut *inner;
+        let DiskState { files, random, faulted, .. } = &mut *inner;
         let file = files.get_mut(&self.file).expect("a file lives as long as its handles in this life");
         if fault.is_none() && (grows_to.saturating_sub(file.current.len())) as u64 > room {
             fault = Some(Fault::NoSpace);
@@ -637,7 +637,7 @@ impl DiskFile for SimFile {
         drop(self.disk.hangs.read().expect("no code panics while it holds this lock"));
         let mut inner = self.disk.inner();
         let fault = inner.begin(Operation::Sync, &self.path, Some(self.life))?;
-        let Inner { files, random, .. } = &mut *inner;
+        let DiskState { files, random, .. } = &mut *inner;
         let file = files.get_mut(&self.file).expect("a file lives as long as its handles in this life");
         match fault {
             None => {

@@ -37,7 +37,7 @@ pub struct Process(pub u64);
 
 /// The tasks of one simulation. Clones are the same.
 #[derive(Clone)]
-pub struct SimTasks(Rc<Inner>);
+pub struct SimTasks(Rc<Executor>);
 
 /// A task that a simulation has started.
 #[derive(Debug)]
@@ -46,7 +46,7 @@ pub(crate) struct SimTask<T> {
     pub(crate) result: oneshot::Receiver<T>,
 }
 
-struct Inner {
+struct Executor {
     slots: RefCell<BTreeMap<u64, Slot>>,
     next: Cell<u64>,
     inbox: Arc<Inbox>,
@@ -120,7 +120,7 @@ impl SimTasks {
     /// No tasks yet.
     pub fn new(seed: u64) -> Self {
         let random = SimRandom::new(seed);
-        Self(Rc::new(Inner {
+        Self(Rc::new(Executor {
             slots: RefCell::default(),
             next: Cell::new(1),
             inbox: Arc::default(),

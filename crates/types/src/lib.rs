@@ -4,6 +4,7 @@
 //! these types or refused with a [`ParseError`].
 
 pub mod access_log;
+mod backoff;
 pub mod backup_retention;
 mod backup_step;
 pub mod certificate;
@@ -47,6 +48,7 @@ mod usage;
 pub mod volume;
 pub mod wait;
 
+pub use backoff::Backoff;
 pub use backup_step::BackupStep;
 pub use change_step::ChangeStepKind;
 pub use config::{ClientId, ConfigKey, LONG_NUMBER, NamespacePath, ValueKind, json_numbers, long_numbers};

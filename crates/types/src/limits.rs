@@ -224,7 +224,9 @@ pub const IMAGE_METADATA_BYTES: ByteSize = ByteSize::from_mib(4);
 pub const IMAGE_UNPACKED: ByteSize = ByteSize::from_mib(16 << 10);
 /// Images that a host reports to the control plane.
 pub const IMAGES_REPORTED_MAX: usize = 200;
-/// The longest such wait.
+/// The first wait before an agent or an edge asks for its control plane again.
+pub const LINK_RETRY_MIN: DurationMs = DurationMs::from_ms(100);
+/// The longest wait before an agent or an edge asks for its control plane again.
 pub const LINK_RETRY_MAX: DurationMs = DurationMs::from_secs(5);
 /// How long finding an image's digest may take before a deploy is decided.
 pub const IMAGE_RESOLVE_TIMEOUT: DurationMs = DurationMs::from_secs(12);

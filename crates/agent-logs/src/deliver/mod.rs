@@ -28,8 +28,8 @@ use crate::{
     lines::Line,
     store::{LOG_SIZE_CHECK_INTERVAL, Store},
 };
-use holdfast_rt::{Backoff, Clock, SystemClock, jittered};
-use holdfast_types::{DurationMs, InstanceId};
+use holdfast_rt::{Clock, SystemClock, jittered};
+use holdfast_types::{Backoff, DurationMs, InstanceId};
 use sha2::{Digest as _, Sha256};
 use std::{
     path::{Path, PathBuf},

@@ -85,7 +85,7 @@ pub fn run(directory: &Path) -> io::Result<()> {
 struct WatchedFile<T> {
     path: PathBuf,
     /// Identifies the content that was read.
-    version: Option<(u64, i64, u64, i64)>,
+    version: Option<FileVersion>,
     content: Arc<T>,
     parse: fn(&str) -> Option<T>,
 }
@@ -96,7 +96,12 @@ impl<T> WatchedFile<T> {
     }
 
     fn read(&mut self) -> Arc<T> {
-        let version = |stat: Stat| (stat.st_ino, stat.st_mtime, stat.st_mtime_nsec, stat.st_size);
+        let version = |stat: Stat| FileVersion {
+            inode: stat.st_ino,
+            modified_secs: stat.st_mtime,
+            modified_nanos: stat.st_mtime_nsec,
+            bytes: stat.st_size,
+        };
         let version = rustix::fs::stat(&self.path).ok().map(version);
         if version != self.version
             && let Ok(bytes) = std::fs::read(&self.path)
@@ -303,4 +308,13 @@ fn is_local(address: IpAddr, own: IpAddr) -> bool {
         }
         IpAddr::V6(address) => address.is_unicast_link_local() || address.is_unique_local(),
     }
+}
+
+/// What changes when a file is written or replaced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct FileVersion {
+    inode: u64,
+    modified_secs: i64,
+    modified_nanos: u64,
+    bytes: i64,
 }

@@ -11,8 +11,7 @@ use holdfast_agent_host::{
     pidfd::Process,
     tenant::Tenant,
 };
-use holdfast_rt::Backoff;
-use holdfast_types::StopSignal;
+use holdfast_types::{Backoff, StopSignal};
 use parking_lot::Mutex;
 use rustix::process::{PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
 use simple_dns::{CLASS, Name, Packet, Question, TYPE, rdata::RData};

@@ -1,14 +1,14 @@
 //! Communication with the control plane: plans and log requests come in, leases and reports go out.
 
-use super::Inner;
+use super::AgentState;
 use crate::{exec_sessions::Sessions, metrics::add_one, state::plan_store::Refusal};
 use futures_util::StreamExt;
 use holdfast_agent_host::tenant::TenantPool;
 use holdfast_agent_logs as logs;
 use holdfast_api::{LogsAsk, NodeMessage, RemoteLogsAsk, exec::Ask};
-use holdfast_rt::{Backoff, Clock, SystemClock, jittered};
+use holdfast_rt::{Clock, SystemClock, jittered};
 use holdfast_types::{
-    DurationMs, VolumeId, limits,
+    Backoff, DurationMs, VolumeId, limits,
     plan::{Lease, Listening, NodePlan, NodeRole, StoredImages},
 };
 use std::{
@@ -27,7 +27,7 @@ const IMAGE_REPORT_INTERVAL: DurationMs = DurationMs::from_secs(60);
 /// comes up after the agent, or one server that does not answer.
 const BOOT_PLAN_WAIT: DurationMs = DurationMs::from_secs(10);
 
-impl Inner {
+impl AgentState {
     /// Keeps the plan stream open and handles its messages.
     pub(super) async fn follow_plans(self: Arc<Self>) {
         let mut backoff = Backoff::link();

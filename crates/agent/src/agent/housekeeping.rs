@@ -1,6 +1,6 @@
 //! Regular work on the host: resolver data, firewall, disk space and the image cache.
 
-use super::Inner;
+use super::AgentState;
 use holdfast_agent_host::{disk_pressure, limits::AGENT_RECONCILE, usage::Meter};
 use holdfast_agent_images::Evict;
 use holdfast_agent_network::firewall::{AddressMonitor, RulesetMonitor};
@@ -26,7 +26,7 @@ const FIREWALL_CHECK_MIN_INTERVAL: DurationMs = DurationMs::from_ms(500);
 /// The first interval at which connections to draining instances are looked for. It grows while they stay open.
 const DRAIN_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-impl Inner {
+impl AgentState {
     /// Sends the instances and their readiness to the resolver and the firewall after each change.
     pub(super) async fn update_services(self: Arc<Self>) {
         let mut plans = self.plan.subscribe();

@@ -13,7 +13,8 @@ use crate::{
     instance::{
         reconciler::{self, Goal, InstanceState, Observed, Presence, Step},
         status::{InstanceStatus, UncleanStops},
-        supervisor::{Shared, Supervisor},
+        subsystems::Subsystems,
+        supervisor::Supervisor,
     },
     metrics::{self, Counts, Metrics},
     runtime::{Containers, MicroVms, Runtimes},
@@ -41,9 +42,9 @@ use holdfast_agent_logs::Delivery;
 use holdfast_agent_network::{
     Network, NetworkConfig, dns::ResolverSupervisor, ipam::RangeError, overlay::SilentHosts,
 };
-use holdfast_rt::{Backoff, Clock, Disk, DiskError, DiskLock, SystemClock};
+use holdfast_rt::{Clock, Disk, DiskError, DiskLock, SystemClock};
 use holdfast_types::{
-    Generation, HostPattern, InstanceId, InstanceUsage, limits,
+    Backoff, Generation, HostPattern, InstanceId, InstanceUsage, limits,
     plan::{Change, NodePlan, Reason},
     plan_lineage::Held,
 };
@@ -108,9 +109,9 @@ struct Supervised {
 }
 
 /// State shared by the tasks of the agent. No lock in it is held across an await.
-struct Inner {
+struct AgentState {
     config: Config,
-    shared: Arc<Shared>,
+    shared: Arc<Subsystems>,
     link: Arc<dyn ControlLink>,
     plan_store: Mutex<PlanStore>,
     /// The stored plan.
@@ -134,7 +135,7 @@ struct Inner {
 
 /// A host agent that is ready to run.
 pub struct Agent {
-    inner: Arc<Inner>,
+    inner: Arc<AgentState>,
     metrics: Option<Metrics>,
     _lock: Box<dyn DiskLock>,
 }
@@ -176,7 +177,7 @@ impl Agent {
         let volumes = open_volumes(&config, disk, Arc::clone(&link), deps, plan.clone()).await;
         let helper =
             |role| Some(Helper { role, directory: paths.helper(role), program: config.program.clone()? });
-        let shared = Shared {
+        let shared = Subsystems {
             dns: ResolverSupervisor::new(helper("resolver"), network.addresses.gateway()),
             changed: Notify::new(),
             runtime: runtimes.instances,
@@ -195,7 +196,7 @@ impl Agent {
             counts: Counts::default(),
             unclean_stops: UncleanStops::default(),
         };
-        let inner = Inner {
+        let inner = AgentState {
             deliveries: config.logs_to.iter().cloned().map(Delivery::new).collect(),
             plan: watch::Sender::new(plan),
             config,
@@ -382,7 +383,7 @@ fn make_dirs(disk: &dyn Disk, paths: &AgentPaths) -> Result<(), StartError> {
     Ok(())
 }
 
-impl Inner {
+impl AgentState {
     fn running(&self) -> Vec<InstanceId> {
         let all = self.supervised.lock();
         all.iter().filter(|(_, one)| one.status.lock().is_running).map(|(id, _)| *id).collect()
@@ -449,7 +450,7 @@ impl Inner {
         let named = |(id, usage)| {
             let spec = &plan.as_ref()?.instances.get(&id)?.spec;
             let names = [&spec.org, &spec.app, &spec.env, &spec.process].map(Clone::clone);
-            Some((id, names, usage))
+            Some(metrics::RunningInstance { id, names: names, usage })
         };
         let gauges = metrics::Gauges {
             usage: self.usage().into_iter().filter_map(named).collect(),

@@ -4,4 +4,5 @@ mod prober;
 pub(crate) mod reconciler;
 mod resources;
 pub(crate) mod status;
+pub(crate) mod subsystems;
 pub(crate) mod supervisor;

@@ -1,7 +1,7 @@
 //! Probes a running instance and reports changes of its health.
 
 use crate::{
-    instance::{status::InstanceStatus, supervisor::Shared},
+    instance::{status::InstanceStatus, subsystems::Subsystems},
     metrics::add_one,
     probe::{
         HealthTracker, PROBE_NOT_READY_REPORT_DELAY, Verdict,
@@ -13,7 +13,7 @@ use crate::{
 };
 use holdfast_agent_host::{command::detail, tenant::Tenant};
 use holdfast_types::{
-    DurationMs, InstanceId, Name,
+    Backoff, DurationMs, InstanceId, Name,
     manifest::{Health, HealthKind, HttpVersion, ProxyProtocol, RouteMode, Scheme},
     plan::{Change, InstanceSpec, ROUTE_MISMATCH, RoutedPort, route_to_port},
     proxy_header,
@@ -43,7 +43,7 @@ const PROBE_LISTEN_MIN_INTERVAL: DurationMs = DurationMs::from_ms(5);
 
 /// The prober of one run of an instance.
 pub(crate) struct Prober<'a> {
-    pub(crate) shared: &'a Shared,
+    pub(crate) shared: &'a Subsystems,
     pub(crate) id: InstanceId,
     status: &'a Mutex<InstanceStatus>,
     pub(crate) spec: &'a InstanceSpec,
@@ -53,7 +53,7 @@ pub(crate) struct Prober<'a> {
 
 impl<'a> Prober<'a> {
     pub(crate) fn of(
-        shared: &'a Shared,
+        shared: &'a Subsystems,
         id: InstanceId,
         spec: &'a InstanceSpec,
         status: &'a Mutex<InstanceStatus>,
@@ -103,9 +103,8 @@ impl<'a> Prober<'a> {
                 .extend(http.map(|(host, version)| (host.as_str(), port, routed, Protocol::Http(*version))));
         }
         // The app may not have opened a port yet at the first check. Later ones get rare: the app may log each.
-        let pauses = std::iter::successors(Some(ROUTE_CHECK_INTERVAL.into()), |pause: &Duration| {
-            Some((*pause * 2).min(ROUTE_CHECK_INTERVAL_MAX.into()))
-        });
+        let mut backoff = Backoff::new(ROUTE_CHECK_INTERVAL, ROUTE_CHECK_INTERVAL_MAX);
+        let pauses = std::iter::repeat_with(move || backoff.next_wait());
         for (round, pause) in std::iter::once(PROBE_NOT_READY_REPORT_DELAY.into()).chain(pauses).enumerate() {
             let mut notes: Vec<String> =
                 self.spec.routed.iter().filter_map(|(name, routed)| self.closed_port(name, routed)).collect();

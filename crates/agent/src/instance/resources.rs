@@ -1,8 +1,8 @@
 //! Gives an instance its network, log and configuration files around the runtime, and takes them back.
 
-use super::supervisor::Shared;
 use crate::{
     config_files,
+    instance::subsystems::Subsystems,
     runtime::{
         Created, NetworkSettings, Parts, StartError,
         bind_mounts::{Access, Bind},
@@ -33,7 +33,7 @@ pub(super) struct Inputs {
     pub(super) access: Access,
 }
 
-impl Shared {
+impl Subsystems {
     /// What the last run of an instance was started with.
     pub(crate) fn started_with(&self, id: InstanceId) -> Option<Started> {
         Started::read(&self.paths.instance(id))

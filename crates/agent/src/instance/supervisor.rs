@@ -21,78 +21,35 @@ mod once;
 use super::{
     reconciler::{Goal, Presence},
     resources::Inputs,
-    status::{InstanceStatus, UncleanStops},
+    status::InstanceStatus,
 };
 use crate::{
-    config_files::ConfigFiles,
-    instance::prober::Prober,
-    metrics::{Counts, add_one},
-    runtime::{Created, Exit, Runtime, StartError, bind_mounts::Access, secrets_file::SecretsFile},
-    secrets::Secrets,
-    state::journal::Journal,
-    volumes::{Attachment, Volumes},
+    instance::{prober::Prober, subsystems::Subsystems},
+    metrics::add_one,
+    runtime::{Created, Exit, StartError, bind_mounts::Access, secrets_file::SecretsFile},
+    volumes::Attachment,
 };
 use futures_util::future::OptionFuture;
-use holdfast_agent_host::{
-    paths::AgentPaths,
-    preflight::Tools,
-    tenant::{Tenant, TenantPool},
-};
-use holdfast_agent_images::{Access as ImageAccess, ImageStore, UnpackedImage};
-use holdfast_agent_logs::Store;
-use holdfast_agent_network::{Network, dns::ResolverSupervisor};
+use holdfast_agent_host::tenant::Tenant;
+use holdfast_agent_images::{Access as ImageAccess, UnpackedImage};
 use holdfast_api::LogEnding;
-use holdfast_rt::{Backoff, Clock, SystemClock};
+use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{
-    InstanceId, limits,
+    Backoff, InstanceId, limits,
     plan::{Change, InstanceSpec, Reason},
     run::{Outcome, RunEnd},
 };
 use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
 use tokio::{
-    sync::{Notify, watch},
+    sync::watch,
     time::{Instant, sleep},
 };
-
-/// Shared by all supervisors of an agent.
-pub(crate) struct Shared {
-    pub(crate) runtime: Arc<dyn Runtime>,
-    pub(crate) network: Network,
-    /// Output of the instances.
-    pub(crate) logs: Arc<Store>,
-    pub(crate) paths: AgentPaths,
-    pub(crate) tools: Tools,
-    pub(crate) images: ImageStore,
-    pub(crate) secrets: Arc<Secrets>,
-    pub(crate) volumes: Arc<Volumes>,
-    pub(crate) journal: Journal,
-    pub(crate) config_files: ConfigFiles,
-    /// Limits concurrent starts.
-    pub(crate) starts: TenantPool,
-    /// Notified when an image did not fit on the disk: unused images are then evicted.
-    pub(crate) image_too_large: Notify,
-    /// Why the host takes no new instances.
-    pub(crate) pressure: watch::Receiver<Option<Reason>>,
-    pub(crate) counts: Counts,
-    pub(crate) unclean_stops: UncleanStops,
-    pub(crate) dns: ResolverSupervisor,
-    /// Notified when the state of an instance has changed.
-    pub(crate) changed: Notify,
-}
-
-impl Shared {
-    fn report(&self, id: InstanceId, change: Change) {
-        tracing::info!(instance = %id, ?change, "instance");
-        self.journal.note(id, SystemClock.now(), change);
-        self.changed.notify_one();
-    }
-}
 
 /// The supervisor of one instance.
 pub(crate) struct Supervisor {
     pub(crate) id: InstanceId,
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<Subsystems>,
     pub(crate) goal: watch::Receiver<Goal>,
     /// Reported with the lease.
     pub(crate) status: Arc<Mutex<InstanceStatus>>,

@@ -19,7 +19,7 @@ pub(crate) use attachment::Attachment;
 pub(crate) use record::{Record, RecordError, Writer};
 pub(crate) use volume::{Context, Volume};
 
-use crate::{runtime::StartError, volumes::attachment::VOLUME_CHECK_INTERVAL};
+use crate::{metrics::NamedCount, runtime::StartError, volumes::attachment::VOLUME_CHECK_INTERVAL};
 use holdfast_agent_host::{blocking::blocking, limits::AGENT_RECONCILE};
 use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{
@@ -169,7 +169,7 @@ impl Volumes {
     }
 
     /// The counters of backups and verifications, with name and help.
-    pub(crate) fn job_counters(&self) -> Vec<(&'static str, &'static str, u64)> {
+    pub(crate) fn job_counters(&self) -> Vec<NamedCount> {
         self.context.jobs.counters()
     }
 

@@ -56,7 +56,7 @@ pub(crate) struct Volume {
     pub(crate) context: Arc<Context>,
     /// The volume's part of the last plan that had it.
     pub(crate) plan: watch::Sender<VolumePlan>,
-    pub(crate) jobs: jobs::Shared,
+    pub(crate) jobs: jobs::JobState,
     pub(super) record: RecordStore,
     pub(super) activity: Mutex<Option<String>>,
     /// Also marked as changed when the plan or the record has changed.
@@ -114,7 +114,7 @@ impl Volume {
             id,
             context,
             plan: watch::Sender::new(plan),
-            jobs: jobs::Shared::default(),
+            jobs: jobs::JobState::default(),
             record,
             activity: Mutex::default(),
             state: watch::Sender::default(),

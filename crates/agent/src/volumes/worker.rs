@@ -6,8 +6,10 @@ use super::{
     volume::Volume,
 };
 use crate::volumes::attachment::VOLUME_CHECK_INTERVAL;
-use holdfast_rt::Backoff;
-use holdfast_types::volume::{Condition, DesiredVolume, Origin};
+use holdfast_types::{
+    Backoff,
+    volume::{Condition, DesiredVolume, Origin},
+};
 use std::sync::Arc;
 use tokio::{
     task::JoinSet,

@@ -60,7 +60,7 @@ pub use volume_placement::check_volumes;
 pub use waits::{deploy_waits, process_waits};
 
 use crate::{decide::Command, observed::fresh};
-use holdfast_types::{DurationMs, EventId, limits};
+use holdfast_types::{Backoff, DurationMs, EventId};
 
 /// The maximum steps that one planner pass returns.
 pub const PLAN_STEPS: usize = 64;
@@ -79,13 +79,10 @@ pub struct Step {
 }
 
 /// How long to wait before a replacement is placed after `failures` failures in a row: doubles from
-/// [`limits::RESTART_BACKOFF_MIN`] to [`limits::RESTART_BACKOFF_MAX`].
+/// [`holdfast_types::limits::RESTART_BACKOFF_MIN`] to [`holdfast_types::limits::RESTART_BACKOFF_MAX`].
 pub const fn backoff(failures: u32) -> DurationMs {
     if failures == 0 {
         return DurationMs::from_ms(0);
     }
-    let doublings = if failures > 32 { 31 } else { failures - 1 };
-    let wait = limits::RESTART_BACKOFF_MIN.as_ms() << doublings;
-    let max = limits::RESTART_BACKOFF_MAX.as_ms();
-    DurationMs::from_ms(if wait > max { max } else { wait })
+    Backoff::restart().nth_wait(failures - 1)
 }

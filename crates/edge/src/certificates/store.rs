@@ -4,9 +4,9 @@
 
 use super::{Certificates, Loaded};
 use crate::control_link::ControlLink;
-use holdfast_rt::{Backoff, Disk, DiskError, OsRandom, SealingKey, if_exists, jittered, replace_file};
+use holdfast_rt::{Disk, DiskError, OsRandom, SealingKey, if_exists, jittered, replace_file};
 use holdfast_types::{
-    Digest, HostPattern, hex, limits,
+    Backoff, Digest, HostPattern, hex, limits,
     plan::{CertificateError, CertifiedKey},
 };
 use std::{

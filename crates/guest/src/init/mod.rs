@@ -74,7 +74,7 @@ struct Guest {
     scratch: Disk,
     started: OnceLock<Started>,
     /// The commands that run, by name. Each has its input until that has ended.
-    commands: Mutex<BTreeMap<String, Option<Input>>>,
+    commands: Mutex<BTreeMap<String, Option<Arc<Input>>>>,
     /// [`Sample::written`].
     written: Mutex<(u64, String)>,
     /// When the samples were sent that the shim has not answered yet. TCP bounds their number.
@@ -85,7 +85,10 @@ struct Guest {
 }
 
 /// The input of a command, and the connection that it was started on.
-type Input = Arc<(File, TcpStream)>;
+struct Input {
+    pipe: File,
+    connection: TcpStream,
+}
 
 struct Started {
     app: &'static App,
@@ -225,7 +228,8 @@ impl Guest {
 
     /// Lists a command, and tells the host that it has started.
     fn register(&self, stream: &TcpStream, command: &Command, running: &mut Running) -> io::Result<()> {
-        let input = running.input.take().zip(stream.try_clone().ok()).map(Arc::new);
+        let input = running.input.take().zip(stream.try_clone().ok());
+        let input = input.map(|(pipe, connection)| Arc::new(Input { pipe, connection }));
         lock(&self.commands).insert(command.name.clone(), input);
         // If the host has left, the command is killed when it is attended.
         protocol::send(stream, &Reply::Done).or(Ok(()))
@@ -277,8 +281,8 @@ impl Guest {
     fn feed(&self, mut stream: &TcpStream, name: &str) {
         let Some(input) = lock(&self.commands).get(name).cloned().flatten() else { return };
         // With the socket's own type this is a `splice`, which keeps the pipe locked while it waits for input.
-        let copied = io::copy(&mut stream as &mut dyn io::Read, &mut &input.0);
-        let mut polled = [PollFd::new(&input.1, PollFlags::RDHUP)];
+        let copied = io::copy(&mut stream as &mut dyn io::Read, &mut &input.pipe);
+        let mut polled = [PollFd::new(&input.connection, PollFlags::RDHUP)];
         if copied.is_ok() && rustix::event::poll(&mut polled, Some(&Timespec::default())) == Ok(0) {
             lock(&self.commands).entry(name.to_owned()).and_modify(|own| *own = None);
         }

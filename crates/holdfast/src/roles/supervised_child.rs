@@ -5,7 +5,7 @@
 
 use super::{ports, process::EXECUTABLE, sd_notify};
 use crate::{failure::Failure, interrupt::stop_with_parent};
-use holdfast_types::limits;
+use holdfast_types::{Backoff, limits};
 use rustix::process::{Pid, Signal, kill_process};
 use std::{ffi::OsString, io, net::SocketAddr, process::ExitStatus, time::Duration};
 use tokio::{
@@ -46,7 +46,7 @@ pub struct Supervised {
     spec: Spec,
     child: Option<Child>,
     started: Instant,
-    delay: Duration,
+    backoff: Backoff,
     restart_at: Option<Instant>,
     first_start: FirstStart,
 }
@@ -58,8 +58,8 @@ impl Supervised {
     /// A required child cannot be started.
     pub fn start(spec: Spec, first_start: FirstStart) -> Result<Self, Failure> {
         let started = Instant::now();
-        let delay = limits::RESTART_BACKOFF_MIN.into();
-        let mut supervised = Self { spec, child: None, started, delay, restart_at: None, first_start };
+        let backoff = Backoff::restart();
+        let mut supervised = Self { spec, child: None, started, backoff, restart_at: None, first_start };
         supervised.spawn()?;
         Ok(supervised)
     }
@@ -105,7 +105,7 @@ impl Supervised {
                 return Err(exited(self.spec.name, status));
             }
             if lived >= Duration::from(limits::RESTART_BACKOFF_RESET) {
-                self.delay = limits::RESTART_BACKOFF_MIN.into();
+                self.backoff.reset();
             }
             self.restart_later(&format!("it exited ({status}); the reason is above"));
         }
@@ -132,9 +132,9 @@ impl Supervised {
     }
 
     fn restart_later(&mut self, why: &str) {
-        tracing::error!(role = self.spec.name, why, restart_in = ?self.delay, "a role is not running");
-        self.restart_at = Some(Instant::now() + self.delay);
-        self.delay = (self.delay * 2).min(limits::RESTART_BACKOFF_MAX.into());
+        let delay = self.backoff.next_wait();
+        tracing::error!(role = self.spec.name, why, restart_in = ?delay, "a role is not running");
+        self.restart_at = Some(Instant::now() + delay);
     }
 
     fn terminate(&self) {

@@ -16,7 +16,7 @@ use crate::{
     AppendError, AppendFuture, Authority, Batch, Clocks, Head, Log, ReadError, Record, SnapshotError,
     SnapshotWriter,
     entry::EPOCH_REASON_BYTES,
-    traits::check_batch,
+    interface::check_batch,
     wal::{Fatal, LogStopped, MemberLog, OpenError, Recovered, read_epoch},
 };
 use bytes::Bytes;

@@ -22,7 +22,7 @@ use crate::{
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use holdfast_rt::{Disk, Failpoint};
-use holdfast_types::{DurationMs, Index, NodeId, limits};
+use holdfast_types::{Backoff, DurationMs, Index, NodeId};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
@@ -232,7 +232,7 @@ impl RepairRun<'_> {
         let failed = |source| NotRepaired::Failed { what: self.what.clone(), source };
         let begun = Instant::now();
         let mut replies = Replies { at: begun, answers: BTreeMap::new() };
-        let mut pause = Duration::from(limits::PEER_RETRY_MIN);
+        let mut backoff = Backoff::peer();
         loop {
             if work.is_end()
                 && let Some((leader, end)) = self.by_leader(&mut work, &mut replies).await.map_err(failed)?
@@ -253,8 +253,7 @@ impl RepairRun<'_> {
                 self.what,
                 replies.text()
             ));
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(limits::PEER_RETRY_MAX.into());
+            tokio::time::sleep(backoff.next_wait()).await;
         }
     }
 

@@ -7,10 +7,10 @@ use super::{
     },
     frame::{self, Check},
     preallocated_file::is_only_space,
+    readable_state::{Segment, Store},
     recover::{self, OpenError, Recovered},
     replica::{RawEntry, Uncommitted, epoch_payload},
     segment_reader::{Reader, Source, Step},
-    shared_state::{Segment, Store},
     truncated::{self, TruncatedError},
 };
 use crate::{EntryHeader, Head, Kind, ReadError};

@@ -6,7 +6,7 @@
 
 use super::{
     format::{ARCHIVE, HEAD, archive_path, get_head, put_head},
-    shared_state::Store,
+    readable_state::Store,
 };
 use crate::{Head, ReadError};
 use bytes::Bytes;

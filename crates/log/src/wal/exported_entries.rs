@@ -14,8 +14,8 @@
 use super::{
     format::{HEAD, get_head, put_head},
     frame::{Check, Frame},
+    readable_state::Store,
     replica::RawEntry,
-    shared_state::Store,
 };
 use crate::{EntryHeader, Head, ReadError, Record, entry::FIELDS};
 use bytes::{Buf, Bytes};

@@ -10,9 +10,9 @@ use super::{
         snapshot_path,
     },
     frame::Check,
+    readable_state::Segment,
     recover::{self, Dropped, OpenError},
     segment_reader::{self, Source, Stop},
-    shared_state::Segment,
     snapshot,
 };
 use crate::{EntryHeader, Head, Kind, ReadError};

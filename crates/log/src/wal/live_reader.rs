@@ -15,9 +15,9 @@ use super::{
     },
     frame::Check,
     inspect::Problem,
+    readable_state::Segment,
     recover::{self, OpenError},
     segment_reader::{Reader, Source, Step},
-    shared_state::Segment,
     snapshot,
 };
 use crate::{Head, ReadError};

@@ -20,12 +20,12 @@ use super::{
     incarnation::{DurableState, Incarnations},
     preallocated_file::{PreallocatedFile, is_only_space},
     quarantine,
+    readable_state::Store,
     recover::{OpenError, Recovered},
     replica::{self, RawEntry},
-    shared_state::Store,
     stale_copy_marker,
     truncated::{self, TruncatedEntries},
-    writer::{Fatal, Job, Shared, Synced, Writer},
+    writer::{Fatal, Job, Synced, Writer, WriterState},
 };
 use crate::ReadError;
 use bytes::Bytes;
@@ -54,7 +54,7 @@ pub type OnDurable = Box<dyn FnOnce(Result<(), LogStopped>) + Send>;
 /// The write-ahead log of a member, with a writer thread.
 pub struct MemberLog {
     store: Arc<Store>,
-    shared: Arc<Shared>,
+    shared: Arc<WriterState>,
     writer: Mutex<Option<TaskHandle>>,
     durable: watch::Receiver<Index>,
     /// The last durable vote.
@@ -112,7 +112,7 @@ impl MemberLog {
         *store.truncated_entries() = truncated::aside(&*store.disk, dir)?;
         let (fence, marker) = fence_of(&mut wal)?;
         let node = wal.node();
-        let shared = Arc::new(Shared::new(spawner.tasks().is_some(), on_fatal));
+        let shared = Arc::new(WriterState::new(spawner.tasks().is_some(), on_fatal));
         let (sender, durable) = watch::channel(wal.tail().index);
         let (promise, promised) = watch::channel(vote);
         let short = Arc::new(AtomicBool::new(false));

@@ -46,13 +46,13 @@ mod member;
 mod offline;
 mod preallocated_file;
 mod quarantine;
+mod readable_state;
 pub(crate) mod recover;
 mod repair;
 mod replica;
 #[cfg(test)]
 mod replica_tests;
 mod segment_reader;
-mod shared_state;
 mod snapshot;
 mod stale_copy_marker;
 mod truncated;
@@ -68,10 +68,10 @@ pub use live_reader::{Entries, EntriesError, Identity};
 pub use member::{LogStopped, MemberLog, OnDurable};
 pub use offline::{NewCluster, Position, RecoverError, fence, position, recover};
 pub use quarantine::quarantined;
+pub use readable_state::Store;
 pub use recover::{Dropped, OpenError, Recovered, lock, node_of, owner};
 pub use repair::{Repair, RepairError, Repaired};
 pub use replica::{Committed, RawEntry, check as check_entry, epoch_payload, read_epoch};
-pub use shared_state::Store;
 pub use truncated::{TruncatedEntries, aside};
 pub use writer::{Fatal, Synced};
 

@@ -13,9 +13,9 @@ use super::{
     appender::{Options, Wal},
     fence_marker::{self as marker, Fence},
     format::{FORMAT, Format, Mode, Recovering, Vote},
+    readable_state::{Recent, Store, View},
     recover::{self, Inspected, OpenError, read_format},
     replica::{RawEntry, Replica, epoch_payload, founding_error},
-    shared_state::{Recent, Store, View},
     stale_copy_marker,
 };
 use crate::{Head, Kind, entry::EPOCH_REASON_BYTES};

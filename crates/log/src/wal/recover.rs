@@ -21,10 +21,11 @@ use super::{
         snapshot_path,
     },
     frame::{self, Check, Decoded},
-    quarantine, repair,
+    quarantine,
+    readable_state::{Recent, Segment, Store, View},
+    repair,
     replica::Replica,
     segment_reader::{self, Source, Stop},
-    shared_state::{Recent, Segment, Store, View},
     snapshot,
 };
 use crate::{Head, ReadError};

@@ -16,9 +16,9 @@ use super::{
     appender::{GroupError, Wal},
     format::{COMMITTED, CommittedNote, FORMAT, Format, MembersNote, Mode, NOTHING, Vote},
     frame::Frame,
+    readable_state::{Store, View},
     recover::{OpenError, read_format},
     segment_reader::{Reader, Source, Step},
-    shared_state::{Store, View},
     snapshot,
 };
 use crate::{EntryHeader, Head, Kind, ReadError, Record, entry};

@@ -11,7 +11,7 @@ use super::{
     archive,
     format::{Inventory, SNAPSHOTS, UNFINISHED, snapshot_path},
     quarantine,
-    shared_state::Store,
+    readable_state::Store,
 };
 use crate::{SnapshotError, SnapshotWriter};
 use holdfast_rt::{DiskError, DiskFile, if_exists};

@@ -8,7 +8,7 @@ use super::{
     TRUNCATED_ENTRY_FILES_MAX,
     format::{SEGMENT_HEADER, SegmentHeader, UNFINISHED},
     frame,
-    shared_state::Store,
+    readable_state::Store,
 };
 use crate::{Head, Kind, ReadError};
 use holdfast_rt::{Disk, DiskError, if_exists};

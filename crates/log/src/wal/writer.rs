@@ -6,8 +6,8 @@ use super::{
     format::Vote,
     incarnation::Incarnations,
     member::{LogStopped, OnDurable},
+    readable_state::Store,
     replica::RawEntry,
-    shared_state::Store,
 };
 use futures_util::FutureExt;
 use holdfast_rt::DiskError;
@@ -37,7 +37,7 @@ pub type Fatal = Box<dyn Fn(&DiskError) + Send + Sync>;
 pub type Synced = Box<dyn Fn(Duration) + Send + Sync>;
 
 /// State shared between the writer and its callers.
-pub(super) struct Shared {
+pub(super) struct WriterState {
     queue: Mutex<Queue>,
     wake: Condvar,
     /// Wakes the writer if it is a task of a simulation.
@@ -74,7 +74,7 @@ pub(super) enum Job {
     },
 }
 
-impl Shared {
+impl WriterState {
     /// An empty queue, for a writer thread or task.
     pub(super) fn new(is_task: bool, on_fatal: Fatal) -> Self {
         Self {
@@ -156,7 +156,7 @@ impl Job {
 /// The state of the writer.
 pub(super) struct Writer {
     pub(super) wal: Wal,
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<WriterState>,
     pub(super) store: Arc<Store>,
     pub(super) durable: watch::Sender<Index>,
     pub(super) promised: watch::Sender<Vote>,
@@ -349,7 +349,7 @@ impl Writer {
 }
 
 /// Stops the log and ends the process if the writer panics.
-struct StopOnPanic(Arc<Shared>);
+struct StopOnPanic(Arc<WriterState>);
 
 impl Drop for StopOnPanic {
     fn drop(&mut self) {

@@ -10,7 +10,7 @@ use holdfast_backup::{ArchiveError, Archiver, Key, Live, Source, Store, VerifyEr
 use holdfast_domain::{Actor, BackupNote, Command, state::BackupFailed};
 use holdfast_log::Log;
 use holdfast_rt::{Disk, RealDisk};
-use holdfast_types::{BackupStep, DurationMs, EventId, Timestamp, limits};
+use holdfast_types::{Backoff, BackupStep, DurationMs, EventId, Timestamp, limits};
 use std::{error::Error, path::Path, sync::Arc};
 
 /// The first wait before a step of a backup that failed is tried again; doubles each time.
@@ -73,8 +73,7 @@ impl<E: Error> From<E> for StepError {
 
 /// The pause after this many failures in a row.
 pub(super) fn backoff(tries: u32, max: DurationMs) -> DurationMs {
-    let doubled = BACKUP_BACKOFF_MIN.as_ms() << tries.saturating_sub(1).min(16);
-    DurationMs::from_ms(doubled.min(max.as_ms()))
+    Backoff::new(BACKUP_BACKOFF_MIN, max).nth_wait(tries.saturating_sub(1))
 }
 
 impl Worker {

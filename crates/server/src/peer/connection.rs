@@ -17,7 +17,7 @@ use super::{
 use crate::{cluster::PEER_MESSAGE, peer::join_request::PEER_CONNECT};
 use bytes::Bytes;
 use holdfast_log::cluster::TransportError;
-use holdfast_types::{DurationMs, NodeId, limits};
+use holdfast_types::{Backoff, DurationMs, NodeId, limits};
 use parking_lot::Mutex;
 use rustls::{AlertDescription, CertificateError};
 use std::{
@@ -356,17 +356,15 @@ fn without_prefix(error: &TransportError) -> String {
 /// The pause after a failure, in which no connection is tried.
 #[derive(Default)]
 struct RetryPause {
-    length: Option<Duration>,
+    failures: u32,
     until: Option<Instant>,
     why: String,
 }
 
 impl RetryPause {
     fn begin(&mut self, why: String) {
-        let min = limits::PEER_RETRY_MIN.into();
-        let max = limits::PEER_RETRY_MAX.into();
-        let length = self.length.map_or(min, |length| (length * 2).min(max));
-        self.length = Some(length);
+        let length = Duration::from(Backoff::peer().nth_wait(self.failures));
+        self.failures = self.failures.saturating_add(1);
         self.until = Some(Instant::now() + length);
         self.why = why;
     }

@@ -14,7 +14,7 @@ use holdfast_domain::{
     webhooks::{GivenUp, WebhookCommand},
 };
 use holdfast_rt::Failpoint;
-use holdfast_types::{DurationMs, EventId, WebhookId, limits};
+use holdfast_types::{Backoff, DurationMs, EventId, WebhookId, limits};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::{task::JoinSet, time::Instant};
 use tokio_util::sync::CancellationToken;
@@ -183,8 +183,9 @@ impl Worker {
 
     /// Doubles with each attempt, with jitter.
     fn wait(&self, tries: u32) -> Duration {
-        let doubled = (1_u64 << tries.saturating_sub(1).min(16)).min(WEBHOOK_BACKOFF_FACTOR_MAX);
-        let max = self.webhooks.0.settings.again.as_ms().saturating_mul(doubled).max(1);
+        let first = self.webhooks.0.settings.again;
+        let longest = DurationMs::from_ms(first.as_ms().saturating_mul(WEBHOOK_BACKOFF_FACTOR_MAX));
+        let max = Backoff::new(first, longest).nth_wait(tries.saturating_sub(1)).as_ms().max(1);
         let min = max / 2;
         Duration::from_millis(min + (self.core.random().u128() % u128::from(max - min + 1)) as u64)
     }

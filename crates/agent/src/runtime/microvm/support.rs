@@ -7,7 +7,7 @@ use crate::runtime::{
 };
 use holdfast_agent_host::{limits::AGENT_RECONCILE, preflight};
 use holdfast_types::{
-    InstanceId,
+    Backoff, DurationMs, InstanceId,
     microvm::{MicroVm, Support},
     plan::Reason,
 };
@@ -23,7 +23,7 @@ pub(super) const KVM: &str = "/dev/kvm";
 /// The one-off instance that tries KVM.
 pub(super) const PROBE: InstanceId = InstanceId::from_u128(1);
 /// The first and the longest wait before it is repeated: the host may only have been busy.
-const PROBE_RETRY: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(3600));
+const PROBE_RETRY: Backoff = Backoff::new(DurationMs::from_secs(60), DurationMs::from_secs(3600));
 /// A test boot may take a third of the wait that would follow, and at most this. With KVM on hardware it needs under a second.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -71,16 +71,16 @@ impl Hypervisor {
 
     /// Keeps [`Self::support`] true as packages come and go, and calls `changed` after each change.
     pub(crate) async fn watch(&self, one_offs: &OneOffs, changed: impl Fn()) {
-        let mut retry = PROBE_RETRY.0;
+        let mut retry = PROBE_RETRY;
         loop {
             let (support, pause) = match self.config.support() {
                 Some(known) => (known, AGENT_RECONCILE.into()),
                 None if self.support() == Some(Support::Kvm) => (Support::Kvm, AGENT_RECONCILE.into()),
-                None => (probe(one_offs, PROBE_TIMEOUT.min(retry / 3)).await, retry),
+                None => {
+                    let pause = retry.next_wait();
+                    (probe(one_offs, PROBE_TIMEOUT.min(pause / 3)).await, pause)
+                }
             };
-            if pause == retry {
-                retry = PROBE_RETRY.1.min(retry * 2);
-            }
             if self.support.send_replace(Some(support.clone())).as_ref() != Some(&support) {
                 tracing::info!(?support, "microVMs");
                 changed();

@@ -21,6 +21,7 @@ pub(crate) use restore::restore;
 pub(crate) use snapshots::snapshot_before_release;
 
 use super::{Record, RecordError, Volume, error_text};
+use crate::metrics::NamedCount;
 use holdfast_agent_host::{
     blocking::blocking,
     tenant::{Slot, Tenant, TenantPool},
@@ -88,7 +89,7 @@ pub(crate) struct State {
 
 /// What the jobs of one volume share.
 #[derive(Default)]
-pub(crate) struct Shared {
+pub(crate) struct JobState {
     /// Held while a snapshot is taken or deleted.
     snapshots: Arc<Mutex<()>>,
     /// Notified after a hand-over's snapshot.
@@ -160,7 +161,7 @@ impl Node {
     }
 
     /// The counters of the node's jobs, for the metrics.
-    pub(super) fn counters(&self) -> Vec<(&'static str, &'static str, u64)> {
+    pub(super) fn counters(&self) -> Vec<NamedCount> {
         let Self { backups, verifications, .. } = self;
         let all = [
             ("volume_backups_total", "Volume backups, including failures.", &backups.all),
@@ -168,7 +169,7 @@ impl Node {
             ("volume_verifications_total", "Backup verifications, including failures.", &verifications.all),
             ("volume_verification_failures_total", "Verifications that failed.", &verifications.failed),
         ];
-        all.map(|(name, help, counter)| (name, help, counter.load(Relaxed))).into()
+        all.map(|(name, help, counter)| NamedCount { name, help, count: counter.load(Relaxed) }).into()
     }
 }
 

@@ -4,7 +4,7 @@
 //! future means that the clock was set back; the job is then due, which records a time of the new clock.
 
 use super::VOLUME_BACKUP_RETRY;
-use holdfast_types::{DurationMs, Timestamp, manifest::BackupPolicy, volume::VolumeReport};
+use holdfast_types::{Backoff, DurationMs, Timestamp, manifest::BackupPolicy, volume::VolumeReport};
 use serde::{Deserialize, Serialize};
 
 /// The first scheduled backup follows this long after a volume was first used, or after its interval if that is shorter.
@@ -64,8 +64,8 @@ impl Attempts {
     fn retry(&self, every: DurationMs, now: Timestamp) -> Option<DurationMs> {
         let (at, count) = self.failed?;
         let (first, longest) = VOLUME_BACKUP_RETRY;
-        let doubled = DurationMs::from_ms(first.as_ms() << count.saturating_sub(1).min(20));
-        Some(remaining(at, doubled.min(longest).min(every), now))
+        let wait = Backoff::new(first, longest.min(every)).nth_wait(count.saturating_sub(1));
+        Some(remaining(at, wait, now))
     }
 }
 

@@ -9,9 +9,9 @@ use crate::{
     volumes::{Record, Volume, attachment::runs_commands},
 };
 use holdfast_agent_host::started::Started;
-use holdfast_rt::{Backoff, Clock, SystemClock};
+use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{
-    DurationMs, InstanceId, Timestamp, limits,
+    Backoff, DurationMs, InstanceId, Timestamp, limits,
     volume::{Snapshot, Task, TaskResult},
 };
 use serde::{Deserialize, Serialize};

@@ -6,7 +6,7 @@ use holdfast_api::{ClientError, Code, Problem};
 use holdfast_client::{
     Client, Config, Document, Freshness, Platform, Remote, Settings, Snapshot, Source, Trouble,
 };
-use holdfast_types::{ClientId, DurationMs, NamespacePath, limits};
+use holdfast_types::{Backoff, ClientId, DurationMs, NamespacePath, limits};
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::PathBuf,
@@ -231,8 +231,7 @@ impl Subscription {
 impl FailedUpdate {
     /// The delay before it is retried, unless there are newer values.
     fn delay(&self) -> Duration {
-        let doubled = CONFIG_FILE_RETRY_DELAY.as_ms() << self.retries.min(16);
-        Duration::from_millis(doubled.min(limits::CONFIG_RETRY_MAX.as_ms()))
+        Backoff::new(CONFIG_FILE_RETRY_DELAY, limits::CONFIG_RETRY_MAX).nth_wait(self.retries).into()
     }
 }
 

@@ -75,9 +75,9 @@ impl DatabaseStatus {
 
 /// The handle of the loop.
 #[derive(Clone)]
-pub(in crate::cluster) struct Postgres(Arc<Shared>);
+pub(in crate::cluster) struct Postgres(Arc<SequencerState>);
 
-pub(in crate::cluster) struct Shared {
+pub(in crate::cluster) struct SequencerState {
     target: Target,
     cluster: String,
     timeout: Duration,
@@ -87,7 +87,7 @@ pub(in crate::cluster) struct Shared {
     log: Arc<MemberLog>,
     inbox: Mutex<Inbox>,
     wake: Notify,
-    seen: Mutex<Seen>,
+    seen: Mutex<DatabaseHealth>,
 }
 
 /// Requests to the loop.
@@ -100,7 +100,7 @@ struct Inbox {
 }
 
 #[derive(Default)]
-struct Seen {
+struct DatabaseHealth {
     standbys: Option<String>,
     read_error: Option<DatabaseError>,
     /// Reads may work while writes do not. It counts until a leader is confirmed.
@@ -263,7 +263,7 @@ pub(in crate::cluster) async fn run(
     started: &Started,
     stopped: oneshot::Receiver<()>,
 ) {
-    let shared = Shared {
+    let shared = SequencerState {
         target,
         cluster: start.cluster.clone(),
         timeout: (start.options.election.1 * 3).clamp(STATEMENT_TIMEOUT.0, STATEMENT_TIMEOUT.1),

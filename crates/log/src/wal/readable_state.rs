@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     Head, ReadError, Record,
-    traits::{READ_BYTES, one_read},
+    interface::{READ_BYTES, one_read},
 };
 use bytes::Bytes;
 use holdfast_rt::{Disk, DiskFile};
