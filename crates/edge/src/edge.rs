@@ -1,28 +1,7 @@
 //! Starts, runs and stops an edge.
 
-use crate::{
-    access_log::AccessLog,
-    active_table::ActiveTable,
-    body_buffer::Room,
-    certificates::{Certificates, store::Store},
-    config::Config,
-    connection_labels::Source,
-    console::Console,
-    control_link::ControlLink,
-    host_health, listener,
-    local_instances::LocalInstances,
-    meter::Meter,
-    metrics,
-    plan_follower::{self, Follower},
-    plan_store::{self, PlanStore},
-    ports::Ports,
-    request_shares::{self, Streams},
-    signal::{RaiseOnDrop, Signal},
-    state::EdgeState,
-    tcp::BACKEND_CONNECT,
-    udp,
-};
-use holdfast_rt::{ConnectionPool, Disk, OsRandom, Random, SimRandom};
+use holdfast_rt::{plan_store::OpenError, ConnectionPool, Disk, OsRandom, Random, SimRandom};
+use crate::{access_log::AccessLog, active_table::ActiveTable, body_buffer::Room, certificates::{Certificates, store::Store}, config::Config, connection_labels::Source, console::Console, control_link::ControlLink, host_health, listener, local_instances::LocalInstances, meter::Meter, metrics, plan_follower::{self, Follower}, plan_store, ports::Ports, request_shares::{self, Streams}, signal::{RaiseOnDrop, Signal}, state::EdgeState, tcp::BACKEND_CONNECT, udp};
 use holdfast_types::{Generation, limits};
 use parking_lot::Mutex;
 use std::{
@@ -49,7 +28,7 @@ pub enum StartError {
     },
     /// The stored plan cannot be read.
     #[error("cannot open the stored plan")]
-    Plan(#[from] plan_store::OpenError),
+    Plan(#[from] OpenError),
 }
 
 /// An edge that is ready to run.
@@ -76,7 +55,7 @@ impl Edge {
         disk: Arc<dyn Disk>,
         link: Option<Arc<dyn ControlLink>>,
     ) -> Result<Self, StartError> {
-        let store = PlanStore::open(Arc::clone(&disk), &config.data_dir)?;
+        let store = plan_store::open(Arc::clone(&disk), &config.data_dir)?;
         let served = Arc::<Certificates>::default();
         let certificates = Store::open(disk, &config.data_dir, Arc::clone(&served));
         raise_open_files(config.max_connections);
@@ -99,7 +78,7 @@ impl Edge {
             connections: TaskTracker::new(),
             acceptors: TaskTracker::new(),
             abort: Signal::default(),
-            ports: Ports::new(own, store.reserved().clone()),
+            ports: Ports::new(own, store.extra().clone()),
             console: Console::default(),
             tls_address,
             metrics_address: OnceLock::new(),

@@ -64,4 +64,4 @@ mod udp;
 pub use crate::config::Config;
 pub use control_link::{ControlLink, Plans};
 pub use edge::{Edge, Handle, StartError};
-pub use plan_store::OpenError;
+pub use holdfast_rt::plan_store::OpenError;

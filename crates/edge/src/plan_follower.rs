@@ -4,19 +4,10 @@
 //! connection uses an older table. A plan that cannot be stored is not applied: the stream is opened again, and the
 //! plan is sent again.
 
-use crate::{
-    connection_labels::Source,
-    control_link::ControlLink,
-    listener,
-    plan_store::{Accepted, PlanStore, Refused},
-    ports::Reserved,
-    state::EdgeState,
-    traffic::Reported,
-    udp,
-};
+use holdfast_rt::{plan_store::Refused, Transport, jittered};
+use crate::{connection_labels::Source, control_link::ControlLink, listener, plan_store::PlanStore, ports::Reserved, state::EdgeState, traffic::Reported, udp};
 use futures_util::StreamExt;
 use holdfast_api::ClientError;
-use holdfast_rt::{Transport, jittered};
 use holdfast_types::{
     Backoff, DurationMs, limits,
     manifest::RouteMode,
@@ -168,10 +159,10 @@ impl Follower {
     /// Closes the ports and names that servers have reserved since the last call, and opens those that are free again.
     async fn update_reserved(&mut self) {
         let reserved = self.reserved.borrow_and_update().clone();
-        if reserved == *self.store().reserved() {
+        if reserved == *self.store().extra() {
             return;
         }
-        if let Err(error) = self.with_store(move |store| store.reserve(reserved)).await {
+        if let Err(error) = self.with_store(move |store| store.set_extra(reserved)).await {
             tracing::warn!(%error, "the reserved ports and names cannot be stored for the next start");
         }
         if let Some(plan) = self.store().current().cloned() {
@@ -183,7 +174,7 @@ impl Follower {
     /// Stores a plan, then applies it.
     async fn accept(&mut self, plan: EdgePlan) -> Result<(), Refused> {
         let accepted = self.with_store(move |store| store.accept(plan)).await;
-        if let Accepted::New(plan) = accepted? {
+        if let Some(plan) = accepted? {
             self.apply(&plan);
             self.open_ports();
         }
@@ -208,7 +199,7 @@ impl Follower {
 
     fn activate(&self, plan: &EdgePlan) {
         self.shared.certificates.follow(plan);
-        let left_out = self.shared.active.change(plan, &self.shared.ports.reserved());
+        let left_out = self.shared.active.change(plan, &self.shared.ports.extra());
         for part in &left_out {
             tracing::error!(generation = %plan.generation, "left out of the plan: {part}");
         }

@@ -4,6 +4,7 @@
 //! clients would send their tokens to an app. The edge knows some of these ports itself, and servers send the others,
 //! and their host names.
 
+use serde::{Serialize, Deserialize};
 use holdfast_rt::Transport;
 use holdfast_types::{HostName, limits, network::IpPrefix};
 use parking_lot::Mutex;
@@ -11,7 +12,7 @@ use std::collections::BTreeSet;
 use tokio::sync::watch;
 
 /// What Holdfast itself uses, and no route gets.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reserved {
     /// Ports, of TCP and UDP.
     pub ports: BTreeSet<u16>,

@@ -16,6 +16,7 @@ mod jitter;
 #[cfg(target_os = "linux")]
 mod listeners;
 pub mod metrics;
+pub mod plan_store;
 #[cfg(target_os = "linux")]
 mod precise_timer;
 mod random;

@@ -1,11 +1,11 @@
 //! An agent that changes to another log: which plans it accepts, and what it reports to that log.
 
+use holdfast_rt::{plan_store::Refused, Fault, Random, SimDisk, SimRandom};
 use super::{
     journal::Journal,
     plan_store::{OpenError, PlanStore, Refusal},
 };
 use crate::fixtures;
-use holdfast_rt::{Fault, Random, SimDisk, SimRandom};
 use holdfast_types::{
     EventId, Generation, InstanceId, Timestamp,
     plan::{Change, NodePlan},
@@ -41,14 +41,14 @@ fn follows_new_log_after_it_adopts_current_plan() {
     let foreign = NodePlan { cluster: "new".into(), ..fixtures::plan(900, &[]) };
     for refused in [foreign, adopting(6, 4)] {
         let refusal = plans.accept(refused).expect_err("not adopted");
-        assert!(matches!(refusal, Refusal::Misfit(Misfit::OtherLog { .. })), "{refusal}");
+        assert!(matches!(refusal, Refusal::ByStore(Refused::Misfit(Misfit::OtherLog { .. }))), "{refusal}");
     }
     assert_eq!(open(&disk).expect("a good disk").held().generation, Generation::new(5));
     plans.accept(adopting(6, 5)).expect("adopted");
     let mut plans = open(&disk).expect("it is the plan of this node");
     assert_eq!(plans.held(), adopting(6, 5).name(), "after a restart too");
     let back = plans.accept(fixtures::plan(900, &[1])).expect_err("never back");
-    assert!(matches!(back, Refusal::Misfit(Misfit::OtherLog { .. })), "{back}");
+    assert!(matches!(back, Refusal::ByStore(Refused::Misfit(Misfit::OtherLog { .. }))), "{back}");
     plans.accept(adopting(7, 5)).expect("it goes on");
 }
 
@@ -58,8 +58,17 @@ fn agent_without_plan_awaits_enrolling_log_or_successor() {
     let mut plans = open(&disk).expect("an empty disk");
     assert_eq!((plans.held().cluster.as_str(), plans.held().generation), ("test", Generation::ZERO));
     let foreign = NodePlan { cluster: "new".into(), ..fixtures::plan(4, &[]) };
-    assert!(matches!(plans.accept(foreign), Err(Refusal::Misfit(Misfit::OtherLog { .. }))));
+    assert!(matches!(plans.accept(foreign), Err(Refusal::ByStore(Refused::Misfit(Misfit::OtherLog { .. })))));
     plans.accept(adopting(4, 0)).expect("adopted");
+}
+
+#[test]
+fn same_plan_from_a_new_leader_changes_nothing() {
+    let disk = SimDisk::new(1);
+    let mut plans = open(&disk).expect("an empty disk");
+    plans.accept(fixtures::plan(5, &[1])).expect("the first");
+    let again = NodePlan { epoch: holdfast_types::Epoch::new(2), ..fixtures::plan(5, &[1]) };
+    assert!(matches!(plans.accept(again), Ok(None)));
 }
 
 #[test]

@@ -1,12 +1,12 @@
 //! The stored plan and reports on a disk that loses, tears and reorders writes that were not
 //! synced, with thousands of simulated crashes.
 
+use holdfast_rt::{plan_store::Refused, Disk, Fault, Random, SimDisk, SimRandom};
 use super::{
     journal::Journal,
     plan_store::{PlanStore, Refusal},
 };
 use crate::fixtures;
-use holdfast_rt::{Disk, Fault, Random, SimDisk, SimRandom};
 use holdfast_types::{
     Generation, InstanceId, Timestamp,
     plan::{Change, Reason, Transition},
@@ -63,12 +63,12 @@ fn fm_a2_agent_plan_survives_power_loss_on_faulty_disk() {
                 offered += 1;
                 match plans.accept(sample(offered)) {
                     Ok(_) => acknowledged = Generation::new(offered),
-                    Err(Refusal::Store(_)) => break,
+                    Err(Refusal::ByStore(Refused::Store(_))) => break,
                     Err(other) => panic!("seed {seed}: {other}"),
                 }
                 let older = plans.accept(sample(offered - 1));
                 assert!(
-                    matches!(older, Err(Refusal::Misfit(Misfit::Older { .. }))) || offered == 1,
+                    matches!(older, Err(Refusal::ByStore(Refused::Misfit(Misfit::Older { .. })))) || offered == 1,
                     "seed {seed}: {older:?}"
                 );
             }

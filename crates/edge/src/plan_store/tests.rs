@@ -1,9 +1,6 @@
+use holdfast_rt::{plan_store::Refused, Fault, SimDisk, SimRandom};
+use holdfast_types::{Generation, plan_lineage::Misfit, EnvId, InstanceId, RouteId, plan::{Backend, EdgeRoute, RouteMatch}};
 use super::*;
-use holdfast_rt::{Fault, SimDisk, SimRandom};
-use holdfast_types::{
-    EnvId, InstanceId, RouteId,
-    plan::{Backend, EdgeRoute, RouteMatch},
-};
 use std::collections::BTreeMap;
 
 const DIR: &str = "/edge";
@@ -26,7 +23,7 @@ fn plan(generation: u64) -> EdgePlan {
 }
 
 fn open(disk: &SimDisk) -> Result<PlanStore, OpenError> {
-    PlanStore::open(Arc::new(disk.clone()), Path::new(DIR))
+    super::open(Arc::new(disk.clone()), Path::new(DIR))
 }
 
 /// A store on a new disk that has accepted the plan of this generation.
@@ -42,17 +39,17 @@ fn plan_persists_across_restart() {
     let disk = SimDisk::new(1);
     let mut store = open(&disk).expect("an empty disk");
     assert_eq!(store.name().generation, Generation::ZERO);
-    assert!(matches!(store.accept(plan(3)), Ok(Accepted::New(_))));
-    assert!(matches!(store.accept(plan(3)), Ok(Accepted::Same)));
+    assert!(matches!(store.accept(plan(3)), Ok(Some(_))));
+    assert!(matches!(store.accept(plan(3)), Ok(None)));
     let reserved = Reserved {
         ports: [7170].into(),
         names: ["one.example".parse().expect("a name")].into(),
         instance_sources: Some(["192.0.2.7/32".parse().expect("a network")].into()),
     };
-    store.reserve(reserved.clone()).expect("room");
+    store.set_extra(reserved.clone()).expect("room");
     let again = open(&disk).expect("a good disk");
     assert_eq!(
-        (again.current().map(|current| (**current).clone()), again.reserved()),
+        (again.current().map(|current| (**current).clone()), again.extra()),
         (Some(plan(3)), &reserved)
     );
 }
@@ -78,7 +75,7 @@ fn full_disk_rejects_new_plan_and_keeps_current() {
     assert!(matches!(store.accept(plan(2)), Err(Refused::Store(_))));
     assert_eq!(store.name().generation, Generation::new(1));
     disk.set_capacity(None);
-    assert!(matches!(store.accept(plan(2)), Ok(Accepted::New(_))), "once there is space, it goes on");
+    assert!(matches!(store.accept(plan(2)), Ok(Some(_))), "once there is space, it goes on");
     assert_eq!(open(&disk).expect("a good disk").name().generation, Generation::new(2));
 }
 
@@ -134,7 +131,7 @@ fn fm_a2_edge_plan_survives_power_loss_on_faulty_disk() {
             disk.fail_in(1 + rng.below(60), Fault::Crash);
             while disk.is_powered() {
                 offered += 1;
-                if let Ok(Accepted::New(plan)) = store.accept(plan(offered)) {
+                if let Ok(Some(plan)) = store.accept(plan(offered)) {
                     acted_on = plan.generation.get();
                 }
             }
@@ -163,7 +160,7 @@ fn follows_new_log_after_it_adopts_current_plan() {
     assert!(error.starts_with("it is from log \"there\", which has not adopted plan 5"), "{error}");
     assert!(matches!(store.accept(adopting(6, 4)), Err(Refused::Misfit(Misfit::OtherLog { .. }))));
     assert_eq!(open(&disk).expect("a good disk").name().generation, Generation::new(5));
-    assert!(matches!(store.accept(adopting(6, 5)), Ok(Accepted::New(_))));
+    assert!(matches!(store.accept(adopting(6, 5)), Ok(Some(_))));
     let mut store = open(&disk).expect("a good disk");
     assert_eq!(store.name(), adopting(6, 5).name(), "after a restart too");
     assert_eq!(store.name().event.get(), 3);
@@ -171,7 +168,7 @@ fn follows_new_log_after_it_adopts_current_plan() {
         matches!(store.accept(plan(900)), Err(Refused::Misfit(Misfit::OtherLog { .. }))),
         "and never back"
     );
-    assert!(matches!(store.accept(adopting(7, 5)), Ok(Accepted::New(_))));
+    assert!(matches!(store.accept(adopting(7, 5)), Ok(Some(_))));
 }
 
 /// Power failures while another log takes over: the stored plan is always complete, and after the edge
