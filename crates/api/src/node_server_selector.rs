@@ -12,7 +12,7 @@
 
 use crate::{
     ClientError, LeaseAnswer, ServerAddress,
-    client::{LEASE_RESPONSE_TIMEOUT, Wire},
+    client::{LEASE_RESPONSE_TIMEOUT, Wire, known_servers::KnownServers},
     routes,
 };
 use holdfast_types::{DurationMs, limits};
@@ -34,12 +34,9 @@ const NODE_PROBE_TIMEOUT: DurationMs = DurationMs::from_secs(1);
 #[derive(Debug)]
 pub(crate) struct Servers {
     home: Wire,
-    /// The other configured ones.
-    named: Vec<String>,
-    /// Those learned last.
-    learned: watch::Sender<Vec<String>>,
+    known: KnownServers,
     selection: watch::Sender<Selection>,
-    /// Derived from the node, so that nodes which lose a server spread over the others.
+    /// Derived from the node, so that nodes do not all return to `home` at once.
     spread: u8,
 }
 
@@ -76,9 +73,10 @@ impl Servers {
             Ok(address) => Ok(address.to_string()),
             Err(why) => Err(ClientError::not_sent(server, why)),
         });
+        let named = named.collect::<Result<_, _>>()?;
+        let spread = Sha256::digest(credential.as_bytes())[0];
         Ok(Self {
-            named: named.collect::<Result<_, _>>()?,
-            learned: watch::Sender::new(Vec::new()),
+            known: KnownServers::new(home.pinned_url(), named, Vec::new(), spread.into()),
             selection: watch::Sender::new(Selection {
                 wire: home.clone(),
                 refused: 0,
@@ -86,7 +84,7 @@ impl Servers {
                 failback_at: now,
                 renewed: Some(now),
             }),
-            spread: Sha256::digest(credential.as_bytes())[0],
+            spread,
             home,
         })
     }
@@ -108,20 +106,12 @@ impl Servers {
 
     /// The learned servers, as they change.
     pub(crate) fn learned(&self) -> watch::Receiver<Vec<String>> {
-        self.learned.subscribe()
+        self.known.learned()
     }
 
     /// Records the servers of the cluster.
     pub(crate) fn learn(&self, learned: &[String]) {
-        let addresses = self.home.usable(learned.iter().map(String::as_str));
-        // An empty list is not authoritative.
-        if !addresses.is_empty() {
-            self.learned.send_if_modified(|known| {
-                let is_new = *known != addresses;
-                *known = addresses;
-                is_new
-            });
-        }
+        self.known.learn(self.home.usable(learned.iter().map(String::as_str)));
     }
 
     /// Handles the result of a lease renewal: switches servers at once after a transport failure, and after repeated
@@ -147,13 +137,13 @@ impl Servers {
     /// How many refusals cause a switch. If all servers refuse, for example without a leader, frequent switches would
     /// only interrupt streams.
     fn refusal_limit(&self, switches: usize) -> u32 {
-        LEASE_REFUSALS << (switches / self.all().len()).min(3)
+        LEASE_REFUSALS << (switches / self.known.all().len()).min(3)
     }
 
     /// Switches to the next server, if there is one.
     fn switch_to_next(&self, selection: &mut Selection) -> bool {
         selection.refused = 0;
-        let all = self.all();
+        let all = self.known.all();
         let last = selection.wire.pinned_url();
         let after = all.iter().position(|server| *server == last).map_or(0, |at| at + 1);
         let mut others = all.iter().cycle().skip(after).take(all.len()).filter(|server| **server != last);
@@ -188,25 +178,7 @@ impl Servers {
 
     /// All known servers in the order of this node, beginning with the current one.
     pub(crate) fn all_from_current(&self) -> Vec<String> {
-        let mut all = self.all();
-        let current = self.current().pinned_url();
-        let begin = all.iter().position(|server| *server == current).unwrap_or(0);
-        all.rotate_left(begin);
-        all
-    }
-
-    /// All known servers in the order of this node.
-    fn all(&self) -> Vec<String> {
-        let learned = self.learned.borrow().clone();
-        let begin = usize::from(self.spread) % learned.len().max(1);
-        let learned = learned.iter().cycle().skip(begin).take(learned.len());
-        let mut all = vec![self.home.pinned_url()];
-        for server in self.named.iter().chain(learned) {
-            if !all.contains(server) {
-                all.push(server.clone());
-            }
-        }
-        all
+        self.known.all_from(&self.current().pinned_url())
     }
 
     /// How long to wait before checking `home`.

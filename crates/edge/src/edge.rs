@@ -1,7 +1,28 @@
 //! Starts, runs and stops an edge.
 
-use holdfast_rt::{plan_store::OpenError, ConnectionPool, Disk, OsRandom, Random, SimRandom};
-use crate::{access_log::AccessLog, active_table::ActiveTable, body_buffer::Room, certificates::{Certificates, store::Store}, config::Config, connection_labels::Source, console::Console, control_link::ControlLink, host_health, listener, local_instances::LocalInstances, meter::Meter, metrics, plan_follower::{self, Follower}, plan_store, ports::Ports, request_shares::{self, Streams}, signal::{RaiseOnDrop, Signal}, state::EdgeState, tcp::BACKEND_CONNECT, udp};
+use crate::{
+    access_log::AccessLog,
+    active_table::ActiveTable,
+    body_buffer::Room,
+    certificates::{Certificates, store::Store},
+    config::Config,
+    connection_labels::Source,
+    console::Console,
+    control_link::ControlLink,
+    host_health, listener,
+    local_instances::LocalInstances,
+    meter::Meter,
+    metrics,
+    plan_follower::{self, Follower},
+    plan_store,
+    ports::Ports,
+    request_shares::{self, Streams},
+    signal::{RaiseOnDrop, Signal},
+    state::EdgeState,
+    tcp::BACKEND_CONNECT,
+    udp,
+};
+use holdfast_rt::{ConnectionPool, Disk, OsRandom, Random, SimRandom, plan_store::OpenError};
 use holdfast_types::{Generation, limits};
 use parking_lot::Mutex;
 use std::{

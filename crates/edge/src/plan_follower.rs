@@ -4,10 +4,13 @@
 //! connection uses an older table. A plan that cannot be stored is not applied: the stream is opened again, and the
 //! plan is sent again.
 
-use holdfast_rt::{plan_store::Refused, Transport, jittered};
-use crate::{connection_labels::Source, control_link::ControlLink, listener, plan_store::PlanStore, ports::Reserved, state::EdgeState, traffic::Reported, udp};
+use crate::{
+    connection_labels::Source, control_link::ControlLink, listener, plan_store::PlanStore, ports::Reserved,
+    state::EdgeState, traffic::Reported, udp,
+};
 use futures_util::StreamExt;
 use holdfast_api::ClientError;
+use holdfast_rt::{Transport, jittered, plan_store::Refused};
 use holdfast_types::{
     Backoff, DurationMs, limits,
     manifest::RouteMode,

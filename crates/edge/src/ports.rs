@@ -4,10 +4,10 @@
 //! clients would send their tokens to an app. The edge knows some of these ports itself, and servers send the others,
 //! and their host names.
 
-use serde::{Serialize, Deserialize};
 use holdfast_rt::Transport;
 use holdfast_types::{HostName, limits, network::IpPrefix};
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use tokio::sync::watch;
 

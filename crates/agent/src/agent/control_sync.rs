@@ -1,12 +1,12 @@
 //! Communication with the control plane: plans and log requests come in, leases and reports go out.
 
-use holdfast_rt::{plan_store::Refused, Clock, SystemClock, jittered};
 use super::AgentState;
 use crate::{exec_sessions::Sessions, metrics::add_one, state::plan_store::Refusal};
 use futures_util::StreamExt;
 use holdfast_agent_host::tenant::TenantPool;
 use holdfast_agent_logs as logs;
 use holdfast_api::{LogsAsk, NodeMessage, RemoteLogsAsk, exec::Ask};
+use holdfast_rt::{Clock, SystemClock, jittered, plan_store::Refused};
 use holdfast_types::{
     Backoff, DurationMs, VolumeId, limits,
     plan::{Lease, Listening, NodePlan, NodeRole, StoredImages},

@@ -1,11 +1,11 @@
 //! An agent that changes to another log: which plans it accepts, and what it reports to that log.
 
-use holdfast_rt::{plan_store::Refused, Fault, Random, SimDisk, SimRandom};
 use super::{
     journal::Journal,
     plan_store::{OpenError, PlanStore, Refusal},
 };
 use crate::fixtures;
+use holdfast_rt::{Fault, Random, SimDisk, SimRandom, plan_store::Refused};
 use holdfast_types::{
     EventId, Generation, InstanceId, Timestamp,
     plan::{Change, NodePlan},

@@ -1,12 +1,12 @@
 //! The stored plan and reports on a disk that loses, tears and reorders writes that were not
 //! synced, with thousands of simulated crashes.
 
-use holdfast_rt::{plan_store::Refused, Disk, Fault, Random, SimDisk, SimRandom};
 use super::{
     journal::Journal,
     plan_store::{PlanStore, Refusal},
 };
 use crate::fixtures;
+use holdfast_rt::{Disk, Fault, Random, SimDisk, SimRandom, plan_store::Refused};
 use holdfast_types::{
     Generation, InstanceId, Timestamp,
     plan::{Change, Reason, Transition},
@@ -68,7 +68,8 @@ fn fm_a2_agent_plan_survives_power_loss_on_faulty_disk() {
                 }
                 let older = plans.accept(sample(offered - 1));
                 assert!(
-                    matches!(older, Err(Refusal::ByStore(Refused::Misfit(Misfit::Older { .. })))) || offered == 1,
+                    matches!(older, Err(Refusal::ByStore(Refused::Misfit(Misfit::Older { .. }))))
+                        || offered == 1,
                     "seed {seed}: {older:?}"
                 );
             }

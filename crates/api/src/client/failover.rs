@@ -5,7 +5,7 @@
 //! - a client stays with the server that it has found, because uploads, sessions and confirmations exist on one only.
 //! - addresses are probed side by side, so those that drop packets do not add up their timeouts.
 
-use super::{Client, ClientError, Wire};
+use super::{Client, ClientError, Wire, known_servers::KnownServers};
 use crate::{ServerAddress, routes, server_address::is_loopback};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use holdfast_types::limits;
@@ -24,10 +24,9 @@ pub(super) const DOWNLOAD: &str = "holdfast-download";
 
 /// The servers that a client may go on to.
 pub(super) struct Failover {
-    /// Those that it was given, its own first.
-    named: Vec<String>,
-    /// Those that the cluster has announced; none if the client does not ask for them.
-    learned: Mutex<Option<Vec<String>>>,
+    known: KnownServers,
+    /// Whether requests ask the cluster to announce its servers.
+    is_learning: bool,
     current: Mutex<Wire>,
     /// Whether any server answered the probes before the first request.
     is_reachable: OnceCell<bool>,
@@ -53,12 +52,13 @@ impl Client {
 
     /// The servers that the cluster has announced, if this client asks for them.
     pub fn learned(&self) -> Option<Vec<String>> {
-        lock(&self.wire.failover.as_ref()?.learned).clone()
+        let failover = self.wire.failover.as_ref().filter(|failover| failover.is_learning)?;
+        Some(failover.known.learned().borrow().clone())
     }
 
     /// A client for each server that this one may go on to.
     pub(crate) fn alternatives(&self) -> Vec<Self> {
-        let all = self.wire.failover.as_ref().map(|failover| failover.all()).unwrap_or_default();
+        let all = self.wire.failover.as_ref().map(|failover| failover.known.all()).unwrap_or_default();
         let wires = all.iter().filter_map(|server| self.wire.at(server).ok());
         wires.map(|wire| Self { wire, at_least: self.at_least }).collect()
     }
@@ -68,8 +68,8 @@ impl Wire {
     /// See [`Client::with_failover`].
     pub(crate) fn with_failover(self, others: &[String], learned: Option<Vec<String>>) -> Self {
         let failover = Failover {
-            named: std::iter::once(self.pinned_url()).chain(others.iter().cloned()).collect(),
-            learned: Mutex::new(learned),
+            is_learning: learned.is_some(),
+            known: KnownServers::new(self.pinned_url(), others.to_vec(), learned.unwrap_or_default(), 0),
             current: Mutex::new(self.current()),
             is_reachable: OnceCell::new(),
         };
@@ -155,12 +155,12 @@ impl Failover {
     /// Sends a request that was made for `first` to the current server, or else to another.
     pub(super) async fn send(&self, first: &Wire, request: RequestBuilder) -> Result<Response, ClientError> {
         let mut request = request.build().map_err(|error| first.failed(&error))?;
-        if lock(&self.learned).is_some() {
+        if self.is_learning {
             request.headers_mut().insert(routes::HOLDFAST_SERVERS, HeaderValue::from_static("?"));
         }
         // A body that is streamed cannot be sent again. Otherwise a server of this machine needs no probe: it fails at once.
         let spare = request.try_clone();
-        let all = self.all();
+        let all = self.known.all();
         let needs_probe = all.len() > 1 && (spare.is_none() || !first.is_loopback());
         let is_first = !self.is_reachable.initialized();
         let check = async { !needs_probe || self.select(first, &all).await };
@@ -178,13 +178,9 @@ impl Failover {
         }
         let response = answer?;
         if let Some(announced) = response.headers().get(routes::HOLDFAST_SERVERS)
-            && let Some(learned) = lock(&self.learned).as_mut()
+            && self.is_learning
         {
-            let usable = first.usable(announced.to_str().unwrap_or_default().split(','));
-            // An empty list is not authoritative.
-            if !usable.is_empty() {
-                *learned = usable;
-            }
+            self.known.learn(first.usable(announced.to_str().unwrap_or_default().split(',')));
         }
         Ok(response)
     }
@@ -195,11 +191,5 @@ impl Failover {
         let Some(found) = first.first_ready(servers, wait).await else { return false };
         *lock(&self.current) = found;
         true
-    }
-
-    fn all(&self) -> Vec<String> {
-        let mut all = self.named.clone();
-        all.extend(lock(&self.learned).iter().flatten().filter(|it| !self.named.contains(it)).cloned());
-        all
     }
 }

@@ -11,6 +11,7 @@ mod events;
 mod exec;
 mod failover;
 pub(crate) mod image_push;
+pub(crate) mod known_servers;
 mod logs;
 pub(crate) mod session;
 mod streams;

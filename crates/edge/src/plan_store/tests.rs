@@ -1,6 +1,10 @@
-use holdfast_rt::{plan_store::Refused, Fault, SimDisk, SimRandom};
-use holdfast_types::{Generation, plan_lineage::Misfit, EnvId, InstanceId, RouteId, plan::{Backend, EdgeRoute, RouteMatch}};
 use super::*;
+use holdfast_rt::{Fault, SimDisk, SimRandom, plan_store::Refused};
+use holdfast_types::{
+    EnvId, Generation, InstanceId, RouteId,
+    plan::{Backend, EdgeRoute, RouteMatch},
+    plan_lineage::Misfit,
+};
 use std::collections::BTreeMap;
 
 const DIR: &str = "/edge";
