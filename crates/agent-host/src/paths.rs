@@ -112,7 +112,7 @@ pub struct InstancePaths {
     pub exit: PathBuf,
     /// Mount point of the root file system.
     pub root: PathBuf,
-    /// Mount point of the tmpfs with its secrets and files; see `runtime/files.rs`.
+    /// Mount point of the tmpfs with its secrets and files; see `crates/agent/src/runtime/files.rs`.
     pub secrets: PathBuf,
     /// Has the mount points of subdirectories of shared volumes until the container exists.
     pub subdirs: PathBuf,
@@ -126,7 +126,7 @@ pub struct InstancePaths {
     pub log: PathBuf,
     /// The file that `conmon` writes to next; `conmon` defines its name.
     pub log_next: PathBuf,
-    /// All output; see `logs/store.rs`.
+    /// All output; see `crates/agent-logs/src/store.rs`.
     pub logs: PathBuf,
 }
 

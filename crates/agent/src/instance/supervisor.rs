@@ -14,9 +14,9 @@
 //! It needs no control plane. It reports to the journal. What it must know after a restart of the agent is in the
 //! journal and on the machine.
 //!
-//! A run of a task shares the start and the collection, and is never started again: see [`once`].
+//! A run of a task shares the start and the collection, and is never started again: see [`task_run`].
 
-mod once;
+mod task_run;
 
 use super::{
     reconciler::{Goal, Presence},

@@ -19,11 +19,13 @@ use super::{
     orphans::{self, DAEMONIZE_DETECTION_WINDOW, Survivors},
     scratch,
     session::{self, Session},
-    shares::Shares,
     spec::{self, SpecInput},
     user::{self, Identity},
 };
-use crate::runtime::secrets_file::{self, SecretsFile};
+use crate::runtime::{
+    disk_and_pid_shares::Shares,
+    secrets_file::{self, SecretsFile},
+};
 use async_trait::async_trait;
 use holdfast_agent_host::{
     cgroup::{self, Cgroups},

@@ -1,11 +1,11 @@
 //! Backups: a temporary snapshot is copied to the volume's repository, and old backups are removed from it.
 
 use super::{
-    BACKGROUND, Failed, background, blocking, earlier, finish, progress, retention,
+    BACKGROUND, Failed, background, blocking, finish, progress, retention,
     schedule::{NOW, remaining},
     snapshots, store,
 };
-use crate::volumes::{Record, RecordError, Volume};
+use crate::volumes::{Record, RecordError, Volume, jobs::inherited_backups};
 use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{
     DurationMs, Timestamp,
@@ -185,7 +185,7 @@ pub(super) async fn run(
     if let Some(pruned) = prune(volume, &repository).await.filter(|_| !cancel.is_cancelled()) {
         record_prune(volume, pruned, warning).await?;
     }
-    if cancel.is_cancelled() { Ok(()) } else { earlier::prune(volume, cancel).await }
+    if cancel.is_cancelled() { Ok(()) } else { inherited_backups::prune(volume, cancel).await }
 }
 
 /// Records which backups were forgotten. `warning` is what remains to be said of the backup if the prune succeeded.

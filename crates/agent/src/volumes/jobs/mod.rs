@@ -9,7 +9,7 @@
 //! done when its result is in the record; one that a crash has interrupted runs again.
 
 mod backup;
-mod earlier;
+mod inherited_backups;
 mod restore;
 mod retention;
 mod schedule;
