@@ -1,6 +1,6 @@
 //! Whose a backup is, as far as a key can tell.
 
-use crate::key::{Key, KeyId};
+use crate::key::KeyId;
 use std::fmt;
 
 /// The cluster or key that a backup belongs to.

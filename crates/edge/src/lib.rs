@@ -61,7 +61,7 @@ mod traffic;
 mod trusted_proxies;
 mod udp;
 
-pub use crate::config::Config;
+pub use config::Config;
 pub use control_link::{ControlLink, Plans};
 pub use edge::{Edge, Handle, StartError};
 pub use holdfast_rt::plan_store::OpenError;

@@ -23,15 +23,12 @@ mod interface;
 mod memory;
 pub mod wal;
 
-pub use crate::{
-    entry::Head,
-    interface::{
-        AppendError, AppendFuture, Appended, Authority, Batch, Log, Pending, ReadError, Record,
-        SnapshotError, SnapshotWriter,
-    },
+pub use crate::interface::{
+    AppendError, AppendFuture, Appended, Authority, Batch, Log, Pending, ReadError, Record, SnapshotError,
+    SnapshotWriter,
 };
 pub use cluster_time::Clocks;
-pub use entry::{Chain, EntryHeader, Kind};
+pub use entry::{Chain, EntryHeader, Head, Kind};
 pub use memory::MemoryLog;
 
 // Limits that tests and benchmarks go by.

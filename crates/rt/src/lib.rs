@@ -50,8 +50,7 @@ pub use sim_disk::{Fault, SimDisk};
 pub use sim_tasks::{Process, SimTasks};
 pub use slot::{Fallback, Loaded, Slot, SlotError};
 pub use tasks::{JoinHandle, TaskGone, block_on, blocking, spawn, yield_now};
-pub use threads::SimTaskSpawner;
-pub use threads::{Spawner, Task, TaskHandle, ThreadSpawner, lower_priority};
+pub use threads::{SimTaskSpawner, Spawner, Task, TaskHandle, ThreadSpawner, lower_priority};
 
 // Limits that tests and benchmarks go by.
 pub use clock::CLOCK_BOOT_GRACE_PERIOD;
