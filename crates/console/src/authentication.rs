@@ -15,7 +15,7 @@ use axum::{
     response::Response,
 };
 use holdfast_api::{Code, Whoami, routes};
-use holdfast_server::browser::{Browser, FormOutcome, UNATTENDED, connection_of};
+use holdfast_server_http::browser::{Browser, FormOutcome, UNATTENDED, connection_of};
 use std::sync::Mutex;
 
 impl FromRequestParts<Console> for PageContext {

@@ -8,7 +8,7 @@ use crate::{
 };
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use holdfast_api::Problem;
-use holdfast_server::browser::may;
+use holdfast_server_http::browser::may;
 use maud::{Markup, html};
 use sha2::{Digest as _, Sha256};
 
@@ -237,7 +237,7 @@ fn log_in_again(page: &PageContext, action: &Action) -> Markup {
         p {
             a id={ (action.key) "-login" } href={ "/login?" (query(&[("to", &to), ("why", &why)])) }
                 target=[page.entered(action).map(|_| "_blank")] { "Log in again" }
-            " to do this. It is then allowed for " (components::span(holdfast_server::REAUTHENTICATION_TTL.as_ms())) "."
+            " to do this. It is then allowed for " (components::span(holdfast_server_http::sessions::REAUTHENTICATION_TTL.as_ms())) "."
         }
     }
 }

@@ -153,7 +153,7 @@ impl PageContext {
     }
 
     fn visible(&self, pages: &'static [MenuPage]) -> impl Iterator<Item = &'static MenuPage> {
-        pages.iter().filter(|page| holdfast_server::browser::may(&self.user.roles, &page.reads))
+        pages.iter().filter(|page| holdfast_server_http::browser::may(&self.user.roles, &page.reads))
     }
 
     /// Path, title and menu entry of each page that the user can see.

@@ -36,7 +36,7 @@ use axum::{
     middleware,
     routing::{get, post},
 };
-use holdfast_server::{Http, browser::audit_forms};
+use holdfast_server_http::{Http, browser::audit_forms};
 
 // Limits that tests and benchmarks go by.
 pub use form_fields::FORM_BODY;

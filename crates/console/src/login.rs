@@ -21,7 +21,7 @@ use axum::{
 };
 use holdfast_api::{Code, LoginAnswer, Problem, Whoami, routes};
 use holdfast_domain::Actor;
-use holdfast_server::browser::{
+use holdfast_server_http::browser::{
     Browser, Callback, FormOutcome, ProviderLogin, SEC_FETCH_SITE, Secrets, token_of,
 };
 use maud::html;
@@ -87,7 +87,7 @@ pub(crate) async fn show(
 
 /// The login page. Its forms keep the CSRF token of the request, so that they replace its session.
 fn form(console: &Console, headers: &HeaderMap, to: &str, why: &str, problem: Option<&Problem>) -> Response {
-    let providers = ProviderLogin::titles(&console.http);
+    let providers = ProviderLogin::titles(&console.http.auth);
     let content = html! {
         h1 { "Log in" }
         @if !why.is_empty() { p { (why) } }
@@ -215,7 +215,7 @@ pub(crate) async fn begin(
     headers: HeaderMap,
     connection: Extensions,
 ) -> Response {
-    let login = ProviderLogin { http: &console.http, headers: &headers, connection: &connection };
+    let login = ProviderLogin { auth: &console.http.auth, headers: &headers, connection: &connection };
     let to = PageUrl::new(&uri.to_string()).param("to");
     match login.begin(&provider, local_page(&to).to_owned()).await {
         Ok(redirect) => {
@@ -234,7 +234,7 @@ pub(crate) async fn finish(
     headers: HeaderMap,
     connection: Extensions,
 ) -> Response {
-    let login = ProviderLogin { http: &console.http, headers: &headers, connection: &connection };
+    let login = ProviderLogin { auth: &console.http.auth, headers: &headers, connection: &connection };
     let callback = callback.map(|Query(callback)| callback).unwrap_or_default();
     let (opened, cookie) = login.finish(&provider, &callback).await;
     let response = match opened {

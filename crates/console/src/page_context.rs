@@ -18,7 +18,7 @@ use holdfast_api::{
     routes,
 };
 use holdfast_domain::Actor;
-use holdfast_server::browser::{UNATTENDED, connection_of};
+use holdfast_server_http::browser::{UNATTENDED, connection_of};
 use holdfast_types::{EventId, Name, RequestId, Timestamp, limits};
 use maud::Markup;
 use serde::de::DeserializeOwned;
@@ -273,12 +273,12 @@ impl PageContext {
 
     /// Whether the user's role has access. The API decides; this only hides what it would refuse.
     pub(crate) fn may<I, O>(&self, operation: &Operation<I, O>) -> bool {
-        holdfast_server::browser::may(&self.user.roles, &operation.declared())
+        holdfast_server_http::browser::may(&self.user.roles, &operation.declared())
     }
 
     /// The roles that the user can grant, the one with the fewest permissions first.
     pub(crate) fn grantable_roles(&self) -> impl Iterator<Item = (String, String)> {
-        let roles = holdfast_server::browser::given_by(self.user.role).into_iter().rev();
+        let roles = holdfast_server_http::browser::given_by(self.user.role).into_iter().rev();
         roles.map(|role| (role.to_string(), role.to_string()))
     }
 

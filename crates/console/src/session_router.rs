@@ -9,7 +9,7 @@ use axum::{
     routing::any,
 };
 use holdfast_api::{Code, Problem, routes};
-use holdfast_server::browser::connection_of;
+use holdfast_server_http::browser::connection_of;
 use tower::ServiceExt;
 
 /// Serves the routes of the console below the prefix.

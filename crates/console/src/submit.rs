@@ -17,7 +17,7 @@ use axum::{
     response::Response,
 };
 use holdfast_api::{Code, ConfirmedBy, Outcome, Problem, routes};
-use holdfast_server::browser::{Browser, FormOutcome, read_form};
+use holdfast_server_http::browser::{Browser, FormOutcome, read_form};
 use holdfast_types::ValueKind;
 use serde_json::Value;
 

@@ -1,76 +1,30 @@
-//! The control plane: one writer over the log, reconcilers that drive towards what is declared,
-//! and HTTP for people, programs and nodes.
+//! The control plane, put together from its crates:
 //!
-//! Start reading at [`Sequencer`] (decides), go on to [`Core`] (makes it durable and visible), then
-//! `reconcile` (what happens by itself) and `http` (who may ask for what).
+//! ```text
+//!   resources-apps  resources-cluster  resources-config  resources-org     the handlers
+//!   server-http                                                            who may ask for what
+//!   server-cluster                                                         other members
+//!   server-storage  server-services                                        files and workers beside the log
+//!   server-core                                                            the log's writer, state, reconcilers
+//! ```
+//!
+//! [`Server`] starts and stops it. This crate also exports what the command line and the tests use of the others.
 
-pub mod acme;
-mod audit;
-pub mod backups;
-mod bearer_secret;
-pub mod browser;
-pub mod cluster;
-mod config;
 mod console_host;
-mod core;
-pub mod encryption;
-#[cfg(test)]
-mod fixtures;
-pub mod graphs;
-mod heartbeats;
-mod http;
-mod images;
-pub mod peer;
-mod resources;
-mod roles;
+pub mod recovery;
 mod router;
 mod server;
-mod text;
-pub mod webhooks;
 
-pub use crate::core::{
-    Answer, Clocks, Core, Driver, NotVisible, RebuildResult, StartError,
-    sequencer::{Decided, Proposal, Sequencer},
-};
-pub use audit::{Audit, Ended, Entry, Journal, JournalError, LogPosition, Note, Recorder, Verified};
-pub use bearer_secret::Secret;
-pub use heartbeats::Heartbeats;
-pub use http::{
-    Http, Listener, Options, Pages,
-    image_resolver::{ImageQuery, Images, Resolving},
-    openapi::openapi,
-    permissions::access,
-    serve::{Transport, serve, serve_with},
-    sessions::{REAUTHENTICATION_TTL, SESSION_IDLE, SESSION_TTL, providers},
-};
-pub use images::Store as ImageStore;
+pub use holdfast_server_cluster::{self as cluster, peer};
+pub use holdfast_server_core::encryption;
+pub use holdfast_server_http::browser;
+pub use holdfast_server_services::{acme, webhooks};
+pub use holdfast_server_storage::{backups, graphs};
+pub use holdfast_server_core::{Answer, Clocks, Core, Driver, NotVisible, RebuildResult, StartError, Decided, Proposal, Sequencer, Secret, heartbeats::Heartbeats, truncated, CLOCK_STABLE_PERIOD, COMMAND_QUEUE, STALE_AFTER};
+pub use holdfast_server_storage::{audit::{Audit, Ended, Entry, Journal, JournalError, LogPosition, Note, Recorder, Verified, FLOOD_LINES, FLOOD_WINDOW}, images::Store as ImageStore};
+pub use holdfast_server_http::{Http, Listener, Options, Pages, image_resolver::{ImageQuery, Images, Resolving}, openapi::openapi, permissions::access, serve::{Transport, serve, serve_with, SERVER_CONNECTIONS, SERVER_RESERVED_FDS}, sessions::{REAUTHENTICATION_TTL, SESSION_IDLE, SESSION_TTL, providers, SESSIONS_PER_PRINCIPAL_MAX, oidc::{OIDC_LOGIN_TIMEOUT, PROVIDER_CACHE_TTL, PROVIDER_PENDING_LOGINS_MAX, PROVIDER_WAIT}}, NODE_STREAMS, STREAMS, rate_limit::{LOGIN_FAILURES, LOGIN_FAILURES_PER_NAME, LOGIN_WINDOW}};
 pub use router::router;
 pub use server::{Config, Initialised, Server, ServerError, address_of, init};
-pub use text::truncated;
+pub use holdfast_server_cluster::{peer::{PEER_MESSAGE, API_CERTIFICATE_TTL, PEER_CHUNK_BYTES, PEER_HELLO_BYTES, PEER_REQUESTS}, announcement_limit::{OVERLAY_ANNOUNCE_BURST, OVERLAY_ANNOUNCE_INTERVAL}};
+pub use holdfast_server_services::webhooks::WEBHOOK_ATTEMPTS_MAX;
 
-// Limits that tests and benchmarks go by.
-pub use audit::FLOOD_LINES;
-pub use audit::FLOOD_WINDOW;
-pub use cluster::PEER_MESSAGE;
-pub use core::CLOCK_STABLE_PERIOD;
-pub use core::COMMAND_QUEUE;
-pub use http::NODE_STREAMS;
-pub use http::STREAMS;
-pub use http::layers::forwarding::STALE_AFTER;
-pub use http::layers::rate_limit::LOGIN_FAILURES;
-pub use http::layers::rate_limit::LOGIN_FAILURES_PER_NAME;
-pub use http::layers::rate_limit::LOGIN_WINDOW;
-pub use http::layers::rate_limit::OVERLAY_ANNOUNCE_BURST;
-pub use http::layers::rate_limit::OVERLAY_ANNOUNCE_INTERVAL;
-pub use http::serve::SERVER_CONNECTIONS;
-pub use http::serve::SERVER_RESERVED_FDS;
-pub use http::sessions::SESSIONS_PER_PRINCIPAL_MAX;
-pub use http::sessions::oidc::OIDC_LOGIN_TIMEOUT;
-pub use http::sessions::oidc::PROVIDER_CACHE_TTL;
-pub use http::sessions::oidc::PROVIDER_PENDING_LOGINS_MAX;
-pub use http::sessions::oidc::PROVIDER_WAIT;
-pub use peer::API_CERTIFICATE_TTL;
-pub use peer::PEER_CHUNK_BYTES;
-pub use peer::PEER_HELLO_BYTES;
-pub use peer::PEER_REQUESTS;
-pub use webhooks::WEBHOOK_ATTEMPTS_MAX;

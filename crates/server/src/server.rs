@@ -1,20 +1,12 @@
 //! Starts and stops a server: the cluster member with its log, the core, the reconcilers and HTTP.
 
-use crate::{
-    acme::Acme,
-    audit::Audit,
-    backups::{self, Backups},
-    bearer_secret::Secret,
-    cluster::{Cluster, OpenError, RepairProgress, Services, Settings},
-    console_host,
-    core::{Answer, Core, StartError, reconciler},
-    encryption::{Keyring, Source},
-    graphs::Graphs,
-    http::{self, Listener, serve::Transport, sessions::providers},
-    images::{PushedImages, Store},
-    peer::{ApiCertificates, CaError, Identity, host_of},
-    webhooks::{self, Webhooks},
-};
+use futures_util::future::BoxFuture;
+use holdfast_server_http::{Pages, Options, Listener, serve::{self, Transport}, sessions::providers, can_have_socket, repair_mode};
+use holdfast_server_cluster::{ServeApi, Cluster, OpenError, RepairProgress, Services, Settings, peer::{ApiCertificates, CaError, Identity, host_of}};
+use holdfast_server_services::{acme::Acme, webhooks::{self, Webhooks}};
+use holdfast_server_storage::{audit::Audit, backups::{self, Backups}, graphs::Graphs, images::Store};
+use holdfast_server_core::{Secret, Answer, Core, StartError, reconciler, encryption::{Keyring, Source}};
+use crate::console_host;
 use holdfast_api::{Fingerprint, ServerAddress};
 use holdfast_domain::{Actor, ClusterCommand, Command, NewToken};
 use holdfast_egress::Policy;
@@ -22,11 +14,7 @@ use holdfast_log::Log;
 use holdfast_oci::Registries;
 use holdfast_rt::{Clock, Disk, OsRandom, Random, RealDisk, SystemClock};
 use holdfast_types::{DurationMs, HostName, Name, NodeId, PortRange, Timestamp};
-use std::{
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr}, path::{Path, PathBuf}, sync::Arc};
 use tokio::{net::TcpListener, runtime::Handle, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
@@ -65,7 +53,7 @@ pub struct Config {
     /// The source of the master key; by default a file in the data directory.
     pub master_key: Option<Source>,
     /// The web console, if enabled.
-    pub console: Option<http::Pages>,
+    pub console: Option<Pages>,
 }
 
 impl Config {
@@ -177,12 +165,13 @@ impl Server {
         Self::start_unless(config, CancellationToken::new()).await
     }
 
-    /// The same, but can be stopped: repairing a damaged log from other members may take long. Meanwhile HTTP reports
+    /// Starts a server unless `stop` is cancelled: repairing a damaged log may take long. Meanwhile HTTP reports
     /// the progress.
     ///
     /// # Errors
     /// As [`Self::start`]; or it was stopped.
-    pub async fn start_unless(config: Config, stop: CancellationToken) -> Result<Self, ServerError> {
+    pub fn start_unless(config: Config, stop: CancellationToken) -> BoxFuture<'static, Result<Self, ServerError>> {
+Box::pin(async move {
         // Bound first, so that no log is initialised by a server that cannot be reached.
         let listen_error = |source| ServerError::Listen { address: config.listen, source };
         let port = TcpListener::bind(config.listen).await.map_err(listen_error)?;
@@ -216,6 +205,7 @@ impl Server {
                 Err(error)
             }
         }
+    })
     }
 
     /// The address of the HTTP API.
@@ -223,7 +213,7 @@ impl Server {
         self.address
     }
 
-    /// Its URL with the fingerprint, as clients need it.
+    /// The server's URL with its fingerprint, as clients need it.
     pub fn url(&self) -> String {
         url(self.address, self.tls.as_ref().map(|(_, pin)| *pin))
     }
@@ -258,18 +248,19 @@ impl Server {
     ///
     /// # Errors
     /// A background task ended unexpectedly; all others are stopped then.
-    pub async fn run(mut self, shutdown: CancellationToken) -> Result<(), ServerError> {
+    pub fn run(mut self, shutdown: CancellationToken) -> BoxFuture<'static, Result<(), ServerError>> {
+Box::pin(async move {
         let stop = shutdown.child_token();
         let mut parts = JoinSet::new();
         reconciler::spawn_all(&mut parts, &self.core, &stop);
         let (audit, recording) = record(&self.cluster, &self.core);
         let (certificates, pin) = self.tls.unzip();
-        let pin = pin.filter(|_| !http::can_have_socket(self.address));
+        let pin = pin.filter(|_| !can_have_socket(self.address));
         let names = self.config.names();
         let webhooks = Webhooks::new(self.config.webhooks, self.config.egress.clone());
         let images = Store::open(self.cluster.data_dir().join("registry"));
         let graphs = Graphs::new(self.cluster.data_dir().join("graphs"));
-        let options = http::Options {
+        let options = Options {
             graphs: graphs.clone(),
             image_store: Some(images.clone()),
             cluster: Some(self.cluster.clone()),
@@ -282,7 +273,7 @@ impl Server {
             egress: self.config.egress,
             registries: self.config.registries,
             console: self.config.console,
-            ..http::Options::default()
+            ..Options::default()
         };
         let core = self.core;
         let cluster = self.cluster;
@@ -291,24 +282,24 @@ impl Server {
         let host = self.config.console_host;
         let tls = certificates.clone();
         parts.spawn(console_host::run(core.clone(), host, tls, stop.clone()));
-        let router = crate::router(core.clone(), options);
+        let router = crate::router::router(core.clone(), options);
         let backups = self.config.backups.map(Backups::new);
         if let Some(backups) = backups.clone() {
             let log = Arc::new(cluster.log().clone());
             let dir = cluster.data_dir().join("log");
             parts.spawn(backups.run(core.clone(), log, dir, images.clone(), stop.clone()));
         }
-        let pushed = PushedImages { store: images.clone(), cluster: Some(cluster.clone()) };
+        let pushed = cluster.pushed_images(images.clone());
         parts.spawn(pushed.run(core.clone(), stop.clone()));
-        parts.spawn(graphs.clone().run(core.clone(), cluster.clone(), stop.clone()));
+        parts.spawn(graphs.clone().run(core.clone(), Arc::new(cluster.clone()), stop.clone()));
         let services =
             Services { core: core.clone(), router: router.clone(), audit, backups, images, graphs };
-        cluster.spawn_listeners(&mut parts, certificates.clone(), &router, &stop, &self.stop_peers);
+        cluster.spawn_listeners(&mut parts, certificates.clone().map(|it| serve_api(it, router.clone())), &stop, &self.stop_peers);
         cluster.start_services(services);
         spawn_member(&mut parts, &cluster, &core, names, &stop);
         parts.spawn(cluster.clone().keep_api_addresses(core.clone(), self.address, pin, stop.clone()));
         let transport = transport(self.address, certificates);
-        parts.spawn(http::serve::serve_with(self.listener, transport, router, stop.clone()));
+        parts.spawn(serve::serve_with(self.listener, transport, router, stop.clone()));
         let ended = tokio::select! {
             biased;
             () = shutdown.cancelled() => None,
@@ -330,6 +321,7 @@ impl Server {
         let Some((part, ended)) = ended else { return Ok(()) };
         let why = ended.err().map_or("no shutdown was requested".to_owned(), |error| error.to_string());
         Err(ServerError::Ended { part, why })
+    })
     }
 }
 
@@ -388,6 +380,14 @@ fn api_tls(
     }
 }
 
+/// Serves the API with TLS on a port that is opened while the server runs.
+fn serve_api(certificates: ApiCertificates, router: axum::Router) -> ServeApi {
+    Box::new(move |port, shutdown| {
+        let transport = Transport::Tls(certificates.clone());
+        Box::pin(serve::serve_with(Arc::new(Listener::from(port)), transport, router.clone(), shutdown))
+    })
+}
+
 /// The protocols that are accepted at an address.
 fn transport(address: SocketAddr, certificates: Option<ApiCertificates>) -> Transport {
     match certificates {
@@ -435,7 +435,7 @@ pub fn address_of(data_dir: &Path, listen: SocketAddr) -> String {
 
 /// The URL of a server on its own machine.
 fn url(listen: SocketAddr, pin: Option<Fingerprint>) -> String {
-    if http::can_have_socket(listen) {
+    if can_have_socket(listen) {
         return format!("http://{listen}");
     }
     // A server on all addresses is reached on loopback.
@@ -458,7 +458,7 @@ async fn open(
     let _ends = done.clone().drop_guard();
     let repairing = RepairProgress::new(stop);
     let transport = transport(config.listen, stored_certificates(config));
-    let status_server = tokio::spawn(http::repair_mode::serve_meanwhile(
+    let status_server = tokio::spawn(repair_mode::serve_meanwhile(
         listener,
         transport,
         repairing.subscribe(),
@@ -482,7 +482,7 @@ async fn open(
 /// Opens the audit journal and starts the task that writes it.
 fn record(cluster: &Cluster, core: &Core) -> (Audit, Task) {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    let journal = crate::Journal::open(&disk, cluster.data_dir())
+    let journal = holdfast_server_storage::audit::Journal::open(&disk, cluster.data_dir())
         .inspect_err(|error| tracing::error!(%error, "the audit journal cannot be written; actions that need a confirmation are refused"))
         .map(|(journal, _)| Arc::new(journal));
     let (audit, recorder) = Audit::of(journal, Some(cluster.node_id()), core.clone());
@@ -521,7 +521,7 @@ pub async fn init(
         .is_some();
     // A member that was never admitted can start its own cluster.
     let settings = Settings { joined: joined && before, ..settings.clone() };
-    crate::cluster::use_database(data_dir, &settings).await.map_err(failed)?;
+    holdfast_server_cluster::use_database(data_dir, &settings).await.map_err(failed)?;
     let dir = data_dir.to_owned();
     let runtime = Handle::current();
     let opened = tokio::task::spawn_blocking(move || {

@@ -1,7 +1,7 @@
 //! The externally observed history of a log. It survives all crashes.
 
 use holdfast_log::Record;
-use holdfast_server::{Answer, Proposal};
+use holdfast_server_core::{Answer, Proposal};
 use holdfast_types::EventId;
 use std::fmt;
 

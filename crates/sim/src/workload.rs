@@ -5,7 +5,7 @@ use holdfast_domain::{
     TokenCommand,
 };
 use holdfast_rt::{Random, SimRandom};
-use holdfast_server::Proposal;
+use holdfast_server_core::Proposal;
 use holdfast_types::{DurationMs, EnvId, Name, OrgId, RequestId, Timestamp, TokenId};
 
 fn name(text: &str) -> Name {

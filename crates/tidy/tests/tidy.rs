@@ -44,14 +44,17 @@ fn functions_are_short() {
 }
 
 #[test]
-fn the_http_layer_imports_no_handlers() {
-    let offenders: Vec<String> = rust()
-        .into_iter()
-        .filter(|source| source.path.starts_with("crates/server/src/http/"))
-        .filter(|source| source.text.contains("resources::"))
-        .map(|source| source.path)
-        .collect();
-    none(&offenders, "resources import http, not the reverse; move what both need out of resources");
+fn libraries_without_a_test_build_contain_no_tests() {
+    let mut offenders = Vec::new();
+    for source in rust().into_iter().filter(|source| source.text.contains("#[cfg(test)]")) {
+        let Some((folder, _)) = source.path.split_once("/src/") else { continue };
+        let manifest = std::fs::read_to_string(holdfast_tidy::root().join(folder).join("Cargo.toml"));
+        let manifest: toml::Table = manifest.expect("a manifest").parse().expect("a sound Cargo.toml");
+        if manifest.get("lib").and_then(|lib| lib.get("test")?.as_bool()) == Some(false) {
+            offenders.push(source.path);
+        }
+    }
+    none(&offenders, "these tests would never run; move them to the integration tests");
 }
 
 #[test]

@@ -464,20 +464,6 @@ macro_rules! operations {
 
         /// Every operation there is. What is not here is not served.
         pub static ALL: &[$crate::operation::Declared] = &[$($name.declared()),*];
-
-        /// One value per operation: does not compile if one is missing or unknown.
-        #[expect(non_snake_case, missing_docs, reason = "the fields are called as the operations")]
-        #[derive(Debug)]
-        pub struct Each<T> {
-            $(pub $name: T,)*
-        }
-
-        impl<T> Each<T> {
-            /// Pairs each operation with its value, in the order of [`ALL`].
-            pub fn into_pairs(self) -> impl Iterator<Item = (&'static $crate::operation::Declared, T)> {
-                ALL.iter().zip([$(self.$name),*])
-            }
-        }
     };
 }
 pub(crate) use operations;

@@ -51,7 +51,7 @@ struct Item<'a> {
 
 impl<'a> Item<'a> {
     fn new(tone: Tone, word: &str, subject: &str, reason: &str, (action, url): Step<'_>) -> Self {
-        let reason = holdfast_server::truncated(reason, REASON_CHARS);
+        let reason = holdfast_server_core::truncated(reason, REASON_CHARS);
         let word = word.to_owned();
         let subject = subject.to_owned();
         let url = url.to_owned();

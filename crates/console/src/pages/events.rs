@@ -14,7 +14,7 @@ use axum::{
 use bytes::Bytes;
 use futures_util::StreamExt;
 use holdfast_api::{EventPage, EventRow, SseParser, routes};
-use holdfast_server::browser::stream_events;
+use holdfast_server_http::browser::stream_events;
 use holdfast_types::{EventId, Timestamp};
 use maud::{Markup, html};
 use std::convert::Infallible;

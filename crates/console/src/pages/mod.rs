@@ -1,4 +1,4 @@
-//! One file per resource, named as in `api` and in `holdfast_server::resources`. Each page reads rows from the API and renders
+//! One file per resource, named as in `api` and in the crates `resources-*`. Each page reads rows from the API and renders
 //! them with a pure function; `ACTIONS` are its forms.
 
 #[cfg(test)]

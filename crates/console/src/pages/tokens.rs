@@ -11,7 +11,7 @@ use crate::{
 };
 use axum::response::Response;
 use holdfast_api::{TokenRow, routes};
-use holdfast_server::browser::may;
+use holdfast_server_http::browser::may;
 use holdfast_types::RoleScope;
 use maud::{Markup, html};
 

@@ -9,7 +9,7 @@ use crate::{
 use holdfast_domain::State;
 use holdfast_log::Log;
 use holdfast_rt::{Process, SimTasks};
-use holdfast_server::{Answer, Proposal};
+use holdfast_server_core::{Answer, Proposal};
 use holdfast_types::NodeId;
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::oneshot, time::Instant};

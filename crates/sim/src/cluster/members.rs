@@ -16,9 +16,9 @@ use crate::{Violation, workload};
 use holdfast_domain::{Actor, ClusterCommand, Command, Confirmation, Confirmed, NewMember, NewToken};
 use holdfast_log::cluster::ClusterLog;
 use holdfast_rt::{Process, Random, SimDisk, SimRandom, SimTasks};
-use holdfast_server::{
+use holdfast_server_core::{
     Answer, Core, Proposal,
-    cluster::{MembershipInput, reconcile_members},
+    membership::{MembershipInput, reconcile_members},
 };
 use holdfast_types::{NodeId, RequestId, Timestamp, TokenId};
 use std::{collections::BTreeSet, future::Future, sync::Arc, time::Duration};

@@ -180,16 +180,16 @@ fn is_over(handle: &mut holdfast_rt::JoinHandle<()>) -> bool {
 pub(crate) async fn write(
     cluster: &Arc<SimCluster>,
     leader: NodeId,
-    sent: &mut Vec<holdfast_server::Proposal>,
+    sent: &mut Vec<holdfast_server_core::Proposal>,
 ) -> Option<EventId> {
     let (_, core) = cluster.core(leader)?;
     let state = core.state();
     let proposals = crate::workload::proposals(&state, &cluster.random, cluster.now(), sent);
     let proposal = proposals.into_iter().find(|proposal| proposal.request.is_some())?;
     match client::ask(cluster, leader, proposal).await? {
-        holdfast_server::Answer::Executed { event, .. } => Some(event),
-        holdfast_server::Answer::Refused { event, .. } => event,
-        holdfast_server::Answer::Unavailable { .. } | holdfast_server::Answer::Unknown { .. } => None,
+        holdfast_server_core::Answer::Executed { event, .. } => Some(event),
+        holdfast_server_core::Answer::Refused { event, .. } => event,
+        holdfast_server_core::Answer::Unavailable { .. } | holdfast_server_core::Answer::Unknown { .. } => None,
     }
 }
 

@@ -16,7 +16,7 @@ use holdfast_log::{
     wal::Wal,
 };
 use holdfast_rt::{Process, SimRandom, SimTaskSpawner};
-use holdfast_server::Core;
+use holdfast_server_core::Core;
 use holdfast_types::{EventId, NodeId};
 use std::{path::Path, sync::Arc, time::Duration};
 use tokio_util::sync::CancellationToken;
@@ -83,7 +83,7 @@ fn begin(
     process: Process,
     disk: &LifeDisk,
     clock: Arc<MachineClock>,
-) -> Result<(Running, holdfast_server::Driver), String> {
+) -> Result<(Running, holdfast_server_core::Driver), String> {
     let shared: Arc<dyn holdfast_rt::Disk> = Arc::new(disk.clone());
     let dir = dir();
     if !has_log(disk).map_err(|error| error.to_string())? {

@@ -356,7 +356,7 @@ impl SimCluster {
         Some((life.process, life.running?.log))
     }
 
-    pub(crate) fn core(&self, node: NodeId) -> Option<(Process, holdfast_server::Core)> {
+    pub(crate) fn core(&self, node: NodeId) -> Option<(Process, holdfast_server_core::Core)> {
         let life = self.life(node)?;
         Some((life.process, life.running?.core))
     }

@@ -2,7 +2,7 @@
 
 use crate::{History, Violation, invariants::observations::Observations};
 use holdfast_domain::State;
-use holdfast_server::{Answer, Sequencer};
+use holdfast_server_core::{Answer, Sequencer};
 use holdfast_types::{Epoch, EventId};
 
 /// The invariant's name.

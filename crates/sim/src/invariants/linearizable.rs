@@ -7,7 +7,7 @@
 
 use super::request_runs_once;
 use crate::{Violation, invariants::observations::Observations};
-use holdfast_server::Answer;
+use holdfast_server_core::Answer;
 use holdfast_types::RequestId;
 use std::collections::BTreeSet;
 

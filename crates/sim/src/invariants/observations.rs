@@ -7,7 +7,7 @@ use crate::{
 };
 use holdfast_log::{Authority, Head, Record, cluster::Promotion};
 use holdfast_rt::Process;
-use holdfast_server::{Answer, Proposal};
+use holdfast_server_core::{Answer, Proposal};
 use holdfast_types::{Epoch, EventId, NodeId, Term};
 use std::collections::BTreeMap;
 use tokio::time::Instant;

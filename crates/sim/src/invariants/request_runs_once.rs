@@ -3,7 +3,7 @@
 use crate::{Violation, invariants::observations::Call};
 use holdfast_domain::codec;
 use holdfast_log::Record;
-use holdfast_server::Answer;
+use holdfast_server_core::Answer;
 use holdfast_types::{EventId, RequestId};
 use std::collections::BTreeMap;
 

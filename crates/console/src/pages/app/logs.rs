@@ -25,7 +25,7 @@ use axum::{
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use holdfast_api::{Code, InstanceRow, LogRow, LogStream, Problem, routes};
-use holdfast_server::browser::stream_events;
+use holdfast_server_http::browser::stream_events;
 use holdfast_types::{InstanceId, Name, Timestamp};
 use maud::{Markup, html};
 use reader::{Batch, Instances, Line, READ_TIMEOUT, SEARCHED_LINES, View, text_or_empty};

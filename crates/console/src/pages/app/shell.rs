@@ -21,7 +21,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use holdfast_api::{Code, InstanceRow, InstanceState, Problem, routes};
-use holdfast_server::browser::{Browser, FormOutcome};
+use holdfast_server_http::browser::{Browser, FormOutcome};
 use holdfast_types::InstanceId;
 use maud::{Markup, html};
 

@@ -22,7 +22,7 @@ use clap::{Args, Subcommand};
 use holdfast_api::{Code, Enrolled};
 use holdfast_domain::{State, codec};
 use holdfast_rt::{Clock as _, Disk as _, RealDisk, SystemClock};
-use holdfast_server::backups::recovery::{Host, Recovered, Recovery};
+use holdfast_server::recovery::{Host, Recovered, Recovery};
 use holdfast_types::{EventId, Name, plan::NodeRole, volume::Backup};
 use serde_json::json;
 use std::{

@@ -1,0 +1,130 @@
+//! Plan and apply: what a manifest would change, and changing it.
+
+
+use crate::{deploy_command::{existing, command, existing_id, check_volumes, check_volume_images, check}, manifest_diff, microvms, previews, routes::ports, secrets, volumes};
+use holdfast_server_http::{lookup::EnvironmentRef, Caller, Http, Path, Query, RawRequest, Result, Versioned, submission, write, Read, missing, image_pinning};
+use axum::{extract::State, response::{IntoResponse, Response}};
+use holdfast_api::{ApplyRequest, PlanAnswer, PlanQuery, ReleaseManifest};
+use holdfast_domain::{Command, Context, DeployCommand, Draft, Ports, routes::ports::PortRefusal};
+use holdfast_types::{Name, OrgId};
+use std::{collections::BTreeSet, sync::Arc};
+
+/// `POST …/apply`: with `?plan=true` nothing is written, and no request id is needed.
+pub(crate) async fn apply(
+    State(http): State<Http>,
+    caller: Caller,
+    Path(org): Path<String>,
+    Query(query): Query<PlanQuery>,
+    request: RawRequest,
+) -> Result<Response> {
+    let org = caller.org(&http.core.state(), &org)?;
+    let body = || {
+        let state = http.core.state();
+        let body = request.json::<ApplyRequest>()?;
+        previews::must_apply(&state, &caller, org, &body).map(|()| body)
+    };
+    if query.plan {
+        return Ok(plan(&http, &caller, org, body()?).await?.into_response());
+    }
+    let receipt = write::once(&http, &caller, &request, async |submission| {
+        let request = body()?;
+        check(&request.manifest)?;
+        let version = existing(&http.core.state(), org, &request).map(|env| env.changed);
+        submission.precondition.check(version)?;
+        check_volumes(&http, org, &request)?;
+        let shown =
+            |name: Option<&Name>| name.map_or(request.digest.as_ref(), |it| request.digests.get(it)).cloned();
+        let images = image_pinning::pin(&http, &caller, org, &request.manifest, shown).await?;
+        check_volume_images(&http, &caller, org, &request, &images).await?;
+        let expires = request.expires;
+        let given = request.secrets.clone();
+        let prepared =
+            secrets::with_generated(&http, command(&http, org, request, images).await, given).await;
+        prepared.map(|prepared| prepared.map(|apply| previews::with_expiry(apply, expires)))
+    });
+    Ok(receipt.await?.into_response())
+}
+
+/// `GET …/manifest`. It needs only read access, as the event that declared the release has it too.
+pub(crate) async fn manifest(read: Read, env: EnvironmentRef) -> Result<ReleaseManifest> {
+    let release = manifest_diff::target(&read.state, &env.record)
+        .ok_or_else(|| missing(format_args!("a release of {}/{}", env.app, env.record.name)))?;
+    Ok(ReleaseManifest { release: u64::from(release.number), manifest: release.declared().clone() })
+}
+
+
+async fn plan(
+    http: &Http,
+    caller: &Caller,
+    org: OrgId,
+    request: ApplyRequest,
+) -> Result<Versioned<PlanAnswer>> {
+    check(&request.manifest)?;
+    check_volumes(http, org, &request)?;
+    let images = image_pinning::pin(http, caller, org, &request.manifest, |_| None).await?;
+    check_volume_images(http, caller, org, &request, &images).await?;
+    let (state, ports) = ports::for_manifest(http, &request.manifest).await;
+    let mut ports = Ports { confirmed: request.take_ports.clone(), ..ports };
+    let refusals = ports.refusals(&state, caller.actor(), &request.manifest);
+    let unconfirmed = refusals.iter().filter_map(|refusal| match refusal {
+        PortRefusal::Unconfirmed { port, .. } => Some((*port, refusal.to_string())),
+        _ => None,
+    });
+    let (ports_in_use, port_warnings): (BTreeSet<_>, Vec<_>) = unconfirmed.unzip();
+    ports.confirmed.extend(&ports_in_use);
+    let env = request.env.clone();
+    let mut manifest = Box::new(request.manifest.clone());
+    let env_id = existing_id(&state, org, &request);
+    let given = secrets::plan_given(http, org, env_id, &request.secrets, &mut manifest).await?;
+    let draft = state.draft(org, &request.env, &request.manifest, &images, ports.edges);
+    let apply = DeployCommand::Apply { org, env, manifest, images: images.clone(), ports };
+    check_decision(http, caller, &previews::with_expiry(Command::Deploy(apply), request.expires))?;
+    let Draft { declared, manifest, images, mut warnings } =
+        draft.map_err(|error| submission::would_be_refused(&error))?;
+    let env = existing(&state, org, &request).map(Arc::as_ref);
+    let releases = env.iter().flat_map(|env| &env.releases).filter_map(|id| state.releases.get(id));
+    let mut same = releases.filter(|release| *release.declared() == declared);
+    let release_exists =
+        same.any(|release| manifest.workloads().all(|(name, _)| release.image_of(name) == images.of(name)));
+    let mut changes = manifest_diff::changes(&state, env, &manifest, &images);
+    if let Some(now) = env.and_then(|env| manifest_diff::target(&state, env)).filter(|_| changes.is_empty()) {
+        changes = manifest_diff::declared_changes(now.declared(), &declared);
+    }
+    let rolling = env.and_then(|env| env.rolling);
+    warnings.extend(manifest_diff::warnings(&state, env, &manifest, &images));
+    let observed = http.core.heartbeats().snapshot();
+    warnings.extend(volumes::warnings::of_apply(&state, &observed, env_id, &manifest, &images));
+    warnings.extend(volumes::store_check::of_apply(http, &state, org, &request).await);
+    warnings.extend(microvms::warnings(&state, &observed, (org, &request.env, env_id), &manifest));
+    let (generated, unused) = secrets::plan(&state, env_id, &manifest);
+    changes.extend(generated.into_iter().filter(|it| given.iter().all(|other| other.path != it.path)));
+    changes.extend(given);
+    warnings.extend(unused);
+    // Applying what is being rolled out starts no second deploy.
+    if rolling.is_some() && !changes.is_empty() {
+        warnings.push("a deploy is in progress: this one supersedes it".to_owned());
+    }
+    let (expiry, is_preview) = previews::plan(&state, env_id, request.expires);
+    changes.extend(expiry);
+    warnings.extend(is_preview);
+    warnings.extend(port_warnings);
+    let image = images.main().clone();
+    let images = images.by_workload(&manifest);
+    let answer = PlanAnswer { changes, image, images, release_exists, rolling, ports_in_use, warnings };
+    Ok(Versioned::new(state.head, answer))
+}
+
+/// Fails as the apply would fail, if everything that can be confirmed is confirmed.
+fn check_decision(http: &Http, caller: &Caller, command: &Command) -> Result<()> {
+    let now = http.core.now();
+    let actor = caller.actor();
+    let judged = Some(caller.judged);
+    let context = Context { now, actor, judged, request: None, cause: None, random: 0 };
+    let decided = holdfast_domain::decide(&http.core.state(), command, &context);
+    decided.map(drop).map_err(|rejection| submission::would_be_refused(&rejection))
+}
+
+
+
+
+

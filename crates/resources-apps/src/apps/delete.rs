@@ -1,0 +1,133 @@
+//! Deletes apps and environments with everything in them. Guarded, unless it is a preview, or nothing runs, is routed, or
+//! is being deployed.
+//!
+//! The command has the content that was confirmed, and the sequencer compares it with the current one, so that a deploy
+//! between confirmation and decision is not lost.
+
+use holdfast_server_http::{lookup::{AppRef, EnvironmentRef}, ActionPreview, Caller, Confirm, GuardedAction, Permission, Result, Write, bound, proof, refused, submission::would_be_refused};
+use crate::instances;
+use holdfast_api::{ActRequest, Code};
+use holdfast_domain::{AppCommand, Command, Content, State, state::Environment};
+use holdfast_types::{EnvId, Name, limits};
+use std::sync::Arc;
+
+type Environments = Vec<(EnvId, Arc<Environment>)>;
+
+/// `POST …/apps/{app}/delete`
+pub(crate) async fn app(write: Write<ActRequest>, app: AppRef) -> Result<GuardedAction> {
+    let state = &write.state;
+    let AppRef { id, name, .. } = app;
+    let of_app = state.env_names.iter().filter(|((of, _), _)| *of == id);
+    let envs = of_app.filter_map(|(_, env)| Some((*env, state.envs.get(env)?.clone())));
+    let envs = envs.collect::<Environments>();
+    let shown = Content::of_app(state, id);
+    let explained = check_volumes(state, &envs)
+        .and_then(|()| check_size(state, &name, &envs))
+        .map(|()| explained(state, &envs, &shown, format!("the name {name} is free at once")));
+    let command = move |confirmed| Command::App(AppCommand::Delete { app: id, shown, confirmed });
+    let confirm = if envs.is_empty() { Confirm::Never } else { Confirm::Always };
+    Ok(GuardedAction::with(confirm, format!("apps delete {name}"), explained, command))
+}
+
+/// Data is deleted only by an act of its own, unless it is a preview's.
+fn check_volumes(state: &State, envs: &Environments) -> Result<()> {
+    let checked = envs.iter().try_for_each(|(env, _)| state.env_has_no_volumes(*env));
+    checked.map_err(|rejection| would_be_refused(&rejection))
+}
+
+/// Fails if one command cannot delete so much.
+fn check_size(state: &State, app: &Name, envs: &Environments) -> Result<()> {
+    // One more for the app itself.
+    let events = holdfast_domain::deletion_events(state, envs.iter().map(|(env, _)| *env)) + 1;
+    let max = limits::COMMAND_EVENTS;
+    let first = envs.iter().map(|(_, env)| &env.name).min().filter(|_| events > max);
+    let Some(first) = first else { return Ok(()) };
+    let detail = format!(
+        "deleting {app} with its {} environments requires {events} events (maximum {max} per action)",
+        envs.len()
+    );
+    let hint = format!("delete some of its environments first: holdfast envs delete {first} --app {app}");
+    Err(refused(Code::TooMany, detail).with_hint(hint))
+}
+
+/// `POST …/envs/{env}/delete`
+pub(crate) async fn environment(write: Write<ActRequest>, env: EnvironmentRef) -> Result<GuardedAction> {
+    let state = &write.state;
+    let EnvironmentRef { id: env, app, record, .. } = env;
+    if !state.is_preview(env) {
+        Caller { permission: Permission::Guarded, ..write.caller }.must_reach(state, state.env_scope(env))?;
+    }
+    let shown = Content::of_env(state, env);
+    let name = format!("envs delete {}", state.env_label(env));
+    let after = format!("{app} stays, and the name {} is free in it at once", record.name);
+    let envs = vec![(env, record)];
+    let explained = check_volumes(state, &envs).map(|()| explained(state, &envs, &shown, after));
+    let command = move |confirmed| Command::App(AppCommand::DeleteEnvironment { env, shown, confirmed });
+    let confirm = if state.is_preview(env) || state.is_idle(env) { Confirm::Never } else { Confirm::Always };
+    Ok(GuardedAction::with(confirm, name, explained, command))
+}
+
+fn explained(state: &State, envs: &Environments, content: &Content, after: String) -> ActionPreview {
+    let mut will = Vec::new();
+    let mut irreversible = Vec::new();
+    for (id, env) in envs {
+        ends(state, *id, env, &mut will);
+        let label = state.env_label(*id);
+        let releases = match env.releases.len() {
+            1 => "its release".to_owned(),
+            count => format!("its {count} releases"),
+        };
+        irreversible.push(format!("{label}: {releases}; only applying a manifest recreates it"));
+        if state.is_preview(*id) && state.volumes.of_env(*id).next().is_some() {
+            irreversible.push(format!("{label}: its volumes with their snapshots, since it is a preview"));
+        }
+        let secrets = state.secrets.bundles.get(id).and_then(|bundle| bundle.current());
+        let count = secrets.map_or(0, |current| current.values.len());
+        if count > 0 {
+            irreversible.push(format!("{label}: the values of its {count} secrets"));
+        }
+    }
+    will.push(after);
+    if !envs.is_empty() {
+        irreversible.push("open connections are closed when their instance stops".to_owned());
+    }
+    let labels: Vec<String> = envs.iter().map(|(id, _)| state.env_label(*id)).collect();
+    ActionPreview {
+        will,
+        touches: vec![if labels.is_empty() {
+            "no environment: it has none".to_owned()
+        } else {
+            format!("{}, and no other environment", labels.join(", "))
+        }],
+        irreversible,
+        invariants: vec![
+            proof("append_only", "the history stays in the log: holdfast events"),
+            proof(
+                "route_is_never_crossed",
+                "edges route a name only to the environment that owns it, or close the connection",
+            ),
+        ],
+        facts: instances::facts(state, envs.iter().flat_map(|(id, _)| state.instances_of(*id))),
+        state: bound(content),
+        ..ActionPreview::default()
+    }
+}
+
+/// What ends with an environment.
+fn ends(state: &State, id: EnvId, env: &Environment, will: &mut Vec<String>) {
+    let label = state.env_label(id);
+    if let Some(deploy) = env.rolling {
+        will.push(format!("{label}: deploy {deploy}, which is in progress, is marked as failed"));
+    }
+    let routes: Vec<String> = state.routes_of(id).map(|(_, route)| route.matches.to_string()).collect();
+    if !routes.is_empty() {
+        will.push(format!("{label}: these routes are removed and can be reused: {}", routes.join(", ")));
+    }
+    if state.volumes.of_env(id).any(|(_, volume)| !volume.report.backups.is_empty()) {
+        will.push(format!("{label}: the backups of its deleted volumes stay: holdfast volumes list --all"));
+    }
+    let wanted: Vec<String> =
+        state.wanted(env).iter().map(|(name, count)| format!("{count} of {name}")).collect();
+    let wanted = if wanted.is_empty() { "none is wanted".to_owned() } else { wanted.join(", ") };
+    will.push(format!("{label}: every instance ({wanted}) is stopped once edges have drained it"));
+}

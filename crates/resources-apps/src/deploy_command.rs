@@ -1,0 +1,68 @@
+//! Checks a manifest and makes the command that deploys it, for every operation that starts a deploy.
+
+use crate::routes::ports;
+use holdfast_server_http::{Caller, Http, Result, refused, submission, image_access};
+use holdfast_api::{ApplyRequest, Code, Problem};
+use holdfast_domain::{Command, DeployCommand, Ports, State as Decided, state::Environment};
+use holdfast_types::{EnvId, OrgId, image::Pins, limits, manifest::Manifest};
+use std::sync::Arc;
+
+/// The command that applies a manifest with these images.
+pub(crate) async fn command(http: &Http, org: OrgId, request: ApplyRequest, images: Pins) -> Command {
+    let ApplyRequest { env, manifest, take_ports, .. } = request;
+    let ports = Ports { confirmed: take_ports, ..ports::for_manifest(http, &manifest).await.1 };
+    Command::Deploy(DeployCommand::Apply { org, env, manifest: Box::new(manifest), images, ports })
+}
+
+/// Refuses volumes that cannot work by what the leases of nodes say.
+pub(crate) fn check_volumes(http: &Http, org: OrgId, request: &ApplyRequest) -> Result<()> {
+    if request.manifest.volumes.is_empty() {
+        return Ok(());
+    }
+    let state = http.core.state();
+    let (observed, _) = http.core.observed();
+    holdfast_domain::plan::check_volumes(&state, &observed, org, &request.env, &request.manifest)
+        .map_err(|rejection| submission::would_be_refused(&rejection))
+}
+
+/// Refuses volumes that would give developers an image that they may not pull.
+pub(crate) async fn check_volume_images(
+    http: &Http,
+    caller: &Caller,
+    org: OrgId,
+    request: &ApplyRequest,
+    images: &Pins,
+) -> Result<()> {
+    let state = http.core.state();
+    let Some(env) = existing_id(&state, org, request) else { return Ok(()) };
+    if state.operates_cluster(caller.actor()) {
+        let restricted = state.restricted_images(caller.actor(), env, images);
+        return image_access::check_fallback(http, env, &request.manifest, images, &restricted).await;
+    }
+    image_access::check_manifest(http, caller, env, &request.manifest, images).await
+}
+
+/// Validates a manifest by itself, before a registry is asked.
+pub(crate) fn check(manifest: &Manifest) -> Result<()> {
+    let errors = manifest.errors();
+    if let Some(first) = errors.first() {
+        let all: Vec<String> = errors.iter().take(limits::MANIFEST_ERRORS).map(ToString::to_string).collect();
+        return Err(Problem::new(Code::InvalidManifest, all.join("\n")).with_path(first.path.clone()).into());
+    }
+    let size = serde_json::to_vec(manifest).map_or(usize::MAX, |bytes| bytes.len());
+    // JSON includes the defaults that a manifest file may omit, so it can be longer.
+    if size > 2 * limits::MANIFEST_BYTES {
+        let detail = format!("manifest too large: {size} bytes (maximum {})", 2 * limits::MANIFEST_BYTES);
+        return Err(refused(Code::InvalidManifest, detail));
+    }
+    Ok(())
+}
+
+pub(crate) fn existing<'a>(state: &'a Decided, org: OrgId, request: &ApplyRequest) -> Option<&'a Arc<Environment>> {
+    state.envs.get(&existing_id(state, org, request)?)
+}
+
+pub(crate) fn existing_id(state: &Decided, org: OrgId, request: &ApplyRequest) -> Option<EnvId> {
+    let app = state.app_names.get(&(org, request.manifest.app.clone()))?;
+    state.env_names.get(&(*app, request.env.clone())).copied()
+}

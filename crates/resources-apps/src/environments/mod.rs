@@ -1,0 +1,185 @@
+//! Environments: their status, and what changes them: scale, restart, rollback, another image.
+
+mod status;
+
+pub(crate) mod org_status;
+
+use holdfast_server_http::{FromPath as _, lookup::{EnvironmentRef, AppRef}, Read, Result, Write, image_access, missing, refused, image_pinning};
+use crate::{manifest_diff, deploys, releases, routes::ports, volumes, deploy_command};
+use holdfast_api::{ApplyRequest, Code, DeployRequest, EnvRow, EnvStatus, Explanation, Page, Problem, RestartRequest, RollbackPlan, RollbackQuery, RollbackRequest, ScaleRequest};
+use holdfast_domain::{Command, DeployCommand, State, state::{InstanceState, Release}};
+use holdfast_types::{EnvId, Name, ReleaseId, image::Pins, manifest::Manifest};
+
+
+
+/// `GET …/envs`
+pub(crate) async fn list(read: Read, app: AppRef) -> Result<Page<EnvRow>> {
+    let of_app =
+        read.state.env_names.iter().filter(|((of, _), id)| *of == app.id && read.shows(app.org, **id));
+    Ok(read.page(of_app.filter_map(|((_, name), id)| Some((name.to_string(), row(&read.state, *id, &app)?)))))
+}
+
+fn row(state: &State, id: EnvId, app: &AppRef) -> Option<EnvRow> {
+    let env = state.envs.get(&id)?;
+    let latest = env.latest.and_then(|deploy| state.deploys.get(&deploy));
+    let ready = state.instances_of(id).filter(|(_, instance)| instance.state == InstanceState::Ready).count();
+    Some(EnvRow {
+        id,
+        app: app.name.clone(),
+        name: env.name.clone(),
+        release: manifest_diff::target(state, env).map(|release| u64::from(release.number)),
+        deploy: latest.map(|deploy| deploys::state_to_api(deploy.state)),
+        desired: state.wanted(env).values().sum(),
+        ready: ready as u32,
+        expires: state.expires(id),
+    })
+}
+
+/// `GET …/envs/{env}`
+pub(crate) async fn show(read: Read, env: EnvironmentRef) -> Result<EnvStatus> {
+    status::of(&read, &env)
+}
+
+/// `GET …/explain`
+pub(crate) async fn explain(read: Read, env: EnvironmentRef) -> Result<Explanation> {
+    status::explanation(&read, &env)
+}
+
+/// `POST …/scale`
+pub(crate) async fn scale(write: Write<ScaleRequest>, env: EnvironmentRef) -> Result<Command> {
+    let ScaleRequest { process, replicas } = write.body;
+    Ok(Command::Deploy(DeployCommand::Scale { env: env.id, process, replicas }))
+}
+
+/// `POST …/restart`
+pub(crate) async fn restart(write: Write<RestartRequest>, env: EnvironmentRef) -> Result<Command> {
+    if let Some(process) = write.body.process {
+        check_only_process(&write.state, &env, &process)?;
+    }
+    Ok(Command::Deploy(DeployCommand::Restart { env: env.id, ports: ports::now(&write.http) }))
+}
+
+/// All processes of an environment restart together, so one can be named only if there is no other.
+fn check_only_process(state: &State, env: &EnvironmentRef, process: &Name) -> Result<()> {
+    let release = manifest_diff::target(state, &env.record);
+    let known: Vec<&Name> = release.iter().flat_map(|release| release.manifest.processes.keys()).collect();
+    match known.as_slice() {
+        [only] if *only == process => Ok(()),
+        known if known.contains(&process) => {
+            let detail = format!(
+                "{process} cannot be restarted alone: the processes of an environment restart together"
+            );
+            let problem = Problem::new(Code::InvalidRequest, detail).with_path("process");
+            Err(problem.with_hint("leave the process out").into())
+        }
+        _ => Err(refused(Code::NoSuchProcess, format!("no process {process} in this environment"))),
+    }
+}
+
+/// `GET …/rollback`
+pub(crate) async fn rollback_plan(read: Read<RollbackQuery>, env: EnvironmentRef) -> Result<RollbackPlan> {
+    let state = &read.state;
+    let (id, to) = rollback_target(state, &env, read.query.target.as_deref())?;
+    let observed = read.http.core.heartbeats().snapshot();
+    let mut warnings = volumes::warnings::of_apply(state, &observed, Some(env.id), &to.manifest, &to.images);
+    let names = (env.org, &env.record.name, Some(env.id));
+    warnings.extend(super::microvms::warnings(state, &observed, names, &to.manifest));
+    Ok(RollbackPlan {
+        release: releases::row(state, &env.record, id)
+            .ok_or_else(|| missing(format_args!("release {id}")))?,
+        changes: manifest_diff::changes(state, Some(&env.record), &to.manifest, &to.images),
+        warnings,
+    })
+}
+
+/// The release that a rollback deploys.
+fn rollback_target<'a>(
+    state: &'a State,
+    env: &EnvironmentRef,
+    named: Option<&str>,
+) -> Result<(ReleaseId, &'a Release)> {
+    let named = named.map(|text| release(state, env, text)).transpose()?;
+    let to = named.or_else(|| state.rollback_target(&env.record));
+    to.and_then(|id| Some((id, state.releases.get(&id)?.as_ref()))).ok_or_else(|| {
+        let label = state.env_label(env.id);
+        refused(
+            Code::Conflict,
+            format!("environment {label} is at its first release, so it cannot roll back"),
+        )
+    })
+}
+
+/// `POST …/rollback`
+pub(crate) async fn rollback(write: Write<RollbackRequest>, env: EnvironmentRef) -> Result<Command> {
+    let http = &write.http;
+    let ports = ports::now(&write.http);
+    // The release is fixed here, so that the one that is checked is deployed.
+    let (id, to) = rollback_target(&write.state, &env, write.body.release.as_deref())?;
+    image_access::check_manifest(http, &write.caller, env.id, &to.manifest, &to.images).await?;
+    image_access::check_fallback(http, env.id, &to.manifest, &to.images, &to.restricted).await?;
+    Ok(Command::Deploy(DeployCommand::Rollback { env: env.id, release: Some(id), ports }))
+}
+
+/// A release of the environment by its id or number.
+fn release(state: &State, env: &EnvironmentRef, text: &str) -> Result<ReleaseId> {
+    let by_id = text.parse::<ReleaseId>().ok();
+    let by_number = text.parse::<u32>().ok();
+    let is_named = |id: &&ReleaseId| {
+        Some(**id) == by_id
+            || state.releases.get(*id).is_some_and(|release| Some(release.number) == by_number)
+    };
+    env.record.releases.iter().find(is_named).copied().ok_or_else(|| {
+        missing(format_args!("release {text} of {}/{}", env.app, env.record.name))
+            .with_hint("holdfast releases")
+    })
+}
+
+/// `POST …/deploy`: the current manifest with one other image. The current scale and all other pins are kept.
+pub(crate) async fn deploy(write: Write<DeployRequest>, env: EnvironmentRef) -> Result<Command> {
+    let http = &write.http;
+    let caller = &write.caller;
+    let DeployRequest { image, process } = write.body;
+    let resolved = image_pinning::resolve(http, caller, env.org, &image, None).await?;
+    // The environment may have changed while the registry was asked.
+    let state = http.core.state();
+    let env = EnvironmentRef::find(&state, caller, &write.path)?;
+    let Some(release) = manifest_diff::target(&state, &env.record) else {
+        let detail = format!("{}/{} has no release yet", env.app, env.record.name);
+        return Err(refused(Code::Conflict, detail).with_hint("holdfast apply"));
+    };
+    let process = process.as_ref();
+    let mut kept = std::collections::BTreeSet::new();
+    let manifest = with_image(release.declared().clone(), process, image)?;
+    let images = Pins::new(&manifest, |name, _| {
+        if name == process {
+            return resolved.clone();
+        }
+        kept.insert(&release.images.get(name).pinned);
+        release.images.get(name).clone()
+    });
+    image_access::check_images(http, caller, env.org, release, kept).await?;
+    let request = ApplyRequest::new(env.record.name.clone(), manifest);
+    deploy_command::check_volume_images(http, caller, env.org, &request, &images).await?;
+    Ok(deploy_command::command(http, env.org, request, images).await)
+}
+
+/// A manifest with another image for one process or task, or for the app.
+fn with_image(mut manifest: Manifest, process: Option<&Name>, image: String) -> Result<Manifest> {
+    let names = manifest.workloads().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ");
+    match process {
+        Some(process) => {
+            let Some((_, workload)) = manifest.workloads_mut().find(|(name, _)| *name == process) else {
+                let detail = format!("no process or task {process} in this environment; available: {names}");
+                return Err(refused(Code::NoSuchProcess, detail));
+            };
+            workload.image = Some(image);
+        }
+        None if manifest.runs_app_image() => manifest.image.reference = image,
+        None => {
+            let refusal = refused(Code::InvalidRequest, format!("each process has its own image: {names}"));
+            return Err(refusal.with_hint("name one: holdfast deploy --image REF --process NAME"));
+        }
+    }
+    deploy_command::check(&manifest)?;
+    Ok(manifest)
+}

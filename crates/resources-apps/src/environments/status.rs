@@ -1,0 +1,181 @@
+//! The status of an environment, and why it differs from its manifest.
+
+use holdfast_server_http::{lookup::EnvironmentRef, Read, Result, missing};
+use crate::{deploys::{self, STATUS_NOTES, Snapshot}, manifest_diff, instances, microvms, releases, routes, volumes::to_api::Rows};
+use holdfast_api::{EnvStatus, Explanation, ExplanationLine, FaultKind, ProcessStatus};
+use holdfast_domain::{NodeHealth, State, microvms::placed_before_warning, node_plans::edge_plan, plan::{self, About, EnvVerdict, Observed, Verdicts}, state::{Instance, InstanceState}};
+use holdfast_types::{Generation, InstanceId, Name, manifest::EnvLabel};
+use std::{collections::{BTreeMap, BTreeSet}, sync::Arc};
+
+/// Everything about one environment.
+pub(crate) fn of(read: &Read, env: &EnvironmentRef) -> Result<EnvStatus> {
+    let snapshot = &Snapshot::of(read);
+    let Snapshot { state, observed, now, .. } = snapshot;
+    let verdict = verdict(read, snapshot, env)?;
+    let edges = edge_plan(state, &state.cluster);
+    let target = env.record.target().and_then(|id| state.deploys.get(&id)).map(|deploy| deploy.release);
+    let routes = state.routes_of(env.id);
+    Ok(EnvStatus {
+        id: env.id,
+        org: state.orgs.get(&env.org).map_or_else(|| env.app.clone(), |org| org.name.clone()),
+        app: env.app.clone(),
+        env: env.record.name.clone(),
+        expires: state.expires(env.id),
+        release: target.and_then(|id| releases::row(state, &env.record, id)),
+        deploy: env.record.latest.and_then(|id| deploys::row(snapshot, id)),
+        serving: deploys::serving(snapshot, env.id),
+        depends_on: depends_on(snapshot, env),
+        processes: processes(snapshot, env, &verdict.reasons),
+        routes: routes.filter_map(|(id, route)| routes::row(state, &edges, observed, id, route)).collect(),
+        volumes: Rows { state, observed, now: *now }.of_env(env.id),
+        converged: verdict.is_converged(),
+        why: verdict.reasons.iter().map(sentence).collect(),
+        verdict: to_api(state, verdict),
+        notes: notes(snapshot, env),
+        event: state.head,
+    })
+}
+
+/// The verdicts that this server can give.
+pub(super) fn verdicts<'a>(read: &Read, snapshot: &'a Snapshot) -> Verdicts<'a> {
+    let core = &read.http.core;
+    let Snapshot { state, observed, now, .. } = snapshot;
+    let links = core.leads().then(|| core.heartbeats().dead_links(state));
+    Verdicts::new(state, observed, links.as_ref(), *now)
+}
+
+fn verdict(read: &Read, snapshot: &Snapshot, env: &EnvironmentRef) -> Result<EnvVerdict> {
+    let verdict = verdicts(read, snapshot).of(env.id);
+    verdict.ok_or_else(|| missing(format_args!("environment {}/{}", env.app, env.record.name)))
+}
+
+pub(super) fn to_api(state: &State, EnvVerdict { health, summary, reasons }: EnvVerdict) -> Explanation {
+    let line = |line: plan::Difference| {
+        let (kind, target) = match line.about {
+            About::Deploy(id) => (FaultKind::Deploy, Some(id.to_string())),
+            About::Secrets => (FaultKind::Secrets, None),
+            About::Process(name) => (FaultKind::Process, Some(name.to_string())),
+            About::Route(host) => (FaultKind::Route, host.map(|host| host.to_string())),
+            About::Task(run) => (FaultKind::Task, Some(run.to_string())),
+            About::Volume(id) => (FaultKind::Volume, Some(id.to_string())),
+            About::Node(id) => (FaultKind::Node, state.nodes.get(&id).map(|node| node.name.to_string())),
+            About::Network => (FaultKind::Network, None),
+            About::Other => (FaultKind::Other, None),
+        };
+        let plan::Difference { health, severity, subject, desired, actual, why, since, next, .. } = line;
+        let health = Some(health);
+        let since_event = Some(since);
+        let awaited = severity == plan::Severity::Problem;
+        ExplanationLine { health, awaited, subject, kind, target, desired, actual, why, since_event, next }
+    };
+    Explanation { health, summary, lines: reasons.into_iter().map(line).collect(), placement: Vec::new() }
+}
+
+/// Warnings about its runtime and its data, then what agents report about its instances, without repetitions.
+fn notes(Snapshot { state, observed, .. }: &Snapshot, env: &EnvironmentRef) -> Vec<String> {
+    let all = state.instances_of(env.id).flat_map(|(id, instance)| {
+        instances::notes(observed, id, instance).iter().map(|note| format!("{}: {note}", instance.process))
+    });
+    let all: BTreeSet<String> = all.collect();
+    let warnings = manifest_diff::target(state, &env.record)
+        .into_iter()
+        .flat_map(|release| release.manifest.data_warnings(&release.images, &state.wanted(&env.record)));
+    let label = EnvLabel { app: env.app.clone(), env: env.record.name.clone() };
+    let warnings = placed_before_warning(state, env.org, Some(&label)).into_iter().chain(warnings);
+    warnings.take(STATUS_NOTES).chain(all.into_iter().take(STATUS_NOTES)).collect()
+}
+
+fn sentence(line: &plan::Difference) -> String {
+    let desired = line.desired.trim_end_matches(" wanted");
+    if line.why.is_empty() {
+        format!("{}: wanted {desired}, is {}", line.subject, line.actual)
+    } else {
+        format!("{}: wanted {desired}, is {}: {}", line.subject, line.actual, line.why)
+    }
+}
+
+fn depends_on(snapshot: &Snapshot, env: &EnvironmentRef) -> BTreeMap<Name, Vec<Name>> {
+    let release = manifest_diff::target(&snapshot.state, &env.record);
+    let workloads = release.into_iter().flat_map(|release| release.manifest.workloads());
+    let dependent = workloads.filter(|(_, workload)| !workload.depends_on.is_empty());
+    dependent.map(|(name, workload)| (name.clone(), workload.depends_on.iter().cloned().collect())).collect()
+}
+
+fn processes(
+    Snapshot { state, observed, now, .. }: &Snapshot,
+    env: &EnvironmentRef,
+    lines: &[plan::Difference],
+) -> Vec<ProcessStatus> {
+    let release = manifest_diff::target(state, &env.record);
+    let wanted = state.wanted(&env.record);
+    let acknowledged = acknowledged(observed);
+    let waits = plan::process_waits(state, env.id, observed, *now);
+    let instances: Vec<(InstanceId, &Arc<Instance>)> = state.replicas_of(env.id).collect();
+    let mut names: BTreeSet<&Name> =
+        release.iter().flat_map(|release| release.manifest.processes.keys()).collect();
+    names.extend(instances.iter().map(|(_, instance)| &instance.process));
+    let one = |name: &Name| {
+        let count = |counts: &dyn Fn(&Instance) -> bool| {
+            let of_process = instances.iter().filter(|(_, instance)| instance.process == *name);
+            of_process.filter(|(_, instance)| counts(instance)).count() as u32
+        };
+        let is_ready = |instance: &Instance| instance.state == InstanceState::Ready;
+        let is_current =
+            |instance: &Instance| env.record.target().is_some_and(|target| state.is_as_of(instance, target));
+        let is_routed = state.is_routed(env.id, name);
+        let declared = release.and_then(|release| release.manifest.processes.get(name));
+        let in_microvm = declared.filter(|it| it.microvm(state.required_microvm(env.id)).is_some());
+        // What was released on an offline node is not reported as stopped, perhaps never.
+        let is_given_up = |instance: &Instance| {
+            instance.released
+                && state.nodes.get(&instance.node).is_none_or(|it| it.health == NodeHealth::Offline)
+        };
+        ProcessStatus {
+            process: name.clone(),
+            desired: wanted.get(name).copied().unwrap_or(0),
+            placed: count(&|instance| instance.state != InstanceState::Stopped && !is_given_up(instance)),
+            ready: count(&is_ready),
+            current: count(&|instance| is_ready(instance) && is_current(instance)),
+            starting: count(&|instance| instance.is_live() && !is_ready(instance) && !is_failing(instance)),
+            draining: count(&|instance| instance.state == InstanceState::Draining),
+            failing: count(&is_failing),
+            routed: count(&|instance| {
+                is_routed
+                    && is_ready(instance)
+                    && acknowledged.is_some_and(|generation| generation >= instance.routed)
+            }),
+            waits: waits.get(name).cloned().unwrap_or_default(),
+            microvm_overhead: in_microvm.map(microvms::overhead),
+            why: lines
+                .iter()
+                .find(|it| it.about == About::Process(name.clone()))
+                .map(|line| line.why.clone()),
+        }
+    };
+    names.into_iter().map(one).collect()
+}
+
+/// Whether it has crashed or cannot start.
+fn is_failing(instance: &Instance) -> bool {
+    let starting = instance.is_live() && instance.state != InstanceState::Ready;
+    instance.state == InstanceState::Failed || (starting && instance.reason.is_some())
+}
+
+/// The newest plan that an edge has applied.
+fn acknowledged(observed: &Observed) -> Option<Generation> {
+    observed.nodes.values().filter_map(|node| node.edge.as_ref()).map(|edge| edge.generation).max()
+}
+
+/// The verdict on an environment, and where its instances can run.
+pub(crate) fn explanation(read: &Read, env: &EnvironmentRef) -> Result<Explanation> {
+    let snapshot = &Snapshot::of(read);
+    let row = |plan::Candidate { process, node, instances, why }| holdfast_api::PlacementRow {
+        process,
+        node,
+        instances,
+        why,
+    };
+    let candidates = plan::candidates(&snapshot.state, env.id, &snapshot.observed, snapshot.now);
+    let placement = candidates.into_iter().filter(|_| read.http.core.leads()).map(row).collect();
+    Ok(Explanation { placement, ..to_api(&snapshot.state, verdict(read, snapshot, env)?) })
+}

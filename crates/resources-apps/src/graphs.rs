@@ -1,0 +1,169 @@
+//! Graphs of environments, instances, volumes and hosts.
+
+use holdfast_server_http::{lookup::EnvironmentRef, Read, Result, missing, refused};
+use crate::volumes::VolumeRef;
+use holdfast_server_storage::graphs::{Key, Row, Selection, Series, Table};
+use holdfast_api::{Code, graphs::{DeployMark, Graph, GraphLine, GraphQuery, GraphSet, GraphUnit}};
+use holdfast_domain::state::DeployState;
+use holdfast_rt::metrics::BUCKETS;
+use holdfast_types::{EnvId, NodeId, RouteId, Timestamp, manifest::RouteMode};
+
+/// Routes that have graphs in the response for a whole environment.
+const ROUTES_MAX: usize = 4;
+/// Deploys in one response.
+const DEPLOYS_MAX: usize = 200;
+
+/// `GET …/envs/{env}/graphs`
+pub(crate) async fn of_env(read: Read<GraphQuery>, env: EnvironmentRef) -> Result<GraphSet> {
+    if let Some(id) = read.query.instance {
+        let key = Key { owner: env.id.as_u128(), series: Series::Instance(id) };
+        let table = load(&read, Selection::One(key)).await?;
+        return Ok(graph_set(&read, &table, usage(&table), Some(env.id)));
+    }
+    let mut routes = routes(&read, env.id);
+    let names: Vec<String> = routes.iter().map(|route| route.name.clone()).collect();
+    if let Some(name) = &read.query.route {
+        routes.retain(|route| route.name == *name);
+        if routes.is_empty() {
+            return Err(missing(format_args!("route {name}")));
+        }
+    }
+    routes.truncate(ROUTES_MAX);
+    let ids: Vec<RouteId> = routes.iter().map(|route| route.id).collect();
+    let table = load(&read, Selection::Env(env.id, ids)).await?;
+    let mut graphs = if read.query.route.is_none() { usage(&table) } else { Vec::new() };
+    graphs.extend(routes.iter().flat_map(|route| traffic(&table, route)));
+    Ok(GraphSet { routes: names, ..graph_set(&read, &table, graphs, Some(env.id)) })
+}
+
+/// `GET …/volumes/{volume}/graphs`
+pub(crate) async fn of_volume(read: Read<GraphQuery>, volume: VolumeRef) -> Result<GraphSet> {
+    let key = Key { owner: volume.record.env.as_u128(), series: Series::Volume(volume.id) };
+    let table = load(&read, Selection::One(key)).await?;
+    let lines = table.series.values().map(|rows| size_line("used", rows)).collect();
+    let graph = Graph { title: "Disk".to_owned(), route: None, unit: GraphUnit::Bytes, lines };
+    Ok(graph_set(&read, &table, vec![graph], Some(volume.env.id)))
+}
+
+/// `GET /v1/nodes/{node}/graphs`
+pub(crate) async fn of_node(read: Read<GraphQuery>, node: NodeId) -> Result<GraphSet> {
+    let table = load(&read, Selection::One(Key { owner: node.as_u128(), series: Series::Host })).await?;
+    Ok(graph_set(&read, &table, usage(&table), None))
+}
+
+struct NamedRoute {
+    name: String,
+    id: RouteId,
+    mode: RouteMode,
+}
+
+/// By name, redirects last.
+fn routes(read: &Read<GraphQuery>, env: EnvId) -> Vec<NamedRoute> {
+    let mut all: Vec<_> = read.state.routes_of(env).collect();
+    all.sort_by_cached_key(|(_, route)| (route.process.is_none(), route.matches.to_string()));
+    all.into_iter()
+        .map(|(id, route)| NamedRoute { name: route.matches.to_string(), id, mode: route.matches.mode() })
+        .collect()
+}
+
+async fn load(read: &Read<GraphQuery>, selection: Selection) -> Result<Table> {
+    let _turn = read.http.graph_turns.take(&read.caller, &read.state).await?;
+    let range = read.query.range;
+    let now = read.http.core.now();
+    let table = read.http.graphs.with_store(move |store| store.read(&selection, range, now)).await;
+    table.map_err(|error| refused(Code::Unavailable, format!("the server cannot read its graphs: {error}")))
+}
+
+fn graph_set(read: &Read<GraphQuery>, table: &Table, graphs: Vec<Graph>, env: Option<EnvId>) -> GraphSet {
+    GraphSet {
+        start: table.start,
+        step_ms: read.query.range.step_ms(),
+        graphs,
+        deploys: env.map(|env| deploys(read, env, table.start)).unwrap_or_default(),
+        routes: Vec::new(),
+        warning: read.http.graphs.warning(),
+    }
+}
+
+fn deploys(read: &Read<GraphQuery>, env: EnvId, since: Timestamp) -> Vec<DeployMark> {
+    let history = read.http.core.with_views(|views| views.deploys().clone());
+    let newest = history.envs.get(&env).into_iter().flatten().rev().take(DEPLOYS_MAX);
+    let marks = newest.filter_map(|id| {
+        let deploy = history.deploys.get(id)?;
+        Some(DeployMark {
+            at: deploy.steps.first()?.mark.at,
+            release: read.state.releases.get(&deploy.release).map_or(0, |release| u64::from(release.number)),
+            is_failed: deploy.state == DeployState::Failed,
+        })
+    });
+    let mut marks: Vec<DeployMark> = marks.filter(|mark| mark.at >= since).collect();
+    marks.reverse();
+    marks
+}
+
+/// Memory and CPU, with a line for each process, or for the one instance or host.
+fn usage(table: &Table) -> Vec<Graph> {
+    let mut memory = Vec::new();
+    let mut cpu = Vec::new();
+    for (series, rows) in &table.series {
+        let name = match series {
+            Series::Process(name) => name.as_str(),
+            Series::Host | Series::Instance(_) => "used",
+            Series::Route(_) | Series::Volume(_) => continue,
+        };
+        memory.push(size_line(name, rows));
+        let limits = if *series == Series::Host { values(rows, |row| Some(row.mean(1))) } else { Vec::new() };
+        cpu.push(GraphLine { limits, ..line(name, rows, |row| Some(row.mean(0))) });
+    }
+    let graph = |title: &str, unit, lines| Graph { title: title.to_owned(), route: None, unit, lines };
+    vec![graph("Memory", GraphUnit::Bytes, memory), graph("CPU", GraphUnit::Cores, cpu)]
+}
+
+fn traffic(table: &Table, route: &NamedRoute) -> Vec<Graph> {
+    let rows = table.series.get(&Series::Route(route.id)).map(Vec::as_slice).unwrap_or_default();
+    let graph = |title: &str, unit, mut lines: Vec<GraphLine>| {
+        lines.retain(|line| line.values.iter().any(Option::is_some));
+        Graph { title: title.to_owned(), route: Some(route.name.clone()), unit, lines }
+    };
+    let rate = |title: &str, name: &str, index: usize| {
+        graph(title, GraphUnit::PerSecond, vec![line(name, rows, |row| Some(row.mean(index)))])
+    };
+    if route.mode != RouteMode::Http {
+        return vec![rate("Connections", "new", 0), rate("Errors", "refused", 1)];
+    }
+    let latency = [("p50", 0.5), ("p95", 0.95), ("p99", 0.99)]
+        .map(|(name, part)| line(name, rows, |row| quantile(row.sums.get(2..)?, part)));
+    vec![
+        rate("Requests", "all", 0),
+        rate("Errors", "5xx", 1),
+        graph("Latency", GraphUnit::Seconds, latency.into()),
+    ]
+}
+
+fn size_line(name: &str, rows: &[Option<Row>]) -> GraphLine {
+    let limits = values(rows, |row| Some(row.peaks[1] as f64));
+    GraphLine { limits, ..line(name, rows, |row| Some(row.peaks[0] as f64)) }
+}
+
+fn line(name: &str, rows: &[Option<Row>], value: impl Fn(&Row) -> Option<f64>) -> GraphLine {
+    GraphLine { name: name.to_owned(), values: values(rows, value), limits: Vec::new() }
+}
+
+/// Rounded, because the digits would be most of the response.
+fn values(rows: &[Option<Row>], value: impl Fn(&Row) -> Option<f64>) -> Vec<Option<f64>> {
+    rows.iter().map(|row| Some((value(row.as_ref()?)? * 1e5).round() / 1e5)).collect()
+}
+
+/// Interpolates within a bucket, as Prometheus's `histogram_quantile` does. None without responses.
+fn quantile(counts: &[u64], part: f64) -> Option<f64> {
+    let mut rank = part * counts.iter().map(|count| *count as f64).sum::<f64>();
+    let mut lower = 0.0;
+    for (index, count) in counts.iter().map(|count| *count as f64).enumerate() {
+        let upper = BUCKETS.get(index).copied().unwrap_or(lower);
+        if count > 0.0 && rank <= count {
+            return Some(lower + (upper - lower) * rank / count);
+        }
+        (rank, lower) = (rank - count, upper);
+    }
+    None
+}

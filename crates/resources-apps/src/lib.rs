@@ -1,0 +1,129 @@
+//! The handlers of apps and of what they use: environments, deploys, instances, secrets, routes, images and volumes.
+
+mod deploy_command;
+mod instance_state;
+mod apply;
+mod apps;
+pub mod certificates;
+mod deploy_timeline;
+mod deploys;
+mod dns;
+mod environments;
+mod exec;
+mod graphs;
+mod images;
+pub mod instances;
+mod logs;
+pub mod manifest_diff;
+mod microvms;
+mod previews;
+mod pushed_images;
+mod registries;
+mod releases;
+mod remote_agents;
+mod routes;
+mod secrets;
+mod tasks;
+pub mod volumes;
+
+pub use holdfast_server_http::handlers;
+use holdfast_server_http::{guarded_action::guarded, read::read, router::custom, write::write};
+
+handlers! {
+    APPLY: custom(apply::apply),
+    STATUS: read(environments::org_status::list),
+    STATUS_DIGEST: read(environments::org_status::digest),
+    APPS: read(apps::list),
+    APP: read(apps::show),
+    APP_DELETE: guarded(apps::delete::app),
+    ENVS: read(environments::list),
+    ENV: read(environments::show),
+    ENV_MANIFEST: read(apply::manifest),
+    ENV_DELETE: guarded(apps::delete::environment),
+    SCALE: write(environments::scale),
+    RESTART: write(environments::restart),
+    ROLLBACK_PLAN: read(environments::rollback_plan),
+    ROLLBACK: write(environments::rollback),
+    DEPLOY: write(environments::deploy),
+    RELEASES: read(releases::list),
+    DEPLOYS: read(deploys::list),
+    DEPLOY_ONE: read(deploys::show),
+    DEPLOY_TIMELINE: read(deploy_timeline::show),
+    INSTANCES: read(instances::list),
+    TASKS: read(tasks::list),
+    RUNS: read(tasks::runs),
+    RUN_START: write(tasks::start),
+    RUN: read(tasks::show),
+    RUN_STOP: write(tasks::stop),
+    RUN_CONFIRM: write(tasks::confirm),
+    EXPLAIN: read(environments::explain),
+    ENV_GRAPHS: read(graphs::of_env),
+    SECRETS: read(secrets::list),
+    SECRETS_SET: write(secrets::set),
+    SECRETS_VERSIONS: read(secrets::versions),
+    SECRETS_ROLLBACK: write(secrets::rollback),
+    SECRETS_REVEAL: write(secrets::reveal),
+    VOLUMES: read(volumes::list),
+    VOLUME_CREATE: write(volumes::create),
+    VOLUME: read(volumes::show),
+    VOLUME_GRAPHS: read(graphs::of_volume),
+    VOLUME_GROW: write(volumes::grow),
+    VOLUME_ATTACH: write(volumes::attach),
+    VOLUME_DETACH: write(volumes::detach),
+    VOLUME_TASK: write(volumes::request),
+    VOLUME_RESTORE: guarded(volumes::restore_delete::restore),
+    VOLUME_DELETE: guarded(volumes::restore_delete::delete),
+    VOLUME_TRUST: guarded(volumes::trust::trust),
+    BACKUP_STORE: read(volumes::backup_store::show),
+    BACKUP_STORE_SET: write(volumes::backup_store::set),
+    BACKUP_STORE_REPLACE: guarded(volumes::backup_store::replace),
+    BACKUP_STORE_VOLUMES: read(volumes::backup_store::list),
+    BACKUPS_SET: write(volumes::backup_store::set_of_cluster),
+    BACKUPS_REPLACE: guarded(volumes::backup_store::replace_of_cluster),
+    ROUTES: read(routes::list),
+    ROUTE_GRANTS: read(routes::grants),
+    ROUTE_GRANT: write(routes::grant),
+    ROUTE_GRANT_WITHDRAW: write(routes::withdraw),
+    DOMAIN: read(routes::domain),
+    DOMAIN_SET: write(routes::set_domain),
+    DNS: read(dns::show),
+    DNS_CHECK: read(dns::check),
+    CERTIFICATES: read(certificates::list),
+    CERTIFICATE_UPLOAD: write(certificates::upload),
+    CERTIFICATE_RENEW: write(certificates::renew),
+    CERTIFICATE_DELETE: guarded(certificates::delete),
+    ENV_LOGS: custom(logs::list),
+    LOGS: custom(logs::logs),
+    EXEC: custom(exec::open),
+    INSTANCES_BY_NODE: read(instances::by_node),
+    IMAGES: read(images::list),
+    PUSHED_IMAGES: read(pushed_images::list),
+    PUSHED_IMAGE_REMOVE: write(pushed_images::remove),
+    REGISTRY_PING: custom(pushed_images::ping),
+    BLOB: custom(pushed_images::blob),
+    UPLOAD_START: custom(pushed_images::start),
+    UPLOAD: custom(pushed_images::upload),
+    UPLOAD_APPEND: custom(pushed_images::upload),
+    UPLOAD_FINISH: custom(pushed_images::upload),
+    UPLOAD_CANCEL: custom(pushed_images::upload),
+    IMAGE_MANIFEST: custom(pushed_images::manifest),
+    IMAGE_PUSH: custom(pushed_images::push),
+    IMAGE_TAGS: custom(pushed_images::tags),
+    NODE_BLOB: custom(pushed_images::of_node),
+    NODE_GRAPHS: read(graphs::of_node),
+    NODE_REGISTRY: custom(registries::of_node),
+    NODE_CERTIFICATES: custom(certificates::of_node),
+    NODE_SECRETS: custom(secrets::of_node),
+    NODE_VOLUMES: custom(volumes::agent_api::report),
+    NODE_BACKUP_STORE: read(volumes::agent_api::backup_store),
+    ASK: custom(logs::answer),
+    ASK_INPUT: custom(volumes::copy::input),
+    ASK_SESSION: custom(exec::answer),
+    VOLUME_COPY_OUT: custom(volumes::copy::out),
+    VOLUME_COPY_IN: custom(volumes::copy::into),
+    MICROVMS: read(microvms::list),
+    MICROVMS_SET: write(microvms::set),
+    REGISTRIES: read(registries::list),
+    REGISTRY_LOGIN: write(registries::log_in),
+    REGISTRY_LOGOUT: write(registries::log_out),
+}

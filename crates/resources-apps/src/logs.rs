@@ -1,0 +1,316 @@
+//! Logs of instances. The request of a client goes to the node's agent on its stream, and the agent uploads the log, which
+//! is passed to the client piece by piece.
+//!
+//! ```text
+//!   client ─GET logs─▶ ask n ──"logs" on the agent's stream──▶ agent
+//!   client ◀──────── bounded pipe ◀────────POST /asks/n──────── agent
+//! ```
+//! An agent is connected to one server of a cluster. Other servers forward the request to it. They cannot forward a log
+//! that is followed or large, so for that the agent comes to the server of the client: see [`asks`].
+//!
+//! Proxies close idle connections, nginx after a minute, and a followed log can be idle for hours. Clients that accept
+//! server-sent events get comments meanwhile.
+//!
+//! Invariants: a node answers only its own asks; an ask and its upload end when the client disconnects; logs are not stored
+//! here.
+
+use crate::remote_agents;
+use holdfast_server_http::{lookup::EnvironmentRef, ApiError, Caller, FromPath as _, Http, Path, PathParams, Producer, Query, RawRequest, Result, Stopping, StreamPermit, layers::forwarding, log_relay::AgentRequest, missing, refused, streams};
+use holdfast_server_cluster::Forwarded;
+use axum::{Json, extract::{Request, State}, http::{StatusCode, header, request::Parts}, response::{IntoResponse, Response}};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use bytes::Bytes;
+use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
+use holdfast_api::{Code, LogList, LogRow, LogSelect, LogsAsk, LogsQuery, RemoteLogsAsk};
+use holdfast_types::{ByteSize, DurationMs, EnvId, EventId, InstanceId, Name, NodeId, limits, plan::NodeRole};
+use std::{collections::BTreeMap, time::Duration};
+use tokio::sync::{mpsc, oneshot, watch};
+
+/// The list of logs that one node answers with.
+const LOG_LIST_BYTES: ByteSize = ByteSize::from_mib(4);
+/// How long a reader of a log waits for the instance's agent to answer.
+pub(crate) const AGENT_REQUEST_TIMEOUT: DurationMs = DurationMs::from_secs(10);
+/// The default number of lines that are sent first.
+const TAIL: u32 = 100;
+
+/// `GET …/instances/{id}/logs`
+pub(crate) async fn logs(
+    State(http): State<Http>,
+    caller: Caller,
+    stopping: Stopping,
+    Path((org, id)): Path<(String, String)>,
+    Query(query): Query<LogsQuery>,
+    parts: Parts,
+) -> Result<Response> {
+    let state = http.core.state();
+    let org = caller.org(&state, &org)?;
+    let not_found = || missing(format_args!("instance {id}"));
+    let instance: InstanceId = id.parse().map_err(|_| not_found())?;
+    let found = state.instances.get(&instance).map(|found| (found.env, found.node));
+    // The log of a deleted instance still exists. The list of logs has its node.
+    let found = found.or_else(|| query.env.zip(query.node));
+    let is_in_scope = |env| state.org_of(env) == Some(org) && caller.reaches(&state, state.env_scope(env));
+    let (env, node) = found.filter(|(env, _)| is_in_scope(*env)).ok_or_else(not_found)?;
+    let node_name = state.nodes.get(&node).map_or_else(|| node.to_string(), |node| node.name.to_string());
+    let form = if query.follow && streams::wants_events(&parts.headers) { Form::Events } else { Form::Text };
+    let LogsQuery { lines, previous, since, until, stream, .. } = query;
+    let select = LogSelect { env, list: false, lines, previous, since, until, stream };
+    let tail_lines = query.tail.unwrap_or(TAIL);
+    let follow = query.follow;
+    let request = LogsAsk { ask: 0, instance, tail_lines, follow, select: Some(select) };
+    let forwarded = parts.extensions.get::<Forwarded>().copied();
+    if let Some(Forwarded { by }) = forwarded.filter(|_| parts.headers.contains_key(remote_agents::ASK)) {
+        let (ask, server) = remote_agents::received(&http, by, &parts)?;
+        let ask = RemoteLogsAsk { request: LogsAsk { ask, ..request }, server };
+        let sent = http.log_relay.send(node, AgentRequest::RemoteLogs(ask));
+        return sent
+            .map(|()| StatusCode::NO_CONTENT.into_response())
+            .map_err(|why| refused(Code::Unavailable, why));
+    }
+    let permit = http.streams.take(&state, &caller)?;
+    let mut sent = send_to_agent(&http, &stopping, node, request, None).await;
+    if forwarded.is_none() && matches!(sent, Err(NoAnswer::NotConnected(_))) {
+        if !follow && let Some(answer) = from_other_members(&http, parts.clone()).await {
+            return Ok(answer);
+        }
+        sent = send_to_agent(&http, &stopping, node, request, Some(parts)).await;
+    }
+    let read = match sent {
+        Ok(read) => read,
+        Err(NoAnswer::NotConnected(why)) => return Err(no_answer(&node_name, why)),
+        Err(NoAnswer::Silent(why)) => return Err(no_answer(&node_name, &why)),
+        Err(NoAnswer::Stopping) => return Err(refused(Code::Unavailable, "the server is stopping")),
+    };
+    let applied = http.core.applied();
+    let reading = LogStream { http: http.clone(), caller, form, read, applied, stopping, _permit: permit };
+    Ok(respond(reading))
+}
+
+/// Why an agent did not begin to answer.
+enum NoAnswer {
+    NotConnected(&'static str),
+    Silent(String),
+    Stopping,
+}
+
+/// Sends an ask to an agent and waits until it begins to answer. With the `client`'s request, also through other servers.
+async fn send_to_agent(
+    http: &Http,
+    stopping: &Stopping,
+    node: NodeId,
+    request: LogsAsk,
+    client: Option<Parts>,
+) -> std::result::Result<mpsc::Receiver<Bytes>, NoAnswer> {
+    let (begun, begins) = oneshot::channel();
+    let (pieces, read) = mpsc::channel(limits::AGENT_BUFFERED_CHUNKS_MAX);
+    let (ask, _withdraw) = http.log_relay.register(node, begun, pieces);
+    let exchange = async {
+        if let Err(why) = http.log_relay.send(node, AgentRequest::Logs(LogsAsk { ask, ..request })) {
+            let parts = client.ok_or(NoAnswer::NotConnected(why))?;
+            remote_agents::broadcast(http, ask, parts, why).await.map_err(NoAnswer::NotConnected)?;
+        }
+        begins.await.map_err(|_| NoAnswer::Silent("gave no answer".into()))
+    };
+    tokio::select! {
+        begun = exchange => begun?,
+        () = tokio::time::sleep(AGENT_REQUEST_TIMEOUT.into()) => {
+            return Err(NoAnswer::Silent(format!("did not answer within {}", AGENT_REQUEST_TIMEOUT)));
+        }
+        () = stopping.stopped() => return Err(NoAnswer::Stopping),
+    }
+    Ok(read)
+}
+
+/// `GET …/envs/{env}/logs`: asks all agents, since any may have the log of a deleted instance. Agents that are connected to
+/// other servers are asked by those.
+pub(crate) async fn list(
+    State(http): State<Http>,
+    caller: Caller,
+    stopping: Stopping,
+    path: PathParams,
+    parts: Parts,
+) -> Result<Json<LogList>> {
+    let state = http.core.state();
+    let env = EnvironmentRef::find(&state, &caller, &path)?.id;
+    let _permit = http.streams.take(&state, &caller)?;
+    let agents = state.nodes.iter().filter(|(_, node)| node.roles.contains(&NodeRole::Agent));
+    let mut silent: BTreeMap<NodeId, Name> = agents.map(|(id, node)| (*id, node.name.clone())).collect();
+    let requests = silent.keys().map(|node| rows_of(&http, &stopping, *node, env));
+    let (own, others) = tokio::join!(join_all(requests), lists_of_other_members(&http, parts));
+    let mut list = LogList::default();
+    let found: Vec<_> = silent.clone().into_iter().zip(own).collect();
+    for ((node, name), rows) in found.into_iter().filter_map(|(node, rows)| Some((node, rows?))) {
+        silent.remove(&node);
+        list.nodes.push(name);
+        list.rows.extend(rows.into_iter().map(|row| LogRow { node: Some(node), ..row }));
+    }
+    for other in others {
+        silent.retain(|_, name| !other.nodes.contains(name));
+        list.nodes.extend(other.nodes);
+        list.rows.extend(other.rows);
+    }
+    // Plans of the first version did not have the release.
+    for row in list.rows.iter_mut().filter(|row| row.release.is_none()) {
+        let release = state.instances.get(&row.instance).and_then(|found| state.releases.get(&found.release));
+        row.release = release.map(|release| u64::from(release.number));
+    }
+    list.rows.sort_by_key(|row| row.instance);
+    list.silent = silent.into_values().collect();
+    Ok(Json(list))
+}
+
+/// The logs of an environment on a node; none if the agent does not answer.
+async fn rows_of(http: &Http, stopping: &Stopping, node: NodeId, env: EnvId) -> Option<Vec<LogRow>> {
+    let select =
+        LogSelect { env, list: true, lines: false, previous: false, since: None, until: None, stream: None };
+    let instance = InstanceId::from_u128(0);
+    let request = LogsAsk { ask: 0, instance, tail_lines: 0, follow: false, select: Some(select) };
+    let mut read = send_to_agent(http, stopping, node, request, None).await.ok()?;
+    let whole = async {
+        let mut text = Vec::new();
+        while let Some(chunk) = read.recv().await {
+            text.extend_from_slice(&chunk);
+            if text.len() as u64 > LOG_LIST_BYTES.bytes() {
+                return None;
+            }
+        }
+        serde_json::from_slice(&text).ok()
+    };
+    tokio::time::timeout(AGENT_REQUEST_TIMEOUT.into(), whole).await.ok()?
+}
+
+/// The lists of the other servers, unless one of them asks.
+async fn lists_of_other_members(http: &Http, parts: Parts) -> Vec<LogList> {
+    let Some(cluster) = http.cluster.as_ref().filter(|_| parts.extensions.get::<Forwarded>().is_none())
+    else {
+        return Vec::new();
+    };
+    let request = RawRequest { parts, body: Bytes::new() };
+    let status = cluster.log().status();
+    let others = status.members.keys().filter(|node| **node != status.own);
+    let requests = others.map(|node| async {
+        let answer = forwarding::to_member(cluster, *node, &request, false).await.ok()?;
+        let max = usize::try_from(LOG_LIST_BYTES.bytes()).unwrap_or(usize::MAX);
+        let body = axum::body::to_bytes(answer.into_body(), max).await.ok()?;
+        serde_json::from_slice(&body).ok()
+    });
+    let wait = Duration::from(AGENT_REQUEST_TIMEOUT) * 2;
+    let answers =
+        requests.map(|requests| async { tokio::time::timeout(wait, requests).await.ok().flatten() });
+    join_all(answers).await.into_iter().flatten().collect()
+}
+
+/// The answer of the server that the agent is connected to; none if there is none, or if the log is too large.
+async fn from_other_members(http: &Http, mut parts: Parts) -> Option<Response> {
+    let cluster = http.cluster.as_ref()?;
+    parts.headers.remove(remote_agents::ASK);
+    let request = RawRequest { parts, body: Bytes::new() };
+    let status = cluster.log().status();
+    let others = status.members.keys().filter(|node| **node != status.own);
+    let mut requests: FuturesUnordered<_> =
+        others.map(|node| forwarding::to_member(cluster, *node, &request, false)).collect();
+    while let Ok(Some(answer)) = tokio::time::timeout(AGENT_REQUEST_TIMEOUT.into(), requests.next()).await {
+        if let Some(answer) = answer.ok().filter(|answer| answer.status().is_success()) {
+            return Some(answer);
+        }
+    }
+    None
+}
+
+fn no_answer(node: &str, why: &str) -> ApiError {
+    refused(Code::Unavailable, format!("the agent on node {node} {why}, so its logs cannot be read"))
+        .with_hint("holdfast nodes")
+}
+
+/// How a log is sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Form {
+    /// The log is sent as it was written.
+    Text,
+    /// Server-sent events, whose data are its bytes in base64.
+    Events,
+}
+
+/// A log that is being sent.
+struct LogStream {
+    http: Http,
+    caller: Caller,
+    form: Form,
+    read: mpsc::Receiver<Bytes>,
+    applied: watch::Receiver<EventId>,
+    stopping: Stopping,
+    _permit: StreamPermit,
+}
+
+impl Producer for LogStream {
+    /// The next piece; none when the log ends, the server stops, or the reader's token died.
+    async fn next(&mut self) -> Option<Bytes> {
+        let mut ping = tokio::time::interval(limits::STREAM_PING.into());
+        ping.reset();
+        loop {
+            // The credential may have become invalid by an event or by time.
+            if !self.caller.lives(&self.http) {
+                return None;
+            }
+            tokio::select! {
+                chunk = self.read.recv() => {
+                    let chunk = chunk.filter(|_| self.caller.lives(&self.http))?;
+                    return Some(self.form.of(chunk));
+                }
+                changed = self.applied.changed() => changed.ok()?,
+                _ = ping.tick() => {
+                    if self.form == Form::Events && self.caller.lives(&self.http) {
+                        return Some(streams::ping());
+                    }
+                }
+                () = self.stopping.stopped() => return None,
+            }
+        }
+    }
+}
+
+impl Form {
+    /// A piece of a log as it is sent.
+    fn of(self, chunk: Bytes) -> Bytes {
+        match self {
+            Self::Text => chunk,
+            Self::Events => format!("event: log\ndata: {}\n\n", STANDARD.encode(chunk)).into(),
+        }
+    }
+}
+
+fn respond(reading: LogStream) -> Response {
+    let media = match reading.form {
+        Form::Text => "text/plain; charset=utf-8",
+        Form::Events => streams::EVENTS,
+    };
+    // The content is written by an app, so browsers must never treat it as a page or script.
+    ([(header::X_CONTENT_TYPE_OPTIONS, "nosniff")], streams::unbuffered(media, streams::pieces(reading)))
+        .into_response()
+}
+
+/// `POST /v1/node/asks/{ask}`: the upload of a log, until the client disconnects.
+pub(crate) async fn answer(
+    State(http): State<Http>,
+    caller: Caller,
+    stopping: Stopping,
+    Path(ask): Path<u64>,
+    request: Request,
+) -> Result<StatusCode> {
+    let open = http.log_relay.take(ask, caller.node()?).ok_or_else(|| missing(format_args!("ask {ask}")))?;
+    let not_found = || missing(format_args!("ask {ask}"));
+    open.begun.send(()).map_err(|()| not_found())?;
+    let mut body = request.into_body().into_data_stream();
+    loop {
+        let chunk = tokio::select! {
+            chunk = body.next() => chunk,
+            () = open.pieces.closed() => return Ok(StatusCode::NO_CONTENT),
+            () = stopping.stopped() => return Ok(StatusCode::NO_CONTENT),
+        };
+        let Some(Ok(chunk)) = chunk else { return Ok(StatusCode::NO_CONTENT) };
+        caller.still(&http)?;
+        if open.pieces.send(chunk).await.is_err() {
+            return Ok(StatusCode::NO_CONTENT);
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! A manifest as a flat list of paths and values. It is made from the serialized manifest, so it has every field.
+
+use holdfast_types::{hex, manifest::Manifest};
+use sha2::{Digest as _, Sha256};
+use std::collections::BTreeSet;
+use toml::{Table, Value};
+
+/// A longer text is shown by its size and hash.
+const SHOWN_BYTES_MAX: usize = 512;
+/// The keys that identify an element of a list. Of the first row whose first key it has, all count.
+const IDENTITIES: [&[&str]; 5] = [&["name"], &["listen"], &["host", "path"], &["process", "path"], &["path"]];
+
+/// Paths with their values, in the order of the manifest's type.
+pub type Flat = Vec<(String, String)>;
+
+/// All values of a manifest but the name of its app and its schema.
+pub fn of(manifest: &Manifest) -> Flat {
+    let mut leaves = Flat::new();
+    // Unlike JSON's, a table of TOML keeps its order. What it cannot hold is in no valid manifest.
+    for (key, value) in Table::try_from(manifest).unwrap_or_default() {
+        if !["schema", "app"].contains(&key.as_str()) {
+            add(key, value, &mut leaves);
+        }
+    }
+    // A task shares its type with processes, but has no replicas.
+    leaves.retain(|(path, _)| !manifest.tasks.keys().any(|name| *path == format!("tasks.{name}.replicas")));
+    leaves
+}
+
+fn add(path: String, value: Value, leaves: &mut Flat) {
+    match value {
+        Value::Table(table) => {
+            table.into_iter().for_each(|(key, one)| add(format!("{path}.{key}"), one, leaves))
+        }
+        Value::Array(all) if all.iter().all(Value::is_table) => {
+            let mut taken = BTreeSet::new();
+            for (index, mut one) in all.into_iter().enumerate() {
+                let mut id = one.as_table_mut().map(take_identity).unwrap_or_default();
+                if id.is_empty() || !taken.insert(id.clone()) {
+                    id = format!("{id}[{index}]");
+                }
+                let path = format!("{path}.{id}");
+                let count = leaves.len();
+                add(path.clone(), one, leaves);
+                if leaves.len() == count {
+                    leaves.push((path, "declared".to_owned()));
+                }
+            }
+        }
+        Value::String(text)
+            if path.ends_with(".content") || text.contains('\n') || text.len() > SHOWN_BYTES_MAX =>
+        {
+            leaves.push((
+                path,
+                format!("{} bytes, sha256:{}", text.len(), hex::encode(&Sha256::digest(&text)[..8])),
+            ));
+        }
+        other => leaves.push((path, shown(other))),
+    }
+}
+
+/// Removes the keys that identify an element, and returns their values.
+fn take_identity(element: &mut Table) -> String {
+    let keys = IDENTITIES.into_iter().find(|keys| element.contains_key(keys[0])).unwrap_or_default();
+    keys.iter().filter_map(|key| element.remove(*key)).map(shown).collect()
+}
+
+fn shown(value: Value) -> String {
+    match value {
+        Value::String(text) => text,
+        other => other.to_string(),
+    }
+}

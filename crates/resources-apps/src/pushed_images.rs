@@ -1,0 +1,398 @@
+//! The cluster's registry: the OCI distribution protocol (specification 1.1, push and pull), with a repository per app.
+//!
+//! The contacted server takes the content. Only the record of a manifest goes to the leader.
+
+use holdfast_server_http::{FromPath as _, lookup::parsed, ApiError, Caller, Http, PathParams, Permission, Query, RawRequest, Read, Result, Write, image_resolver::problem, layers::forwarding::{self, Dispatch}, permissions::PermissionRoles as _, refused, response::HOLDFAST_EVENT, submission};
+use holdfast_server_cluster::Forwarded;
+use holdfast_server_storage::images::{CHUNK_BYTES, PushedImages, Quota, Store, StoreError, Upload, blocking};
+use axum::{Json, body::Body, extract::{FromRequestParts, Request}, http::{HeaderMap, Method, StatusCode, header, request::Parts}, response::{IntoResponse as _, Response}};
+use futures_util::StreamExt as _;
+use holdfast_api::{Code, PushedImageRow, UPLOAD_OFFSET, UPLOAD_STALL, routes};
+use holdfast_domain::{Command, State, images::{ImageCommand, Push}};
+use holdfast_oci::{ClusterImages as _, Platform, References, digest_of};
+use holdfast_types::{ByteSize, Digest, DurationMs, Name, OrgId, quota::Resource, registry::Repository};
+use serde::Deserialize;
+use serde_json::json;
+
+/// What the images of an app may take on each server, unless it has a quota.
+const DEFAULT_QUOTA: ByteSize = ByteSize::from_mib(20 << 10);
+/// How long a refused upload is read on, so that its client gets the answer.
+const DRAIN_WAIT: DurationMs = DurationMs::from_secs(5);
+/// The header with the digest of an answer.
+const DIGEST: &str = "docker-content-digest";
+
+
+
+/// A request to a repository.
+pub(crate) struct RegistryRequest {
+    http: Http,
+    caller: Caller,
+    images: PushedImages,
+    repository: Repository,
+    path: PathParams,
+}
+
+impl FromRequestParts<Http> for RegistryRequest {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, http: &Http) -> Result<Self> {
+        let caller = Caller::from_request_parts(parts, http).await?;
+        let path = PathParams::from_request_parts(parts, http).await?;
+        let state = http.core.state();
+        let repository = Repository::find(&state, &caller, &path)?;
+        // It might not know that a token was revoked.
+        if forwarding::cut_off(http).is_some() {
+            return Err(refused(Code::NoQuorum, "this server has no recent contact with a leader"));
+        }
+        Ok(Self { http: http.clone(), caller, images: http.pushed_images()?.clone(), repository, path })
+    }
+}
+
+
+fn quota(state: &State, repository: &Repository) -> Quota {
+    let org: Option<OrgId> = state.org_names.get(&repository.org).copied();
+    let limit = |app: Option<&Name>| state.limits(org?, app).get(&Resource::ImageSpace).copied();
+    Quota {
+        app: limit(Some(&repository.app)).unwrap_or(DEFAULT_QUOTA.bytes()),
+        org: limit(None).unwrap_or(u64::MAX),
+    }
+}
+
+/// `GET …/apps/{app}/images`
+pub(crate) async fn list(read: Read, repository: Repository) -> Result<holdfast_api::PushedImages> {
+    let state = &read.state;
+    let Repository { org, app } = &repository;
+    let known = state.images.get(&repository).cloned().unwrap_or_default();
+    let released = state.released_images(&repository);
+    let org = read.caller.org(state, org.as_str())?;
+    let is_visible = |env: &&&Name| read.caller.reaches(state, state.named_env_scope(org, app, env));
+    let rows = known.images.iter().map(|(digest, image)| PushedImageRow {
+        digest: digest.clone(),
+        tags: known
+            .tags
+            .iter()
+            .filter(|(_, tag)| tag.digest == *digest)
+            .map(|(name, _)| name.clone())
+            .collect(),
+        size: image.size,
+        environments: released
+            .get(digest)
+            .into_iter()
+            .flatten()
+            .filter(is_visible)
+            .map(|env| (*env).clone())
+            .collect(),
+        pushed: image.at,
+    });
+    let mut images: Vec<PushedImageRow> = rows.collect();
+    images.sort_by_key(|row| std::cmp::Reverse(row.pushed));
+    let Quota { app, org } = quota(state, &repository);
+    Ok(holdfast_api::PushedImages {
+        architecture: Platform::host().architecture,
+        used: ByteSize::from_bytes(read.http.pushed_images()?.store.used(&repository)),
+        quota: ByteSize::from_bytes(app.min(org)),
+        images,
+    })
+}
+
+/// `DELETE …/apps/{app}/images/{reference}`
+pub(crate) async fn remove(write: Write, repository: Repository) -> Result<Command> {
+    Ok(Command::Image(ImageCommand::Remove(repository, write.path["reference"].to_owned())))
+}
+
+/// `GET /v2/`
+pub(crate) async fn ping() -> Response {
+    Json(json!({})).into_response()
+}
+
+/// `GET /v2/…/tags/list`
+pub(crate) async fn tags(call: RegistryRequest) -> Response {
+    let state = call.http.core.state();
+    let tags: Vec<_> =
+        state.images.get(&call.repository).into_iter().flat_map(|known| known.tags.keys()).collect();
+    Json(json!({ "name": call.repository.to_string(), "tags": tags })).into_response()
+}
+
+/// `GET /v2/…/blobs/{digest}`. `HEAD` is about this server: its client is about to push here.
+pub(crate) async fn blob(method: Method, call: RegistryRequest) -> Result<Response> {
+    let RegistryRequest { images, repository, .. } = &call;
+    let digest = parsed::<Digest>(&call.path["digest"])?;
+    let (size, body) = if method == Method::HEAD {
+        (images.with_store(repository, &digest, Store::keep).await, Body::empty())
+    } else {
+        let chunks = images.read(repository.clone(), digest.clone(), 0).await;
+        let size = images.with_store(repository, &digest, Store::blob).await.map(|(_, size)| size);
+        chunks.map_or((None, Body::empty()), |chunks| (size, Body::from_stream(chunks)))
+    };
+    let size = size.ok_or_else(|| call.unknown("blob", digest.as_str()))?;
+    Ok(content("application/octet-stream", &digest, size, body))
+}
+
+/// `GET /v2/…/manifests/{reference}`
+pub(crate) async fn manifest(call: RegistryRequest) -> Result<Response> {
+    let state = call.http.core.state();
+    let reference = &call.path["reference"];
+    let digest = state.images.get(&call.repository).and_then(|known| known.find(reference));
+    let digest = digest.ok_or_else(|| call.unknown("manifest", reference))?;
+    // Clients push a manifest only if it is not found.
+    let found = call.images.manifest(&call.repository, digest).await;
+    let (bytes, references) = found.map_err(|error| refused(Code::NotFound, error.to_string()))?;
+    Ok(content(references.media_type, digest, bytes.len() as u64, bytes.into()))
+}
+
+fn content(media_type: &str, digest: &Digest, size: u64, body: Body) -> Response {
+    let headers = [
+        ("content-type", media_type.to_owned()),
+        ("content-length", size.to_string()),
+        ("x-content-type-options", "nosniff".to_owned()),
+        (DIGEST, digest.to_string()),
+    ];
+    (headers, body).into_response()
+}
+
+/// The query of an upload.
+#[derive(Deserialize)]
+pub(crate) struct UploadQuery {
+    /// Ends it.
+    digest: Option<Digest>,
+    /// Ours: the blob of which the caller may have sent a part before.
+    resume: Option<Digest>,
+    /// Ours: its size, so that one that does not fit is refused before it is sent.
+    size: Option<u64>,
+}
+
+/// `POST /v2/…/blobs/uploads/`. A request to mount a blob of another repository is an ordinary upload.
+pub(crate) async fn start(call: RegistryRequest, Query(query): Query<UploadQuery>) -> Result<Response> {
+    let key =
+        query.resume.map_or_else(|| call.http.core.random().u128().to_string(), |blob| blob.to_string());
+    let id = digest_of(key.as_bytes()).hex().to_owned();
+    let lock = call.images.store.lock(&call.repository, &call.own(&id)).await;
+    let quota = call.quota();
+    let upload = blocking(move || lock.start(quota, query.size.unwrap_or(0))).await?;
+    Ok(call.progress(StatusCode::ACCEPTED, &id, upload.length))
+}
+
+/// `GET`, `PATCH`, `PUT` and `DELETE /v2/…/blobs/uploads/{upload}`
+pub(crate) async fn upload(
+    method: Method,
+    call: RegistryRequest,
+    Query(query): Query<UploadQuery>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response> {
+    let id = &call.path["upload"];
+    let quota = call.quota();
+    let lock = call.images.store.lock(&call.repository, &call.own(id)).await;
+    let upload = blocking(move || lock.resume(quota)).await.ok_or_else(|| call.unknown("upload", id))?;
+    match (method, query.digest) {
+        (Method::PATCH, _) => {
+            Ok(call.progress(StatusCode::ACCEPTED, id, receive(upload, &headers, body).await?.length))
+        }
+        (Method::PUT, Some(digest)) => {
+            let upload = receive(upload, &headers, body).await?;
+            let location = call.created("blobs", &digest);
+            blocking(move || upload.finish(&digest)).await?;
+            Ok(location)
+        }
+        (Method::PUT, None) => Err(refused(Code::InvalidRequest, "the query has no digest")),
+        (Method::DELETE, _) => {
+            blocking(move || upload.cancel()).await;
+            Ok(StatusCode::NO_CONTENT.into_response())
+        }
+        _ => Ok(call.progress(StatusCode::NO_CONTENT, id, upload.length)),
+    }
+}
+
+/// Adds a body to an upload. Of a body that is cut, what has arrived is kept.
+async fn receive(mut upload: Upload, headers: &HeaderMap, body: Body) -> Result<Upload> {
+    let range = headers.get(header::CONTENT_RANGE).and_then(|range| range.to_str().ok());
+    let start = range
+        .map(|range| range.trim_start_matches("bytes ").split('-').next().and_then(|it| it.parse().ok()));
+    if start.is_some_and(|start| start != Some(upload.length)) {
+        let mut error =
+            refused(Code::InvalidRequest, format!("the upload goes on at byte {}", upload.length));
+        error.problem.status = StatusCode::RANGE_NOT_SATISFIABLE.as_u16();
+        return Err(error);
+    }
+    let mut chunks = body.into_data_stream();
+    let mut buffer = Vec::new();
+    loop {
+        let end = match tokio::time::timeout(UPLOAD_STALL.into(), chunks.next()).await {
+            Ok(Some(Ok(chunk))) => {
+                buffer.extend_from_slice(&chunk);
+                None
+            }
+            Ok(None) => Some(Ok(())),
+            Ok(Some(Err(error))) => Some(Err(error.to_string())),
+            Err(_) => Some(Err(format!("nothing arrived for {UPLOAD_STALL}"))),
+        };
+        if end.is_some() || buffer.len() >= CHUNK_BYTES {
+            let bytes = std::mem::take(&mut buffer);
+            upload = match blocking(move || upload.append(&bytes)).await {
+                Ok(upload) => upload,
+                Err(error) => {
+                    let drain =
+                        async { while end.is_none() && matches!(chunks.next().await, Some(Ok(_))) {} };
+                    let _drained = tokio::time::timeout(DRAIN_WAIT.into(), drain).await;
+                    return Err(error.into());
+                }
+            };
+        }
+        if let Some(end) = end {
+            return end
+                .map(|()| upload)
+                .map_err(|why| refused(Code::Unavailable, format!("the upload was cut: {why}")));
+        }
+    }
+}
+
+/// `PUT /v2/…/manifests/{reference}`
+pub(crate) async fn push(call: RegistryRequest, RawRequest { parts, body }: RawRequest) -> Result<Response> {
+    let RegistryRequest { http, caller, repository, .. } = &call;
+    let digest = digest_of(&body);
+    let references = References::parse(&body).map_err(|why| refused(Code::ImageInvalid, why))?;
+    let tag = match (&call.path["reference"], call.path["reference"].parse::<Digest>()) {
+        (_, Ok(wanted)) if wanted == digest => None,
+        (_, Ok(wanted)) => return Err(StoreError::Mismatch { wanted, found: digest }.into()),
+        (tag, _) if holdfast_oci::is_tag(tag) => Some(tag.to_owned()),
+        _ => return Err(refused(Code::InvalidRequest, "expected a tag or a SHA-256 digest")),
+    };
+    // The server that forwards it has done this.
+    if parts.extensions.get::<Forwarded>().is_none() {
+        call.store_image(&digest, body.clone(), &references).await?;
+    }
+    if let Some(cluster) = &http.cluster {
+        let request = Request::from_parts(parts, body.into());
+        let dispatched =
+            forwarding::to_leader(http, cluster, &routes::IMAGE_PUSH.declared(), request).await?;
+        if let Dispatch::Answered(answer) = dispatched {
+            // So that the client finds its tag here.
+            if let Some(event) =
+                answer.headers().get(HOLDFAST_EVENT).and_then(|it| it.to_str().ok()?.parse().ok())
+            {
+                let _late = http.core.wait_for(event).await;
+            }
+            return Ok(*answer);
+        }
+    }
+    let state = http.core.state();
+    let app = repository.scope();
+    let deploying = state
+        .roles_of(caller.actor())
+        .filter(|(held, role)| held.overlaps(&app) && Permission::Deploy.is_of(*role));
+    let scopes =
+        deploying.map(|(held, _)| if held.contains(&app) { app.clone() } else { held.clone() }).collect();
+    let push = Push {
+        digest: digest.clone(),
+        size: ByteSize::from_bytes(references.blobs.iter().map(|blob| blob.size).sum()),
+        children: references.manifests.into_iter().map(|child| child.digest).collect(),
+        tag: tag.map(|tag| (tag, scopes)),
+    };
+    let command = Command::Image(ImageCommand::Push(repository.clone(), push));
+    let event = submission::decide(http, caller.actor(), Some(caller.judged), command).await?;
+    Ok(([(HOLDFAST_EVENT, event.to_string())], call.created("manifests", &digest)).into_response())
+}
+
+/// The query of a node's pull.
+#[derive(Deserialize)]
+pub(crate) struct PullQuery {
+    #[serde(default)]
+    from: u64,
+}
+
+/// `GET /v1/node/images/{org}/{app}/{digest}`
+pub(crate) async fn of_node(
+    axum::extract::State(http): axum::extract::State<Http>,
+    caller: Caller,
+    path: PathParams,
+    Query(PullQuery { from }): Query<PullQuery>,
+) -> Result<Response> {
+    let node = caller.node()?;
+    let state = http.core.state();
+    let images = http.pushed_images()?;
+    let repository = Repository { org: parsed(&path["org"])?, app: parsed(&path["app"])? };
+    let digest: Digest = parsed(&path["digest"])?;
+    let mut refusal = refused(Code::Forbidden, format!("no image in the plan of this node has {digest}"));
+    for image in state.images_of_node(node, &repository) {
+        match images.manifest(&repository, image).await {
+            Ok((_, parts)) if *image == digest || parts.blobs.iter().any(|blob| blob.digest == digest) => {
+                let chunks = images.read(repository, digest, from).await.map_err(|error| problem(&error))?;
+                return Ok(Body::from_stream(chunks).into_response());
+            }
+            Ok(_) => {}
+            Err(error) => refusal = problem(&error).into(),
+        }
+    }
+    Err(refusal)
+}
+
+impl RegistryRequest {
+    fn quota(&self) -> Option<Quota> {
+        let state = self.http.core.state();
+        let Quota { app, org } = quota(&state, &self.repository);
+        let part = state.image_share(self.caller.actor(), &self.repository);
+        Some(Quota { app: app / part, org: org / part })
+    }
+
+    /// The name of this caller's upload with an id. Others who know the id cannot reach it.
+    fn own(&self, id: &str) -> String {
+        digest_of(format!("{} {id}", self.caller.actor()).as_bytes()).hex().to_owned()
+    }
+
+    fn unknown(&self, what: &str, name: &str) -> ApiError {
+        refused(Code::NotFound, format!("{what} unknown: {} has no {name:.200}", self.repository))
+    }
+
+    fn progress(&self, status: StatusCode, id: &str, length: u64) -> Response {
+        let headers = [
+            (
+                "location",
+                routes::UPLOAD.filled(&[self.repository.org.as_str(), self.repository.app.as_str(), id]),
+            ),
+            ("range", format!("0-{}", length.saturating_sub(1))),
+            (UPLOAD_OFFSET, length.to_string()),
+        ];
+        (status, headers).into_response()
+    }
+
+    fn created(&self, kind: &str, digest: &Digest) -> Response {
+        let location = format!("/v2/{}/{kind}/{digest}", self.repository);
+        (StatusCode::CREATED, [("location", location), (DIGEST, digest.to_string())]).into_response()
+    }
+
+    /// Stores a manifest whose blobs are all there, and has a second server copy the image.
+    async fn store_image(
+        &self,
+        digest: &Digest,
+        manifest: bytes::Bytes,
+        references: &References,
+    ) -> Result<()> {
+        let Self { images, repository, .. } = self;
+        for blob in &references.blobs {
+            // Behind a load balancer, another server may have got it.
+            let _missing = images.ensure(repository, &blob.digest).await;
+            if images.with_store(repository, &blob.digest, Store::keep).await != Some(blob.size) {
+                let detail =
+                    format!("blob unknown: {repository} has no {} of {} bytes", blob.digest, blob.size);
+                return Err(refused(Code::ImageInvalid, detail).with_hint("push the image again"));
+            }
+        }
+        if images.with_store(repository, digest, Store::keep).await.is_none() {
+            let lock = images.store.lock(repository, digest.hex()).await;
+            let quota = self.quota();
+            let digest = digest.clone();
+            blocking(move || {
+                let upload = lock.start(quota, 0)?;
+                // A crash may have left a part.
+                let rest = manifest.get(upload.length as usize..).unwrap_or_default();
+                upload.append(rest)?.finish(&digest)
+            })
+            .await?;
+        }
+        images.replicate(repository, digest).await.map_err(|why| {
+            let detail =
+                format!("no second server has taken the image, so it would be lost with this one: {why}");
+            refused(Code::Unavailable, detail).with_hint("holdfast cluster status")
+        })
+    }
+}

@@ -1,0 +1,38 @@
+//! Releases of an environment.
+
+use holdfast_server_http::{lookup::EnvironmentRef, Order, Read, Result, page};
+use holdfast_server_services::actor_names::name_of;
+use holdfast_api::{Page, ReleaseRow, ReleaseState as ApiState};
+use holdfast_domain::{DeployFailure, State, state::{Environment, ReleaseState}};
+use holdfast_types::ReleaseId;
+
+/// `GET …/releases`, newest first.
+pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<Page<ReleaseRow>> {
+    let rows = env.record.releases.iter().filter_map(|id| row(&read.state, &env.record, *id));
+    // By number: ids created in the same millisecond are not in order.
+    let rows = rows.map(|row| (format!("{:020}", row.number), row));
+    Ok(page(rows, &read.query, Order::Descending))
+}
+
+pub(crate) fn row(state: &State, env: &Environment, id: ReleaseId) -> Option<ReleaseRow> {
+    let release = state.releases.get(&id)?;
+    let target = env.target().and_then(|deploy| state.deploys.get(&deploy)).map(|deploy| deploy.release);
+    let release_state = match release.state {
+        ReleaseState::Created => ApiState::Created,
+        ReleaseState::Available => ApiState::Available,
+        ReleaseState::Promoted => ApiState::Promoted,
+        ReleaseState::Superseded => ApiState::Superseded,
+        ReleaseState::RolledBack => ApiState::RolledBack,
+    };
+    Some(ReleaseRow {
+        id,
+        number: u64::from(release.number),
+        image: release.images.main().clone(),
+        images: release.images.by_workload(&release.manifest),
+        created: release.created,
+        author: name_of(state, release.author),
+        state: release_state,
+        failure: release.failure.as_ref().map(DeployFailure::description),
+        current: target == Some(id),
+    })
+}

@@ -1,0 +1,388 @@
+//! Secrets of environments. Values are encrypted when they arrive. They are decrypted for nodes that run an instance with
+//! them, and for service principals with the scope to reveal one.
+
+use holdfast_server_services::actor_names::name_of;
+use holdfast_server_http::{lookup::EnvironmentRef, Caller, FromPath as _, Http, Order, Prepared, Query, RawRequest, Read, Result, Versioned, Write, layers::forwarding, missing, page, refused};
+use holdfast_server_core::encryption::{AssociatedData, DataKey};
+use axum::{extract::State, response::{IntoResponse as _, Response}};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use holdfast_api::{Code, Difference, NodeSecrets, NodeSecretsQuery, Page, Problem, RevealRequest, SecretRow, SecretText, SecretsInstance, SecretsRequest, SecretsRollbackRequest, SecretsStatus, SecretsVersionRow};
+use holdfast_domain::{Command, DeployCommand, State as Decided, secrets::{Preparation, Sealed, SecretsCommand, Wrapped}, state::SecretValue};
+use holdfast_types::{EnvId, Name, OrgId, SecretKey, hex, limits, manifest::{Manifest, SecretFormat}};
+use std::collections::{BTreeMap, BTreeSet};
+use crate::instance_state;
+
+/// Values of secrets by their names.
+type Values = BTreeMap<SecretKey, SecretText>;
+
+/// `GET …/secrets`, without values.
+pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<SecretsStatus> {
+    let state = &read.state;
+    let env = env.id;
+    let bundle = state.secrets.bundles.get(&env);
+    let found = state.envs.get(&env);
+    let rolling = found.and_then(|found| state.deploys.get(&found.rolling?));
+    let target = found.and_then(|found| state.deploys.get(&found.target()?));
+    let release = target.and_then(|target| state.releases.get(&target.release));
+    let required = release.map(|release| release.manifest.needed_secrets()).unwrap_or_default();
+    let version = bundle.map_or(0, |bundle| bundle.newest());
+    let row = |(name, value): (&SecretKey, &SecretValue)| SecretRow {
+        name: name.clone(),
+        version: value.since,
+        by: name_of(state, value.by),
+        at: value.at,
+        required: required.contains(name),
+    };
+    let current = bundle.and_then(|bundle| bundle.current());
+    let instances = state.replicas_of(env).filter(|(_, instance)| instance.holds_memory());
+    let missing = rolling.map(|deploy| state.missing_secrets(deploy)).unwrap_or_default();
+    let carries = rolling.is_some_and(|deploy| deploy.secrets == Some(version));
+    Ok(SecretsStatus {
+        version,
+        secrets: current.iter().flat_map(|current| &current.values).map(row).collect(),
+        missing: missing.into_iter().collect(),
+        deploy: found.and_then(|found| found.rolling).filter(|_| carries),
+        instances: instances
+            .filter_map(|(id, instance)| {
+                Some(SecretsInstance {
+                    id,
+                    process: instance.process.clone(),
+                    node: state.nodes.get(&instance.node)?.name.clone(),
+                    state: instance_state::state_to_api(instance.state),
+                    version: state.secrets_version(instance),
+                })
+            })
+            .collect(),
+    })
+}
+
+
+/// `GET …/secrets/versions`, newest first.
+pub(crate) async fn versions(read: Read, env: EnvironmentRef) -> Result<Page<SecretsVersionRow>> {
+    let state = &read.state;
+    let versions = state.secrets.bundles.get(&env.id).into_iter().flat_map(|bundle| &bundle.versions);
+    let rows = versions.map(|(number, version)| {
+        let set = version.values.iter().filter(|(_, value)| value.since == *number);
+        let running = state.replicas_of(env.id).filter(|(_, instance)| instance.holds_memory());
+        let row = SecretsVersionRow {
+            version: *number,
+            by: name_of(state, version.by),
+            at: version.at,
+            names: version.values.keys().cloned().collect(),
+            set: set.map(|(name, _)| name.clone()).collect(),
+            back_to: version.back_to,
+            instances: running
+                .filter(|(_, instance)| state.secrets_version(instance) == Some(*number))
+                .count() as u32,
+        };
+        (format!("{number:010}"), row)
+    });
+    Ok(page(rows, &read.query, Order::Descending))
+}
+
+/// `POST …/secrets`: the values are encrypted for the next version. Values that do not change are left out, so that
+/// setting all secrets again starts no rollout. App and environment are created if they are new.
+pub(crate) async fn set(write: Write<SecretsRequest>, org: OrgId) -> Result<Prepared> {
+    let http = write.http;
+    let SecretsRequest { mut secrets, unset } = write.body;
+    secrets.iter().try_for_each(|(name, value)| check(name, value))?;
+    // One at a time: of two writes that encrypt for the same version, one would be refused.
+    let lock = http.core.keyring().map_err(Problem::from)?.lock().await;
+    let state = http.core.state();
+    let has_values = !secrets.is_empty();
+    let found = EnvironmentRef::find(&state, &write.caller, &write.path);
+    let names = write.path["app"].parse().ok().zip(write.path["env"].parse().ok());
+    if let (Err(_), Some((app, name))) = (&found, names.filter(|_| has_values && unset.is_empty())) {
+        // A role on previews creates no other environment.
+        write.caller.must_reach(&state, state.named_env_scope(org, &app, &name))?;
+        write.precondition.check(None)?;
+        let next = NextVersion::open(&http, &state, org, None).await?;
+        let preparation = next.preparation(&http, (app, name), secrets, None);
+        return Ok((preparation, lock).into());
+    }
+    let EnvironmentRef { id: env, record, .. } = found?;
+    write.precondition.check(Some(record.changed))?;
+    let next = NextVersion::open(&http, &state, org, Some(env)).await?;
+    if let Some(current) = state.secrets.bundles.get(&env).and_then(|bundle| bundle.current()) {
+        secrets.retain(|name, value| {
+            let text = current.values.get(name).and_then(|known| next.decrypt(name, known).ok());
+            // A name that is both set and unset is set.
+            unset.contains(name) || text.as_ref() != Some(value)
+        });
+    }
+    let set = next.encrypt(&http, secrets);
+    let base = next.base;
+    let command = if has_values && set.is_empty() && unset.is_empty() {
+        SecretsCommand::Carry { env, base }
+    } else {
+        SecretsCommand::Change { env, base, key: next.new_key, set, unset }
+    };
+    Ok((Command::Secrets(command), lock).into())
+}
+
+/// Adds values to an apply: those of its request that differ, and random ones for the secrets that its manifest generates
+/// and its environment lacks.
+pub(crate) async fn with_generated(http: &Http, command: Command, given: Values) -> Result<Prepared> {
+    let Command::Deploy(apply @ DeployCommand::Apply { org, env: name, manifest, .. }) = &command else {
+        return Ok(command.into());
+    };
+    let lacking = |state: &Decided| {
+        let app = state.app_names.get(&(*org, manifest.app.clone()));
+        let env = app.and_then(|app| state.env_names.get(&(*app, name.clone()))).copied();
+        (env, manifest.secrets.generate.iter().filter(|it| !state.has_secret(env, it)).collect::<Vec<_>>())
+    };
+    if given.is_empty() && lacking(&http.core.state()).1.is_empty() {
+        return Ok(command.into());
+    }
+    // Another apply may have set them while this one waited.
+    let lock = http.core.keyring().map_err(Problem::from)?.lock().await;
+    let state = http.core.state();
+    let (env, names) = lacking(&state);
+    let mut values = changed(http, &state, *org, env, &given).await?;
+    if names.is_empty() && values.is_empty() {
+        return Ok(command.into());
+    }
+    let next = NextVersion::open(http, &state, *org, env).await?;
+    for name in names.into_iter().filter(|name| !given.contains_key(*name)) {
+        // A database may have been initialized with the earlier value.
+        let earlier = state.secrets.bundles.get(&next.env).and_then(|bundle| bundle.rolled_back(name));
+        let value = earlier.map(|known| next.decrypt(name, known)).transpose()?;
+        let format = manifest.secrets.formats.get(name).copied();
+        values.insert(name.clone(), value.unwrap_or_else(|| generate(http, format)));
+    }
+    let names = (manifest.app.clone(), name.clone());
+    Ok((next.preparation(http, names, values, Some(apply.clone())), lock).into())
+}
+
+fn generate(http: &Http, format: Option<SecretFormat>) -> SecretText {
+    let bytes: Vec<u8> = (0..4).flat_map(|_| http.core.random().u128().to_be_bytes()).collect();
+    SecretText::new(match format {
+        None => hex::encode(&bytes[..32]),
+        Some(SecretFormat::Hex32) => hex::encode(&bytes[..16]),
+        Some(SecretFormat::Hex128) => hex::encode(&bytes[..]),
+        Some(SecretFormat::Base64_32) => STANDARD.encode(&bytes[..32]),
+        Some(SecretFormat::Base64_64) => STANDARD.encode(&bytes[..]),
+    })
+}
+
+/// Checks values, and returns those that the environment does not have.
+async fn changed(
+    http: &Http,
+    state: &Decided,
+    org: OrgId,
+    env: Option<EnvId>,
+    given: &Values,
+) -> Result<Values> {
+    given.iter().try_for_each(|(name, value)| check(name, value))?;
+    let mut values = given.clone();
+    if let Some(env) = env.filter(|_| !given.is_empty())
+        && let Some(bundle) = state.secrets.bundles.get(&env)
+    {
+        let key = opened(http, env, &bundle.key).await?;
+        values.retain(|name, value| {
+            let known = bundle.current().and_then(|current| current.values.get(name));
+            known
+                .and_then(|known| decrypt(&key, (org, env), name, known).ok())
+                .is_none_or(|text| text != *value)
+        });
+    }
+    Ok(values)
+}
+
+/// What the values of an apply would change. New ones become required in `manifest`, so that it can be decided without them.
+pub(crate) async fn plan_given(
+    http: &Http,
+    org: OrgId,
+    env: Option<EnvId>,
+    given: &Values,
+    manifest: &mut Manifest,
+) -> Result<Vec<Difference>> {
+    let state = http.core.state();
+    let mut changes = Vec::new();
+    let values = changed(http, &state, org, env, given).await?;
+    for name in values.into_keys() {
+        let before = state.has_secret(env, &name).then(|| "(hidden)".to_owned());
+        let path = format!("secrets.{name}");
+        manifest.secrets.required.extend(before.is_none().then_some(name));
+        changes.push(Difference { path, before, after: Some("(new value)".to_owned()) });
+    }
+    Ok(changes)
+}
+
+/// What the plan of an apply says about secrets: those that it generates, and those that no instance would get.
+pub(crate) fn plan(
+    state: &Decided,
+    env: Option<EnvId>,
+    manifest: &Manifest,
+) -> (Vec<Difference>, Option<String>) {
+    let generated = manifest.secrets.generate.iter().filter(|name| !state.has_secret(env, name));
+    let after = Some("(generated)".to_owned());
+    let change = |name| Difference { path: format!("secrets.{name}"), before: None, after: after.clone() };
+    let named: BTreeSet<SecretKey> = manifest.secret_names().into_values().flatten().collect();
+    let mut expected = manifest.needed_secrets();
+    // Until now its instances get all secrets.
+    let release = env.and_then(|env| state.release_of(state.envs.get(&env)?.serving));
+    if release.is_some_and(|release| release.secret_names.is_empty()) {
+        let current = env.and_then(|env| state.secrets.bundles.get(&env)?.current());
+        expected.extend(current.iter().flat_map(|current| current.values.keys().cloned()));
+    }
+    let unused: Vec<&str> = expected.difference(&named).map(SecretKey::as_str).collect();
+    let warning = (!named.is_empty() && !unused.is_empty()).then(|| {
+        format!(
+            "no instance gets {}: in a manifest with references, each process gets only the secrets that it names",
+            unused.join(", ")
+        )
+    });
+    (generated.map(change).collect(), warning)
+}
+
+/// What encrypts the next version of an environment's secrets. The keyring must be locked.
+struct NextVersion {
+    org: OrgId,
+    env: EnvId,
+    /// The newest version so far.
+    base: u32,
+    key: DataKey,
+    /// The wrapped key, if the log does not have it yet.
+    new_key: Option<Wrapped>,
+}
+
+impl NextVersion {
+    /// Without `env` it is for a new environment, and chooses its id.
+    async fn open(http: &Http, state: &Decided, org: OrgId, env: Option<EnvId>) -> Result<Self> {
+        let env = env.unwrap_or_else(|| EnvId::from_parts(http.core.now(), http.core.random().u128()));
+        if let Some(bundle) = state.secrets.bundles.get(&env) {
+            let key = opened(http, env, &bundle.key).await?;
+            return Ok(Self { org, env, base: bundle.newest(), key, new_key: None });
+        }
+        let made =
+            http.core.keyring().map_err(Problem::from)?.new_data_key(http.core.random(), Some(env)).await;
+        let (key, wrapped) = made.map_err(Problem::from)?;
+        Ok(Self { org, env, base: 0, key, new_key: Some(wrapped) })
+    }
+
+    fn decrypt(&self, name: &SecretKey, value: &SecretValue) -> Result<SecretText> {
+        decrypt(&self.key, (self.org, self.env), name, value)
+    }
+
+    fn encrypt(&self, http: &Http, values: BTreeMap<SecretKey, SecretText>) -> BTreeMap<SecretKey, Sealed> {
+        let seal = |(name, value): (SecretKey, SecretText)| {
+            let aad =
+                AssociatedData::Secret { org: self.org, env: self.env, version: self.base + 1, name: &name };
+            let sealed = self.key.seal(http.core.random(), &aad, value.reveal());
+            (name, sealed)
+        };
+        values.into_iter().map(seal).collect()
+    }
+
+    /// The command that sets these values in the environment of this app and name, before an apply if there is one.
+    fn preparation(
+        self,
+        http: &Http,
+        (app, name): (Name, Name),
+        values: BTreeMap<SecretKey, SecretText>,
+        apply: Option<DeployCommand>,
+    ) -> Command {
+        let set = self.encrypt(http, values);
+        let Self { org, env, base, new_key: key, .. } = self;
+        Command::Secrets(SecretsCommand::Prepare(Box::new(Preparation {
+            org,
+            app,
+            name,
+            env,
+            base,
+            key,
+            set,
+            apply,
+        })))
+    }
+}
+
+fn decrypt(
+    key: &DataKey,
+    (org, env): (OrgId, EnvId),
+    name: &SecretKey,
+    value: &SecretValue,
+) -> Result<SecretText> {
+    let aad = AssociatedData::Secret { org, env, version: value.since, name };
+    Ok(SecretText::new(key.open(&aad, &value.sealed).map_err(Problem::from)?))
+}
+
+/// Checks that a value can be in the file that instances read.
+fn check(name: &SecretKey, value: &SecretText) -> Result<()> {
+    let text = value.reveal();
+    let why = if text.contains('\0') {
+        "it has a zero byte; encode binary data, for example with base64".to_owned()
+    } else if text.len() > limits::SECRET_VALUE_BYTES {
+        format!("too large: {} bytes (maximum {})", text.len(), limits::SECRET_VALUE_BYTES)
+    } else {
+        return Ok(());
+    };
+    Err(refused(Code::InvalidValue, format!("invalid value for {name}: {why}"))
+        .with_path(format!("secrets.{name}")))
+}
+
+async fn opened(http: &Http, env: EnvId, key: &Wrapped) -> Result<DataKey> {
+    let keyring = http.core.keyring().map_err(Problem::from)?;
+    Ok(keyring.open(Some(env), key).await.map_err(Problem::from)?)
+}
+
+/// `POST …/secrets/rollback`
+pub(crate) async fn rollback(write: Write<SecretsRollbackRequest>, env: EnvironmentRef) -> Result<Prepared> {
+    // Otherwise values that are encrypted for the next version at the same time would be refused.
+    let lock = write.http.core.keyring().map_err(Problem::from)?.lock().await;
+    let command = SecretsCommand::RollBack { env: env.id, to: write.body.version };
+    Ok((Command::Secrets(command), lock).into())
+}
+
+/// `POST …/secrets/reveal`: the log has an event of it before the value is shown.
+pub(crate) async fn reveal(write: Write<RevealRequest>, env: EnvironmentRef) -> Result<Prepared> {
+    let http = &write.http;
+    let state = &write.state;
+    let RevealRequest { name } = write.body;
+    write.caller.must_reveal(state)?;
+    let org = env.org;
+    let env = env.id;
+    let not_found = || missing(format_args!("secret {name} of {}", state.env_label(env)));
+    let bundle = state.secrets.bundles.get(&env).ok_or_else(not_found)?;
+    let value = bundle.current().and_then(|current| current.values.get(&name)).ok_or_else(not_found)?;
+    let key = opened(http, env, &bundle.key).await?;
+    let aad = AssociatedData::Secret { org, env, version: value.since, name: &name };
+    let text = key.open(&aad, &value.sealed).map_err(Problem::from)?;
+    let by = write.caller.actor();
+    tracing::warn!(%by,secret=%name,env=%state.env_label(env),"revealing a secret");
+    let command = SecretsCommand::Reveal { env, version: bundle.newest(), name };
+    Ok((Command::Secrets(command), text).into())
+}
+
+
+
+/// `GET /v1/node/secrets`: the secrets that instances on the calling node get. If this server lacks the master
+/// key, the leader is asked.
+pub(crate) async fn of_node(
+    State(http): State<Http>,
+    caller: Caller,
+    Query(NodeSecretsQuery { env, version }): Query<NodeSecretsQuery>,
+    request: RawRequest,
+) -> Result<Response> {
+    let node = caller.node()?;
+    let state = http.core.state();
+    let not_found = || missing(format_args!("version {version} of the secrets of {env}, on this node,"));
+    let here = state.instances_on(node).map(|(_, instance)| instance);
+    let here = here.filter(|it| it.env == env && it.secrets == Some(version) && it.holds_memory());
+    let named: Vec<_> =
+        here.filter_map(|it| Some(state.releases.get(&it.release)?.secrets_of(&it.process))).collect();
+    let bundle = state.secrets.bundles.get(&env).filter(|_| !named.is_empty()).ok_or_else(not_found)?;
+    let org = state.org_of(env).ok_or_else(not_found)?;
+    let key = match opened(&http, env, &bundle.key).await {
+        Ok(key) => key,
+        Err(closed) => return forwarding::instead(&http, &request).await.ok_or(closed),
+    };
+    let mut secrets = BTreeMap::new();
+    for (name, value) in &bundle.versions.get(&version).ok_or_else(not_found)?.values {
+        if named.iter().any(|names| names.is_none_or(|names| names.contains(name))) {
+            secrets.insert(name.clone(), decrypt(&key, (org, env), name, value)?);
+        }
+    }
+    Ok(Versioned::new(state.head, NodeSecrets { secrets }).into_response())
+}

@@ -1,0 +1,137 @@
+//! Tasks of an environment, and their runs.
+
+use holdfast_server_http::{lookup::EnvironmentRef, Caller, FromPath, Order, PathParams, Permission, Read, Result, Write, missing, page};
+use crate::exec;
+use holdfast_api::{Page, RunCause, RunConfirmRequest, RunRequest, RunRow, RunState, TaskRow, TaskTrigger};
+use holdfast_domain::{Command, State, plan, runs::{Cause, NewRun, Run, RunCommand}};
+use holdfast_types::{InstanceId, Name, manifest::Task, run::{Attached, Outcome}};
+
+/// A run that a path names.
+pub(crate) struct RunRef {
+    pub(crate) id: InstanceId,
+    pub(crate) record: Run,
+}
+
+impl FromPath for RunRef {
+    fn find(state: &State, caller: &Caller, path: &PathParams) -> Result<Self> {
+        let env = EnvironmentRef::find(state, caller, path)?;
+        let text = &path["run"];
+        let found = state.runs.of(env.id).find(|(id, _)| text.parse() == Ok(*id));
+        let (id, run) =
+            found.ok_or_else(|| missing(format_args!("run {text}")).with_hint("holdfast tasks runs"))?;
+        Ok(Self { id, record: run.clone() })
+    }
+}
+
+/// `GET …/tasks`: those that a request would run.
+pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<Page<TaskRow>> {
+    let state = &read.state;
+    let release = state.release_of(state.deploy_for(env.id, Cause::Request));
+    let task_row = |(name, task): (&Name, &Task)| {
+        let last = state.runs.of(env.id).rfind(|(_, run)| run.of.name == *name && run.of.command.is_empty());
+        let trigger = match (&task.schedule, task.when) {
+            (Some(schedule), _) => TaskTrigger::Schedule {
+                cron: schedule.to_string(),
+                timezone: task.timezone.as_deref().unwrap_or("UTC").to_owned(),
+            },
+            (None, Some(_)) => TaskTrigger::Deploy,
+            (None, None) => TaskTrigger::Request,
+        };
+        let row = TaskRow {
+            name: name.clone(),
+            trigger,
+            next: state.next_instant(env.id, name),
+            last: last.map(|(id, run)| row(&read, id, run)),
+            alert: state.runs.alert(env.id, name).map(|alert| alert.name().to_owned()),
+        };
+        (name.to_string(), row)
+    };
+    Ok(read.page(release.into_iter().flat_map(|release| &release.manifest.tasks).map(task_row)))
+}
+
+/// `GET …/runs`, newest first.
+pub(crate) async fn runs(read: Read, env: EnvironmentRef) -> Result<Page<RunRow>> {
+    let rows = read.state.runs.of(env.id).map(|(id, run)| (id.to_string(), row(&read, id, run)));
+    Ok(page(rows, &read.query, Order::Descending))
+}
+
+/// `GET …/runs/{run}`
+pub(crate) async fn show(read: Read, run: RunRef) -> Result<RunRow> {
+    Ok(row(&read, run.id, &run.record))
+}
+
+/// `POST …/runs`
+pub(crate) async fn start(write: Write<RunRequest>, env: EnvironmentRef) -> Result<Command> {
+    let state = &write.state;
+    let RunRequest { name, command, timeout, attached, terminal } = write.body;
+    let name = name.map_or_else(|| exec::process_of(state, &env, None), Ok)?;
+    if attached || !command.is_empty() {
+        let caller = Caller { permission: Permission::Exec, ..write.caller };
+        caller.must_reach(state, state.env_scope(env.id))?;
+        // The one that rolls out may serve by the time this is decided.
+        for deploy in [state.deploy_for(env.id, Cause::Request), env.record.rolling] {
+            let Some(release) = state.release_of(deploy) else { continue };
+            exec::check_files(&write.http, &caller, env.org, release).await?;
+        }
+    }
+    let attached = attached.then_some(if terminal { Attached::Terminal } else { Attached::Pipes });
+    Ok(Command::Run(RunCommand::Start { env: env.id, name, command, timeout, attached }))
+}
+
+/// `POST …/runs/{run}/stop`
+pub(crate) async fn stop(_: Write, run: RunRef) -> Result<Command> {
+    Ok(Command::Run(RunCommand::Stop { run: run.id, why: "stopped on request".to_owned() }))
+}
+
+/// `POST …/runs/{run}/confirm`
+pub(crate) async fn confirm(write: Write<RunConfirmRequest>, run: RunRef) -> Result<Command> {
+    let outcome = match write.body.outcome {
+        RunState::Succeeded => Outcome::Succeeded,
+        RunState::Failed => Outcome::Failed,
+        _ => Outcome::Unknown,
+    };
+    Ok(Command::Run(RunCommand::Confirm { run: run.id, outcome }))
+}
+
+/// The state of a run, as users see it.
+pub(crate) fn state_of(run: &Run) -> RunState {
+    match run.outcome() {
+        Some(Outcome::Succeeded) => RunState::Succeeded,
+        Some(Outcome::Failed) => RunState::Failed,
+        Some(Outcome::Unknown) => RunState::Unknown,
+        Some(Outcome::Missed) => RunState::Missed,
+        None if run.started.is_some() => RunState::Running,
+        None if run.is_pending() => RunState::Pending,
+        None => RunState::Starting,
+    }
+}
+
+fn row(read: &Read, id: InstanceId, run: &Run) -> RunRow {
+    let state = &read.state;
+    let NewRun { name, release, cause, attempt, command, .. } = &run.of;
+    let (cause, instant) = match cause {
+        Cause::Deploy => (RunCause::Deploy, None),
+        Cause::Schedule(instant) => (RunCause::Schedule, Some(*instant)),
+        Cause::Request => (RunCause::Request, None),
+    };
+    let waits = || {
+        let (observed, now) = run.may_start().then(|| read.http.core.observed())?;
+        plan::run_wait(state, &observed, now, id)
+    };
+    RunRow {
+        id,
+        name: name.clone(),
+        cause,
+        instant,
+        attempt: *attempt,
+        release: state.releases.get(release).map_or(0, |release| u64::from(release.number)),
+        command: command.clone(),
+        node: run.node.and_then(|node| Some(state.nodes.get(&node)?.name.clone())),
+        state: state_of(run),
+        exit_code: run.end.as_ref().and_then(|end| end.code),
+        detail: run.end.as_ref().map(|end| end.detail.clone()).or_else(waits),
+        created: run.created,
+        started: run.started,
+        ended: run.ended.map(|(at, _)| at),
+    }
+}

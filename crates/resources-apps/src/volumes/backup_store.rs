@@ -1,0 +1,338 @@
+//! The backup stores of orgs, and that of the cluster. Password and variables are sealed in the log. No node gets the
+//! password: see `repositories.rs`.
+//!
+//! The password of the cluster's store is the recovery key. An org without a store uses a folder of it. Where a function
+//! takes an optional org, `None` is the cluster.
+//!
+//! Invariant `backups_stay_readable`: once there are backups, the place and the password of the store change only by a
+//! guarded act.
+
+use holdfast_server_storage::backups::{store_setting::{decrypt, ACCESS_KEY, Store, ENCRYPTION_CONTEXT, CLUSTER}, catalog};
+use super::{repositories, store_check};
+use holdfast_server_core::{Secret, Core};
+use holdfast_server_http::{ActionPreview, ApiError, GuardedAction, Http, Order, Prepared, Read, Result, Write, missing, page, refused, lookup};
+use holdfast_server_services::actor_names::name_of;
+use axum::http::Uri;
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use holdfast_api::{BACKUP_STORE_VARIABLES, BackupStoreReplaceRequest, BackupStoreRequest, BackupStoreRow, Code, Override, Page, PageQuery, Problem, SecretText, StoredVolume};
+use holdfast_domain::{Command, State, volumes::{Volume, VolumeCommand}};
+use holdfast_types::{NodeId, OrgId, limits};
+use serde_json::json;
+use std::collections::BTreeMap;
+
+const BACKUPS_STAY_READABLE: &str = "backups_stay_readable";
+/// Two names of one setting.
+const ENDPOINT: [&str; 2] = ["AWS_ENDPOINT", "AWS_ENDPOINT_URL"];
+/// Repositories in one page of a list. Opening one takes two derivations of keys.
+const LISTED_REPOSITORIES: usize = 8;
+
+
+
+/// `GET …/backup-store`
+pub(crate) async fn show(read: Read, org: OrgId) -> Result<BackupStoreRow> {
+    let store = read.state.volumes.store_of(org);
+    let store = store.ok_or_else(|| missing("the backup store").with_hint("holdfast volumes store set"))?;
+    let backups = backups_in(&read.state, Some(org), &store.url);
+    let by = name_of(&read.state, store.by);
+    // A server without its master key still shows the rest, and its health names that fault.
+    let opened = open(&read.http, &read.state, org).await.ok().flatten();
+    let problems = opened.map_or_else(Vec::new, |it| {
+        [store_check::problems(&read.state, org, &it), repositories::problems(&read.state, org, &it)].concat()
+    });
+    Ok(BackupStoreRow { url: store.url.clone(), backups, by, at: store.at, problems })
+}
+
+/// `GET …/backup-store/volumes`
+pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<StoredVolume>> {
+    let store = open(&read.http, &read.state, org).await?;
+    let store = store.ok_or_else(|| missing("the backup store").with_hint("holdfast volumes store set"))?;
+    let all = catalog::repositories(&store).await.map_err(|why| refused(Code::Conflict, why))?;
+    let limit = read.query.limit.map_or(LISTED_REPOSITORIES, |limit| limit.min(LISTED_REPOSITORIES));
+    let query = PageQuery { limit: Some(limit), ..read.query.clone() };
+    let keyed: Vec<(String, String)> = all.into_iter().map(|(_, url)| (url.clone(), url)).collect();
+    let Page { rows: urls, next } = page(keyed, &query, Order::Ascending);
+    let mut rows = Vec::new();
+    for url in urls {
+        rows.push(catalog::describe(&store, url).await);
+    }
+    Ok(Page { rows, next })
+}
+
+/// `POST …/backup-store`
+pub(crate) async fn set(write: Write<BackupStoreRequest>, org: OrgId) -> Result<Prepared> {
+    set_of(write, Some(org)).await
+}
+
+/// `POST /v1/backups/store`
+pub(crate) async fn set_of_cluster(write: Write<BackupStoreRequest>, (): ()) -> Result<Prepared> {
+    if write.http.cluster.as_ref().and_then(|it| it.backups()).is_some_and(|it| it.has_destination()) {
+        let error = refused(Code::Conflict, "the leader backs up the log with --backup-to");
+        return Err(
+            error.with_hint("start the servers without --backup-to and its key, then the same command")
+        );
+    }
+    set_of(write, None).await
+}
+
+/// `POST …/backup-store/replace`
+pub(crate) async fn replace(write: Write<BackupStoreReplaceRequest>, org: OrgId) -> Result<GuardedAction> {
+    replace_of(write, Some(org)).await
+}
+
+/// `POST /v1/backups/store/replace`
+pub(crate) async fn replace_of_cluster(
+    write: Write<BackupStoreReplaceRequest>,
+    (): (),
+) -> Result<GuardedAction> {
+    replace_of(write, None).await
+}
+
+/// The command that sets a store, after `holdfast`.
+const fn set_command(org: Option<OrgId>) -> &'static str {
+    if org.is_some() { "volumes store set" } else { "backups enable" }
+}
+
+async fn set_of(write: Write<BackupStoreRequest>, org: Option<OrgId>) -> Result<Prepared> {
+    let http = &write.http;
+    let mut request = write.body;
+    // Two requests at once would each generate a password, and only one would be valid.
+    let lock = http.core.keyring().map_err(Problem::from)?.lock().await;
+    let state = http.core.state();
+    let old = decrypt(&http.core, &state, org).await?;
+    let generated = match &old {
+        _ if request.password.is_some() => None,
+        None if org.is_none() => {
+            Some(STANDARD.encode([(); 2].map(|()| http.core.random().u128().to_le_bytes()).concat()))
+        }
+        None => Some(Secret::make(http.core.random()).reveal().to_owned()),
+        Some(_) => None,
+    };
+    request.password = request.password.or(generated.clone().map(SecretText::new));
+    let node = request.node.as_ref().map(|text| lookup::node_named(&state, text)).transpose()?;
+    let is_checked = !request.skip_check;
+    let mut new = merged(old.as_ref(), request, node)?;
+    let risks = old.as_ref().map(|old| risks(&state, org, old, &new)).unwrap_or_default();
+    if !risks.is_empty() {
+        let detail = format!("the store is in use, and {}", risks.join("; "));
+        return Err(
+            refused(Code::Conflict, detail).with_hint(format!("holdfast {} --replace", set_command(org)))
+        );
+    }
+    let mut warnings = Vec::new();
+    if is_checked {
+        warnings = store_check::run(http, org, old.as_ref(), &mut new, node).await?;
+    }
+    Ok(Prepared::from((command(&http.core, org, &new).await?, generated, lock)).with_warnings(warnings))
+}
+
+async fn replace_of(write: Write<BackupStoreReplaceRequest>, org: Option<OrgId>) -> Result<GuardedAction> {
+    let http = &write.http;
+    let state = &write.state;
+    let old = decrypt(&http.core, state, org).await?;
+    let old =
+        old.ok_or_else(|| missing("the backup store").with_hint(format!("holdfast {}", set_command(org))))?;
+    let node = write.body.store.node.as_ref().map(|text| lookup::node_named(state, text)).transpose()?;
+    let is_checked = !write.body.store.skip_check;
+    let mut new = merged(Some(&old), write.body.store, node)?;
+    let what = if org.is_some() { "the org's volumes" } else { "the log, pushed images and volumes" };
+    let mut will = vec![
+        format!("from now on {what} are backed up to {}", new.url),
+        "no backup is copied, deleted or encrypted again".to_owned(),
+    ];
+    if org.is_none() && old.password != new.password {
+        will.push("the cluster keeps the former key, so it restores earlier backups of volumes even if you have lost that".to_owned());
+    }
+    if is_checked {
+        will.extend(store_check::run(http, org, Some(&old), &mut new, node).await?);
+    }
+    let irreversible = risks(state, org, &old, &new);
+    let command = command(&http.core, org, &new).await?;
+    let stored = org.map_or(state.volumes.cluster_store.as_ref(), |org| state.volumes.store_of(org));
+    let acknowledge = Override {
+        invariant: BACKUPS_STAY_READABLE.to_owned(),
+        type_this: "I have the old settings".to_owned(),
+    };
+    let shown = ActionPreview {
+        will,
+        touches: vec![format!("the backups of {what}")],
+        overrides: (!irreversible.is_empty()).then_some(acknowledge).into_iter().collect(),
+        irreversible,
+        facts: json!({ "store": old.url, "backups": backups_in(state, org, &old.url) }),
+        state: json!({ "the store was set": stored.map(|store| store.at.to_string()) }),
+        ..ActionPreview::default()
+    };
+    Ok(GuardedAction::new(set_command(org).to_owned(), Ok(shown), |_| command))
+}
+
+/// Decrypts the store of an org's volumes, if there is one.
+pub(super) async fn open(http: &Http, state: &State, org: OrgId) -> Result<Option<Store>> {
+    Ok(decrypt(&http.core, state, Some(org)).await?)
+}
+
+
+/// The command that sets the store of an org or of the cluster.
+pub async fn command(core: &Core, org: Option<OrgId>, store: &Store) -> Result<Command> {
+    if org.is_none() {
+        catalog::key_of(store).map_err(|why| invalid("password", why))?;
+    }
+    let text = serde_json::to_string(store).expect("a store is plain data");
+    let sealed = core.encrypt_password(org.unwrap_or(CLUSTER), ENCRYPTION_CONTEXT, &text).await;
+    let url = store.url.clone();
+    let sealed = sealed.map_err(Problem::from)?;
+    Ok(Command::Volume(match org {
+        Some(org) => VolumeCommand::SetStore { org, url, sealed },
+        None => VolumeCommand::SetClusterStore { url, sealed },
+    }))
+}
+
+fn volumes_of(state: &State, org: Option<OrgId>) -> impl Iterator<Item = &Volume> {
+    state
+        .volumes
+        .all
+        .values()
+        .map(AsRef::as_ref)
+        .filter(move |volume| org.is_none_or(|org| volume.org == org))
+}
+
+fn backups_in(state: &State, org: Option<OrgId>, url: &str) -> usize {
+    let backups = volumes_of(state, org).flat_map(|volume| &volume.report.backups);
+    backups
+        .filter(|backup| backup.repository.strip_prefix(url).is_some_and(|rest| rest.starts_with('/')))
+        .count()
+}
+
+/// What a change of the store would cost.
+fn risks(state: &State, org: Option<OrgId>, old: &Store, new: &Store) -> Vec<String> {
+    // The cluster's store has backups of the log from the start.
+    let has_backups = org.is_none()
+        || volumes_of(state, org).any(|it| !it.report.backups.is_empty() || it.source.is_some());
+    // A repository has its password from the first attempt on, before the log knows a backup in it.
+    let has_repositories = has_backups
+        || volumes_of(state, org).any(|it| it.is_current() && (it.backup.is_some() || it.last_task > 0));
+    let endpoint = |store: &Store| ENDPOINT.iter().find_map(|name| store.variables.get(*name)).cloned();
+    let mut risks = Vec::new();
+    if old.password != new.password && has_repositories {
+        risks.push(
+            "every volume starts a new repository and is uploaded whole; existing repositories open only with the \
+             old password, and are no longer verified or pruned"
+                .to_owned(),
+        );
+    }
+    if old.url != new.url && has_backups {
+        risks.push(format!("the backups in {} stay there, and are no longer verified or pruned", old.url));
+    }
+    if endpoint(old) != endpoint(new) && has_backups {
+        risks.push("backups at the old endpoint cannot be reached until it is set again".to_owned());
+    }
+    risks
+}
+
+/// The store with the changes of a request. No error quotes a value, since any of them may be a secret.
+fn merged(old: Option<&Store>, request: BackupStoreRequest, node: Option<NodeId>) -> Result<Store> {
+    let url = request.url.map(|url| url.trim_end_matches('/').to_owned()).or_else(|| Some(old?.url.clone()));
+    let url = url.ok_or_else(|| invalid("url", "the first store needs a URL"))?;
+    check_url("url", &url)?;
+    let password = request.password.map(|text| text.reveal().to_owned());
+    let mut new = old
+        .cloned()
+        .unwrap_or_else(|| Store { password: password.clone().unwrap_or_default(), ..Store::default() });
+    new.url = url;
+    if let Some(password) = password {
+        new.set_password(password);
+    }
+    check_password(&new.password)?;
+    let mut given = request.credentials;
+    if let Some(node) = node {
+        let key: BTreeMap<String, SecretText> =
+            ACCESS_KEY.iter().filter_map(|name| given.remove_entry(*name)).collect();
+        if !new.is_s3() || key.is_empty() {
+            let detail = "a node's own key needs an S3 store, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
+            return Err(invalid("node", detail));
+        }
+        new.node_keys.insert(node, variables(BTreeMap::new(), &key)?);
+        new.node_keys.retain(|_, key| !key.is_empty());
+    }
+    new.variables = variables(new.variables, &given)?;
+    Ok(new)
+}
+
+fn check_password(password: &str) -> Result<()> {
+    // restic trims the password that it reads from a file.
+    if password.is_empty()
+        || password.len() > limits::REGISTRY_SECRET_BYTES
+        || password.contains(char::is_control)
+        || password.trim() != password
+    {
+        let max = limits::REGISTRY_SECRET_BYTES;
+        return Err(invalid(
+            "password",
+            format!("a password is one line of 1 to {max} bytes, without spaces around it"),
+        ));
+    }
+    Ok(())
+}
+
+fn variables(
+    mut variables: BTreeMap<String, String>,
+    given: &BTreeMap<String, SecretText>,
+) -> Result<BTreeMap<String, String>> {
+    if given.contains_key("AWS_ACCESS_KEY_ID") {
+        variables.remove("AWS_SESSION_TOKEN");
+    }
+    for (name, value) in given {
+        let value = value.reveal();
+        if !BACKUP_STORE_VARIABLES.contains(&name.as_str()) {
+            return Err(invalid(
+                "credentials",
+                format!("a store accepts only {}", BACKUP_STORE_VARIABLES.join(", ")),
+            ));
+        }
+        if value.len() > limits::REGISTRY_SECRET_BYTES || !value.bytes().all(|byte| byte.is_ascii_graphic()) {
+            let max = limits::REGISTRY_SECRET_BYTES;
+            return Err(invalid(
+                "credentials",
+                format!("{name} must be at most {max} ASCII characters without spaces"),
+            ));
+        }
+        let is_replaced =
+            |other: &str| other == name || ENDPOINT.contains(&other) && ENDPOINT.contains(&&**name);
+        variables.retain(|other, _| !is_replaced(other));
+        variables.extend((!value.is_empty()).then(|| (name.clone(), value.to_owned())));
+    }
+    if variables.contains_key("AWS_ACCESS_KEY_ID") != variables.contains_key("AWS_SECRET_ACCESS_KEY") {
+        return Err(invalid(
+            "credentials",
+            "set both AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or neither",
+        ));
+    }
+    if let Some(endpoint) = ENDPOINT.iter().find_map(|name| variables.get(*name)) {
+        let uri = endpoint.parse::<Uri>().ok().filter(|_| !endpoint.contains('@'));
+        match uri.as_ref().and_then(Uri::scheme_str) {
+            Some("https") => {}
+            Some("http") if variables.contains_key("AWS_ALLOW_HTTP") => {}
+            Some("http") => {
+                return Err(invalid("credentials", "an endpoint without TLS needs AWS_ALLOW_HTTP=true"));
+            }
+            _ => {
+                return Err(invalid(
+                    "credentials",
+                    "the endpoint must be a URL like https://HOST, without a user",
+                ));
+            }
+        }
+    }
+    Ok(variables)
+}
+
+/// Refuses credentials in a URL, since it is stored and shown as it is. The domain checks the rest.
+pub(super) fn check_url(field: &str, url: &str) -> Result<()> {
+    if url.contains("://") && url.contains(['@', '?']) {
+        Err(invalid(field, "a URL must not contain credentials; set the store's AWS_… variables"))
+    } else {
+        Ok(())
+    }
+}
+
+pub(super) fn invalid(field: &str, detail: impl Into<String>) -> ApiError {
+    refused(Code::InvalidValue, detail.into()).with_path(field.to_owned())
+}

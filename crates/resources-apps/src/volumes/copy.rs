@@ -1,0 +1,248 @@
+//! Copies into and out of volumes, relayed like logs: see [`holdfast_api::copy`] for their frames.
+//!
+//! ```text
+//!   client ─POST copy-out or copy-in─▶ ask n ──"copy" on the agent's stream──▶ agent
+//!   client ◀── files, or the outcome ◀── bounded pipe ◀──POST /asks/n───────── agent
+//!   client ─── files for copy-in ──────▶ bounded pipe ───GET /asks/n/input───▶ agent
+//! ```
+
+use super::VolumeRef;
+use holdfast_server_http::{Caller, FromPath as _, Http, Path, PathParams, Producer, Query, Result, Stopping, StreamPermit, image_access, log_relay::AgentRequest, missing, refused, streams, submission::would_be_refused};
+use holdfast_server_cluster::Forwarded;
+use crate::{remote_agents, logs::AGENT_REQUEST_TIMEOUT};
+use axum::{body::BodyDataStream, extract::{Request, State}, http::{StatusCode, request::Parts}, response::{IntoResponse, Response}};
+use bytes::{Bytes, BytesMut};
+use futures_util::{StreamExt, stream};
+use holdfast_api::{Code, copy::{self, CopyAsk, CopyQuery, CopySource, Direction, Frame}};
+use holdfast_types::{EnvId, Name, NodeId, VolumeId, limits};
+use std::convert::Infallible;
+use tokio::{sync::{mpsc, oneshot}, time::timeout};
+
+/// A copy that a client has asked for.
+struct Copy {
+    node: NodeId,
+    node_name: String,
+    env: EnvId,
+    name: Name,
+    ask: CopyAsk,
+}
+
+/// `POST …/volumes/{volume}/copy-out`
+pub(crate) async fn out(
+    State(http): State<Http>,
+    caller: Caller,
+    stopping: Stopping,
+    path: PathParams,
+    Query(query): Query<CopyQuery>,
+    parts: Parts,
+) -> Result<Response> {
+    let copy = Copy::new(&http, &caller, &path, query, Direction::Out)?;
+    if let Some(Forwarded { by }) = parts.extensions.get().copied() {
+        return copy.forward_to_agent(&http, by, &parts);
+    }
+    image_access::check_volume(&http, &caller, copy.env, &copy.name).await?;
+    let permit = http.streams.take(&http.core.state(), &caller)?;
+    let pieces = copy.begin(&http, parts).await?;
+    Ok(respond(RelayedPieces { http, caller, stopping, pieces, _permit: permit }))
+}
+
+/// `POST …/volumes/{volume}/copy-in`: answers when the files are durable.
+pub(crate) async fn into(
+    State(http): State<Http>,
+    caller: Caller,
+    stopping: Stopping,
+    path: PathParams,
+    Query(query): Query<CopyQuery>,
+    request: Request,
+) -> Result<Response> {
+    let (parts, body) = request.into_parts();
+    let mut body = Draining(Some(body.into_data_stream()));
+    let copy = Copy::new(&http, &caller, &path, query, Direction::In)?;
+    if let Some(Forwarded { by }) = parts.extensions.get().copied() {
+        return copy.forward_to_agent(&http, by, &parts);
+    }
+    image_access::check_volume(&http, &caller, copy.env, &copy.name).await?;
+    let _permit = http.streams.take(&http.core.state(), &caller)?;
+    let (input, _withdraw) = http.log_relay.offer_input(copy.ask.ask, copy.node);
+    let answer = copy.begin(&http, parts).await?;
+    let upload = async {
+        while let Some(piece) = body.next().await.filter(|_| caller.lives(&http)) {
+            if input.send(piece).await.is_err() {
+                break;
+            }
+        }
+        // The agent notices if frames are missing.
+        drop(input);
+        std::future::pending().await
+    };
+    let last = tokio::select! {
+        last = last_frame(answer) => last,
+        never = upload => never,
+        () = stopping.stopped() => Err("the server is stopping".into()),
+    };
+    let again = "completely transferred files are in the volume; the same command copies everything again";
+    match last {
+        Ok(Frame::Refused(why)) => Err(refused(Code::Conflict, why)),
+        Ok(Frame::Failed(why)) => Err(refused(Code::VolumeFailed, why).with_hint(again)),
+        Ok(_) => Ok(StatusCode::NO_CONTENT.into_response()),
+        Err(why) => {
+            let detail =
+                format!("the agent on node {} did not report the result of the copy: {why}", copy.node_name);
+            Err(refused(Code::UnknownOutcome, detail).with_hint(again))
+        }
+    }
+}
+
+/// `GET /v1/node/asks/{ask}/input`
+pub(crate) async fn input(
+    State(http): State<Http>,
+    caller: Caller,
+    stopping: Stopping,
+    Path(ask): Path<u64>,
+) -> Result<Response> {
+    let permit = http.streams.take(&http.core.state(), &caller)?;
+    let pieces = http.log_relay.take_input(ask, caller.node()?);
+    let pieces = pieces.ok_or_else(|| missing(format_args!("ask {ask}")))?;
+    Ok(respond(RelayedPieces { http, caller, stopping, pieces, _permit: permit }))
+}
+
+impl Copy {
+    fn new(
+        http: &Http,
+        caller: &Caller,
+        path: &PathParams,
+        query: CopyQuery,
+        direction: Direction,
+    ) -> Result<Self> {
+        let state = http.core.state();
+        let (volume, source) = source(&state, VolumeRef::find(&state, caller, path)?.id, &query, direction)?;
+        let record = &state.volumes.all[&volume];
+        let node = state.nodes.get(&record.node).filter(|_| !record.is_gone());
+        let node_name =
+            node.ok_or_else(|| missing(format_args!("volume {}", record.label)))?.name.to_string();
+        let CopyQuery { path, keep_owners, .. } = query;
+        let ask = CopyAsk {
+            ask: http.log_relay.number(),
+            volume,
+            direction,
+            path,
+            keep_owners,
+            source,
+            server: None,
+        };
+        Ok(Self { node: record.node, node_name, env: record.env, name: record.name.clone(), ask })
+    }
+
+    /// Sends the ask to the agent, and waits until it begins to answer.
+    async fn begin(&self, http: &Http, parts: Parts) -> Result<mpsc::Receiver<Bytes>> {
+        let (begun, begins) = oneshot::channel();
+        let (pieces, answer) = mpsc::channel(limits::AGENT_BUFFERED_CHUNKS_MAX);
+        let _withdraw = http.log_relay.register_as(self.ask.ask, self.node, begun, pieces);
+        let no_answer = |why: &str| {
+            let detail = format!("the agent on node {} {why}, so nothing was copied", self.node_name);
+            refused(Code::Unavailable, detail).with_hint("holdfast nodes")
+        };
+        let exchange = async {
+            if let Err(why) = http.log_relay.send(self.node, AgentRequest::Copy(self.ask.clone())) {
+                remote_agents::broadcast(http, self.ask.ask, parts, why).await.map_err(no_answer)?;
+            }
+            begins.await.map_err(|_| no_answer("gave no answer"))
+        };
+        let late = |_| no_answer(&format!("did not answer this server within {}", AGENT_REQUEST_TIMEOUT));
+        timeout(AGENT_REQUEST_TIMEOUT.into(), exchange).await.map_err(late)??;
+        Ok(answer)
+    }
+
+    /// Sends the ask of the server `by` to the agent, if that is connected here.
+    fn forward_to_agent(self, http: &Http, by: NodeId, parts: &Parts) -> Result<Response> {
+        let (ask, server) = remote_agents::received(http, by, parts)?;
+        let sent = http
+            .log_relay
+            .send(self.node, AgentRequest::Copy(CopyAsk { ask, server: Some(server), ..self.ask }));
+        sent.map(|()| StatusCode::NO_CONTENT.into_response()).map_err(|why| refused(Code::Unavailable, why))
+    }
+}
+
+/// The volume whose agent makes a copy, and the snapshot or backup that it reads.
+fn source(
+    state: &holdfast_domain::State,
+    id: VolumeId,
+    query: &CopyQuery,
+    direction: Direction,
+) -> Result<(VolumeId, Option<CopySource>)> {
+    let volume = &state.volumes.all[&id];
+    match (query.snapshot, &query.backup, direction) {
+        (None, None, _) => Ok((id, None)),
+        (Some(number), None, Direction::Out) => {
+            if volume.report.snapshots.iter().all(|snapshot| snapshot.number != number) {
+                return Err(missing(format_args!("snapshot {number} of volume {}", volume.label)));
+            }
+            Ok((id, Some(CopySource::Snapshot(number))))
+        }
+        (None, Some(prefix), Direction::Out) => {
+            let (reader, backup) = state.backup_to_read(id, prefix).map_err(|why| would_be_refused(&why))?;
+            Ok((
+                reader,
+                Some(CopySource::Backup { repository: backup.repository.clone(), id: backup.id.clone() }),
+            ))
+        }
+        _ => Err(refused(
+            Code::InvalidRequest,
+            "only a copy out can name a snapshot or a backup, and not both",
+        )),
+    }
+}
+
+async fn last_frame(mut answer: mpsc::Receiver<Bytes>) -> std::result::Result<Frame, String> {
+    let mut bytes = stream::poll_fn(|context| answer.poll_recv(context)).map(Ok::<_, Infallible>);
+    let mut buffer = BytesMut::new();
+    loop {
+        match copy::next_frame(&mut bytes, &mut buffer).await? {
+            Frame::Data(_) => {}
+            last => return Ok(last),
+        }
+    }
+}
+
+/// A body that is read for a while longer when it is dropped. Closing the connection would keep a client that still sends
+/// from reading the answer.
+struct Draining(Option<BodyDataStream>);
+
+impl Draining {
+    async fn next(&mut self) -> Option<Bytes> {
+        self.0.as_mut()?.next().await?.ok()
+    }
+}
+
+impl Drop for Draining {
+    fn drop(&mut self) {
+        let Some(mut body) = self.0.take() else { return };
+        let rest = async move { while let Some(Ok(_)) = body.next().await {} };
+        tokio::spawn(timeout(AGENT_REQUEST_TIMEOUT.into(), rest));
+    }
+}
+
+/// Pieces on their way to a client or an agent.
+struct RelayedPieces {
+    http: Http,
+    caller: Caller,
+    stopping: Stopping,
+    pieces: mpsc::Receiver<Bytes>,
+    _permit: StreamPermit,
+}
+
+impl Producer for RelayedPieces {
+    /// The next piece; none when the sender has ended, the server stops, or the credential is no longer valid.
+    async fn next(&mut self) -> Option<Bytes> {
+        tokio::select! {
+            piece = timeout(limits::VOLUME_COPY_STALL.into(), self.pieces.recv()) => {
+                piece.ok()?.filter(|_| self.caller.lives(&self.http))
+            }
+            () = self.stopping.stopped() => None,
+        }
+    }
+}
+
+fn respond(relayed: RelayedPieces) -> Response {
+    streams::unbuffered(copy::MEDIA, streams::pieces(relayed))
+}

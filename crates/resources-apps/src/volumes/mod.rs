@@ -1,0 +1,256 @@
+//! Volumes: list, create, grow, attach and detach, and tasks for their agents.
+//!
+//! Usage and room come from leases, which only the leader has. So it answers these reads too.
+
+pub(crate) mod agent_api;
+pub mod backup_store;
+pub(crate) mod copy;
+mod repositories;
+pub(crate) mod restore_delete;
+pub mod store_check;
+pub mod to_api;
+pub(crate) mod trust;
+pub mod warnings;
+
+use crate::{manifest_diff, deploy_command};
+use holdfast_server_http::{lookup::{self, EnvironmentRef}, Caller, FromPath, Http, Order, PathParams, Read, Result, Write, image_access, missing, page, refused};
+use holdfast_api::{ApplyRequest, Code, Page, VolumeAttachRequest, VolumeGrowRequest, VolumeRequest, VolumeRow, VolumeTaskRequest, VolumesQuery};
+use holdfast_domain::{Command, State, state::Release, volumes::{Rooms, Volume, VolumeCommand}};
+use holdfast_types::{EventId, Name, OrgId, RoleScope, VolumeId, manifest::{self, EnvLabel, Manifest}};
+use std::sync::Arc;
+use to_api::Rows;
+
+/// A volume that a path names.
+pub(crate) struct VolumeRef {
+    pub(crate) env: EnvironmentRef,
+    pub(crate) id: VolumeId,
+    pub(crate) record: Arc<Volume>,
+}
+
+impl FromPath for VolumeRef {
+    fn find(state: &State, caller: &Caller, path: &PathParams) -> Result<Self> {
+        let VolumeName { env, name, replica, id } = VolumeName::find(state, caller, path)?;
+        let id = id.or_else(|| Some(state.volumes.named(env.id, &name, replica)?.0));
+        match id.and_then(|id| Some((id, state.volumes.get(id)?.clone()))) {
+            Some((id, record)) => Ok(Self { env, id, record }),
+            None => Err(no_volume(&env, path)),
+        }
+    }
+}
+
+/// A name in an environment, which no volume needs to have.
+pub(crate) struct VolumeName {
+    env: EnvironmentRef,
+    name: Name,
+    replica: u32,
+    /// The volume, if the path has its id.
+    id: Option<VolumeId>,
+}
+
+impl FromPath for VolumeName {
+    fn find(state: &State, caller: &Caller, path: &PathParams) -> Result<Self> {
+        let env = EnvironmentRef::find(state, caller, path)?;
+        let text = &path["volume"];
+        let by_id = || {
+            let id = text.parse().ok()?;
+            // The backups of a deleted environment are reached through any other of the org, with a role on both.
+            let is_orphan = |volume: &Volume| {
+                volume.org == env.org
+                    && !state.envs.contains_key(&volume.env)
+                    && caller.reaches(state, scope_of(state, volume))
+            };
+            let volume = state.volumes.get(id).filter(|volume| volume.env == env.id || is_orphan(volume))?;
+            Some((volume.name.clone(), volume.replica, Some(id)))
+        };
+        let by_name = || {
+            let (name, replica) = text.split_once('.').unwrap_or((text, "0"));
+            Some((name.parse().ok()?, replica.parse().ok()?, None))
+        };
+        let (name, replica, id) = by_id().or_else(by_name).ok_or_else(|| no_volume(&env, path))?;
+        Ok(Self { env, name, replica, id })
+    }
+}
+
+/// The environment of a new volume.
+pub(crate) enum TargetEnv {
+    Existing(EnvironmentRef),
+    /// The environment is created with the volume.
+    New(OrgId, EnvLabel),
+}
+
+impl FromPath for TargetEnv {
+    fn find(state: &State, caller: &Caller, path: &PathParams) -> Result<Self> {
+        let org = OrgId::find(state, caller, path)?;
+        let names = path["app"].parse::<Name>().ok().zip(path["env"].parse::<Name>().ok());
+        match names.map(|(app, env)| EnvLabel { app, env }) {
+            Some(label) if state.env_of(org, &label).is_none() => {
+                // A role on previews admits a free name, but creates no environment that stays.
+                caller.must_reach(state, state.named_env_scope(org, &label.app, &label.env))?;
+                Ok(Self::New(org, label))
+            }
+            _ => EnvironmentRef::find(state, caller, path).map(Self::Existing),
+        }
+    }
+
+    fn version(&self) -> Option<EventId> {
+        match self {
+            Self::Existing(env) => env.version(),
+            Self::New(..) => None,
+        }
+    }
+}
+
+/// The scope of a volume's environment, also if that was deleted.
+fn scope_of(state: &State, volume: &Volume) -> Option<RoleScope> {
+    let (app, env) = to_api::app_and_env(volume)?;
+    state.env_scope(volume.env).or_else(|| state.named_env_scope(volume.org, &app, &env))
+}
+
+fn no_volume(env: &EnvironmentRef, path: &PathParams) -> holdfast_server_http::ApiError {
+    missing(format_args!("volume {} of {}/{}", &path["volume"], env.app, env.record.name))
+        .with_hint("holdfast volumes list")
+}
+
+/// The room on the nodes, by their newest leases.
+fn rooms(http: &Http) -> Rooms {
+    Rooms::of(&http.core.heartbeats().snapshot())
+}
+
+/// `GET /v1/orgs/{org}/volumes`
+pub(crate) async fn list(read: Read<VolumesQuery>, org: OrgId) -> Result<Page<VolumeRow>> {
+    let VolumesQuery { app, env, deleted, .. } = &read.query;
+    let (observed, now) = read.http.core.observed();
+    let is_wanted = |volume: &Volume| {
+        let fits = |wanted: &Option<Name>, name: &Name| wanted.as_ref().is_none_or(|wanted| wanted == name);
+        (volume.org == org && (*deleted || !volume.is_gone()))
+            && read.caller.reaches(&read.state, scope_of(&read.state, volume))
+            && to_api::app_and_env(volume).is_some_and(|names| fits(app, &names.0) && fits(env, &names.1))
+    };
+    let wanted = read.state.volumes.all.iter().filter(|(_, volume)| is_wanted(volume));
+    let keyed = wanted.map(|(id, volume)| (format!("{} {id}", volume.label), (*id, volume)));
+    let Page { rows, next } = page(keyed, &read.query.page(), Order::Ascending);
+    let source = Rows { state: &read.state, observed: &observed, now };
+    Ok(Page { rows: rows.into_iter().filter_map(|(id, volume)| source.short(id, volume)).collect(), next })
+}
+
+/// `GET …/volumes/{volume}`
+pub(crate) async fn show(read: Read, volume: VolumeRef) -> Result<VolumeRow> {
+    let (observed, now) = read.http.core.observed();
+    let row = Rows { state: &read.state, observed: &observed, now }.full(volume.id, &volume.record);
+    row.ok_or_else(|| no_volume(&volume.env, &read.path))
+}
+
+/// `POST …/volumes`
+pub(crate) async fn create(write: Write<VolumeRequest>, target: TargetEnv) -> Result<Command> {
+    let VolumeRequest { name, size, node } = write.body;
+    let node = node.map(|text| lookup::node_named(&write.state, &text)).transpose()?;
+    let rooms = rooms(&write.http);
+    Ok(Command::Volume(match target {
+        TargetEnv::Existing(env) => {
+            VolumeCommand::Create { env: env.id, name, replica: 0, size, node, rooms }
+        }
+        TargetEnv::New(org, label) => VolumeCommand::CreateWithEnv { org, label, name, size, node, rooms },
+    }))
+}
+
+/// `POST …/volumes/{volume}/grow`
+pub(crate) async fn grow(write: Write<VolumeGrowRequest>, volume: VolumeRef) -> Result<Command> {
+    let size = write.body.size;
+    let rooms = rooms(&write.http);
+    Ok(Command::Volume(VolumeCommand::Grow { volume: volume.id, size, rooms }))
+}
+
+/// `POST …/volumes/{volume}/tasks`
+pub(crate) async fn request(write: Write<VolumeTaskRequest>, volume: VolumeRef) -> Result<Command> {
+    Ok(Command::Volume(VolumeCommand::Request { volume: volume.id, task: write.body.task }))
+}
+
+/// `POST …/volumes/{volume}/attach`: deploys the current manifest with an entry for the volume.
+pub(crate) async fn attach(write: Write<VolumeAttachRequest>, volume: VolumeRef) -> Result<Command> {
+    let state = &write.state;
+    let VolumeRef { env, id, record } = volume;
+    let VolumeAttachRequest { process, path } = write.body;
+    let name = &record.name;
+    check_holds_name(state, Some(id), record.replica)?;
+    let release = current_release(state, &env)?;
+    let mut manifest = release.declared().clone();
+    if !manifest.processes.contains_key(&process) {
+        return Err(refused(Code::NoSuchProcess, format!("no process {process} in this environment")));
+    }
+    match manifest.volumes.iter().find(|declared| declared.name == *name) {
+        Some(declared) if declared.users().any(|user| user == (&process, &path)) => {}
+        Some(declared) => {
+            let users: Vec<_> = declared.users().map(|(user, path)| format!("{user} at {path}")).collect();
+            let detail = format!("volume {name} is attached to {}", users.join(", "));
+            let hint = format!("holdfast volumes detach {name}; or share it, with mounts in the manifest");
+            return Err(refused(Code::Conflict, detail).with_hint(hint));
+        }
+        None => manifest.volumes.push(manifest::Volume {
+            owner: last_owner(state, &env, name, &process),
+            backup: record
+                .backup
+                .clone()
+                .filter(|it| Some(it) != state.default_backup(env.id, name).as_ref()),
+            snapshot: record.snapshot.clone(),
+            ..manifest::Volume::new(name.clone(), process, path, record.size)
+        }),
+    }
+    let request = changed(&env, manifest)?;
+    deploy_command::check_volumes(&write.http, env.org, &request)?;
+    image_access::check_release(&write.http, &write.caller, env.org, release).await?;
+    deploy_command::check_volume_images(&write.http, &write.caller, env.org, &request, &release.images).await?;
+    Ok(deploy_command::command(&write.http, env.org, request, release.images.clone()).await)
+}
+
+/// `POST …/volumes/{volume}/detach`: deploys the current manifest without the volume's entry.
+pub(crate) async fn detach(write: Write, volume: VolumeName) -> Result<Command> {
+    let state = &write.state;
+    let VolumeName { env, name, replica, id } = volume;
+    check_holds_name(state, id, replica)?;
+    let release = current_release(state, &env)?;
+    let mut manifest = release.declared().clone();
+    manifest.volumes.retain(|declared| declared.name != name);
+    if manifest == *release.declared() && state.volumes.named(env.id, &name, replica).is_none() {
+        return Err(no_volume(&env, &write.path));
+    }
+    image_access::check_release(&write.http, &write.caller, env.org, release).await?;
+    Ok(deploy_command::command(&write.http, env.org, changed(&env, manifest)?, release.images.clone()).await)
+}
+
+/// A manifest names a volume for all replicas, and means the volume that has the name now.
+fn check_holds_name(state: &State, id: Option<VolumeId>, replica: u32) -> Result<()> {
+    let detail = if replica > 0 {
+        "the volumes of all replicas are attached and detached together".to_owned()
+    } else if let Some(id) = id.filter(|id| !state.volumes.get(*id).is_some_and(|it| it.is_current())) {
+        format!("volume {id} is fenced, deleted or still being restored")
+    } else {
+        return Ok(());
+    };
+    Err(refused(Code::Conflict, detail).with_hint("name the volume as the manifest does"))
+}
+
+/// The owner that the process last had the volume with.
+fn last_owner(state: &State, env: &EnvironmentRef, name: &Name, process: &Name) -> Option<String> {
+    let releases = env.record.releases.iter().filter_map(|id| state.releases.get(id));
+    let declared = releases.filter_map(|release| {
+        let mut volumes = release.manifest.volumes.iter();
+        Some((
+            release.number,
+            volumes.find(|it| it.name == *name && it.users().any(|(user, _)| user == process))?,
+        ))
+    });
+    declared.max_by_key(|(number, _)| *number)?.1.owner.clone()
+}
+
+fn current_release<'a>(state: &'a State, env: &EnvironmentRef) -> Result<&'a Release> {
+    manifest_diff::target(state, &env.record).ok_or_else(|| {
+        let detail = format!("{}/{} has no release yet", env.app, env.record.name);
+        refused(Code::Conflict, detail).with_hint("holdfast apply")
+    })
+}
+
+/// The request to apply a changed manifest. Its images stay pinned, so a tag that has moved changes nothing.
+fn changed(env: &EnvironmentRef, manifest: Manifest) -> Result<ApplyRequest> {
+    deploy_command::check(&manifest)?;
+    Ok(ApplyRequest::new(env.record.name.clone(), manifest))
+}

@@ -1,0 +1,181 @@
+//! Which repository a volume is backed up to, and what its node is given for it.
+//!
+//! Invariant `backup_password_has_one_node`: new backups go to a repository whose password only the volume's node was
+//! given. All of it follows from the state, so nothing is stored for a repository.
+
+use holdfast_server_storage::backups::store_setting::Store;
+use super::to_api::node_name;
+use holdfast_server_http::{Result, refused};
+use holdfast_server_core::ADOPT_LISTED_NAMES_MAX;
+use holdfast_api::{Code, VolumeProblem};
+use holdfast_domain::{State, volumes::Volume};
+use holdfast_types::{NodeId, OrgId, VolumeId, hex, volume::{EarlierRepository, Origin, RepositoryAccess, RepositoryName}};
+use parking_lot::Mutex;
+use sha2::{Digest, Sha256};
+use std::collections::{BTreeMap, BTreeSet};
+use tokio::sync::Semaphore;
+
+/// Derived passwords that are kept in memory.
+const CACHED_PASSWORDS: usize = 1 << 16;
+
+/// The earlier repositories of a volume that its node is given: the newest ones.
+const EARLIER_REPOSITORIES: usize = 16;
+
+/// Derived passwords by the hash of their inputs. Agents ask for each one every minute.
+static PASSWORDS: Mutex<BTreeMap<[u8; 32], String>> = Mutex::new(BTreeMap::new());
+/// One derivation runs at a time, since each takes much memory.
+static DERIVING: Semaphore = Semaphore::const_new(1);
+
+/// What the node of an active volume is given.
+pub(super) async fn access(
+    state: &State,
+    store: &Store,
+    id: VolumeId,
+    volume: &Volume,
+) -> Result<RepositoryAccess> {
+    let (url, variables) = store.for_node(volume.node);
+    let name = current(store, &lent(state, volume.org), id);
+    let repository = format!("{url}/{name}");
+    let password = derive(&store.password, name).await?;
+    let source_passwords = source_passwords(state, store, volume).await?;
+    let recorded = volume.report.backups.iter().map(|backup| backup.id.clone()).collect();
+    let earlier = earlier(state, store, id, &repository).await?;
+    Ok(RepositoryAccess { repository, password, variables, source_passwords, recorded, earlier })
+}
+
+/// The other repositories in the history of a volume. None of them gets a new backup.
+async fn earlier(state: &State, store: &Store, id: VolumeId, own: &str) -> Result<Vec<EarlierRepository>> {
+    let mut all = Vec::<EarlierRepository>::new();
+    let expired = state.expired_earlier_backups(id);
+    for (owner, backup) in state.backup_history(id).into_iter().rev() {
+        let url = backup.repository.clone();
+        let is_new = url != own && all.len() < EARLIER_REPOSITORIES && all.iter().all(|it| it.url != url);
+        let Some(name) = RepositoryName::of(&url).filter(|name| is_new && name.volume == owner) else {
+            continue;
+        };
+        let expired =
+            expired.iter().filter(|(_, it)| it.repository == url).map(|(_, it)| it.id.clone()).collect();
+        all.push(EarlierRepository { url, passwords: passwords_of(store, name).await?, expired });
+    }
+    Ok(all)
+}
+
+/// The passwords of a repository under the org's password and its former ones.
+async fn passwords_of(store: &Store, name: RepositoryName) -> Result<Vec<String>> {
+    let mut passwords = vec![derive(&store.password, name).await?];
+    for former in &store.former_passwords {
+        passwords.push(derive(former, name).await?);
+    }
+    Ok(passwords)
+}
+
+/// The repository for new backups of a volume.
+fn current(store: &Store, lent: &BTreeMap<VolumeId, u32>, volume: VolumeId) -> RepositoryName {
+    RepositoryName { volume, generation: store.generation + lent.get(&volume).copied().unwrap_or(0) }
+}
+
+/// For each volume of an org, how often another node was given one of its passwords for a restore. No count ever falls,
+/// since the records of deleted volumes stay.
+fn lent(state: &State, org: OrgId) -> BTreeMap<VolumeId, u32> {
+    let mut counts = BTreeMap::new();
+    for reader in state.volumes.all.values().filter(|volume| volume.org == org) {
+        let Origin::Backup { repository, .. } = &reader.origin else { continue };
+        let Some(name) = RepositoryName::of(repository) else { continue };
+        if state.volumes.get(name.volume).is_some_and(|owner| owner.node != reader.node) {
+            *counts.entry(name.volume).or_insert(0) += 1;
+        }
+    }
+    counts
+}
+
+/// The passwords that the repository of a restore may have, until the volume is filled.
+async fn source_passwords(state: &State, store: &Store, volume: &Volume) -> Result<Vec<String>> {
+    let Origin::Backup { repository, id, .. } = &volume.origin else { return Ok(Vec::new()) };
+    let name = RepositoryName::of(repository);
+    // An operator has named the repository, or else a node: then it must be that of the volume which has the backup.
+    let is_vouched = volume.as_of.is_none()
+        || name
+            .and_then(|name| state.volumes.get(name.volume))
+            .is_some_and(|owner| owner.report.backups.iter().any(|backup| backup.id == *id));
+    match name {
+        Some(name) if volume.ready.is_none() && is_vouched => passwords_of(store, name).await,
+        _ => Ok(Vec::new()),
+    }
+}
+
+/// The password of a repository: see [`RepositoryName`].
+async fn derive(org_password: &str, name: RepositoryName) -> Result<String> {
+    let org_password = org_password.to_owned();
+    let salt = name.salt();
+    let key: [u8; 32] = Sha256::new_with_prefix(salt).chain_update(&org_password).finalize().into();
+    let cached = move || PASSWORDS.lock().get(&key).cloned();
+    if let Some(password) = cached() {
+        return Ok(password);
+    }
+    let turn = DERIVING.acquire().await.expect("it is never closed");
+    if let Some(password) = cached() {
+        return Ok(password);
+    }
+    // The thread keeps the turn and the result, also if the request is cancelled.
+    let work = move || {
+        let _turn = turn;
+        let (log_n, r, p) = RepositoryName::SCRYPT;
+        let mut bytes = [0u8; 64];
+        let params = scrypt::Params::new(log_n, r, p).expect("the parameters are valid");
+        scrypt::scrypt(org_password.as_bytes(), &salt, &params, &mut bytes).expect("the length is valid");
+        let password = hex::encode(bytes);
+        let mut all = PASSWORDS.lock();
+        if all.len() >= CACHED_PASSWORDS {
+            all.pop_first();
+        }
+        all.insert(key, password.clone());
+        password
+    };
+    tokio::task::spawn_blocking(work)
+        .await
+        .map_err(|error| refused(Code::Internal, format!("cannot derive a backup password: {error}")))
+}
+
+/// What leaves the backups of an org open to other nodes.
+pub(super) fn problems(state: &State, org: OrgId, store: &Store) -> Vec<VolumeProblem> {
+    let mut problems = Vec::new();
+    let mut add = |what: String, hint: &str| problems.push(VolumeProblem { what, hint: hint.to_owned() });
+    let set = format!("holdfast volumes store set {}", store.url);
+    let volumes = || state.volumes.all.iter().filter(|(_, volume)| volume.org == org && !volume.is_gone());
+    let lent = lent(state, org);
+    let behind = volumes().filter_map(|(id, volume)| {
+        let newest = RepositoryName::of(&volume.report.backups.last()?.repository)?;
+        (volume.is_current() && newest != current(store, &lent, *id)).then(|| volume.label.clone())
+    });
+    if let Some(labels) = listed(behind) {
+        let what =
+            format!("the newest backup of {labels} opens with a former password, which other nodes may have");
+        add(what, "holdfast volumes backup NAME, once its node is online");
+    }
+    let nodes: BTreeSet<NodeId> = volumes().map(|(_, volume)| volume.node).collect();
+    let sharing = nodes.iter().filter(|node| state.nodes.len() > 1 && store.key_of(**node).is_none());
+    if let Some(names) = listed(sharing.map(|node| node_name(state, *node))) {
+        let (cause, hint) = if store.is_s3() {
+            (
+                "the store's access key",
+                format!("{set} --node NODE, with a key that writes only below URL/NODE_ID"),
+            )
+        } else {
+            ("the store's directory", "holdfast volumes store set s3://BUCKET/PREFIX --replace".to_owned())
+        };
+        add(
+            format!("any node with {cause} can delete or overwrite the backups of volumes on {names}"),
+            &hint,
+        );
+    }
+    problems
+}
+
+/// The first names, and the number of the others; `None` if there are none.
+pub(super) fn listed(mut names: impl Iterator<Item = String>) -> Option<String> {
+    let first: Vec<String> = names.by_ref().take(ADOPT_LISTED_NAMES_MAX).collect();
+    match names.count() {
+        0 => (!first.is_empty()).then(|| first.join(", ")),
+        more => Some(format!("{} and {more} more", first.join(", "))),
+    }
+}

@@ -1,0 +1,248 @@
+//! Restores and deletes volumes. Both are guarded, and their explanations say which writes are lost.
+//!
+//! A confirmation is bound to the texts of its explanation. So they have times, never ages.
+
+use super::{VolumeName, VolumeRef, backup_store, rooms, to_api::{handle, node_name}};
+use holdfast_server_http::{ActionPreview, GuardedAction, Result, Write, bound, proof, refused, submission::would_be_refused, lookup};
+use holdfast_api::{Code, Override, VolumeDeleteRequest, VolumeRestoreRequest};
+use holdfast_domain::{Command, Content, PARTIAL_VIEW_REMOVES_NOTHING, State, plan::Observed, volumes::{self, Loss, Restoration, Restore, Restored, Source, Volume, VolumeCommand, replica_name}};
+use holdfast_types::{RoleScope, Timestamp, VolumeId, volume::Origin};
+use serde_json::json;
+
+const HAS_ONE_WRITER: &str = "one_writer";
+const HAS_PROVEN_COPY: &str = "volume_has_proven_copy";
+
+/// `POST …/volumes/{volume}/restore`
+pub(crate) async fn restore(write: Write<VolumeRestoreRequest>, volume: VolumeName) -> Result<GuardedAction> {
+    let state = &write.state;
+    let request = &write.body;
+    let VolumeName { env, name, replica, id } = volume;
+    let act = format!("volumes restore {}/{}", state.env_label(env.id), replica_name(&name, replica));
+    let is_of_deleted_env = id.and_then(|id| state.volumes.get(id)).is_some_and(|it| it.env != env.id);
+    if request.repository.is_some() || is_of_deleted_env {
+        // A node opens a repository with the rights of the machine. Of a deleted environment it is no longer known who may
+        // pull the image that filled its volumes.
+        write.caller.must_reach(state, Some(RoleScope::Cluster))?;
+    }
+    let from = source(request, write.http.core.cluster_id())?;
+    let to = request.to.as_ref().map(|text| lookup::node_named(state, text)).transpose()?;
+    let restore = Restore { env: env.id, name, replica, of: id, from, to, size: request.size };
+    let rooms = rooms(&write.http);
+    let planned = restore.plan(state, &rooms).map_err(|rejection| would_be_refused(&rejection));
+    let shown = planned.as_ref().map(|planned| planned.content.clone()).unwrap_or_default();
+    let command =
+        move |confirmed| Command::Volume(VolumeCommand::Restore { restore, rooms, shown, confirmed });
+    let observed = write.http.core.heartbeats().snapshot();
+    let explained = planned.map(|planned| restoring(state, &observed, &planned));
+    Ok(GuardedAction::new(act, explained, command))
+}
+
+fn source(request: &VolumeRestoreRequest, cluster: String) -> Result<Source> {
+    match (request.snapshot, request.backup.clone(), request.repository.clone(), request.foreign) {
+        (None, None, None, false) => Ok(Source::LastProven),
+        (Some(number), None, None, false) => Ok(Source::Snapshot(number)),
+        (None, Some(id), None, false) => Ok(Source::Backup(id)),
+        (None, id, Some(url), is_foreign) => {
+            backup_store::check_url("repository", &url)?;
+            Ok(Source::Repository { url, id, cluster: (!is_foreign).then_some(cluster) })
+        }
+        (.., None, true) => {
+            Err(refused(Code::InvalidRequest, "foreign needs a repository").with_path("foreign"))
+        }
+        _ => {
+            Err(refused(Code::InvalidRequest, "name a snapshot or a backup, not both").with_path("snapshot"))
+        }
+    }
+}
+
+/// What a new volume is filled with.
+fn origin(new: &Restored) -> String {
+    let of = new.as_of.map(|at| format!(" of {at}")).unwrap_or_default();
+    match (&new.origin, &new.source) {
+        (Origin::Empty, _) => "nothing".to_owned(),
+        (Origin::Snapshot { volume, number }, _) => format!("snapshot {number}{of} of {volume}"),
+        (Origin::Backup { id, .. }, Some(backup)) => {
+            format!("backup {id:.8}{of} ({})", if backup.proof.is_some() { "proven" } else { "not proven" })
+        }
+        (Origin::Backup { id, repository, cluster }, None) => {
+            let by = if cluster.is_some() { "if this cluster made it" } else { "whichever cluster made it" };
+            format!("backup {id} in {repository} (not proven), {by}")
+        }
+    }
+}
+
+fn restoring(state: &State, observed: &Observed, planned: &Restoration) -> ActionPreview {
+    let Restoration { new, loss, abandons, content, .. } = planned;
+    let name = replica_name(&new.name, new.replica);
+    let node = node_name(state, new.node);
+    let mut shown = ActionPreview {
+        will: vec![format!("a new volume of {} on {node} is filled from {}", new.size, origin(new))],
+        touches: vec![format!("{}/{name}, and no other volume", state.env_label(new.env))],
+        facts: json!({
+            "volume": name,
+            "restores": origin(new),
+            "node": node,
+            "lost_from": loss.and_then(|loss| loss.from),
+            "lost_to": loss.and_then(|loss| loss.to),
+        }),
+        state: bound(content),
+        ..ActionPreview::default()
+    };
+    // Its node has reported the place, and may have chosen any.
+    shown.will.extend(new.source.iter().map(|backup| format!("{node} reads it from {}", backup.repository)));
+    shown.will.extend(abandons.map(|id| format!("the failed restore {id} is deleted")));
+    let old = new.replaces.and_then(|id| Some((id, state.volumes.get(id)?)));
+    match old.zip(*loss) {
+        Some(((id, old), loss)) => replacing(state, id, old, loss, &mut shown),
+        None => shown.will.push(format!("it takes the name {name}, which is free; nothing is lost")),
+    }
+    shown.will.extend(for_process(state, new, &node));
+    shown.will.extend(for_runtime(state, observed, new, &node));
+    shown
+}
+
+/// What a restore means if a microVM has written its copy, or gets the new volume.
+fn for_runtime(state: &State, observed: &Observed, new: &Restored, node: &str) -> Vec<String> {
+    let microvm = || {
+        let manifest = &state.release_of(state.envs.get(&new.env)?.target())?.manifest;
+        let process = manifest.volumes.iter().find(|it| it.name == new.name)?.process.as_ref()?;
+        manifest.workload(process)?.microvm(state.required_microvm(new.env))
+    };
+    let microvm = microvm();
+    let name = replica_name(&new.name, new.replica);
+    let copy = match (state.is_guest_written(new), microvm) {
+        (true, None) => Some(format!(
+            "a microVM has written this copy: no container gets it until you run holdfast volumes trust {name}"
+        )),
+        (false, Some(_)) => Some(
+            "a microVM gets it at once; to keep it for a container, scale its process to 0 first".to_owned(),
+        ),
+        _ => None,
+    };
+    let obstacle = microvm.and_then(|microvm| observed.microvm_obstacle(new.node, microvm));
+    copy.into_iter()
+        .chain(obstacle.map(|why| format!("its process cannot start for now: {node} {why}")))
+        .collect()
+}
+
+/// What a restore means for the processes that mount the volume.
+fn for_process(state: &State, new: &Restored, node: &str) -> Option<String> {
+    let declared = |name| state.declared_volume(new.env, name);
+    let users: std::collections::BTreeSet<&str> =
+        declared(&new.name)?.users().map(|(user, _)| user.as_str()).collect();
+    let is_shared = declared(&new.name)?.is_shared();
+    let own = state.volumes.of_env(new.env).map(|(_, it)| it).filter(|it| {
+        it.is_current()
+            && declared(&it.name).is_some_and(|other| {
+                let is_beside = is_shared || other.is_shared() || it.replica == new.replica;
+                is_beside && other.users().any(|(user, _)| users.contains(user.as_str()))
+            })
+    });
+    let process = users.iter().copied().collect::<Vec<_>>().join(", ");
+    let process = if is_shared { format!("each of {process}") } else { process };
+    let apart = own.filter(|it| it.name != new.name && it.node != new.node);
+    let apart: Vec<String> = apart.map(|it| it.short_name()).collect();
+    Some(if apart.is_empty() {
+        format!("from then on {process} runs on {node}, with the new volume")
+    } else {
+        format!("{process} is then down until these are restored to {node} too: {}", apart.join(", "))
+    })
+}
+
+/// What a restore means for the volume that has the name.
+fn replacing(state: &State, id: VolumeId, old: &Volume, loss: Loss, shown: &mut ActionPreview) {
+    let name = old.short_name();
+    let node = node_name(state, old.node);
+    shown.will.push(format!(
+        "when it is ready it takes the name {name}, and the instance that has the old volume is stopped; if the \
+         restore fails, nothing changes"
+    ));
+    shown.irreversible.push(match (loss.from, loss.to) {
+        (None, _) => "lost: all that was written after that backup, whose time is not known yet".to_owned(),
+        (Some(from), None) => format!("lost: all that was written from {from} until the new volume is ready"),
+        (Some(from), Some(to)) => format!("lost: all that was written from {from} to {to}"),
+    });
+    shown.irreversible.push(format!(
+        "the old volume {id} is fenced permanently: no instance gets it again; it keeps its data and disk \
+         space on {node} until you delete it"
+    ));
+    if old.offline.is_none() {
+        let why = format!("{node} is online, and stops the old instance before the new one starts");
+        return shown.invariants.push(proof(HAS_ONE_WRITER, why));
+    }
+    shown.irreversible.push(format!(
+        "{node} cannot be reached and may still be running the old instance: then the app runs twice until {node} \
+         returns, and all that it writes there is lost too"
+    ));
+    let invariant = PARTIAL_VIEW_REMOVES_NOTHING.to_owned();
+    shown.overrides.push(Override { invariant, type_this: format!("{node} is off") });
+}
+
+/// `POST …/volumes/{volume}/delete`
+pub(crate) async fn delete(write: Write<VolumeDeleteRequest>, volume: VolumeRef) -> Result<GuardedAction> {
+    let state = &write.state;
+    let force = write.body.force;
+    let VolumeRef { id, record, .. } = volume;
+    let shown = Content::of_volume(state, id);
+    let loss = volumes::deletion(state, id, force).map_err(|rejection| would_be_refused(&rejection));
+    let explained =
+        loss.map(|loss| ActionPreview { state: bound(&shown), ..deleting(state, id, &record, loss) });
+    let command =
+        move |confirmed| Command::Volume(VolumeCommand::Delete { volume: id, force, shown, confirmed });
+    Ok(GuardedAction::new(format!("volumes delete {}", record.label), explained, command))
+}
+
+fn deleting(state: &State, id: VolumeId, volume: &Volume, loss: Loss) -> ActionPreview {
+    let name = volume.short_name();
+    let node = node_name(state, volume.node);
+    let when = if volume.offline.is_some() { ", when it is back" } else { "" };
+    let proven = volume.last_proven();
+    let mut shown = ActionPreview {
+        will: vec![format!("{node} removes the volume of {} with its snapshots{when}", volume.size)],
+        touches: vec![format!("{} ({id}), and no other volume", volume.label)],
+        facts: json!({
+            "volume": handle(id, volume),
+            "snapshots": volume.report.snapshots.len(),
+            "backups": volume.report.backups.len(),
+            "last_proven": proven.map(|backup| format!("{:.8} of {}", backup.id, backup.at)),
+            "lost_from": loss.from,
+            "lost_to": loss.to,
+        }),
+        ..ActionPreview::default()
+    };
+    if volume.is_pending {
+        shown.will.push(format!("the restore is abandoned; volume {name} stays as it is"));
+        return shown;
+    }
+    if volume.replaced_by.is_some() && !volume.report.backups.is_empty() {
+        shown.will.push(format!("its backups stay in the store until they expire with those of {name}"));
+    } else if proven.is_some() || !volume.report.backups.is_empty() {
+        shown.will.push(format!("its backups stay in the store: holdfast volumes restore {id}"));
+    }
+    if volume.is_current() {
+        shown
+            .will
+            .push(format!("a later deploy, rollback or scale that needs {name} gets a new, empty volume"));
+    }
+    shown.irreversible = vec![deleted_writes(loss.from, loss.to), "its snapshots".to_owned()];
+    match proven {
+        Some(backup) => {
+            let why = format!("a backup in {} was restored and checked", backup.repository);
+            shown.invariants.push(proof(HAS_PROVEN_COPY, why));
+        }
+        None => {
+            shown
+                .overrides
+                .push(Override { invariant: HAS_PROVEN_COPY.to_owned(), type_this: format!("lose {name}") });
+        }
+    }
+    shown
+}
+
+fn deleted_writes(from: Option<Timestamp>, to: Option<Timestamp>) -> String {
+    match (from, to) {
+        (None, _) => "lost: all its data, of which there is no proven copy".to_owned(),
+        (Some(from), Some(to)) => format!("lost: all that was written from {from} to {to}"),
+        (Some(from), None) => format!("lost: all that was written after {from}"),
+    }
+}

@@ -1,0 +1,158 @@
+//! What applying a manifest, or an act on a node, means for volumes.
+
+use super::to_api::{handle, node_name};
+use holdfast_server_core::ADOPT_LISTED_NAMES_MAX;
+use crate::manifest_diff;
+use holdfast_domain::{State, plan::Observed, state::Release};
+use holdfast_types::{EnvId, Name, NodeId, image::Pins, manifest::{self, Manifest}, volume::DesiredVolume};
+
+/// Warnings before a manifest is applied. `id` is the environment, if it exists.
+pub(crate) fn of_apply(
+    state: &State,
+    observed: &Observed,
+    id: Option<EnvId>,
+    manifest: &Manifest,
+    images: &Pins,
+) -> Vec<String> {
+    let env = id.and_then(|id| state.envs.get(&id)).map(AsRef::as_ref);
+    let now = env.and_then(|env| manifest_diff::target(state, env));
+    let replicas = state.replicas(env, manifest);
+    let before = |name: &Name| now.and_then(|now| declared(&now.manifest, name));
+    let mut warnings = Vec::new();
+    let mut creates = false;
+    for volume @ manifest::Volume { name, size, .. } in &manifest.volumes {
+        let wanted = volume.count(&replicas);
+        warnings.extend(before(name).and_then(|before| sharing_change(before, volume)));
+        let existing = (0..wanted).filter_map(|replica| Some(state.volumes.named(id?, name, replica)?.1));
+        let sizes: Vec<_> = existing.map(|volume| volume.size).collect();
+        creates |= sizes.len() < wanted as usize;
+        match wanted as usize - sizes.len() {
+            0 => {}
+            1 if wanted == 1 => warnings.push(format!("volume {name} is created empty, with {size}")),
+            new => {
+                warnings.push(format!("volume {name} is created empty for {new} replicas, with {size} each"))
+            }
+        }
+        if before(name).is_none() && !sizes.is_empty() {
+            warnings.push(format!("volume {name} exists, and is attached with the data that it has"));
+        }
+        if let Some(smallest) = sizes.iter().min().filter(|smallest| *smallest < size) {
+            warnings
+                .push(format!("volume {name} grows from {smallest} to {size}; it can never shrink again"));
+        }
+        if let Some(largest) = sizes.iter().max().filter(|largest| *largest > size) {
+            warnings.push(format!("volume {name} keeps its {largest}: a volume never shrinks"));
+        }
+        warnings.extend(policy_change(state, id, before(name), volume));
+    }
+    warnings.extend(manifest.data_warnings(images, &replicas));
+    if creates {
+        warnings.extend(unknown(state, observed));
+    }
+    let Some(now) = now else { return warnings };
+    for gone in now.manifest.volumes.iter().filter(|old| declared(manifest, &old.name).is_none()) {
+        let name = &gone.name;
+        warnings.push(format!(
+            "volume {name} is detached; this deletes nothing (holdfast volumes delete {name})"
+        ));
+    }
+    let stopping = manifest.processes.keys().filter(|process| stops_first(now, manifest, images, process));
+    warnings.extend(stopping.map(|process| {
+        format!(
+            "{process} is down for a moment: with a volume, the old instance stops before the new one starts"
+        )
+    }));
+    warnings
+}
+
+fn declared<'a>(manifest: &'a Manifest, name: &Name) -> Option<&'a manifest::Volume> {
+    manifest.volumes.iter().find(|volume| volume.name == *name)
+}
+
+/// What a volume's policy of backups, declared or by default, leaves out or deletes.
+fn policy_change(
+    state: &State,
+    env: Option<EnvId>,
+    before: Option<&manifest::Volume>,
+    volume: &manifest::Volume,
+) -> Option<String> {
+    let name = &volume.name;
+    let default = env.and_then(|env| state.default_backup(env, name));
+    let old = before.map(|before| before.backup.as_ref().or(default.as_ref()));
+    match (old, volume.backup.as_ref().or(default.as_ref())) {
+        _ if volume.disposable => None,
+        (None | Some(Some(_)), None) if state.volumes.cluster_store.is_none() => {
+            Some(format!("volume {name} has no backup schedule"))
+        }
+        (Some(Some(old)), Some(new))
+            if new.counts().iter().zip(old.counts()).any(|(new, old)| *new < old) =>
+        {
+            Some(format!("volume {name} keeps {} backups: others are deleted", new.retention()))
+        }
+        _ => None,
+    }
+}
+
+/// What it means that a volume becomes shared, or ceases to be.
+fn sharing_change(before: &manifest::Volume, volume: &manifest::Volume) -> Option<String> {
+    let name = &volume.name;
+    match (&before.process, &volume.process) {
+        (Some(process), None) => Some(format!(
+            "volume {name} becomes shared: its writer in {process} stops before the others get it, and the volumes of \
+             further replicas are detached and kept"
+        )),
+        (None, Some(process)) => Some(format!(
+            "volume {name} is no longer shared: all that mount it stop before the first replica of {process} gets it"
+        )),
+        _ => None,
+    }
+}
+
+/// Whether the instances of a process are replaced by ones that need the same volume.
+fn stops_first(now: &Release, manifest: &Manifest, images: &Pins, process: &Name) -> bool {
+    let is_kept = manifest.volumes_of(process).any(|volume| declared(&now.manifest, &volume.name).is_some());
+    is_kept && !now.has_same_spec(manifest, images, process)
+}
+
+/// The volumes on a node that the log does not know. One of them may have the data of a volume that is created empty.
+pub fn unknown_on(state: &State, observed: &Observed, node: NodeId) -> Option<String> {
+    let seen = observed.nodes.get(&node)?.agent.as_ref()?.volumes.as_ref()?;
+    let ids: Vec<String> = state.volumes.unknown(node, seen).map(|id| id.to_string()).collect();
+    (!ids.is_empty()).then(|| {
+        format!(
+            "{} keeps volumes that this log does not know, and no app gets their data: {}; to recover one \
+             from its backup: holdfast volumes restore NAME --repository STORE/ID --foreign --size SIZE",
+            node_name(state, node),
+            ids.join(", ")
+        )
+    })
+}
+
+/// The warnings of [`unknown_on`] for the first nodes that have such volumes.
+pub fn unknown(state: &State, observed: &Observed) -> Vec<String> {
+    let texts = state.nodes.keys().filter_map(|node| unknown_on(state, observed, *node));
+    texts.take(ADOPT_LISTED_NAMES_MAX).collect()
+}
+
+/// The volumes that stay on a node that is disabled or lost.
+pub fn staying_on(state: &State, node: NodeId) -> impl Iterator<Item = String> {
+    let current = state.volumes.on_node(node).filter(|(_, volume)| volume.is_current());
+    current.take(ADOPT_LISTED_NAMES_MAX).map(move |(id, volume)| {
+        format!(
+            "volume {} stays on {}, and its process cannot start elsewhere until you run: holdfast volumes \
+             restore {} --to NODE",
+            volume.label,
+            node_name(state, node),
+            handle(id, volume)
+        )
+    })
+}
+
+/// The fenced volumes that are forgotten with a node.
+pub fn going_with(state: &State, node: NodeId) -> impl Iterator<Item = String> {
+    let fenced = state.volumes.on_node(node).filter(|(_, volume)| volume.desired == DesiredVolume::Fenced);
+    let text = |(id, label)| {
+        format!("the fenced volume {label} ({id}) is abandoned with its snapshots; its backups stay")
+    };
+    fenced.take(ADOPT_LISTED_NAMES_MAX).map(|(id, volume)| (id, &volume.label)).map(text)
+}

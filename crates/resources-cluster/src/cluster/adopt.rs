@@ -1,0 +1,269 @@
+//! `POST /v1/cluster/adopt`: takes over nodes that have plans of another log.
+//!
+//! The leader does it, since nodes report their plans to it. It is one event, and all later plans follow the plans that
+//! the event names.
+
+use crate::nodes::{plans::ADOPT_DRAIN_TIMEOUT, foreign_nodes::{self, ADOPT_NODES, Apart}};
+use super::{Executor, forward_to_executor};
+use holdfast_server_http::{ActionPreview, ApiError, Caller, Finished, Http, RawRequest, Reason, Result, Versioned, guarded_action::{self, already_done}, proof, refused, write};
+use holdfast_server_core::ADOPT_LISTED_NAMES_MAX;
+use axum::{extract::State, response::Response};
+use holdfast_api::{ActDone, ApartRow, ClusterActRequest, Code};
+use holdfast_domain::{ClusterCommand, Command, State as Decided, state::{InstanceState, Taken}};
+use holdfast_types::{Generation, InstanceId, plan::NodeRole};
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+use std::collections::BTreeMap;
+
+
+
+pub(crate) async fn adopt(State(http): State<Http>, caller: Caller, request: RawRequest) -> Result<Response> {
+    let body: ClusterActRequest = request.json()?;
+    if let Some(cluster) = &http.cluster
+        && let Some(answer) = forward_to_executor(&http, cluster, &request, Executor::Leader, true).await?
+    {
+        return Ok(answer);
+    }
+    if body.node.is_some() {
+        return Err(refused(Code::InvalidRequest, "adoption applies to all nodes; do not name one"));
+    }
+    let (submission, before) = write::open(&http, &caller, &request)?;
+    if let Some(executed) = before {
+        return Ok(already_done(&executed));
+    }
+    let state = http.core.state();
+    let plan = Plan::of(&state, http.core.cluster_id(), foreign_nodes::known(&http.core));
+    let shown = if plan.apart.rows.is_empty() { Err(nothing_to_adopt()) } else { Ok(plan.shown(&state)) };
+    let core = http.clone();
+    let act = "cluster adopt".to_owned();
+    guarded_action::run(&http, &caller, request, act, shown, move |confirmed| async move {
+        let Plan { identity, taken, absent, .. } = plan;
+        let command = Command::Cluster(ClusterCommand::Adopt { cluster: identity, taken, absent, confirmed });
+        let executed = match submission.submit(&core, command).await {
+            Ok(executed) => executed,
+            Err(refused) => return Finished::refused(refused),
+        };
+        let event = executed.event;
+        let done = "adopted: nodes receive this log's plans on their next request";
+        let epoch = Some(core.core.head().epoch);
+        let done = ActDone { epoch, event: Some(event), ..ActDone::executed(done) };
+        Finished::in_log(Versioned::new(event, done))
+    })
+    .await
+}
+
+fn nothing_to_adopt() -> ApiError {
+    let detail = "there is nothing to adopt: no node has reported a plan from another log";
+    let hint = "nodes report their plan when they connect; holdfast nodes list shows which have connected";
+    refused(Code::Conflict, detail).with_hint(hint)
+}
+
+/// What an adoption would write, and the nodes that it is explained with.
+pub struct Plan {
+    identity: String,
+    taken: Vec<Taken>,
+    /// Ready according to this log, but not running.
+    absent: Vec<InstanceId>,
+    pub apart: Apart,
+}
+
+impl Plan {
+    pub fn of(state: &Decided, identity: String, mut apart: Apart) -> Self {
+        // The first nodes are listed one by one, so those that stop instances, or have not reported them, come first.
+        let is_harmless = |row: &ApartRow| row.stops.is_empty() && !apart.silent.contains(&row.node);
+        apart.rows.sort_by_key(is_harmless);
+        let mut taken: BTreeMap<String, Taken> = BTreeMap::new();
+        for row in &apart.rows {
+            // A plan without the name of a log was made by this log or an older copy of it.
+            let cluster = Some(row.holds.cluster.clone()).filter(|name| !name.is_empty());
+            let cluster = cluster.unwrap_or_else(|| identity.clone());
+            let generation = row.holds.generation;
+            let epoch = row.holds.epoch;
+            let each = taken.entry(cluster.clone()).or_insert(Taken { cluster, generation, epoch });
+            if generation > each.generation {
+                (each.generation, each.epoch) = (generation, epoch);
+            }
+        }
+        let is_ready = |id: &InstanceId| {
+            state.instances.get(id).is_some_and(|instance| instance.state == InstanceState::Ready)
+        };
+        let absent = apart.rows.iter().flat_map(|row| &row.starts).copied().filter(is_ready).collect();
+        Self { identity, taken: taken.into_values().collect(), absent, apart }
+    }
+
+    /// The highest generation that is taken over.
+    pub fn highest(&self) -> Generation {
+        self.taken.iter().map(|each| each.generation).max().unwrap_or_default()
+    }
+
+    pub fn shown(&self, state: &Decided) -> ActionPreview {
+        let Self { identity, taken, apart, .. } = self;
+        let first = apart.rows.iter().take(ADOPT_LISTED_NAMES_MAX);
+        let plans: BTreeMap<String, String> =
+            first.map(|row| (node_label(row), row.holds.to_string())).collect();
+        ActionPreview {
+            will: self.will(state),
+            touches: vec![
+                format!(
+                    "{}: each replaces its current plan with the plan of log {identity}",
+                    join_names(apart.rows.iter().map(node_label))
+                ),
+                "connections to stopped instances are closed after the grace period".to_owned(),
+            ],
+            irreversible: vec![
+                "stopped instances are removed from their nodes, and this log cannot restart them".to_owned(),
+                format!(
+                    "from then on these nodes refuse plans of {}",
+                    join_names(taken.iter().map(|each| format!("log {}", each.cluster)))
+                ),
+            ],
+            invariants: vec![
+                proof(
+                    "generation_never_falls",
+                    format!(
+                        "plan generations continue above {}, the highest on any of these nodes",
+                        self.highest()
+                    ),
+                ),
+                proof(
+                    "partial_view_removes_nothing",
+                    "only instances that agents report are stopped; nodes that have not reported are listed",
+                ),
+            ],
+            facts: self.facts(),
+            state: json!({
+                "the log": format!("{identity} in epoch {}", state.epoch_of(state.head)),
+                "the plans held": plans,
+                "what all of them hold and would change": self.difference(),
+            }),
+            reason: Reason::Required,
+            ..ActionPreview::default()
+        }
+    }
+
+    /// The facts about each node. The token is bound to their fingerprint only.
+    fn facts(&self) -> Value {
+        let rows = &self.apart.rows;
+        let fact = |row: &ApartRow| {
+            json!({
+                "node": row.name,
+                "role": role(row.role),
+                "holds": row.holds.to_string(),
+                "this log has": row.here.to_string(),
+                "stops": row.stops.len(), "starts": row.starts.len(), "keeps": row.keeps.len(),
+            })
+        };
+        let mut facts: Vec<Value> = rows.iter().take(ADOPT_NODES).map(fact).collect();
+        let more = &rows[facts.len()..];
+        if !more.is_empty() {
+            let (stops, starts, keeps) = totals(more.iter());
+            let node = format!("and {} more", more.len());
+            facts.push(json!({ "node": node, "stops": stops, "starts": starts, "keeps": keeps }));
+        }
+        json!(facts)
+    }
+
+    fn will(&self, state: &Decided) -> Vec<String> {
+        let Self { taken, apart, .. } = self;
+        let mut will = vec![format!(
+            "one event takes over {}; new plans start above generation {}",
+            join_names(
+                taken.iter().map(|each| format!("plans up to {} of log {}", each.generation, each.cluster))
+            ),
+            self.highest(),
+        )];
+        self.on_agents(state, &mut will);
+        will.extend(apart.unknown_volumes.iter().cloned());
+        let edges = apart.rows.iter().filter(|row| row.role == NodeRole::Edge).map(|row| &row.name);
+        if edges.clone().next().is_some() {
+            will.push(format!(
+                "{}: serves only the {} routes of this log; agents wait up to {} for edges to \
+                drain instances before stopping them",
+                join_names(edges),
+                state.routes.len(),
+                ADOPT_DRAIN_TIMEOUT,
+            ));
+        }
+        if !apart.unheard.is_empty() {
+            will.push(format!(
+                "not reported yet: {}; their plans from these logs, up to the same \
+                generations, are adopted when they connect",
+                join_names(&apart.unheard)
+            ));
+        }
+        will
+    }
+
+    /// What agents stop, start and keep: one by one for the first, as totals for the rest.
+    fn on_agents(&self, state: &Decided, will: &mut Vec<String>) {
+        let label = |id: &InstanceId| match state.instances.get(id) {
+            Some(instance) => format!("{id} ({}/{})", state.env_label(instance.env), instance.process),
+            None => format!("{id} (not known to this log)"),
+        };
+        let agents = || self.apart.rows.iter().filter(|row| row.role == NodeRole::Agent);
+        let is_silent = |row: &ApartRow| self.apart.silent.contains(&row.node);
+        for row in agents().take(ADOPT_LISTED_NAMES_MAX) {
+            let mut line = |what: &str, ids: &[InstanceId]| {
+                if !ids.is_empty() {
+                    let count = ids.len();
+                    let ids = join_names(ids.iter().map(label));
+                    will.push(format!("{}: {what} {count}: {ids}", row.name));
+                }
+            };
+            line("stops and removes", &row.stops);
+            line("starts", &row.starts);
+            line("keeps", &row.keeps);
+            if is_silent(row) {
+                will.push(format!(
+                    "{}: stops all instances unknown to this log; its agent has not reported which",
+                    row.name
+                ));
+            }
+        }
+        let more = || agents().skip(ADOPT_LISTED_NAMES_MAX);
+        if more().next().is_some() {
+            let (stops, starts, keeps) = totals(more());
+            let silent = more().filter(|row| is_silent(row)).count();
+            will.push(format!(
+                "and {} more agents: stop and remove {stops}, start {starts}, keep {keeps}; {silent} of them \
+                 have not reported their instances",
+                more().count(),
+            ));
+        }
+    }
+
+    /// A fingerprint of the plans and changes of all nodes.
+    fn difference(&self) -> String {
+        let rows =
+            self.apart.rows.iter().map(|row| (&row.node, row.role, &row.holds, &row.stops, &row.starts));
+        let all = (&self.identity, rows.collect::<Vec<_>>());
+        let text = serde_json::to_vec(&all).expect("names and ids can be written as JSON");
+        Sha256::digest(&text)[..16].iter().map(|byte| format!("{byte:02x}")).collect()
+    }
+}
+
+const fn role(role: NodeRole) -> &'static str {
+    match role {
+        NodeRole::Agent => "agent",
+        NodeRole::Edge => "edge",
+    }
+}
+
+/// The number of instances that are stopped, started and kept.
+fn totals<'a>(rows: impl Iterator<Item = &'a ApartRow>) -> (usize, usize, usize) {
+    rows.fold((0, 0, 0), |(stops, starts, keeps), row| {
+        (stops + row.stops.len(), starts + row.starts.len(), keeps + row.keeps.len())
+    })
+}
+
+fn node_label(row: &ApartRow) -> String {
+    format!("{} of {}", role(row.role), row.name)
+}
+
+/// The first few, and the number of the others.
+fn join_names<T: std::fmt::Display>(all: impl IntoIterator<Item = T>) -> String {
+    let all: Vec<String> = all.into_iter().map(|each| each.to_string()).collect();
+    let more = all.len().saturating_sub(ADOPT_LISTED_NAMES_MAX);
+    let first = all[..all.len() - more].join(", ");
+    if more == 0 { first } else { format!("{first} and {more} more") }
+}

@@ -1,0 +1,210 @@
+//! `POST /v1/cluster/promote`: makes another server the leader.
+
+use super::{Executor, cluster, forward_to_executor, leadership::in_epoch, name_of, named};
+use holdfast_server_storage::audit::Ended;
+use holdfast_server_cluster::Cluster;
+use holdfast_server_http::{ActionPreview, ApiError, Caller, Finished, Http, RawRequest, Reason, Result, Versioned, guarded_action, proof, refused};
+use axum::{extract::State, response::Response};
+use holdfast_api::{ActDone, ClusterActRequest, Code, Problem};
+use holdfast_log::{Log, cluster::{Denied, Position, PreVote, Promotion, Validation}};
+use serde_json::{Value, json};
+
+/// The named server does it.
+pub(crate) async fn promote(
+    State(http): State<Http>,
+    caller: Caller,
+    request: RawRequest,
+) -> Result<Response> {
+    let body: ClusterActRequest = request.json()?;
+    let cluster = cluster(&http)?;
+    let node = named(cluster, &body)?;
+    if let Some(answer) = forward_to_executor(&http, cluster, &request, Executor::Member(node), false).await?
+    {
+        return Ok(answer);
+    }
+    let name = name_of(cluster, node);
+    let run = cluster.clone();
+    let validation = cluster.log().validate().await;
+    let shown = match &validation.verdict {
+        Ok(()) if cluster.settings().postgres.is_some() => Ok(shown_for_database(cluster, &validation)),
+        Ok(()) => Ok(shown(cluster, &validation)),
+        Err(denied) => Err(denial(denied)),
+    };
+    let act = format!("cluster promote {name}");
+    guarded_action::run(&http, &caller, request, act, shown, move |confirmed| async move {
+        to_outcome(run.log().promote(&in_epoch(&confirmed)).await, &run, &name)
+    })
+    .await
+}
+
+fn to_outcome(promotion: Promotion, cluster: &Cluster, name: &str) -> Finished {
+    match promotion {
+        Promotion::Succeeded(epoch) => {
+            let head = cluster.log().head().event;
+            let done = ActDone::executed(format!("{name} is the leader in epoch {epoch}"));
+            let done = ActDone { epoch: Some(epoch), event: Some(head), ..done };
+            Finished::executed(format!("epoch {epoch} is open"), Versioned::new(head, done))
+        }
+        Promotion::Denied(denied) => Finished::failed(Ended::Denied, denied.to_string(), denial(&denied)),
+        Promotion::NotWon => {
+            let hint = "holdfast cluster status; if there is still no leader, promote again";
+            let problem = Problem::new(Code::Conflict, NOT_WON).with_hint(hint);
+            Finished::failed(Ended::Failed, NOT_WON.to_owned(), problem.into())
+        }
+        Promotion::Unknown => {
+            let hint = "holdfast cluster status (check which epoch the members report)";
+            let problem = Problem::new(Code::UnknownOutcome, UNKNOWN).with_hint(hint);
+            Finished::failed(Ended::Failed, UNKNOWN.to_owned(), problem.into())
+        }
+    }
+}
+
+const NOT_WON: &str = "it lost the election: the leader is unchanged";
+const UNKNOWN: &str = "it stood for election, but its epoch is not committed yet: the outcome is unknown";
+
+/// The error with the invariant that cannot be proven.
+fn denial(denied: &Denied) -> ApiError {
+    let (invariant, hint) = match denied {
+        Denied::MajorityMissing { .. } => (
+            "one_authority",
+            "start the members that are missing; if a majority is lost for good: holdfast cluster recover",
+        ),
+        Denied::PrimaryAlive { .. } => {
+            ("one_authority", "holdfast cluster handover NODE transfers leadership from a running leader")
+        }
+        Denied::Behind { .. } => {
+            ("acked_is_durable", "promote the most up-to-date member: holdfast cluster status")
+        }
+        Denied::Later { .. } => ("promotion_is_atomic", "holdfast cluster status shows the current leader"),
+        Denied::Fenced => ("one_authority", "promote another member; the fence is lifted by a higher epoch"),
+        Denied::NotAVoter => ("one_authority", "only a member that votes can be promoted"),
+        Denied::Database(_) => ("acked_is_durable", "holdfast cluster status"),
+        Denied::IsPrimary => ("one_authority", "there is nothing to do"),
+    };
+    let detail = format!("denied by {invariant}: {denied}; nothing has changed");
+    refused(Code::Denied, detail).with_hint(hint)
+}
+
+fn shown(cluster: &Cluster, validation: &Validation) -> ActionPreview {
+    let own = cluster.node_id();
+    let status = cluster.log().status();
+    let head = cluster.log().head();
+    let name = name_of(cluster, own);
+    let before = cluster.log().sequencer().map_or("nobody".to_owned(), |node| name_of(cluster, node));
+    let promises =
+        validation.answers.values().filter(|answer| matches!(answer, PreVote::Would(_))).count() + 1;
+    let voters = status.voters.len();
+    let needed = status.voters.len() / 2 + 1;
+    let silent: Vec<String> = validation
+        .answers
+        .iter()
+        .filter(|(_, answer)| matches!(answer, PreVote::Silent(_)))
+        .map(|(node, _)| name_of(cluster, *node))
+        .collect();
+    let lost = if silent.is_empty() {
+        "nothing is lost: every voter promises its vote and none has more entries".to_owned()
+    } else {
+        format!(
+            "nothing that was acknowledged is lost; unacknowledged entries that {} did not replicate to a \
+             majority are set aside there when it returns",
+            silent.join(" and ")
+        )
+    };
+    ActionPreview {
+        will: vec![
+            format!("{name} repeats the pre-vote with every voter; nothing is written before that"),
+            format!(
+                "it stands for election: {promises} of {voters} voters promise their votes, {needed} are needed"
+            ),
+            format!(
+                "one entry opens the epoch after {}: {name} becomes the leader (previous leader: {before})",
+                head.epoch
+            ),
+            lost,
+        ],
+        touches: vec![
+            "the leader; running instances, routes and open connections are not affected".to_owned(),
+        ],
+        irreversible: vec![
+            "an epoch cannot be undone: going back requires another promotion or a handover".to_owned(),
+        ],
+        invariants: vec![
+            proof(
+                "one_authority",
+                format!(
+                    "{promises} of {voters} voters promise their votes, and none hears from a leader \
+                     (previous leader: {before})"
+                ),
+            ),
+            proof(
+                "acked_is_durable",
+                "every acknowledged entry is on a majority, and no promising voter is ahead of this node",
+            ),
+            proof(
+                "promotion_is_atomic",
+                "one committed entry names the new leader; until then the leader is unchanged",
+            ),
+        ],
+        facts: facts(cluster, validation),
+        state: json!({
+            "epoch": head.epoch.get(),
+            "the node that sequences": before,
+            "this node's last entry": validation.own.last.map(|id| id.index + 1),
+            "who promises": validation.answers.iter().filter(|(_, answer)| matches!(answer, PreVote::Would(_))).map(|(node, _)| node.to_string()).collect::<Vec<_>>(),
+        }),
+        reason: Reason::Required,
+        ..ActionPreview::default()
+    }
+}
+
+/// With the log on PostgreSQL no votes are needed.
+fn shown_for_database(cluster: &Cluster, validation: &Validation) -> ActionPreview {
+    let name = name_of(cluster, cluster.node_id());
+    let epoch = cluster.log().head().epoch;
+    ActionPreview {
+        will: vec![
+            format!("{name} writes a heartbeat to the database, and copies the entries that it lacks"),
+            format!("one entry opens the epoch after {epoch}: {name} becomes the leader"),
+        ],
+        invariants: vec![
+            proof("one_authority", "the database refuses all writes of an earlier leader after that entry"),
+            proof(
+                "acked_is_durable",
+                "the entry follows the last one in the database, and no member that answers has more",
+            ),
+        ],
+        state: json!({ "epoch": epoch.get() }),
+        ..shown(cluster, validation)
+    }
+}
+
+/// What each member has reported.
+fn facts(cluster: &Cluster, validation: &Validation) -> Value {
+    let row = |node, answer: &str, position: Option<&Position>| {
+        json!({
+            "member": name_of(cluster, node),
+            "says": answer,
+            "last_entry": position.and_then(|at| at.last).map(|id| id.index + 1),
+            "committed": position.map(|at| at.committed.get()),
+            "epoch": position.map(|at| at.epoch.get()),
+            "term": position.map(|at| at.term.get()),
+        })
+    };
+    let mut facts = vec![row(cluster.node_id(), "is to be promoted", Some(&validation.own))];
+    facts.extend(validation.answers.iter().map(|(node, answer)| {
+        let (describe_vote, position) = describe_vote(answer);
+        row(*node, &describe_vote, position)
+    }));
+    json!(facts)
+}
+
+fn describe_vote(answer: &PreVote) -> (String, Option<&Position>) {
+    match answer {
+        PreVote::Would(at) => ("would vote for it".into(), Some(at)),
+        PreVote::HearsLeader(at) => ("hears a leader".into(), Some(at)),
+        PreVote::IsAhead(at) => ("has more entries".into(), Some(at)),
+        PreVote::KnowsLater(at) => ("knows of a later election".into(), Some(at)),
+        PreVote::Leads(at) => ("leads".into(), Some(at)),
+        PreVote::Silent(error) => (format!("no response, state unknown: {error}"), None),
+    }
+}

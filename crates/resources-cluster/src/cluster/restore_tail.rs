@@ -1,0 +1,91 @@
+//! `POST /v1/cluster/restore-tail`: gives a database that went back the entries of a member's copy.
+
+use super::{Executor, cluster, forward_to_executor, name_of, named};
+use holdfast_server_storage::audit::Ended;
+use holdfast_server_cluster::Cluster;
+use holdfast_server_http::{ActionPreview, Caller, Finished, Http, RawRequest, Reason, Result, Versioned, guarded_action, proof, refused};
+use axum::{extract::State, response::Response};
+use holdfast_api::{ActDone, ClusterActRequest, Code};
+use holdfast_log::cluster::postgres::{CopyError, DatabaseError};
+use serde_json::json;
+
+/// The named server does it.
+pub(crate) async fn restore_tail(
+    State(http): State<Http>,
+    caller: Caller,
+    request: RawRequest,
+) -> Result<Response> {
+    let body: ClusterActRequest = request.json()?;
+    let cluster = cluster(&http)?;
+    let node = named(cluster, &body)?;
+    if let Some(answer) = forward_to_executor(&http, cluster, &request, Executor::Member(node), false).await?
+    {
+        return Ok(answer);
+    }
+    let name = name_of(cluster, node);
+    let log = cluster.log().clone();
+    let act = format!("cluster restore-tail {name}");
+    let shown = shown(cluster, &name);
+    guarded_action::run(&http, &caller, request, act, shown, move |_| async move {
+        match log.restore_tail().await {
+            Ok(end) => {
+                let done = format!("the database has the entries of {name}, up to event {}", end.event);
+                let answer = ActDone { event: Some(end.event), ..ActDone::executed(done.clone()) };
+                Finished::executed(done, Versioned::new(end.event, answer))
+            }
+            Err(error) => {
+                let (code, hint) = match error {
+                    CopyError::Refused(_) => (Code::Conflict, DIVERGED),
+                    _ => (Code::UnknownOutcome, "the same command: it continues where it stopped"),
+                };
+                Finished::failed(
+                    Ended::Failed,
+                    error.to_string(),
+                    refused(code, error.to_string()).with_hint(hint),
+                )
+            }
+        }
+    })
+    .await
+}
+
+const DIVERGED: &str =
+    "another server has written since; accept that state: holdfast cluster recover --log URL";
+
+fn shown(cluster: &Cluster, name: &str) -> Result<ActionPreview> {
+    let Some(status) = cluster.log().database() else {
+        return Err(refused(Code::Conflict, "this cluster uses the embedded log"));
+    };
+    let Some(DatabaseError::WentBack { database, own }) = status.error else {
+        let detail = format!("{name} knows of no entries that the database lacks");
+        return Err(
+            refused(Code::Conflict, detail).with_hint("holdfast cluster status shows which server does")
+        );
+    };
+    Ok(ActionPreview {
+        will: vec![
+            format!(
+                "{name} checks that the database, which ends at event {}, is the start of its copy",
+                database.event
+            ),
+            format!(
+                "it appends the entries after {} up to {}, which ends at event {}",
+                database.index, own.index, own.event
+            ),
+            "the servers write again once the database has the entries of all of them".to_owned(),
+        ],
+        touches: vec![format!("the database {}; instances and routes are not affected", status.target)],
+        irreversible: vec!["if it was restored on purpose, this undoes the restore".to_owned()],
+        invariants: vec![
+            proof(
+                "append_only",
+                "entries are only added, and each continues the hash chain of the one before",
+            ),
+            proof("acked_is_durable", "a server's copy has only entries that the database had acknowledged"),
+        ],
+        facts: json!({ "last event in the database": database.event.get(), "last event in the copy": own.event.get() }),
+        state: json!({ "the database ends at": database.index.get(), "the copy ends at": own.index.get() }),
+        reason: Reason::Required,
+        ..ActionPreview::default()
+    })
+}

@@ -1,0 +1,31 @@
+//! Staged releases of configuration, their clients, and webhooks.
+
+use super::Page;
+use holdfast_server_http::ApiState;
+
+pub(crate) fn figures(http: &ApiState, page: &mut Page) {
+    let state = http.core.state();
+    let now = http.core.heartbeat_time();
+    let rollouts = || state.config.staged.iter().filter_map(|id| state.config.rollout(*id));
+    page.gauge("config_rollouts", "Staged rollouts in progress.", rollouts().count());
+    let paused = rollouts().filter(|rollout| rollout.paused.is_some()).count();
+    page.gauge("config_rollouts_paused", "Paused rollouts.", paused);
+    // Clients report to the leader, which also sends webhooks.
+    if http.core.leads() {
+        let (clients, unhealthy) = http.core.heartbeats().clients().with_recent(now, |fleet| {
+            let heartbeat = || fleet.reports.values().flat_map(|clients| clients.values());
+            (heartbeat().count(), heartbeat().filter(|heartbeat| heartbeat.trouble.is_some()).count())
+        });
+        page.gauge("config_clients", "Recently active configuration clients.", clients);
+        page.gauge("config_clients_unwell", "Recently active clients that report an error.", unhealthy);
+    }
+    let webhooks = &state.webhooks.all;
+    let suspended = webhooks.values().filter(|webhook| webhook.suspended.is_some()).count();
+    page.gauge("webhooks_suspended", "Suspended webhooks, retried infrequently.", suspended);
+    let waiting: usize = webhooks.values().map(|webhook| webhook.waiting.len()).sum();
+    page.gauge("webhook_events_waiting", "Events waiting for webhook delivery.", waiting);
+    let given_up: usize = webhooks.values().map(|webhook| webhook.given_up.len()).sum();
+    page.gauge("webhook_events_given_up", "Events whose webhook delivery was abandoned.", given_up);
+    let help = "Webhook delivery attempts.";
+    page.by("webhook_sent_total", "counter", help, "outcome", http.webhooks.counts());
+}

@@ -1,0 +1,131 @@
+//! Nodes, instances and deploys.
+
+use super::Page;
+use holdfast_server_http::ApiState;
+use crate::metrics::volumes::METRICS_NODES;
+use holdfast_domain::{Alert, NodeHealth, state::NodeState};
+use holdfast_types::{NodeId, plan::NodeRole};
+use serde::Serialize;
+use std::{cmp::Reverse, collections::BTreeMap, sync::atomic::Ordering};
+
+pub(crate) fn figures(http: &ApiState, page: &mut Page) {
+    // Only the leader gets heartbeats.
+    if http.core.leads() {
+        leases(http, page);
+        scheduler(http, page);
+    }
+    let restarts = http.core.metrics().reconciler_restarts.load(Ordering::Relaxed);
+    page.counter("reconciler_restarts_total", "Planners that hung or panicked.", restarts);
+    states(http, page);
+    page.gauge("agents_attended", "Agents with an open stream.", http.log_relay.connected());
+}
+
+fn leases(http: &ApiState, page: &mut Page) {
+    let (observed, now) = http.core.observed();
+    let state = http.core.state();
+    let mut leases: Vec<(u64, NodeId, &str, &str)> = Vec::new();
+    for (id, node) in &state.nodes {
+        let seen = observed.nodes.get(id);
+        for role in &node.roles {
+            let (role_name, seen) = match role {
+                NodeRole::Agent => ("agent", seen.and_then(|seen| seen.agent.as_ref())),
+                NodeRole::Edge => ("edge", seen.and_then(|seen| seen.edge.as_ref())),
+            };
+            // A node that was never heard counts as silent since this server became leader.
+            let last = seen.map_or(observed.since, |seen| seen.last.max(observed.since));
+            leases.push((now.since(last).as_ms(), *id, node.name.as_str(), role_name));
+        }
+    }
+    // The longest silent ones are listed individually.
+    leases.sort_unstable_by_key(|(age, id, _, role)| (Reverse(*age), *id, *role));
+    let left_out = leases.len().saturating_sub(METRICS_NODES);
+    page.gauge("leases_left_out", "Node roles omitted from the per-node series.", left_out);
+    page.head("lease_age_seconds", "gauge", "Seconds since the last heartbeat of a node role.");
+    for (age, id, name, role) in leases.iter().take(METRICS_NODES) {
+        let id = id.to_string();
+        let labels = [("node", id.as_str()), ("name", name), ("role", role)];
+        page.line("lease_age_seconds", &labels, *age as f64 / 1000.0);
+    }
+    let apart = observed.nodes.values().filter(|seen| seen.apart.is_some()).count();
+    page.gauge("nodes_apart", "Nodes that hold a plan from another log.", apart);
+    let short = observed.nodes.values().filter_map(|seen| seen.agent.as_ref()?.pressure).count();
+    page.gauge("nodes_short", "Nodes that accept no new instances due to resource pressure.", short);
+    let drains =
+        state.nodes.keys().filter_map(|id| holdfast_domain::plan::drain(&state, *id, &observed, now));
+    let stuck = drains.filter(|drain| !drain.stuck.is_empty()).count();
+    page.gauge("drains_stuck", "Draining nodes with an instance that cannot move.", stuck);
+}
+
+fn scheduler(http: &ApiState, page: &mut Page) {
+    use Alert::{
+        DiskPressure, DrainStuck, EdgeDown, MoveLimit, Partition, Restarted, Suspicion, TaskFailed,
+        TaskMissed, TaskUnknown, VolumeBackupFailed, VolumeDamaged, VolumeFull, VolumeNodeLost,
+        VolumeUnproven,
+    };
+    let state = http.core.state();
+    let scheduler = &state.scheduler;
+    let of_nodes = [Suspicion, MoveLimit, Restarted, EdgeDown, Partition, DrainStuck, DiskPressure];
+    let of_volumes = [VolumeBackupFailed, VolumeUnproven, VolumeFull, VolumeDamaged, VolumeNodeLost];
+    let alerts = of_nodes.into_iter().chain(of_volumes).chain([TaskFailed, TaskMissed, TaskUnknown]);
+    let raised = alerts.map(|alert| (alert.name(), u8::from(state.is_raised(alert))));
+    page.by("alert_raised", "gauge", "Whether a built-in alert is raised.", "condition", raised);
+    let help = "Instances that were moved off offline nodes in the last hour.";
+    page.gauge("recent_moves", help, scheduler.moves(http.core.now()));
+    let down = state.nodes.iter().filter(|(id, node)| {
+        node.health == NodeHealth::Offline && node.state != NodeState::Disabled && !scheduler.is_lost(**id)
+    });
+    page.gauge("nodes_down", "Offline nodes that are neither disabled nor confirmed as lost.", down.count());
+}
+
+fn states(http: &ApiState, page: &mut Page) {
+    use holdfast_domain::state::{DeployState as Deploy, InstanceState as Instance, NodeState as Node};
+    const NODES: [Node; 4] = [Node::Enrolled, Node::Active, Node::Draining, Node::Disabled];
+    const INSTANCES: [Instance; 7] = [
+        Instance::Allocated,
+        Instance::Preparing,
+        Instance::Booting,
+        Instance::Ready,
+        Instance::Draining,
+        Instance::Stopped,
+        Instance::Failed,
+    ];
+    const DEPLOYS: [Deploy; 5] =
+        [Deploy::Started, Deploy::Rolling, Deploy::Cutover, Deploy::Succeeded, Deploy::Failed];
+    let state = http.core.state();
+    page.head("nodes", "gauge", "Enrolled nodes, by state and health.");
+    for at in NODES {
+        for health in [NodeHealth::Reachable, NodeHealth::Offline] {
+            let these = state.nodes.values().filter(|node| node.state == at && node.health == health);
+            page.line("nodes", &[("state", &name(at)), ("health", &name(health))], these.count());
+        }
+    }
+    let instances = counted(INSTANCES, state.instances.values().map(|instance| instance.state));
+    page.by("instances", "gauge", "Instances, by state.", "state", instances);
+    let deploys = counted(DEPLOYS, state.deploys.values().map(|deploy| deploy.state));
+    let help = "Deploys of this log, by state.";
+    page.by("deploys", "gauge", help, "state", deploys);
+    let now = http.core.now();
+    let active = state
+        .deploys
+        .values()
+        .filter(|deploy| deploy.state.is_active() && !state.is_draining_requests(deploy.env));
+    let overdue = active.map(|deploy| now.since(deploy.deadline).as_ms()).max().unwrap_or(0);
+    let help = "How far the most overdue running deploy is past its deadline; 0 if none is.";
+    page.gauge("deploy_overdue_seconds", help, overdue as f64 / 1000.0);
+}
+
+/// The number of values equal to each variant, by its name.
+fn counted<T: Copy + Ord + Serialize, const N: usize>(
+    variants: [T; N],
+    all: impl Iterator<Item = T>,
+) -> [(String, u64); N] {
+    let mut counts = BTreeMap::new();
+    all.for_each(|one| *counts.entry(one).or_default() += 1);
+    variants.map(|variant| (name(variant), counts.get(&variant).copied().unwrap_or_default()))
+}
+
+/// The name of a variant, as in JSON.
+fn name(variant: impl Serialize) -> String {
+    let name = serde_json::to_value(variant).expect("a variant without fields is plain data");
+    name.as_str().expect("a variant without fields is a string").to_owned()
+}

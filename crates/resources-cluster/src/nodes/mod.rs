@@ -1,0 +1,287 @@
+//! Nodes: list, drain, activate, and how a machine becomes one.
+
+pub(crate) mod confirm_lost;
+pub mod foreign_nodes;
+pub(crate) mod overlay;
+pub(crate) mod plans;
+pub(crate) mod remove;
+pub(crate) mod reports;
+pub(crate) mod revoke;
+
+use holdfast_resources_apps::volumes::warnings;
+use holdfast_server_core::Secret;
+use holdfast_server_http::{ApiError, Executed, Http, RawRequest, Read, Result, Submission, Versioned, Write, missing, refused};
+use axum::extract::State;
+use holdfast_api::{Code, EnrolRequest, Enrolled, NodeRow, NodeSettings, NodeState as ApiState, Outcome, Page, Problem};
+use holdfast_domain::{Actor, Command, NodeCommand, NodeHealth, Role, State as Decided, plan::{Contact, NO_LEASES, Observed, RoleStatus}, state::{Node, NodeState}};
+use holdfast_types::{NodeId, Timestamp, TokenId, limits, plan::{CONNECTIONS_LIMITED, CONNECTIONS_REFUSED, Capacity, NodeRole}};
+
+/// Notes about refused connections in the row of one node.
+const REFUSED_CONNECTIONS_MAX: usize = 32;
+
+
+
+/// `GET /v1/nodes`
+pub(crate) async fn list(read: Read, (): ()) -> Result<Page<NodeRow>> {
+    let leads = read.http.core.leads();
+    let (mut observed, now) = read.http.core.observed();
+    if !leads {
+        // A former leader has outdated ones.
+        observed.nodes = Default::default();
+    }
+    let nodes = read.state.nodes.iter();
+    let rows = nodes.map(|(id, node)| with_loss(&read.state, row(&read.state, *id, node, &observed, now)));
+    let rows = rows.map(|row| {
+        if leads {
+            overlay::with_links(&read.http.core, &read.state, row)
+        } else {
+            NodeRow {
+                unknown: Some(format!("{NO_LEASES}: holdfast cluster status")),
+                silent: Vec::new(),
+                ..row
+            }
+        }
+    });
+    let mut page = read.page(rows.map(|row| (row.name.to_string(), row)));
+    for row in &mut page.rows {
+        row.throttled = read.http.node_shares.throttled(row.id, read.http.core.steady());
+        let drain = holdfast_domain::plan::drain(&read.state, row.id, &observed, now);
+        row.drain = drain.map(|drain| holdfast_api::DrainStatus {
+            left: drain.left,
+            parallel: read.state.nodes[&row.id].drain_parallel,
+            // Only the leader has the leases that tell.
+            stuck: if leads { drain.stuck } else { Vec::new() },
+        });
+    }
+    Ok(page)
+}
+
+/// `GET /v1/node/status`
+pub(crate) async fn own(read: Read, (): ()) -> Result<NodeRow> {
+    let id = read.caller.node()?;
+    let (observed, now) = read.http.core.observed();
+    let node = read.state.nodes.get(&id).ok_or_else(|| missing(format_args!("node {id}")))?;
+    let row = with_loss(&read.state, row(&read.state, id, node, &observed, now));
+    Ok(overlay::with_links(&read.http.core, &read.state, row))
+}
+
+/// Adds what the scheduler does about an offline node. It is from the log, so that every server knows it.
+fn with_loss(state: &Decided, mut row: NodeRow) -> NodeRow {
+    if state.is_revoked(row.id) {
+        row.state = ApiState::Revoked;
+    } else if state.scheduler.is_lost(row.id) {
+        row.state = ApiState::Lost;
+    } else if row.state == ApiState::Offline {
+        let raised = |alert| state.scheduler.alerts.get(&alert).map(|raised| raised.text.clone());
+        row.held =
+            raised(holdfast_domain::Alert::Suspicion).or_else(|| raised(holdfast_domain::Alert::MoveLimit));
+    }
+    row
+}
+
+/// A node. Missing heartbeats hide its other states.
+fn row(state: &Decided, id: NodeId, node: &Node, observed: &Observed, now: Timestamp) -> NodeRow {
+    let seen = observed.nodes.get(&id);
+    let agent = seen.and_then(|seen| seen.agent.as_ref());
+    let edge = seen.and_then(|seen| seen.edge.as_ref());
+    let last_seen = [agent, edge].into_iter().flatten().map(|role| role.last).max();
+    // In a large cluster the next renewal is due only after half of the lease.
+    let overdue = observed.lease().as_ms() / 2 + limits::LEASE_BATCH_INTERVAL.as_ms();
+    let silent = last_seen.is_some_and(|last| now.since(last).as_ms() >= overdue);
+    let node_state = match (node.health, node.state) {
+        (NodeHealth::Offline, _) => ApiState::Offline,
+        (NodeHealth::Reachable, _) if silent => ApiState::Suspected,
+        (_, NodeState::Enrolled) => ApiState::Enrolled,
+        (_, NodeState::Active) => ApiState::Active,
+        (_, NodeState::Draining) => ApiState::Draining,
+        (_, NodeState::Disabled) => ApiState::Disabled,
+    };
+    let generation = |role: &RoleStatus| role.generation;
+    let is_silent = |role: &NodeRole| observed.contact(state, id, *role, now) != Contact::Live;
+    let announced = state.overlay.announced(id);
+    NodeRow {
+        id,
+        name: node.name.clone(),
+        state: node_state,
+        roles: node.roles.iter().copied().collect(),
+        capacity: node.capacity,
+        labels: node.labels.clone(),
+        instances: instance_counts(state, id),
+        drain: None,
+        used: Capacity { memory: node.used, cpu: node.cpu_used },
+        last_seen,
+        generation: state.plan_generation(id).unwrap_or_default(),
+        acknowledged: agent.map(generation),
+        edge_acknowledged: edge.map(generation),
+        silent: node.roles.iter().copied().filter(is_silent).collect(),
+        pressure: agent.and_then(|role| role.pressure),
+        microvms: agent.and_then(|role| role.microvms.as_deref()).cloned(),
+        held: None,
+        throttled: None,
+        unknown: None,
+        apart: seen.and_then(|seen| seen.apart.clone()),
+        endpoint: announced.map(|announced| announced.endpoint),
+        public_key: announced.map(|announced| announced.key.to_string()),
+        overlay_error: None,
+        unknown_volumes: warnings::unknown_on(state, observed, id),
+        refused_connections: agent.map(|agent| refused_connections(state, id, agent)).unwrap_or_default(),
+        links: Vec::new(),
+    }
+}
+
+/// The notes of a node's firewall about its instances.
+fn refused_connections(state: &Decided, node: NodeId, agent: &RoleStatus) -> Vec<String> {
+    let mut all = std::collections::BTreeSet::new();
+    for (id, instance) in state.instances_on(node) {
+        for note in agent.notes.get(&id).into_iter().flatten() {
+            if note.starts_with(CONNECTIONS_REFUSED) || note.starts_with(CONNECTIONS_LIMITED) {
+                let note = note.replace(char::is_control, " ");
+                all.insert(format!("{}: {note}", state.env_label(instance.env)));
+            }
+        }
+    }
+    all.into_iter().take(REFUSED_CONNECTIONS_MAX).collect()
+}
+
+/// The instances of a node that have not stopped, by `app/env/process`.
+fn instance_counts(state: &Decided, node: NodeId) -> std::collections::BTreeMap<String, u32> {
+    let mut counts = std::collections::BTreeMap::new();
+    for (_, instance) in state.instances_on(node).filter(|(_, instance)| instance.holds_memory()) {
+        let Some(env) = state.envs.get(&instance.env) else { continue };
+        let Some(app) = state.apps.get(&env.app) else { continue };
+        *counts.entry(format!("{}/{}/{}", app.name, env.name, instance.process)).or_default() += 1;
+    }
+    counts
+}
+
+/// `POST /v1/nodes/{node}/drain`
+pub(crate) async fn drain(_: Write, node: NodeId) -> Result<Command> {
+    Ok(Command::Node(NodeCommand::Drain { node }))
+}
+
+/// `POST /v1/nodes/{node}/settings`
+pub(crate) async fn configure(write: Write<NodeSettings>, node: NodeId) -> Result<Command> {
+    let NodeSettings { labels: set, remove_labels, drain_parallel } = write.body;
+    let remove = remove_labels.into_iter().collect();
+    Ok(Command::Node(NodeCommand::Configure { node, set, remove, drain_parallel }))
+}
+
+/// `POST /v1/nodes/{node}/activate`
+pub(crate) async fn activate(_: Write, node: NodeId) -> Result<Command> {
+    Ok(Command::Node(NodeCommand::Activate { node }))
+}
+
+/// `POST /v1/enrol`: the join token in the body is the credential.
+pub(crate) async fn enrol(State(http): State<Http>, request: RawRequest) -> Result<Versioned<Enrolled>> {
+    let body: EnrolRequest = request.json()?;
+    let own = body.credential.as_deref().map(own_credential).transpose()?;
+    if let Some(before) = own.as_ref().and_then(|credential| enrolled_with(&http, credential)) {
+        return before;
+    }
+    let join = join_token(&http, &request, &body.join_token)?;
+    let submission = Submission::of(&http, &request, Actor::Token(join), None)?;
+    if let Some(executed) = submission.before(&http.core.state())? {
+        return Err(enrolled_before(&submission, &executed));
+    }
+    alive(&http, join)?;
+    if body.roles.is_empty() {
+        return Err(refused(Code::InvalidRequest, "a node needs at least one role: agent or edge"));
+    }
+    if body.host_networks.as_ref().is_some_and(|networks| networks.len() > limits::HOST_NETWORKS + 1) {
+        return Err(refused(Code::InvalidRequest, "too many host networks"));
+    }
+    let credential = own.unwrap_or_else(|| Secret::make(http.core.random()));
+    let command = Command::Node(NodeCommand::Enrol {
+        join,
+        name: body.name,
+        roles: body.roles.into_iter().collect(),
+        capacity: body.capacity,
+        labels: body.labels,
+        addressing: holdfast_domain::Addressing { ranges: http.ranges, host_networks: body.host_networks },
+        credential: credential.hash(),
+    });
+    let executed = submission.submit(&http, command).await?;
+    if executed.replayed {
+        return Err(enrolled_before(&submission, &executed));
+    }
+    let _late = http.core.wait_for(executed.event).await;
+    let state = http.core.state();
+    let created = executed.done.node.and_then(|id| Some((id, state.nodes.get(&id)?)));
+    let Some((node, created)) = created else {
+        return Err(refused(Code::Internal, "the node was enrolled and is not in the state"));
+    };
+    let enrolled = Enrolled {
+        node,
+        credential: credential.reveal().to_owned(),
+        cluster: http.core.cluster_id(),
+        prefix: created.prefix,
+    };
+    Ok(Versioned::new(executed.event, enrolled))
+}
+
+/// A credential that a node has made.
+fn own_credential(text: &str) -> Result<Secret> {
+    let is_valid = |digits: &str| digits.len() == 64 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
+    if text.strip_prefix("hf_").is_some_and(is_valid) {
+        Ok(Secret::from_text(text))
+    } else {
+        Err(refused(Code::InvalidRequest, "a credential is hf_ and 64 hexadecimal digits"))
+    }
+}
+
+/// The answer to the enrolment that has used this credential, if there was one. The caller is that node.
+fn enrolled_with(http: &Http, credential: &Secret) -> Option<Result<Versioned<Enrolled>>> {
+    let state = http.core.state();
+    let token = state.tokens.get(state.token_hashes.get(&credential.hash())?)?;
+    let Some((node, known)) = token.node.and_then(|id| Some((id, state.nodes.get(&id)?))) else {
+        return Some(Err(refused(Code::InvalidRequest, "a node needs a credential of its own")));
+    };
+    let credential = credential.reveal().to_owned();
+    let cluster = http.core.cluster_id();
+    Some(Ok(Versioned::new(state.head, Enrolled { node, credential, cluster, prefix: known.prefix })))
+}
+
+/// The join token with this secret. A used one is found by the request that used it, so that a repeated request gets its
+/// own verdict.
+fn join_token(http: &Http, request: &RawRequest, secret: &str) -> Result<TokenId> {
+    let state = http.core.state();
+    let hash = Secret::from_text(secret).hash();
+    let used = || match state.requests.get(request.id()?)?.principal {
+        Actor::Token(token) => Some(token),
+        Actor::System | Actor::Node(_) | Actor::Person(_) => None,
+    };
+    let found = state.token_hashes.get(&hash).copied().or_else(used);
+    let fits = |id: &TokenId| {
+        state.tokens.get(id).is_some_and(|token| token.role == Role::Join && token.hash == hash)
+    };
+    found
+        .filter(fits)
+        .ok_or_else(|| unauthenticated("the join token was used already, or is not of this cluster"))
+}
+
+fn alive(http: &Http, join: TokenId) -> Result<()> {
+    let state = http.core.state();
+    let now = http.core.now();
+    match state.tokens.get(&join) {
+        Some(token) if token.lives(now) => Ok(()),
+        Some(token) if token.dead => Err(unauthenticated("the join token was used or revoked")),
+        found => Err(unauthenticated(&format!(
+            "the join token expired at {}, and it is {now} at the server",
+            found.and_then(|token| token.expires).unwrap_or_default()
+        ))),
+    }
+}
+
+fn unauthenticated(why: &str) -> ApiError {
+    refused(Code::Unauthenticated, why).with_hint("ask an owner for a new one: holdfast nodes join-token")
+}
+
+/// The credential was in the first answer only and is not stored.
+fn enrolled_before(submission: &Submission, executed: &Executed) -> ApiError {
+    let detail =
+        "this request already enrolled its node; the credential was returned only in the first response";
+    let problem =
+        Problem::new(Code::Conflict, detail).with_request(submission.id).with_outcome(Outcome::Executed);
+    let problem = problem.with_hint("make a new join token and enrol under another name");
+    ApiError { problem: Box::new(problem), event: Some(executed.event), settled: true }
+}

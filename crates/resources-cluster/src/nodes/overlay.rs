@@ -1,0 +1,102 @@
+//! The overlay network: plans for nodes, their reports, and key rotation.
+
+use holdfast_server_core::Core;
+use holdfast_server_http::{Caller, Http, Query, RawRequest, Result, Stopping, Versioned, Write, refused, submission};
+use axum::{extract::State, http::StatusCode, response::{IntoResponse, Response}};
+use holdfast_api::{Code, NodeRow, NodeStreamQuery, OverlayReport};
+use holdfast_domain::{Command, NodeHealth, State as Decided, overlay::{self, OverlayCommand}};
+use holdfast_types::{NodeId, limits};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The error of a node whose announcement has to wait.
+const RATE_LIMITED: &str = "its key or endpoint changes too often, so peers learn of it late; pass a stable address with --advertise";
+
+/// `GET /v1/node/overlay`: waits for a plan other than the one that the node has. The node decides whether it is newer.
+pub(crate) async fn poll(
+    State(http): State<Http>,
+    caller: Caller,
+    stopping: Stopping,
+    Query(query): Query<NodeStreamQuery>,
+) -> Result<Response> {
+    let node = caller.node()?;
+    let _permit = http.overlay_polls.take(node)?;
+    let mut changes = http.core.overlay_changes();
+    let until = Instant::now() + Duration::from(limits::POLL_WAIT);
+    loop {
+        caller.still(&http)?;
+        let identity = http.core.cluster_id();
+        let is_other = overlay::generation(&http.core.state()) != query.after || identity != query.cluster;
+        if is_other && http.core.foreign_plan_error(node).is_none() {
+            let _turn = http.overlay_turn.lock().await;
+            // Other requests are served between two plans, also on one thread.
+            tokio::task::yield_now().await;
+            caller.still(&http)?;
+            let state = http.core.state();
+            let plan = overlay::plan(&state, &identity, node);
+            let plan = plan.ok_or_else(|| refused(Code::Forbidden, "this node is not known any more"))?;
+            return Ok(Versioned::new(state.head, plan).into_response());
+        }
+        let is_over = tokio::select! {
+            changed = changes.changed() => changed.is_err(),
+            () = tokio::time::sleep_until(until) => true,
+            () = stopping.stopped() => true,
+        };
+        if is_over {
+            return Ok(StatusCode::NO_CONTENT.into_response());
+        }
+    }
+}
+
+/// `POST /v1/node/overlay`: links are kept in memory only; a new key or endpoint is written to the log.
+pub(crate) async fn report(
+    State(http): State<Http>,
+    caller: Caller,
+    request: RawRequest,
+) -> Result<StatusCode> {
+    let node = caller.node()?;
+    let mut report: OverlayReport = request.json()?;
+    let is_new = |new: &_| http.core.state().overlay.announced(node) != Some(new);
+    // A log that has not adopted a node does not write for it.
+    let is_ours = http.core.foreign_plan_error(node).is_none();
+    let mut decided = Ok(StatusCode::NO_CONTENT);
+    if let Some(announcement) = report.announcement.take().filter(|new| is_ours && is_new(new)) {
+        let command = Command::Overlay(OverlayCommand::Announce { node, announcement });
+        if !http.announcements.allows(node, http.core.steady()) {
+            // Every report repeats the announcement, so the last one is recorded later.
+            report.error = Some(RATE_LIMITED.to_owned());
+        } else if let Err(error) = submission::decide(&http, caller.actor(), None, command).await {
+            report.error = Some(format!("its key and endpoint were not recorded: {}", error.problem.detail));
+            decided = Err(error);
+        } else {
+            http.announcements.count(node, http.core.steady());
+        }
+    }
+    report.links.truncate(limits::OVERLAY_LINKS);
+    let errors = report.links.iter_mut().map(|link| &mut link.error).chain([&mut report.error]);
+    for error in errors.flatten() {
+        *error = error.chars().filter(|char| !char.is_control()).take(limits::DETAIL_CHARS).collect();
+    }
+    http.core.heartbeats().record_tunnel(node, report);
+    decided
+}
+
+/// `POST /v1/nodes/{node}/rotate-key`
+pub(crate) async fn rotate_key(_: Write, node: NodeId) -> Result<Command> {
+    Ok(Command::Overlay(OverlayCommand::RotateKey { node }))
+}
+
+/// The last report of a node, without links to nodes that were disabled or removed since. An offline node's is outdated.
+pub(crate) fn tunnel(core: &Core, state: &Decided, node: NodeId) -> OverlayReport {
+    let is_reachable = state.nodes.get(&node).is_some_and(|node| node.health == NodeHealth::Reachable);
+    let mut report = core.heartbeats().tunnel(node).filter(|_| is_reachable).unwrap_or_default();
+    let is_peer = |id: &NodeId| state.nodes.get(id).is_some_and(|node| overlay::is_peer(node));
+    report.links.retain(|link| is_peer(&node) && state.node_names.get(&link.peer).is_some_and(is_peer));
+    report
+}
+
+/// Adds what a node has reported about its tunnel.
+pub(crate) fn with_links(core: &Core, state: &Decided, row: NodeRow) -> NodeRow {
+    let OverlayReport { error, links, .. } = tunnel(core, state, row.id);
+    NodeRow { overlay_error: error, links, ..row }
+}

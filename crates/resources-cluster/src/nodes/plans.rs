@@ -1,0 +1,245 @@
+//! Streams of plans for agents and edges.
+//!
+//! A plan is complete, so a stream only has to remember the generation that it sent last, and never falls behind.
+
+use holdfast_types::{DurationMs, Generation, NodeId, limits, plan::{EdgePlan, NodePlan, NodeRole}, plan_lineage::Held};
+use holdfast_server_http::{node_roles::check_role, Caller, Http, Producer, Query, Result, Stopping, Versioned, log_relay::{AgentRequest, LogRequests}, refused, streams};
+use holdfast_server_core::heartbeats::LogRef;
+use axum::{extract::State, http::StatusCode, response::{IntoResponse, Response}};
+use bytes::Bytes;
+use holdfast_api::{Code, NodeStreamQuery};
+use holdfast_domain::{State as Decided, node_plans, plan, state::PlanOrigin};
+use std::time::Duration;
+use tokio::{sync::watch, time::Instant};
+
+/// How long agents keep instances that an adoption stops, while edges still route to them.
+pub(crate) const ADOPT_DRAIN_TIMEOUT: DurationMs = DurationMs::from_secs(10);
+/// The longest interval of keep-alive comments on an idle stream of plans; less than [`super::STREAM_READ_TIMEOUT`].
+const NODE_STREAM_PING: DurationMs = DurationMs::from_secs(20);
+
+/// `GET /v1/node/agent-stream`
+pub(crate) async fn agent(
+    State(http): State<Http>,
+    caller: Caller,
+    stopping: Stopping,
+    Query(query): Query<NodeStreamQuery>,
+) -> Result<Response> {
+    answer(http, caller, stopping, query, NodeRole::Agent).await
+}
+
+/// `GET /v1/node/edge-stream`
+pub(crate) async fn edge(
+    State(http): State<Http>,
+    caller: Caller,
+    stopping: Stopping,
+    Query(query): Query<NodeStreamQuery>,
+) -> Result<Response> {
+    answer(http, caller, stopping, query, NodeRole::Edge).await
+}
+
+async fn answer(
+    http: Http,
+    caller: Caller,
+    stopping: Stopping,
+    query: NodeStreamQuery,
+    role: NodeRole,
+) -> Result<Response> {
+    let node = caller.node()?;
+    let state = http.core.state();
+    check_role(&state, node, role)?;
+    let held = validate_plan_id(query.held())?;
+    let identity = http.core.cluster_id();
+    let origin = state.plan_origin(&identity, &held);
+    // Only the leader knows where the log ends. Another server may not have caught up with the event of the plan, which
+    // does not mean that the plan is of another log.
+    if http.core.leads() && !http.core.is_state_behind(&state, &held) {
+        let log = LogRef { state: &state, identity: &identity };
+        http.core.heartbeats().record_plan(node, role, &held, log);
+    } else if let PlanOrigin::Foreign(_) = origin {
+        let detail = format!("this server is at event {}, and does not know {held}", state.head);
+        return Err(refused(Code::Unavailable, detail));
+    }
+    if let Some(why) = http.core.foreign_plan_error(node) {
+        return Err(refused(Code::Conflict, why));
+    }
+    let is_ours = origin == PlanOrigin::Own;
+    let wait = Duration::from(ADOPT_DRAIN_TIMEOUT);
+    let adopt_deadline = (!is_ours && role == NodeRole::Agent).then(|| Instant::now() + wait);
+    let held = if is_ours { held.generation } else { Generation::ZERO };
+    let permit = http.node_streams.take(node)?;
+    // Last, because it ends the older stream of the node.
+    let serves_logs = role == NodeRole::Agent && !query.poll;
+    let log_requests = serves_logs.then(|| http.log_relay.connect(node));
+    let changes = http.core.plan_changes(node, role);
+    let reported = http.core.heartbeats().changed();
+    let feed = PlanStream {
+        http,
+        caller,
+        node,
+        role,
+        held,
+        adopt_deadline,
+        changes,
+        reported,
+        stopping,
+        log_requests,
+        _permit: permit,
+    };
+    if query.poll { feed.poll().await } else { Ok(streams::respond(streams::pieces(feed))) }
+}
+
+/// Checks the name of a plan.
+pub(crate) fn validate_plan_id(plan: Held) -> Result<Held> {
+    if plan.is_valid() { Ok(plan) } else { Err(refused(Code::InvalidRequest, "invalid plan identifier")) }
+}
+
+
+/// The generation of the newest plan for a role of a node.
+pub(crate) fn newest(state: &Decided, node: NodeId, role: NodeRole) -> Option<Generation> {
+    match role {
+        NodeRole::Agent => state.plan_generation(node),
+        NodeRole::Edge => Some(state.edge_generation),
+    }
+}
+
+enum Plan {
+    Node(Box<NodePlan>),
+    Edge(EdgePlan),
+}
+
+impl Plan {
+    fn message(&self, generation: Generation) -> Bytes {
+        match self {
+            Self::Node(plan) => streams::message("plan", &generation.to_string(), plan),
+            Self::Edge(plan) => streams::message("plan", &generation.to_string(), plan),
+        }
+    }
+
+    fn answer(self) -> Response {
+        match self {
+            Self::Node(plan) => Versioned::new(plan.name().event, plan).into_response(),
+            Self::Edge(plan) => Versioned::new(plan.name().event, plan).into_response(),
+        }
+    }
+}
+
+/// The open stream of a node.
+struct PlanStream {
+    http: Http,
+    caller: Caller,
+    node: NodeId,
+    role: NodeRole,
+    held: Generation,
+    /// Until when an agent with a plan of an adopted log waits for the edges.
+    adopt_deadline: Option<Instant>,
+    changes: watch::Receiver<()>,
+    /// Signals reports of nodes.
+    reported: watch::Receiver<u64>,
+    stopping: Stopping,
+    log_requests: Option<LogRequests>,
+    _permit: holdfast_rt::Permit<NodeId>,
+}
+
+impl PlanStream {
+    /// The plan, if it is newer than that of the node and may be sent.
+    fn due(&mut self) -> Option<Plan> {
+        let state = self.http.core.state();
+        let waits = self.waits(&state);
+        let newest = newest(&state, self.node, self.role)?;
+        if newest <= self.held || self.http.core.foreign_plan_error(self.node).is_some() || waits {
+            return None;
+        }
+        let identity = self.http.core.cluster_id();
+        let plan = match self.role {
+            NodeRole::Agent => Plan::Node(Box::new(node_plans::node_plan(&state, &identity, self.node)?)),
+            NodeRole::Edge => Plan::Edge(node_plans::edge_plan_of(&state, &identity, self.node)),
+        };
+        self.held = newest;
+        Some(plan)
+    }
+
+    /// Whether an agent with a plan of another log has to wait, because edges may still route to instances that it would
+    /// stop. Limited, since an edge may never report.
+    fn waits(&mut self, state: &Decided) -> bool {
+        let Some(until) = self.adopt_deadline else { return false };
+        self.reported.borrow_and_update();
+        let (observed, now) = self.http.core.observed();
+        let is_over = Instant::now() >= until;
+        if is_over || plan::edges_acknowledged(state, &observed, now, state.adopted_since()) {
+            self.adopt_deadline = None;
+        }
+        self.adopt_deadline.is_some()
+    }
+
+    /// Waits for a report of a node while the agent has to wait for edges.
+    async fn wait_over(until: Option<Instant>, reported: &mut watch::Receiver<u64>) {
+        match until {
+            None => std::future::pending().await,
+            Some(until) => {
+                let _changed_or_late = tokio::time::timeout_at(until, reported.changed()).await;
+            }
+        }
+    }
+
+    fn lives(&self) -> bool {
+        !self.stopping.is_stopped() && self.caller.lives(&self.http)
+    }
+
+    async fn poll(mut self) -> Result<Response> {
+        let until = Instant::now() + Duration::from(limits::POLL_WAIT);
+        loop {
+            self.caller.still(&self.http)?;
+            if let Some(plan) = self.due() {
+                return Ok(plan.answer());
+            }
+            let over = tokio::select! {
+                changed = self.changes.changed() => changed.is_err(),
+                () = Self::wait_over(self.adopt_deadline, &mut self.reported) => false,
+                () = tokio::time::sleep_until(until) => true,
+                () = self.stopping.stopped() => true,
+            };
+            if over {
+                self.caller.still(&self.http)?;
+                return Ok(StatusCode::NO_CONTENT.into_response());
+            }
+        }
+    }
+}
+
+impl Producer for PlanStream {
+    /// The next bytes; none when the server stops or the credential is no longer valid.
+    async fn next(&mut self) -> Option<Bytes> {
+        // On a whole second, so that the server wakes once for the pings of many streams.
+        let early = Duration::from_millis(self.http.core.steady().as_ms() % 1000);
+        let ping_at = Instant::now() + (Duration::from(NODE_STREAM_PING) - early);
+        loop {
+            if !self.lives() {
+                return None;
+            }
+            if let Some(plan) = self.due() {
+                return Some(plan.message(self.held));
+            }
+            let log_request = async {
+                match &mut self.log_requests {
+                    Some(log_requests) => log_requests.next().await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                changed = self.changes.changed() => changed.ok()?,
+                () = Self::wait_over(self.adopt_deadline, &mut self.reported) => {}
+                log_request = log_request => {
+                    // None if a newer stream of the same node has replaced this one.
+                    return Some(match log_request? {
+                        AgentRequest::Logs(ask) => streams::message("logs", &self.held.to_string(), &ask),
+                        AgentRequest::RemoteLogs(ask) => streams::message("remote-logs", &self.held.to_string(), &ask),
+                        AgentRequest::Copy(ask) => streams::message("copy", &self.held.to_string(), &ask),
+                        AgentRequest::Exec(ask) => streams::message("exec", &self.held.to_string(), &ask),
+                    });
+                }
+                () = tokio::time::sleep_until(ping_at) => return Some(streams::ping()),
+                () = self.stopping.stopped() => return None,
+            }
+        }
+    }
+}

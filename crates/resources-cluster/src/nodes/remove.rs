@@ -1,0 +1,176 @@
+//! Disables nodes, and removes disabled ones.
+//!
+//! `drain` moves instances away and keeps the wanted number running, so it is not guarded. `disable` does not wait for
+//! replacements. `remove` deletes the node: a reachable one must have stopped everything, and for an offline one the user
+//! must confirm that it is switched off.
+
+use holdfast_server_http::{ActionPreview, GuardedAction, Result, Write, bound, missing, proof, refused, submission::would_be_refused};
+use holdfast_server_core::ADOPT_LISTED_NAMES_MAX;
+use holdfast_resources_apps::{instances, volumes::warnings};
+use holdfast_api::{ActRequest, Code, Override};
+use holdfast_domain::{Command, Content, NodeCommand, NodeHealth, PARTIAL_VIEW_REMOVES_NOTHING, State, plan::Observed, state::{Node, NodeState}};
+use holdfast_types::{NodeId, limits, plan::NodeRole};
+use std::collections::BTreeMap;
+
+/// `POST /v1/nodes/{node}/disable`
+pub(crate) async fn disable(write: Write<ActRequest>, node: NodeId) -> Result<GuardedAction> {
+    let state = &write.state;
+    let found = find(&write.state, node)?;
+    let name = format!("nodes disable {}", found.name);
+    let shown = Content::of_node(state, node);
+    let explained = match found.state {
+        NodeState::Disabled => {
+            Err(refused(Code::Conflict, format!("node {} is disabled already", found.name)))
+        }
+        _ => Ok(disabling(state, node, found, &shown)),
+    };
+    let command = move |confirmed| Command::Node(NodeCommand::Disable { node, shown, confirmed });
+    Ok(GuardedAction::new(name, explained, command))
+}
+
+/// `POST /v1/nodes/{node}/remove`
+pub(crate) async fn remove(write: Write<ActRequest>, node: NodeId) -> Result<GuardedAction> {
+    let state = &write.state;
+    let found = find(&write.state, node)?;
+    let name = format!("nodes remove {}", found.name);
+    let shown = Content::of_removal(state, node);
+    let explained = removing(state, node, found, &write.http.core.heartbeats().snapshot(), &shown);
+    let command = move |confirmed| Command::Node(NodeCommand::Remove { node, shown, confirmed });
+    Ok(GuardedAction::new(name, explained, command))
+}
+
+fn find(state: &State, id: NodeId) -> Result<&Node> {
+    state.nodes.get(&id).map(AsRef::as_ref).ok_or_else(|| missing(format_args!("node {id}")))
+}
+
+fn disabling(state: &State, id: NodeId, node: &Node, content: &Content) -> ActionPreview {
+    let name = &node.name;
+    let mut will = Vec::new();
+    let mut of = BTreeMap::<String, u32>::new();
+    for (_, instance) in state.instances_on(id).filter(|(_, instance)| instance.holds_memory()) {
+        *of.entry(format!("{}/{}", state.env_label(instance.env), instance.process)).or_default() += 1;
+    }
+    let count: u32 = of.values().sum();
+    if node.roles.contains(&NodeRole::Agent) {
+        will.push(format!("{name} accepts no instances until holdfast nodes activate {name}"));
+        will.push(format!(
+            "its {count} instances are stopped once edges have drained them, even if no replacement is \
+             running; they are replaced on other nodes where there is room"
+        ));
+    }
+    will.extend(warnings::staying_on(state, id));
+    if node.roles.contains(&NodeRole::Edge) {
+        will.push("its edge accepts no new connections".to_owned());
+    }
+    will.push("it leaves the overlay: connections between it and other hosts end at once".to_owned());
+    will.push("it gets no secrets, and so makes no backups of its volumes".to_owned());
+    ActionPreview {
+        will,
+        touches: touched(state, id, &of),
+        irreversible: match count {
+            0 => Vec::new(),
+            _ => vec!["the in-memory state and open connections of those instances".to_owned()],
+        },
+        invariants: vec![proof(
+            "route_is_never_crossed",
+            format!("an instance is stopped once edges have drained it, or after {}", limits::DRAIN_WAIT),
+        )],
+        facts: instances::facts(state, state.instances_on(id)),
+        state: bound(content),
+        ..ActionPreview::default()
+    }
+}
+
+/// How many instances of each process are on the node, of how many in total.
+fn touched(state: &State, id: NodeId, of: &BTreeMap<String, u32>) -> Vec<String> {
+    let mut all = BTreeMap::<String, u32>::new();
+    for instance in state.instances.values().filter(|instance| instance.is_live()) {
+        *all.entry(format!("{}/{}", state.env_label(instance.env), instance.process)).or_default() += 1;
+    }
+    let named = of.iter().take(ADOPT_LISTED_NAMES_MAX).map(|(label, here)| {
+        let all = all.get(label).copied().unwrap_or(0).max(*here);
+        format!("{label}: {here} of {all} instances are there")
+    });
+    let mut touches: Vec<String> = named.collect();
+    let more = of.len().saturating_sub(touches.len());
+    if more > 0 {
+        touches.push(format!("and {more} more processes"));
+    }
+    let elsewhere = state.nodes.iter().any(|(other, node)| *other != id && node.takes_instances());
+    if !of.is_empty() && !elsewhere {
+        touches.push("no other node accepts instances: they are not replaced".to_owned());
+    }
+    touches
+}
+
+fn removing(
+    state: &State,
+    id: NodeId,
+    node: &Node,
+    observed: &Observed,
+    content: &Content,
+) -> Result<ActionPreview> {
+    let name = &node.name;
+    if node.state != NodeState::Disabled {
+        let detail = format!("node {name} is in use; it has to be disabled before it is removed");
+        return Err(refused(Code::Conflict, detail).with_hint(format!("holdfast nodes disable {name}")));
+    }
+    state.node_has_no_volumes(id).map_err(|rejection| would_be_refused(&rejection))?;
+    let holds = state.instances_on(id).filter(|(_, instance)| instance.holds_memory()).count();
+    let mut invariants = Vec::new();
+    let mut overrides = Vec::new();
+    match node.health {
+        NodeHealth::Offline => overrides.push(Override {
+            invariant: PARTIAL_VIEW_REMOVES_NOTHING.to_owned(),
+            type_this: format!("{name} is off"),
+        }),
+        NodeHealth::Reachable => {
+            check_stopped(state, id, node, observed, holds)?;
+            invariants.push(proof(
+                PARTIAL_VIEW_REMOVES_NOTHING,
+                "it is reachable and reports that everything is stopped",
+            ));
+        }
+    }
+    let mut will = vec![
+        "its credential is revoked, and its name is free".to_owned(),
+        "the machine can become a node again with a new secret: holdfast nodes join-token".to_owned(),
+    ];
+    if holds > 0 {
+        will.push(format!(
+            "{holds} instances not confirmed as stopped are forgotten; if it is not switched off, it keeps \
+             running and routing them"
+        ));
+    }
+    Ok(ActionPreview {
+        will,
+        touches: vec![format!("{name} ({id}), and no other node")],
+        irreversible: warnings::going_with(state, id)
+            .chain([format!("the id {id} is never used again")])
+            .collect(),
+        invariants,
+        overrides,
+        facts: instances::facts(state, state.instances_on(id)),
+        state: bound(content),
+        ..ActionPreview::default()
+    })
+}
+
+/// A reachable node can be removed once it has stopped everything.
+fn check_stopped(state: &State, id: NodeId, node: &Node, observed: &Observed, holds: usize) -> Result<()> {
+    let seen = observed.nodes.get(&id);
+    let why = if holds > 0 {
+        format!("it is still stopping {holds} instances")
+    } else if node.roles.contains(&NodeRole::Edge)
+        && seen.and_then(|seen| seen.edge.as_ref()).is_none_or(|edge| edge.generation < state.edge_generation)
+    {
+        "its edge has not confirmed that its routes are removed".to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(refused(
+        Code::Denied,
+        format!("denied by {PARTIAL_VIEW_REMOVES_NOTHING}: node {} is reachable, and {why}", node.name),
+    )
+    .with_hint("retry later; holdfast nodes shows its instances"))
+}

@@ -1,0 +1,108 @@
+//! Reports of nodes: heartbeats, and state changes of their instances.
+
+use holdfast_server_http::{node_roles::{self, check_agent}, Caller, Http, RawRequest, Result, Versioned, refused, submission};
+use holdfast_server_core::heartbeats::LogRef;
+use crate::nodes::plans;
+use axum::extract::State;
+use holdfast_api::{Code, LeaseAnswer, ReportAnswer, ReportRequest, graphs::Measurements};
+use holdfast_domain::{Command, InstanceCommand, hosts};
+use holdfast_types::{HostPattern, InstanceId, limits, plan::{Change, Lease, NodeRole, Transition}, run::RunEnd};
+use std::collections::BTreeMap;
+
+/// `POST /v1/node/lease`: a heartbeat, kept in memory only.
+pub(crate) async fn lease(
+    State(http): State<Http>,
+    caller: Caller,
+    request: RawRequest,
+) -> Result<Versioned<LeaseAnswer>> {
+    let node = caller.node()?;
+    let lease: Lease = request.json()?;
+    plans::validate_plan_id(lease.held.clone().unwrap_or(lease.generation.into()))?;
+    let state = http.core.state();
+    node_roles::check_role(&state, node, lease.role)?;
+    let now = http.core.heartbeat_time();
+    if lease.held.as_ref().is_some_and(|held| http.core.is_state_behind(&state, held)) {
+        return Err(refused(Code::Unavailable, "this server has not caught up with its log yet"));
+    }
+    let identity = http.core.cluster_id();
+    http.core.heartbeats().record_lease(node, &lease, now, LogRef { state: &state, identity: &identity });
+    // Measurements that cannot be read must not cost a node its lease.
+    let measurements: Measurements = serde_json::from_slice(&request.body).unwrap_or_default();
+    http.graphs.record(&http.core, &state, node, &lease, &measurements);
+    let generation = plans::newest(&state, node, lease.role).unwrap_or_default();
+    let servers = http.api_addresses();
+    let is_edge = lease.role == NodeRole::Edge;
+    let reserved = is_edge.then(|| http.core.heartbeats().reserved_on(&state, node)).flatten();
+    let server_names = is_edge.then(|| http.core.heartbeats().with_leases(|all| all.server_names.clone()));
+    let renew_in = http.core.heartbeats().renew_in(&state, node, lease.role, now);
+    let has_proxies = lease.ports.http.as_ref().is_some_and(|http| !http.trusted_proxies.is_empty());
+    let instance_sources =
+        (is_edge && has_proxies).then(|| hosts::instance_sources(&state, &lease.ports.addresses));
+    let answer = LeaseAnswer {
+        generation,
+        server_time: now,
+        cluster: identity,
+        servers,
+        reserved,
+        server_names,
+        console_host: state.certificates.console.as_ref().filter(|_| is_edge).and_then(HostPattern::exact),
+        instance_sources,
+        renew_in,
+    };
+    Ok(Versioned::new(state.head, answer))
+}
+
+/// `POST /v1/node/report`: what is accepted is durable or outdated.
+pub(crate) async fn report(
+    State(http): State<Http>,
+    caller: Caller,
+    request: RawRequest,
+) -> Result<Versioned<ReportAnswer>> {
+    let node = caller.node()?;
+    let ReportRequest { mut transitions } = request.json()?;
+    if transitions.len() > limits::REPORT_BATCH {
+        let detail = format!(
+            "too many transitions in one report: {} (maximum {})",
+            transitions.len(),
+            limits::REPORT_BATCH
+        );
+        return Err(refused(Code::TooMany, detail));
+    }
+    check_agent(&http, node)?;
+    transitions.iter_mut().for_each(shorten);
+    let accepted = highest(&transitions);
+    let event = submission::decide(
+        &http,
+        caller.actor(),
+        None,
+        Command::Instance(InstanceCommand::Report { node, transitions }),
+    )
+    .await?;
+    Ok(Versioned::new(event, ReportAnswer { accepted }))
+}
+
+
+fn highest(transitions: &[Transition]) -> BTreeMap<InstanceId, u64> {
+    let mut highest = BTreeMap::new();
+    for transition in transitions {
+        let sequence: &mut u64 = highest.entry(transition.instance).or_default();
+        *sequence = (*sequence).max(transition.sequence);
+    }
+    highest
+}
+
+/// Limits the length of a detail, since it stays in the log.
+fn shorten(transition: &mut Transition) {
+    match &mut transition.change {
+        Change::Waiting { detail, .. }
+        | Change::Unready { detail }
+        | Change::Crashed { detail, .. }
+        | Change::Failed { detail, .. }
+        | Change::Ended(RunEnd { detail, .. }) => {
+            if let Some((end, _)) = detail.char_indices().nth(limits::DETAIL_CHARS) {
+                detail.truncate(end);
+            }
+        }
+        Change::Preparing | Change::Booting | Change::Ready | Change::Stopped | Change::Collected => {}
+    }
+}

@@ -1,0 +1,371 @@
+//! Changes of configuration: draft, review, publish.
+//!
+//! The role decides who may write. Who may approve and publish depends on the namespace's settings, which the domain
+//! checks; so the routes are open to every role on the namespace.
+
+use crate::{namespace_requests::{NamespaceRef, find_namespace, unconditional}, next_steps, rollouts, change_to_api, from_api};
+use holdfast_server_http::{ActionPreview, ApiError, Caller, GuardedAction, Http, Path, Permission, Query, Read, Result, Versioned, Write, Reason, bound, proof, missing, read, refused, submission, confirmation::ACTION_LISTED_INSTANCES_MAX};
+use holdfast_server_services::config_to_api;
+use axum::extract::State;
+use holdfast_api::{ActRequest, AffectedRow, ApproveRequest, ChangeEdit, ChangeQuery, ChangeRow, ChangeView, ChangesQuery, Code, CommentRequest, DraftRequest, EditBody, Override, Page, Problem, RejectRequest, ScheduleRequest, StagedPublishRequest, WithdrawRequest};
+use holdfast_domain::{Command, Confirmation, Confirmed, Content, Context, State as Decided, config::{ChangeStep, ConfigCommand, Edit, Put, Stage}, state::{Change, Namespace, Reader}, view::Configs};
+use holdfast_types::{ChangeId, EnvId, NamespaceId, NamespacePath, OrgId, ValueKind, hex, limits};
+use serde_json::{Value, json};
+use std::sync::Arc;
+
+/// The view of configuration. If it does not have the whole state in time, it is shown as it is.
+async fn view(http: &Http, state: &Decided) -> Configs {
+    let _late = http.core.wait_for(state.head).await;
+    http.core.with_views(|views| views.config().clone())
+}
+
+/// `GET …/changes`, newest first.
+pub(crate) async fn list(read: Read<ChangesQuery>, org: OrgId) -> Result<Page<ChangeRow>> {
+    let Read { http, caller, state, query, .. } = read;
+    let past = view(&http, &state).await;
+    if let Some(path) = &query.namespace {
+        caller.must_reach(&state, state.named_namespace_scope(org, path))?;
+    }
+    let only = query.namespace.as_ref().map(|path| find_namespace(&state, org, path.as_str()));
+    let only = only.transpose()?.map(|namespace| namespace.id);
+    let invalid_cursor =
+        |_| Problem::new(Code::InvalidRequest, "invalid cursor for this list").with_path("cursor");
+    let before: Option<ChangeId> =
+        query.cursor.as_deref().map(str::parse).transpose().map_err(invalid_cursor)?;
+    let now = http.core.now();
+    let is_wanted = |id: &ChangeId| {
+        let Some(found) = past.changes.get(id) else { return false };
+        let is_open = !matches!(found.stage, Stage::Published | Stage::Withdrawn);
+        let is_mine = || {
+            let open = state.config.changes.get(id);
+            open.is_some_and(|open| holdfast_domain::can_approve(&state, open, caller.actor(), now))
+        };
+        before.is_none_or(|before| *id < before)
+            && is_shown(&state, &past, &caller, org, found.namespace)
+            && only.is_none_or(|only| found.namespace == only)
+            && (!query.open || is_open)
+            && (!query.mine || is_mine())
+    };
+    // There are few open changes.
+    let ids: Box<dyn Iterator<Item = ChangeId> + '_> = match (query.open || query.mine, only) {
+        (true, _) => Box::new(state.config.changes.keys().rev().copied()),
+        (false, Some(only)) => Box::new(past.changes_of(only).map(|(id, _)| id)),
+        (false, None) => Box::new(past.changes.keys().rev().copied()),
+    };
+    let limit = query.limit.unwrap_or(limits::PAGE_ROWS).clamp(1, limits::PAGE_ROWS);
+    let mut found: Vec<ChangeId> = ids.filter(is_wanted).take(limit + 1).collect();
+    let more = found.len() > limit;
+    found.truncate(limit);
+    let next = found.last().filter(|_| more).map(ToString::to_string);
+    let rows = found.into_iter().filter_map(|id| change_to_api::change(&state, &past, id, now)).collect();
+    Ok(Page { rows, next })
+}
+
+/// Whether a namespace, which may be deleted, is in this org and the caller may read it.
+fn is_shown(state: &Decided, past: &Configs, caller: &Caller, org: OrgId, namespace: NamespaceId) -> bool {
+    let path = state.config.namespaces.get(&namespace).map(|found| &found.path);
+    let path = path.or_else(|| Some(&past.namespaces.get(&namespace)?.path));
+    let scope = path.and_then(|path| state.named_namespace_scope(org, path));
+    state.config.owners.get(&namespace) == Some(&org)
+        && scope.is_some_and(|scope| caller.may(state, Permission::Read, &scope))
+}
+
+fn no_change(id: &str) -> ApiError {
+    missing(format_args!("change {id}"))
+}
+
+/// `GET …/changes/{change}`
+pub(crate) async fn show(
+    State(http): State<Http>,
+    caller: Caller,
+    Path((org, change)): Path<(String, String)>,
+    Query(query): Query<ChangeQuery>,
+) -> Result<Versioned<ChangeView>> {
+    let state = read::fresh(&http, query.at_least).await?;
+    let org = caller.org(&state, &org)?;
+    let past = view(&http, &state).await;
+    let id: ChangeId = change.parse().map_err(|_| no_change(&change))?;
+    let stored = past.changes.get(&id).cloned();
+    let stored = stored.filter(|stored| is_shown(&state, &past, &caller, org, stored.namespace));
+    let stored = stored.ok_or_else(|| no_change(&change))?;
+    let row = change_to_api::change(&state, &past, id, http.core.now()).ok_or_else(|| no_change(&change))?;
+    let head = state.head;
+    let tag = row.event;
+    let steps = change_to_api::steps(&state, &stored);
+    let open_steps = next_steps::of(&http, &caller, &state, id);
+    let affected = state.config.changes.get(&id).map(|open| affected_envs(&state, &caller, org, open));
+    let core = http.core.clone();
+    let read = tokio::task::spawn_blocking(move || {
+        let change = change_to_api::StoredChange { id, row: &stored };
+        change_to_api::difference(&core, &state, &past, change, query.cursor.as_ref())
+    });
+    let unreadable = |why: String| {
+        tracing::error!(why, %id, "the values of a change cannot be read");
+        refused(Code::Internal, "the log cannot be read; see the server's log output")
+    };
+    let read = read.await.map_err(|error| unreadable(error.to_string()))?;
+    let (edits, next) = read.map_err(|error| unreadable(error.to_string()))?;
+    Ok(Versioned::new(head, ChangeView { change: row, edits, next, steps, open_steps, affected }).tagged(tag))
+}
+
+/// The environments that the caller may read, and that get a key of the change without an override in between.
+fn affected_envs(state: &Decided, caller: &Caller, org: OrgId, change: &Change) -> Vec<AffectedRow> {
+    let gets_a_key = |path: &NamespacePath| {
+        let Some((id, _)) = state.config.at(org, path) else { return false };
+        let seen = state.config.seen(id, Reader::Newest);
+        state.config.chain(id).any(|(above, _)| above == change.namespace)
+            && change.edits.keys().any(|key| seen.reads(change.namespace, key))
+    };
+    let row = |id: &EnvId| {
+        let env = state.envs.get(id)?;
+        let app = state.apps.get(&env.app).filter(|app| app.org == org)?;
+        let releases = [env.serving, env.rolling].into_iter().filter_map(|deploy| state.release_of(deploy));
+        let mut paths = releases.flat_map(|release| &release.manifest.config.namespaces);
+        let namespace = paths.find(|path| gets_a_key(path))?.clone();
+        let row = AffectedRow { app: app.name.clone(), env: env.name.clone(), namespace };
+        caller.reaches(state, state.env_scope(*id)).then_some(row)
+    };
+    let mut rows: Vec<AffectedRow> = state.env_names.values().filter_map(row).collect();
+    rows.sort();
+    rows.truncate(limits::PAGE_ROWS);
+    rows
+}
+
+/// Converts edits to the domain.
+fn edits(
+    state: &Decided,
+    namespace: NamespaceId,
+    draft: Option<&Change>,
+    bodies: Vec<EditBody>,
+) -> Result<Vec<Edit>> {
+    from_api::edits(state, namespace, draft, bodies).map_err(|(key, unfit)| {
+        let detail = format!("invalid value for {key}: {unfit}");
+        Problem::new(Code::InvalidValue, detail).with_path(key.to_string()).into()
+    })
+}
+
+/// `POST …/config/{namespace}/changes`
+pub(crate) async fn draft(write: Write<DraftRequest>, namespace_ref: NamespaceRef) -> Step {
+    unconditional(&write.precondition, "use `expect` to give the required version of each key")?;
+    let namespace = namespace_ref.id;
+    let DraftRequest { title, edits: bodies } = write.body;
+    let edits = edits(&write.state, namespace, None, bodies)?;
+    Ok((ConfigCommand::Draft { namespace, title: title.into(), edits }, namespace_ref.record.path.clone()))
+}
+
+/// Finds an open change.
+fn open<'s>(
+    http: &Http,
+    state: &'s Decided,
+    caller: &Caller,
+    org: OrgId,
+    change: &str,
+) -> Result<(ChangeId, &'s Arc<Change>, &'s Arc<Namespace>)> {
+    let id: ChangeId = change.parse().map_err(|_| no_change(change))?;
+    let past = http.core.with_views(|views| views.config().clone());
+    let is_own = |namespace: &NamespaceId| is_shown(state, &past, caller, org, *namespace);
+    let stored = state.config.changes.get(&id).filter(|stored| is_own(&stored.namespace));
+    if let Some(stored) = stored
+        && let Some(namespace) = state.config.namespaces.get(&stored.namespace)
+    {
+        caller.must_reach(state, state.namespace_scope(stored.namespace))?;
+        return Ok((id, stored, namespace));
+    }
+    let closed = past.changes.get(&id).filter(|closed| is_own(&closed.namespace));
+    let closed = closed.and_then(|closed| Some((closed, &past.namespaces.get(&closed.namespace)?.path)));
+    let (closed, path) = closed.ok_or_else(|| no_change(change))?;
+    let detail = match closed.release {
+        Some(release) => format!("change {id} of {path} is published: it is release {release}"),
+        None => format!("change {id} of {path} is {}", closed.stage.as_str()),
+    };
+    Err(Problem::new(Code::Conflict, detail).with_hint("draft another one").into())
+}
+
+/// A command, and the namespace that a refusal names.
+type Step = Result<(ConfigCommand, NamespacePath)>;
+
+/// Converts a step of an open change; `make` creates it from the body and the change.
+fn step<T>(
+    write: Write<T>,
+    org: OrgId,
+    make: impl FnOnce(&Decided, &Change, T) -> Result<ChangeStep>,
+) -> Step {
+    let (id, stored, namespace) = open(&write.http, &write.state, &write.caller, org, &write.path["change"])?;
+    let checked = write.precondition.check(Some(stored.changed));
+    let step = checked.and_then(|()| make(&write.state, stored, write.body));
+    let step = step.map_err(|refused| refused.about(&namespace.path))?;
+    Ok((ConfigCommand::Change { change: id, step }, namespace.path.clone()))
+}
+
+/// `POST …/changes/{change}`
+pub(crate) async fn edit(write: Write<ChangeEdit>, org: OrgId) -> Step {
+    step(write, org, |state, draft, ChangeEdit { title, edits: bodies, drop, rebase }| {
+        let edits = edits(state, draft.namespace, Some(draft), bodies)?;
+        Ok(ChangeStep::Edit { title: title.map(Into::into), edits, drop, rebase })
+    })
+}
+
+/// `POST …/changes/{change}/submit`
+pub(crate) async fn submit(write: Write, org: OrgId) -> Step {
+    step(write, org, |_, _, ()| Ok(ChangeStep::Submit))
+}
+
+/// `POST …/changes/{change}/comment`
+pub(crate) async fn comment(write: Write<CommentRequest>, org: OrgId) -> Step {
+    step(write, org, |_, _, CommentRequest { text }| Ok(ChangeStep::Comment { text: text.into() }))
+}
+
+/// `POST …/changes/{change}/approve`
+pub(crate) async fn approve(write: Write<ApproveRequest>, org: OrgId) -> Step {
+    step(write, org, |_, _, ApproveRequest { revision, hash }| {
+        Ok(ChangeStep::Approve { revision, hash: parse_hash(&hash)? })
+    })
+}
+
+/// Parses the hash of the reviewed content.
+fn parse_hash(text: &str) -> Result<[u8; 32]> {
+    hex::decode(&text.to_ascii_lowercase()).ok_or_else(|| {
+        let problem = Problem::new(
+            Code::InvalidRequest,
+            "invalid hash: expected the 64 hexadecimal digits shown with the change",
+        );
+        problem.with_path("hash").into()
+    })
+}
+
+/// `POST …/changes/{change}/reject`
+pub(crate) async fn reject(write: Write<RejectRequest>, org: OrgId) -> Step {
+    step(write, org, |_, _, RejectRequest { revision, reason }| {
+        Ok(ChangeStep::Reject { revision, reason: reason.into() })
+    })
+}
+
+/// `POST …/changes/{change}/withdraw`
+pub(crate) async fn withdraw(write: Write<WithdrawRequest>, org: OrgId) -> Step {
+    step(write, org, |_, _, WithdrawRequest { reason }| Ok(ChangeStep::Withdraw { reason: reason.into() }))
+}
+
+/// `POST …/changes/{change}/schedule`
+pub(crate) async fn schedule(write: Write<ScheduleRequest>, org: OrgId) -> Step {
+    step(write, org, |_, _, ScheduleRequest { at }| Ok(ChangeStep::Schedule { at }))
+}
+
+/// `POST …/changes/{change}/publish`
+pub(crate) async fn publish(write: Write, org: OrgId) -> Step {
+    step(write, org, |_, _, ()| Ok(ChangeStep::Publish))
+}
+
+/// `POST …/changes/{change}/rollout`
+pub(crate) async fn publish_in_stages(write: Write<StagedPublishRequest>, org: OrgId) -> Step {
+    step(write, org, |_, _, StagedPublishRequest { stages }| {
+        Ok(ChangeStep::PublishInStages { stages: rollouts::check_stages(stages)? })
+    })
+}
+
+/// `POST …/changes/{change}/break-glass`: publishes without approval.
+pub(crate) async fn break_glass(write: Write<ActRequest>, org: OrgId) -> Result<GuardedAction> {
+    let http = &write.http;
+    let state = &write.state;
+    let (id, stored, namespace) = open(http, state, &write.caller, org, &write.path["change"])?;
+    let about = |refused: ApiError| refused.about(&namespace.path);
+    write.precondition.check(Some(stored.changed)).map_err(about)?;
+    let shown = Content::of_change(state, id);
+    let command = move |shown, confirmed| {
+        let step = ChangeStep::BreakGlass { shown, confirmed };
+        Command::Config(ConfigCommand::Change { change: id, step })
+    };
+    let explained = dry_run(http, &write.caller, state, |confirmed| command(shown.clone(), confirmed));
+    let explained = explained
+        .map_err(about)
+        .map(|()| explain_break_glass(state, stored, namespace, &shown, http.core.now()));
+    let name = format!("config break-glass {id} of {}", namespace.path);
+    Ok(GuardedAction::new(name, explained, move |confirmed| command(shown, confirmed)))
+}
+
+/// Checks whether the change could be published now, before explaining it.
+fn dry_run(
+    http: &Http,
+    caller: &Caller,
+    state: &Decided,
+    command: impl FnOnce(Confirmed) -> Command,
+) -> Result<()> {
+    let now = http.core.now();
+    let actor = caller.actor();
+    let placeholder = Confirmed {
+        actor,
+        kind: Confirmation::Script,
+        acknowledged: Vec::new(),
+        reason: "to see whether it is possible".to_owned(),
+        at: now,
+    };
+    let context = Context { now, actor, judged: None, request: None, cause: None, random: 0 };
+    match holdfast_domain::decide(state, &command(placeholder), &context) {
+        Err(rejection) if !rejection.is_undecided() => Err(submission::would_be_refused(&rejection)),
+        _ => Ok(()),
+    }
+}
+
+/// Explains a break-glass.
+fn explain_break_glass(
+    state: &Decided,
+    change: &Change,
+    namespace: &Namespace,
+    content: &Content,
+    now: holdfast_types::Timestamp,
+) -> ActionPreview {
+    let (has, needed) = holdfast_domain::approvals(state, change, now);
+    let path = &namespace.path;
+    let release = namespace.release + 1;
+    ActionPreview {
+        will: vec![
+            format!(
+                "{:?} is published immediately as release {release} of {path}, to all clients",
+                change.title
+            ),
+            format!("it has {has} of the {needed} approvals that {path} requires; the rest are skipped"),
+            "the log, the audit log and an alert record the skipped review, the user and the reason"
+                .to_owned(),
+        ],
+        touches: vec![format!(
+            "{} keys of {path}, and namespaces that inherit them; approvals of other changes to these keys \
+             are void",
+            change.edits.len()
+        )],
+        irreversible: vec![format!(
+            "clients of {path} may read it immediately: rolling back to release {} creates another release",
+            namespace.release
+        )],
+        invariants: vec![proof("append_only", "all earlier releases are kept and can be restored")],
+        overrides: vec![Override {
+            invariant: "published_as_approved".to_owned(),
+            type_this: format!("{path} without review"),
+        }],
+        facts: Value::Array(
+            change.edits.values().take(ACTION_LISTED_INSTANCES_MAX).map(|each| fact(&each.edit)).collect(),
+        ),
+        state: bound(content),
+        reason: Reason::Required,
+        ..ActionPreview::default()
+    }
+}
+
+/// A shortened edit for the explanation.
+fn fact(edit: &holdfast_domain::config::Based) -> Value {
+    let becomes = match &edit.put {
+        Put::Set(value) => {
+            let text = match config_to_api::json(value) {
+                Value::Null if value.kind == ValueKind::Secret => "a secret".to_owned(),
+                Value::String(text) => text,
+                other => other.to_string(),
+            };
+            let line: String = text.chars().take(PREVIEW_CHARS).collect();
+            if line.len() < text.len() { format!("{line}… ({} bytes)", text.len()) } else { line }
+        }
+        Put::Delete => "deleted".to_owned(),
+        Put::Inherit => "as inherited".to_owned(),
+    };
+    json!({ "key": edit.key.as_str(), "version": edit.base + 1, "becomes": becomes })
+}
+
+/// Maximum characters of a value in an explanation.
+const PREVIEW_CHARS: usize = 80;

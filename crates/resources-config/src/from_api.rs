@@ -1,0 +1,172 @@
+//! Converts values and settings from the API to the domain.
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use holdfast_api::{EditBody, NamespaceSettings, PutBody, ReviewersBody, SettingName, ValueBody, exact_json};
+use holdfast_domain::{Actor, State, config::{Edit, Expect, InvalidValue, Put, Reviewers, Setting, Settings, Value}, state::{Change, Entry}};
+use holdfast_types::{ConfigKey, Name, NamespaceId, OrgId, PersonId, ValueKind};
+use serde_json::Value as Json;
+use std::{borrow::Cow, sync::Arc};
+use holdfast_server_http::permissions;
+
+/// Converts settings; also returns the writers.
+///
+/// # Errors
+/// The name of a user that does not exist in the org.
+pub(crate) fn settings(
+    state: &State,
+    org: OrgId,
+    given: NamespaceSettings,
+) -> Result<(Settings, Option<Reviewers>), Name> {
+    let NamespaceSettings { direct, approvals, four_eyes, reviewers, writers, entries, bytes } = given;
+    let reviewers = reviewers.map(|given| of_reviewers(state, org, given)).transpose()?;
+    let writers = writers.map(|given| of_reviewers(state, org, given)).transpose()?;
+    Ok((Settings { direct, approvals, four_eyes, reviewers, entries, bytes }, writers))
+}
+
+fn of_reviewers(state: &State, org: OrgId, given: ReviewersBody) -> Result<Reviewers, Name> {
+    let org = state.org_scope(org);
+    let member = |name: Name| -> Result<PersonId, Name> {
+        let found = state.person_names.get(&name).copied();
+        found
+            .filter(|id| {
+                state
+                    .roles_of(Actor::Person(*id))
+                    .any(|(scope, _)| org.as_ref().is_some_and(|org| org.contains(scope)))
+            })
+            .ok_or(name)
+    };
+    let people = given.people.into_iter().map(member).collect::<Result<_, Name>>()?;
+    Ok(Reviewers { roles: given.roles.into_iter().map(permissions::from_api).collect(), people })
+}
+
+/// Converts the name of a setting. `Inherits` has no equivalent.
+pub(crate) const fn setting(name: SettingName) -> Option<Setting> {
+    Some(match name {
+        SettingName::Direct => Setting::Direct,
+        SettingName::Approvals => Setting::Approvals,
+        SettingName::FourEyes => Setting::FourEyes,
+        SettingName::Reviewers => Setting::Reviewers,
+        SettingName::Writers => Setting::Writers,
+        SettingName::Entries => Setting::Entries,
+        SettingName::Bytes => Setting::Bytes,
+        SettingName::Inherits => return None,
+    })
+}
+
+/// Converts and validates edits. Missing descriptions and tags are taken from the current value, and the text of a
+/// secret from the draft or the current value.
+///
+/// # Errors
+/// The first invalid value with its key.
+pub(crate) fn edits(
+    state: &State,
+    namespace: NamespaceId,
+    draft: Option<&Change>,
+    bodies: Vec<EditBody>,
+) -> Result<Vec<Edit>, (ConfigKey, InvalidValue)> {
+    let now = |key: &ConfigKey| state.config.namespaces.get(&namespace)?.entries.get(key);
+    let drafted = |key: &ConfigKey| match &draft?.edits.get(key)?.edit.put {
+        Put::Set(value) if value.kind == ValueKind::Secret => Some(value),
+        _ => None,
+    };
+    let one = |EditBody { key, put, expect }: EditBody| {
+        let put = match put {
+            PutBody::Set(body) => {
+                let was_secret = drafted(&key).is_some() || state.config.is_secret(namespace, &key);
+                let before = drafted(&key).or_else(|| now(&key)?.value()).map(Arc::as_ref);
+                let value = value(&body, before, was_secret).map_err(|unfit| (key.clone(), unfit))?;
+                Put::Set(Arc::new(value))
+            }
+            PutBody::Delete => Put::Delete,
+            PutBody::Inherit => Put::Inherit,
+        };
+        let before = now(&key).filter(|_| drafted(&key).is_none());
+        let expect = expect.map(Expect::Version).or_else(|| expect_unchanged(before, &put));
+        Ok(Edit { key, put, expect })
+    };
+    bodies.into_iter().map(one).collect()
+}
+
+/// Expects the current version where a secret keeps its text, so that a concurrent update is not lost.
+pub fn expect_unchanged(before: Option<&Entry>, put: &Put) -> Option<Expect> {
+    let is_kept = matches!(put, Put::Set(value) if value.as_sealed().is_some());
+    before.filter(|_| is_kept).map(|entry| Expect::Version(entry.version))
+}
+
+/// Converts a value to its canonical form. `before`: the current value of the key.
+///
+/// # Errors
+/// The value does not match its type or is too long.
+pub(crate) fn value(
+    body: &ValueBody,
+    before: Option<&Value>,
+    was_secret: bool,
+) -> Result<Value, InvalidValue> {
+    if exact_json::is_lost(&body.value) {
+        return Err(InvalidValue::new("a storable value", exact_json::LOST));
+    }
+    let kind = kind(body.kind, was_secret, || holdfast_formats::kind(&body.value))?;
+    let description = body.description.as_deref();
+    let tags = body.tags.as_deref();
+    if kind != ValueKind::Secret || !body.value.is_null() {
+        return of_bytes(kind, &bytes(kind, &body.value)?, description, tags, before);
+    }
+    // A secret without a text, as the API shows it, keeps its text.
+    let previous = before.filter(|before| before.kind == ValueKind::Secret);
+    let previous = previous.ok_or_else(|| {
+        InvalidValue::new("a secret", "no value was given, and there is no previous secret to keep")
+    })?;
+    Ok(Value { bytes: previous.bytes.clone(), ..of_bytes(kind, b"", description, tags, before)? })
+}
+
+/// The type of a value. The type of a former secret must be given explicitly, so that it is not published by
+/// accident.
+///
+/// # Errors
+/// The key had a secret, and no type is given.
+pub(crate) fn kind(
+    given: Option<ValueKind>,
+    was_secret: bool,
+    meant: impl FnOnce() -> ValueKind,
+) -> Result<ValueKind, InvalidValue> {
+    match given {
+        Some(kind) => Ok(kind),
+        None if was_secret => Err(InvalidValue::new(
+            "marked as a secret",
+            "the key holds a secret, so `kind` (--type) is required",
+        )),
+        None => Ok(meant()),
+    }
+}
+
+/// Creates a value from bytes. Missing fields are taken from `before`.
+///
+/// # Errors
+/// The bytes do not match the type or are too long.
+pub(crate) fn of_bytes(
+    kind: ValueKind,
+    bytes: &[u8],
+    description: Option<&str>,
+    tags: Option<&[Name]>,
+    before: Option<&Value>,
+) -> Result<Value, InvalidValue> {
+    let description = description.or(before.map(|before| &*before.description)).unwrap_or_default();
+    let tags = tags.or(before.map(|before| &*before.tags)).unwrap_or_default();
+    Value::new(kind, bytes, description, tags)
+}
+
+fn bytes(kind: ValueKind, value: &Json) -> Result<Cow<'_, [u8]>, InvalidValue> {
+    match (kind, value) {
+        (ValueKind::Json, value) => Ok(value.to_string().into_bytes().into()),
+        (ValueKind::Binary, Json::String(text)) => match STANDARD.decode(text) {
+            Ok(bytes) => Ok(bytes.into()),
+            Err(error) => Err(InvalidValue::new("bytes in base64", error.to_string())),
+        },
+        // Numbers and booleans may be given as strings.
+        (_, Json::String(text)) => Ok(text.as_bytes().into()),
+        (ValueKind::Number | ValueKind::Boolean, value) => Ok(value.to_string().into_bytes().into()),
+        (kind, _) => {
+            Err(InvalidValue::new("a string", format!("a value of kind {kind} must be a JSON string")))
+        }
+    }
+}

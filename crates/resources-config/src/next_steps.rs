@@ -1,0 +1,67 @@
+//! The next possible steps of a change, checked with the rules that decide them.
+
+use holdfast_server_http::{Caller, Http, Result, Permission};
+use holdfast_api::{ChangeAction, OpenStepRow};
+use holdfast_domain::{Command, Context, State as Decided, config::{ChangeStep, ConfigCommand}, state::Change};
+use holdfast_types::{ChangeId, DurationMs, Timestamp};
+use std::sync::Arc;
+
+/// The time of the hypothetical schedule.
+const SCHEDULE_OFFSET: DurationMs = DurationMs::from_secs(3600);
+
+/// The possible steps, each with the reason why the caller may not take it.
+pub(crate) fn of(http: &Http, caller: &Caller, state: &Decided, id: ChangeId) -> Vec<OpenStepRow> {
+    let Some(change) = state.config.changes.get(&id) else { return Vec::new() };
+    let now = http.core.now();
+    let row = |(step, taken): (ChangeAction, ChangeStep)| {
+        let command = Command::Config(ConfigCommand::Change { change: id, step: taken });
+        let why_not = match check_permission(state, caller, change, step) {
+            Err(refused) => Some(refused.problem.detail.clone()),
+            Ok(()) => predicted_rejection(caller, state, &command, now),
+        };
+        OpenStepRow { step, why_not }
+    };
+    possible(state, change, now).into_iter().map(row).collect()
+}
+
+/// The permission that the route requires.
+fn check_permission(state: &Decided, caller: &Caller, change: &Change, step: ChangeAction) -> Result<()> {
+    let permission = if step == ChangeAction::Submit { Permission::Configure } else { Permission::Review };
+    Caller { permission, ..*caller }.must_reach(state, state.namespace_scope(change.namespace))
+}
+
+/// The steps that the life cycle allows now.
+fn possible(state: &Decided, change: &Change, now: Timestamp) -> Vec<(ChangeAction, ChangeStep)> {
+    let revision = change.revision;
+    let hash = change.hash;
+    let why = Arc::from("why");
+    let withdraw = (ChangeAction::Withdraw, ChangeStep::Withdraw { reason: Arc::clone(&why) });
+    if !change.stage.is_reviewed() {
+        return vec![(ChangeAction::Submit, ChangeStep::Submit), withdraw];
+    }
+    let (has, needed) = holdfast_domain::approvals(state, change, now);
+    let approve = (has < needed).then_some((ChangeAction::Approve, ChangeStep::Approve { revision, hash }));
+    let others = [
+        (ChangeAction::Reject, ChangeStep::Reject { revision, reason: why }),
+        (ChangeAction::Publish, ChangeStep::Publish),
+        (ChangeAction::Schedule, ChangeStep::Schedule { at: Some(now.plus(SCHEDULE_OFFSET)) }),
+        withdraw,
+    ];
+    approve.into_iter().chain(others).collect()
+}
+
+/// Why a command would be refused or have no effect.
+fn predicted_rejection(
+    caller: &Caller,
+    state: &Decided,
+    command: &Command,
+    now: Timestamp,
+) -> Option<String> {
+    let context = Context { now, actor: caller.actor(), judged: None, request: None, cause: None, random: 0 };
+    match holdfast_domain::decide(state, command, &context) {
+        Ok(decision) if decision.events.is_empty() => Some("you have already done this".to_owned()),
+        Ok(_) => None,
+        Err(rejection) if rejection.is_undecided() => None,
+        Err(rejection) => Some(rejection.to_string()),
+    }
+}

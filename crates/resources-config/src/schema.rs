@@ -1,0 +1,78 @@
+//! The schema of a namespace. One that existing values violate is refused with a list of them, unless the caller
+//! confirms it.
+
+use crate::{namespace_requests::{NamespaceRef, VersionedNamespace, expected_change}, namespaces};
+use holdfast_server_http::{ActionPreview, Confirm, GuardedAction, Read, Result, Write, bound, proof, refused, submission};
+use holdfast_api::{Code, SchemaAnswer, SchemaRequest, exact_json};
+use holdfast_domain::{Command, Content, State as Decided, config::{ConfigCommand, ConfigRefusal, Schema}, state::Namespace};
+use holdfast_types::NamespacePath;
+use serde_json::Value as Json;
+use std::sync::Arc;
+
+/// `GET …/schema`
+pub(crate) async fn show(read: Read, namespace: NamespaceRef) -> Result<SchemaAnswer> {
+    let config = &read.state.config;
+    let Some((owner, schema)) = config.schema(namespace.id) else {
+        return Ok(SchemaAnswer { of: None, schema: Json::Null });
+    };
+    let of = config.namespaces.get(&owner).map(|namespace| namespace.path.clone());
+    // It was parsed when it was set.
+    Ok(SchemaAnswer { of, schema: serde_json::from_str(schema.text()).unwrap_or_default() })
+}
+
+/// `POST …/schema`
+pub(crate) async fn set(
+    write: Write<SchemaRequest>,
+    VersionedNamespace(namespace_ref): VersionedNamespace,
+) -> Result<GuardedAction> {
+    let state = &write.state;
+    let schema = write.body.schema;
+    namespaces::must_reach_ancestors(state, &write.caller, namespace_ref.id)?;
+    namespaces::must_reach_descendants(state, &write.caller, namespace_ref.id)?;
+    if exact_json::is_lost(&schema) {
+        let detail = format!("the schema cannot be stored exactly: {}", exact_json::LOST);
+        return Err(refused(Code::InvalidSchema, detail));
+    }
+    // The explanation is of this version. It is compared again when the command is decided.
+    let expect = expected_change(&write.precondition);
+    let text: Option<Arc<str>> = (schema != Json::Null).then(|| schema.to_string().into());
+    let parsed = match &text {
+        Some(text) => Schema::parse(text).map(Some),
+        None => Ok(inherited(state, &namespace_ref.record)),
+    };
+    let violations = match &parsed {
+        Ok(Some(schema)) => Content::of_schema(state, namespace_ref.id, schema),
+        Ok(None) | Err(_) => Content::default(),
+    };
+    let explained = match parsed {
+        Ok(_) => Ok(explained(&namespace_ref.record.path, &violations)),
+        Err(fault) => Err(submission::would_be_refused(&ConfigRefusal::from(fault).into())),
+    };
+    // Without a confirmation the command is decided as it is, and the refusal lists what the schema would break.
+    let confirm = if violations.iter().next().is_none() { Confirm::Never } else { Confirm::IfRequested };
+    let namespace = namespace_ref.id;
+    let name = format!("namespaces set-schema {}", namespace_ref.record.path);
+    let command = move |confirmed: Option<_>| {
+        let forced = confirmed.map(|confirmed| (violations, confirmed));
+        Command::Config(ConfigCommand::SetSchema { namespace, schema: text, expect, forced })
+    };
+    Ok(GuardedAction::with(confirm, name, explained, command))
+}
+
+/// The schema that applies when the namespace's own is removed.
+fn inherited(state: &Decided, namespace: &Namespace) -> Option<Schema> {
+    let above = namespace.parent.filter(|_| namespace.schema.is_some())?;
+    Some(state.config.schema(above)?.1.clone())
+}
+
+fn explained(path: &NamespacePath, violations: &Content) -> ActionPreview {
+    let broken = violations.iter().map(|(location, why)| format!("{location} violates it: {why}"));
+    ActionPreview {
+        will: std::iter::once(format!("{path}: the schema is enforced from now on")).chain(broken).collect(),
+        touches: vec![format!("{path} and namespaces that inherit its schema; no value changes")],
+        irreversible: Vec::new(),
+        invariants: vec![proof("append_only", "the previous schema stays in the log: holdfast events")],
+        state: bound(violations),
+        ..ActionPreview::default()
+    }
+}

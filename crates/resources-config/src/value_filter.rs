@@ -1,0 +1,45 @@
+//! Which values a list or a document has, by the query of its request.
+
+use crate::namespace_requests::{key, no_cursor};
+use holdfast_server_http::{Result, refused};
+use holdfast_api::{Code, ValuesQuery};
+use holdfast_domain::config::Value;
+use holdfast_types::{ConfigKey, Name, ValueKind};
+
+/// The filter of a query.
+pub struct ValueFilter<'q> {
+    tag: Option<Name>,
+    search: Option<String>,
+    pub prefix: &'q str,
+    pub after: Option<ConfigKey>,
+}
+
+impl<'q> ValueFilter<'q> {
+    pub fn of(query: &'q ValuesQuery) -> Result<Self> {
+        let tag = query.tag.as_ref().map(|tag| tag.parse()).transpose();
+        let after = query.cursor.as_ref().map(|cursor| cursor.parse().map_err(|_| no_cursor(cursor)));
+        Ok(Self {
+            tag: tag.map_err(|error: holdfast_types::ParseError| {
+                refused(Code::InvalidRequest, error.to_string())
+            })?,
+            search: query.search.as_ref().map(|text| text.to_lowercase()),
+            prefix: query.prefix.as_deref().unwrap_or_default(),
+            after: after.transpose()?,
+        })
+    }
+
+    pub fn matches(&self, key: &ConfigKey, value: &Value) -> bool {
+        let is_tagged = self.tag.as_ref().is_none_or(|tag| value.tags.contains(tag));
+        is_tagged && self.search.as_ref().is_none_or(|text| is_in(text, key, value))
+    }
+}
+
+/// Whether a lower-case text occurs in the readable parts of a value.
+fn is_in(text: &str, key: &ConfigKey, value: &Value) -> bool {
+    let has = |of: &str| of.to_lowercase().contains(text);
+    let readable = match value.kind {
+        ValueKind::Binary | ValueKind::Secret => None,
+        _ => std::str::from_utf8(value.bytes.as_bytes()).ok(),
+    };
+    has(key.as_str()) || has(&value.description) || readable.is_some_and(has)
+}

@@ -1,0 +1,250 @@
+//! An event as a sentence without its actor. The words are the same for all who may see the event: besides names they
+//! use only what the list of events shows, and earlier values of the same namespace.
+
+use holdfast_server_services::{config_history::{HistoryError, read_values}, config_to_api};
+use holdfast_server_core::{Core, truncated};
+use crate::{resource_names::Catalog, events};
+use holdfast_api::{ActivityRow, ResourceRef, display::Side};
+use holdfast_domain::{DeployKind, Envelope, Event, NodeHealth, Verdict, config::ConfigEvent, runs::RunEvent, secrets::SecretEvent, view::{Became, VersionRow}, volumes::VolumeEvent};
+use holdfast_types::{ConfigKey, ValueKind, plan::Change, run::Outcome, volume::Task};
+use serde_json::Value;
+
+/// Keys or secrets that a sentence names; the others are counted.
+const NAMED_MAX: usize = 3;
+/// Of a larger configuration value only the size is shown.
+const VALUE_BYTES_MAX: u32 = 256;
+/// Characters of a sentence, and of its detail.
+const TEXT_CHARS_MAX: usize = 300;
+/// The fields of events that explain them.
+const DETAIL_FIELDS: [&str; 6] = ["why", "reason", "text", "note", "message", "roles"];
+
+/// Kinds whose name makes no good sentence. `{}` is the name of the subject, `{x}` a field of the event or else that name.
+const TEMPLATES: &[(&str, &str)] = &[
+    ("action.confirmed", "confirmed {act} {target}"),
+    ("alert.raised", "raised an alert"),
+    ("backup.failed", "could not back up the cluster"),
+    ("backup.recovered", "can back up the cluster again"),
+    ("backup.rehearsal_started", "started to rehearse a recovery"),
+    ("backup.store_set", "set the backup store of the cluster"),
+    ("certificate.deleted", "deleted a certificate"),
+    ("certificate.expired", "found an expired certificate of {serves}"),
+    ("certificate.expiring", "found a certificate of {serves} that expires soon"),
+    ("certificate.issued", "got a certificate for {host}"),
+    ("certificate.order_failed", "could not get a certificate for {host}"),
+    ("certificate.requested", "ordered a certificate for {host}"),
+    ("certificate.uploaded", "uploaded a certificate for {names}"),
+    ("change.commented", "commented on change {}"),
+    ("change.scheduled", "set the schedule of change {}"),
+    ("change.withdrawn", "withdrew change {}"),
+    ("clock.corrected", "corrected the time of the log"),
+    ("cluster.adopted", "adopted the hosts of another log"),
+    ("config.revealed", "revealed the secret {key}"),
+    ("deploy.failed", "could not deploy {}"),
+    ("deploy.succeeded", "finished deploying {}"),
+    ("domain.set", "set the domain of generated host names to {domain}"),
+    ("image.pushed", "pushed an image of {app}"),
+    ("image.removed", "removed images of {app}"),
+    ("microvms.cleared", "no longer requires microVMs for {env}"),
+    ("microvms.required", "required microVMs for {env}"),
+    ("namespace.set", "changed namespace {}"),
+    ("node.draining", "drained host {}"),
+    ("quota.set", "set the quota of {app}"),
+    ("registry.logged_in", "logged in at {registry} as {username}"),
+    ("registry.logged_out", "logged out at {registry}"),
+    ("roles.set", "set the roles of {}"),
+    ("route.grant_given", "let {app}/{env} route {host}"),
+    ("route.grant_withdrawn", "no longer lets {app}/{env} route {host}"),
+    ("route.target_changed", "changed route {}"),
+    ("run.judged", "confirmed how task {} ended"),
+    ("run.withdrawn", "stopped task {}"),
+    ("secrets.revealed", "revealed the secret {name}"),
+    ("secrets.rollout_scheduled", "rolled out version {version} of the secrets"),
+    ("user.linked", "linked user {} to a login provider"),
+    ("user.unlinked", "unlinked user {} from the login provider"),
+    ("volume.failed", "could not create volume {}"),
+    ("volume.resized", "resized volume {} to {size}"),
+    ("volume.store_set", "set the backup store of org {}"),
+];
+
+/// The entry of an event, without actor and subject. `next` is the event after it. Blocks.
+pub(super) fn row(
+    core: &Core,
+    catalog: &Catalog,
+    envelope: &Envelope,
+    next: Option<&Envelope>,
+) -> Result<ActivityRow, HistoryError> {
+    let event = &envelope.event;
+    let kind = envelope.event.kind();
+    let name = catalog.name(event.subject());
+    let data = events::data(event);
+    let text = match event {
+        Event::Config(event) if let Some(release) = event.release() => {
+            published(core, catalog, event, release)?
+        }
+        _ => special(event, &name, next).unwrap_or_else(|| generic(kind, &name, &data)),
+    };
+    let detail = match event {
+        Event::DeployFailed { failure, .. } => Some(failure.description()),
+        Event::InstanceChanged { change: Change::Ended(end), .. } => Some(end.detail.clone()),
+        Event::Config(ConfigEvent::Published { break_glass: None, .. }) => Some(name),
+        _ => DETAIL_FIELDS.iter().find_map(|wanted| field(&data, wanted)),
+    };
+    let problem = match event {
+        Event::NodeHealthChanged { health: NodeHealth::Offline, .. } => Some("offline"),
+        Event::InstanceChanged { change: Change::Ended(end), .. } if end.outcome != Outcome::Succeeded => {
+            Some(if end.outcome == Outcome::Unknown { "unknown" } else { "failed" })
+        }
+        _ if kind.ends_with("failed") => Some("failed"),
+        _ if kind == "change.break_glass" => Some("not reviewed"),
+        _ => {
+            ["alert.raised", "certificate.expired", "certificate.expiring"].contains(&kind).then_some("alert")
+        }
+    };
+    Ok(ActivityRow {
+        event: envelope.id,
+        at: envelope.at,
+        kind: kind.to_owned(),
+        actor: None,
+        request_id: envelope.request,
+        text: truncated(&text, TEXT_CHARS_MAX),
+        detail: detail.filter(|detail| !detail.is_empty()).map(|it| truncated(&it, TEXT_CHARS_MAX)),
+        problem: problem.map(str::to_owned),
+        subject: ResourceRef::default(),
+    })
+}
+
+/// The sentence of an event whose words depend on its fields.
+fn special(event: &Event, name: &str, next: Option<&Envelope>) -> Option<String> {
+    Some(match event {
+        Event::DeployStarted { kind, .. } => match kind {
+            DeployKind::Apply => format!("deployed {name}"),
+            DeployKind::Rollback => format!("rolled back to {name}"),
+            DeployKind::Restart => format!("restarted {name}"),
+            DeployKind::Secrets => format!("restarted {name} with new secrets"),
+        },
+        // Only the verdict has the number before.
+        Event::ScaleSet { process, replicas, .. } => match next.map(|next| &next.event) {
+            Some(Event::RequestDecided { verdict: Verdict::Executed(done), .. })
+                if done.scaled_from.is_some() =>
+            {
+                done.summary.clone()
+            }
+            _ => format!("scaled {process} to {replicas}"),
+        },
+        Event::NodeHealthChanged { health: NodeHealth::Offline, .. } => {
+            format!("lost contact with host {name}")
+        }
+        Event::NodeHealthChanged { .. } => format!("reached host {name} again"),
+        Event::Run(RunEvent::Created { new, .. }) if new.command.is_empty() => format!("started task {name}"),
+        Event::Run(RunEvent::Created { .. }) => format!("started a command as {name}"),
+        Event::Run(RunEvent::AlertRaised { task, .. }) => format!("raised an alert for task {task}"),
+        Event::InstanceChanged { change: Change::Ended(_), .. } => format!("finished the run of {name}"),
+        Event::Secrets(SecretEvent::VersionMade { back_to: Some(version), .. }) => {
+            format!("rolled the secrets back to version {version}")
+        }
+        Event::Secrets(SecretEvent::VersionMade { set, unset, .. }) => {
+            let set = set.keys().map(|key| format!("set the secret {key}"));
+            let all: Vec<_> =
+                set.chain(unset.iter().map(|key| format!("removed the secret {key}"))).collect();
+            listed(&all, all.len())
+        }
+        Event::Volume(VolumeEvent::TaskRequested { task, .. }) => match task {
+            Task::Snapshot => format!("requested a snapshot of volume {name}"),
+            Task::DeleteSnapshot(number) => format!("deleted snapshot {number} of volume {name}"),
+            Task::Backup => format!("requested a backup of volume {name}"),
+            Task::Verify => format!("requested a verification of volume {name}"),
+        },
+        _ => return None,
+    })
+}
+
+/// The sentence from a template or from the kind: `person.role_changed` is "changed the role of user ann".
+pub fn generic(kind: &str, name: &str, data: &Value) -> String {
+    let (noun, action) = kind.split_once('.').unwrap_or(("", kind));
+    let name = if noun == "change" { format!("“{name}”") } else { name.to_owned() };
+    if let Some((_, template)) = TEMPLATES.iter().find(|(of, _)| *of == kind) {
+        let fill = |part: &str| match part.split_once('}') {
+            Some((wanted, rest)) => field(data, wanted).unwrap_or_else(|| name.clone()) + rest,
+            None => part.to_owned(),
+        };
+        return template.split('{').map(fill).collect();
+    }
+    let noun = match noun {
+        "node" => "host",
+        "member" => "server",
+        "rollout" => "the rollout of",
+        other => other,
+    };
+    match action.rsplit_once('_') {
+        Some((part, verb)) => format!("{verb} the {} of {noun} {name}", part.replace('_', " ")),
+        None => format!("{action} {noun} {name}"),
+    }
+}
+
+/// A field of an object, or of one nested in it, as text.
+fn field(data: &Value, name: &str) -> Option<String> {
+    fn text(value: &Value) -> String {
+        match value {
+            Value::Null => String::new(),
+            Value::String(text) => text.clone(),
+            Value::Array(all) => all.iter().map(text).collect::<Vec<_>>().join(", "),
+            Value::Object(all) => {
+                all.iter().map(|(key, value)| format!("{key} {}", text(value))).collect::<Vec<_>>().join(", ")
+            }
+            other => other.to_string(),
+        }
+    }
+    // The roles of a node, and of reviewers, explain nothing.
+    let is_useful = |value: &&Value| name != "roles" || value.is_object();
+    let fields = data.as_object()?;
+    let own = fields.get(name).filter(is_useful).map(text).filter(|text| !text.is_empty());
+    own.or_else(|| fields.values().find_map(|nested| field(nested, name)))
+}
+
+/// The keys of a release of configuration, with their values before and after. Blocks.
+fn published(
+    core: &Core,
+    catalog: &Catalog,
+    event: &ConfigEvent,
+    release: u32,
+) -> Result<String, HistoryError> {
+    let is_abort = matches!(event, ConfigEvent::RolloutAborted { .. });
+    let verb = if is_abort { "aborted a rollout, and restored" } else { "published" };
+    let namespace = catalog.configs.namespaces.get(&event.namespace());
+    let before = release.saturating_sub(1);
+    let found = namespace.and_then(|namespace| Some((namespace, namespace.releases.get(before as usize)?)));
+    let Some((namespace, publication)) = found else { return Ok(format!("{verb} release {release}")) };
+    let is_secret = |row: &VersionRow| matches!(row.became, Became::Set { kind: ValueKind::Secret, .. });
+    let mut keys = Vec::new();
+    for key in publication.touched.iter().take(NAMED_MAX) {
+        let old = namespace.version_at(key, before).filter(|row| matches!(row.became, Became::Set { .. }));
+        let new = namespace.version_at(key, release);
+        keys.push(match (old, new) {
+            _ if old.is_some_and(is_secret) || new.is_some_and(is_secret) => format!("{key} (secret)"),
+            (Some(old), Some(new)) => {
+                format!("{key} {} → {}", value(core, key, old)?, value(core, key, new)?)
+            }
+            (None, Some(new)) => format!("{key} = {}", value(core, key, new)?),
+            (_, None) => key.to_string(),
+        });
+    }
+    Ok(format!("{verb} {}", listed(&keys, publication.touched.len())))
+}
+
+/// A version of a key on one line. Blocks.
+fn value(core: &Core, key: &ConfigKey, version: &VersionRow) -> Result<String, HistoryError> {
+    Ok(match version.became {
+        Became::Deleted => "(deleted)".to_owned(),
+        Became::Inherited => "(inherited)".to_owned(),
+        Became::Set { bytes, .. } if bytes == 0 || bytes > VALUE_BYTES_MAX => format!("({bytes} bytes)"),
+        Became::Set { kind, .. } => {
+            let value = config_to_api::json(&read_values(core, &[(version.held, key)])?[0]);
+            Side { kind, value: &value, description: None, tags: None }.short()
+        }
+    })
+}
+
+fn listed(first: &[String], total: usize) -> String {
+    let named = first[..first.len().min(NAMED_MAX)].join(", ");
+    if total > NAMED_MAX { format!("{named} and {} more", total - NAMED_MAX) } else { named }
+}

@@ -1,0 +1,104 @@
+//! Notification channels: create, list, test, delete. What they are sent is made with the messages of webhooks.
+
+use holdfast_server_http::{ActionPreview, Caller, FromPath, GuardedAction, PathParams, Read, Result, Write, missing};
+use holdfast_server_services::webhooks::channel_context;
+use holdfast_api::{ActRequest, ChannelKind, ChannelRequest, ChannelRow, Code, Page, Problem};
+use holdfast_domain::{Command, State, state::Webhook, webhooks::{self, Channel, WebhookCommand}};
+use holdfast_types::{Name, OrgId, WebhookId};
+
+/// `{channel}` of `{org}`.
+pub(crate) struct ChannelRef(WebhookId);
+
+impl FromPath for ChannelRef {
+    fn find(state: &State, caller: &Caller, path: &PathParams) -> Result<Self> {
+        let org = caller.org(state, &path["org"])?;
+        let name = &path["channel"];
+        let id =
+            name.parse::<Name>().ok().and_then(|name| state.webhooks.channels.get(&(org, name)).copied());
+        id.map(Self).ok_or_else(|| missing(format_args!("notification channel {name}")))
+    }
+}
+
+/// `GET …/channels`
+pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<ChannelRow>> {
+    let all = read.state.webhooks.all.values().filter(|webhook| webhook.org == org);
+    Ok(read.page(all.filter_map(|webhook| Some((webhook.name.to_string(), row(webhook)?)))))
+}
+
+fn row(webhook: &Webhook) -> Option<ChannelRow> {
+    Some(ChannelRow {
+        name: webhook.name.clone(),
+        kind: match webhook.channel.as_ref()?.kind {
+            webhooks::ChannelKind::Webhook => ChannelKind::Webhook,
+            webhooks::ChannelKind::Slack => ChannelKind::Slack,
+        },
+        url: webhook.url.to_string(),
+        alerts: webhook.kinds.iter().map(ToString::to_string).collect(),
+        waiting: webhook.waiting.len() as u64,
+        delivered: webhook.delivered,
+        given_up: webhook.given_up.len() as u64 + webhook.forgotten,
+        suspended: webhook.suspended.as_ref().map(ToString::to_string),
+    })
+}
+
+/// `POST …/channels`
+pub(crate) async fn create(write: Write<ChannelRequest>, org: OrgId) -> Result<Command> {
+    let http = &write.http;
+    let ChannelRequest { name, kind, secret_url, alerts } = write.body;
+    // Alerts about nodes and servers name environments of every org.
+    let is_of_org = |alert: &str| {
+        ["deploy.", "certificate.", "volume.", "task."].iter().any(|kind| alert.starts_with(kind))
+    };
+    if !alerts.iter().all(|alert| is_of_org(alert)) && !write.state.operates_cluster(write.caller.actor()) {
+        let detail = "alerts about nodes and servers require the role operator on the cluster";
+        let hint =
+            "subscribe only to deploy.failed, certificate.expiring and the alerts of volumes and tasks";
+        return Err(Problem::new(Code::Forbidden, detail).with_hint(hint).into());
+    }
+    let url = secret_url.reveal();
+    http.webhooks.check(url).await.map_err(|why| {
+        let detail = format!("cannot send to the URL: {why}");
+        Problem::new(Code::InvalidRequest, detail).with_path("secret_url")
+    })?;
+    let target =
+        http.core.encrypt_password(org, &channel_context(&name), url).await.map_err(Problem::from)?;
+    let kind = match kind {
+        ChannelKind::Webhook => webhooks::ChannelKind::Webhook,
+        ChannelKind::Slack => webhooks::ChannelKind::Slack,
+    };
+    // The path often contains a password.
+    let url = url.splitn(4, '/').take(3).collect::<Vec<_>>().join("/") + "/…";
+    let alerts = alerts.into_iter().map(Into::into).collect();
+    let channel = Channel { kind, target };
+    Ok(Command::Webhook(WebhookCommand::CreateChannel { org, name, url: url.into(), alerts, channel }))
+}
+
+/// `POST …/channels/{channel}/test`
+pub(crate) async fn test(_: Write, ChannelRef(webhook): ChannelRef) -> Result<Command> {
+    Ok(Command::Webhook(WebhookCommand::Test { webhook }))
+}
+
+/// `POST …/channels/{channel}/delete`
+pub(crate) async fn delete(
+    write: Write<ActRequest>,
+    ChannelRef(webhook): ChannelRef,
+) -> Result<GuardedAction> {
+    let channel = &write.state.webhooks.all[&webhook];
+    let name = &channel.name;
+    let alerts = channel.kinds.join(", ");
+    let mut will = vec![format!("{name}: no more notifications about {alerts}")];
+    if !channel.waiting.is_empty() {
+        will.push(format!(
+            "{name}: {} notifications that are not delivered yet are dropped",
+            channel.waiting.len()
+        ));
+    }
+    let shown = ActionPreview {
+        will,
+        irreversible: vec![format!("{name}: its URL is deleted; no one can read it")],
+        state: serde_json::json!([webhook, channel.waiting.len()]),
+        ..ActionPreview::default()
+    };
+    let command = move |confirmed| Command::Webhook(WebhookCommand::DeleteChannel { webhook, confirmed });
+    Ok(GuardedAction::new(format!("channels delete {name}"), Ok(shown), command))
+}

@@ -1,0 +1,374 @@
+//! The events of the log, as pages or as a stream.
+//!
+//! `gapless_order`: both have every event that the caller may see, in order, once. The id of an event is the cursor.
+
+use holdfast_server_services::actor_names::name_of;
+use holdfast_server_http::{ApiError, Caller, Http, Permission, Producer, Query, Result, Stopping, StreamPermit, Versioned, read, receipt::id_of, refused, request_visibility::principal_org, streams};
+use axum::{extract::State, http::HeaderMap, response::{IntoResponse, Response}};
+use bytes::Bytes;
+use holdfast_api::{Code, EventPage, EventRow, EventsQuery, Subject as Row, routes};
+use holdfast_domain::{Actor, Envelope, Event, State as Decided, Subject, Verdict, view::{SubjectScopes, Topic}};
+use holdfast_types::{EventId, RoleScope, ValueKind, limits};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
+use tokio::{sync::watch, time::Instant};
+
+/// Bytes of a value that an event is shown with; of a longer one only the size is.
+const EVENT_SHOWN_VALUE_BYTES: usize = 256;
+
+/// `GET /v1/events`
+pub(crate) async fn events(
+    State(http): State<Http>,
+    caller: Caller,
+    stopping: Stopping,
+    Query(query): Query<EventsQuery>,
+    headers: HeaderMap,
+) -> Result<Response> {
+    let after = cursor(&headers, &query)?;
+    let head = http.core.state().head;
+    if after > head {
+        let detail = format!("there is no event {after} yet: the log ends at {head}");
+        return Err(holdfast_api::Problem::new(Code::InvalidRequest, detail).with_path("after").into());
+    }
+    let reader = EventReader { http: http.clone(), caller, after, ready: VecDeque::new() };
+    if streams::wants_events(&headers) {
+        let permit = http.streams.take(&http.core.state(), &caller)?;
+        let applied = reader.http.core.applied();
+        let stream = EventStream { reader, applied, stopping, _permit: permit };
+        return Ok(streams::respond(streams::pieces(stream)));
+    }
+    let permit = if query.wait { Some(http.streams.take(&http.core.state(), &caller)?) } else { None };
+    let limit = query.limit.unwrap_or(limits::PAGE_ROWS).clamp(1, limits::PAGE_ROWS);
+    let page = poll(reader, limit, query.wait, &stopping).await?;
+    drop(permit);
+    Ok(Versioned::new(page.head, page).into_response())
+}
+
+/// `Last-Event-ID` is sent after a lost connection, and is newer than the `after` of the URL.
+fn cursor(headers: &HeaderMap, query: &EventsQuery) -> Result<EventId> {
+    let Some(value) = headers.get(routes::LAST_EVENT_ID) else { return Ok(query.after) };
+    let id = value.to_str().ok().and_then(|text| text.trim().parse().ok());
+    id.ok_or_else(|| refused(Code::InvalidRequest, "Last-Event-ID is not the id of an event"))
+}
+
+/// The caller and its cursor.
+struct EventReader {
+    http: Http,
+    caller: Caller,
+    after: EventId,
+    ready: VecDeque<EventRow>,
+}
+
+impl EventReader {
+    /// Reads until there is an event to show, or the end of the state.
+    async fn advance(&mut self) -> Result<()> {
+        if !self.ready.is_empty() {
+            return Ok(());
+        }
+        let visible = Visibility::of(&self.http, self.caller).await?;
+        let state = &visible.state;
+        // Events that are not yet in the state have to wait, since their scope is unknown.
+        while self.ready.is_empty() && self.after < state.head {
+            let core = self.http.core.clone();
+            let after = self.after;
+            let wanted = (state.head.get() - after.get()).min(limits::PAGE_ROWS as u64) as usize;
+            let read = tokio::task::spawn_blocking(move || core.events(after, wanted)).await;
+            let envelopes = read.map_err(|error| unreadable(&error))?.map_err(|error| unreadable(&error))?;
+            let Some(last) = envelopes.last() else { break };
+            self.after = last.id;
+            let seen = envelopes.iter().filter(|envelope| visible.has(envelope));
+            self.ready.extend(seen.map(|envelope| row(&visible, envelope)));
+        }
+        Ok(())
+    }
+}
+
+pub(crate) fn unreadable(error: &(dyn std::error::Error + 'static)) -> ApiError {
+    tracing::error!(error, "events cannot be read");
+    refused(Code::Internal, "the log cannot be read; see the server's log output")
+}
+
+async fn poll(mut reader: EventReader, limit: usize, wait: bool, stopping: &Stopping) -> Result<EventPage> {
+    let mut applied = reader.http.core.applied();
+    let until = Instant::now() + Duration::from(limits::POLL_WAIT);
+    let mut events = Vec::new();
+    loop {
+        let head = *applied.borrow_and_update();
+        while events.len() < limit {
+            reader.advance().await?;
+            let room = limit - events.len();
+            let count = reader.ready.len().min(room);
+            if count == 0 {
+                break;
+            }
+            events.extend(reader.ready.drain(..count));
+        }
+        // The credential may have become invalid meanwhile.
+        reader.caller.still(&reader.http)?;
+        if !events.is_empty() || !wait {
+            return Ok(EventPage { events, head });
+        }
+        let over = tokio::select! {
+            changed = applied.changed() => changed.is_err(),
+            () = tokio::time::sleep_until(until) => true,
+            () = stopping.stopped() => true,
+        };
+        if over {
+            reader.caller.still(&reader.http)?;
+            return Ok(EventPage { events, head });
+        }
+    }
+}
+
+/// An open stream.
+struct EventStream {
+    reader: EventReader,
+    applied: watch::Receiver<EventId>,
+    stopping: Stopping,
+    _permit: StreamPermit,
+}
+
+impl Producer for EventStream {
+    /// The stream ends when the server stops, the credential is no longer valid, or the log cannot be read.
+    async fn next(&mut self) -> Option<Bytes> {
+        // Hidden events do not delay it.
+        let ping_at = Instant::now() + Duration::from(limits::STREAM_PING);
+        loop {
+            if self.stopping.is_stopped() || !self.reader.caller.lives(&self.reader.http) {
+                return None;
+            }
+            self.applied.borrow_and_update();
+            self.reader.advance().await.ok()?;
+            if let Some(row) = self.reader.ready.pop_front() {
+                return Some(streams::message(&row.kind, &row.id.to_string(), &row));
+            }
+            tokio::select! {
+                changed = self.applied.changed() => changed.ok()?,
+                () = tokio::time::sleep_until(ping_at) => return Some(streams::ping()),
+                () = self.stopping.stopped() => return None,
+            }
+        }
+    }
+}
+
+/// What a caller may see of the events up to the head of a state.
+pub(crate) struct Visibility {
+    pub(crate) state: Arc<Decided>,
+    scopes: SubjectScopes,
+    caller: Caller,
+}
+
+impl Visibility {
+    /// Waits until the views know the scopes of the current state.
+    pub(crate) async fn of(http: &Http, caller: Caller) -> Result<Self> {
+        let state = http.core.state();
+        read::fresh(http, Some(state.head)).await?;
+        Ok(Self { state, scopes: http.core.with_views(|views| views.deploys().scopes.clone()), caller })
+    }
+
+    fn scope_of(&self, subject: Subject) -> Option<&RoleScope> {
+        self.scopes.of(match subject {
+            Subject::Volume(id) => Subject::Environment(self.state.volumes.get(id)?.env),
+            Subject::Secrets(env) => Subject::Environment(env),
+            other => other,
+        })
+    }
+
+    /// Whether the caller has the permission of its operation where an event happened. Events of users, tokens, webhooks
+    /// and the cluster need more.
+    pub(crate) fn has(&self, envelope: &Envelope) -> bool {
+        let Self { state, caller, .. } = self;
+        let has = |subject| self.has_subject(subject, envelope.id);
+        match &envelope.event {
+            Event::RequestDecided { principal, verdict, .. } => {
+                match (changed(verdict), principal_org(state, *principal)) {
+                    (Some(subject), _) => has(subject),
+                    (None, Some(org)) => {
+                        *principal == caller.actor()
+                            || caller.oversaw(state, Permission::ReadAccess, *principal, envelope.id)
+                            || self.may(caller.permission, Some(&org))
+                    }
+                    (None, None) => has(Subject::Cluster),
+                }
+            }
+            Event::Image(event) => {
+                self.may(caller.permission, event.repository(state).map(|it| it.scope()).as_ref())
+            }
+            Event::Config(event) => has(Subject::Namespace(event.namespace())),
+            event => has(event.subject()),
+        }
+    }
+
+    /// Whether the caller may see an event of the activity index.
+    pub(crate) fn has_topic(&self, topic: &Topic, event: EventId) -> bool {
+        match topic {
+            Topic::Scope(scope) => self.may(self.caller.permission, Some(scope)),
+            Topic::Subject(subject) => self.has_subject(*subject, event),
+        }
+    }
+
+    fn has_subject(&self, subject: Subject, event: EventId) -> bool {
+        let Self { state, caller, .. } = self;
+        let of_cluster = || self.may(Permission::ReadServer, Some(&RoleScope::Cluster));
+        let of_holder = |holder| caller.oversaw(state, Permission::ReadAccess, holder, event);
+        match subject {
+            Subject::Cluster | Subject::Node(_) | Subject::Member(_) => of_cluster(),
+            Subject::Token(id) if principal_org(state, Actor::Token(id)).is_none() => of_cluster(),
+            Subject::Token(id) => of_holder(Actor::Token(id)),
+            Subject::Person(id) => of_holder(Actor::Person(id)),
+            // The URL may contain a secret.
+            Subject::Webhook(id) => self.may(
+                Permission::ReadAccess,
+                state.webhooks.owners.get(&id).and_then(|org| self.scopes.of(Subject::Org(*org))),
+            ),
+            // An old scheduled run.
+            Subject::Instance(_) if self.scope_of(subject).is_none() => of_cluster(),
+            _ => self.may(caller.permission, self.scope_of(subject)),
+        }
+    }
+
+    /// Whether the caller has this permission on a scope, and that of its operation.
+    fn may(&self, permission: Permission, scope: Option<&RoleScope>) -> bool {
+        let Self { state, caller, .. } = self;
+        scope.is_some_and(|scope| {
+            caller.may(state, permission, scope) && caller.may(state, caller.permission, scope)
+        })
+    }
+
+    /// Whether the caller may see the text of a visible event's verdict, which may name users and tokens.
+    pub(crate) fn has_verdict(&self, envelope: &Envelope) -> bool {
+        let Event::RequestDecided { principal, verdict, .. } = &envelope.event else { return true };
+        let Self { state, caller, .. } = self;
+        changed(verdict).is_some()
+            || *principal == caller.actor()
+            || caller.oversaw(state, Permission::ReadAccess, *principal, envelope.id)
+            || caller.may(state, Permission::ReadAccess, &RoleScope::Cluster)
+    }
+}
+
+/// The name of who acted in a scope that the caller reads. Readers of an app or a namespace know who changed it, as from
+/// its releases. Elsewhere they know only the actors of their own orgs.
+pub(crate) fn actor_name(
+    state: &Decided,
+    caller: &Caller,
+    actor: Actor,
+    scope: Option<&RoleScope>,
+) -> Option<String> {
+    let is_known = scope.is_some_and(|scope| !matches!(scope, RoleScope::Org(_)))
+        || match principal_org(state, actor) {
+            Some(org) => caller.reaches_into(state, &org) || caller.may(state, Permission::ReadAccess, &org),
+            None => caller.may(state, Permission::ReadServer, &RoleScope::Cluster),
+        };
+    match actor {
+        _ if !is_known => None,
+        Actor::System => None,
+        Actor::Node(id) => state.nodes.get(&id).map(|node| node.name.to_string()),
+        Actor::Token(_) | Actor::Person(_) => Some(name_of(state, actor)),
+    }
+}
+
+/// The environment or app that a request changed.
+fn changed(verdict: &Verdict) -> Option<Subject> {
+    let Verdict::Executed(done) = verdict else { return None };
+    done.env.map(Subject::Environment).or(done.app.map(Subject::App))
+}
+
+fn row(visible: &Visibility, envelope: &Envelope) -> EventRow {
+    let id = id_of(envelope.event.subject(), &visible.state.cluster);
+    let mut data = data(&envelope.event);
+    let has_verdict = visible.has_verdict(envelope);
+    let scope = visible.scope_of(envelope.event.subject());
+    if !has_verdict && let Some(fields) = data.as_object_mut() {
+        fields.remove("verdict");
+    }
+    let (app, env) = match scope {
+        Some(RoleScope::App(_, app)) => (Some(app.clone()), None),
+        Some(RoleScope::Env(_, app, env) | RoleScope::Preview(_, app, env)) => {
+            (Some(app.clone()), Some(env.clone()))
+        }
+        _ => (None, None),
+    };
+    EventRow {
+        app,
+        env,
+        id: envelope.id,
+        at: envelope.at,
+        kind: envelope.event.kind().to_owned(),
+        subject: Row { kind: envelope.event.subject().kind(), id, sequence: envelope.sequence },
+        actor: envelope.actor.to_string(),
+        actor_name: actor_name(&visible.state, &visible.caller, envelope.actor, scope)
+            .filter(|_| has_verdict),
+        request_id: envelope.request,
+        epoch: envelope.epoch,
+        cause: envelope.cause,
+        data,
+    }
+}
+
+/// Removes encrypted values, whose length would reveal something about their content.
+fn unsealed(fields: &mut serde_json::Value) {
+    use serde_json::Value;
+    let Some(fields) = fields.as_object_mut() else { return };
+    for fields in fields.values_mut().filter_map(Value::as_object_mut) {
+        if let Some(key) = fields.get_mut("key").and_then(Value::as_object_mut) {
+            key.remove("key");
+        }
+        if let Some(sealed) = fields.get_mut("sealed").filter(|sealed| !sealed.is_null()) {
+            *sealed = "[sealed]".into();
+        }
+        if let Some(certificate) = fields.get_mut("certificate") {
+            *certificate = certificate["facts"].take();
+        }
+        // The rate limits of a CA are counted by the domains of all orgs.
+        fields.remove("spent");
+        let set = fields.get_mut("set").and_then(Value::as_object_mut);
+        set.into_iter().flat_map(serde_json::Map::values_mut).for_each(|value| *value = "[sealed]".into());
+    }
+}
+
+/// The fields of an event, with hashes as hex digits. The hash of a secret is removed, since guesses could be compared
+/// with it.
+pub(crate) fn data(event: &holdfast_domain::Event) -> serde_json::Value {
+    use serde_json::Value;
+    // Events about configuration are a nested enum, and their hashes are not of secrets.
+    let config = if let holdfast_domain::Event::Config(event) = event { Some(event) } else { None };
+    let tagged = config.map_or_else(|| serde_json::to_value(event), serde_json::to_value);
+    let tagged = tagged.unwrap_or(Value::Null);
+    let mut fields = match tagged {
+        Value::Object(map) => map.into_iter().next().map_or(Value::Null, |(_, fields)| fields),
+        other => other,
+    };
+    use holdfast_domain::Event::{Certificate, Registry, Secrets, Volume};
+    if matches!(event, Secrets(_) | Registry(_) | Certificate(_) | Volume(_)) {
+        unsealed(&mut fields);
+    }
+    if let Value::Object(fields) = &mut fields {
+        if config.is_none() {
+            fields.remove("hash");
+        }
+        for edit in fields.get_mut("edits").and_then(Value::as_array_mut).into_iter().flatten() {
+            shorten(edit);
+        }
+        for key in ["content", "body", "hash"] {
+            if let Some(Value::Array(bytes)) = fields.get(key) {
+                let hex: String =
+                    bytes.iter().filter_map(Value::as_u64).map(|byte| format!("{byte:02x}")).collect();
+                fields.insert(key.to_owned(), Value::String(hex));
+            }
+        }
+    }
+    fields
+}
+
+/// Replaces a long value by its size, and removes a secret.
+fn shorten(edit: &mut serde_json::Value) {
+    let is_secret = edit.pointer("/put/set/kind").is_some_and(|kind| kind == ValueKind::Secret.as_str());
+    let Some(bytes) = edit.pointer_mut("/put/set/bytes") else { return };
+    if is_secret {
+        *bytes = "[sealed]".into();
+        return;
+    }
+    let text = bytes.as_object().and_then(|object| object.values().next()?.as_str());
+    if let Some(size) = text.map(str::len).filter(|size| *size > EVENT_SHOWN_VALUE_BYTES) {
+        *bytes = serde_json::json!({ "size": size });
+    }
+}

@@ -1,0 +1,25 @@
+//! Orgs.
+
+use holdfast_server_http::{Permission, Read, Result, Write};
+use holdfast_api::{OrgRequest, OrgRow, Page};
+use holdfast_domain::{AccessCommand, Command};
+use holdfast_types::RoleScope;
+
+/// `GET /v1/orgs`: those in which the caller has a role; all of them for those who read the cluster.
+pub(crate) async fn list(read: Read, (): ()) -> Result<Page<OrgRow>> {
+    let state = &read.state;
+    let caller = &read.caller;
+    let sees_all = caller.may(state, Permission::ReadServer, &RoleScope::Cluster);
+    let seen = state
+        .org_names
+        .iter()
+        .filter(|(name, _)| sees_all || caller.reaches_into(state, &RoleScope::Org((*name).clone())));
+    Ok(read.page(
+        seen.map(|(name, id)| (name.to_string(), OrgRow { id: *id, name: name.clone(), created: id.time() })),
+    ))
+}
+
+/// `POST /v1/orgs`
+pub(crate) async fn create(write: Write<OrgRequest>, (): ()) -> Result<Command> {
+    Ok(Command::Access(AccessCommand::CreateOrg { name: write.body.name }))
+}

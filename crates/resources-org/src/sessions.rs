@@ -1,0 +1,29 @@
+//! Logging in and out. The sessions themselves are in [`holdfast_server_http::sessions`].
+
+use holdfast_server_http::{Caller, Http, RawRequest, Result, Versioned, sessions::{NewSession, check_origin, close, is_browser, open}};
+use axum::{extract::State, http::{HeaderValue, header}, response::{IntoResponse, Response}};
+use holdfast_api::LoginRequest;
+
+/// `POST /v1/login`. Pages of other sites may not log a user in.
+pub(crate) async fn login(State(http): State<Http>, request: RawRequest) -> Result<Response> {
+    let headers = &request.parts.headers;
+    if is_browser(headers) {
+        check_origin(headers)?;
+    }
+    let body: LoginRequest = request.json()?;
+    let NewSession { cookies, answer } = open(&http.auth, &body, &request.parts).await?;
+    let mut response = Versioned::new(http.core.state().head, answer).into_response();
+    for cookie in cookies {
+        response.headers_mut().append(header::SET_COOKIE, cookie);
+    }
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    Ok(response)
+}
+
+/// `POST /v1/logout`
+pub(crate) async fn logout(State(http): State<Http>, caller: Caller, request: RawRequest) -> Response {
+    let cookie = close(&http.auth, &caller, &request.parts);
+    let mut response = axum::http::StatusCode::NO_CONTENT.into_response();
+    response.headers_mut().insert(header::SET_COOKIE, cookie);
+    response
+}

@@ -1,0 +1,214 @@
+//! Users: members of an org with a name, a password and a role, and what each user does for itself.
+
+use crate::{grants, tokens};
+use holdfast_server_http::{Credential, Principal, Read, Result, permissions, refused, Caller, FromPath, PathParams, Write, missing, sessions::{self, password}, token_lifetime, lookup};
+use holdfast_api::{Code, Whoami, GrantRequest, OwnTokenRequest, Page, PasswordChange, PersonChange, PersonIdentity, PersonRequest, PersonRow, TokenRow};
+use holdfast_types::{OrgId, EventId, Name, PersonId, Timestamp, TokenId};
+use holdfast_server_core::Secret;
+use holdfast_domain::{Actor, Command, NewToken, State, TokenCommand, UserCommand, state::{Holder, Identity, Person}};
+
+/// A user that a path names, whom the caller may change.
+pub(crate) struct UserRef {
+    id: PersonId,
+    record: Person,
+}
+
+impl UserRef {
+    /// Finds a user that exists for the caller.
+    fn named(state: &State, caller: &Caller, path: &PathParams) -> Result<Self> {
+        caller.must_be_no_service(state)?;
+        let name = &path["name"];
+        let id = name.parse::<Name>().ok().and_then(|name| state.person_names.get(&name).copied());
+        let user = id.and_then(|id| Some(Self { id, record: state.people.get(&id)?.clone() }));
+        let user =
+            user.filter(|user| grants::is_known(state, caller, Actor::Person(user.id), user.record.org));
+        user.ok_or_else(|| missing(format_args!("user {name}")))
+    }
+}
+
+impl FromPath for UserRef {
+    fn find(state: &State, caller: &Caller, path: &PathParams) -> Result<Self> {
+        let user = Self::named(state, caller, path)?;
+        caller.must_manage(state, Actor::Person(user.id))?;
+        Ok(user)
+    }
+
+    fn version(&self) -> Option<EventId> {
+        Some(self.record.changed)
+    }
+}
+
+/// `GET /v1/members`
+pub(crate) async fn list(read: Read, (): ()) -> Result<Page<PersonRow>> {
+    let state = &read.state;
+    let now = read.http.core.now();
+    let people = state.person_names.iter().filter_map(|(name, id)| Some((name, *id, state.people.get(id)?)));
+    let rows = people.filter_map(|(name, id, person)| Some((name.to_string(), row(&read, id, person, now)?)));
+    Ok(read.page(rows))
+}
+
+/// The row of a user; none if it has no role that the caller may read.
+fn row(read: &Read, id: PersonId, person: &Person, now: Timestamp) -> Option<PersonRow> {
+    let state = &read.state;
+    let roles =
+        Some(grants::visible(state, &read.caller, Actor::Person(id))).filter(|roles| !roles.is_empty())?;
+    let holder = Some(Holder::Person(id));
+    let valid = state.tokens.values().filter(|token| token.holder == holder && token.lives(now));
+    Some(PersonRow {
+        id,
+        name: person.name.clone(),
+        role: permissions::to_api(person.role)?,
+        roles,
+        org: state.orgs.get(&person.org)?.name.clone(),
+        added: id.time(),
+        tokens: valid.count() as u64,
+        password: !person.hash.is_empty(),
+        identity: person.link.as_ref().map(|link| PersonIdentity {
+            issuer: link.identity.issuer.clone(),
+            subject: link.identity.subject.clone(),
+        }),
+    })
+}
+
+/// `POST /v1/members`
+pub(crate) async fn create(write: Write<PersonRequest>, (): ()) -> Result<Command> {
+    let PersonRequest { name, role, on, password } = write.body;
+    let role = permissions::from_api(role);
+    write.caller.must_be_no_service(&write.state)?;
+    let by = write.caller.share_holder(&write.state);
+    let hash = password::new_hash(&write.http.auth, by, password, name.as_str()).await?.unwrap_or_default();
+    let add = |org| Command::User(UserCommand::Add { org, name, role, hash });
+    grants::scoped(&write.state, &write.caller, role, &on, add)
+}
+
+/// `POST /v1/members/{name}/roles`
+pub(crate) async fn grant(write: Write<GrantRequest>, (): ()) -> Result<Command> {
+    let user = UserRef::named(&write.state, &write.caller, &write.path)?;
+    write.precondition.check(user.version())?;
+    grants::change(&write, Actor::Person(user.id), user.record.org)
+}
+
+/// `POST /v1/members/{name}`: another role, another password, or both.
+pub(crate) async fn set(write: Write<PersonChange>, user: UserRef) -> Result<Command> {
+    let PersonChange { role, password } = write.body;
+    let role = role.map(permissions::from_api);
+    for (scope, role) in role.map(|role| user.record.with_role(role)).unwrap_or_default() {
+        write.caller.must_cover(&write.state, role, &scope)?;
+    }
+    let by = write.caller.share_holder(&write.state);
+    let hash = password::new_hash(&write.http.auth, by, password, user.record.name.as_str()).await?;
+    Ok(Command::User(UserCommand::Set { person: user.id, role, hash }))
+}
+
+/// `DELETE /v1/members/{name}`: the user's sessions and tokens end.
+pub(crate) async fn remove(_: Write, user: UserRef) -> Result<Command> {
+    Ok(Command::User(UserCommand::Remove { person: user.id }))
+}
+
+/// `POST /v1/members/{name}/identity`
+pub(crate) async fn link(write: Write<PersonIdentity>, user: UserRef) -> Result<Command> {
+    let PersonIdentity { issuer, subject } = write.body;
+    Ok(Command::User(UserCommand::Link { person: user.id, identity: Identity { issuer, subject } }))
+}
+
+/// `DELETE /v1/members/{name}/identity`: sessions that were opened with it end.
+pub(crate) async fn unlink(_: Write, user: UserRef) -> Result<Command> {
+    Ok(Command::User(UserCommand::Unlink { person: user.id }))
+}
+
+/// The calling user, by a session or by a token of its own.
+fn own(state: &State, caller: &Caller) -> Result<(PersonId, Person)> {
+    let record = caller.person(state).and_then(|id| Some((id, state.people.get(&id)?.clone())));
+    record.ok_or_else(|| {
+        refused(Code::Forbidden, "this token does not belong to a user")
+            .with_hint("holdfast users create NAME creates one")
+    })
+}
+
+/// `POST /v1/whoami/password`: requires the current password, so that an unattended session is not enough to lock the
+/// user out.
+pub(crate) async fn own_password(write: Write<PasswordChange>, (): ()) -> Result<Command> {
+    let http = &write.http;
+    let PasswordChange { current, password } = write.body;
+    let (id, person) = own(&write.state, &write.caller)?;
+    password::acceptable(&password, person.name.as_str())?;
+    let slot = http.auth.hashers.reserve_for(Actor::Person(id))?;
+    // Counted for this user alone: failures of others under the same name do not matter here.
+    let attempt = http.auth.logins.begin_again(id)?;
+    if !slot.check(&current, Some(person.hash.clone())).await? {
+        http.auth.logins.failed();
+        return Err(refused(Code::Forbidden, "the current password is wrong"));
+    }
+    http.auth.logins.forgive(&attempt);
+    let hash = Some(password::hash(&http.auth, Actor::Person(id), &password).await?);
+    // The password that was checked may have been replaced meanwhile.
+    if sessions::user_of(&http.core.state(), id, person.password).is_none() {
+        return Err(refused(Code::Conflict, "the password was changed meanwhile"));
+    }
+    Ok(Command::User(UserCommand::Set { person: id, role: None, hash }))
+}
+
+/// `GET /v1/whoami/tokens`
+pub(crate) async fn own_tokens(read: Read, (): ()) -> Result<Page<TokenRow>> {
+    let holder = Some(Holder::Person(own(&read.state, &read.caller)?.0));
+    Ok(read.page(tokens::rows(&read, |token| token.holder == holder)))
+}
+
+/// `POST /v1/whoami/tokens`: requires a session, so that a token cannot renew itself.
+pub(crate) async fn own_token(write: Write<OwnTokenRequest>, (): ()) -> Result<(Command, String)> {
+    let http = &write.http;
+    let caller = &write.caller;
+    let (id, person) = own(&write.state, caller)?;
+    if !matches!(caller.by, Credential::Session { .. }) {
+        return Err(refused(Code::Forbidden, "creating a token of your own requires a login")
+            .with_hint("holdfast login asks for the password and creates one"));
+    }
+    let OwnTokenRequest { name, role, expires_in } = write.body;
+    let role = role.map_or(person.role, permissions::from_api);
+    if !person.granted.roles.values().any(|held| held.covers(role)) {
+        return Err(refused(
+            Code::Forbidden,
+            format!("the role {} may not grant or revoke the role {role}", person.role),
+        ));
+    }
+    let secret = Secret::make(http.core.random());
+    let expires = Some(http.core.now().plus(token_lifetime::lifetime(expires_in)?));
+    let token = NewToken { name, hash: secret.hash(), expires };
+    let command =
+        Command::Token(TokenCommand::Issue { org: person.org, role, holder: Holder::Person(id), token });
+    Ok((command, secret.reveal().to_owned()))
+}
+
+/// `DELETE /v1/whoami/tokens/{id}`
+pub(crate) async fn revoke_own(write: Write, token: TokenId) -> Result<Command> {
+    let holder = Some(Holder::Person(own(&write.state, &write.caller)?.0));
+    let record = write.state.tokens.get(&token).filter(|record| record.holder == holder);
+    record
+        .map(|_| Command::Token(TokenCommand::Revoke { token }))
+        .ok_or_else(|| lookup::no_such_token(&write.path))
+}
+
+/// `GET /v1/whoami`
+pub(crate) async fn whoami(read: Read, org: OrgId) -> Result<Whoami> {
+    let caller = &read.caller;
+    let state = &read.state;
+    let role = match caller.who {
+        Principal::Person { role, .. } => permissions::to_api(role),
+        Principal::Node(_) => None,
+    };
+    let token = match caller.by {
+        Credential::Token(token) => Some(token),
+        Credential::Session { .. } => None,
+    };
+    let person = caller.person(state).and_then(|id| state.people.get(&id));
+    Ok(Whoami {
+        principal: caller.actor().to_string(),
+        member: person.map(|person| person.name.clone()),
+        role: role.ok_or_else(|| refused(Code::Forbidden, "this token has no user role"))?,
+        roles: grants::visible(state, caller, caller.actor()),
+        org: state.orgs.get(&org).map(|org| org.name.clone()),
+        token,
+        expires: token.and_then(|token| state.tokens.get(&token)?.expires),
+        cluster: read.http.core.cluster_id(),
+    })
+}

@@ -1,0 +1,146 @@
+//! Webhooks: create, list, rotate the key, test, delete.
+
+use holdfast_server_http::{FromPath as _, Caller, Http, PathParams, RawRequest, Read, Result, Versioned, Write, write};
+use holdfast_server_services::webhooks::Key;
+use axum::extract::State;
+use holdfast_api::{Code, DeliveryRow, DeliveryState, Page, Problem, Receipt, WebhookRequest, WebhookRow};
+use holdfast_domain::{Command, State as Decided, state::Webhook, webhooks::WebhookCommand};
+use holdfast_types::{Name, OrgId, WebhookId};
+use std::sync::Arc;
+
+
+/// `GET …/webhooks`
+pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<WebhookRow>> {
+    let all = read.state.webhooks.of(org);
+    Ok(read.page(all.map(|(id, webhook)| (webhook.name.to_string(), row(id, webhook)))))
+}
+
+fn row(id: WebhookId, webhook: &Webhook) -> WebhookRow {
+    WebhookRow {
+        id,
+        name: webhook.name.clone(),
+        url: webhook.url.to_string(),
+        events: webhook.kinds.iter().map(ToString::to_string).collect(),
+        below: webhook.below.clone(),
+        key: webhook.key,
+        waiting: webhook.waiting.len() as u64,
+        given_up: webhook.given_up.len() as u64,
+        forgotten: webhook.forgotten,
+        delivered: webhook.delivered,
+        last: webhook.last.map(|(_, at)| at),
+        suspended: webhook.suspended.as_ref().map(ToString::to_string),
+    }
+}
+
+/// `POST …/webhooks`. Only this response contains the key.
+pub(crate) async fn create(
+    State(http): State<Http>,
+    caller: Caller,
+    path: PathParams,
+    request: RawRequest,
+) -> Result<Versioned<Receipt>> {
+    with_key(&http, &caller, &request, async |state: Arc<Decided>| {
+        let org = OrgId::find(&state, &caller, &path)?;
+        let WebhookRequest { name, url, events, below } = request.json()?;
+        // The namespace must exist now; it may be deleted later.
+        if let Some(path) = below.as_ref().filter(|path| state.config.at(org, path).is_none()) {
+            let problem = Problem::new(Code::NotFound, format!("namespace {path} does not exist"));
+            let hint = "holdfast config namespaces lists the existing ones";
+            return Err(problem.with_path("below").with_hint(hint).into());
+        }
+        http.webhooks.check(&url).await.map_err(|why| {
+            let detail = format!("cannot send to the URL: {why}");
+            Problem::new(Code::InvalidRequest, detail).with_path("url")
+        })?;
+        let kinds = events.into_iter().map(Arc::from).collect();
+        let command = WebhookCommand::Create { org, name: name.clone(), url: url.into(), kinds, below };
+        Ok((command, (org, name)))
+    })
+    .await
+}
+
+/// `POST …/webhooks/{webhook}/key`. Only this response contains the new key.
+pub(crate) async fn change_key(
+    State(http): State<Http>,
+    caller: Caller,
+    path: PathParams,
+    request: RawRequest,
+) -> Result<Versioned<Receipt>> {
+    with_key(&http, &caller, &request, async |state: Arc<Decided>| {
+        let webhook = WebhookId::find(&state, &caller, &path)?;
+        let found = &state.webhooks.all[&webhook];
+        Ok((WebhookCommand::ChangeKey { webhook }, (found.org, found.name.clone())))
+    })
+    .await
+}
+
+/// Executes a command that gives a webhook a new key, and shows the key. `prepare` also returns the webhook's name.
+async fn with_key(
+    http: &Http,
+    caller: &Caller,
+    request: &RawRequest,
+    prepare: impl AsyncFnOnce(Arc<Decided>) -> Result<(WebhookCommand, (OrgId, Name))>,
+) -> Result<Versioned<Receipt>> {
+    let (submission, before) = write::open(http, caller, request)?;
+    if let Some(executed) = before {
+        return Ok(submission.receipt(http, executed, None).await);
+    }
+    let (command, name) = prepare(http.core.state()).await?;
+    // Fails now if the cluster's key is not available.
+    Key::of(&http.core, WebhookId::from_u128(0), 0).await.map_err(Problem::from)?;
+    let executed = submission.submit(http, Command::Webhook(command)).await?;
+    let _late = http.core.wait_for(executed.event).await;
+    let state = http.core.state();
+    let id = state.webhooks.names.get(&name).filter(|_| !executed.replayed);
+    let key = match id.and_then(|id| Some((*id, state.webhooks.all.get(id)?))) {
+        Some((id, webhook)) => Some(Key::of(&http.core, id, webhook.key).await.map_err(Problem::from)?),
+        None => None,
+    };
+    Ok(submission.receipt(http, executed, key.map(|key| key.reveal().to_owned())).await)
+}
+
+/// `POST …/webhooks/{webhook}/test`
+pub(crate) async fn test(_: Write, webhook: WebhookId) -> Result<Command> {
+    Ok(Command::Webhook(WebhookCommand::Test { webhook }))
+}
+
+/// `POST …/webhooks/{webhook}/retry`
+pub(crate) async fn retry(_: Write, webhook: WebhookId) -> Result<Command> {
+    Ok(Command::Webhook(WebhookCommand::Retry { webhook }))
+}
+
+/// `DELETE …/webhooks/{webhook}`
+pub(crate) async fn delete(_: Write, webhook: WebhookId) -> Result<Command> {
+    Ok(Command::Webhook(WebhookCommand::Delete { webhook }))
+}
+
+/// `GET …/webhooks/{webhook}/deliveries`: given up and waiting events, oldest first, and the last deliveries of this
+/// member.
+pub(crate) async fn deliveries(read: Read, id: WebhookId) -> Result<Page<DeliveryRow>> {
+    let webhook = &read.state.webhooks.all[&id];
+    let given_up = webhook.given_up.values().map(|gone| DeliveryRow {
+        event: gone.event,
+        state: DeliveryState::GivenUp,
+        tries: gone.tries,
+        at: None,
+        why: Some(gone.why.to_string()),
+    });
+    let waiting = webhook.waiting.iter().map(|event| DeliveryRow {
+        event: *event,
+        state: DeliveryState::Waiting,
+        tries: 0,
+        at: None,
+        why: None,
+    });
+    let sent = read.http.webhooks.recent(id).into_iter().map(|tried| DeliveryRow {
+        event: tried.event,
+        state: if tried.why.is_none() { DeliveryState::Arrived } else { DeliveryState::Failed },
+        tries: tried.tries,
+        at: Some(tried.at),
+        why: tried.why,
+    });
+    let mut rows: Vec<DeliveryRow> = given_up.chain(waiting).chain(sent).collect();
+    rows.sort_by_key(|row| (row.event, row.tries, row.state));
+    let key = |row: &DeliveryRow| format!("{:020} {:04} {:?}", row.event.get(), row.tries, row.state);
+    Ok(read.page(rows.into_iter().map(|row| (key(&row), row))))
+}

@@ -1,0 +1,72 @@
+//! Records the addresses of nodes and servers in the log, while this member leads. Nodes name theirs in their leases,
+//! and members are asked.
+
+use super::{Cluster, PEER_HEALTH_REPORT_TIMEOUT, rpc_messages::{RpcRequest, RpcResponse}};
+use holdfast_server_core::Core;
+use crate::{announcement_limit::Announcements, peer::host_of};
+use holdfast_domain::{Actor, ClusterCommand, Command, hosts::{self, Host}};
+use holdfast_log::cluster::Member;
+use holdfast_types::NodeId;
+use std::{collections::{BTreeMap, BTreeSet}, net::IpAddr, time::Duration};
+use tokio_util::sync::CancellationToken;
+
+/// Interval between checks. A new address is open to instances for about this long.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// The id under which the addresses of the log's database are recorded. No node has it.
+const DATABASE: NodeId = NodeId::from_u128(0);
+
+impl Cluster {
+    /// Keeps the recorded addresses up to date until shutdown.
+    pub async fn keep_addresses(self, core: Core, shutdown: CancellationToken) {
+        // Each change is a new plan for every agent.
+        let rate_limit = Announcements::default();
+        while shutdown.run_until_cancelled(tokio::time::sleep(INTERVAL)).await.is_some() {
+            if core.leads() && !core.state().nodes.is_empty() {
+                shutdown.run_until_cancelled(self.record_addresses(&core, &rate_limit)).await;
+            }
+        }
+    }
+
+    async fn record_addresses(&self, core: &Core, rate_limit: &Announcements) {
+        let mut members = self.log().status().members;
+        members.insert(self.node_id(), self.settings().member());
+        let requests =
+            members.iter().map(|(id, member)| async move { (*id, self.addresses_of(*id, member).await) });
+        let mut servers: BTreeMap<NodeId, Host> =
+            futures_util::future::join_all(requests).await.into_iter().collect();
+        if let Some(database) = self.log().database() {
+            servers.insert(DATABASE, Host { public: database.addresses, ..Host::default() });
+        }
+        let state = core.state();
+        let now = core.heartbeat_time();
+        let mut changed =
+            core.heartbeats().with_leases(|leases| hosts::changes(&state, leases, &servers, now));
+        // A log that has not adopted a node does not write for it.
+        changed.retain(|(id, _)| {
+            rate_limit.allows(*id, core.steady()) && core.foreign_plan_error(*id).is_none()
+        });
+        changed.truncate(hosts::CHANGES_MAX);
+        if changed.is_empty() {
+            return;
+        }
+        let command = Command::Cluster(ClusterCommand::RecordAddresses { hosts: changed.clone() });
+        match core.submit(command, Actor::System, None).await.failure() {
+            None => changed.iter().for_each(|(id, _)| rate_limit.count(*id, core.steady())),
+            Some(why) => tracing::debug!(why, "the addresses of hosts are not recorded yet"),
+        }
+    }
+
+    /// The addresses of a member: those of its interfaces if it answers, and those that it is configured with.
+    async fn addresses_of(&self, id: NodeId, member: &Member) -> Host {
+        let own = if id == self.node_id() {
+            holdfast_rt::host_addresses()
+        } else {
+            match self.call(id, member, &RpcRequest::Addresses, PEER_HEALTH_REPORT_TIMEOUT.into()).await {
+                Ok(RpcResponse::Addresses(addresses)) => addresses,
+                Ok(_) | Err(_) => BTreeSet::new(),
+            }
+        };
+        let configured = [&member.api, &member.peer].map(|address| host_of(address).parse::<IpAddr>());
+        Host { own, public: configured.into_iter().flatten().collect(), ..Host::default() }
+    }
+}

@@ -1,0 +1,190 @@
+//! Opens the log of a member and its connections to others.
+
+use super::{Cluster, MemberState, repair::{RepairProgress, DamagedMember, is_alone}};
+use crate::{settings::{Settings, SettingsError}, peer::{Authority, CaError, Contacts, Identity, PeerTransport}};
+use holdfast_log::{cluster::{ClusterLog, NotRepaired, OpenClusterError, postgres::CopyError}, wal::{OpenError as OpenLogError, Recovered, Wal}};
+use holdfast_rt::{Clock, Disk, OsRandom, Random, RealDisk, SystemClock, ThreadSpawner};
+use holdfast_types::NodeId;
+use parking_lot::Mutex;
+use std::{path::Path, sync::{Arc, OnceLock}};
+use tokio::runtime::Handle;
+use tokio_util::task::TaskTracker;
+
+/// Why a member cannot be opened.
+#[derive(Debug, thiserror::Error)]
+pub enum OpenError {
+    /// The settings are invalid.
+    #[error(transparent)]
+    Settings(#[from] SettingsError),
+    /// The log cannot be opened.
+    #[error(transparent)]
+    Log(#[from] OpenClusterError),
+    /// There is no usable certificate.
+    #[error(transparent)]
+    Certificate(#[from] CaError),
+    /// A join was started and not finished.
+    #[error("this directory has an unfinished cluster join: run the same `holdfast cluster join` again")]
+    Joining,
+    /// The log is damaged and could not be repaired.
+    #[error(transparent)]
+    Repair(#[from] NotRepaired),
+    /// The log cannot be copied to or from its database.
+    #[error(transparent)]
+    Copy(#[from] CopyError),
+    /// The log is on PostgreSQL, and this member's copy is gone.
+    #[error(
+        "this server's copy of the log is missing. Empty the directory and join the cluster again; if no server has a \
+         copy any more, run: holdfast cluster recover --data-dir DIR --log URL"
+    )]
+    NoCopy,
+    /// Stopped during a repair. The next start continues it.
+    #[error("stopped during a repair of the log")]
+    Stopped,
+}
+
+impl OpenError {
+    /// The error of the log itself, if that is the cause.
+    pub fn open_error(&self) -> Option<&holdfast_log::wal::OpenError> {
+        match self {
+            Self::Log(error) => error.open_error(),
+            Self::Copy(CopyError::Log(error)) => Some(error),
+            _ => None,
+        }
+    }
+}
+
+impl Cluster {
+    /// Opens the member in this directory; an empty one becomes the first member of a new cluster. Connections to
+    /// others use `runtime`. Blocks.
+    ///
+    /// A damaged log is first repaired from other members if `repairing` is set; that can take long.
+    ///
+    /// # Errors
+    /// The source of each error says what to do. Nothing is changed except by recovery.
+    pub fn open(
+        data_dir: &Path,
+        runtime: Handle,
+        repairing: Option<&RepairProgress>,
+    ) -> Result<Self, OpenError> {
+        Self::open_as(data_dir, runtime, Settings::load(data_dir)?, repairing)
+    }
+
+    /// Opens the member with these settings instead of the stored ones.
+    pub fn open_as(
+        data_dir: &Path,
+        runtime: Handle,
+        settings: Option<Settings>,
+        repairing: Option<&RepairProgress>,
+    ) -> Result<Self, OpenError> {
+        let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+        let dir = data_dir.join("log");
+        let clock: Arc<dyn Clock> = Arc::new(SystemClock);
+        let (name, node) = match holdfast_log::wal::owner(&*disk, &dir) {
+            Ok(Some(owner)) => owner,
+            Ok(None) if settings.as_ref().is_some_and(|settings| settings.joined) => {
+                return Err(OpenError::Joining);
+            }
+            Ok(None) if settings.as_ref().is_some_and(|settings| settings.postgres.is_some()) => {
+                return Err(OpenError::NoCopy);
+            }
+            Ok(None) => create_cluster(&disk, &dir, &*clock)?,
+            Err(error) => return Err(OpenClusterError::from(error).into()),
+        };
+        let settings = settings.unwrap_or_default();
+        let identity = identity(data_dir, &name, node, &settings, &*clock)?;
+        let tls = identity.tls()?.in_mode(settings.mode());
+        let transport = PeerTransport::new(tls.clone(), runtime.clone(), Arc::clone(&clock));
+        let options = settings.options();
+        // After a failed write memory may not match the disk. The process aborts without destructors, and the next
+        // start reads what is on the disk.
+        let open = || {
+            let fatal = Box::new(|error: &holdfast_rt::DiskError| {
+                tracing::error!(%error, "the log's disk failed; this process stops now");
+                std::process::abort();
+            });
+            let disk = Arc::clone(&disk);
+            let reason = Arc::new(transport.clone());
+            ClusterLog::open(disk, &dir, options.clone(), &ThreadSpawner, reason, fatal)
+        };
+        let opened = match (open(), repairing) {
+            (Err(error), Some(repairing)) if error.is_damage() => {
+                let disk = &disk;
+                let dir = &*dir;
+                let settings = &settings;
+                let options = &options.wal;
+                let clock = &clock;
+                let transport = &transport;
+                let damaged = DamagedMember { disk, dir, node, settings, options, tls, clock, transport };
+                match runtime.block_on(damaged.repair(repairing)) {
+                    Ok(()) => open(),
+                    Err(alone) if is_alone(&alone) => Err(error),
+                    Err(other) => return Err(other),
+                }
+            }
+            (opened, _) => opened,
+        };
+        let (log, recovered) = opened?;
+        log_recovery(&recovered);
+        Ok(Self(Arc::new(MemberState {
+            log,
+            name,
+            settings: tokio::sync::watch::Sender::new(Arc::new(settings)),
+            local: OnceLock::new(),
+            identity,
+            data_dir: data_dir.to_owned(),
+            transport,
+            contacts: Contacts::new(clock),
+            services: OnceLock::new(),
+            forwarded: TaskTracker::new(),
+            moved_members: Mutex::default(),
+            api_addresses: Mutex::default(),
+        })))
+    }
+}
+
+fn log_recovery(recovered: &Recovered) {
+    if let Some(dropped) = &recovered.dropped {
+        tracing::warn!(
+            ?dropped,
+            "truncated a torn write at the end of the log after a crash; nothing acknowledged is lost"
+        );
+    }
+    tracing::info!(head = %recovered.head.event, segments = recovered.segments, "the log is open");
+}
+
+/// Creates the log of the first member of a new cluster.
+pub(super) fn create_cluster(
+    disk: &Arc<dyn Disk>,
+    dir: &Path,
+    clock: &dyn Clock,
+) -> Result<(String, NodeId), OpenClusterError> {
+    let name = format!("{:032x}", OsRandom.u128());
+    let node = NodeId::from_parts(clock.now(), OsRandom.u128());
+    Wal::create(disk, dir, &name, node).map_err(OpenLogError::from)?;
+    Ok((name, node))
+}
+
+/// Loads the member's certificate. The founder issues its own; others got it when they joined.
+fn identity(
+    data_dir: &Path,
+    name: &str,
+    node: NodeId,
+    settings: &Settings,
+    clock: &dyn Clock,
+) -> Result<Identity, CaError> {
+    if let Some(identity) = Identity::load(data_dir, name, node)? {
+        return Ok(identity);
+    }
+    let authority = match Authority::load(data_dir, name) {
+        // Certificates of an earlier CA are not accepted any more.
+        Err(CaError::Missing { .. }) if !settings.joined => {
+            let authority = Authority::make(name, clock.now())?;
+            authority.save(data_dir)?;
+            authority
+        }
+        authority => authority?,
+    };
+    let identity = authority.issue(node, clock.now())?;
+    identity.save(data_dir)?;
+    Ok(identity)
+}

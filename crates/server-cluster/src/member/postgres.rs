@@ -1,0 +1,96 @@
+//! The log on PostgreSQL: choosing a database for a data directory, moving to it and back, and its status.
+
+use super::{Cluster, open_log::{OpenError, create_cluster}};
+use crate::settings::Settings;
+use holdfast_api::{DatabaseRow, Durability};
+use holdfast_log::{Head, cluster::postgres::{self, CopyError, Standby, Target}, wal};
+use holdfast_rt::{Disk, RealDisk, SystemClock};
+use std::{io, path::Path, sync::Arc};
+
+/// Makes a data directory use the database in `settings`, if they name one: as the first member of a new cluster, or
+/// as a member whose database has a new URL or password. Its server must be stopped.
+///
+/// # Errors
+/// The database cannot be used or has another log, or the directory has an embedded log. Nothing is changed then.
+pub async fn use_database(data_dir: &Path, settings: &Settings) -> Result<(), OpenError> {
+    let Some(target) = &settings.postgres else { return Ok(()) };
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    let dir = data_dir.join("log");
+    let cluster = wal::owner(&*disk, &dir).map_err(CopyError::from)?.map(|(cluster, _)| cluster);
+    let refused = |why: String| Err(CopyError::Refused(why).into());
+    if let Some(stored) = Settings::load(data_dir)?.and_then(|stored| stored.postgres) {
+        let cluster = cluster.ok_or(OpenError::NoCopy)?;
+        // A server starts also while its database is down.
+        if identity(&stored) != identity(target) {
+            postgres::check(target, Some(&cluster), false).await.map_err(CopyError::from)?;
+        }
+        let _no_server_runs = wal::lock(&*disk, &dir).map_err(CopyError::from)?;
+        return Ok(settings.save(data_dir)?);
+    }
+    if cluster.is_some()
+        && (settings.joined || wal::position(&disk, &dir).map_err(CopyError::from)?.tail.event.get() > 0)
+    {
+        return refused(
+            "this server has an embedded log. Leave out --log, or stop all servers and move it: holdfast log \
+             copy --to URL".into(),
+        );
+    }
+    match postgres::check(target, None, true).await.map_err(CopyError::from)? {
+        Some(other) if Some(&other.cluster) != cluster.as_ref() => {
+            return refused(format!(
+                "the database holds the log of cluster {}. Use another database, add this server with `holdfast \
+                 cluster join`, or, if all servers of that cluster are gone, `holdfast cluster recover --log URL`",
+                other.cluster
+            ));
+        }
+        _ if cluster.is_none() => drop(create_cluster(&disk, &dir, &SystemClock)?),
+        _ => {}
+    }
+    let switch = || settings.save(data_dir).map_err(io::Error::other);
+    Ok(postgres::copy_to(&dir, settings.member(), None, target, switch).await.map(drop)?)
+}
+
+fn identity(target: &Target) -> (&str, Option<String>) {
+    (target.url(), target.read_password().ok().flatten())
+}
+
+/// Moves the log of a stopped member to a database or, with none, back to the embedded log. Returns the end of its log,
+/// and the members that must still be moved before any can write to the database.
+///
+/// # Errors
+/// See [`CopyError`]; the same call can be repeated.
+pub async fn copy_log(data_dir: &Path, to: Option<Target>) -> Result<(Head, Vec<String>), OpenError> {
+    let before = Settings::load(data_dir)?.unwrap_or_default();
+    let dir = data_dir.join("log");
+    let after = Settings { postgres: to, ..before.clone() };
+    let switch = || after.save(data_dir).map_err(io::Error::other);
+    Ok(match (&before.postgres, &after.postgres) {
+        (from, Some(to)) => postgres::copy_to(&dir, after.member(), from.as_ref(), to, switch).await?,
+        (Some(from), None) => (postgres::copy_from(&dir, from, switch).await?, Vec::new()),
+        (None, None) => {
+            let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+            (wal::position(&disk, &dir).map_err(CopyError::from)?.committed, Vec::new())
+        }
+    })
+}
+
+impl Cluster {
+    /// The database as this member sees it; none for the embedded log.
+    pub fn database(&self) -> Option<DatabaseRow> {
+        let status = self.log().database()?;
+        let durability = match status.target.standby {
+            _ if status.has_synchronous_standby() => Durability::Synchronous,
+            Standby::Provider => Durability::Provider,
+            Standby::None => Durability::NoStandby,
+            Standby::Synchronous if status.standbys.is_none() => Durability::Unknown,
+            Standby::Synchronous => Durability::Unprotected,
+        };
+        let error = status.error.map(|error| error.to_string());
+        Some(DatabaseRow { url: status.target.to_string(), durability, error })
+    }
+
+    /// Why this member cannot use its database.
+    pub fn database_error(&self) -> Option<String> {
+        self.database()?.error
+    }
+}

@@ -1,0 +1,283 @@
+//! Handles requests of other members.
+
+use super::{Cluster, rpc_messages::{Forwarded, HttpRequest, HttpResponse, RpcRequest, RpcResponse}, LEADER_TRANSFER_TIMEOUT};
+use crate::peer::{PEER_MESSAGE, PEER_JOIN_TIMEOUT, AdmissionError, JoinRefusal, Membership, RequestHandler};
+use holdfast_server_storage::audit::JournalRequest;
+use holdfast_server_core::{Core, RebuildResult};
+use axum::{body::{Body, to_bytes}, http::{HeaderName, HeaderValue, Method, Request}, response::Response};
+use bytes::Bytes;
+use futures_util::{FutureExt, future::BoxFuture};
+use holdfast_api::VIEW_VERIFY_TIMEOUT;
+use holdfast_log::cluster::TransportError;
+use holdfast_types::NodeId;
+use std::time::Duration;
+use tower::ServiceExt;
+
+impl RequestHandler for Cluster {
+    fn receive(&self, message: Bytes) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+        let cluster = self.clone();
+        async move {
+            if !RpcRequest::is(&message) {
+                return cluster.log().receive(message).await;
+            }
+            let rpc = RpcRequest::read(&message).map_err(TransportError::Refused)?;
+            cluster.answer(rpc).await.map(|reply| reply.write()).map_err(TransportError::Refused)
+        }
+        .boxed()
+    }
+
+    fn sender(&self, message: &Bytes) -> Option<NodeId> {
+        if !RpcRequest::is(message) {
+            return RequestHandler::sender(self.log(), message);
+        }
+        match RpcRequest::read(message) {
+            Ok(RpcRequest::Moved { node, .. }) => Some(node),
+            _ => None,
+        }
+    }
+
+    fn on_connect(&self, member: NodeId) {
+        self.transport().peer_connected(member);
+    }
+
+    fn membership(&self) -> Membership {
+        RequestHandler::membership(self.log())
+    }
+
+    fn admit(&self, join: Bytes) -> BoxFuture<'static, Result<Bytes, AdmissionError>> {
+        let cluster = self.clone();
+        async move { cluster.forward_join(join).await }.boxed()
+    }
+}
+
+impl Cluster {
+    async fn answer(&self, rpc: RpcRequest) -> Result<RpcResponse, String> {
+        match rpc {
+            RpcRequest::Http(rpc) => self.answer_http(rpc).await,
+            RpcRequest::Report => Ok(RpcResponse::Report(Box::new(self.report()))),
+            RpcRequest::Addresses => Ok(RpcResponse::Addresses(holdfast_rt::host_addresses())),
+            RpcRequest::ApiAddresses => {
+                let own = self.0.api_addresses.lock().get(&self.node_id()).cloned();
+                Ok(RpcResponse::ApiAddresses(own.unwrap_or_default()))
+            }
+            RpcRequest::Admit(join) => match self.admit(&join).await {
+                Ok(admission) => Ok(RpcResponse::Admitted(admission)),
+                Err(AdmissionError::Refused(why)) => Ok(RpcResponse::NotAdmitted(why)),
+                Err(AdmissionError::Unclear(why)) => Ok(RpcResponse::Unclear(why)),
+            },
+            RpcRequest::Moved { node, member } | RpcRequest::HasMoved { node, member } => {
+                self.record_address(node, member);
+                Ok(RpcResponse::Noted)
+            }
+            RpcRequest::Repair(question) => self.answer_repair(question).await.map(RpcResponse::Repair),
+            RpcRequest::Journal(rpc) => self.answer_journal(rpc).await.map(RpcResponse::Journal),
+            RpcRequest::HandOver { to, why } => {
+                match self.log().hand_over(to, &why, LEADER_TRANSFER_TIMEOUT.into()).await {
+                    Ok(handed) => {
+                        Ok(RpcResponse::HandedOver { epoch: handed.epoch, gap_ms: in_ms(handed.gap) })
+                    }
+                    Err(error) if error.is_unknown() => Ok(RpcResponse::Unclear(error.to_string())),
+                    Err(error) => Err(error.to_string()),
+                }
+            }
+            RpcRequest::Images(request) => {
+                let images =
+                    self.pushed_images(self.services()?.images.clone());
+                images.answer(request).await.map(RpcResponse::Images)
+            }
+            RpcRequest::Graphs(request) => {
+                self.services()?.graphs.answer(request).await.map(RpcResponse::Graphs)
+            }
+            RpcRequest::VerifyViews => {
+                let core = &self.services()?.core;
+                core.verify_views(VIEW_VERIFY_TIMEOUT).await.map(RpcResponse::Views)
+            }
+        }
+    }
+
+    /// Has every member verify its views, including this one. Returns each member's name and result.
+    pub async fn verify_views(
+        &self,
+        core: &Core,
+    ) -> Vec<(String, Result<Vec<RebuildResult>, String>)> {
+        let mut members = self.log().status().members;
+        members.entry(self.node_id()).or_insert_with(|| self.settings().member());
+        let requests = members.into_iter().map(|(node, member)| async move {
+            let result = if node == self.node_id() {
+                core.verify_views(VIEW_VERIFY_TIMEOUT).await
+            } else {
+                match self.call(node, &member, &RpcRequest::VerifyViews, VIEW_VERIFY_TIMEOUT.into()).await {
+                    Ok(RpcResponse::Views(results)) => Ok(results),
+                    Ok(other) => Err(other.unexpected().to_string()),
+                    Err(error) => Err(error.to_string()),
+                }
+            };
+            (if member.name.is_empty() { node.to_string() } else { member.name }, result)
+        });
+        futures_util::future::join_all(requests).await
+    }
+
+
+
+    /// Admits a member if this one leads, and asks the leader otherwise.
+    async fn forward_join(&self, join: Bytes) -> Result<Bytes, AdmissionError> {
+        if holdfast_log::Log::authority(self.log()).borrow().is_some() {
+            return self.admit(&join).await.map(Bytes::from);
+        }
+        let Some(leader) = self.leader() else {
+            return Err(AdmissionError::Refused(JoinRefusal::NoLeader));
+        };
+        let rpc = RpcRequest::Admit(join.to_vec());
+        match self.call(leader.node, &leader.member, &rpc, PEER_JOIN_TIMEOUT.into()).await {
+            Ok(RpcResponse::Admitted(admission)) => Ok(admission.into()),
+            Ok(RpcResponse::NotAdmitted(why)) => Err(AdmissionError::Refused(why)),
+            Ok(RpcResponse::Unclear(why)) => Err(AdmissionError::Unclear(why)),
+            Ok(other) => {
+                let why = format!("unexpected response from member {}: {}", leader.node, other.kind());
+                Err(AdmissionError::Unclear(why))
+            }
+            Err(TransportError::Refused(detail)) => {
+                Err(AdmissionError::Refused(JoinRefusal::Other { detail }))
+            }
+            Err(error @ TransportError::Unreachable(_)) => {
+                let detail = format!("the leader, {}, {error}", leader.node);
+                Err(AdmissionError::Refused(JoinRefusal::Unavailable { detail }))
+            }
+            Err(error @ TransportError::Lost(_)) => {
+                Err(AdmissionError::Unclear(format!("the leader, {}, {error}", leader.node)))
+            }
+        }
+    }
+
+    async fn answer_journal(&self, rpc: JournalRequest) -> Result<Vec<u8>, String> {
+        if let Some(hanging) = self.disk_warning() {
+            return Err(hanging);
+        }
+        let audit = self.services()?.audit.clone();
+        let reply = tokio::task::spawn_blocking(move || audit.answer(rpc)).await;
+        let reply = reply.map_err(|error| error.to_string())?;
+        serde_json::to_vec(&reply).map_err(|error| error.to_string())
+    }
+
+    async fn answer_http(&self, rpc: HttpRequest) -> Result<RpcResponse, String> {
+        let _in_flight = self.0.forwarded.token();
+        if self.0.forwarded.is_closed() {
+            return Err("this member is shutting down".to_owned());
+        }
+        let router = self.services()?.router.clone();
+        let mut request = Request::builder().method(rpc.method.as_str()).uri(rpc.uri.as_str());
+        for (name, value) in &rpc.headers {
+            let name = HeaderName::from_bytes(name.as_bytes()).map_err(|error| error.to_string())?;
+            request =
+                request.header(name, HeaderValue::from_bytes(value).map_err(|error| error.to_string())?);
+        }
+        let request = request.extension(Forwarded { by: rpc.by }).body(Body::from(rpc.body));
+        let request = request.map_err(|error| error.to_string())?;
+        // From here on the request may have been executed; a read has no effects.
+        let reads = request.method() == Method::GET;
+        let response = match router.oneshot(request).await {
+            Ok(response) => response,
+            Err(never) => match never {},
+        };
+        convert_response(response, reads).await
+    }
+}
+
+fn in_ms(span: Duration) -> u64 {
+    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Converts a response. One that cannot be sent back was executed nevertheless.
+async fn convert_response(response: Response, reads: bool) -> Result<RpcResponse, String> {
+    let (parts, body) = response.into_parts();
+    // Streams are never forwarded, so a body without an end is a bug.
+    let body = tokio::time::timeout(BODY_WAIT, to_bytes(body, PEER_MESSAGE / 2)).await;
+    let body = match body {
+        Ok(Ok(body)) => body,
+        Ok(Err(error)) if reads => return Err(format!("the response cannot be forwarded: {error}")),
+        Ok(Err(error)) => {
+            return Ok(RpcResponse::Unclear(format!("its response cannot be forwarded: {error}")));
+        }
+        Err(_) => return Ok(RpcResponse::Unclear("the response body did not end".to_owned())),
+    };
+    let headers = parts.headers.iter();
+    Ok(RpcResponse::Http(HttpResponse {
+        status: parts.status.as_u16(),
+        headers: headers.map(|(name, value)| (name.to_string(), value.as_bytes().to_vec())).collect(),
+        body,
+    }))
+}
+
+/// Maximum time for reading a response body, which is in memory.
+const BODY_WAIT: Duration = Duration::from_secs(10);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_server_storage::audit::Audit;
+    use crate::member::Services;
+    use axum::{Router, routing::get};
+    use holdfast_log::MemoryLog;
+    use holdfast_rt::{OsRandom, SystemClock};
+    use std::sync::Arc;
+    use tokio::{runtime::Handle, sync::Notify};
+
+    #[tokio::test]
+    async fn shutdown_drains_in_flight_requests_and_rejects_new_ones() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().to_owned();
+        let runtime = Handle::current();
+        let opened = tokio::task::spawn_blocking(move || Cluster::open(&path, runtime, None)).await;
+        let cluster = opened.expect("no panic").expect("a new cluster");
+        let (core, _never_run) =
+            Core::open(Arc::new(MemoryLog::new()), Arc::new(SystemClock), Arc::new(OsRandom)).expect("a log");
+        let started = Arc::new(Notify::new());
+        let go = Arc::new(Notify::new());
+        let reply = started.clone();
+        let wait = go.clone();
+        let slow = move || async move {
+            reply.notify_one();
+            wait.notified().await;
+            "done"
+        };
+        let router = Router::new().route("/", get(slow));
+        let images = holdfast_server_storage::images::Store::open(dir.path().join("registry"));
+        let audit = Audit::default();
+        let graphs = holdfast_server_storage::graphs::Graphs::default();
+        cluster.start_services(Services { core, router, audit, backups: None, images, graphs });
+        let send = || {
+            let method = "GET".to_owned();
+            let uri = "/".to_owned();
+            let by = NodeId::from_u128(7);
+            let request = HttpRequest { method, uri, headers: Vec::new(), body: Bytes::new(), by };
+            let cluster = cluster.clone();
+            async move { cluster.answer_http(request).await }
+        };
+        let in_flight = tokio::spawn(send());
+        started.notified().await;
+        let stopping = cluster.clone();
+        let stopping = tokio::spawn(async move { stopping.stop_services().await });
+        while !cluster.0.forwarded.is_closed() {
+            tokio::task::yield_now().await;
+        }
+        let refused = send().await;
+        assert!(refused.is_err_and(|why| why.contains("shutting down")));
+        assert!(!stopping.is_finished(), "it waits for what is under way");
+        go.notify_one();
+        let answered = in_flight.await.expect("no panic");
+        assert!(matches!(answered, Ok(RpcResponse::Http(HttpResponse { status: 200, .. }))), "{answered:?}");
+        stopping.await.expect("it ends");
+        tokio::task::spawn_blocking(move || cluster.log().close()).await.expect("it closes");
+    }
+
+    #[tokio::test]
+    async fn undeliverable_result_is_in_doubt_unless_read_only() {
+        let small = convert_response(Response::new(Body::from("done")), false).await;
+        assert!(matches!(small, Ok(RpcResponse::Http(HttpResponse { status: 200, .. }))), "{small:?}");
+        let large = || Response::new(Body::from(vec![b'x'; PEER_MESSAGE / 2 + 1]));
+        let write = convert_response(large(), false).await;
+        assert!(matches!(write, Ok(RpcResponse::Unclear(_))), "{write:?}");
+        let read = convert_response(large(), true).await;
+        assert!(read.is_err_and(|why| why.contains("cannot be forwarded")));
+    }
+}

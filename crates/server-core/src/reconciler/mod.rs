@@ -1,0 +1,487 @@
+//! The reconcilers: loops that compare declared with actual state and submit what is missing.
+//!
+//! They keep no state of their own. Each pass reads the durable state and the heartbeats, asks a pure planner what is
+//! missing, submits that to the sequencer, and waits for the answers, so nothing is submitted twice. Events wake
+//! them, and a timer does too. Planners run under a [`Watchdog`].
+
+mod alerts;
+mod watchdog;
+
+use crate::{command_result::Answer, writer::Core, sequencer::Proposal};
+use alerts::Pending;
+use watchdog::{Watchdog, PLANNER_TIMEOUT};
+use futures_util::future::join_all;
+use holdfast_domain::{Actor, Alert, Command, InstanceCommand, State, certificates::{CertificateCommand, needs_cleanup}, plan::{self, Observed, Step}, previews::Countdown, state::RouteState};
+use holdfast_rt::Failpoint;
+use holdfast_types::{ChangeId, EnvId, EventId, Timestamp};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use tokio::{sync::watch, task::JoinSet, time::{Interval, MissedTickBehavior}};
+use tokio_util::sync::CancellationToken;
+
+/// Maximum time between two passes of the rollout reconciler.
+const TICK: Duration = Duration::from_millis(500);
+/// Interval of the other periodic reconcilers.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum sleep of the publishing reconciler while a change is scheduled: the machine may be suspended, or its clock
+/// may be set.
+const MAX_SLEEP: Duration = Duration::from_secs(10);
+/// Retry interval when the log did not accept a due change.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// Result of the last pass over one environment; decides whether to look again.
+#[derive(Clone, Copy, Debug)]
+struct LastPass {
+    /// The last change of the environment that the pass saw.
+    at: EventId,
+    /// The last change of any node: draining or disabling one affects idle environments too.
+    nodes: EventId,
+    /// When to look again without a new event.
+    wake: Option<Timestamp>,
+    /// Something in progress depends on heartbeats.
+    in_progress: bool,
+}
+
+/// The cursor of the rollout reconciler. A planner that hangs or panics does not move it.
+#[derive(Debug, Default)]
+struct Cursor {
+    passes: BTreeMap<EnvId, LastPass>,
+    /// Environments whose planner has failed. Each has a backoff of its own, so that the others go on.
+    failing: BTreeMap<EnvId, Watchdog>,
+}
+
+/// Starts all reconcilers; they end when `shutdown` is cancelled.
+pub fn spawn_all(parts: &mut JoinSet<()>, core: &Core, shutdown: &CancellationToken) {
+    parts.spawn(rollout(core.clone(), shutdown.clone()));
+    parts.spawn(liveness(core.clone(), shutdown.clone()));
+    let reports = core.clone();
+    let links = Pending::default();
+    let drains = Pending::default();
+    parts.spawn(run_periodically("alerts", core.clone(), shutdown.clone(), move |state, now| {
+        let observed = &reports.heartbeats().snapshot();
+        let down = alerts::links_down(reports.heartbeats(), state, observed, now);
+        let stuck = alerts::stuck_drains(state, observed, now);
+        let steps = [
+            links.alert(state, observed, now, Alert::Partition, down),
+            drains.alert(state, observed, now, Alert::DrainStuck, stuck),
+        ];
+        steps.into_iter().flatten().collect()
+    }));
+    parts.spawn(run_periodically("requests", core.clone(), shutdown.clone(), plan::garbage));
+    parts.spawn(run_periodically("certificates", core.clone(), shutdown.clone(), |state, now| {
+        let command = Command::Certificate(CertificateCommand::Tidy);
+        let why = "time has passed".to_owned();
+        needs_cleanup(state, now).then_some(Step { command, cause: state.head, why }).into_iter().collect()
+    }));
+    let clock = core.clone();
+    let countdown = parking_lot::Mutex::new(Countdown::default());
+    let expiry = move |state: &State, now| countdown.lock().steps(state, now, clock.steady());
+    parts.spawn(run_periodically("previews", core.clone(), shutdown.clone(), expiry));
+    let observed = core.clone();
+    let staging = move |state: &State, now| {
+        observed.heartbeats().clients().with_recent(now, |fleet| plan::staging(state, fleet, now))
+    };
+    parts.spawn(run_periodically("staged releases", core.clone(), shutdown.clone(), staging));
+    parts.spawn(publish_scheduled(core.clone(), shutdown.clone()));
+}
+
+/// Moves every environment towards its declared state.
+async fn rollout(core: Core, shutdown: CancellationToken) {
+    let mut changes = core.relevant_changes();
+    let mut heartbeats = core.heartbeats().changed();
+    let mut cursor = Cursor::default();
+    let mut tick = timer(TICK);
+    let mut has_heartbeats = true;
+    let mut before = core.state();
+    while wait_for_leadership(&core, &shutdown).await {
+        let state = core.state();
+        if state.is_set_back_from(&before) {
+            // Their wake times were computed from a clock that was ahead.
+            cursor.passes.clear();
+        }
+        // Configuration writes do not concern this reconciler.
+        let is_moved = !state.envs.ptr_eq(&before.envs) || !state.nodes.ptr_eq(&before.nodes);
+        if has_heartbeats || is_moved {
+            // An answer may only come after the writer has stopped; nothing is lost then.
+            let pass = reconcile(&core, &state, &mut cursor, has_heartbeats);
+            if shutdown.run_until_cancelled(pass).await.is_none() {
+                return;
+            }
+        }
+        before = state;
+        has_heartbeats = tokio::select! {
+            woken = next_wake(&mut changes, &mut heartbeats, &mut tick) => match woken {
+                Some(woken) => woken == Wake::Heartbeat,
+                None => return,
+            },
+            () = shutdown.cancelled() => return,
+        };
+    }
+}
+
+/// Plans every due environment and submits the missing steps.
+async fn reconcile(core: &Core, state: &Arc<State>, cursor: &mut Cursor, has_heartbeats: bool) {
+    let Cursor { passes, failing } = cursor;
+    // Heartbeats are copied for the first environment that is due; at rest none is.
+    let mut observed = None;
+    let now = core.heartbeat_time();
+    failing.retain(|id, _| state.envs.contains_key(id));
+    let nodes = state.nodes.values().map(|node| node.changed).max().unwrap_or(EventId::ZERO);
+    // Drops deleted environments.
+    passes.retain(|id, _| state.envs.contains_key(id));
+    let mut round = plan::Round::default();
+    for (id, env) in &state.envs {
+        let due = passes.get(id).is_none_or(|last| {
+            last.at < env.changed
+                || last.nodes != nodes
+                || last.wake.is_some_and(|wake| wake <= now)
+                || (has_heartbeats && last.in_progress)
+        });
+        if !due && !failing.contains_key(id) {
+            continue;
+        }
+        let mut watchdog = failing.remove(id).unwrap_or_default();
+        let observed = observed.get_or_insert_with(|| Arc::new(core.heartbeats().snapshot()));
+        let id = *id;
+        let seen = Arc::clone(state);
+        let heard = Arc::clone(observed);
+        // A planner that fails takes the round with it, and the next environment begins a new one.
+        let mut moved_round = std::mem::take(&mut round);
+        let planner = move || (plan_environment(&mut moved_round, &seen, id, &heard, now), moved_round);
+        let planned = watchdog.run(core, || state.env_label(id), planner).await;
+        if !watchdog.is_idle() {
+            failing.insert(id, watchdog);
+        }
+        if let Some(((steps, wake, in_progress), returned)) = planned {
+            round = returned;
+            passes.insert(id, LastPass { at: env.changed, nodes, wake, in_progress });
+            propose(core, steps).await;
+        } else if core.now() >= now.plus(PLANNER_TIMEOUT) {
+            // The heartbeats of this pass are too old for the other environments.
+            return;
+        }
+    }
+}
+
+/// The missing steps of an environment, when to look again, and whether heartbeats matter until then.
+fn plan_environment(
+    round: &mut plan::Round,
+    state: &State,
+    id: EnvId,
+    observed: &Observed,
+    now: Timestamp,
+) -> (Vec<Step>, Option<Timestamp>, bool) {
+    let steps = round.rollout(state, id, observed, now);
+    if steps.iter().any(|step| {
+        matches!(
+            step.command,
+            Command::Instance(InstanceCommand::Allocate { .. } | InstanceCommand::AllocateReplica { .. })
+        )
+    }) {
+        Failpoint::PlacementPlanned.reached();
+    }
+    let in_progress = !steps.is_empty() || is_in_progress(state, id);
+    (steps, round.next_wake(state, id, observed, now), in_progress)
+}
+
+/// Records which nodes are offline, as soon as their leases end, and raises and clears alerts.
+async fn liveness(core: Core, shutdown: CancellationToken) {
+    let mut watchdog = Watchdog::default();
+    let mut term = None;
+    while wait_for_leadership(&core, &shutdown).await {
+        let authority = *core.authority().borrow();
+        // The writer may not have forgotten the leases of an earlier term yet.
+        if std::mem::replace(&mut term, authority) != authority {
+            core.heartbeats().resume(core.heartbeat_time());
+        }
+        core.heartbeats().forget_revoked(&core.state());
+        let state = core.state();
+        let (observed, now) = core.observed();
+        let planner = move || {
+            let steps = [plan::alerts(&state, &observed, now), plan::liveness(&state, &observed, now)];
+            (steps.concat(), plan::next_expiry(&state, &observed, now))
+        };
+        let pass = async {
+            let (steps, next) =
+                watchdog.run(&core, || "leases".to_owned(), planner).await.unwrap_or_default();
+            propose(&core, steps).await;
+            tokio::time::sleep(next.map_or(INTERVAL, |at| INTERVAL.min(at.since(core.now()).into()))).await;
+        };
+        if shutdown.run_until_cancelled(pass).await.is_none() {
+            return;
+        }
+    }
+}
+
+/// Waits until this node leads and knows the time. Returns false on shutdown. A follower has no heartbeats to plan
+/// with.
+async fn wait_for_leadership(core: &Core, shutdown: &CancellationToken) -> bool {
+    let mut authority = core.authority();
+    let acquired = shutdown.run_until_cancelled(authority.wait_for(Option::is_some)).await;
+    match acquired.map(|acquired| acquired.map(drop)) {
+        Some(Ok(())) => shutdown.run_until_cancelled(core.wait_for_clocks()).await.is_some(),
+        // The sender is gone, so the value is final.
+        Some(Err(_)) => core.leads(),
+        None => false,
+    }
+}
+
+/// Why a reconciler runs again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Wake {
+    /// A relevant event was written.
+    Event,
+    /// New heartbeats, or the timer.
+    Heartbeat,
+}
+
+/// Waits for the next reason to run; none on shutdown. The timer comes first and is not reset by events, which never
+/// stop under load.
+async fn next_wake(
+    changes: &mut watch::Receiver<EventId>,
+    heartbeats: &mut watch::Receiver<u64>,
+    tick: &mut Interval,
+) -> Option<Wake> {
+    tokio::select! {
+        biased;
+        _ = tick.tick() => Some(Wake::Heartbeat),
+        changed = heartbeats.changed() => changed.ok().map(|()| Wake::Heartbeat),
+        changed = changes.changed() => changed.ok().map(|()| Wake::Event),
+    }
+}
+
+/// Fires at once and then every `period`; a late tick delays the next.
+fn timer(period: Duration) -> Interval {
+    let mut timer = tokio::time::interval(period);
+    timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    timer
+}
+
+/// Whether new heartbeats could change the plan of an environment.
+fn is_in_progress(state: &State, id: EnvId) -> bool {
+    state.envs.get(&id).is_some_and(|env| env.rolling.is_some())
+        || state.runs.of(id).any(|(_, run)| run.is_pending())
+        || state.routes_of(id).any(|(_, route)| route.state != RouteState::Active)
+        || state.instances_of(id).any(|(_, instance)| !instance.is_live())
+        || state.envs.get(&id).is_some_and(|env| {
+            let live = state.replicas_of(id).filter(|(_, instance)| instance.is_live()).count();
+            live as u64 != state.wanted(env).values().map(|count| u64::from(*count)).sum::<u64>()
+        })
+        || state
+            .instances_of(id)
+            .any(|(_, instance)| state.nodes.get(&instance.node).is_none_or(|node| !node.takes_instances()))
+}
+
+/// Publishes scheduled changes when they are due. Sleeps until then, and wakes when an event may have changed the
+/// schedule.
+async fn publish_scheduled(core: Core, shutdown: CancellationToken) {
+    let mut changes = core.relevant_changes();
+    let mut watchdog = Watchdog::default();
+    while wait_for_leadership(&core, &shutdown).await {
+        changes.mark_unchanged();
+        let state = core.state();
+        let now = core.now();
+        let seen = Arc::clone(&state);
+        let planning =
+            watchdog.run(&core, || "scheduled changes".to_owned(), move || plan::publishing(&seen, now));
+        let Some(steps) = shutdown.run_until_cancelled(planning).await else { return };
+        // A due change that waits for a staged release is woken by the event that ends the release.
+        let delay = match state.config.due.range((now, ChangeId::from_u128(u128::MAX))..).next() {
+            _ if steps.as_ref().is_none_or(|steps| !steps.is_empty()) => Some(RETRY),
+            Some((at, _)) => Some(MAX_SLEEP.min(at.since(now).into())),
+            None => None,
+        };
+        // Dropped before a sleep that may last for days.
+        drop(state);
+        if shutdown.run_until_cancelled(propose(&core, steps.unwrap_or_default())).await.is_none() {
+            return;
+        }
+        let sleep = async {
+            match delay {
+                Some(delay) => tokio::time::sleep(delay).await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            changed = changes.changed() => if changed.is_err() { return },
+            () = sleep => {}
+            () = shutdown.cancelled() => return,
+        }
+    }
+}
+
+/// Plans and submits steps at intervals while this node leads.
+async fn run_periodically(
+    name: &'static str,
+    core: Core,
+    shutdown: CancellationToken,
+    planner: impl Fn(&State, Timestamp) -> Vec<Step> + Send + Sync + 'static,
+) {
+    let mut tick = timer(INTERVAL);
+    let mut watchdog = Watchdog::default();
+    let planner = Arc::new(planner);
+    while shutdown.run_until_cancelled(tick.tick()).await.is_some()
+        && wait_for_leadership(&core, &shutdown).await
+    {
+        // The state first: with a time from before a clock correction, the corrected state would seem days old.
+        let state = core.state();
+        let now = core.heartbeat_time();
+        let planner = Arc::clone(&planner);
+        let pass = async {
+            let steps = watchdog.run(&core, || name.to_owned(), move || planner(&state, now)).await;
+            propose(&core, steps.unwrap_or_default()).await;
+        };
+        if shutdown.run_until_cancelled(pass).await.is_none() {
+            return;
+        }
+    }
+}
+
+/// Submits steps in parallel and waits for all answers.
+async fn propose(core: &Core, steps: Vec<Step>) {
+    let submissions = steps.into_iter().map(|Step { command, cause, why }| async move {
+        let proposal = Proposal {
+            command: command.clone(),
+            actor: Actor::System,
+            judged: None,
+            request: None,
+            cause: Some(cause),
+        };
+        match core.propose(proposal).await {
+            Answer::Executed { .. } => tracing::debug!(?command, %why, "reconciled"),
+            // The state changed after planning; the next pass sees it.
+            Answer::Refused { text, .. } => tracing::debug!(?command, %why, %text, "skipped obsolete step"),
+            Answer::Unavailable { why: trouble, .. } | Answer::Unknown { why: trouble } => {
+                tracing::warn!(?command, %why, %trouble, "a step was not written");
+            }
+        }
+    });
+    join_all(submissions).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{clock, create_namespace, edit, execute, open_core};
+    use holdfast_domain::{
+        ClusterCommand, NewToken, RequestCommand,
+        config::{ChangeStep, ConfigCommand, Inherits},
+    };
+    use holdfast_log::MemoryLog;
+    use holdfast_rt::{Clock, SimClock};
+    use holdfast_types::{DurationMs, Name};
+    use tokio::sync::Notify;
+
+    fn name(text: &str) -> Name {
+        text.parse().expect("a name")
+    }
+
+    #[tokio::test]
+    async fn reconciler_stops_on_shutdown_while_awaiting_response() {
+        let (core, _never_run) = open_core(Arc::new(MemoryLog::new()), clock());
+        let shutdown = CancellationToken::new();
+        let submissions = Arc::new(Notify::new());
+        let notify = Arc::clone(&submissions);
+        let plan = move |state: &State, now| {
+            notify.notify_one();
+            vec![Step {
+                command: Command::Request(RequestCommand::MoveHorizon { to: now }),
+                cause: state.head,
+                why: String::new(),
+            }]
+        };
+        let running = tokio::spawn(run_periodically("tests", core, shutdown.clone(), plan));
+        submissions.notified().await;
+        shutdown.cancel();
+        let ended = tokio::time::timeout(Duration::from_secs(10), running).await;
+        ended.expect("it stops without a response").expect("no panic");
+    }
+
+    /// A core with a change of `shop` that is approved, and the task that writes for it.
+    async fn approved(clock: &Arc<SimClock>, log: &Arc<MemoryLog>) -> (Core, ChangeId) {
+        let (core, driver) = open_core(log.clone(), clock.clone());
+        tokio::spawn(driver.run(CancellationToken::new()));
+        let owner = NewToken { name: name("first"), hash: [1; 32], expires: None };
+        let bootstrap = ClusterCommand::Bootstrap { cluster: "test".into(), org: name("main"), owner };
+        execute(&core, Command::Cluster(bootstrap)).await;
+        let org = *core.state().org_names.values().next().expect("an org");
+        execute(&core, Command::Config(create_namespace(org, "shop", Inherits::Front))).await;
+        let namespace = *core.state().config.namespaces.keys().next().expect("a namespace");
+        let drafted = ConfigCommand::Draft { namespace, title: "later".into(), edits: vec![edit("a", "1")] };
+        execute(&core, Command::Config(drafted)).await;
+        let change = *core.state().config.changes.keys().next().expect("a change");
+        step(&core, change, ChangeStep::Submit).await;
+        (core, change)
+    }
+
+    async fn step(core: &Core, change: ChangeId, step: ChangeStep) {
+        execute(core, Command::Config(ConfigCommand::Change { change, step })).await;
+    }
+
+    fn releases(core: &Core) -> usize {
+        let events = core.events(EventId::ZERO, holdfast_types::limits::PAGE_ROWS).expect("a valid log");
+        events.iter().filter(|envelope| envelope.event.kind() == "change.published").count()
+    }
+
+    /// Tokio's time advances automatically when idle; the wall clock only when the test advances it.
+    #[tokio::test(start_paused = true)]
+    async fn scheduled_change_is_published_once_and_not_early() {
+        let clock = clock();
+        let log = Arc::new(MemoryLog::new());
+        let (core, change) = approved(&clock, &log).await;
+        let hour = DurationMs::from_secs(3600);
+        let shutdown = CancellationToken::new();
+        let running = tokio::spawn(publish_scheduled(core.clone(), shutdown.clone()));
+        let at = Some(clock.now().plus(hour));
+        step(&core, change, ChangeStep::Schedule { at }).await;
+        clock.advance(DurationMs::from_ms(hour.as_ms() - 1));
+        tokio::time::sleep(MAX_SLEEP * 3).await;
+        assert_eq!(releases(&core), 0, "a millisecond is missing");
+        clock.advance(DurationMs::from_ms(1));
+        let mut applied = core.applied();
+        let published = applied.wait_for(|_| releases(&core) == 1);
+        tokio::time::timeout(MAX_SLEEP * 2, published).await.expect("in time").expect("it writes");
+        let head = core.head();
+        tokio::time::sleep(MAX_SLEEP * 100).await;
+        assert_eq!((core.head(), releases(&core)), (head, 1), "once, and then it rests");
+        shutdown.cancel();
+        running.await.expect("no panic");
+    }
+
+    /// No server was running when it became due.
+    #[tokio::test(start_paused = true)]
+    async fn change_due_during_downtime_is_published_after_restart() {
+        let clock = clock();
+        let log = Arc::new(MemoryLog::new());
+        let (core, change) = approved(&clock, &log).await;
+        let at = Some(clock.now().plus(DurationMs::from_secs(60)));
+        step(&core, change, ChangeStep::Schedule { at }).await;
+        drop(core);
+        clock.advance(DurationMs::from_secs(3600));
+        let (next, driver) = open_core(log, clock);
+        tokio::spawn(driver.run(CancellationToken::new()));
+        let running = tokio::spawn(publish_scheduled(next.clone(), CancellationToken::new()));
+        let mut applied = next.applied();
+        let published = applied.wait_for(|_| releases(&next) == 1);
+        tokio::time::timeout(MAX_SLEEP, published).await.expect("at once").expect("it writes");
+        running.abort();
+    }
+
+    #[tokio::test]
+    async fn reconciler_runs_full_scan_on_time_under_write_load() {
+        let (write, mut applied) = watch::channel(EventId::ZERO);
+        let (_nodes, mut heartbeats) = watch::channel(0);
+        let mut tick = timer(Duration::from_millis(20));
+        tick.tick().await;
+        let started = std::time::Instant::now();
+        // Whenever it looks for a reason to look, something has just been written.
+        let mut id = EventId::ZERO;
+        loop {
+            id = id.next();
+            write.send_replace(id);
+            if next_wake(&mut applied, &mut heartbeats, &mut tick).await == Some(Wake::Heartbeat) {
+                return;
+            }
+            assert!(started.elapsed() < Duration::from_secs(10), "it never looks at everything");
+        }
+    }
+}

@@ -1,0 +1,251 @@
+//! The sequencer: turns a queue of commands into one batch of events.
+//!
+//! It decides every command on the durable state plus the decisions that the log has not confirmed yet. Readers never
+//! see those. It is plain data and functions: the server runs it in a task, the simulator in a loop over a faulty
+//! disk.
+//!
+//! Invariants:
+//! - `request_runs_once`: request ids are checked against the uncommitted state, so duplicates in one batch are found
+//!   too.
+//! - A command may be answered only once the log is durable up to `watermark`; this includes refusals and repeated
+//!   answers.
+//! - A batch always fits into the log: the size of one command's events is bounded.
+
+use crate::command_result::Answer;
+use holdfast_domain::{Actor, Command, Context, Envelope, Event, Handled, Rejection, State, Verdict, codec, handle};
+use holdfast_log::Batch;
+use holdfast_types::{Epoch, EventId, RequestId, Timestamp, limits};
+
+/// Commands decided into one batch of the log.
+pub(crate) const BATCH_COMMANDS: usize = 512;
+/// The largest encoded event: one that holds all the values a request body can bring, with room for the rest.
+const EVENT_BYTES: usize = (2 << 20) + (64 << 10);
+
+/// A command in the queue.
+#[derive(Clone, Debug)]
+pub struct Proposal {
+    pub command: Command,
+    /// Who submitted it.
+    pub actor: Actor,
+    /// The last event of the state on which the caller was authorized; none for internal commands.
+    pub judged: Option<EventId>,
+    /// The request id and the SHA-256 of the body, for commands from outside.
+    pub request: Option<(RequestId, [u8; 32])>,
+    /// The event that a reconciler reacts to.
+    pub cause: Option<EventId>,
+}
+
+/// A batch and the results of its commands.
+#[derive(Clone, Debug)]
+pub struct Decided {
+    /// The head that the log must have.
+    pub expected: EventId,
+    /// The encoded events; empty if nothing is written.
+    pub batch: Batch,
+    /// The decoded events.
+    pub envelopes: Vec<Envelope>,
+    /// One answer for each proposal, in order; valid once the log is durable up to the last event.
+    pub answers: Vec<Answer>,
+    /// The state after the batch; published once it is durable.
+    pub state: State,
+}
+
+/// The single writer. See the module documentation.
+#[derive(Clone, Debug)]
+pub struct Sequencer {
+    overlay: State,
+    epoch: Epoch,
+}
+
+impl Sequencer {
+    /// Continues from `durable` in this epoch.
+    pub fn new(durable: State, epoch: Epoch) -> Self {
+        Self { overlay: durable, epoch }
+    }
+
+    /// Discards uncommitted decisions and continues from `durable`.
+    pub fn reset(&mut self, durable: State) {
+        self.overlay = durable;
+    }
+
+    /// The time of the newest decided event.
+    pub fn time(&self) -> Timestamp {
+        self.overlay.at
+    }
+
+    /// Decides proposals in order until the batch is full. Proposals beyond `answers.len()` are left for the next
+    /// batch.
+    pub fn decide<'p>(
+        &mut self,
+        proposals: impl IntoIterator<Item = &'p Proposal>,
+        now: Timestamp,
+        random: impl Fn() -> u128,
+    ) -> Decided {
+        let expected = self.overlay.head;
+        let before = self.overlay.clone();
+        let proposals = proposals.into_iter().take(BATCH_COMMANDS);
+        let count = proposals.size_hint().0;
+        let mut envelopes: Vec<Envelope> = Vec::with_capacity(count);
+        let mut encoded = Vec::with_capacity(count);
+        let mut answers = Vec::with_capacity(count);
+        let mut bytes = 0;
+        // The log's time never goes back, except by an explicit correction.
+        let mut now = now.max(self.overlay.at);
+        for proposal in proposals {
+            if bytes > limits::BATCH_BYTES / 2 {
+                break;
+            }
+            let Proposal { command, actor, judged, request, cause } = proposal;
+            let actor = *actor;
+            let judged = *judged;
+            let request = *request;
+            let cause = *cause;
+            let context = Context { now, actor, judged, request, cause, random: random() };
+            let outcome = match handle(&self.overlay, command, &context) {
+                Handled::Repeated(decided) => repeated(decided.verdict, decided.event),
+                Handled::Rejected(rejection) => refused(&rejection, None),
+                Handled::Decided { events, outcome } => match self.write(events, &context) {
+                    Ok(sealed) => {
+                        now = if sealed.is_empty() { now } else { self.overlay.at };
+                        let written = (!sealed.is_empty()).then_some(self.overlay.head);
+                        let events_of_request =
+                            sealed.iter().map(|(envelope, _)| envelope).filter(|_| request.is_some());
+                        let caused = events_of_request.cloned().collect();
+                        for (envelope, stored) in sealed {
+                            bytes += stored.len();
+                            encoded.push(stored.into());
+                            envelopes.push(envelope);
+                        }
+                        match outcome {
+                            Ok(done) => {
+                                Answer::Executed { done, event: self.overlay.head, replayed: false, caused }
+                            }
+                            Err(rejection) => refused(&rejection, written),
+                        }
+                    }
+                    Err(rejection) => {
+                        // Rare enough that no command pays for a copy of the state.
+                        self.overlay = before.clone();
+                        envelopes.iter().for_each(|envelope| self.overlay.apply(envelope));
+                        refused(&rejection, None)
+                    }
+                },
+            };
+            answers.push(outcome);
+        }
+        Decided { expected, batch: Batch::new(encoded), envelopes, answers, state: self.overlay.clone() }
+    }
+
+    /// Applies and encodes the events of one command. On an error the uncommitted state must be restored.
+    fn write(
+        &mut self,
+        events: Vec<Event>,
+        context: &Context,
+    ) -> Result<Vec<(Envelope, Vec<u8>)>, Rejection> {
+        let mut sealed = Vec::with_capacity(events.len());
+        let mut bytes = 0;
+        for event in events {
+            let envelope = self.seal(event, context);
+            self.overlay.apply(&envelope);
+            let stored = codec::encode(&envelope);
+            bytes += stored.len();
+            if stored.len() > EVENT_BYTES || bytes > limits::BATCH_BYTES / 2 {
+                let what = "bytes written by one command".to_owned();
+                return Err(Rejection::TooMany { what, limit: EVENT_BYTES as u64 });
+            }
+            sealed.push((envelope, stored));
+        }
+        Ok(sealed)
+    }
+
+    fn seal(&self, event: Event, context: &Context) -> Envelope {
+        Envelope {
+            id: self.overlay.head.next(),
+            epoch: self.epoch,
+            at: match event {
+                Event::ClockCorrected { to, .. } => to,
+                _ => context.now,
+            },
+            actor: context.actor,
+            request: context.request.map(|(request, _)| request),
+            cause: context.cause,
+            sequence: self.overlay.next_sequence(event.subject()),
+            event,
+        }
+    }
+}
+
+fn refused(rejection: &Rejection, event: Option<EventId>) -> Answer {
+    Answer::Refused {
+        code: rejection.code().into(),
+        text: rejection.to_string(),
+        path: rejection.path(),
+        event,
+        replayed: false,
+    }
+}
+
+fn repeated(verdict: Verdict, event: EventId) -> Answer {
+    match verdict {
+        Verdict::Executed(done) => Answer::Executed { done, event, replayed: true, caused: Vec::new() },
+        Verdict::Refused { code, text, path } => {
+            Answer::Refused { code, text, path, event: Some(event), replayed: true }
+        }
+        Verdict::Voided => unreachable!("a voided request is unacceptable, never repeated"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::create_namespace;
+    use holdfast_domain::{ClusterCommand, NewToken, config::{ConfigCommand, Edit, Inherits, Put, Value}};
+    use holdfast_types::ValueKind;
+    use std::sync::Arc;
+
+    fn begin(cluster: String) -> Proposal {
+        let owner = NewToken { name: "owner".parse().expect("a name"), hash: [1; 32], expires: None };
+        let org = "main".parse().expect("a name");
+        let command = Command::Cluster(ClusterCommand::Bootstrap { cluster, org, owner });
+        Proposal { command, actor: Actor::System, judged: None, request: None, cause: None }
+    }
+
+    #[test]
+    fn rejects_oversized_event_without_side_effects() {
+        let mut sequencer = Sequencer::new(State::default(), Epoch::new(1));
+        let large = begin("x".repeat(EVENT_BYTES));
+        let decided = sequencer.decide(&[large, begin("small".into())], Timestamp::from_ms(1), || 7);
+        assert!(
+            matches!(&decided.answers[0], Answer::Refused { code, event: None, .. } if code == "too_many")
+        );
+        assert!(matches!(decided.answers[1], Answer::Executed { .. }), "{:?}", decided.answers);
+        assert_eq!((decided.state.cluster.as_str(), decided.envelopes[0].id), ("small", EventId::new(1)));
+    }
+
+    #[test]
+    fn oversized_command_does_not_undo_earlier_commands() {
+        let mut sequencer = Sequencer::new(State::default(), Epoch::new(1));
+        let proposal = |command| Proposal { command: Command::Config(command), ..begin(String::new()) };
+        let counter = std::cell::Cell::new(0);
+        let mut decide = |proposals: &[Proposal], ms| {
+            sequencer.decide(proposals, Timestamp::from_ms(ms), || counter.replace(counter.get() + 1))
+        };
+        let org = *decide(&[begin("small".into())], 1).state.orgs.keys().next().expect("an org");
+        let create = |path: &str| proposal(create_namespace(org, path, Inherits::Front));
+        let state = decide(&[create("a")], 2).state;
+        let namespace = *state.config.namespaces.keys().next().expect("a namespace");
+        // Two of the largest values are all that one write may have, and there is no room for so many long keys.
+        let edit = |nth: usize| {
+            let size = if nth < 2 { limits::CONFIG_VALUE_BYTES } else { 0 };
+            let value = Value::new(ValueKind::Binary, &vec![0; size], "", &[]).expect("a value");
+            let key = format!("{nth:03}{}", "k".repeat(limits::CONFIG_KEY_BYTES - 3)).parse().expect("a key");
+            Edit { key, put: Put::Set(Arc::new(value)), expect: None }
+        };
+        let edits = (0..limits::CONFIG_KEYS_PER_WRITE_MAX).map(edit).collect();
+        let large = proposal(ConfigCommand::Write { namespace, edits, note: "".into() });
+        let decided = decide(&[create("b"), large, create("c")], 3);
+        assert!(matches!(&decided.answers[1], Answer::Refused { code, .. } if code == "too_many"));
+        let namespaces = &decided.state.config.namespaces;
+        assert_eq!((namespaces.len(), namespaces[&namespace].values, decided.envelopes.len()), (3, 0, 2));
+    }
+}

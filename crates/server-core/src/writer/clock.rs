@@ -1,0 +1,282 @@
+//! The clock of a server.
+//!
+//! ```text
+//!   clocks of a majority ──▶ cluster time ──┬─▶ now ──▶ what is decided: tokens, leases, schedules, deadlines
+//!   time of the newest event (log time) ────┘            └──▶ the next event's time
+//! ```
+//! The log's time never goes back. While it is ahead of the clocks it advances by itself; slower if it is only a
+//! little ahead, until the clocks catch up. If it is far ahead, a clock was wrong when the newest event was written:
+//! the leader corrects the log's time once the clocks agree and run steadily.
+
+use holdfast_types::{DurationMs, EventId, RequestId, Timestamp, limits};
+use super::{Core, StartError, replay};
+use holdfast_domain::{Actor, ClusterCommand, Command, Event, Spent};
+use std::{collections::BTreeSet, time::Duration};
+use tokio::time::Instant;
+
+/// How long a write waits for a leader while there is none.
+pub const LEADER_WAIT: DurationMs = DurationMs::from_secs(2);
+/// How long clocks must run without a jump before the log's time is set back to them.
+pub const CLOCK_STABLE_PERIOD: DurationMs = DurationMs::from_secs(10);
+/// Request ids with evicted verdicts that a time correction lists; the request horizon rejects any others.
+const EVICTED_REQUEST_IDS_MAX: usize = 50_000;
+/// Interval between checks of the clocks.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+/// The clocks of the members and the time of the log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Clocks {
+    /// The clocks of all members.
+    pub all: holdfast_log::Clocks,
+    /// The time of the newest event.
+    pub log: Timestamp,
+}
+
+impl Clocks {
+    /// The time of a majority; this member's own clock while too few are known.
+    pub fn time(&self) -> Timestamp {
+        self.all.time.unwrap_or(self.all.own)
+    }
+
+    /// How far the log's time is ahead of the clocks, if by more than [`limits::CLOCK_SKEW_MAX`]. It is corrected when a
+    /// majority agrees.
+    pub fn log_ahead(&self) -> Option<DurationMs> {
+        Some(self.log.since(self.all.time?)).filter(|ahead| *ahead > limits::CLOCK_SKEW_MAX)
+    }
+}
+
+/// Advances time from the newest event while the clocks are behind it.
+#[derive(Debug, Default)]
+pub(crate) struct LogClock(Option<Anchor>);
+
+/// A starting point from which time advances.
+#[derive(Clone, Copy, Debug)]
+struct Anchor {
+    from: Timestamp,
+    since: Instant,
+    /// The lead is small enough for the clocks to catch up.
+    is_slow: bool,
+}
+
+impl Anchor {
+    fn at(&self, now: Instant) -> Timestamp {
+        let passed = now.saturating_duration_since(self.since).as_millis() as u64;
+        self.from.plus(DurationMs::from_ms(if self.is_slow { passed / 2 } else { passed }))
+    }
+}
+
+impl LogClock {
+    /// The current time for clocks that show `clock` and a newest event at `newest`.
+    pub(crate) fn now(&mut self, clock: Timestamp, newest: Timestamp, now: Instant) -> Timestamp {
+        let anchor = self.0.filter(|anchor| (anchor.from..=anchor.at(now)).contains(&newest));
+        let waits = anchor.filter(|anchor| anchor.is_slow && anchor.at(now) > clock);
+        if clock >= newest && waits.is_none() {
+            self.0 = None;
+            return clock;
+        }
+        let is_slow = newest.since(clock) <= limits::CLOCK_SKEW_MAX;
+        anchor.unwrap_or_else(|| *self.0.insert(Anchor { from: newest, since: now, is_slow })).at(now)
+    }
+}
+
+impl Core {
+    /// The current time: that of a majority of the clocks, and never before the newest event.
+    pub fn now(&self) -> Timestamp {
+        self.now_after(self.state().at)
+    }
+
+    pub(super) fn now_after(&self, newest: Timestamp) -> Timestamp {
+        let clocks = self.read_clocks();
+        let mut log_clock = self.0.log_clock.lock();
+        log_clock.now(clocks.time.unwrap_or(clocks.own), newest, Instant::now())
+    }
+
+    /// The clocks of the members and the time of the log.
+    pub fn clocks(&self) -> Clocks {
+        Clocks { all: self.read_clocks(), log: self.state().at }
+    }
+
+    fn read_clocks(&self) -> holdfast_log::Clocks {
+        self.0.log.clocks().unwrap_or_else(|| holdfast_log::Clocks::of_one(self.0.clock.now()))
+    }
+
+    /// Waits, with a timeout, until a majority's clocks are known: after a start a member knows only its own. Returns
+    /// whether they are. After a timeout it does not wait again in that epoch: on PostgreSQL a member leads without a
+    /// majority.
+    pub async fn wait_for_clocks(&self) -> bool {
+        let authority = *self.authority().borrow();
+        let has_waited = authority.is_some() && *self.0.without_clocks.lock() == authority;
+        let wait = if has_waited { Duration::ZERO } else { LEADER_WAIT.into() };
+        let known = async {
+            while matches!(self.read_clocks(), holdfast_log::Clocks { time: None, is_mixed: false, .. }) {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        let are_known = tokio::time::timeout(wait, known).await.is_ok();
+        if !are_known {
+            *self.0.without_clocks.lock() = authority;
+        }
+        are_known
+    }
+}
+
+/// Since when the clocks run without a jump.
+#[derive(Debug, Default)]
+struct Stability(Option<(Timestamp, Timestamp)>);
+
+impl Stability {
+    /// For how long the clocks, which show `clock` now, have advanced like the monotonic time.
+    fn update(&mut self, clock: Timestamp, steady: Timestamp) -> DurationMs {
+        let (was, since) = *self.0.get_or_insert((clock, steady));
+        let expected = was.plus(steady.since(since));
+        if expected.since(clock).max(clock.since(expected)) > limits::CLOCK_SKEW_MAX {
+            self.0 = Some((clock, steady));
+        }
+        steady.since(self.0.map_or(steady, |(_, since)| since))
+    }
+}
+
+/// The last logged condition of the clocks.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Logged {
+    is_off: bool,
+    is_ahead: bool,
+}
+
+/// Watches the clocks and corrects the log's time when it is ahead of them.
+pub(crate) async fn watch(core: Core) {
+    let mut steady = Stability::default();
+    let mut logged = Logged::default();
+    loop {
+        let clocks = core.clocks();
+        log_changes(&clocks, &mut logged);
+        let is_unstable = steady.update(clocks.time(), core.steady()) < CLOCK_STABLE_PERIOD;
+        // Members of a release that does not send its clock cannot read the event either.
+        let may_correct =
+            clocks.all.agree && !clocks.all.is_off && !clocks.all.is_mixed && core.0.clock.is_set();
+        if clocks.log_ahead().is_some() && may_correct && !is_unstable && core.leads() {
+            correct_log_time(&core).await;
+            // Retried later if the log does not accept it now.
+            steady = Stability::default();
+        }
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+fn log_changes(clocks: &Clocks, logged: &mut Logged) {
+    let now = Logged { is_off: clocks.all.is_off, is_ahead: clocks.log_ahead().is_some() };
+    let own = clocks.all.own;
+    let cluster = clocks.time();
+    let log = clocks.log;
+    match (logged.is_off, now.is_off) {
+        (false, true) => {
+            tracing::error!(%own, %cluster, "this machine's clock differs from the other members'; this member cannot lead until it is corrected")
+        }
+        (true, false) => tracing::info!(%own, "this machine's clock is correct again"),
+        _ => {}
+    }
+    match (logged.is_ahead, now.is_ahead) {
+        (false, true) => {
+            tracing::warn!(%log, clocks = %cluster, "the log's time is ahead of the clocks; it is corrected once the clocks agree")
+        }
+        (true, false) => tracing::info!(%log, "the log's time matches the clocks again"),
+        _ => {}
+    }
+    *logged = now;
+}
+
+async fn correct_log_time(core: &Core) {
+    let from = core.state().at;
+    let to = core.clocks().time();
+    let reader = core.clone();
+    let spent = match holdfast_rt::blocking(move || forgotten_requests(&reader, to)).await {
+        Ok(Ok(spent)) => spent,
+        Ok(Err(error)) => return tracing::error!(%error, "the log's time cannot be corrected"),
+        // Shutdown.
+        Err(_) => return,
+    };
+    match core
+        .submit(Command::Cluster(ClusterCommand::CorrectClock { to, spent }), Actor::System, None)
+        .await
+        .failure()
+    {
+        None => tracing::warn!(%from, %to, "the log's time was ahead of the clocks, and is corrected"),
+        Some(why) => tracing::warn!(why, "the log's time could not be corrected yet"),
+    }
+}
+
+/// The newest forgotten requests that were created after `since`. There are none unless a clock was wrong for more
+/// than a day; only then the whole log is read.
+fn forgotten_requests(core: &Core, mut since: Timestamp) -> Result<Spent, StartError> {
+    let state = core.state();
+    let mut ids = BTreeSet::new();
+    if state.requests.forgotten() < since {
+        return Ok(Spent::default());
+    }
+    replay(core.0.log.as_ref(), EventId::ZERO, state.head, |page| {
+        page.iter().for_each(|envelope| {
+            let Event::RequestDecided { request, .. } = &envelope.event else { return };
+            if request.time() < since || state.requests.get(*request).is_some() {
+                return;
+            }
+            ids.insert(*request);
+            if ids.len() > EVICTED_REQUEST_IDS_MAX {
+                let oldest: Option<RequestId> = ids.pop_first();
+                since = oldest.map_or(since, |oldest| oldest.time().plus(DurationMs::from_ms(1)));
+                ids.retain(|id| id.time() >= since);
+            }
+        })
+    })?;
+    Ok(Spent { ids: ids.into_iter().collect(), since, horizon: state.requests.horizon() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOON: Timestamp = Timestamp::from_ms(1_800_000_000_000);
+
+    fn after(ms: u64) -> Timestamp {
+        NOON.plus(DurationMs::from_ms(ms))
+    }
+
+    /// Times after noon that a pace tells: at each (milliseconds passed, what clocks say, the newest event).
+    fn log_times(samples: &[(u64, u64, u64)]) -> Vec<u64> {
+        let mut log_clock = LogClock::default();
+        let started = Instant::now();
+        let check = |(passed, clock, newest): &(u64, u64, u64)| {
+            let now = started + Duration::from_millis(*passed);
+            log_clock.now(after(*clock), after(*newest), now).since(NOON).as_ms()
+        };
+        samples.iter().map(check).collect()
+    }
+
+    #[test]
+    fn time_follows_clocks_and_advances_while_they_lag() {
+        let day = 24 * 3600 * 1000;
+        assert_eq!(log_times(&[(0, 0, 0), (5, 5, 0), (6, 3, 0)]), [0, 5, 3], "clocks lead");
+        let ahead = [(0, 0, day), (100, 100, day), (200, 200, day + 100), (300, 300, day + 100)];
+        assert_eq!(log_times(&ahead), [day, day + 100, day + 200, day + 300]);
+        let corrected = [(0, 0, day), (100, 100, day), (200, 200, 150), (300, 300, 150)];
+        assert_eq!(log_times(&corrected), [day, day + 100, 200, 300]);
+    }
+
+    #[test]
+    fn log_slightly_ahead_waits_for_clocks_monotonically() {
+        let samples: Vec<_> = (0..6).map(|nth| (nth * 1000, nth * 1000, 2000)).collect();
+        assert_eq!(log_times(&samples), [2000, 2500, 3000, 3500, 4000, 5000]);
+        // Writing all the time changes nothing.
+        let busy =
+            [(0, 0, 2000), (1000, 1000, 2000), (2000, 2000, 2500), (3000, 3000, 3000), (5000, 5000, 3500)];
+        assert_eq!(log_times(&busy), [2000, 2500, 3000, 3500, 5000]);
+    }
+
+    #[test]
+    fn clocks_are_stable_since_their_last_jump() {
+        let mut steady = Stability::default();
+        let mut check = |clock: u64, passed: u64| steady.update(after(clock), after(passed)).as_ms();
+        assert_eq!((check(90_000, 0), check(97_000, 7_000), check(98_100, 8_000)), (0, 7_000, 8_000));
+        assert_eq!((check(9_000, 9_000), check(19_000, 19_000)), (0, 10_000), "it was set back");
+        assert_eq!(check(40_000, 20_000), 0, "it was set ahead");
+    }
+}

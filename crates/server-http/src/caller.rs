@@ -1,0 +1,170 @@
+//! The caller of a request: who it is, how it was authenticated, and what it may do by that alone.
+
+use crate::{response::{ApiError, Result, missing, refused}, permissions::{Permission, PermissionRoles as _}};
+use axum::{extract::FromRequestParts, http::request::Parts};
+use holdfast_api::Code;
+use holdfast_domain::{Actor, Role, State as Decided, state::{Holder, Scope}};
+use holdfast_types::{EventId, Name, NodeId, OrgId, PersonId, TokenId};
+use std::collections::BTreeSet;
+
+/// The SHA-256 of a session's cookie and CSRF token.
+pub type SessionKey = [u8; 32];
+
+/// The authenticated caller. Handlers of open operations have none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Caller {
+    pub by: Credential,
+    pub who: Principal,
+    /// The event up to which the caller was checked. A write is refused if the caller was changed after it.
+    pub judged: EventId,
+    /// The caller's session, unless it has none or the session is on another server.
+    pub session: Option<SessionKey>,
+    /// What the called operation needs.
+    pub permission: Permission,
+}
+
+/// What authenticates a caller.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Credential {
+    /// From the request, or from the login with a token.
+    Token(TokenId),
+    /// A login with a password or an identity.
+    Session {
+        /// The user.
+        person: PersonId,
+        /// The event that set the password or identity.
+        proof: EventId,
+    },
+}
+
+impl Credential {
+    /// The owner as the log names it.
+    pub fn owner(self) -> Actor {
+        match self {
+            Self::Token(token) => Actor::Token(token),
+            Self::Session { person, .. } => Actor::Person(person),
+        }
+    }
+}
+
+/// The kinds of callers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Principal {
+    /// A user or a program.
+    Person {
+        /// The caller's highest role on any scope.
+        role: Role,
+        /// The org that it belongs to.
+        org: OrgId,
+    },
+    /// A node, which may act for itself only.
+    Node(NodeId),
+}
+
+impl Caller {
+    /// A caller that was authenticated against this state.
+    pub const fn new(by: Credential, who: Principal, state: &Decided) -> Self {
+        Self { by, who, session: None, judged: state.head, permission: Permission::Own }
+    }
+
+    /// The org that a path names. The authorization layer has checked the caller against it.
+    pub fn org(&self, state: &Decided, name: &str) -> Result<OrgId> {
+        let id = name.parse::<Name>().ok().and_then(|name| state.org_names.get(&name).copied());
+        id.ok_or_else(|| missing(format_args!("org {name}")))
+    }
+
+    /// The org of a user or program.
+    pub fn own_org(&self) -> Result<OrgId> {
+        match self.who {
+            Principal::Person { org, .. } => Ok(org),
+            Principal::Node(_) => Err(refused(Code::Forbidden, "a node belongs to no org")),
+        }
+    }
+
+    /// The calling node.
+    pub fn node(&self) -> Result<NodeId> {
+        match self.who {
+            Principal::Node(node) => Ok(node),
+            Principal::Person { .. } => Err(refused(Code::Forbidden, "node credential required")),
+        }
+    }
+
+    /// Fails unless one of its roles may run guarded actions. The authorization layer has checked where.
+    pub(crate) fn must_guard(&self) -> Result<()> {
+        match self.who {
+            Principal::Person { role, .. } if Permission::Guarded.is_of(role) => Ok(()),
+            _ => Err(refused(Code::Forbidden, format!("this requires {}", Permission::Guarded.holders()))),
+        }
+    }
+
+    /// Fails if it may not create a token with these scopes. A service principal may create only service principals with
+    /// scopes that it has itself.
+    pub fn must_cover_scopes(&self, state: &Decided, given: Option<&BTreeSet<Scope>>) -> Result<()> {
+        let Some(own) = self.scopes(state) else { return Ok(()) };
+        if given.is_some_and(|given| given.is_subset(own)) {
+            return Ok(());
+        }
+        let detail = "a service principal may only create service principals with a subset of its own scopes";
+        Err(refused(Code::Forbidden, detail).with_hint("log in as a user: holdfast login NAME"))
+    }
+
+    /// Fails for service principals: only users manage users.
+    pub fn must_be_no_service(&self, state: &Decided) -> Result<()> {
+        match self.scopes(state) {
+            Some(_) => {
+                let detail = "a service principal may not create or change users";
+                Err(refused(Code::Forbidden, detail).with_hint("log in as a user: holdfast login NAME"))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Fails if it may not see secrets, which requires a service principal with the scope for it.
+    pub fn must_reveal(&self, state: &Decided) -> Result<()> {
+        if self.scopes(state).is_some_and(|own| own.iter().any(Scope::reveals_secrets)) {
+            return Ok(());
+        }
+        let detail = "only a service principal with the scope secrets:reveal may see secrets";
+        let hint = "holdfast tokens create NAME --role developer --scope secrets:reveal --expires-in 10m";
+        Err(refused(Code::Forbidden, detail).with_hint(hint))
+    }
+
+    /// The scopes, if it is a service principal.
+    fn scopes<'a>(&self, state: &'a Decided) -> Option<&'a BTreeSet<Scope>> {
+        let Credential::Token(token) = self.by else { return None };
+        match &state.tokens.get(&token)?.holder {
+            Some(Holder::Service(scopes)) => Some(scopes),
+            _ => None,
+        }
+    }
+
+    /// The caller as the log names it.
+    pub fn actor(&self) -> Actor {
+        match self.who {
+            Principal::Node(node) => Actor::Node(node),
+            Principal::Person { .. } => self.by.owner(),
+        }
+    }
+
+    /// The calling user, by a session or by a token of its own.
+    pub fn person(&self, state: &Decided) -> Option<PersonId> {
+        match self.by {
+            Credential::Session { person, .. } => Some(person),
+            Credential::Token(token) => match state.tokens.get(&token)?.holder {
+                Some(Holder::Person(person)) => Some(person),
+                _ => None,
+            },
+        }
+    }
+
+
+}
+
+impl<S: Send + Sync> FromRequestParts<S> for Caller {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self> {
+        let caller = parts.extensions.get::<Self>().copied();
+        caller.ok_or_else(|| refused(Code::Forbidden, "an unauthenticated operation has no caller"))
+    }
+}

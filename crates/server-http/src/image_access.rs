@@ -1,0 +1,129 @@
+//! Keeps an image from users who may not pull it, where a request does not name it.
+//!
+//! An empty volume is filled from an image, files in it may be run there, and `backup.verify` runs in the image that had
+//! it last. So a volume is as closed as the images that it was last deployed with.
+
+use crate::{caller::Caller, state::Http, response::Result, image_pinning};
+use holdfast_api::Code;
+use holdfast_domain::state::Release;
+use holdfast_oci::repository_of;
+use holdfast_types::{EnvId, Name, OrgId, image::Pins, manifest::Manifest, plan::PinnedImage};
+use std::{collections::BTreeSet, sync::Arc};
+
+/// Fails unless the caller may pull all images of a release.
+pub async fn check_release(http: &Http, caller: &Caller, org: OrgId, release: &Release) -> Result<()> {
+    check_images(http, caller, org, release, release.images.all().map(|it| &it.pinned).collect()).await
+}
+
+/// Fails unless the caller may pull these images of a release. Sources are asked only for those that an operator pinned.
+pub async fn check_images(
+    http: &Http,
+    caller: &Caller,
+    org: OrgId,
+    release: &Release,
+    mut images: BTreeSet<&PinnedImage>,
+) -> Result<()> {
+    if http.core.state().operates_cluster(caller.actor()) {
+        return Ok(());
+    }
+    images.retain(|image| !release.restricted.contains(image));
+    let wanted = images.into_iter().map(|image| (image.reference.clone(), Some(image.digest.clone())));
+    let Err((_, mut error)) = image_pinning::resolve_all(http, caller, org, wanted.collect()).await else {
+        return Ok(());
+    };
+    let detail = format!(
+        "this could expose an image of release {}, so you must be able to pull it: {}",
+        release.number, error.problem.detail
+    );
+    if error.problem.code == Code::ImageUnavailable {
+        error.problem.detail = detail;
+        return Err(error);
+    }
+    Err(super::refused(Code::Forbidden, detail).with_hint("ask an owner, admin or operator to do it"))
+}
+
+/// Fails unless the caller may pull the images that a volume was last deployed with.
+pub async fn check_volume(http: &Http, caller: &Caller, env: EnvId, volume: &Name) -> Result<()> {
+    let Some((org, last)) = last_release(http, env, volume) else { return Ok(()) };
+    check_images(http, caller, org, &last, mounting(&last.manifest, &last.images, volume)).await
+}
+
+/// Checks each volume that a manifest gives to an image of another repository, as [`check_volume`] does.
+pub async fn check_manifest(
+    http: &Http,
+    caller: &Caller,
+    env: EnvId,
+    manifest: &Manifest,
+    images: &Pins,
+) -> Result<()> {
+    for volume in &manifest.volumes {
+        let Some((org, last)) = last_release(http, env, &volume.name) else { continue };
+        let next = mounting(manifest, images, &volume.name);
+        let mut exposed = mounting(&last.manifest, &last.images, &volume.name);
+        exposed.retain(|image| next.iter().any(|other| is_other_repository(image, other)));
+        check_images(http, caller, org, &last, exposed).await?;
+    }
+    Ok(())
+}
+
+/// Fails if an image that is closed to developers would fill a volume that a developer's image gets: by sharing it, or
+/// in the release that gets it back if the deploy fails. `restricted`: those of `images` that are developers'.
+pub async fn check_fallback(
+    http: &Http,
+    env: EnvId,
+    manifest: &Manifest,
+    images: &Pins,
+    restricted: &[PinnedImage],
+) -> Result<()> {
+    let state = http.core.state();
+    let (Some(org), Some(env)) = (state.org_of(env), state.envs.get(&env)) else { return Ok(()) };
+    for volume in &manifest.volumes {
+        let name = &volume.name;
+        let (shared, filling): (Vec<_>, Vec<_>) =
+            mounting(manifest, images, name).into_iter().partition(|image| restricted.contains(image));
+        let mut running = Vec::new();
+        for release in [env.serving, env.rolling].into_iter().filter_map(|deploy| state.release_of(deploy)) {
+            let all = mounting(&release.manifest, &release.images, name);
+            running.extend(all.into_iter().filter(|image| release.restricted.contains(image)));
+        }
+        for image in filling {
+            let has_other = |images: &[&PinnedImage]| images.iter().any(|it| is_other_repository(image, it));
+            let (why, hint) = if has_other(&shared) {
+                let why =
+                    format!("an image of theirs would share the volume {name}, with files of that image");
+                (why, "do not share the volume, or use images that developers may pull".to_owned())
+            } else if has_other(&running) {
+                let why = format!(
+                    "their release would get the volume {name} back, with files of that image, if this deploy fails"
+                );
+                (why, format!("first: holdfast volumes detach {name}"))
+            } else {
+                continue;
+            };
+            match image_pinning::resolve_for_developers(http, org, image).await {
+                Err(error) if error.problem.code != Code::ImageUnavailable => {
+                    let detail = format!("developers may not pull {}, and {why}", image.reference);
+                    return Err(super::refused(Code::Forbidden, detail).with_hint(hint));
+                }
+                other => other?,
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The images of the processes and tasks that mount a volume.
+fn mounting<'a>(manifest: &Manifest, images: &'a Pins, volume: &Name) -> BTreeSet<&'a PinnedImage> {
+    let mounts = |name: &&Name| manifest.mounts_of(name).any(|(mounted, _)| mounted.name == *volume);
+    manifest.workloads().map(|(name, _)| name).filter(mounts).map(|name| images.of(name)).collect()
+}
+
+fn is_other_repository(one: &PinnedImage, other: &PinnedImage) -> bool {
+    repository_of(&one.reference) != repository_of(&other.reference)
+}
+
+fn last_release(http: &Http, env: EnvId, volume: &Name) -> Option<(OrgId, Arc<Release>)> {
+    let state = http.core.state();
+    let id = state.envs.get(&env)?.volume_releases.get(volume)?;
+    Some((state.org_of(env)?, state.releases.get(id)?.clone()))
+}

@@ -1,0 +1,154 @@
+//! Pins the images of a manifest to digests before a deploy is decided, with the logins that its org has.
+
+use futures_util::{future::BoxFuture, StreamExt as _, TryStreamExt as _, stream};
+use crate::{response::{ApiError, Result, refused}, caller::Caller, state::Http, image_resolver::{ImageQuery, problem}};
+use holdfast_api::{Code, Problem};
+use holdfast_oci::{Login, Platform, RegistryAccess, Trust};
+use holdfast_types::{Digest, Name, OrgId, image::{Pins, ResolvedImage}, limits, manifest::Manifest, plan::{PinnedImage, registry_of}, registry::{Repository, login_name}};
+use std::{collections::{BTreeMap, BTreeSet}, sync::Arc};
+
+/// Images of one request that are resolved at a time.
+const CONCURRENT_QUERIES: usize = 8;
+
+/// Whether a registry may have an internal address: operators allow it for an org by deploying from it there.
+pub fn trust(http: &Http, caller: &Caller, org: OrgId, registry: &str) -> Trust {
+    let state = http.core.state();
+    if state.operates_cluster(caller.actor()) || state.registries.contains(&(org, registry.to_owned())) {
+        Trust::Trusted
+    } else {
+        Trust::Untrusted
+    }
+}
+
+/// A reference, and the digest that it must have.
+type Wanted = (String, Option<Digest>);
+
+/// Pins the images of a manifest. `shown` gives the digest that a plan showed for one of [`Manifest::images`].
+pub fn pin<'a>(
+    http: &'a Http,
+    caller: &'a Caller,
+    org: OrgId,
+    manifest: &'a Manifest,
+    shown: impl Fn(Option<&Name>) -> Option<Digest> + Send + Sync + 'a,
+) -> BoxFuture<'a, Result<Pins>> {
+Box::pin(async move {
+    let wanted = |name: Option<&Name>, reference: &str| (reference.to_owned(), shown(name));
+    let all = manifest.images().map(|(name, reference)| wanted(name, reference)).collect();
+    let found = resolve_all(http, caller, org, all).await.map_err(|(failed, mut error)| {
+        let first = manifest.images().find(|(name, reference)| wanted(*name, reference) == failed);
+        if let Some((Some(name), _)) = first {
+            let path = manifest.image_path(Some(name));
+            error.problem.detail = format!("{path}: {}", error.problem.detail);
+            error.problem.path = Some(path);
+        }
+        error
+    })?;
+    Ok(Pins::new(manifest, |name, reference| found[&wanted(name, reference)].clone()))
+})
+}
+
+/// Resolves references concurrently. The error is that of the first one that fails.
+pub(crate) async fn resolve_all(
+    http: &Http,
+    caller: &Caller,
+    org: OrgId,
+    all: BTreeSet<Wanted>,
+) -> std::result::Result<BTreeMap<Wanted, Arc<ResolvedImage>>, (Wanted, ApiError)> {
+    let one = |wanted: Wanted| async move {
+        match resolve(http, caller, org, &wanted.0, wanted.1.clone()).await {
+            Ok(image) => Ok((wanted, image)),
+            Err(error) => Err((wanted, error)),
+        }
+    };
+    stream::iter(all).map(one).buffered(CONCURRENT_QUERIES).try_collect().await
+}
+
+/// Resolves a reference within [`limits::IMAGE_RESOLVE_TIMEOUT`].
+pub async fn resolve(
+    http: &Http,
+    caller: &Caller,
+    org: OrgId,
+    reference: &str,
+    pinned: Option<Digest>,
+) -> Result<Arc<ResolvedImage>> {
+    if let Some((repository, name)) = Repository::of(reference) {
+        // Before anything else, so that the answer says nothing about the images of others.
+        if !caller.reaches_into(&http.core.state(), &repository.scope()) {
+            return Err(refused(
+                Code::Forbidden,
+                format!("you have no role on {repository}, whose image this is"),
+            ));
+        }
+        return pushed(http, &repository, name, (reference, pinned)).await.map(Arc::new);
+    }
+    let trust = trust(http, caller, org, &registry_of(reference).unwrap_or_default());
+    let login = login(http, http.core.state().operates_cluster(caller.actor()), org, reference).await?;
+    ask(http, ImageQuery { reference: reference.to_owned(), pinned, trust, login }).await
+}
+
+/// Resolves the tag or digest `name` of an image that was pushed to the cluster.
+async fn pushed(
+    http: &Http,
+    repository: &Repository,
+    name: &str,
+    (reference, pinned): (&str, Option<Digest>),
+) -> Result<ResolvedImage> {
+    let state = http.core.state();
+    let known = state
+        .images
+        .get(repository)
+        .and_then(|known| known.find(pinned.as_ref().map_or(name, Digest::as_str)));
+    let digest = known.ok_or_else(|| {
+        let hint = format!("push it; holdfast images --pushed --app {} lists what there is", repository.app);
+        refused(Code::ImageNotFound, format!("the servers do not have {reference}")).with_hint(hint)
+    })?;
+    let registries = http.registries.clone().with_cluster(Arc::new(http.pushed_images()?.clone()));
+    let access = RegistryAccess { registries: &registries, trust: Trust::Trusted, login: Login::None };
+    let found = holdfast_oci::resolve(&repository.reference(digest), None, &Platform::host(), access).await;
+    let found = found.map_err(|error| problem(&error))?;
+    let mut image = found.with_defaults().await.map_err(|error| problem(&error))?;
+    reference.clone_into(&mut image.pinned.reference);
+    Ok(image)
+}
+
+/// Fails unless an image resolves with the rights that developers have once an operator has deployed it.
+pub(crate) async fn resolve_for_developers(http: &Http, org: OrgId, image: &PinnedImage) -> Result<()> {
+    let PinnedImage { reference, digest } = image.clone();
+    let trust = if login_name(&reference).is_some() { Trust::Trusted } else { Trust::Untrusted };
+    let login = login(http, false, org, &reference).await?;
+    ask(http, ImageQuery { reference, pinned: Some(digest), trust, login }).await.map(drop)
+}
+
+async fn ask(http: &Http, mut query: ImageQuery) -> Result<Arc<ResolvedImage>> {
+    if let Some(image) = http.resolved_images.get(&query) {
+        return Ok(image);
+    }
+    let resolving = (http.images)(query.clone());
+    let Ok(resolved) = tokio::time::timeout(limits::IMAGE_RESOLVE_TIMEOUT.into(), resolving).await else {
+        let detail = format!(
+            "{}: its source did not answer within {}",
+            query.reference,
+            limits::IMAGE_RESOLVE_TIMEOUT
+        );
+        return Err(refused(Code::ImageUnavailable, detail));
+    };
+    let image = Arc::new(resolved?);
+    query.pinned = Some(image.pinned.digest.clone());
+    http.resolved_images.add(query, image.clone());
+    Ok(image)
+}
+
+/// The org's login at the registry. Operators without one use the machine's Docker configuration, which is not meant for
+/// other users.
+async fn login(http: &Http, is_operator: bool, org: OrgId, reference: &str) -> Result<Login> {
+    let state = http.core.state();
+    let known = login_name(reference).and_then(|name| Some((state.logins.get(org, &name)?, name)));
+    Ok(match known {
+        Some((login, name)) => {
+            let opened = http.core.decrypt_login(org, &name, login).await;
+            Login::User(opened.map_err(Problem::from)?)
+        }
+        None if is_operator => Login::Machine,
+        None => Login::None,
+    })
+}

@@ -1,0 +1,274 @@
+//! Writes refused, denied, failed and abandoned requests to the audit journal.
+//!
+//! Executed ones are in the log. If another server answered, its journal has the line. Guarded actions write their own
+//! lines.
+
+use crate::{audit_attempt::{source, Attempt, kind}, serve::Peer, caller::Caller, state::Http, extract::{is_raw, request_id}, response::PendingProblem, bearer_tokens};
+use super::{authorization, error::Call, forwarding::FromOtherServer};
+use holdfast_server_storage::audit::{self, AuditedAttempt, Ended, Note};
+use holdfast_server_cluster::Forwarded;
+use axum::{extract::Request, http::request::Parts, middleware::Next, response::Response};
+use holdfast_api::{Code, Outcome, Problem, exec::{self, Grant}, operation::{Access, Answer, Declared}, routes as at};
+use holdfast_domain::Actor;
+use serde_json::json;
+
+
+
+
+
+
+
+/// Operations without an event in the log: the journal has a line if they are executed, too.
+const UNLOGGED: [&str; 7] = [
+    at::VOLUME_COPY_OUT.path(),
+    at::VOLUME_COPY_IN.path(),
+    at::VIEW_REBUILD.path(),
+    at::CLUSTER_SNAPSHOT.path(),
+    at::CLUSTER_BACKUP.path(),
+    at::LOGIN.path(),
+    at::LOGOUT.path(),
+];
+
+/// The layer between errors and authorization.
+pub(crate) async fn watch(http: &Http, call: &Call, request: Request, next: Next) -> Response {
+    let is_watched = |operation: &&Declared| operation.method != "GET" || operation.path == at::EXEC.path();
+    let Some(operation) = call.operation.filter(is_watched) else {
+        return authorization::authorize(http, call, request, next).await;
+    };
+    let attempt = Attempt::default();
+    let (mut parts, body) = request.into_parts();
+    let mut watched =
+        Watched { http: http.clone(), operation, attempt: attempt.clone(), parts: Some(head(&parts)) };
+    parts.extensions.insert(attempt.clone());
+    // Layers do not belong into the journal.
+    let body = if matches!(operation.answer, Answer::Distribution) { body } else { attempt.capture(body) };
+    let request = Request::from_parts(parts, body);
+    let response = authorization::authorize(http, call, request, next).await;
+    let parts = watched.parts.take();
+    if let Some(attempted) = parts.and_then(|parts| watched.ended(&parts, &response)) {
+        http.audit.record(&http.core, attempted).await;
+    }
+    response
+}
+
+/// The parts of a request that the journal needs.
+fn head(parts: &Parts) -> Parts {
+    let (mut head, ()) = Request::new(()).into_parts();
+    (head.method, head.uri) = (parts.method.clone(), parts.uri.clone());
+    head.headers = parts.headers.clone();
+    parts.extensions.get::<Peer>().map(|peer| head.extensions.insert(*peer));
+    parts.extensions.get::<Forwarded>().map(|by| head.extensions.insert(*by));
+    head
+}
+
+/// A request in flight. If it is dropped before `parts` was taken, the client has disconnected.
+struct Watched {
+    http: Http,
+    operation: &'static Declared,
+    attempt: Attempt,
+    parts: Option<Parts>,
+}
+
+impl Drop for Watched {
+    fn drop(&mut self) {
+        let Some(parts) = self.parts.take() else { return };
+        let captured = {
+            let captured = self.attempt.captured();
+            (captured.is_confirmed, captured.is_written, captured.is_whole)
+        };
+        let (false, false, is_whole) = captured else { return };
+        if is_dry_run(self.operation, &parts) {
+            return;
+        }
+        let (kind, why, outcome) = match (std::thread::panicking(), is_whole || !self.has_body()) {
+            (true, _) => (Ended::Failed, "the server failed while handling the request", Outcome::Unknown),
+            (false, false) => {
+                let why = "the client disconnected before the whole request had arrived";
+                (Ended::Abandoned, why, Outcome::NotExecuted)
+            }
+            (false, true) => {
+                (Ended::Abandoned, "the client disconnected before there was an outcome", Outcome::Unknown)
+            }
+        };
+        let attempted = self.attempted(&parts, kind, None, why.to_owned(), outcome);
+        self.http.audit.enqueue(&self.http.core, attempted);
+    }
+}
+
+impl Watched {
+    fn has_body(&self) -> bool {
+        self.operation.body.is_some()
+    }
+
+    /// The line for an answer, if it needs one.
+    fn ended(&self, parts: &Parts, response: &Response) -> Option<AuditedAttempt> {
+        if self.attempt.captured().is_written || response.extensions().get::<FromOtherServer>().is_some() {
+            return None;
+        }
+        let Some(PendingProblem { problem, .. }) = response.extensions().get::<PendingProblem>() else {
+            let is_done = response.status().is_success() && UNLOGGED.contains(&self.operation.path);
+            let done = || self.attempted(parts, Ended::Executed, None, String::new(), Outcome::Executed);
+            return is_done.then(done);
+        };
+        let kind = kind(problem)?;
+        if kind != Ended::Denied && is_dry_run(self.operation, parts) {
+            return None;
+        }
+        let why = problem.detail.clone();
+        Some(self.attempted(parts, kind, Some(problem.code), why, problem.outcome))
+    }
+
+    fn attempted(
+        &self,
+        parts: &Parts,
+        kind: Ended,
+        code: Option<Code>,
+        why: String,
+        outcome: Outcome,
+    ) -> AuditedAttempt {
+        let core = &self.http.core;
+        let headers = &parts.headers;
+        let (body, is_whole) = self.attempt.body();
+        let is_whole = is_whole || !self.has_body();
+        // A raw value may look like JSON and still be a secret.
+        let body = if is_raw(parts) {
+            json!({ "value": String::from_utf8_lossy(&body) }).to_string().into()
+        } else {
+            body
+        };
+        let path = parts.uri.path_and_query().map_or("/", |whole| whole.as_str());
+        let id = request_id(headers);
+        let (request, secrets) = audit::request(id, parts.method.as_str(), path, &body, is_whole);
+        let authenticated = self.attempt.captured().actor;
+        let known = authenticated.or_else(|| {
+            bearer_tokens::authenticate(&core.state(), headers, core.now()).ok().map(|caller| caller.actor())
+        });
+        let actor = known.or_else(|| bearer_tokens::presented(&core.state(), headers).map(Actor::Token));
+        let actor = actor.map_or("nobody".to_owned(), |actor| actor.to_string());
+        let source = source(parts);
+        let flood = self.flood(kind, code, known, source.as_deref());
+        let reason = audit::scrubbed(why, &request, &secrets);
+        let note = Note { source, code, reason, ..Note::new(kind, actor, request, outcome) };
+        AuditedAttempt { at: core.now(), note, flood }
+    }
+
+    /// Under which name lines are counted that may become too many: those of nodes, of clients without a valid token, and
+    /// of clients over the rate limit. Executed requests always get a line. `known`: the authenticated actor.
+    fn flood(
+        &self,
+        kind: Ended,
+        code: Option<Code>,
+        known: Option<Actor>,
+        source: Option<&str>,
+    ) -> Option<String> {
+        match (kind, known) {
+            (Ended::Executed, _) => None,
+            (_, Some(actor)) if code == Some(Code::RateLimited) => Some(actor.to_string()),
+            (Ended::Denied, _) | (_, None) => Some(source.unwrap_or("unknown sources").to_owned()),
+            _ if self.operation.access == Access::Node => {
+                Some(source.unwrap_or("unknown sources").to_owned())
+            }
+            _ => None,
+        }
+    }
+}
+
+
+/// Whether it only asks what would happen.
+fn is_dry_run(operation: &Declared, parts: &Parts) -> bool {
+    let is_flag = |pair: &str| {
+        let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
+        [at::EXPLAIN_FLAG, "plan"].contains(&key) && operation.query.contains(&key) && value != "false"
+    };
+    parts.uri.query().is_some_and(|query| query.split('&').any(is_flag))
+}
+
+
+/// Records the grant of an exec session. Fails if the line is not durable.
+pub async fn grant(http: &Http, caller: &Caller, parts: &Parts, grant: &Grant) -> Result<(), String> {
+    let (note, _) = of_session(caller, parts, Ended::Executed, grant, Outcome::Executed);
+    // A long body is cut, and then one text.
+    let action = note.request.body.as_ref().and_then(|body| body.get("action"));
+    let action = action.map_or("a long command".to_owned(), ToString::to_string);
+    http.audit.write(&http.core, Note { reason: format!("{}: {action}", grant.instance), ..note }).await
+}
+
+/// Records a request that was refused after its connection had switched to WebSocket.
+pub async fn refusal(
+    http: &Http,
+    caller: &Caller,
+    parts: &Parts,
+    request: &exec::Request,
+    problem: &Problem,
+) {
+    let Some(kind) = kind(problem) else { return };
+    let (note, secrets) = of_session(caller, parts, kind, request, Outcome::NotExecuted);
+    let reason = audit::scrubbed(problem.detail.clone(), &note.request, &secrets);
+    let note = Note { code: Some(problem.code), reason, ..note };
+    http.audit.record(&http.core, AuditedAttempt { at: http.core.now(), note, flood: None }).await;
+}
+
+/// A line with a frame in the place of the body, and the texts that were removed from it.
+fn of_session(
+    caller: &Caller,
+    parts: &Parts,
+    kind: Ended,
+    frame: &impl serde::Serialize,
+    outcome: Outcome,
+) -> (Note, Vec<String>) {
+    let body = serde_json::to_vec(frame).expect("it is plain data");
+    let (request, secrets) = audit::request(None, parts.method.as_str(), parts.uri.path(), &body, true);
+    (Note { source: source(parts), ..Note::new(kind, caller.actor().to_string(), request, outcome) }, secrets)
+}
+
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_server_storage::audit::FLOOD_LINES;
+    use crate::{response::ApiError, confirmation::tests::ConfirmationServer, operation_by_path};
+    use axum::{http::header, response::IntoResponse};
+
+    /// A write that another member has to answer, when it is known here already: it is not authorized yet.
+    fn watched(http: &Http, token: Option<&str>) -> Watched {
+        let request = Request::builder().method("POST").uri(at::TOKENS.path());
+        let request = match token {
+            Some(token) => request.header(header::AUTHORIZATION, format!("Bearer {token}")),
+            None => request,
+        };
+        let (parts, _) = request.body(()).expect("a request").into_parts();
+        let operation = operation_by_path::row("POST", at::TOKENS.path()).expect("a row");
+        Watched { http: http.clone(), operation, attempt: Attempt::default(), parts: Some(parts) }
+    }
+
+    /// What is counted for a call that fails before authentication, as on a member without a leader.
+    fn of_failure(http: &Http, token: Option<&str>) -> Option<String> {
+        let mut watched = watched(http, token);
+        let parts = watched.parts.take().expect("its head");
+        let failed = ApiError::from(Problem::new(Code::NoQuorum, "no member leads")).into_response();
+        let attempted = watched.ended(&parts, &failed).expect("a line");
+        assert_eq!(attempted.note.ended, Ended::Failed);
+        attempted.flood
+    }
+
+    #[tokio::test]
+    async fn rejected_unauthenticated_requests_are_counted() {
+        let server = ConfirmationServer::start().await;
+        assert_eq!(of_failure(&server.http, Some("hf_ann")), None, "not limited for a user");
+        let anonymous = Some("unknown sources".to_owned());
+        assert_eq!(of_failure(&server.http, None), anonymous);
+        assert_eq!(of_failure(&server.http, Some("hf_guessed")), anonymous);
+        for _ in 0..FLOOD_LINES + 7 {
+            drop(watched(&server.http, None));
+        }
+        for _ in 0..1000 {
+            let metrics = server.http.audit.metrics();
+            // What is written is counted when it is, which may be later.
+            if metrics.counted == 7 && metrics.written.get("abandoned") == Some(&FLOOD_LINES) {
+                return;
+            }
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
+        panic!("{:?}", server.http.audit.metrics());
+    }
+}

@@ -1,0 +1,164 @@
+//! Authentication and authorization of every request. Denies by default.
+
+use crate::{bearer_tokens::{NEW_TOKEN, of_token, authenticate}, caller::{Principal, Credential, Caller}, sessions, response::{ApiError, Result, refused, PendingProblem}, state::{Http, ApiState}, audit_attempt::Attempt, request_outcome};
+use super::{error, forwarding, nodes};
+use axum::{extract::{MatchedPath, Request}, http::{Extensions, HeaderMap, HeaderValue, Uri}, middleware::Next, response::{IntoResponse, Response}};
+use holdfast_api::{Code, operation::{Access, Declared}, routes};
+use holdfast_domain::state::Person;
+use holdfast_types::RequestId;
+
+
+
+
+
+
+
+/// Passes a request to its handler if the caller is authorized, and completes the problem of an answer.
+pub(crate) async fn authorize(http: &Http, call: &error::Call, mut request: Request, next: Next) -> Response {
+    // Without a matched path only the fallback follows.
+    let Some(mounted) = request.extensions().get::<MatchedPath>() else { return next.run(request).await };
+    let (Some(operation), request_id) = (call.operation, call.request_id) else {
+        let problem = error::method_not_allowed(request.method(), mounted.as_str());
+        return ApiError::from(problem).into_response();
+    };
+    if let Err(refused) = sessions::authenticate(&http.auth, operation, &mut request) {
+        return with_outcome(http, None, request_id, refused.into_response());
+    }
+    if let Some(Ok(caller)) = sessions::authenticated(&http.auth, request.extensions()) {
+        Attempt::is_of(request.extensions(), caller.actor());
+    }
+    let mut request = if forwarding::is_here(http, operation, &request) {
+        request
+    } else {
+        // Boxed, since most requests are not forwarded.
+        match Box::pin(forward(http, operation, request_id, request)).await {
+            Ok(request) => *request,
+            Err(response) => return *response,
+        }
+    };
+    let current = forwarding::current(http);
+    let authorized = authenticated(http, operation, request.uri(), request.headers(), request.extensions());
+    let caller = authorized.as_ref().ok().copied().flatten();
+    let wants_servers = caller.is_some() && request.headers().contains_key(routes::HOLDFAST_SERVERS);
+    let response = match authorized.and_then(|_| nodes::admit(http, operation, caller.as_ref())) {
+        Ok(()) => {
+            if let Some(caller) = caller {
+                request.extensions_mut().insert(caller);
+            }
+            let response = next.run(request).await;
+            nodes::check(http, operation, caller.as_ref())
+                .map_or_else(IntoResponse::into_response, |()| response)
+        }
+        Err(refused) => refused.into_response(),
+    };
+    let mut response = with_outcome(http, caller.as_ref(), request_id, response);
+    if let Some(age) = forwarding::age(http, current) {
+        response.headers_mut().insert(routes::HOLDFAST_AGE, age);
+    }
+    if wants_servers && let Ok(servers) = HeaderValue::from_str(&http.api_addresses().join(",")) {
+        response.headers_mut().insert(routes::HOLDFAST_SERVERS, servers);
+    }
+    response
+}
+
+/// Forwards a request. Returns it if this server answers it after all.
+async fn forward(
+    http: &Http,
+    operation: &'static Declared,
+    request_id: Option<RequestId>,
+    request: Request,
+) -> std::result::Result<Box<Request>, Box<Response>> {
+    let saved = request_id
+        .map(|id| (id, request.uri().clone(), request.headers().clone(), request.extensions().clone()));
+    match forwarding::dispatch(http, operation, request).await {
+        Ok(forwarding::Dispatch::Here(request)) => Ok(request),
+        Ok(forwarding::Dispatch::Answered(response)) => Err(response),
+        Err(mut refused) => {
+            if let Some((id, uri, headers, extensions)) = saved {
+                let caller = authenticated(http, operation, &uri, &headers, &extensions).ok().flatten();
+                request_outcome::recall(http, caller.as_ref(), id, &mut refused.problem);
+            }
+            Err(Box::new(refused.into_response()))
+        }
+    }
+}
+
+/// Adds what is known about the request to its problem.
+fn with_outcome(
+    http: &Http,
+    caller: Option<&Caller>,
+    request_id: Option<RequestId>,
+    mut response: Response,
+) -> Response {
+    if let (Some(id), Some(pending)) = (request_id, response.extensions_mut().get_mut::<PendingProblem>()) {
+        request_outcome::set_outcome(http, caller, id, pending);
+    }
+    response
+}
+
+fn authenticated(
+    http: &Http,
+    operation: &Declared,
+    uri: &Uri,
+    headers: &HeaderMap,
+    extensions: &Extensions,
+) -> Result<Option<Caller>> {
+    if operation.access == Access::Open {
+        return Ok(None);
+    }
+    let mut caller = match sessions::authenticated(&http.auth, extensions) {
+        Some(session_caller) => session_caller?,
+        None => authenticate(&http.core.state(), headers, http.core.now())?,
+    };
+    http.rate_limiter.take(caller.share_holder(&http.core.state()))?;
+    match operation.access {
+        Access::Open => {}
+        Access::May(permission) => {
+            caller.permission = permission;
+            caller.must_call(&http.core.state(), operation, uri.path())?;
+        }
+        Access::Node => drop(caller.node()?),
+    }
+    Ok(Some(caller))
+}
+
+
+
+
+
+
+
+
+
+
+impl Caller {
+    /// Whether its credential is still valid with the same role. Streams check this repeatedly.
+    pub fn lives(&self, http: &ApiState) -> bool {
+        let state = http.core.state();
+        let now = http.core.now();
+        if self.session.is_some_and(|key| !http.auth.sessions.lives(&key, http.core.steady())) {
+            return false;
+        }
+        if state.granted(self.actor()).is_some_and(|granted| granted.reduced > self.judged) {
+            return false;
+        }
+        match self.by {
+            Credential::Token(id) => state.tokens.get(&id).is_some_and(|token| {
+                token.lives(now) && matches!(of_token(&state,token),Ok(who)if who==self.who)
+            }),
+            Credential::Session { person, proof } => {
+                let same = |user: &Person| self.who == Principal::Person { role: user.role, org: user.org };
+                sessions::user_of(&state, person, proof).is_some_and(same)
+            }
+        }
+    }
+
+    /// Fails if the caller's credential has ended or changed during a wait.
+    pub fn still(&self, http: &ApiState) -> Result<()> {
+        if self.lives(http) {
+            return Ok(());
+        }
+        let why = "the token or session has ended, or its role has changed";
+        Err(refused(Code::Unauthenticated, why).with_hint(NEW_TOKEN))
+    }
+}

@@ -1,0 +1,57 @@
+//! What a request with a node's credential may do: what a disabled node still gets, and each node's share of a server.
+//!
+//! A node over its share is refused and named. It repeats its requests later, so nothing is lost.
+
+use crate::{node_shares::{REQUEST_BURST, REQUESTS_PER_SECOND}, caller::Caller, response::{Result, refused}, state::ApiState};
+use holdfast_api::{Code, operation::Declared, routes};
+use holdfast_domain::Actor;
+use holdfast_types::DurationMs;
+
+
+
+
+
+
+
+
+
+/// Counts a request and checks it, if the caller is a node.
+pub(super) fn admit(http: &ApiState, operation: &Declared, caller: Option<&Caller>) -> Result<()> {
+    let Some(Actor::Node(node)) = caller.map(Caller::actor) else { return Ok(()) };
+    // Users decide how many asks a node answers, also too late. An unknown ask costs no more than a refusal.
+    if ![routes::ASK.path(), routes::ASK_INPUT.path(), routes::ASK_SESSION.path()].contains(&operation.path) {
+        let cost = DurationMs::from_ms(1000 / REQUESTS_PER_SECOND);
+        http.node_shares.charge(node, operation.path, cost, REQUEST_BURST, http.core.steady())?;
+    }
+    check(http, operation, caller)
+}
+
+/// Fails for a node that may not have the answer. Also called after the handler: a node can send its body slowly, so
+/// that the handler reads a state from after the node was disabled.
+pub(super) fn check(http: &ApiState, operation: &Declared, caller: Option<&Caller>) -> Result<()> {
+    let Some(caller) = caller else { return Ok(()) };
+    let Actor::Node(node) = caller.actor() else { return Ok(()) };
+    caller.still(http)?;
+    if http.core.state().is_disabled(node) && !is_open_to_disabled(operation) {
+        let detail = "this node is disabled, so it gets no secrets";
+        return Err(refused(Code::Forbidden, detail).with_hint(format!("holdfast nodes activate {node}")));
+    }
+    Ok(())
+}
+
+/// What a disabled node needs to stop its instances, and to hand out its logs and data. A new operation is closed.
+fn is_open_to_disabled(operation: &Declared) -> bool {
+    let open = [
+        routes::NODE_STATUS.path(),
+        routes::AGENT_STREAM.path(),
+        routes::EDGE_STREAM.path(),
+        routes::NODE_OVERLAY.path(),
+        routes::LEASE.path(),
+        routes::REPORT.path(),
+        routes::NODE_VOLUMES.path(),
+        routes::ASK.path(),
+        routes::ASK_INPUT.path(),
+    ];
+    open.contains(&operation.path)
+}
+

@@ -1,0 +1,72 @@
+//! What all handlers of the HTTP API share. The handlers are in the crates `resources-*`.
+//!
+//! ```text
+//!   connection ─▶ errors and metrics ─▶ audit ─▶ authorization, forwarding to the leader ─▶ handler ─▶ Core
+//! ```
+//! Invariants:
+//! - paths that no operation declares are not served, and a handler gets its [`Caller`] from the
+//!   authorization layer only.
+//! - every error is sent as an [`holdfast_api::Problem`].
+//! - the scope of a request comes from its declared operation: see [`scopes`].
+//! - a resource of another org and one that does not exist give the same answer.
+
+mod known_devices;
+mod caller;
+mod bearer_tokens;
+pub mod audit_attempt;
+pub mod image_pinning;
+mod request_outcome;
+mod node_shares;
+mod cookies;
+pub mod browser;
+pub mod confirmation;
+mod extract;
+pub mod guarded_action;
+pub mod image_access;
+pub mod image_resolver;
+mod inflight_requests;
+pub mod layers;
+mod listener;
+pub mod log_relay;
+pub mod lookup;
+mod metrics;
+pub mod node_roles;
+pub mod openapi;
+mod operation_by_path;
+pub mod permissions;
+pub mod rate_limit;
+pub mod read;
+pub mod receipt;
+pub mod repair_mode;
+mod request_fingerprint;
+pub mod request_visibility;
+pub mod response;
+pub mod router;
+pub mod scopes;
+pub mod serve;
+pub mod sessions;
+mod slow_read_limit;
+mod state;
+pub mod status_cache;
+pub mod streams;
+pub mod submission;
+pub mod token_lifetime;
+pub mod websocket;
+pub mod write;
+mod write_timeout;
+
+pub use confirmation::{ActionPreview, Reason};
+pub use extract::{Path, PathParams, Query, RawRequest};
+pub use guarded_action::{Confirm, Finished, GuardedAction, bound, proof};
+pub use caller::{Caller, Credential, Principal};
+pub use listener::{Listener, can_have_socket};
+pub use lookup::FromPath;
+pub use permissions::Permission;
+pub use read::{Order, Read, page};
+pub use response::{ApiError, Result, Versioned, missing, refused};
+pub use serve::Stopping;
+pub use state::{shared, Http, Options, Pages, ApiState};
+pub use streams::{NODE_STREAMS, STREAMS, Producer, StreamPermit};
+pub use receipt::Executed;
+pub use submission::{Precondition, Submission};
+pub use write::{Prepared, Write};

@@ -1,0 +1,285 @@
+//! Logins with an OpenID provider: the authorization code flow with PKCE.
+//!
+//! ```text
+//!   begin ─▶ cookie + redirect ─▶ provider ─▶ callback ─▶ finish: code ─▶ ID token ─▶ (issuer, subject)
+//!                                                                                         │ linked in the log
+//!                                                                                         ▼
+//!                                                                              sessions::open_linked
+//! ```
+//! Invariants:
+//! - A user is identified by the issuer and subject of a verified ID token only. The log links them to a user.
+//! - A login can be finished once, in time, and only in the browser that started it: see [`pending`].
+//! - A failing provider does not affect other logins or open sessions.
+
+mod client;
+mod fetch;
+mod id_token;
+mod pending;
+
+
+
+pub use client::{PROVIDER_CACHE_TTL, PROVIDER_PENDING_LOGINS_MAX};
+pub use fetch::PROVIDER_WAIT;
+
+use crate::{sessions::{self, Authenticator}, cookies::CookieName, known_devices::Device, response::{ApiError, Result, missing}, audit_attempt::kind, serve::Peer};
+use super::{Secrets, providers::Settings};
+use holdfast_server_storage::audit::{self, AuditedAttempt, Ended, Note};
+use holdfast_server_core::Secret;
+use axum::http::{Extensions, HeaderMap, HeaderValue};
+use client::Client;
+use holdfast_api::{AuditRequest, Code, Outcome, Problem};
+use holdfast_domain::{Actor, state::Identity};
+use holdfast_egress::Policy;
+use holdfast_types::{DurationMs, Name, PersonId, cookie};
+use pending::{Pending, PendingLogin};
+use std::net::IpAddr;
+
+/// How long a login may take at its provider.
+pub const OIDC_LOGIN_TIMEOUT: DurationMs = DurationMs::from_secs(600);
+/// Binds a login to its browser. `Lax`: the provider redirects the browser back to this site.
+const COOKIE: CookieName = CookieName { name: cookie::LOGIN, same_site: "Lax" };
+/// Maximum characters of a provider's text in a message.
+const PROVIDER_TEXT_CHARS: usize = 200;
+/// Maximum length of the page to continue with: browsers limit cookies to 4 KB.
+const RETURN_TO_BYTES: usize = 1500;
+
+/// The providers of this server and the logins in progress.
+#[derive(Default)]
+pub struct Providers {
+    all: Vec<Client>,
+    pending: Pending,
+    /// Browsers use TLS.
+    secure: bool,
+}
+
+impl Providers {
+    /// The providers of validated settings. They are contacted at the first login.
+    pub fn new(settings: &Settings, policy: &Policy) -> Self {
+        let all = settings.providers.iter();
+        let all =
+            all.map(|provider| Client::new(provider, settings.callback(&provider.name), policy)).collect();
+        Self { all, pending: Pending::default(), secure: settings.url.starts_with("https:") }
+    }
+
+    fn find(&self, name: &str) -> Result<&Client> {
+        let found = self.all.iter().find(|client| client.settings.name.as_str() == name);
+        found.ok_or_else(|| missing(format_args!("login provider {name}")))
+    }
+
+    /// The `Set-Cookie` header that stores a login in the browser, or deletes it.
+    fn cookie(&self, login: &str) -> HeaderValue {
+        let ttl = if login.is_empty() { DurationMs::from_ms(0) } else { OIDC_LOGIN_TIMEOUT };
+        COOKIE.set(login, ttl, self.secure)
+    }
+}
+
+/// Text from outside for a message: without control characters and shortened.
+fn sanitized(text: &str) -> String {
+    text.chars().filter(|letter| !letter.is_control()).take(PROVIDER_TEXT_CHARS).collect()
+}
+
+/// The redirect to a provider.
+pub struct Redirect {
+    /// The provider's URL.
+    pub location: HeaderValue,
+    /// The `Set-Cookie` header that binds the login to this browser.
+    pub cookie: HeaderValue,
+}
+
+/// The query of the callback from a provider.
+#[derive(Clone, Debug, Default, serde::Deserialize)]
+#[serde(default)]
+pub struct Callback {
+    state: String,
+    code: String,
+    error: String,
+    error_description: String,
+    iss: Option<String>,
+}
+
+/// A session opened with a provider.
+pub struct LoggedIn {
+    person: PersonId,
+    /// For `Set-Cookie` headers; the session's cookie is the first.
+    pub cookies: Vec<HeaderValue>,
+    /// The session's CSRF token.
+    pub csrf: String,
+    /// The page to continue with.
+    pub to: String,
+}
+
+/// Provider logins of one browser. Their results are audited like those of password logins.
+pub struct ProviderLogin<'a> {
+    /// The server.
+    pub auth: &'a Authenticator,
+    /// The request headers.
+    pub headers: &'a HeaderMap,
+    pub connection: &'a Extensions,
+}
+
+impl ProviderLogin<'_> {
+    /// Names and titles of the providers.
+    pub fn titles(auth: &Authenticator) -> Vec<(Name, String)> {
+        let all = auth.providers.all.iter();
+        all.map(|client| (client.settings.name.clone(), client.settings.title.clone())).collect()
+    }
+
+    /// Redirects a browser to a provider; `to` is the page to continue with.
+    pub async fn begin(&self, name: &str, to: String) -> std::result::Result<Redirect, Box<Problem>> {
+        let redirect = self.redirect(name, to).await.map_err(|refused| refused.problem);
+        if let Err(problem) = &redirect {
+            self.record(format!("/login/{name}"), None, Err(problem)).await;
+        }
+        redirect
+    }
+
+    async fn redirect(&self, name: &str, to: String) -> Result<Redirect> {
+        check_fetch_site(self.headers)?;
+        let auth = self.auth;
+        let client = self.auth.providers.find(name)?;
+        let previous = sessions::current_key(auth, self.headers, self.connection);
+        let device = Device::of(&auth.core, self.headers, self.connection).await;
+        let now = auth.core.steady();
+        let metadata = match client.cached_metadata(now) {
+            Some(metadata) => metadata,
+            None => {
+                let _slot = client.slot(device, self.address()).await?;
+                client.metadata(now).await?
+            }
+        };
+        let random = auth.core.random();
+        let make = || Secret::make(random).reveal().to_owned();
+        let state = make();
+        let nonce = make();
+        let verifier = make();
+        let provider = client.settings.name.clone();
+        let to = if to.len() > RETURN_TO_BYTES { "/".to_owned() } else { to };
+        let login = PendingLogin { provider, device, previous, nonce, verifier, to, begun: now };
+        let location = client.authorization_url(&metadata, &state, &login);
+        let location = HeaderValue::from_str(&location).map_err(|error| client.unavailable(error))?;
+        let cookie = auth.providers.cookie(&auth.providers.pending.seal(random, &state, &login));
+        Ok(Redirect { location, cookie })
+    }
+
+    /// Finishes a login with the query of the callback. Also returns the `Set-Cookie` header that deletes the login's
+    /// cookie.
+    pub async fn finish(
+        &self,
+        name: &str,
+        callback: &Callback,
+    ) -> (std::result::Result<LoggedIn, Box<Problem>>, HeaderValue) {
+        let mut identity = None;
+        let opened = self.open(name, callback, &mut identity).await.map_err(|refused| refused.problem);
+        let ended = opened.as_ref().map(|opened| opened.person).map_err(|problem| &**problem);
+        if let Err(problem) = &ended {
+            self.auth.logins.failed();
+            let why = &problem.detail;
+            let address = self.address();
+            tracing::info!(provider = name, ?address, why, "a login with a provider failed");
+        }
+        self.record(format!("/login/{name}/callback"), identity, ended).await;
+        (opened, self.auth.providers.cookie(""))
+    }
+
+    /// Opens a session for the user that is linked to the identity, which is returned in any case.
+    async fn open(&self, name: &str, callback: &Callback, known: &mut Option<Identity>) -> Result<LoggedIn> {
+        let auth = self.auth;
+        let client = self.auth.providers.find(name)?;
+        let cookie = COOKIE.values(self.headers, auth.providers.secure).next().unwrap_or_default();
+        let Some(login) = auth.providers.pending.take(&callback.state, name, cookie, auth.core.steady())
+        else {
+            let detail = format!(
+                "the login took longer than {}, was already completed, or began in another browser or window",
+                OIDC_LOGIN_TIMEOUT
+            );
+            return Err(Problem::new(Code::LoginExpired, detail).with_hint("start the login again").into());
+        };
+        // RFC 9207: the response of another provider.
+        if callback.iss.as_ref().is_some_and(|iss| *iss != client.settings.issuer) {
+            return Err(client.refused("the response is from another provider"));
+        }
+        if !callback.error.is_empty() {
+            let why = format!("{} {}", callback.error, callback.error_description);
+            return Err(client.refused(why.trim()));
+        }
+        // Only codes cost a request to the provider.
+        let attempt = auth.logins.begin_from(self.address(), login.device)?;
+        let subject = client.subject(auth, &callback.code, &login, self.address()).await?;
+        auth.logins.forgive(&attempt);
+        let identity = known.insert(Identity { issuer: client.settings.issuer.clone(), subject });
+        let opened = sessions::open_linked(auth, identity, login.previous, self.connection);
+        let (person, Secrets { cookie, csrf }) = opened.ok_or_else(|| unlinked(client, identity))?;
+        let device = Device::cookie(&auth.core, person, self.connection).await;
+        let cookies = std::iter::once(cookie).chain(device).collect();
+        Ok(LoggedIn { person, cookies, csrf, to: login.to })
+    }
+
+    /// The query is not recorded: it contains the code.
+    async fn record(
+        &self,
+        path: String,
+        identity: Option<Identity>,
+        ended: std::result::Result<PersonId, &Problem>,
+    ) {
+        let core = &self.auth.core;
+        let source = self.address().map(audit::source);
+        let body = identity
+            .map(|Identity { issuer, subject }| serde_json::json!({ "issuer": issuer, "subject": subject }));
+        let request =
+            AuditRequest { method: "GET".into(), path: sanitized(&path), body, ..AuditRequest::default() };
+        let (kind, actor, outcome) = match ended {
+            Ok(person) => (Ended::Executed, Actor::Person(person).to_string(), Outcome::Executed),
+            Err(problem) => (kind(problem).unwrap_or(Ended::Denied), "nobody".to_owned(), problem.outcome),
+        };
+        let flood = Some(source.clone().unwrap_or_else(|| "unknown sources".to_owned()));
+        let code = ended.err().map(|problem| problem.code);
+        let reason = ended.err().map(|problem| problem.detail.clone()).unwrap_or_default();
+        let note = Note { source, code, reason, ..Note::new(kind, actor, request, outcome) };
+        self.auth.audit.record(core, AuditedAttempt { at: core.now(), note, flood }).await;
+    }
+
+    fn address(&self) -> Option<IpAddr> {
+        self.connection.get::<Peer>().map(|peer| peer.0)
+    }
+}
+
+fn unlinked(client: &Client, identity: &Identity) -> ApiError {
+    let Identity { issuer, subject } = identity;
+    let title = &client.settings.title;
+    let who = sanitized(subject);
+    let detail = format!("{title} identified you as {who}, but no user is linked to that identity");
+    let issuer = quoted(issuer);
+    let subject = quoted(subject);
+    let hint =
+        format!("ask an owner or admin: holdfast users link NAME --issuer {issuer} --subject {subject}");
+    Problem::new(Code::LoginUnlinked, detail).with_hint(hint).into()
+}
+
+/// Quotes an argument for a shell: users copy the command.
+fn quoted(word: &str) -> String {
+    let plain = |c: char| c.is_ascii_alphanumeric() || "-_=.:/@+,%".contains(c);
+    if word.chars().all(plain) { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+}
+
+/// Whether a login was started from a page of this server or by entering the address.
+fn check_fetch_site(headers: &HeaderMap) -> Result<()> {
+    let site = headers.get(sessions::SEC_FETCH_SITE).map(|site| site.to_str().unwrap_or_default());
+    if site.is_none_or(|site| ["same-origin", "none"].contains(&site)) {
+        return Ok(());
+    }
+    let problem = Problem::new(Code::Forbidden, "another site's page tried to begin this login");
+    Err(problem.with_hint("start from this server's login page").into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn untrusted_text_is_truncated_and_quoted() {
+        assert_eq!(sanitized("a\nb\u{1b}[31m"), "ab[31m");
+        assert_eq!(sanitized(&"x".repeat(1000)).len(), PROVIDER_TEXT_CHARS);
+        assert_eq!(quoted("https://login.example/a"), "https://login.example/a");
+        assert_eq!(quoted("x'; rm -rf /"), r"'x'\''; rm -rf /'");
+    }
+}

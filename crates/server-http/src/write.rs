@@ -1,0 +1,187 @@
+//! Handlers that write: they get the body and the resource that the path names, and return a command.
+//!
+//! Everything else is the same for each of them and happens here: the request id, the verdict that the request got
+//! before, `If-Match`, the decision of the log, and the receipt.
+
+use crate::{caller::Caller, receipt::Executed, submission::{Submission, Precondition}, lookup::FromPath, state::Http, extract::{PathParams, RawRequest}, response::{Result, Versioned}, router::Handler};
+use axum::extract::State;
+use futures_util::future::BoxFuture;
+use holdfast_api::{operation::{Declared, Operation}, Receipt};
+use holdfast_domain::{Command, State as Decided, config::ConfigCommand};
+use holdfast_types::NamespacePath;
+use serde::de::DeserializeOwned;
+use std::sync::Arc;
+use tokio::sync::OwnedMutexGuard;
+
+/// One write, with its body.
+pub struct Write<I = ()> {
+    pub http: Http,
+    pub caller: Caller,
+    pub state: Arc<Decided>,
+    pub path: PathParams,
+    pub body: I,
+    /// Already checked, if the resource has a version.
+    pub precondition: Precondition,
+}
+
+impl<I> Write<I> {
+    /// Finds the resource that the path names, checks the precondition, and parses the body.
+    pub fn of<R: FromPath>(
+        http: &Http,
+        caller: &Caller,
+        path: PathParams,
+        submission: &Submission,
+        body: impl FnOnce() -> Result<I>,
+    ) -> Result<(Self, R)> {
+        let state = http.core.state();
+        let precondition = submission.precondition.clone();
+        let resource = R::find(&state, caller, &path)?;
+        if let Some(version) = resource.version() {
+            precondition.check(Some(version))?;
+        }
+        let http = http.clone();
+        let caller = *caller;
+        let body = body()?;
+        Ok((Self { http, caller, state, path, body, precondition }, resource))
+    }
+}
+
+/// What a handler returns: a command, and what else belongs to it.
+pub struct Prepared {
+    command: Command,
+    /// Shown in this answer only.
+    secret: Option<String>,
+    /// Held until the command is decided.
+    lock: Option<OwnedMutexGuard<()>>,
+    /// Named in a refusal, for the audit.
+    namespace: Option<NamespacePath>,
+    /// Shown in this answer only.
+    warnings: Vec<String>,
+}
+
+impl Prepared {
+    /// Changes the command.
+    pub fn map(self, change: impl FnOnce(Command) -> Command) -> Self {
+        Self { command: change(self.command), ..self }
+    }
+
+    /// Sets the warnings of the receipt.
+    pub fn with_warnings(self, warnings: Vec<String>) -> Self {
+        Self { warnings, ..self }
+    }
+}
+
+impl From<Command> for Prepared {
+    fn from(command: Command) -> Self {
+        Self { command, secret: None, lock: None, namespace: None, warnings: Vec::new() }
+    }
+}
+
+impl From<ConfigCommand> for Prepared {
+    fn from(command: ConfigCommand) -> Self {
+        Command::Config(command).into()
+    }
+}
+
+impl From<(ConfigCommand, NamespacePath)> for Prepared {
+    fn from((command, namespace): (ConfigCommand, NamespacePath)) -> Self {
+        Self { namespace: Some(namespace), ..command.into() }
+    }
+}
+
+impl From<(Command, String)> for Prepared {
+    fn from((command, secret): (Command, String)) -> Self {
+        Self { secret: Some(secret), ..command.into() }
+    }
+}
+
+impl From<(Command, OwnedMutexGuard<()>)> for Prepared {
+    fn from((command, lock): (Command, OwnedMutexGuard<()>)) -> Self {
+        Self { lock: Some(lock), ..command.into() }
+    }
+}
+
+impl From<(Command, Option<String>, OwnedMutexGuard<()>)> for Prepared {
+    fn from((command, secret, lock): (Command, Option<String>, OwnedMutexGuard<()>)) -> Self {
+        Self { secret, ..(command, lock).into() }
+    }
+}
+
+/// Mounts a handler of an operation that writes.
+pub fn write<I, R, C, F>(
+    operation: Operation<I, Receipt>,
+    handler: fn(Write<I>, R) -> F,
+) -> Handler
+where
+    I: DeserializeOwned + Send + 'static,
+    R: FromPath + Send + 'static,
+    C: Into<Prepared>,
+    F: Future<Output = Result<C>> + Send + 'static,
+{
+    let has_body = operation.declared().body.is_some();
+    let start: Arc<StartWrite<Prepared>> = Arc::new(move |http, caller, path, submission, request| {
+        let (write, resource) = Write::of(http, caller, path, submission, || request.body_of(has_body))?;
+        let prepared = handler(write, resource);
+        Ok(Box::pin(async move { Ok(prepared.await?.into()) }))
+    });
+    mount(&operation.declared(), start)
+}
+
+/// The part of a write or a guarded action that depends on the types of its handler.
+pub(crate) type StartWrite<T> = dyn Fn(&Http, &Caller, PathParams, &Submission, &RawRequest) -> Result<BoxFuture<'static, Result<T>>> + Send + Sync;
+
+/// The part that all writes share, which is compiled once.
+fn mount(operation: &Declared, start: Arc<StartWrite<Prepared>>) -> Handler {
+    let answer = move |State(http): State<Http>, caller: Caller, path: PathParams, request: RawRequest| async move {
+        let (submission, before) = open(&http, &caller, &request)?;
+        if let Some(executed) = before {
+            return Ok(submission.receipt(&http, executed, None).await);
+        }
+        let prepared = start(&http, &caller, path, &submission, &request)?.await?;
+        execute(&http, &submission, prepared).await
+    };
+    Handler::new(operation, answer)
+}
+
+/// Reads the headers of a write, and the verdict that it got before.
+pub fn open(
+    http: &Http,
+    caller: &Caller,
+    request: &RawRequest,
+) -> Result<(Submission, Option<Executed>)> {
+    let submission = Submission::read(http, request, caller)?;
+    let before = submission.before(&http.core.state())?;
+    Ok((submission, before))
+}
+
+fn execute<'a>(http: &'a Http, submission: &'a Submission, prepared: Prepared) -> BoxFuture<'a, Result<Versioned<Receipt>>> {
+Box::pin(async move {
+    let Prepared { command, secret, lock, namespace, warnings } = prepared;
+    let executed = submission.submit(http, command).await;
+    let executed = executed.map_err(|refused| match &namespace {
+        Some(path) => refused.about(path),
+        None => refused,
+    })?;
+    drop(lock);
+    // If another copy of the request was executed first, this secret is not the valid one.
+    let secret = secret.filter(|_| !executed.replayed);
+    let mut receipt = submission.receipt(http, executed, secret).await;
+    receipt.body.result.warnings.extend(warnings);
+    Ok(receipt)
+})
+}
+
+/// Does what [`write()`] does, for a handler that extracts its parameters itself.
+pub async fn once<C: Into<Prepared>>(
+    http: &Http,
+    caller: &Caller,
+    request: &RawRequest,
+    prepare: impl AsyncFnOnce(&Submission) -> Result<C>,
+) -> Result<Versioned<Receipt>> {
+    let (submission, before) = open(http, caller, request)?;
+    if let Some(executed) = before {
+        return Ok(submission.receipt(http, executed, None).await);
+    }
+    let prepared = prepare(&submission).await?.into();
+    execute(http, &submission, prepared).await
+}

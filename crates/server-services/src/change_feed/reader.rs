@@ -1,0 +1,282 @@
+//! Computes the changes of a namespace after a position from the log alone, so every member returns the same, and a
+//! watch can continue at any of them.
+
+use crate::config_history::{ClientStages, History, HistoryError, Version};
+use holdfast_api::ConfigNews;
+use holdfast_domain::view::NamespaceRow;
+use holdfast_types::{ConfigKey, EventId, NamespaceId};
+
+/// Approximate bytes of values in one watch message; larger updates are split.
+const CONFIG_UPDATE_BYTES: u64 = 2 << 20;
+/// Values in one message of a watch.
+const CONFIG_UPDATE_VALUES_MAX: usize = 1_000;
+/// Approximate bytes of updates that a watch builds at once while catching up; at least one message.
+const CONFIG_UPDATE_BATCH_BYTES: u64 = 256 << 10;
+/// Maximum number of events per call.
+const EVENTS_PER_CALL_MAX: usize = 4096;
+/// Estimated overhead of a value in a message, in bytes.
+const VALUE_OVERHEAD_BYTES: u64 = 256;
+
+/// Everything that determines the changes of a watch: watches with the same key share a topic.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub(crate) struct TopicKey {
+    pub(crate) namespace: NamespaceId,
+    /// Only keys with this prefix.
+    pub(crate) prefix: Box<str>,
+    /// The staged releases that the client gets, with their stages.
+    pub(crate) stages: ClientStages,
+}
+
+/// The position of a watch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Position {
+    /// Nothing was sent yet.
+    Start,
+    /// Everything up to this event was sent.
+    After(EventId),
+    /// A change was partly sent.
+    Within(Part),
+    /// The namespace was deleted by this event.
+    End(EventId),
+}
+
+impl Position {
+    /// The last event that was sent completely.
+    pub const fn reached(&self) -> Option<EventId> {
+        match self {
+            Self::After(event) | Self::End(event) => Some(*event),
+            Self::Start | Self::Within(_) => None,
+        }
+    }
+
+    /// The event of the last change.
+    pub const fn event(&self) -> Option<EventId> {
+        match self {
+            Self::Start => None,
+            Self::After(event) | Self::End(event) => Some(*event),
+            Self::Within(part) => Some(part.event),
+        }
+    }
+
+    /// The position after the current change.
+    pub(crate) fn beyond(self) -> Self {
+        match self {
+            Self::Within(part) => Self::After(part.event),
+            other => other,
+        }
+    }
+}
+
+/// A change, or the rest of one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Part {
+    event: EventId,
+    what: ChangeKind,
+    /// Everything up to this key was sent.
+    last: Option<ConfigKey>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ChangeKind {
+    /// Some values.
+    Values,
+    /// All values.
+    Whole,
+    /// The namespace was deleted.
+    Deleted,
+}
+
+/// Changes in order, each with the position after it.
+pub(crate) struct Changes {
+    pub(crate) news: Vec<(ConfigNews, Position)>,
+    /// The position after all processed events.
+    pub(crate) position: Position,
+    /// There may be more.
+    pub(crate) more: bool,
+}
+
+/// A change without its values.
+struct Draft {
+    part: Part,
+    values: Vec<Version>,
+    deleted: Vec<ConfigKey>,
+    /// The last key, if the change was split.
+    cut: Option<ConfigKey>,
+    cost: u64,
+}
+
+/// The next changes after a position, up to the size of a batch. Blocks.
+///
+/// # Errors
+/// A value cannot be read.
+pub(crate) fn changes_after(
+    history: &History,
+    topic: &TopicKey,
+    from: Position,
+) -> Result<Changes, HistoryError> {
+    let mut position = from;
+    let mut more = true;
+    let mut cost = 0;
+    let mut plans: Vec<(Draft, Position)> = Vec::new();
+    for _ in 0..EVENTS_PER_CALL_MAX {
+        let part = match &position {
+            Position::Start => {
+                let gone = history.namespace(topic.namespace).is_some_and(|row| row.deleted.is_some());
+                let what = if gone { ChangeKind::Deleted } else { ChangeKind::Whole };
+                Some(Part { event: history.last_event(), what, last: None })
+            }
+            Position::After(event) => next(history, topic.namespace, *event),
+            Position::Within(part) => Some(part.clone()),
+            Position::End(_) => None,
+        };
+        let Some(part) = part else {
+            if let Position::After(event) = &mut position {
+                *event = history.last_event().max(*event);
+            }
+            more = false;
+            break;
+        };
+        let plan = plan(history, topic, part);
+        if !plans.is_empty() && cost + plan.cost > CONFIG_UPDATE_BATCH_BYTES {
+            break;
+        }
+        cost += plan.cost;
+        position = plan.end();
+        if plan.has_content() {
+            plans.push((plan, position.clone()));
+        }
+    }
+    Ok(Changes { news: write(history, topic, plans)?, position, more })
+}
+
+/// Whether anything happened after an event that may change the effective values.
+pub(crate) fn has_changed(history: &History, id: NamespaceId, after: EventId) -> bool {
+    next(history, id, after).is_some()
+}
+
+/// The next event that may change the effective values of a namespace.
+fn next(history: &History, id: NamespaceId, after: EventId) -> Option<Part> {
+    let moment = history.at(id, after);
+    let of_layer = |row: &NamespaceRow| {
+        let release = row.releases.get(row.release_at(after) as usize);
+        let release = release.map(|release| (release.published.event, ChangeKind::Values));
+        let parent = row.parents.iter().rev().map(|(since, _)| *since).take_while(|since| *since > after);
+        let parent = parent.last().map(|since| (since, ChangeKind::Whole));
+        let further = row.goes_further_after(after).map(|event| (event, ChangeKind::Values));
+        [release, parent, further].into_iter().flatten().min_by_key(|(event, _)| *event)
+    };
+    let deleted = history.namespace(id)?.deleted.map(|mark| (mark.event, ChangeKind::Deleted));
+    let deleted = deleted.filter(|(event, _)| *event > after);
+    let moved = moment.layers().filter_map(|(_, row)| of_layer(row));
+    let (event, what) = moved.chain(deleted).min_by_key(|(event, _)| *event)?;
+    (event <= history.last_event()).then_some(Part { event, what, last: None })
+}
+
+fn plan(history: &History, topic: &TopicKey, part: Part) -> Draft {
+    let event = part.event;
+    let mut plan = Draft { part, values: Vec::new(), deleted: Vec::new(), cut: None, cost: 0 };
+    let now = history.for_client(topic.namespace, event, &topic.stages);
+    match plan.part.what {
+        ChangeKind::Deleted => {}
+        ChangeKind::Whole => {
+            let last = plan.part.last.clone();
+            for version in now.versions(&topic.prefix, last.as_ref()) {
+                if !plan.has_room(&version) {
+                    plan.cut = plan.values.last().map(|last| last.key.clone());
+                    break;
+                }
+                plan.add(version);
+            }
+        }
+        ChangeKind::Values => {
+            let before = history.for_client(topic.namespace, EventId::new(event.get() - 1), &topic.stages);
+            let mut last = None;
+            for key in changed_keys(history, topic, &plan.part) {
+                match (before.version(&key), now.version(&key)) {
+                    (Some(_), None) => plan.add_deleted(key.clone()),
+                    (_, Some(now)) if !plan.has_room(&now) => {
+                        plan.cut = last;
+                        break;
+                    }
+                    // Unchanged means that a nearer namespace hides the new value.
+                    (before, Some(now)) if before.as_ref() != Some(&now) => plan.add(now),
+                    _ => {}
+                }
+                last = Some(key);
+            }
+        }
+    }
+    plan
+}
+
+/// The keys that an event published in any layer, or released to more clients, in order.
+fn changed_keys(history: &History, topic: &TopicKey, part: &Part) -> Vec<ConfigKey> {
+    let published = history.at(topic.namespace, part.event);
+    let published =
+        published.layers().filter_map(|(_, row)| Some(row.release_of(part.event)?.touched.clone()));
+    let mut keys: Vec<ConfigKey> = published.flat_map(|keys| keys.to_vec()).collect();
+    keys.retain(|key| key.as_str().starts_with(&*topic.prefix) && Some(key) > part.last.as_ref());
+    keys.sort_unstable();
+    keys
+}
+
+impl Draft {
+    /// Whether another value fits into this message; the first always does.
+    fn has_room(&self, version: &Version) -> bool {
+        let fits = self.cost + version.bytes() + VALUE_OVERHEAD_BYTES <= CONFIG_UPDATE_BYTES;
+        self.values.is_empty() || (fits && self.values.len() < CONFIG_UPDATE_VALUES_MAX)
+    }
+
+    fn add(&mut self, version: Version) {
+        self.cost += version.bytes() + VALUE_OVERHEAD_BYTES;
+        self.values.push(version);
+    }
+
+    fn add_deleted(&mut self, key: ConfigKey) {
+        self.cost += VALUE_OVERHEAD_BYTES;
+        self.deleted.push(key);
+    }
+
+    fn end(&self) -> Position {
+        match (&self.cut, self.part.what) {
+            (Some(last), _) => Position::Within(Part { last: Some(last.clone()), ..self.part.clone() }),
+            (None, ChangeKind::Deleted) => Position::End(self.part.event),
+            (None, _) => Position::After(self.part.event),
+        }
+    }
+
+    /// Whether there is anything to send; a change that was started also needs an end.
+    fn has_content(&self) -> bool {
+        let is_rest = self.part.last.is_some();
+        self.part.what != ChangeKind::Values || is_rest || !self.values.is_empty() || !self.deleted.is_empty()
+    }
+}
+
+/// Adds the values. All are read together, because many are adjacent in the log.
+fn write(
+    history: &History,
+    topic: &TopicKey,
+    mut plans: Vec<(Draft, Position)>,
+) -> Result<Vec<(ConfigNews, Position)>, HistoryError> {
+    let counts: Vec<usize> = plans.iter().map(|(plan, _)| plan.values.len()).collect();
+    let wanted = plans.iter_mut().flat_map(|(plan, _)| std::mem::take(&mut plan.values)).collect();
+    let mut values = history.read(wanted)?.into_iter();
+    let log = history.identity();
+    let news = plans.into_iter().zip(counts).map(|((plan, position), count)| {
+        let Part { event, what, last } = plan.part;
+        let release = history.for_client(topic.namespace, event, &topic.stages).release();
+        let news = ConfigNews {
+            event,
+            epoch: history.state().epoch_of(event),
+            log: log.clone(),
+            release,
+            whole: what == ChangeKind::Whole && last.is_none(),
+            more: plan.cut.is_some(),
+            deleted: what == ChangeKind::Deleted,
+            values: values.by_ref().take(count).filter_map(|value| history.row(&value)).collect(),
+            gone: plan.deleted,
+        };
+        (news, position)
+    });
+    Ok(news.collect())
+}

@@ -1,0 +1,261 @@
+//! Delivers events to webhooks in order and records that in the log.
+//!
+//! Each webhook has its own task, so a slow one delays no other. An event stays in the state until the log has
+//! recorded its delivery: after a change of the leader it may be sent again with the same number.
+
+use super::{Attempt, WEBHOOK_ATTEMPTS_MAX, Webhooks, message::{self, Prepared}};
+use holdfast_server_core::{Answer, Core};
+use holdfast_domain::{Actor, Command, state::Webhook, webhooks::{GivenUp, WebhookCommand}};
+use holdfast_rt::Failpoint;
+use holdfast_types::{Backoff, DurationMs, EventId, WebhookId, limits};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use tokio::{task::JoinSet, time::Instant};
+use tokio_util::sync::CancellationToken;
+
+/// How long a delivery may remain unrecorded.
+const WEBHOOK_RECORD_INTERVAL: DurationMs = DurationMs::from_secs(2);
+/// The longest of those waits, as a multiple of the first. A webhook that is suspended is tried as often.
+const WEBHOOK_BACKOFF_FACTOR_MAX: u64 = 300;
+/// Pause after a failed write to the log, and before the worker restarts.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Deliveries that are not recorded yet.
+#[derive(Debug, Default)]
+struct Deliveries {
+    delivered: Vec<EventId>,
+    given_up: Vec<GivenUp>,
+    since: Option<Instant>,
+}
+
+impl Deliveries {
+    fn has(&self, event: EventId) -> bool {
+        self.delivered.contains(&event) || self.given_up.iter().any(|failed| failed.event == event)
+    }
+
+    fn is_due(&self) -> bool {
+        !self.given_up.is_empty()
+            || self.delivered.len() + 1 >= limits::WEBHOOK_BATCH
+            || self.since.is_some_and(|since| since.elapsed() >= Duration::from(WEBHOOK_RECORD_INTERVAL))
+    }
+}
+
+/// Delivers the events of one log.
+#[derive(Clone)]
+struct Worker {
+    webhooks: Webhooks,
+    core: Core,
+}
+
+impl Webhooks {
+    /// Delivers waiting events while this member leads, until shutdown.
+    pub async fn run(self, core: Core, shutdown: CancellationToken) {
+        let worker = Worker { webhooks: self, core };
+        let worker = &worker;
+        let work = || async move {
+            worker.run_tasks().await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        };
+        let leading = worker.core.while_leading(work, || worker.webhooks.0.recent.lock().clear());
+        let _stopped = shutdown.run_until_cancelled(leading).await;
+        // A closed log is not a failure of this task.
+        shutdown.cancelled().await;
+    }
+}
+
+impl Worker {
+    /// Runs a task for each webhook with waiting events; returns if one panics.
+    async fn run_tasks(&self) {
+        let mut changes = self.core.relevant_changes();
+        let mut tasks = JoinSet::new();
+        let mut busy = BTreeSet::new();
+        loop {
+            changes.borrow_and_update();
+            let is_rehearsal = self.core.state().volumes.is_rehearsal;
+            for (id, webhook) in self.core.state().webhooks.all.iter().filter(|_| !is_rehearsal) {
+                if (has_waiting(webhook) || webhook.suspended.is_some()) && busy.insert(*id) {
+                    let worker = self.clone();
+                    let webhook = *id;
+                    tasks.spawn(async move {
+                        worker.serve(webhook).await;
+                        webhook
+                    });
+                }
+            }
+            tokio::select! {
+                changed = changes.changed() => if changed.is_err() { return },
+                Some(ended) = tasks.join_next() => match ended {
+                    Ok(webhook) => _ = busy.remove(&webhook),
+                    Err(error) => return tracing::error!(%error, "the task of a webhook failed"),
+                },
+            }
+        }
+    }
+
+    /// Sends the waiting events of a webhook, oldest first.
+    async fn serve(&self, id: WebhookId) {
+        let mut served = Deliveries::default();
+        loop {
+            if self.is_suspended(id) {
+                self.probe_suspended(id, &mut served).await;
+            }
+            let state = self.core.state();
+            let found = state.webhooks.all.get(&id).filter(|found| has_waiting(found));
+            let next =
+                found.and_then(|found| found.waiting.iter().find(|event| !served.has(**event)).copied());
+            let Some(event) = next else { return self.record(id, &mut served).await };
+            match self.deliver(id, event, &mut served).await {
+                DeliveryResult::Arrived => served.delivered.push(event),
+                DeliveryResult::GivenUp(failed) => served.given_up.push(failed),
+                DeliveryResult::Unwanted => {}
+            }
+            served.since.get_or_insert_with(Instant::now);
+            if served.is_due() {
+                self.record(id, &mut served).await;
+            }
+        }
+    }
+
+    fn is_suspended(&self, id: WebhookId) -> bool {
+        self.core.state().webhooks.all.get(&id).is_some_and(|found| found.suspended.is_some())
+    }
+
+    /// Retries the oldest missed event of a suspended webhook at intervals. If it arrives, the webhook resumes,
+    /// unless a user has resumed or deleted it before.
+    async fn probe_suspended(&self, id: WebhookId, served: &mut Deliveries) {
+        let mut changes = self.core.relevant_changes();
+        let mut probes = 0;
+        loop {
+            let is_over = changes.wait_for(|_| !self.is_suspended(id));
+            if tokio::time::timeout(self.wait(WEBHOOK_ATTEMPTS_MAX), is_over).await.is_ok() {
+                return;
+            }
+            let state = self.core.state();
+            let found = state.webhooks.all.get(&id);
+            let Some((webhook, failed)) = found.and_then(|found| Some((found, found.missed().next()?)))
+            else {
+                continue;
+            };
+            match self.send(id, webhook, failed.event, failed.tries + probes).await {
+                Ok(()) => {
+                    // It is queued again with the others, and skipped.
+                    served.delivered.push(failed.event);
+                    return self.submit(WebhookCommand::Retry { webhook: id }).await;
+                }
+                Err(SendError::Refused(_)) => probes += 1,
+                Err(SendError::Own(_)) => {}
+            }
+        }
+    }
+
+    /// Sends an event until it is delivered or given up.
+    async fn deliver(&self, id: WebhookId, event: EventId, served: &mut Deliveries) -> DeliveryResult {
+        let mut tries = 0;
+        let mut internal_failures = 0;
+        loop {
+            // The webhook may have been deleted, suspended or given another key meanwhile.
+            let state = self.core.state();
+            let Some(webhook) = state.webhooks.all.get(&id).filter(|found| has_waiting(found)) else {
+                return DeliveryResult::Unwanted;
+            };
+            match self.send(id, webhook, event, tries).await {
+                Ok(()) => return DeliveryResult::Arrived,
+                // This is not the receiver's fault: the next leader may have what is missing here.
+                Err(SendError::Own(_)) => internal_failures += 1,
+                Err(SendError::Refused(why)) => {
+                    tries += 1;
+                    if tries >= WEBHOOK_ATTEMPTS_MAX {
+                        return DeliveryResult::GivenUp(GivenUp { event, tries, why: why.into() });
+                    }
+                }
+            }
+            // Earlier deliveries must not wait for this one.
+            self.record(id, served).await;
+            tokio::time::sleep(self.wait(tries + internal_failures)).await;
+        }
+    }
+
+    /// Doubles with each attempt, with jitter.
+    fn wait(&self, tries: u32) -> Duration {
+        let first = self.webhooks.0.settings.again;
+        let longest = DurationMs::from_ms(first.as_ms().saturating_mul(WEBHOOK_BACKOFF_FACTOR_MAX));
+        let max = Backoff::new(first, longest).nth_wait(tries.saturating_sub(1)).as_ms().max(1);
+        let min = max / 2;
+        Duration::from_millis(min + (self.core.random().u128() % u128::from(max - min + 1)) as u64)
+    }
+
+    /// Sends an event and records the attempt; `before` is the number of earlier ones.
+    async fn send(
+        &self,
+        id: WebhookId,
+        webhook: &Webhook,
+        event: EventId,
+        before: u32,
+    ) -> Result<(), SendError> {
+        let sent = match message::prepare(&self.core, id, webhook, event).await {
+            Ok(Prepared { url, headers, body }) => {
+                let sent = self.webhooks.0.sender.send(&url, headers, body).await;
+                sent.map_err(|why| SendError::Refused(short(&why)))
+            }
+            Err(why) => Err(SendError::Own(short(&why))),
+        };
+        let (tries, why) = match &sent {
+            Ok(()) => (before + 1, None),
+            Err(SendError::Refused(why)) => (before + 1, Some(why)),
+            Err(SendError::Own(why)) => (before, Some(why)),
+        };
+        self.webhooks.record(id, Attempt { event, tries, at: self.core.now(), why: why.cloned() });
+        match why {
+            None => Failpoint::WebhookArrived.reached(),
+            Some(why) => {
+                tracing::warn!(webhook = %webhook.name, %event, tries, %why, "an event could not be delivered to a webhook");
+            }
+        }
+        sent
+    }
+
+    /// Records deliveries in the log.
+    async fn record(&self, webhook: WebhookId, served: &mut Deliveries) {
+        let Deliveries { delivered, given_up, .. } = std::mem::take(served);
+        if !delivered.is_empty() || !given_up.is_empty() {
+            self.submit(WebhookCommand::Serve { webhook, delivered, given_up }).await;
+        }
+    }
+
+    /// Submits a command until the log accepts it: unrecorded events are sent again.
+    async fn submit(&self, command: WebhookCommand) {
+        loop {
+            match self.core.submit(Command::Webhook(command.clone()), Actor::System, None).await {
+                // Refused because the webhook was deleted.
+                Answer::Executed { .. } | Answer::Refused { .. } => return,
+                Answer::Unavailable { why, .. } | Answer::Unknown { why } => {
+                    tracing::warn!(%why, "webhook deliveries were not written to the log");
+                    tokio::time::sleep(RETRY_INTERVAL).await;
+                }
+            }
+        }
+    }
+}
+
+/// Why an event was not delivered.
+enum SendError {
+    /// This member could not send it, for example without a master key.
+    Own(String),
+    /// The receiver refused it, or the policy forbids the URL.
+    Refused(String),
+}
+
+fn short(why: &str) -> String {
+    why.chars().take(limits::WEBHOOK_ERROR_CHARS).collect()
+}
+
+/// The result of delivering an event.
+enum DeliveryResult {
+    Arrived,
+    GivenUp(GivenUp),
+    /// The webhook was deleted or suspended.
+    Unwanted,
+}
+
+fn has_waiting(webhook: &Arc<Webhook>) -> bool {
+    webhook.suspended.is_none() && !webhook.waiting.is_empty()
+}

@@ -1,0 +1,338 @@
+//! Queries over the journal and the log, with rows of one shape.
+
+use super::{Audit, Journal, JournalError, Verified};
+use holdfast_server_core::{Core, StartError};
+use holdfast_api::{AuditConfirmation, AuditRequest, AuditRow, AuditType, AuditVerified, ConfirmationKind, Outcome};
+use holdfast_domain::{Actor, Confirmation, Envelope, Event, Verdict, config::ConfigEvent, runs::RunEvent};
+use holdfast_types::{EventId, RequestId, Timestamp, limits};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// Lines in one page of a member's journal, and their approximate size.
+pub(super) const JOURNAL_PAGE: usize = 500;
+
+/// The filter of a query.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Filter {
+    pub actor: Option<String>,
+    pub kind: Option<AuditType>,
+    pub outcome: Option<Outcome>,
+    pub since: Option<Timestamp>,
+    pub request: Option<RequestId>,
+}
+
+impl Filter {
+    pub fn fits(&self, row: &AuditRow) -> bool {
+        self.actor.as_ref().is_none_or(|actor| row.actor.split(' ').next() == Some(actor))
+            && self.kind.is_none_or(|kind| kind == row.kind)
+            && self.outcome.is_none_or(|outcome| outcome == row.outcome)
+            && self.since.is_none_or(|since| row.at >= since)
+            && self.request.is_none_or(|request| row.request.id == Some(request))
+    }
+}
+
+/// A request for the journal of a member.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum JournalRequest {
+    /// Matching lines after `seq`.
+    After { seq: u64, limit: usize, filter: Filter },
+    /// The last matching lines.
+    Last { limit: usize, filter: Filter },
+    /// Verify the hash chain.
+    Verify,
+}
+
+/// The response, encoded as JSON because rows contain JSON.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum JournalResponse {
+    Piece(JournalPage),
+    Verified(AuditVerified),
+    Failed(String),
+}
+
+/// A page of the journal or of the log.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JournalPage {
+    /// Matching rows in order.
+    pub rows: Vec<AuditRow>,
+    /// Everything up to here was searched.
+    pub reached: u64,
+    /// The last event seen there.
+    pub reached_event: EventId,
+    /// There is more to search.
+    pub more: bool,
+    /// The number of the last line.
+    pub end: u64,
+    /// For the last rows: earlier ones may match too and were not searched.
+    #[serde(default)]
+    pub cut: bool,
+}
+
+impl Audit {
+    /// Answers a request of this or another member. Blocks.
+    pub fn answer(&self, request: JournalRequest) -> JournalResponse {
+        let journal = match (self.journal(), &request) {
+            (Ok(journal), _) => journal,
+            (Err(error), JournalRequest::Verify) => return self.verified(Err(error)),
+            (Err(error), _) => return JournalResponse::Failed(error.to_string()),
+        };
+        let result = match request {
+            JournalRequest::After { seq, limit, filter } => {
+                after(journal, seq, limit, &filter).map(JournalResponse::Piece)
+            }
+            JournalRequest::Last { limit, filter } => {
+                last(journal, limit, &filter).map(JournalResponse::Piece)
+            }
+            JournalRequest::Verify => return self.verified(journal.verify_now().as_ref()),
+        };
+        result.unwrap_or_else(|error| JournalResponse::Failed(error.to_string()))
+    }
+
+    fn verified(&self, result: Result<&Verified, &JournalError>) -> JournalResponse {
+        let mut verified = AuditVerified {
+            node: self.node(),
+            name: String::new(),
+            first: None,
+            last: None,
+            head: None,
+            differs: None,
+            unread: None,
+            removed: None,
+        };
+        match result {
+            Ok(result) => {
+                (verified.first, verified.last) = (Some(result.first), Some(result.entries));
+                (verified.head, verified.differs) = (Some(result.head()), result.lacks());
+            }
+            Err(error @ JournalError::Damaged { .. }) => verified.differs = Some(error.to_string()),
+            Err(error) => verified.unread = Some(error.to_string()),
+        }
+        JournalResponse::Verified(verified)
+    }
+}
+
+fn after(
+    journal: &Arc<Journal>,
+    mut seq: u64,
+    limit: usize,
+    filter: &Filter,
+) -> Result<JournalPage, JournalError> {
+    let limit = limit.clamp(1, JOURNAL_PAGE);
+    let (end, _) = journal.last();
+    let mut page = JournalPage { reached: seq, end, ..JournalPage::default() };
+    let mut scanned = 0;
+    'pages: while seq < end {
+        let lines = journal.after(seq)?;
+        let Some(last) = lines.last() else {
+            page.reached = end;
+            break;
+        };
+        seq = last.seq;
+        for line in &lines {
+            (page.reached, page.reached_event) = (line.seq, line.last_event);
+            scanned += 1;
+            let row = line.row();
+            if filter.fits(&row) {
+                page.rows.push(row);
+            }
+            if page.rows.len() >= limit || scanned >= limits::AUDIT_SCAN {
+                break 'pages;
+            }
+        }
+    }
+    page.more = page.reached < end;
+    Ok(page)
+}
+
+/// The last matching lines, within the search limit of one page.
+fn last(journal: &Arc<Journal>, limit: usize, filter: &Filter) -> Result<JournalPage, JournalError> {
+    let limit = limit.clamp(1, JOURNAL_PAGE);
+    let (end, _) = journal.last();
+    let window = if *filter == Filter::default() { limit } else { limits::AUDIT_SCAN };
+    let mut rows = Vec::new();
+    let start = end.saturating_sub(window as u64);
+    let mut seq = start;
+    loop {
+        let mut page = after(journal, seq, JOURNAL_PAGE, filter)?;
+        rows.append(&mut page.rows);
+        rows.drain(..rows.len().saturating_sub(limit));
+        seq = page.reached;
+        if !page.more {
+            let cut = rows.len() < limit && may_fit(journal, start, filter)?;
+            return Ok(JournalPage { rows, cut, ..page });
+        }
+    }
+}
+
+/// Whether this line or an earlier one may match: not if it is too old or was moved away.
+fn may_fit(journal: &Arc<Journal>, seq: u64, filter: &Filter) -> Result<bool, JournalError> {
+    let Some(before) = seq.checked_sub(1) else { return Ok(false) };
+    let line = journal.after(before)?.first().filter(|line| line.seq == seq).cloned();
+    Ok(line.is_some_and(|line| filter.since.is_none_or(|since| line.at >= since)))
+}
+
+/// The last matching actions in the log, within the search limit of one page. Blocks.
+pub fn last_of_log(
+    core: &Core,
+    head: EventId,
+    last: usize,
+    since: Option<Timestamp>,
+    fits: impl Fn(&Envelope, &AuditRow) -> bool,
+) -> Result<JournalPage, StartError> {
+    let scan = |window: u64| {
+        let start = EventId::new(head.get().saturating_sub(window));
+        of_log(core, head, start, limits::AUDIT_SCAN, &fits).map(|page| (start, page))
+    };
+    // Most actions cause few events; the full window is only read if necessary.
+    let (mut start, mut page) = scan(last as u64 * EVENTS_PER_ACTION)?;
+    if page.rows.len() < last && start > EventId::ZERO {
+        (start, page) = scan(limits::AUDIT_SCAN as u64)?;
+    }
+    if page.rows.len() < last && start > EventId::ZERO {
+        let oldest = core.events(start, 1)?.first().map(|envelope| envelope.at);
+        page.cut = oldest.is_none_or(|at| since.is_none_or(|since| at >= since));
+    }
+    Ok(page)
+}
+
+/// Estimated events per action.
+const EVENTS_PER_ACTION: u64 = 16;
+
+/// Actions in the log between two events: one row for each request, and one for each event that a user caused without a
+/// request. Events of the platform itself are skipped. Blocks.
+pub fn of_log(
+    core: &Core,
+    head: EventId,
+    after: EventId,
+    limit: usize,
+    fits: impl Fn(&Envelope, &AuditRow) -> bool,
+) -> Result<JournalPage, StartError> {
+    let mut page =
+        JournalPage { reached: after.get(), reached_event: after, end: head.get(), ..JournalPage::default() };
+    let mut scanned = 0;
+    // The events of a request are adjacent and end with its result.
+    let mut open: Vec<Envelope> = Vec::new();
+    let mut at = after;
+    while at < head && page.rows.len() < limit && scanned < limits::AUDIT_SCAN {
+        let wanted = (head.get() - at.get()).min(limits::PAGE_ROWS as u64) as usize;
+        let events = core.events(at, wanted)?;
+        let Some(last) = events.last() else { break };
+        at = last.id;
+        for envelope in events {
+            scanned += 1;
+            let id = envelope.id;
+            let row = match (envelope.request, &envelope.event) {
+                (_, Event::RequestDecided { .. }) => request_row(std::mem::take(&mut open), &envelope),
+                (Some(_), _) => {
+                    open.push(envelope);
+                    continue;
+                }
+                (None, _) => event_without_request(&envelope),
+            };
+            if let Some((envelope, row)) = row
+                && fits(&envelope, &row)
+            {
+                page.rows.push(row);
+            }
+            (page.reached, page.reached_event) = (id.get(), id);
+            if page.rows.len() >= limit {
+                break;
+            }
+        }
+    }
+    if page.rows.len() < limit && scanned < limits::AUDIT_SCAN {
+        (page.reached, page.reached_event) = (at.get(), at);
+    }
+    page.more = page.reached < head.get();
+    Ok(page)
+}
+
+/// The row of an executed or voided request. Refusals are in the journal of the member that saw them.
+fn request_row(events: Vec<Envelope>, decided: &Envelope) -> Option<(Envelope, AuditRow)> {
+    let Event::RequestDecided { request, principal, verdict, .. } = &decided.event else { return None };
+    let (kinds, reason, id): (Vec<&str>, _, _) = match verdict {
+        Verdict::Executed(done) => {
+            (events.iter().map(|envelope| envelope.event.kind()).collect(), done.summary.clone(), *request)
+        }
+        Verdict::Voided => (vec!["request.voided"], format!("request {request} may never run"), *request),
+        Verdict::Refused { .. } => return None,
+    };
+    let mut row = row(decided, *principal, kinds.join(" "), reason);
+    row.request.id = Some(id);
+    if let Some(command) = events.iter().find_map(|envelope| command(&envelope.event)) {
+        row.reason = format!("{}: {command}", row.reason);
+    }
+    row.confirmation = events.iter().find_map(|envelope| confirmation(&envelope.event));
+    // What it changed decides who may read it.
+    Some((events.into_iter().next_back().unwrap_or_else(|| decided.clone()), row))
+}
+
+/// The command that a user has given to a run, redacted like that of exec.
+fn command(event: &Event) -> Option<serde_json::Value> {
+    let Event::Run(RunEvent::Created { new, .. }) = event else { return None };
+    let words = serde_json::to_vec(&new.command).ok().filter(|_| !new.command.is_empty())?;
+    super::request(None, "", "", &words, true).0.body
+}
+
+/// The row of an event that a user caused without a request.
+fn event_without_request(envelope: &Envelope) -> Option<(Envelope, AuditRow)> {
+    let (Actor::Token(_) | Actor::Person(_)) = envelope.actor else { return None };
+    let mut row = row(envelope, envelope.actor, envelope.event.kind().to_owned(), String::new());
+    row.confirmation = confirmation(&envelope.event);
+    Some((envelope.clone(), row))
+}
+
+fn row(envelope: &Envelope, actor: Actor, act: String, reason: String) -> AuditRow {
+    AuditRow {
+        at: envelope.at,
+        kind: AuditType::Executed,
+        actor: actor.to_string(),
+        source: None,
+        node: None,
+        seq: envelope.id.get(),
+        epoch: envelope.epoch,
+        last_event: envelope.id,
+        act: Some(act).filter(|act| !act.is_empty()),
+        request: AuditRequest::default(),
+        confirmation: None,
+        code: None,
+        outcome: Outcome::Executed,
+        reason,
+        more: None,
+    }
+}
+
+fn confirmation(event: &Event) -> Option<AuditConfirmation> {
+    if let Event::Config(event) = event {
+        let confirmed = match event {
+            ConfigEvent::Published { break_glass: confirmed, .. }
+            | ConfigEvent::SchemaSet { confirmed, .. }
+            | ConfigEvent::NamespaceDeleted { confirmed, .. } => confirmed.as_ref(),
+            _ => None,
+        };
+        return confirmed.map(confirmed_by);
+    }
+    // Every event with a confirmation has it in this field.
+    let value = match event {
+        Event::Volume(event) => serde_json::to_value(event).ok()?,
+        _ => serde_json::to_value(event).ok()?,
+    };
+    let fields = value.as_object()?.values().next()?;
+    let confirmed: holdfast_domain::Confirmed =
+        serde_json::from_value(fields.get("confirmed")?.clone()).ok()?;
+    Some(confirmed_by(&confirmed))
+}
+
+/// A confirmation as shown in rows.
+pub fn confirmed_by(confirmed: &holdfast_domain::Confirmed) -> AuditConfirmation {
+    let kind = match confirmed.kind {
+        Confirmation::Person => ConfirmationKind::Person,
+        Confirmation::Script => ConfirmationKind::Script,
+        Confirmation::Offline => ConfirmationKind::Offline,
+        Confirmation::Service => ConfirmationKind::Service,
+    };
+    AuditConfirmation { kind, acknowledged: confirmed.acknowledged.clone() }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,472 @@
+//! The recorder: writes attempts to the journal, many with one sync, and counts those that it cannot write.
+//!
+//! ```text
+//!   attempt ─► queue ─► floods ─► journal ─► told
+//!                │ full, or the disk refuses: counted ─► one line as soon as the disk takes it
+//! ```
+//!
+//! Confirmed actions do not use this queue: see [`Audit::write`].
+
+use super::{AUDIT_QUEUE, CONFIRMATIONS, entry::{LogPosition, Note}, flood::{Floods, Verdict}, journal::{Files, Journal, JournalError}};
+use holdfast_server_core::Core;
+use crate::audit::CONFIRMATION_TTL;
+use holdfast_api::{AuditMore, AuditRequest, AuditType, Outcome};
+use holdfast_types::{DurationMs, NodeId, Timestamp, limits};
+use parking_lot::Mutex;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use tokio::sync::{mpsc, oneshot};
+use tokio_util::sync::CancellationToken;
+
+/// Attempts that are written and made durable at once.
+const AUDIT_BATCH: usize = 256;
+/// How long a response waits for its attempt to be recorded.
+const AUDIT_WAIT: DurationMs = DurationMs::from_secs(2);
+/// The interval for checking expired flood windows, expired explanations, and free disk space.
+const AUDIT_TICK: DurationMs = DurationMs::from_ms(500);
+
+/// An attempt to be recorded.
+#[derive(Clone, Debug)]
+pub struct AuditedAttempt {
+    pub at: Timestamp,
+    pub note: Note,
+    /// The source by which floods are limited, if they are.
+    pub flood: Option<String>,
+}
+
+/// A handle to the audit of one server.
+#[derive(Clone)]
+pub struct Audit(Arc<Inner>);
+
+struct Inner {
+    /// The journal, or why there is none.
+    journal: Result<Arc<Journal>, JournalError>,
+    node: Option<NodeId>,
+    queue: mpsc::Sender<Queued>,
+    state: Mutex<State>,
+}
+
+/// The state besides the journal.
+#[derive(Debug, Default)]
+struct State {
+    /// Why the last write failed, if it did.
+    error: Option<String>,
+    /// Attempts that could not be written since.
+    lost: Option<AuditMore>,
+    /// Actions that were explained and neither confirmed nor refused yet, by the hash of their token.
+    explained: BTreeMap<[u8; 32], Explained>,
+    /// Metrics: lines by type, attempts that were only counted, lost attempts.
+    written: BTreeMap<&'static str, u64>,
+    counted: u64,
+    lost_total: u64,
+    /// The condition of the journal's files at the last check.
+    files: Files,
+}
+
+#[derive(Debug)]
+struct Explained {
+    note: Note,
+    until: Timestamp,
+}
+
+/// The metrics of the audit.
+#[derive(Clone, Debug, Default)]
+pub struct Metrics {
+    pub written: BTreeMap<&'static str, u64>,
+    pub counted: u64,
+    pub lost: u64,
+    pub queued: usize,
+    pub is_writable: bool,
+    /// Lines that were written and are missing.
+    pub missing: u64,
+    /// How often the current file was moved away while in use.
+    pub taken: u64,
+}
+
+struct Queued {
+    attempted: AuditedAttempt,
+    position: LogPosition,
+    done: oneshot::Sender<()>,
+}
+
+/// The task that writes the journal.
+pub struct Recorder {
+    audit: Audit,
+    core: Core,
+    queue: mpsc::Receiver<Queued>,
+    floods: Floods,
+}
+
+impl Default for Audit {
+    /// For servers without a journal: confirmed actions are refused, everything else is ignored.
+    fn default() -> Self {
+        Self::new(Err(JournalError::Absent), None).0
+    }
+}
+
+impl std::fmt::Debug for Audit {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Audit").field("journal", &self.0.journal).finish_non_exhaustive()
+    }
+}
+
+impl Audit {
+    fn new(
+        journal: Result<Arc<Journal>, JournalError>,
+        node: Option<NodeId>,
+    ) -> (Self, mpsc::Receiver<Queued>) {
+        let (queue, queued) = mpsc::channel(AUDIT_QUEUE);
+        let inner = Inner { journal, node, queue, state: Mutex::default() };
+        (Self(Arc::new(inner)), queued)
+    }
+
+    /// The audit of a node over its journal, or over the error why it cannot be opened. Only confirmed actions are
+    /// written until the recorder runs.
+    pub fn of(
+        journal: Result<Arc<Journal>, JournalError>,
+        node: Option<NodeId>,
+        core: Core,
+    ) -> (Self, Recorder) {
+        let error = journal.as_ref().err().map(ToString::to_string);
+        let (audit, queue) = Self::new(journal, node);
+        audit.0.state.lock().error = error;
+        (audit.clone(), Recorder { audit, core, queue, floods: Floods::default() })
+    }
+
+    /// The journal.
+    ///
+    /// # Errors
+    /// Why there is none.
+    pub fn journal(&self) -> Result<&Arc<Journal>, &JournalError> {
+        self.0.journal.as_ref()
+    }
+
+    pub fn node(&self) -> Option<NodeId> {
+        self.0.node
+    }
+
+    /// Why attempts cannot be recorded, if they cannot.
+    pub fn error(&self) -> Option<String> {
+        self.0.state.lock().error.clone()
+    }
+
+    /// A message if lines of the journal are missing.
+    pub fn missing_warning(&self) -> Option<String> {
+        let missing = self.0.state.lock().files.missing;
+        (missing > 0).then(|| {
+            format!(
+                "{} lines of the audit journal are missing: holdfast audit verify lists them",
+                with_separators(missing)
+            )
+        })
+    }
+
+    pub fn metrics(&self) -> Metrics {
+        let state = self.0.state.lock();
+        Metrics {
+            written: state.written.clone(),
+            counted: state.counted,
+            lost: state.lost_total,
+            queued: AUDIT_QUEUE - self.0.queue.capacity(),
+            is_writable: state.error.is_none() && self.0.journal.is_ok(),
+            missing: state.files.missing,
+            taken: state.files.taken,
+        }
+    }
+
+    fn log_position(&self, core: &Core) -> LogPosition {
+        let head = core.head();
+        LogPosition { node: self.0.node, epoch: head.epoch, event: head.event }
+    }
+
+    /// Records the confirmation of an action; it is durable when this returns.
+    ///
+    /// # Errors
+    /// The note was not recorded, so the action must not continue.
+    pub async fn write(&self, core: &Core, note: Note) -> Result<(), String> {
+        let journal = self.journal().map_err(ToString::to_string)?.clone();
+        // The journal is on the same disk as the log.
+        if let Some(why) = core.disk_hangs(limits::DISK_STALL_THRESHOLD) {
+            return Err(why);
+        }
+        let at = core.now();
+        let position = self.log_position(core);
+        let kind = note.ended;
+        let written = blocking(move || journal.append(at, position, note)).await;
+        let mut state = self.0.state.lock();
+        match written {
+            Ok(_) => {
+                *state.written.entry(kind.as_str()).or_default() += 1;
+                Ok(())
+            }
+            Err(why) => {
+                state.count_lost(single(at), &why);
+                Err(why)
+            }
+        }
+    }
+
+    /// Records an attempt and waits for that, with a timeout. The attempt is answered in any case.
+    pub async fn record(&self, core: &Core, attempted: AuditedAttempt) {
+        let Some(waiting) = self.enqueue(core, attempted) else { return };
+        if core.disk_hangs(limits::DISK_STALL_THRESHOLD).is_some() {
+            return;
+        }
+        // After the timeout it is still queued, or counted as lost.
+        let _late = tokio::time::timeout(Duration::from(AUDIT_WAIT), waiting).await;
+    }
+
+    /// Queues an attempt without waiting. If the journal is broken, the attempt is counted.
+    pub fn enqueue(&self, core: &Core, attempted: AuditedAttempt) -> Option<oneshot::Receiver<()>> {
+        let at = attempted.at;
+        match self.journal() {
+            Ok(_) => {}
+            Err(JournalError::Absent) => return None,
+            Err(error) => {
+                let why = error.to_string();
+                self.0.state.lock().count_lost(single(at), &why);
+                return None;
+            }
+        }
+        let (waiting, wait) = oneshot::channel();
+        match self.0.queue.try_send(Queued { attempted, position: self.log_position(core), done: waiting }) {
+            Ok(()) => Some(wait),
+            Err(_) => {
+                self.0.state.lock().count_lost(single(at), "the disk is too slow for the number of attempts");
+                None
+            }
+        }
+    }
+
+    /// Remembers an explained action. If its token is not used before `until`, it is recorded as abandoned; so is the
+    /// oldest one when there are too many.
+    pub fn add_explained(&self, core: &Core, token: [u8; 32], note: Note, until: Timestamp) {
+        if self.0.journal.is_err() {
+            return;
+        }
+        let oldest = {
+            let explained = &mut self.0.state.lock().explained;
+            let oldest = explained.iter().min_by_key(|(_, it)| it.until).map(|(token, _)| *token);
+            explained.insert(token, Explained { note, until });
+            oldest.filter(|_| explained.len() > CONFIRMATIONS)
+        };
+        oldest.inspect(|oldest| self.abandon(core, oldest));
+    }
+
+    /// Records an action as abandoned because its token was replaced by newer ones. Rate-limited like refused logins.
+    pub fn abandon(&self, core: &Core, token: &[u8; 32]) {
+        let Some(Explained { note, .. }) = self.0.state.lock().explained.remove(token) else { return };
+        let at = core.now();
+        let flood = Some(note.actor.clone());
+        let reason = "explained but not confirmed: too many pending confirmations".to_owned();
+        let _written_soon = self.enqueue(core, AuditedAttempt { at, note: Note { reason, ..note }, flood });
+    }
+
+    /// Forgets an explained action whose token was used.
+    pub fn forget_explained(&self, token: &[u8; 32]) {
+        self.0.state.lock().explained.remove(token);
+    }
+}
+
+impl State {
+    fn set_error(&mut self, why: &str) {
+        if self.error.as_deref() != Some(why) {
+            tracing::error!(
+                why,
+                "the audit journal cannot be written; actions that need a confirmation are refused"
+            );
+        }
+        self.error = Some(why.to_owned());
+    }
+
+    /// Resets the error once everything was written.
+    fn clear_error(&mut self) {
+        if self.lost.is_none() && self.error.take().is_some() {
+            tracing::info!("the audit journal is writable again");
+        }
+    }
+
+    fn count_lost(&mut self, more: AuditMore, why: &str) {
+        self.set_error(why);
+        self.lost = Some(self.lost.map_or(more, |lost| merge(lost, more)));
+        self.lost_total += more.count;
+    }
+}
+
+/// A single attempt.
+const fn single(at: Timestamp) -> AuditMore {
+    AuditMore { count: 1, from: at, until: at }
+}
+
+fn merge(one: AuditMore, other: AuditMore) -> AuditMore {
+    AuditMore {
+        count: one.count + other.count,
+        from: one.from.min(other.from),
+        until: one.until.max(other.until),
+    }
+}
+
+impl Recorder {
+    /// Writes attempts and checks the journal's files until shutdown; then writes everything that is left.
+    pub async fn run(mut self, shutdown: CancellationToken) {
+        let mut ticks = tokio::time::interval(AUDIT_TICK.into());
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            let mut queued = Vec::new();
+            tokio::select! {
+                biased;
+                () = shutdown.cancelled() => break,
+                got = self.queue.recv_many(&mut queued, AUDIT_BATCH) => {
+                    if got == 0 {
+                        break;
+                    }
+                }
+                _ = ticks.tick() => {}
+            }
+            self.process(queued, Some(self.core.now())).await;
+        }
+        self.queue.close();
+        loop {
+            let mut queued = Vec::new();
+            if self.queue.recv_many(&mut queued, AUDIT_BATCH).await == 0 {
+                break;
+            }
+            self.process(queued, Some(self.core.now())).await;
+        }
+        self.process(Vec::new(), None).await;
+        if let Some(AuditMore { count, from, until }) = self.audit.0.state.lock().lost {
+            let why = self.audit.error().unwrap_or_default();
+            tracing::error!(count, %from, %until, why, "attempts could not be written to the audit journal before the shutdown");
+        }
+    }
+
+    /// Checks the files while there is nothing to write, so that problems are reported early.
+    async fn check_files(&self, journal: Arc<Journal>, at: Timestamp, position: LogPosition) {
+        let checked = blocking(move || journal.check_files(at, position)).await;
+        let mut state = self.audit.0.state.lock();
+        match checked {
+            Ok(files) => {
+                state.files = files;
+                state.clear_error();
+            }
+            Err(why) => state.set_error(&why),
+        }
+    }
+
+    /// Writes queued attempts and everything that is due; without a time, everything that is pending.
+    async fn process(&mut self, queued: Vec<Queued>, now: Option<Timestamp>) {
+        let Ok(journal) = self.audit.journal().cloned() else { return };
+        let at = self.core.now();
+        let position = self.audit.log_position(&self.core);
+        let mut lines = Vec::new();
+        let mut waiting = Vec::new();
+        for Queued { attempted: AuditedAttempt { at, note, flood }, position, done } in queued {
+            let verdict = flood.map_or(Verdict::Written, |source| self.floods.count(&source, at));
+            match verdict {
+                Verdict::Written => lines.push((at, position, note)),
+                Verdict::Counted => self.audit.0.state.lock().counted += 1,
+            }
+            waiting.push(done);
+        }
+        let counted =
+            self.floods.close(now).into_iter().map(|(source, more)| (at, position, flood_note(source, more)));
+        lines.extend(counted);
+        lines.extend(self.abandoned(now).into_iter().map(|note| (at, position, note)));
+        let lost = self.audit.0.state.lock().lost.take();
+        if let Some(lost) = lost {
+            let why = self.audit.error().unwrap_or_default();
+            lines.insert(0, (at, position, lost_note(lost, &why)));
+        }
+        if lines.is_empty() {
+            self.check_files(journal, at, position).await
+        } else {
+            self.write(journal, lines, lost).await
+        }
+        drop(waiting);
+    }
+
+    async fn write(
+        &self,
+        journal: Arc<Journal>,
+        lines: Vec<(Timestamp, LogPosition, Note)>,
+        lost: Option<AuditMore>,
+    ) {
+        let kinds: Vec<(AuditType, AuditMore)> =
+            lines.iter().map(|(at, _, note)| (note.ended, note.more.unwrap_or(single(*at)))).collect();
+        let written = blocking(move || journal.append_all(lines)).await;
+        let mut state = self.audit.0.state.lock();
+        match written {
+            Ok(_) => {
+                for (kind, _) in kinds {
+                    *state.written.entry(kind.as_str()).or_default() += 1;
+                }
+                state.clear_error();
+            }
+            Err(why) => {
+                // What was lost before is still lost, and is counted only once.
+                state.lost = lost.into_iter().chain(state.lost.take()).reduce(merge);
+                let fresh = kinds.into_iter().filter(|(kind, _)| *kind != AuditType::Lost);
+                fresh.for_each(|(_, more)| state.count_lost(more, &why));
+            }
+        }
+    }
+
+    /// Takes the explained actions whose time is over.
+    fn abandoned(&self, now: Option<Timestamp>) -> Vec<Note> {
+        let mut state = self.audit.0.state.lock();
+        let is_over = |explained: &Explained| now.is_none_or(|now| now >= explained.until);
+        let over: Vec<[u8; 32]> =
+            state.explained.iter().filter(|(_, it)| is_over(it)).map(|(token, _)| *token).collect();
+        let taken = over.iter().filter_map(|token| state.explained.remove(token));
+        let why = match now {
+            Some(_) => format!("explained but not confirmed within {}", CONFIRMATION_TTL),
+            None => "explained but not confirmed before the server stopped".to_owned(),
+        };
+        taken.map(|Explained { note, .. }| Note { reason: why.clone(), ..note }).collect()
+    }
+}
+
+/// The line for attempts of a flood that were only counted.
+fn flood_note(source: String, more: AuditMore) -> Note {
+    let AuditMore { count, from, until } = more;
+    let reason = format!("and {} more from {source} between {from} and {until}", with_separators(count));
+    let request = AuditRequest::default();
+    Note {
+        source: Some(source),
+        reason,
+        more: Some(more),
+        ..Note::new(AuditType::More, "several", request, Outcome::NotExecuted)
+    }
+}
+
+/// The line for attempts that could not be written.
+fn lost_note(lost: AuditMore, why: &str) -> Note {
+    let AuditMore { count, from, until } = lost;
+    let reason =
+        format!("{} attempts between {from} and {until} could not be written: {why}", with_separators(count));
+    let request = AuditRequest::default();
+    Note { reason, more: Some(lost), ..Note::new(AuditType::Lost, "several", request, Outcome::Unknown) }
+}
+
+/// Uses the journal in a blocking task.
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, JournalError> + Send + 'static,
+) -> Result<T, String> {
+    let done = tokio::task::spawn_blocking(work).await.map_err(|error| error.to_string())?;
+    done.map_err(|error| error.to_string())
+}
+
+/// Formats a number as `1,234`.
+fn with_separators(number: u64) -> String {
+    let digits = number.to_string();
+    let mut text = String::new();
+    for (nth, digit) in digits.chars().enumerate() {
+        if nth > 0 && (digits.len() - nth).is_multiple_of(3) {
+            text.push(',');
+        }
+        text.push(digit);
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,267 @@
+//! Restores the current segment when its file was compressed by `logrotate`, moved, deleted or truncated.
+//!
+//! ```text
+//!   under the server   the open file still has the lines ─► written anew, and a line says so
+//!   … cut short        what memory still has is written anew ─► the rest is missing
+//!   at a start         the note of the last write says how many there were ─► the rest is missing
+//! ```
+//!
+//! A segment after missing lines has the number of the first missing one in its name. So the hash chain continues,
+//! [`Journal::verify`] names the missing lines, and accepts them once a file that contains them is restored.
+
+use super::{
+    entry,
+    head::Head,
+    journal::{Files, Journal, JournalError, Tail, Verified, describe_missing},
+    segments::{self, ChainReader, NAME, NEXT, Start},
+};
+use crate::audit::journal::JOURNAL_CACHED_LINES_MAX;
+use holdfast_rt::{Disk, DiskError};
+use holdfast_types::hex;
+use std::{collections::VecDeque, path::Path, sync::Arc};
+
+/// What is left of a segment that was moved away.
+struct Rescued {
+    /// The beginning of the segment, if later lines are lost.
+    sealed: Option<(Start, Vec<u8>)>,
+    /// The new current segment.
+    start: Start,
+    content: Vec<u8>,
+}
+
+impl Journal {
+    /// Whether the file has a line end with this hash chain at each of these lengths.
+    pub(super) fn has_line_ends(&self, path: &Path, ends: &[(u64, [u8; 32])]) -> Result<bool, DiskError> {
+        let file = match self.disk.open_read(path) {
+            Err(error) if error.is_not_found() => return Ok(false),
+            opened => opened?,
+        };
+        for (length, chain) in ends {
+            let end = format!("\"{}\"}}\n", hex::encode(*chain)).into_bytes();
+            // An empty file lacks nothing.
+            let Some(at) = length.checked_sub(end.len() as u64) else { continue };
+            let mut actual = vec![0; end.len()];
+            if file.read_at(at, &mut actual)? < end.len() || actual != end {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Writes the current segment again under its name, from the open file and from memory.
+    pub(super) fn restore(&self, end: &mut Tail) -> Result<(), JournalError> {
+        let path = self.dir.join(NAME);
+        if !self.disk.exists(&self.dir)? {
+            self.disk.create_dir(&self.dir)?;
+            self.disk.sync_dir(self.dir.parent().unwrap_or(&self.dir))?;
+            let holder = format!("process {}", std::process::id());
+            *self.dir_lock.lock() = self.disk.lock(&self.dir.join("lock"), &holder)?;
+        }
+        let behind = Start { first: end.entries + 1, before: Some(end.chain), lost: None };
+        let sealed = self.dir.join(end.start.name());
+        // A rename failed half way: nothing was moved away.
+        let is_sealed = end.length > 0 && self.has_line_ends(&sealed, &[(end.length, end.chain)])?;
+        let rescued = if is_sealed {
+            Rescued { sealed: None, start: behind, content: Vec::new() }
+        } else {
+            self.rescue(end)
+        };
+        let other = self.set_aside(&path, &rescued.content, end.entries)?;
+        if let Some((start, content)) = &rescued.sealed {
+            self.prepare(content)?;
+            self.disk.rename(&self.dir.join(NEXT), &self.dir.join(start.name()))?;
+        }
+        self.prepare(&rescued.content)?;
+        // Before the rename: a segment after lost lines cannot be placed without the head file.
+        Head { start: rescued.start, ..end.head() }.keep(self.disk.as_ref(), &self.dir)?;
+        self.disk.rename(&self.dir.join(NEXT), &path)?;
+        self.disk.sync_dir(&self.dir)?;
+        end.file = self.disk.open(&path)?;
+        (end.start, end.length, end.is_broken) = (rescued.start, rescued.content.len() as u64, false);
+        if !is_sealed {
+            self.record_loss(end, other);
+            end.files.missing = segments::missing(self.disk.as_ref(), &self.dir, &end.start)?;
+        }
+        Ok(())
+    }
+
+    /// Records that the current file was moved away, and what is missing.
+    fn record_loss(&self, end: &mut Tail, other: Option<String>) {
+        let what = match end.start.lost {
+            Some(lost) => describe_missing(&[lost..=end.start.first - 1]),
+            None => "its lines were restored, none is missing".to_owned(),
+        };
+        let other = other.map(|name| format!("; the file in its place is kept as audit/{name}"));
+        let what = format!(
+            "the file audit/{NAME} was moved, deleted or truncated while in use: {what}{}; exclude audit/ \
+             from logrotate and similar tools",
+            other.unwrap_or_default()
+        );
+        tracing::error!("{what}");
+        end.unrecorded =
+            Some(end.unrecorded.take().map_or(what.clone(), |before| format!("{before}; {what}")));
+        end.files.taken += 1;
+    }
+
+    /// The lines of the current segment, wherever its file is now.
+    fn rescue(&self, end: &Tail) -> Rescued {
+        // A refused write is not part of it.
+        if end.file.size().is_ok_and(|size| size > end.length) {
+            let _best_effort = end.file.set_len(end.length);
+        }
+        let mut content = self.in_use(end).unwrap_or_default();
+        let mut walk = ChainReader::default();
+        walk.enter(&end.start);
+        // As far as it is intact.
+        let _damaged = walk.lines(end.file.path(), &content, None, |_| {});
+        content.truncate(usize::try_from(walk.verified.length).expect("it is no longer than what was read"));
+        let kept = walk.verified.entries;
+        let (first, before, lines) = end.cached_lines(kept);
+        if first == kept + 1 {
+            content.extend(lines);
+            return Rescued { sealed: None, start: end.start, content };
+        }
+        let lost = end.start.lost.filter(|_| content.is_empty()).unwrap_or(kept + 1);
+        Rescued {
+            sealed: (!content.is_empty()).then_some((end.start, content)),
+            start: Start { first, before: Some(before), lost: Some(lost) },
+            content: lines,
+        }
+    }
+
+    /// Renames a foreign file that has the name of the current segment, unless its content is written again anyway.
+    fn set_aside(&self, path: &Path, content: &[u8], entries: u64) -> Result<Option<String>, JournalError> {
+        let size = match self.disk.open_read(path) {
+            Err(error) if error.is_not_found() => return Ok(None),
+            file => file?.size()?,
+        };
+        if size <= content.len() as u64 && content.starts_with(&self.disk.read(path)?) {
+            return Ok(None);
+        }
+        let name = format!("other.{entries}");
+        self.disk.rename(path, &self.dir.join(&name))?;
+        Ok(Some(name))
+    }
+
+    /// Creates a durable file that only needs to be renamed.
+    pub(super) fn prepare(&self, content: &[u8]) -> Result<(), DiskError> {
+        let next = self.dir.join(NEXT);
+        if self.disk.exists(&next)? {
+            self.disk.remove(&next)?;
+        }
+        let file = self.disk.create(&next)?;
+        let written = file.write_at(0, content).and_then(|()| file.sync_data());
+        // A partial file would use space that the log may need.
+        written.inspect_err(|_| drop(self.disk.remove(&next)))
+    }
+}
+
+impl Tail {
+    /// The lines after `kept` that are still intact in memory: the first number, the chain before it, and the text.
+    fn cached_lines(&self, kept: u64) -> (u64, [u8; 32], Vec<u8>) {
+        let mut first = self.entries + 1;
+        let mut before = self.chain;
+        let mut lines = Vec::new();
+        for (nth, entry) in self.recent.iter().enumerate().rev().take_while(|(_, entry)| entry.seq > kept) {
+            let earlier = match nth.checked_sub(1) {
+                _ if entry.seq == self.start.first => self.start.before,
+                Some(nth) => hex::decode(&self.recent[nth].chain),
+                None => None,
+            };
+            let line = serde_json::to_string(entry.as_ref()).expect("an entry is plain data");
+            let is_valid = earlier.is_some()
+                && entry::check(line.as_bytes(), earlier).is_ok_and(|(_, chain)| chain == before);
+            let Some(earlier) = earlier.filter(|_| is_valid) else { break };
+            lines.push(line);
+            (first, before) = (entry.seq, earlier);
+        }
+        let text = lines.iter().rev().flat_map(|line| [line.as_bytes(), b"\n"]).collect::<Vec<_>>().concat();
+        (first, before, text)
+    }
+}
+
+/// Reads the last two segments, creates the current one if necessary, and cuts off a torn end. Lost lines are
+/// skipped: a new segment starts after them. Also returns what was found before that.
+pub(super) fn load(disk: &dyn Disk, dir: &Path) -> Result<(Tail, Verified), JournalError> {
+    let path = dir.join(NAME);
+    if !disk.exists(&path)? {
+        if disk.exists(&dir.join(NEXT))? {
+            disk.rename(&dir.join(NEXT), &path)?
+        } else {
+            disk.create(&path)?.sync_data()?
+        }
+    }
+    // Also for an existing file: its creator may have crashed before the name was durable.
+    disk.sync_dir(dir)?;
+    let mut recent = VecDeque::new();
+    let mut keep = |entry| {
+        recent.push_back(Arc::new(entry));
+        if recent.len() > JOURNAL_CACHED_LINES_MAX {
+            recent.pop_front();
+        }
+    };
+    let head = Head::read(disk, dir);
+    let mut walk = ChainReader::default();
+    if let Some(sealed) = segments::sealed(disk, dir)?.last() {
+        walk.sealed(disk, sealed, None, &mut keep)?;
+    }
+    let start = walk.in_use(&path, &disk.read(&path)?, head.as_ref(), &mut keep)?;
+    let file = disk.open(&path)?;
+    let Verified { entries: kept, length, torn, .. } = walk.verified;
+    if torn > 0 {
+        tracing::warn!(file = %path.display(), bytes = torn, "truncated a torn write in the journal");
+        file.set_len(length)?;
+    }
+    // What was read may only be in the cache of a machine whose last process was killed.
+    file.sync_data()?;
+    walk.finish(head.as_ref());
+    let verified = walk.verified;
+    let entries = verified.entries;
+    let chain = verified.chain;
+    let files = Files::default();
+    let unrecorded = (torn > 0).then(|| truncation_message(torn, kept));
+    let mut end = Tail { file, start, entries, chain, length, is_broken: false, unrecorded, files, recent };
+    if entries > kept {
+        skip_lost(disk, dir, &mut end, kept)?;
+    }
+    if let Some(lost) = end.start.lost.filter(|_| end.length == 0) {
+        let what = describe_missing(&[lost..=end.start.first - 1]);
+        tracing::error!("the file audit/{NAME} was moved, deleted or truncated: {what}");
+        end.unrecorded = Some(format!("the file audit/{NAME} was moved, deleted or truncated: {what}"));
+    }
+    end.files.missing = segments::missing(disk, dir, &end.start)?;
+    match end.start.lost {
+        Some(_) => end.head().keep(disk, dir)?,
+        // The head file is only an optimisation here.
+        None => drop(end.head().note(disk, dir).ok()),
+    }
+    Ok((end, verified))
+}
+
+/// Starts a segment after lost lines and seals what is left before them.
+fn skip_lost(disk: &dyn Disk, dir: &Path, end: &mut Tail, kept: u64) -> Result<(), JournalError> {
+    let path = dir.join(NAME);
+    let mut lost = end.start.lost.unwrap_or(kept + 1);
+    if end.length > 0 {
+        lost = kept + 1;
+        disk.rename(&path, &dir.join(end.start.name()))?;
+        disk.sync_dir(dir)?;
+        disk.create(&path)?.sync_data()?;
+        disk.sync_dir(dir)?;
+        end.file = disk.open(&path)?;
+    }
+    end.start = Start { first: end.entries + 1, before: Some(end.chain), lost: Some(lost) };
+    end.length = 0;
+    Ok(())
+}
+
+/// Describes a torn write.
+fn truncation_message(bytes: u64, line: u64) -> String {
+    format!(
+        "{bytes} bytes after line {line} were torn, probably by a crash, and were truncated at startup; \
+         their content is lost"
+    )
+}
+
+#[cfg(test)]
+mod tests;

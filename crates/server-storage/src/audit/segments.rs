@@ -1,0 +1,266 @@
+//! The segments of a journal: their names, and reading them along the hash chain.
+
+use super::{
+    entry::{self, Entry},
+    head::Head,
+    journal::{JournalError, Verified},
+};
+use holdfast_rt::Disk;
+use holdfast_types::hex;
+use std::path::{Path, PathBuf};
+
+/// The current segment, and its name while it is created.
+pub(super) const NAME: &str = "journal";
+pub(super) const NEXT: &str = "journal.next";
+/// Digits of the line number in a segment's name. `logrotate` uses names like `journal.1`.
+const DIGITS: usize = 20;
+
+/// Where a segment starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Start {
+    /// The number of its first line.
+    pub first: u64,
+    /// The hash chain before it, so that it can be verified without the previous segments. The name of a
+    /// segment that was put back lacks it.
+    pub before: Option<[u8; 32]>,
+    /// The first of the lost lines before it; none if nothing was lost.
+    pub lost: Option<u64>,
+}
+
+/// A sealed segment.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Sealed {
+    pub(super) start: Start,
+    pub(super) path: PathBuf,
+}
+
+impl Start {
+    /// The file name of the sealed segment.
+    pub fn name(&self) -> String {
+        let before = self.before.map(|before| format!(".{}", hex::encode(before)));
+        let lost = self.lost.map(|lost| format!(".{lost:0DIGITS$}"));
+        format!("{NAME}.{:0DIGITS$}{}{}", self.first, before.unwrap_or_default(), lost.unwrap_or_default())
+    }
+}
+
+fn parse(name: &str) -> Option<Start> {
+    let number = |digits: &str| digits.parse().ok().filter(|_| digits.len() == DIGITS);
+    let mut parts = name.strip_prefix(NAME)?.strip_prefix('.')?.split('.');
+    let mut start = Start { first: number(parts.next()?)?, before: None, lost: None };
+    for part in parts {
+        match (hex::decode(part), number(part)) {
+            (Some(before), _) if start.before.is_none() && start.lost.is_none() => {
+                start.before = Some(before)
+            }
+            (None, Some(lost)) if start.lost.is_none() => start.lost = Some(lost),
+            _ => return None,
+        }
+    }
+    Some(start)
+}
+
+/// The name under which a file with lost lines can be restored.
+pub(super) fn put_back_as(first: u64) -> String {
+    Start { first, before: None, lost: None }.name()
+}
+
+/// The number of lost lines. They no longer count once a segment with the first of them is restored, or the segment
+/// after them was moved away.
+pub(super) fn missing(disk: &dyn Disk, dir: &Path, in_use: &Start) -> Result<u64, JournalError> {
+    let sealed = sealed(disk, dir)?;
+    let all = || sealed.iter().map(|sealed| &sealed.start).chain([in_use]);
+    let lost = all().filter_map(|start| Some((start.lost?, start.first)));
+    let is_restored = |line: u64| all().any(|start| start.first == line);
+    Ok(lost.filter(|(line, _)| !is_restored(*line)).map(|(line, until)| until - line).sum())
+}
+
+/// The sealed segments, oldest first.
+pub(super) fn sealed(disk: &dyn Disk, dir: &Path) -> Result<Vec<Sealed>, JournalError> {
+    let names = match disk.list(dir) {
+        Ok(names) => names,
+        Err(error) if error.is_not_found() => return Ok(Vec::new()),
+        Err(error) => return Err(error.into()),
+    };
+    let sealed = |name: &String| Some(Sealed { start: parse(name)?, path: dir.join(name) });
+    let mut segments: Vec<Sealed> = names.iter().filter_map(sealed).collect();
+    segments.sort();
+    Ok(segments)
+}
+
+/// The content of the current segment; empty if it is missing.
+pub(super) fn in_use(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, JournalError> {
+    match disk.read(path) {
+        Ok(content) => Ok(content),
+        Err(error) if error.is_not_found() => Ok(Vec::new()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Reads the whole journal, also while another process writes it.
+pub(super) fn read(
+    disk: &dyn Disk,
+    dir: &Path,
+    mut each: impl FnMut(Entry),
+) -> Result<Verified, JournalError> {
+    let current = dir.join(NAME);
+    let mut all = sealed(disk, dir)?;
+    let mut walk = ChainReader::default();
+    let mut newest = None;
+    // Each round reads the segments that were sealed during the previous one.
+    loop {
+        let walked = newest;
+        for (nth, segment) in all.iter().enumerate() {
+            if Some(segment.start.first) <= walked {
+                continue;
+            }
+            walk.sealed(disk, segment, all.get(nth + 1), &mut each)?;
+            newest = Some(segment.start.first);
+        }
+        // Read before the segment, which must contain at least as much.
+        let head = Head::read(disk, dir);
+        let content = in_use(disk, &current)?;
+        all = sealed(disk, dir)?;
+        if all.last().map(|segment| segment.start.first) <= newest {
+            walk.in_use(&current, &content, head.as_ref(), each)?;
+            walk.finish(head.as_ref());
+            return Ok(walk.verified);
+        }
+    }
+}
+
+/// Whether later lines were synced after this one and its group.
+///
+/// Any part of an unfinished write may be on the disk; missing parts read as zeroes, which no line contains. A line
+/// of a later write proves that this one was complete.
+fn has_later_group(rest: &[u8], seq: u64) -> bool {
+    let mut later = rest.split(|byte| *byte == b'\n').filter_map(|line| entry::read(line).ok());
+    later.any(|entry| entry.group.unwrap_or(entry.seq) > seq)
+}
+
+/// Reads segments along the hash chain.
+#[derive(Default)]
+pub(super) struct ChainReader {
+    pub(super) verified: Verified,
+    /// The chain after the last line; none before a first line whose segment does not name it.
+    before: Option<[u8; 32]>,
+    /// Whether a segment was entered.
+    is_started: bool,
+}
+
+impl ChainReader {
+    /// Enters a segment and records the lines missing before it. Segments before the oldest one were moved away,
+    /// unless its name says that lines were lost.
+    pub(super) fn enter(&mut self, start: &Start) {
+        let next = self.verified.entries + 1;
+        let lost = if self.is_started { Some(next) } else { start.lost };
+        if !self.is_started || start.first > next {
+            self.verified.missing.extend(lost.map(|lost| lost..=start.first - 1));
+            self.before = if start.first == 1 { Some([0; 32]) } else { start.before };
+            self.verified.entries = start.first.saturating_sub(1);
+            self.verified.chain = self.before.unwrap_or_default();
+        }
+        self.is_started = true;
+    }
+
+    /// Reads a sealed segment up to the start of the next one: a restored file may contain lines that the next
+    /// segment has too.
+    pub(super) fn sealed(
+        &mut self,
+        disk: &dyn Disk,
+        segment: &Sealed,
+        next: Option<&Sealed>,
+        each: impl FnMut(Entry),
+    ) -> Result<(), JournalError> {
+        self.enter(&segment.start);
+        let until = next.filter(|next| next.start.lost.is_some()).map_or(u64::MAX, |next| next.start.first);
+        self.lines(&segment.path, &disk.read(&segment.path)?, Some(until), each)
+    }
+
+    /// Reads the current segment and returns where it starts.
+    pub(super) fn in_use(
+        &mut self,
+        path: &Path,
+        content: &[u8],
+        head: Option<&Head>,
+        each: impl FnMut(Entry),
+    ) -> Result<Start, JournalError> {
+        let start = self.start_of(content, head);
+        self.enter(&start);
+        self.lines(path, content, None, each)?;
+        Ok(start)
+    }
+
+    /// Where the current segment starts: after the newest sealed one. If that was moved away, the head file or the
+    /// first line tells.
+    fn start_of(&self, content: &[u8], head: Option<&Head>) -> Start {
+        let behind = Start {
+            first: self.verified.entries + 1,
+            before: self.before.or((!self.is_started).then_some([0; 32])),
+            lost: None,
+        };
+        let line = content.split(|byte| *byte == b'\n').next().and_then(|line| entry::read(line).ok());
+        let first = line.map(|entry| entry.seq);
+        match (head, first) {
+            (Some(head), first) if first.is_none_or(|first| first == head.start.first) => {
+                if head.start.first > behind.first { head.start } else { behind }
+            }
+            (None, Some(first)) if first > behind.first => {
+                Start { first, before: None, lost: Some(behind.first) }
+            }
+            _ => behind,
+        }
+    }
+
+    /// Records lines that are missing at the end.
+    pub(super) fn finish(&mut self, head: Option<&Head>) {
+        let Some(head) = head.filter(|head| head.entries > self.verified.entries) else { return };
+        self.verified.missing.push(self.verified.entries + 1..=head.entries);
+        (self.verified.entries, self.verified.chain) = (head.entries, head.chain);
+    }
+
+    /// Reads the lines of one segment up to `until`. Only the last segment has no bound and may have a torn end.
+    pub(super) fn lines(
+        &mut self,
+        path: &Path,
+        content: &[u8],
+        until: Option<u64>,
+        mut each: impl FnMut(Entry),
+    ) -> Result<(), JournalError> {
+        self.verified.length = 0;
+        let mut rest = content;
+        let is_last = until.is_none();
+        while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
+            let (line, after) = rest.split_at(end + 1);
+            let seq = self.verified.entries + 1;
+            if until.is_some_and(|until| seq >= until) {
+                self.verified.torn = 0;
+                return Ok(());
+            }
+            if is_last && line.contains(&0) && !has_later_group(after, seq) {
+                break;
+            }
+            let damaged = |why| JournalError::Damaged { path: path.to_owned(), seq, why };
+            let (entry, chain) = entry::check(&line[..end], self.before).map_err(damaged)?;
+            if entry.seq != seq {
+                return Err(damaged(format!("unexpected sequence number {}", entry.seq)));
+            }
+            // The first line after an unknown chain cannot be verified.
+            if self.verified.first == 0 && self.before.is_some() {
+                self.verified.first = seq;
+            }
+            (self.before, self.verified.chain) = (Some(chain), chain);
+            self.verified.entries = seq;
+            self.verified.length += line.len() as u64;
+            each(entry);
+            rest = after;
+        }
+        self.verified.torn = rest.len() as u64;
+        // A restored copy may end anywhere, since the next segment says what was lost before it.
+        if until == Some(u64::MAX) && !rest.is_empty() {
+            let seq = self.verified.entries + 1;
+            let why = "the last line of this sealed segment is incomplete".to_owned();
+            return Err(JournalError::Damaged { path: path.to_owned(), seq, why });
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,360 @@
+//! Frames on disk: one file each, never changed, and named by its content. The directory is the only index.
+//!
+//! A file begins with offset, length and CRC-32C of each of its buckets, as little-endian `u32`s. A bucket is a list of
+//! rows in postcard, so a graph reads only a small part of each file. Nothing is synced: a file that turns out damaged
+//! is deleted, and then copied from another server or downsampled again.
+
+use super::frame::{self, Frame, Key, Row, Series};
+use holdfast_api::graphs::GraphRange;
+use holdfast_rt::RealDisk;
+use holdfast_types::{EnvId, RouteId, Timestamp};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::BTreeMap,
+    fs::{self, File},
+    io::{self, ErrorKind},
+    ops::Range,
+    os::unix::fs::FileExt as _,
+    path::PathBuf,
+};
+
+/// The format. Files of other formats are deleted.
+const VERSION_PREFIX: &str = "v1-";
+/// Buckets of a file, and the size of each one's entry in the header.
+const BUCKETS: usize = 64;
+const ENTRY_BYTES: usize = 12;
+/// The largest file, which fits into a message between servers.
+const FILE_BYTES_MAX: u32 = 8 << 20;
+/// Processes and tasks in the graphs of one environment: those that ran last.
+const PROCESSES_MAX: usize = 64;
+
+/// The frames of one server. Every method blocks on the disk.
+#[derive(Debug, Default)]
+pub struct Store {
+    dir: PathBuf,
+    writing: Mutex<()>,
+}
+
+/// Names a file. Of two for the same step, every server keeps the greater: the more complete one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct FrameId {
+    tier: GraphRange,
+    start_ms: u64,
+    /// The frames of the finest tier that it is made of.
+    samples: u32,
+    bytes: u32,
+    checksum: u32,
+}
+
+/// The frames, by tier and start.
+type Index = BTreeMap<(GraphRange, u64), FrameId>;
+
+/// The series to read.
+#[derive(Clone, Debug)]
+pub enum Selection {
+    /// The processes of an environment, and these of its routes.
+    Env(EnvId, Vec<RouteId>),
+    /// One series.
+    One(Key),
+}
+
+/// Series over a range, with one entry for each step.
+#[derive(Debug)]
+pub struct Table {
+    /// When the first step begins.
+    pub start: Timestamp,
+    /// Those that have any row.
+    pub series: BTreeMap<Series, Vec<Option<Row>>>,
+}
+
+impl FrameId {
+    fn name(&self) -> String {
+        let Self { tier, start_ms, samples, bytes, checksum } = *self;
+        format!("{VERSION_PREFIX}{}-{start_ms}-{samples}-{bytes}-{checksum}", tier as u8)
+    }
+
+    fn parse(name: &str) -> Option<Self> {
+        let mut parts = name.strip_prefix(VERSION_PREFIX)?.split('-');
+        let id = Self {
+            tier: *GraphRange::ALL.get(parts.next()?.parse::<usize>().ok()?)?,
+            start_ms: parts.next()?.parse().ok()?,
+            samples: parts.next()?.parse().ok()?,
+            bytes: parts.next()?.parse().ok()?,
+            checksum: parts.next()?.parse().ok()?,
+        };
+        (parts.next().is_none() && id.bytes <= FILE_BYTES_MAX).then_some(id)
+    }
+
+    const fn step(&self) -> (GraphRange, u64) {
+        (self.tier, self.start_ms)
+    }
+
+    /// Frames of the future are kept as long as those of the past, because this clock may be the wrong one.
+    fn is_kept(&self, now: Timestamp) -> bool {
+        self.start_ms.abs_diff(now.as_ms()) <= (self.tier.points() + 2) * self.tier.step_ms()
+    }
+
+    fn fits(&self, content: &[u8]) -> bool {
+        content.len() == self.bytes as usize && crc32c::crc32c(content) == self.checksum
+    }
+}
+
+impl Selection {
+    fn bucket(&self) -> usize {
+        match self {
+            Self::Env(env, _) => bucket(env.as_u128()),
+            Self::One(key) => bucket_of(key),
+        }
+    }
+
+    fn contains(&self, key: &Key) -> bool {
+        match (self, &key.series) {
+            (Self::One(own), _) => own == key,
+            (Self::Env(env, _), Series::Process(_)) => key.owner == env.as_u128(),
+            (Self::Env(env, routes), Series::Route(id)) => key.owner == env.as_u128() && routes.contains(id),
+            (Self::Env(..), _) => false,
+        }
+    }
+}
+
+impl Store {
+    /// The directory is created with the first frame.
+    pub fn new(dir: PathBuf) -> Self {
+        Self { dir, writing: Mutex::default() }
+    }
+
+    /// Stores the step that has ended last, downsamples, and deletes expired frames for which their tier has no room.
+    ///
+    /// # Errors
+    /// The disk is full or fails. All expired frames are deleted then.
+    pub fn append(&self, mut frame: Frame, now: Timestamp) -> io::Result<()> {
+        let _writing = self.writing.lock();
+        let (mut index, others) = self.list()?;
+        let mut write = || {
+            if !frame.is_empty() {
+                frame::limit(&mut frame);
+                let start_ms = last_step(GraphRange::Hour, now);
+                self.write(&mut index, (GraphRange::Hour, start_ms), 1, &frame)?;
+            }
+            self.downsample(&mut index, GraphRange::Hour, GraphRange::Day, now)?;
+            self.downsample(&mut index, GraphRange::Day, GraphRange::Week, now)
+        };
+        let written = skip_lost(write());
+        let expired = GraphRange::ALL.into_iter().flat_map(|tier| {
+            // The clock may be wrong, so frames expire only to make room: in a full tier, or on a full disk.
+            let room = if written.is_ok() { tier.points() as usize + 2 } else { 0 };
+            let mut ids: Vec<&FrameId> = index.values().filter(|id| id.tier == tier).collect();
+            ids.sort_by_key(|id| id.start_ms.abs_diff(now.as_ms()));
+            ids.into_iter().skip(room).filter(|id| !id.is_kept(now)).map(|id| self.path(id))
+        });
+        for path in others.into_iter().chain(expired) {
+            let _tried_again_later = fs::remove_file(path);
+        }
+        written.map(drop)
+    }
+
+    /// Reads series. Steps that are not downsampled yet are made of finer frames; lost frames are gaps.
+    ///
+    /// # Errors
+    /// The directory or a file cannot be opened.
+    pub fn read(&self, selection: &Selection, range: GraphRange, now: Timestamp) -> io::Result<Table> {
+        let step = range.step_ms();
+        let points = range.points();
+        let start = last_step(range, now).saturating_sub((points - 1) * step);
+        let index = self.list()?.0;
+        let end = start + points * step;
+        let mut frames = Vec::new();
+        let mut covered = start;
+        for tier in GraphRange::ALL.into_iter().rev().filter(|tier| *tier <= range) {
+            for (_, id) in index.range((tier, covered)..).take_while(|(at, _)| **at < (tier, end)) {
+                covered = id.start_ms + tier.step_ms();
+                frames.push(*id);
+            }
+        }
+        let mut series = BTreeMap::<Series, Vec<Option<Row>>>::new();
+        let bucket = selection.bucket();
+        for id in frames.iter().rev() {
+            let rows = skip_lost(self.rows(id, bucket..bucket + 1))?.unwrap_or_default();
+            for (key, row) in rows.into_iter().filter(|(key, _)| selection.contains(key)) {
+                let is_new = matches!(key.series, Series::Process(_)) && !series.contains_key(&key.series);
+                if is_new && series.len() >= PROCESSES_MAX {
+                    continue;
+                }
+                let line = series.entry(key.series).or_insert_with(|| vec![None; points as usize]);
+                line[((id.start_ms - start) / step) as usize].get_or_insert_default().merge(&row);
+            }
+        }
+        Ok(Table { start: Timestamp::from_ms(start), series })
+    }
+
+    /// All frames, for another server.
+    pub(super) fn ids(&self) -> io::Result<Vec<FrameId>> {
+        Ok(self.list()?.0.into_values().collect())
+    }
+
+    /// Those frames of another server that this one lacks, or has less completely.
+    pub fn missing(&self, mut ids: Vec<FrameId>, now: Timestamp) -> io::Result<Vec<FrameId>> {
+        let (index, _) = self.list()?;
+        ids.retain(|id| id.is_kept(now) && index.get(&id.step()).is_none_or(|own| own < id));
+        Ok(ids)
+    }
+
+    /// A whole file, for another server; none if it is lost.
+    pub(super) fn export(&self, id: &FrameId) -> io::Result<Option<Vec<u8>>> {
+        let checked = |content: Vec<u8>| if id.fits(&content) { Ok(content) } else { Err(self.discard(id)) };
+        skip_lost(fs::read(self.path(id)).and_then(checked))
+    }
+
+    /// Stores a file of another server.
+    pub(super) fn import(&self, id: &FrameId, content: &[u8]) -> io::Result<()> {
+        let _writing = self.writing.lock();
+        if id.fits(content) { self.put(id, content) } else { Err(ErrorKind::InvalidData.into()) }
+    }
+
+    fn path(&self, id: &FrameId) -> PathBuf {
+        self.dir.join(id.name())
+    }
+
+    /// The best frame of each step, and all other files.
+    fn list(&self) -> io::Result<(Index, Vec<PathBuf>)> {
+        let mut index = Index::new();
+        let mut others = Vec::new();
+        for entry in skip_lost(fs::read_dir(&self.dir))?.into_iter().flatten() {
+            let entry = entry?;
+            let Some(id) = entry.file_name().to_str().and_then(FrameId::parse) else {
+                others.push(entry.path());
+                continue;
+            };
+            if let Some(other) = index.insert(id.step(), id) {
+                index.insert(id.step(), id.max(other));
+                others.push(self.path(&id.min(other)));
+            }
+        }
+        Ok((index, others))
+    }
+
+    /// Makes a coarse frame of each step that has ended, and again if more of its fine frames have arrived since.
+    fn downsample(
+        &self,
+        index: &mut Index,
+        fine: GraphRange,
+        coarse: GraphRange,
+        now: Timestamp,
+    ) -> io::Result<()> {
+        let step = coarse.step_ms();
+        let mut steps = BTreeMap::<u64, Vec<FrameId>>::new();
+        // A coarse frame that has made room is not made again.
+        let oldest_ms = index.values().find(|id| id.tier == coarse).map_or(0, |id| id.start_ms);
+        let ended = index.values().filter(|id| id.tier == fine && id.start_ms / step < now.as_ms() / step);
+        for id in ended.filter(|id| id.is_kept(now) || id.start_ms >= oldest_ms) {
+            steps.entry(id.start_ms / step * step).or_default().push(*id);
+        }
+        for (start_ms, parts) in steps {
+            let samples = parts.iter().fold(0_u32, |sum, id| sum.saturating_add(id.samples));
+            if index.get(&(coarse, start_ms)).is_some_and(|known| known.samples >= samples) {
+                continue;
+            }
+            let mut merged = Frame::new();
+            for id in &parts {
+                for (key, row) in self.rows(id, 0..BUCKETS)? {
+                    merged.entry(key).or_default().merge(&row);
+                }
+                frame::limit(&mut merged);
+            }
+            self.write(index, (coarse, start_ms), samples, &merged)?;
+        }
+        Ok(())
+    }
+
+    fn write(
+        &self,
+        index: &mut Index,
+        step: (GraphRange, u64),
+        samples: u32,
+        frame: &Frame,
+    ) -> io::Result<()> {
+        let content = encode(frame);
+        let (tier, start_ms) = step;
+        let bytes = u32::try_from(content.len()).unwrap_or(u32::MAX);
+        let id = FrameId { tier, start_ms, samples, bytes, checksum: crc32c::crc32c(&content) };
+        self.put(&id, &content)?;
+        index.entry(step).and_modify(|known| *known = id.max(*known)).or_insert(id);
+        Ok(())
+    }
+
+    /// Leaves the space that is reserved for the log.
+    fn put(&self, id: &FrameId, content: &[u8]) -> io::Result<()> {
+        if id.bytes > FILE_BYTES_MAX {
+            return Err(ErrorKind::FileTooLarge.into());
+        }
+        fs::create_dir_all(&self.dir)?;
+        if RealDisk.spare_space(&self.dir)?.bytes < u64::from(id.bytes) {
+            return Err(ErrorKind::StorageFull.into());
+        }
+        let partial = self.dir.join("partial");
+        fs::write(&partial, content)?;
+        fs::rename(partial, self.path(id))
+    }
+
+    fn rows(&self, id: &FrameId, buckets: Range<usize>) -> io::Result<Vec<(Key, Row)>> {
+        let file = File::open(self.path(id))?;
+        let mut rows = Vec::new();
+        for bucket in buckets {
+            rows.extend(decode(&file, id, bucket).ok_or_else(|| self.discard(id))?);
+        }
+        Ok(rows)
+    }
+
+    /// Deletes a damaged file. From then on it is lost like any other.
+    fn discard(&self, id: &FrameId) -> io::Error {
+        tracing::warn!(file = id.name(), "deleting a damaged file of graphs");
+        fs::remove_file(self.path(id)).err().unwrap_or_else(|| ErrorKind::NotFound.into())
+    }
+}
+
+/// The start of the step that contains the newest frame.
+fn last_step(range: GraphRange, now: Timestamp) -> u64 {
+    now.as_ms().saturating_sub(GraphRange::Hour.step_ms()) / range.step_ms() * range.step_ms()
+}
+
+/// A file that is gone is no error.
+fn skip_lost<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    result.map(Some).or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(None) } else { Err(error) })
+}
+
+/// The low bits of ids are random.
+const fn bucket(id: u128) -> usize {
+    (id % BUCKETS as u128) as usize
+}
+
+/// Instances are spread, so that the graphs of a large environment read few of them.
+fn bucket_of(key: &Key) -> usize {
+    bucket(if let Series::Instance(id) = &key.series { id.as_u128() } else { key.owner })
+}
+
+fn encode(frame: &Frame) -> Vec<u8> {
+    let mut buckets: Vec<Vec<(&Key, &Row)>> = vec![Vec::new(); BUCKETS];
+    for (key, row) in frame {
+        buckets[bucket_of(key)].push((key, row));
+    }
+    let mut header = Vec::<u8>::new();
+    let mut body = Vec::<u8>::new();
+    for rows in &buckets {
+        let bytes = postcard::to_stdvec(rows).expect("rows are plain data");
+        let entry = [(BUCKETS * ENTRY_BYTES + body.len()) as u32, bytes.len() as u32, crc32c::crc32c(&bytes)];
+        header.extend(entry.into_iter().flat_map(u32::to_le_bytes));
+        body.extend_from_slice(&bytes);
+    }
+    [header, body].concat()
+}
+
+/// Decodes the rows of a bucket, unless it is damaged.
+fn decode(file: &File, id: &FrameId, bucket: usize) -> Option<Vec<(Key, Row)>> {
+    let mut entry = [[0_u8; 4]; 3];
+    file.read_exact_at(entry.as_flattened_mut(), (bucket * ENTRY_BYTES) as u64).ok()?;
+    let [offset, length, checksum] = entry.map(u32::from_le_bytes);
+    let mut bytes = vec![0; length.min(id.bytes) as usize];
+    file.read_exact_at(&mut bytes, offset.into()).ok()?;
+    (crc32c::crc32c(&bytes) == checksum).then(|| postcard::from_bytes(&bytes).ok())?
+}

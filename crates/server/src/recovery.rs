@@ -1,0 +1,425 @@
+//! Makes a data directory from the cluster's backup store and its recovery key, when all else is lost.
+//!
+//! ```text
+//!   log ─► master keys ─► newest backup of each volume ─► images ─► old nodes go ─► this machine is a node ─► restores
+//! ```
+//! All is decided before the server first runs, so no planner sees a name without its volume. The agent fills the volumes
+//! when it starts. A recovery only reads the store.
+
+use holdfast_server_storage::{backups::{catalog, images, store_setting::{self, Store}}, images::{PushedImages, Store as ImageStore}};
+use holdfast_server_core::{Secret, Answer, Core};
+use holdfast_server_cluster::Settings;
+use holdfast_server_http::{ApiError, Result, refused};
+use holdfast_resources_apps::volumes::{backup_store, store_check::restore_command};
+use crate::server::{OWNER_FILE, with_core};
+use holdfast_api::{Code, Enrolled, Problem, StoredVolume};
+use holdfast_backup::{Files, Key, NewIdentity, To};
+use holdfast_domain::{Actor, Addressing, Command, Confirmation, Confirmed, Done, NewToken, NodeCommand, Role, TokenCommand, volumes::{Volume, VolumeCommand}};
+use holdfast_restic::Contents;
+use holdfast_rt::{Clock as _, OsRandom, Random as _, RealDisk, SystemClock};
+use holdfast_types::{EventId, Name, NodeId, Timestamp, VolumeId, network::{IpPrefix, Ranges}, plan::{Capacity, NodeRole}, volume::{Backup, Origin, RepositoryName}};
+use serde::Serialize;
+use std::{collections::{BTreeMap, BTreeSet}, path::Path, sync::Arc};
+
+/// Master keys that are written to the key file, whose size is limited.
+const MASTER_KEYS: usize = 64;
+
+/// The cluster's backup store, opened with its recovery key.
+pub struct Recovery {
+    store: Store,
+    key: Key,
+}
+
+/// A cluster whose log the key opens.
+#[derive(Clone, Debug, Serialize)]
+pub struct StoredCluster {
+    /// The id of the cluster.
+    pub cluster: String,
+    /// When its newest full backup was made. The archive may go further.
+    pub newest: Timestamp,
+}
+
+/// The machine that takes the place of all nodes.
+#[derive(Clone, Debug)]
+pub struct Host {
+    /// The name of its node.
+    pub name: Name,
+    /// What it can give to instances.
+    pub capacity: Capacity,
+    /// The networks that it uses, each with its interface.
+    pub networks: BTreeMap<IpPrefix, String>,
+    /// Volumes without a usable backup start empty, instead of ending the recovery.
+    pub allow_empty: bool,
+    /// The old cluster still runs, and this one is only a trial.
+    pub is_rehearsal: bool,
+}
+
+/// What a recovery has made.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Recovered {
+    /// The new cluster.
+    pub cluster: String,
+    /// The old one.
+    pub from: String,
+    /// The last event of the old one.
+    pub event: EventId,
+    /// The time of that event.
+    pub at: Timestamp,
+    /// The volumes that are restored, each with its backup if that is known.
+    pub volumes: Vec<(String, Option<Backup>)>,
+    /// What did not come back.
+    pub warnings: Vec<String>,
+    /// The identity of this machine's node.
+    #[serde(skip)]
+    pub node: Option<Enrolled>,
+}
+
+impl Recovery {
+    /// `variables` are the `AWS_…` settings of a bucket. The store is not asked yet.
+    ///
+    /// # Errors
+    /// The text is no key.
+    pub fn new(
+        url: &str,
+        key: &str,
+        variables: BTreeMap<String, String>,
+    ) -> std::result::Result<Self, Box<Problem>> {
+        let store = Store::new(url.trim_end_matches('/').to_owned(), key.trim().to_owned(), variables);
+        let key = catalog::key_of(&store).map_err(|why| Problem::new(Code::InvalidValue, why))?;
+        Ok(Self { store, key })
+    }
+
+    /// The clusters in the store, the one with the newest backup last.
+    ///
+    /// # Errors
+    /// The store fails, has no backups, or has none with this key.
+    pub async fn clusters(&self) -> std::result::Result<Vec<StoredCluster>, Box<Problem>> {
+        self.find_clusters().await.map_err(|error| error.problem)
+    }
+
+    /// The repositories of volumes in the store.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub async fn volumes(&self) -> std::result::Result<Vec<StoredVolume>, Box<Problem>> {
+        let store = self.store.of_volumes();
+        let mut rows = Vec::new();
+        for (_, url) in catalog::repositories(&store).await.map_err(|why| failed(why).problem)? {
+            rows.push(catalog::describe(&store, url).await);
+        }
+        Ok(rows)
+    }
+
+    /// Makes the empty directory `dir` that of a server, from the backups of `cluster`, or of the only one. Without a
+    /// `host`, nodes and volumes stay as they are.
+    ///
+    /// # Errors
+    /// Something cannot be read or written, or a volume has no backup. The directory is then of no use.
+    pub async fn run(
+        &self,
+        cluster: Option<&str>,
+        host: Option<Host>,
+        dir: &Path,
+    ) -> std::result::Result<Recovered, Box<Problem>> {
+        self.recover(cluster, host, dir).await.map_err(|error| error.problem)
+    }
+
+    fn log_of(&self, cluster: &str) -> Result<holdfast_backup::Store> {
+        let location = catalog::location(&self.store).map_err(failed)?;
+        Ok(holdfast_backup::Store::from(location).within(&catalog::log_folder(cluster, &self.key)))
+    }
+
+    fn failure(&self, error: &dyn std::error::Error) -> ApiError {
+        failed(catalog::redacted(&self.store, error))
+    }
+
+    async fn find_clusters(&self) -> Result<Vec<StoredCluster>> {
+        let logs = catalog::logs(&self.store).await.map_err(failed)?;
+        let key = self.key.id().to_string();
+        let mut clusters = Vec::new();
+        for (cluster, _) in logs.iter().filter(|(_, id)| *id == key) {
+            let listed = holdfast_backup::list(&self.log_of(cluster)?).await;
+            let newest = listed.map_err(|error| self.failure(&error))?.pop();
+            clusters
+                .extend(newest.map(|it| StoredCluster { cluster: cluster.clone(), newest: it.id.time() }));
+        }
+        clusters.sort_by_key(|it| it.newest);
+        let url = &self.store.url;
+        if !logs.is_empty() && logs.iter().all(|(_, id)| *id != key) {
+            let error = refused(Code::InvalidValue, format!("this recovery key opens no backup in {url}"));
+            return Err(error.with_hint("give the key that holdfast backups enable printed for this store"));
+        }
+        if clusters.is_empty() {
+            let error = refused(Code::NotFound, format!("{url} has no backup of a cluster"));
+            return Err(error.with_hint("give the URL that holdfast backups enable was given"));
+        }
+        Ok(clusters)
+    }
+
+    /// The newest is not taken unasked: it may be a copy that has long been turned off.
+    async fn choose(&self, wanted: Option<&str>) -> Result<String> {
+        let all = self.find_clusters().await?;
+        let mut fitting = all.iter().filter(|it| wanted.is_none_or(|prefix| it.cluster.starts_with(prefix)));
+        if let (Some(only), None) = (fitting.next(), fitting.next()) {
+            return Ok(only.cluster.clone());
+        }
+        let names: Vec<String> =
+            all.iter().map(|it| format!("{} (backed up at {})", it.cluster, it.newest)).collect();
+        let error =
+            refused(Code::Conflict, format!("name one of the clusters in the store: {}", names.join(", ")));
+        Err(error.with_hint("the same command with --cluster ID"))
+    }
+
+    async fn recover(&self, cluster: Option<&str>, host: Option<Host>, dir: &Path) -> Result<Recovered> {
+        let cluster = self.choose(cluster).await?;
+        let log = self.log_of(&cluster)?;
+        let identity = NewIdentity {
+            cluster: format!("{:032x}", OsRandom.u128()),
+            node: NodeId::from_parts(SystemClock.now(), OsRandom.u128()),
+        };
+        let disk = Arc::new(RealDisk);
+        let into = dir.join("log");
+        let restored =
+            holdfast_backup::restore(&log, &self.key, None, disk, &into, To::Last, &identity, |_| None);
+        let event = restored.await.map_err(|error| self.failure(&error))?.head.event;
+        let keys = holdfast_backup::master_keys(&log, &self.key, &cluster).await;
+        let mut keys = keys.map_err(|error| self.failure(&error))?;
+        keys.truncate(MASTER_KEYS);
+        write(dir, "master.key", &(keys.join("\n") + "\n"))?;
+        let files = Files::open(log, self.key.clone()).await.map_err(|error| self.failure(&error))?;
+        let recovered = Recovered { cluster: identity.cluster, from: cluster, event, ..Recovered::default() };
+        let moved = with_core(dir, async |core| self.move_in(core, &files, host, dir, recovered).await).await;
+        moved.map_err(|error| self.failure(&error))?
+    }
+
+    /// Writes to the restored log what makes it that of this machine.
+    async fn move_in(
+        &self,
+        core: &Core,
+        files: &Files,
+        host: Option<Host>,
+        dir: &Path,
+        mut recovered: Recovered,
+    ) -> Result<Recovered> {
+        let state = core.state();
+        recovered.at = state.at;
+        if host.as_ref().is_some_and(|host| host.is_rehearsal) {
+            submit(core, Command::Volume(VolumeCommand::Rehearse { of: recovered.from.clone() })).await?;
+        }
+        // The store may be mounted elsewhere now, or have a new access key.
+        let mut setting =
+            store_setting::decrypt(core, &state, None).await?.unwrap_or_else(|| self.store.clone());
+        (setting.url, setting.variables) = (self.store.url.clone(), self.store.variables.clone());
+        submit(core, backup_store::command(core, None, &setting).await?).await?;
+        let volumes = match &host {
+            Some(host) => find_backups(core, host, &mut recovered.warnings).await?,
+            None => Vec::new(),
+        };
+        let pushed = PushedImages { store: ImageStore::open(dir.join("registry")), cluster: None };
+        let lost = images::restore(&state, files, &pushed).await;
+        for image in lost.map_err(|why| failed(catalog::redact(&self.store, why)))? {
+            recovered
+                .warnings
+                .push(format!("the store lacks the image {image}; holdfast apply builds it again"));
+        }
+        if let Some(host) = host {
+            let later = later_volumes(core, &recovered.from).await?;
+            recovered.warnings.extend(later);
+            let node = replace_nodes(core, host).await?;
+            for (volume, Contents { backups: found, failed, .. }) in volumes {
+                let confirmed = confirmed(core);
+                let recover = VolumeCommand::Recover { volume, node: node.node, found, failed, confirmed };
+                submit(core, Command::Volume(recover)).await?;
+            }
+            let after = core.state();
+            let volumes =
+                after.volumes.on_node(node.node).map(|(_, it)| (it.label.clone(), it.source.clone()));
+            (recovered.volumes, recovered.node) = (volumes.collect(), Some(node));
+        }
+        let (secret, token) = new_token(core, "recovered-owner");
+        let org = state.first_org.ok_or_else(|| failed("the log has no org".to_owned()))?;
+        submit(core, Command::Token(TokenCommand::Create { org, role: Role::Owner, token })).await?;
+        write(dir, OWNER_FILE, secret.reveal())?;
+        if state.members.values().any(|member| member.is_present()) {
+            let settings = Settings { recovered_at: Some(recovered.event.get()), ..Settings::default() };
+            settings.save(dir).map_err(|error| self.failure(&error))?;
+        }
+        Ok(recovered)
+    }
+}
+
+/// The volumes that can be restored, each with its backups in the store.
+async fn find_backups(
+    core: &Core,
+    host: &Host,
+    warnings: &mut Vec<String>,
+) -> Result<Vec<(VolumeId, Contents)>> {
+    let state = core.state();
+    let mut restorable = Vec::new();
+    let mut lost = Vec::new();
+    for org in state.orgs.keys() {
+        let all = state.volumes.all.iter();
+        let own: Vec<_> = all.filter(|(_, it)| it.org == *org && it.is_current()).collect();
+        let store = store_setting::decrypt(core, &state, Some(*org)).await?;
+        let Some(store) = store.filter(|_| !own.is_empty()) else { continue };
+        let listed = catalog::repositories(&store).await;
+        for (id, volume) in own {
+            let found = match &listed {
+                Ok(listed) => backups_of(&store, listed, *id, volume, warnings).await,
+                Err(why) => Err(why.clone()),
+            };
+            match found {
+                Ok(found) => restorable.push((*id, found)),
+                Err(_) if state.is_disposable(volume.env, &volume.name) => {}
+                Err(why) => lost.push(format!("volume {}: {why}", volume.label)),
+            }
+        }
+    }
+    if !lost.is_empty() && !host.allow_empty {
+        let error = refused(Code::Conflict, format!("not every volume can be restored: {}", lost.join("; ")));
+        return Err(
+            error.with_hint("the same command with --allow-empty, to start their apps without the data")
+        );
+    }
+    warnings.extend(lost.into_iter().map(|why| format!("{why}; it starts empty")));
+    Ok(restorable)
+}
+
+/// The backups in the newest repository of a volume that has any. None if it is still what it was restored from.
+async fn backups_of(
+    store: &Store,
+    listed: &[(RepositoryName, String)],
+    id: VolumeId,
+    volume: &Volume,
+    warnings: &mut Vec<String>,
+) -> std::result::Result<Contents, String> {
+    // Other nodes can write below their own folders.
+    let is_own = |name: &RepositoryName, url: &String| {
+        let own = [format!("{}/{name}", store.url), format!("{}/{}/{name}", store.url, volume.node)];
+        name.volume == id && own.contains(url)
+    };
+    let mut found = Contents::default();
+    let mut generation = None;
+    for (name, url) in listed.iter().rev().filter(|(name, url)| is_own(name, url)) {
+        if !found.backups.is_empty() && generation != Some(name.generation) {
+            break;
+        }
+        let contents = match catalog::contents(store, url).await {
+            Err(holdfast_restic::Error::NoRepository { .. }) => continue,
+            contents => contents.map_err(|error| catalog::redacted(store, &error))?,
+        };
+        if contents.damaged > 0 {
+            warnings.push(format!("{} snapshots in {url} are damaged, and may be newer", contents.damaged));
+        }
+        found.backups.extend(contents.backups);
+        found.failed.extend(contents.failed);
+        generation = Some(name.generation);
+    }
+    found.backups.sort_by_key(|backup| backup.at);
+    if let Some(Backup { id, at, .. }) = found.backups.last().filter(|it| found.failed.contains(&it.id)) {
+        let next = if found.backups.iter().all(|it| found.failed.contains(&it.id)) {
+            "it is restored, since no other is better".to_owned()
+        } else {
+            format!("to take it anyway: holdfast volumes restore {} --backup {id:.8}", volume.short_name())
+        };
+        warnings.push(format!(
+            "volume {}: its newest backup, of {at}, failed its verification; {next}",
+            volume.label
+        ));
+    }
+    let was_restored = volume.source.is_some() || matches!(volume.origin, Origin::Backup { .. });
+    if found.backups.is_empty() && !(was_restored && volume.report.backups.is_empty()) {
+        return Err(format!("{} has no backup of it", store.url));
+    }
+    Ok(found)
+}
+
+/// Warns of the volumes that `cluster` created or restored after the end of its log. They are not restored unasked: only
+/// their snapshots say whose they are, and any node can write those.
+async fn later_volumes(core: &Core, cluster: &str) -> Result<Vec<String>> {
+    let state = core.state();
+    let mut listed = BTreeSet::new();
+    let mut warnings = Vec::new();
+    for org in state.orgs.keys() {
+        let store = store_setting::decrypt(core, &state, Some(*org)).await?;
+        let Some(store) = store.filter(|it| listed.insert(it.url.clone())) else { continue };
+        for (name, url) in catalog::repositories(&store).await.unwrap_or_default() {
+            if state.volumes.get(name.volume).is_some_and(|volume| !volume.is_pending) {
+                continue;
+            }
+            let Ok(found) = catalog::contents(&store, &url).await else { continue };
+            let Some(newest) = found.backups.last().filter(|_| found.cluster == cluster) else { continue };
+            warnings.push(format!(
+                "volume {:?} was created or restored after the end of the log, so its backup of {} is not restored; \
+                 apply its manifest, then: {}",
+                found.label,
+                newest.at,
+                restore_command(&found.label, &(url, newest.size))
+            ));
+        }
+    }
+    Ok(warnings)
+}
+
+/// Removes all nodes, and enrols this machine. It gets the labels of the agent that was there, if there was only one.
+async fn replace_nodes(core: &Core, host: Host) -> Result<Enrolled> {
+    let state = core.state();
+    for node in state.nodes.keys().copied() {
+        submit(core, Command::Node(NodeCommand::Revoke { node, confirmed: confirmed(core) })).await?;
+        submit(core, Command::Volume(VolumeCommand::AbandonNode { node, confirmed: confirmed(core) }))
+            .await?;
+    }
+    let agents: Vec<_> = state.nodes.values().filter(|node| node.roles.contains(&NodeRole::Agent)).collect();
+    let labels = agents.first().filter(|_| agents.len() == 1).map(|node| node.labels.clone());
+    let (_, token) = new_token(core, "join");
+    let join = submit(core, Command::Node(NodeCommand::CreateJoin { token })).await?.token;
+    let credential = Secret::make(core.random());
+    let enrol = NodeCommand::Enrol {
+        join: join.expect("a new token is named in its decision"),
+        name: host.name,
+        roles: [NodeRole::Agent, NodeRole::Edge].into(),
+        capacity: host.capacity,
+        labels: labels.unwrap_or_default(),
+        addressing: Addressing { ranges: Ranges::default(), host_networks: Some(host.networks) },
+        credential: credential.hash(),
+    };
+    let node = submit(core, Command::Node(enrol)).await?.node.expect("a new node is named in its decision");
+    let prefix = core.state().nodes[&node].prefix;
+    Ok(Enrolled { node, credential: credential.reveal().to_owned(), cluster: core.cluster_id(), prefix })
+}
+
+/// Has a command decided, and waits until the state shows it.
+async fn submit(core: &Core, command: Command) -> Result<Done> {
+    match core.submit(command, Actor::System, None).await {
+        Answer::Executed { done, event, .. } => {
+            core.wait_for(event).await.map(|()| done).map_err(|late| failed(late.to_string()))
+        }
+        other => Err(failed(other.failure().unwrap_or_default())),
+    }
+}
+
+fn new_token(core: &Core, name: &str) -> (Secret, NewToken) {
+    let secret = Secret::make(core.random());
+    let token = NewToken { name: name.parse().expect("a valid name"), hash: secret.hash(), expires: None };
+    (secret, token)
+}
+
+fn confirmed(core: &Core) -> Confirmed {
+    Confirmed {
+        actor: Actor::System,
+        kind: Confirmation::Offline,
+        acknowledged: Vec::new(),
+        reason: "the cluster was recovered from its backup store".to_owned(),
+        at: core.now(),
+    }
+}
+
+fn write(dir: &Path, name: &str, text: &str) -> Result<()> {
+    holdfast_rt::replace_file(&RealDisk, &dir.join(name), text.as_bytes())
+        .map_err(|error| failed(holdfast_egress::error_chain(&error)))
+}
+
+fn failed(why: String) -> ApiError {
+    refused(Code::Internal, why)
+        .with_hint("check the URL, the AWS_… variables and the disk, then the same command")
+}

@@ -1,0 +1,66 @@
+//! The differences between manifests.
+
+use holdfast_resources_apps::manifest_diff::{leaves::Flat, compare, range_warnings, declared_changes};
+use holdfast_api::Difference;
+use holdfast_types::manifest::{Manifest, Route};
+
+#[test]
+fn warns_of_open_route_around_allowed_ranges() {
+    use serde_json::json;
+    let route =
+        |host: &str, path: &str| json!({ "host": host, "path": path, "process": "web", "port": 80 });
+    let mut admin = route("a.test", "/admin");
+    let mut api = route("a.test", "/api");
+    admin["allow_from"] = json!(["192.0.2.0/24"]);
+    api["http"] = json!({ "strip_path": true });
+    let on = |mode: &str| json!({ "mode": mode, "listen": 10_000, "process": "web", "port": 80 });
+    for (other, count) in [
+        (route("a.test", "/"), 0),
+        (route("www.a.test", "/"), 1),
+        (route("www.a.test", "/blog"), 0),
+        (api, 1),
+        (on("tcp"), 1),
+        (on("udp"), 0),
+    ] {
+        let routes: Vec<Route> = serde_json::from_value(json!([admin, other])).expect("routes");
+        assert_eq!(range_warnings(&routes).len(), count, "{other}");
+    }
+}
+
+fn leaves(text: &str) -> Flat {
+    text.split_whitespace()
+        .filter_map(|leaf| leaf.split_once('='))
+        .map(|(k, v)| (k.into(), v.into()))
+        .collect()
+}
+
+fn shown(before: &str, after: &str) -> Vec<String> {
+    let show = |d: Difference| {
+        format!("{}:{}>{}", d.path, d.before.unwrap_or_default(), d.after.unwrap_or_default())
+    };
+    compare(&leaves(before), &leaves(after)).into_iter().map(show).collect()
+}
+
+#[test]
+fn diff_omits_unchanged_and_keeps_manifest_order() {
+    assert!(shown("a=1 b=2", "a=1 b=2").is_empty());
+    assert_eq!(shown("", "b=1 a=2"), ["b:>1", "a:>2"]);
+    assert_eq!(shown("a=1 x=9 b=2 y=8", "a=1 b=3 c=4"), ["x:9>", "b:2>3", "c:>4", "y:8>"]);
+}
+
+#[test]
+fn unequal_manifests_always_have_a_difference() {
+    let with = |keys: &str| -> Manifest {
+        toml::from_str(&format!("app = 'shop'\nimage.ref = 'shop:1'\n[processes.web]\n{keys}"))
+            .expect(keys)
+    };
+    let [one, two] = ["{ name = 'a', port = 1 }", "{ name = 'b', port = 2 }"];
+    let ports = format!("ports = [{one}, {two}]");
+    let swapped = format!("ports = [{two}, {one}]");
+    let all =
+        ["", "replicas = 2", "args = ['a b']", "args = ['a', 'b']", "user = 'app'", &ports, &swapped]
+            .map(with);
+    for (before, after) in all.iter().flat_map(|before| all.iter().map(move |after| (before, after))) {
+        assert_eq!(declared_changes(before, after).is_empty(), before == after, "{before:?}\n{after:?}");
+    }
+}
