@@ -1,11 +1,21 @@
 //! Plan and apply: what a manifest would change, and changing it.
 
-
-use crate::{deploy_command::{existing, command, existing_id, check_volumes, check_volume_images, check}, manifest_diff, microvms, previews, routes::ports, secrets, volumes};
-use holdfast_server_http::{lookup::EnvironmentRef, Caller, Http, Path, Query, RawRequest, Result, Versioned, submission, write, Read, missing, image_pinning};
-use axum::{extract::State, response::{IntoResponse, Response}};
+use crate::{
+    deploy_command::{check, check_volume_images, check_volumes, command, existing, existing_id},
+    manifest_diff, microvms, previews,
+    routes::ports,
+    secrets, volumes,
+};
+use axum::{
+    extract::State,
+    response::{IntoResponse, Response},
+};
 use holdfast_api::{ApplyRequest, PlanAnswer, PlanQuery, ReleaseManifest};
 use holdfast_domain::{Command, Context, DeployCommand, Draft, Ports, routes::ports::PortRefusal};
+use holdfast_server_http::{
+    Caller, Http, Path, Query, RawRequest, Read, Result, Versioned, image_pinning, lookup::EnvironmentRef,
+    missing, submission, write,
+};
 use holdfast_types::{Name, OrgId};
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -51,7 +61,6 @@ pub(crate) async fn manifest(read: Read, env: EnvironmentRef) -> Result<ReleaseM
         .ok_or_else(|| missing(format_args!("a release of {}/{}", env.app, env.record.name)))?;
     Ok(ReleaseManifest { release: u64::from(release.number), manifest: release.declared().clone() })
 }
-
 
 async fn plan(
     http: &Http,
@@ -123,8 +132,3 @@ fn check_decision(http: &Http, caller: &Caller, command: &Command) -> Result<()>
     let decided = holdfast_domain::decide(&http.core.state(), command, &context);
     decided.map(drop).map_err(|rejection| submission::would_be_refused(&rejection))
 }
-
-
-
-
-

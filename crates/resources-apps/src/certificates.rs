@@ -1,12 +1,30 @@
 //! Certificates: list, upload, renew, delete. A private key leaves the server only for an edge whose plan names it.
 
-use holdfast_server_http::{node_roles::check_role, ActionPreview, Caller, GuardedAction, Http, Order, PathParams, Query, RawRequest, Read, Result, Versioned, Write, layers::forwarding, missing, page, refused};
-use holdfast_server_services::acme::{certificate_context, seal};
+use axum::{
+    extract::State,
+    response::{IntoResponse as _, Response},
+};
+use holdfast_api::{
+    ActRequest, CertificateDetails, CertificateRequest, CertificateRow, CertificateState, CertificatesQuery,
+    Code, NodeCertificates, NodeCertificatesQuery, Page, PageQuery, Problem,
+};
+use holdfast_domain::{
+    Command,
+    certificates::{ACME_OFF, Age, Certificate, CertificateCommand, NO_ORG, Stored},
+    state::NodeState,
+};
 use holdfast_server_core::{Core, encryption::KeyError};
-use axum::{extract::State, response::{IntoResponse as _, Response}};
-use holdfast_api::{ActRequest, CertificateDetails, CertificateRequest, CertificateRow, CertificateState, CertificatesQuery, Code, NodeCertificates, NodeCertificatesQuery, Page, PageQuery, Problem};
-use holdfast_domain::{Command, certificates::{ACME_OFF, Age, Certificate, CertificateCommand, NO_ORG, Stored}, state::NodeState};
-use holdfast_types::{Digest, HostPattern, OrgId, Timestamp, certificate::Cause, limits, plan::{CertifiedKey, NodeRole}};
+use holdfast_server_http::{
+    ActionPreview, Caller, GuardedAction, Http, Order, PathParams, Query, RawRequest, Read, Result,
+    Versioned, Write, layers::forwarding, missing, node_roles::check_role, page, refused,
+};
+use holdfast_server_services::acme::{certificate_context, seal};
+use holdfast_types::{
+    Digest, HostPattern, OrgId, Timestamp,
+    certificate::Cause,
+    limits,
+    plan::{CertifiedKey, NodeRole},
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// `GET …/certificates`

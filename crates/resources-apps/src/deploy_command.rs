@@ -1,9 +1,9 @@
 //! Checks a manifest and makes the command that deploys it, for every operation that starts a deploy.
 
 use crate::routes::ports;
-use holdfast_server_http::{Caller, Http, Result, refused, submission, image_access};
 use holdfast_api::{ApplyRequest, Code, Problem};
 use holdfast_domain::{Command, DeployCommand, Ports, State as Decided, state::Environment};
+use holdfast_server_http::{Caller, Http, Result, image_access, refused, submission};
 use holdfast_types::{EnvId, OrgId, image::Pins, limits, manifest::Manifest};
 use std::sync::Arc;
 
@@ -58,7 +58,11 @@ pub(crate) fn check(manifest: &Manifest) -> Result<()> {
     Ok(())
 }
 
-pub(crate) fn existing<'a>(state: &'a Decided, org: OrgId, request: &ApplyRequest) -> Option<&'a Arc<Environment>> {
+pub(crate) fn existing<'a>(
+    state: &'a Decided,
+    org: OrgId,
+    request: &ApplyRequest,
+) -> Option<&'a Arc<Environment>> {
     state.envs.get(&existing_id(state, org, request)?)
 }
 

@@ -1,9 +1,13 @@
 //! The timeline of a deploy. It comes from the history, so it outlives the deploy's instances.
 
-use crate::{manifest_diff, deploys::started};
-use holdfast_server_http::{lookup::EnvironmentRef, Read, Result, missing, read::fresh};
+use crate::{deploys::started, manifest_diff};
 use holdfast_api::{DeployTimeline, PhaseKind, TimelineBar, TimelinePhase};
-use holdfast_domain::{DeployFailure, State, state::DeployState, view::{Bar, Phase, Placed}};
+use holdfast_domain::{
+    DeployFailure, State,
+    state::DeployState,
+    view::{Bar, Phase, Placed},
+};
+use holdfast_server_http::{Read, Result, lookup::EnvironmentRef, missing, read::fresh};
 use holdfast_types::{DeployId, Timestamp};
 
 /// `GET …/deploys/{deploy}/timeline`

@@ -1,9 +1,15 @@
 //! Deploys of an environment.
 
-use holdfast_server_http::{lookup::EnvironmentRef, Order, Read, Result, missing, page};
-use holdfast_server_services::actor_names::name_of;
 use holdfast_api::{DeployKind as ApiKind, DeployRow, DeployStep, Deployed, FailedInstance, Page};
-use holdfast_domain::{DeployFailure, DeployKind, State, plan::{self, Observed}, runs::Cause, state::{Deploy, DeployState, Instance, InstanceState}, view::DeployHistory};
+use holdfast_domain::{
+    DeployFailure, DeployKind, State,
+    plan::{self, Observed},
+    runs::Cause,
+    state::{Deploy, DeployState, Instance, InstanceState},
+    view::DeployHistory,
+};
+use holdfast_server_http::{Order, Read, Result, lookup::EnvironmentRef, missing, page};
+use holdfast_server_services::actor_names::name_of;
 use holdfast_types::{DeployId, EnvId, Timestamp};
 use std::{collections::BTreeSet, sync::Arc};
 

@@ -1,9 +1,9 @@
 //! The names of an org's routes and the addresses of the edges, and a check of both from this server.
 
-use holdfast_server_http::{Read, Result};
 use futures_util::future::join_all;
 use holdfast_api::{DnsEdge, DnsName, DnsQuery, DnsStatus};
 use holdfast_domain::{NodeHealth, State, routes::generated, state::NodeState};
+use holdfast_server_http::{Read, Result};
 use holdfast_types::{EnvId, HostPattern, OrgId, limits, plan::NodeRole};
 use std::collections::BTreeMap;
 

@@ -3,13 +3,32 @@
 //! Invariants: an agent learns of a command only after it is in the audit journal; a grant is fetched once, by the node of
 //! its instance, while its client waits; a session ends with the credential of either end; nothing of it is stored.
 
-use crate::{remote_agents, instance_state::state_to_api, logs::AGENT_REQUEST_TIMEOUT};
-use holdfast_server_http::{lookup::EnvironmentRef, ApiError, Caller, FromPath as _, Http, Path, PathParams, Permission, Result, Stopping, image_access, layers::{audit, forwarding}, log_relay::AgentRequest, missing, refused, sessions::shells, websocket::{Socket, Upgrade}};
-use holdfast_server_cluster::Forwarded;
-use axum::{extract::{FromRequestParts as _, State}, http::{HeaderValue, StatusCode, header, request::Parts}, response::{IntoResponse, Response}};
+use crate::{instance_state::state_to_api, logs::AGENT_REQUEST_TIMEOUT, remote_agents};
+use axum::{
+    extract::{FromRequestParts as _, State},
+    http::{HeaderValue, StatusCode, header, request::Parts},
+    response::{IntoResponse, Response},
+};
 use futures_util::{Sink, SinkExt as _, Stream, StreamExt as _};
-use holdfast_api::{Code, exec::{Action, Ask, Frame, Grant, Request}};
-use holdfast_domain::{NodeHealth, State as Decided, runs::Run, state::{Instance, InstanceState, Release}};
+use holdfast_api::{
+    Code,
+    exec::{Action, Ask, Frame, Grant, Request},
+};
+use holdfast_domain::{
+    NodeHealth, State as Decided,
+    runs::Run,
+    state::{Instance, InstanceState, Release},
+};
+use holdfast_server_cluster::Forwarded;
+use holdfast_server_http::{
+    ApiError, Caller, FromPath as _, Http, Path, PathParams, Permission, Result, Stopping, image_access,
+    layers::{audit, forwarding},
+    log_relay::AgentRequest,
+    lookup::EnvironmentRef,
+    missing, refused,
+    sessions::shells,
+    websocket::{Socket, Upgrade},
+};
 use holdfast_types::{DurationMs, InstanceId, Name, NodeId, OrgId, limits};
 use std::sync::Arc;
 use tokio::time::{Instant, timeout, timeout_at};

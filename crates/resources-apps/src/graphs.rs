@@ -1,11 +1,14 @@
 //! Graphs of environments, instances, volumes and hosts.
 
-use holdfast_server_http::{lookup::EnvironmentRef, Read, Result, missing, refused};
 use crate::volumes::VolumeRef;
-use holdfast_server_storage::graphs::{Key, Row, Selection, Series, Table};
-use holdfast_api::{Code, graphs::{DeployMark, Graph, GraphLine, GraphQuery, GraphSet, GraphUnit}};
+use holdfast_api::{
+    Code,
+    graphs::{DeployMark, Graph, GraphLine, GraphQuery, GraphSet, GraphUnit},
+};
 use holdfast_domain::state::DeployState;
 use holdfast_rt::metrics::BUCKETS;
+use holdfast_server_http::{Read, Result, lookup::EnvironmentRef, missing, refused};
+use holdfast_server_storage::graphs::{Key, Row, Selection, Series, Table};
 use holdfast_types::{EnvId, NodeId, RouteId, Timestamp, manifest::RouteMode};
 
 /// Routes that have graphs in the response for a whole environment.

@@ -1,9 +1,12 @@
 //! Images on the disks of nodes, and what each is needed for.
 
-use holdfast_server_http::{Read, Result};
 use holdfast_api::{ImageNeed, ImageRow, NodeImages, Page};
 use holdfast_domain::node_plans::node_plan;
-use holdfast_types::{ByteSize, Digest, Name, plan::{NodePlan, StoredImage, StoredImages}};
+use holdfast_server_http::{Read, Result};
+use holdfast_types::{
+    ByteSize, Digest, Name,
+    plan::{NodePlan, StoredImage, StoredImages},
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// `GET /v1/images`: of the nodes that have reported theirs.

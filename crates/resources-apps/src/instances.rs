@@ -1,13 +1,16 @@
 //! Instances of an environment, and of each node.
 
 use crate::instance_state::state_to_api;
-use holdfast_server_http::{confirmation::ACTION_LISTED_INSTANCES_MAX, lookup::EnvironmentRef, Read, Result};
 use holdfast_api::{InstanceRow, NodeInstances, Page, PlacedInstance, operation::Permission};
-use holdfast_domain::{NodeHealth, State, plan::Observed, state::{Instance, InstanceState}};
+use holdfast_domain::{
+    NodeHealth, State,
+    plan::Observed,
+    state::{Instance, InstanceState},
+};
+use holdfast_server_http::{Read, Result, confirmation::ACTION_LISTED_INSTANCES_MAX, lookup::EnvironmentRef};
 use holdfast_types::InstanceId;
 use serde_json::{Value, json};
 use std::sync::Arc;
-
 
 /// `GET …/instances`
 pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<Page<InstanceRow>> {
@@ -38,7 +41,6 @@ pub(crate) async fn by_node(read: Read, (): ()) -> Result<Page<NodeInstances>> {
     });
     Ok(Page { rows: rows.collect(), next: nodes.next })
 }
-
 
 /// What its agent reports about a running instance.
 pub(crate) fn notes<'a>(observed: &'a Observed, id: InstanceId, instance: &Instance) -> &'a [String] {
@@ -82,10 +84,7 @@ fn row(read: &Read, observed: &Observed, id: InstanceId, instance: &Instance) ->
 }
 
 /// Instances in the explanation of a guarded action.
-pub fn facts<'a>(
-    state: &State,
-    instances: impl Iterator<Item = (InstanceId, &'a Arc<Instance>)>,
-) -> Value {
+pub fn facts<'a>(state: &State, instances: impl Iterator<Item = (InstanceId, &'a Arc<Instance>)>) -> Value {
     let row = |(id, instance): (InstanceId, &Arc<Instance>)| {
         json!({
             "instance": id.to_string(),

@@ -1,10 +1,9 @@
 //! The handlers of apps and of what they use: environments, deploys, instances, secrets, routes, images and volumes.
 
-mod deploy_command;
-mod instance_state;
 mod apply;
 mod apps;
 pub mod certificates;
+mod deploy_command;
 mod deploy_timeline;
 mod deploys;
 mod dns;
@@ -12,6 +11,7 @@ mod environments;
 mod exec;
 mod graphs;
 mod images;
+mod instance_state;
 pub mod instances;
 mod logs;
 pub mod manifest_diff;

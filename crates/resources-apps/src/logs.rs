@@ -15,14 +15,25 @@
 //! here.
 
 use crate::remote_agents;
-use holdfast_server_http::{lookup::EnvironmentRef, ApiError, Caller, FromPath as _, Http, Path, PathParams, Producer, Query, RawRequest, Result, Stopping, StreamPermit, layers::forwarding, log_relay::AgentRequest, missing, refused, streams};
-use holdfast_server_cluster::Forwarded;
-use axum::{Json, extract::{Request, State}, http::{StatusCode, header, request::Parts}, response::{IntoResponse, Response}};
+use axum::{
+    Json,
+    extract::{Request, State},
+    http::{StatusCode, header, request::Parts},
+    response::{IntoResponse, Response},
+};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
 use holdfast_api::{Code, LogList, LogRow, LogSelect, LogsAsk, LogsQuery, RemoteLogsAsk};
-use holdfast_types::{ByteSize, DurationMs, EnvId, EventId, InstanceId, Name, NodeId, limits, plan::NodeRole};
+use holdfast_server_cluster::Forwarded;
+use holdfast_server_http::{
+    ApiError, Caller, FromPath as _, Http, Path, PathParams, Producer, Query, RawRequest, Result, Stopping,
+    StreamPermit, layers::forwarding, log_relay::AgentRequest, lookup::EnvironmentRef, missing, refused,
+    streams,
+};
+use holdfast_types::{
+    ByteSize, DurationMs, EnvId, EventId, InstanceId, Name, NodeId, limits, plan::NodeRole,
+};
 use std::{collections::BTreeMap, time::Duration};
 use tokio::sync::{mpsc, oneshot, watch};
 

@@ -1,11 +1,19 @@
 //! The requirement of microVMs, and what a plan says about them. The path that sets one names no org: none sets its own.
 
-use holdfast_server_core::ADOPT_LISTED_NAMES_MAX;
 use crate::manifest_diff;
-use holdfast_server_http::{Read, Result, Write};
 use holdfast_api::{MicrovmsRequest, MicrovmsRow, Page};
-use holdfast_domain::{Command, State, microvms::{MicrovmCommand, placed_before}, plan::Observed};
-use holdfast_types::{ByteSize, EnvId, Name, NodeId, OrgId, manifest::{EnvLabel, Manifest, Process, Runtime}, microvm::{MicroVm, host_memory}};
+use holdfast_domain::{
+    Command, State,
+    microvms::{MicrovmCommand, placed_before},
+    plan::Observed,
+};
+use holdfast_server_core::ADOPT_LISTED_NAMES_MAX;
+use holdfast_server_http::{Read, Result, Write};
+use holdfast_types::{
+    ByteSize, EnvId, Name, NodeId, OrgId,
+    manifest::{EnvLabel, Manifest, Process, Runtime},
+    microvm::{MicroVm, host_memory},
+};
 use std::sync::Arc;
 
 /// `GET …/microvms`: the org, then its environments, also those that do not exist.

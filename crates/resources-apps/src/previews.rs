@@ -1,8 +1,8 @@
 //! What an apply has to do with previews.
 
-use holdfast_server_http::{Caller, Result};
 use holdfast_api::{ApplyRequest, Difference};
 use holdfast_domain::{Command, State, previews::PreviewCommand};
+use holdfast_server_http::{Caller, Result};
 use holdfast_types::{DurationMs, EnvId, OrgId};
 
 /// Fails unless the caller may apply to this name. What a role on previews may do there is decided with the command.

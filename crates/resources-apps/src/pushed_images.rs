@@ -2,14 +2,34 @@
 //!
 //! The contacted server takes the content. Only the record of a manifest goes to the leader.
 
-use holdfast_server_http::{FromPath as _, lookup::parsed, ApiError, Caller, Http, PathParams, Permission, Query, RawRequest, Read, Result, Write, image_resolver::problem, layers::forwarding::{self, Dispatch}, permissions::PermissionRoles as _, refused, response::HOLDFAST_EVENT, submission};
-use holdfast_server_cluster::Forwarded;
-use holdfast_server_storage::images::{CHUNK_BYTES, PushedImages, Quota, Store, StoreError, Upload, blocking};
-use axum::{Json, body::Body, extract::{FromRequestParts, Request}, http::{HeaderMap, Method, StatusCode, header, request::Parts}, response::{IntoResponse as _, Response}};
+use axum::{
+    Json,
+    body::Body,
+    extract::{FromRequestParts, Request},
+    http::{HeaderMap, Method, StatusCode, header, request::Parts},
+    response::{IntoResponse as _, Response},
+};
 use futures_util::StreamExt as _;
 use holdfast_api::{Code, PushedImageRow, UPLOAD_OFFSET, UPLOAD_STALL, routes};
-use holdfast_domain::{Command, State, images::{ImageCommand, Push}};
+use holdfast_domain::{
+    Command, State,
+    images::{ImageCommand, Push},
+};
 use holdfast_oci::{ClusterImages as _, Platform, References, digest_of};
+use holdfast_server_cluster::Forwarded;
+use holdfast_server_http::{
+    ApiError, Caller, FromPath as _, Http, PathParams, Permission, Query, RawRequest, Read, Result, Write,
+    image_resolver::problem,
+    layers::forwarding::{self, Dispatch},
+    lookup::parsed,
+    permissions::PermissionRoles as _,
+    refused,
+    response::HOLDFAST_EVENT,
+    submission,
+};
+use holdfast_server_storage::images::{
+    CHUNK_BYTES, PushedImages, Quota, Store, StoreError, Upload, blocking,
+};
 use holdfast_types::{ByteSize, Digest, DurationMs, Name, OrgId, quota::Resource, registry::Repository};
 use serde::Deserialize;
 use serde_json::json;
@@ -20,8 +40,6 @@ const DEFAULT_QUOTA: ByteSize = ByteSize::from_mib(20 << 10);
 const DRAIN_WAIT: DurationMs = DurationMs::from_secs(5);
 /// The header with the digest of an answer.
 const DIGEST: &str = "docker-content-digest";
-
-
 
 /// A request to a repository.
 pub(crate) struct RegistryRequest {
@@ -47,7 +65,6 @@ impl FromRequestParts<Http> for RegistryRequest {
         Ok(Self { http: http.clone(), caller, images: http.pushed_images()?.clone(), repository, path })
     }
 }
-
 
 fn quota(state: &State, repository: &Repository) -> Quota {
     let org: Option<OrgId> = state.org_names.get(&repository.org).copied();

@@ -1,12 +1,21 @@
 //! Logins at registries. A registry is asked whether it accepts a login before the login is encrypted and stored. The
 //! password is given only to nodes that run an instance of the org with an image from there.
 
-use holdfast_server_services::actor_names::name_of;
-use holdfast_server_http::{image_resolver, Caller, Http, Query, RawRequest, Read, Result, Versioned, Write, layers::forwarding, missing, refused, image_pinning};
-use axum::{extract::State, response::{IntoResponse as _, Response}};
+use axum::{
+    extract::State,
+    response::{IntoResponse as _, Response},
+};
 use holdfast_api::{Code, NodeRegistry, NodeRegistryQuery, Page, Problem, RegistryLoginRequest, RegistryRow};
 use holdfast_domain::{Command, registries::RegistryCommand};
-use holdfast_types::{OrgId, limits, registry::{Credential, login_name, registry_name}};
+use holdfast_server_http::{
+    Caller, Http, Query, RawRequest, Read, Result, Versioned, Write, image_pinning, image_resolver,
+    layers::forwarding, missing, refused,
+};
+use holdfast_server_services::actor_names::name_of;
+use holdfast_types::{
+    OrgId, limits,
+    registry::{Credential, login_name, registry_name},
+};
 
 /// `GET …/registries`, without passwords.
 pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<RegistryRow>> {

@@ -1,9 +1,12 @@
 //! Releases of an environment.
 
-use holdfast_server_http::{lookup::EnvironmentRef, Order, Read, Result, page};
-use holdfast_server_services::actor_names::name_of;
 use holdfast_api::{Page, ReleaseRow, ReleaseState as ApiState};
-use holdfast_domain::{DeployFailure, State, state::{Environment, ReleaseState}};
+use holdfast_domain::{
+    DeployFailure, State,
+    state::{Environment, ReleaseState},
+};
+use holdfast_server_http::{Order, Read, Result, lookup::EnvironmentRef, page};
+use holdfast_server_services::actor_names::name_of;
 use holdfast_types::ReleaseId;
 
 /// `GET …/releases`, newest first.

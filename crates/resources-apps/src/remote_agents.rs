@@ -2,11 +2,11 @@
 //!
 //! Servers cannot forward streams. So the other server passes the ask on, and the agent comes to this one with its answer.
 
-use holdfast_server_http::{Http, RawRequest, audit_attempt::Attempt, layers::forwarding, refused};
 use axum::http::request::Parts;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use holdfast_api::{Code, Problem};
+use holdfast_server_http::{Http, RawRequest, audit_attempt::Attempt, layers::forwarding, refused};
 use holdfast_types::{NodeId, limits};
 
 /// The header with the number of an ask that one server has another pass on.
@@ -45,7 +45,11 @@ pub(crate) async fn broadcast(
 }
 
 /// The number of the ask that the server `by` has sent with [`broadcast`], and the URLs of that server.
-pub(crate) fn received(http: &Http, by: NodeId, parts: &Parts) -> holdfast_server_http::Result<(u64, String)> {
+pub(crate) fn received(
+    http: &Http,
+    by: NodeId,
+    parts: &Parts,
+) -> holdfast_server_http::Result<(u64, String)> {
     // That server's journal has the line.
     Attempt::is_written(parts);
     let ask = parts.headers.get(ASK).and_then(|ask| ask.to_str().ok()?.parse().ok());

@@ -1,16 +1,32 @@
 //! Secrets of environments. Values are encrypted when they arrive. They are decrypted for nodes that run an instance with
 //! them, and for service principals with the scope to reveal one.
 
-use holdfast_server_services::actor_names::name_of;
-use holdfast_server_http::{lookup::EnvironmentRef, Caller, FromPath as _, Http, Order, Prepared, Query, RawRequest, Read, Result, Versioned, Write, layers::forwarding, missing, page, refused};
-use holdfast_server_core::encryption::{AssociatedData, DataKey};
-use axum::{extract::State, response::{IntoResponse as _, Response}};
-use base64::{Engine as _, engine::general_purpose::STANDARD};
-use holdfast_api::{Code, Difference, NodeSecrets, NodeSecretsQuery, Page, Problem, RevealRequest, SecretRow, SecretText, SecretsInstance, SecretsRequest, SecretsRollbackRequest, SecretsStatus, SecretsVersionRow};
-use holdfast_domain::{Command, DeployCommand, State as Decided, secrets::{Preparation, Sealed, SecretsCommand, Wrapped}, state::SecretValue};
-use holdfast_types::{EnvId, Name, OrgId, SecretKey, hex, limits, manifest::{Manifest, SecretFormat}};
-use std::collections::{BTreeMap, BTreeSet};
 use crate::instance_state;
+use axum::{
+    extract::State,
+    response::{IntoResponse as _, Response},
+};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use holdfast_api::{
+    Code, Difference, NodeSecrets, NodeSecretsQuery, Page, Problem, RevealRequest, SecretRow, SecretText,
+    SecretsInstance, SecretsRequest, SecretsRollbackRequest, SecretsStatus, SecretsVersionRow,
+};
+use holdfast_domain::{
+    Command, DeployCommand, State as Decided,
+    secrets::{Preparation, Sealed, SecretsCommand, Wrapped},
+    state::SecretValue,
+};
+use holdfast_server_core::encryption::{AssociatedData, DataKey};
+use holdfast_server_http::{
+    Caller, FromPath as _, Http, Order, Prepared, Query, RawRequest, Read, Result, Versioned, Write,
+    layers::forwarding, lookup::EnvironmentRef, missing, page, refused,
+};
+use holdfast_server_services::actor_names::name_of;
+use holdfast_types::{
+    EnvId, Name, OrgId, SecretKey, hex, limits,
+    manifest::{Manifest, SecretFormat},
+};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Values of secrets by their names.
 type Values = BTreeMap<SecretKey, SecretText>;
@@ -55,7 +71,6 @@ pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<SecretsStatu
             .collect(),
     })
 }
-
 
 /// `GET …/secrets/versions`, newest first.
 pub(crate) async fn versions(read: Read, env: EnvironmentRef) -> Result<Page<SecretsVersionRow>> {
@@ -354,8 +369,6 @@ pub(crate) async fn reveal(write: Write<RevealRequest>, env: EnvironmentRef) -> 
     let command = SecretsCommand::Reveal { env, version: bundle.newest(), name };
     Ok((Command::Secrets(command), text).into())
 }
-
-
 
 /// `GET /v1/node/secrets`: the secrets that instances on the calling node get. If this server lacks the master
 /// key, the leader is asked.

@@ -1,10 +1,20 @@
 //! Tasks of an environment, and their runs.
 
-use holdfast_server_http::{lookup::EnvironmentRef, Caller, FromPath, Order, PathParams, Permission, Read, Result, Write, missing, page};
 use crate::exec;
 use holdfast_api::{Page, RunCause, RunConfirmRequest, RunRequest, RunRow, RunState, TaskRow, TaskTrigger};
-use holdfast_domain::{Command, State, plan, runs::{Cause, NewRun, Run, RunCommand}};
-use holdfast_types::{InstanceId, Name, manifest::Task, run::{Attached, Outcome}};
+use holdfast_domain::{
+    Command, State, plan,
+    runs::{Cause, NewRun, Run, RunCommand},
+};
+use holdfast_server_http::{
+    Caller, FromPath, Order, PathParams, Permission, Read, Result, Write, lookup::EnvironmentRef, missing,
+    page,
+};
+use holdfast_types::{
+    InstanceId, Name,
+    manifest::Task,
+    run::{Attached, Outcome},
+};
 
 /// A run that a path names.
 pub(crate) struct RunRef {

@@ -1,10 +1,10 @@
 //! Backups: their status, and a backup on request.
 
-use holdfast_server_http::{Http, Result, Versioned};
-use holdfast_server_cluster::MemberReport;
-use holdfast_server_core::Core;
 use axum::extract::State;
 use holdfast_api::{ArchiveRow, BackupAsked, BackupFailure, BackupRow, BackupStatus, Code, Outcome, Problem};
+use holdfast_server_cluster::MemberReport;
+use holdfast_server_core::Core;
+use holdfast_server_http::{Http, Result, Versioned};
 use holdfast_types::{EventId, Timestamp};
 
 /// The status from the log and from the report of the leader; none if there has never been a backup.

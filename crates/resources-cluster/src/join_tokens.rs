@@ -1,11 +1,11 @@
 //! Join tokens of nodes, and of machines that become servers. A secret is in its answer only.
 
-use holdfast_server_core::Secret;
-use holdfast_server_cluster::{Invitation, ServerToken};
-use holdfast_server_http::{Http, Result, Write, refused, submission, token_lifetime};
 use crate::cluster;
 use holdfast_api::{Code, JoinTokenRequest, MachineTokenRequest};
 use holdfast_domain::{ClusterCommand, Command, JoinLimits, NewToken, NodeCommand};
+use holdfast_server_cluster::{Invitation, ServerToken};
+use holdfast_server_core::Secret;
+use holdfast_server_http::{Http, Result, Write, refused, submission, token_lifetime};
 use holdfast_types::{DurationMs, Labels, Timestamp, plan::NodeRole};
 use std::collections::BTreeSet;
 

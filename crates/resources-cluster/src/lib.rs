@@ -1,8 +1,8 @@
 //! The handlers of the cluster itself: its servers and nodes, their backups, health and metrics.
 
-mod join_tokens;
 mod backups;
 pub mod cluster;
+mod join_tokens;
 mod metrics;
 pub mod nodes;
 mod recovery;

@@ -1,10 +1,10 @@
 //! What the loss of a machine would cost now. The leader answers, since it knows how far its backups are.
 
-use holdfast_server_core::ADOPT_LISTED_NAMES_MAX;
-use holdfast_resources_apps::volumes::store_check;
-use holdfast_server_http::{Http, Read, Result};
 use holdfast_api::{RecoveryStatus, VolumeProblem, rounded_duration};
 use holdfast_domain::{State, volumes::Volume};
+use holdfast_resources_apps::volumes::store_check;
+use holdfast_server_core::ADOPT_LISTED_NAMES_MAX;
+use holdfast_server_http::{Http, Read, Result};
 use holdfast_types::Timestamp;
 use std::collections::BTreeSet;
 

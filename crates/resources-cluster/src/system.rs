@@ -1,11 +1,14 @@
 //! Views, health and version of a server.
 
-use holdfast_server_http::{Http, Path, Read, Result, Versioned, missing, refused};
+use axum::{Json, extract::State};
+use holdfast_api::{
+    Code, Live, Outcome, Page, Ready, RebuildAnswer, VIEW_VERIFY_TIMEOUT, Version, ViewRow, ViewVerdict,
+    ViewVerified,
+};
+use holdfast_domain::view;
 use holdfast_server_cluster::{Cluster, clock_warnings};
 use holdfast_server_core::{COMMAND_QUEUE, RebuildResult};
-use axum::{Json, extract::State};
-use holdfast_api::{Code, Live, Outcome, Page, Ready, RebuildAnswer, VIEW_VERIFY_TIMEOUT, Version, ViewRow, ViewVerdict, ViewVerified};
-use holdfast_domain::view;
+use holdfast_server_http::{Http, Path, Read, Result, Versioned, missing, refused};
 use holdfast_types::MemberRole;
 
 /// The version of the API that this server speaks.

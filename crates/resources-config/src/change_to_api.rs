@@ -3,12 +3,24 @@
 //! Revision, hash and differences, which approvals refer to, come from the same copy of the view. The state may be
 //! newer and adds only other fields.
 
-use holdfast_server_core::Core;
-use holdfast_server_services::{config_history::{CONFIG_PAGE_BYTES, HistoryError, read_values}, config_to_api::{by_whom, put, row}};
 use holdfast_api::{ChangeRow, ChangeStage, ChangeStepRow, PutBody, ThreeWayRow};
-use holdfast_domain::{State, config::{Put, Stage, Value}, state::{Entry, Held, Reader}, view::{self, Became, Configs, ProposedRow, VersionRow}};
+use holdfast_domain::{
+    State,
+    config::{Put, Stage, Value},
+    state::{Entry, Held, Reader},
+    view::{self, Became, Configs, ProposedRow, VersionRow},
+};
+use holdfast_server_core::Core;
+use holdfast_server_services::{
+    config_history::{CONFIG_PAGE_BYTES, HistoryError, read_values},
+    config_to_api::{by_whom, put, row},
+};
 use holdfast_types::{ChangeId, ConfigKey, EventId, NamespaceId, Timestamp, hex};
-use std::{collections::{BTreeMap, BTreeSet}, ops::Bound, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound,
+    sync::Arc,
+};
 
 /// Keys in one page of a difference; each may have two values.
 pub(crate) const CONFIG_DIFF_ROWS: usize = 100;

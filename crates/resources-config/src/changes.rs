@@ -3,12 +3,29 @@
 //! The role decides who may write. Who may approve and publish depends on the namespace's settings, which the domain
 //! checks; so the routes are open to every role on the namespace.
 
-use crate::{namespace_requests::{NamespaceRef, find_namespace, unconditional}, next_steps, rollouts, change_to_api, from_api};
-use holdfast_server_http::{ActionPreview, ApiError, Caller, GuardedAction, Http, Path, Permission, Query, Read, Result, Versioned, Write, Reason, bound, proof, missing, read, refused, submission, confirmation::ACTION_LISTED_INSTANCES_MAX};
-use holdfast_server_services::config_to_api;
+use crate::{
+    change_to_api, from_api,
+    namespace_requests::{NamespaceRef, find_namespace, unconditional},
+    next_steps, rollouts,
+};
 use axum::extract::State;
-use holdfast_api::{ActRequest, AffectedRow, ApproveRequest, ChangeEdit, ChangeQuery, ChangeRow, ChangeView, ChangesQuery, Code, CommentRequest, DraftRequest, EditBody, Override, Page, Problem, RejectRequest, ScheduleRequest, StagedPublishRequest, WithdrawRequest};
-use holdfast_domain::{Command, Confirmation, Confirmed, Content, Context, State as Decided, config::{ChangeStep, ConfigCommand, Edit, Put, Stage}, state::{Change, Namespace, Reader}, view::Configs};
+use holdfast_api::{
+    ActRequest, AffectedRow, ApproveRequest, ChangeEdit, ChangeQuery, ChangeRow, ChangeView, ChangesQuery,
+    Code, CommentRequest, DraftRequest, EditBody, Override, Page, Problem, RejectRequest, ScheduleRequest,
+    StagedPublishRequest, WithdrawRequest,
+};
+use holdfast_domain::{
+    Command, Confirmation, Confirmed, Content, Context, State as Decided,
+    config::{ChangeStep, ConfigCommand, Edit, Put, Stage},
+    state::{Change, Namespace, Reader},
+    view::Configs,
+};
+use holdfast_server_http::{
+    ActionPreview, ApiError, Caller, GuardedAction, Http, Path, Permission, Query, Read, Reason, Result,
+    Versioned, Write, bound, confirmation::ACTION_LISTED_INSTANCES_MAX, missing, proof, read, refused,
+    submission,
+};
+use holdfast_server_services::config_to_api;
 use holdfast_types::{ChangeId, EnvId, NamespaceId, NamespacePath, OrgId, ValueKind, hex, limits};
 use serde_json::{Value, json};
 use std::sync::Arc;

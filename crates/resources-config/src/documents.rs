@@ -3,12 +3,12 @@
 //! In JSON, YAML and TOML slashes in keys become nested objects: `db/pool` is `pool` in `db`. In dotenv `db/pool` is
 //! `DB_POOL`. If two keys collide, the error names them.
 
-use holdfast_server_http::{ApiError, refused};
-use holdfast_api::{Code, Problem};
-use holdfast_server_services::config_to_api;
 use axum::http::{HeaderMap, header};
+use holdfast_api::{Code, Problem};
 use holdfast_domain::config::Value;
 use holdfast_formats::{Format, Unwritable, dotenv};
+use holdfast_server_http::{ApiError, refused};
+use holdfast_server_services::config_to_api;
 use holdfast_types::{ConfigKey, ValueKind};
 
 /// Bytes of values in one document.
@@ -74,9 +74,9 @@ fn is_in(media: &str, range: &str) -> bool {
 
 /// The answer if values cannot be written in the format that was asked for.
 pub(crate) fn not_acceptable(why: Unwritable) -> ApiError {
-        let problem =
-            Problem::new(Code::NotAcceptable, format!("the values cannot be rendered in this format: {why}"));
-        problem.with_hint("?format=rows lists each key separately; ?prefix= selects a subset").into()
+    let problem =
+        Problem::new(Code::NotAcceptable, format!("the values cannot be rendered in this format: {why}"));
+    problem.with_hint("?format=rows lists each key separately; ?prefix= selects a subset").into()
 }
 
 /// Encodes values, sorted by key, as one document. Secrets are omitted.

@@ -1,9 +1,15 @@
 //! Turns the edits in a request, and its preconditions, into those of a command.
 
-use crate::{from_api, namespace_requests::{key, unconditional}};
-use holdfast_server_http::{ApiError, Precondition, Result};
+use crate::{
+    from_api,
+    namespace_requests::{key, unconditional},
+};
 use holdfast_api::{Code, ConditionBody, EditBody, Problem};
-use holdfast_domain::{State as Decided, config::{ConfigCommand, ConfigRefusal, Edit, InvalidValue}};
+use holdfast_domain::{
+    State as Decided,
+    config::{ConfigCommand, ConfigRefusal, Edit, InvalidValue},
+};
+use holdfast_server_http::{ApiError, Precondition, Result};
 use holdfast_types::{ConfigKey, NamespaceId};
 
 /// Converts the edits of a write of several values.

@@ -2,11 +2,15 @@
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use holdfast_api::{EditBody, NamespaceSettings, PutBody, ReviewersBody, SettingName, ValueBody, exact_json};
-use holdfast_domain::{Actor, State, config::{Edit, Expect, InvalidValue, Put, Reviewers, Setting, Settings, Value}, state::{Change, Entry}};
+use holdfast_domain::{
+    Actor, State,
+    config::{Edit, Expect, InvalidValue, Put, Reviewers, Setting, Settings, Value},
+    state::{Change, Entry},
+};
+use holdfast_server_http::permissions;
 use holdfast_types::{ConfigKey, Name, NamespaceId, OrgId, PersonId, ValueKind};
 use serde_json::Value as Json;
 use std::{borrow::Cow, sync::Arc};
-use holdfast_server_http::permissions;
 
 /// Converts settings; also returns the writers.
 ///

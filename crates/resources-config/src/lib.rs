@@ -3,11 +3,10 @@
 //! Decisions are made in the domain; `from_api` and `holdfast_server_services::config_to_api` convert between it and
 //! the API.
 
-mod value_filter;
-mod edits;
 mod change_to_api;
 mod changes;
 pub mod documents;
+mod edits;
 pub mod from_api;
 pub mod namespace_requests;
 mod namespaces;
@@ -17,6 +16,7 @@ mod reveal;
 mod rollouts;
 mod schema;
 mod search;
+mod value_filter;
 pub mod values;
 mod watch;
 

@@ -2,13 +2,18 @@
 //!
 //! A path contains a namespace as one segment with encoded slashes.
 
-
 use crate::watch;
-use holdfast_server_services::config_history::History;
-use holdfast_server_http::{ApiError, Caller, FromPath, Http, PathParams, Precondition, Result, Versioned, missing, read, refused};
-use axum::{body::Body, http::{HeaderMap, HeaderValue, StatusCode, header}, response::{IntoResponse, Response}};
+use axum::{
+    body::Body,
+    http::{HeaderMap, HeaderValue, StatusCode, header},
+    response::{IntoResponse, Response},
+};
 use holdfast_api::{Code, Page, PageQuery, Problem};
 use holdfast_domain::{State as Decided, config::Expect, state::Namespace};
+use holdfast_server_http::{
+    ApiError, Caller, FromPath, Http, PathParams, Precondition, Result, Versioned, missing, read, refused,
+};
+use holdfast_server_services::config_history::History;
 use holdfast_types::{ConfigKey, EventId, NamespaceId, NamespacePath, OrgId, limits};
 use std::sync::Arc;
 

@@ -1,10 +1,23 @@
 //! Namespaces: list, create, change, delete.
 
-use crate::{from_api::{self, setting}, namespace_requests::{NamespaceRef, VersionedNamespace, expected_change}};
+use crate::{
+    from_api::{self, setting},
+    namespace_requests::{NamespaceRef, VersionedNamespace, expected_change},
+};
+use holdfast_api::{
+    ActRequest, Code, NamespaceChange, NamespaceRequest, NamespaceRow, NamespaceSettings, Page, Problem,
+    SettingName,
+};
+use holdfast_domain::{
+    Command, Content, State as Decided,
+    config::{ConfigCommand, Inherits, Reviewers, Settings},
+    state::Namespace,
+};
+use holdfast_server_http::{
+    ActionPreview, ApiError, Caller, Confirm, GuardedAction, Permission, Read, Result, Write, bound, missing,
+    proof,
+};
 use holdfast_server_services::config_to_api;
-use holdfast_server_http::{ActionPreview, ApiError, Caller, Confirm, GuardedAction, Permission, Read, Result, Write, bound, proof, missing};
-use holdfast_api::{ActRequest, Code, NamespaceChange, NamespaceRequest, NamespaceRow, NamespaceSettings, Page, Problem, SettingName};
-use holdfast_domain::{Command, Content, State as Decided, config::{ConfigCommand, Inherits, Reviewers, Settings}, state::Namespace};
 use holdfast_types::{Name, NamespaceId, NamespacePath, OrgId};
 use std::{collections::BTreeSet, sync::Arc};
 

@@ -1,8 +1,12 @@
 //! The next possible steps of a change, checked with the rules that decide them.
 
-use holdfast_server_http::{Caller, Http, Result, Permission};
 use holdfast_api::{ChangeAction, OpenStepRow};
-use holdfast_domain::{Command, Context, State as Decided, config::{ChangeStep, ConfigCommand}, state::Change};
+use holdfast_domain::{
+    Command, Context, State as Decided,
+    config::{ChangeStep, ConfigCommand},
+    state::Change,
+};
+use holdfast_server_http::{Caller, Http, Permission, Result};
 use holdfast_types::{ChangeId, DurationMs, Timestamp};
 use std::sync::Arc;
 

@@ -2,13 +2,31 @@
 //!
 //! The view knows the versions; values are read from the log, see `holdfast_server_services::config_history`.
 
-use crate::namespace_requests::no_cursor;
-use crate::{namespace_requests::{NamespaceRef, key, newest_first, unconditional, with_history}, documents::{self, document_too_large, CONFIG_DOCUMENT_BYTES}, rollouts, value_filter::ValueFilter, watch::view_quarantined, change_to_api::CONFIG_DIFF_ROWS};
-use holdfast_server_services::{config_to_api, config_history::{CONFIG_PAGE_BYTES, ClientStages, HistoricView, History, HistoryError, Version, VersionedValue}};
-use holdfast_server_http::{ApiError, Http, Read, Result, Write, missing, refused};
-use holdfast_api::{Code, CompareQuery, ComparedRow, ConfigRollbackRequest, Page, Problem, PublicationRow, ValueQuery, ValueRow, ValuesQuery, VersionRow};
-use holdfast_domain::{config::{ConfigCommand, Edit, Expect, Put, Value}, state::{Entry, Held, Namespace}, view::{self, Became}};
+use crate::{
+    change_to_api::CONFIG_DIFF_ROWS,
+    documents::{self, CONFIG_DOCUMENT_BYTES, document_too_large},
+    namespace_requests::{NamespaceRef, key, newest_first, no_cursor, unconditional, with_history},
+    rollouts,
+    value_filter::ValueFilter,
+    watch::view_quarantined,
+};
+use holdfast_api::{
+    Code, CompareQuery, ComparedRow, ConfigRollbackRequest, Page, Problem, PublicationRow, ValueQuery,
+    ValueRow, ValuesQuery, VersionRow,
+};
+use holdfast_domain::{
+    config::{ConfigCommand, Edit, Expect, Put, Value},
+    state::{Entry, Held, Namespace},
+    view::{self, Became},
+};
 use holdfast_formats::Format;
+use holdfast_server_http::{ApiError, Http, Read, Result, Write, missing, refused};
+use holdfast_server_services::{
+    config_history::{
+        CONFIG_PAGE_BYTES, ClientStages, HistoricView, History, HistoryError, Version, VersionedValue,
+    },
+    config_to_api,
+};
 use holdfast_types::{ClientId, ConfigKey, EventId, NamespaceId, NamespacePath, limits};
 use std::{ops::Bound, sync::Arc};
 
@@ -178,7 +196,8 @@ impl PastValues {
                 }
             }
             let values = found.iter().filter_map(|one| Some((&one.key, one.entry.value()?.as_ref())));
-            documents::document(format, &values.collect::<Vec<(&ConfigKey, &Value)>>()).map_err(documents::not_acceptable)
+            documents::document(format, &values.collect::<Vec<(&ConfigKey, &Value)>>())
+                .map_err(documents::not_acceptable)
         })
         .await
     }

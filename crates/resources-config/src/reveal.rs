@@ -1,9 +1,9 @@
 //! Reveals a secret value of configuration.
 
 use crate::namespace_requests::NamespaceRef;
-use holdfast_server_http::{Prepared, Result, Write, missing};
 use holdfast_api::Problem;
 use holdfast_domain::{Command, config::ConfigCommand};
+use holdfast_server_http::{Prepared, Result, Write, missing};
 use holdfast_types::{ConfigKey, ValueKind};
 
 /// `POST …/config/{namespace}/values/{key}/reveal`: the log records who has seen which version.

@@ -1,12 +1,27 @@
 //! Staged releases and their clients.
 
-use crate::{namespace_requests::{NamespaceRef, expected_change, unconditional}, edits::{convert_edits, with_conditions}, watch::as_client};
-use holdfast_server_services::config_to_api::by_whom;
-use holdfast_server_core::heartbeats::{CONFIG_CLIENTS, CONFIG_CLIENTS_PER_CALLER_MAX, ReportError};
-use holdfast_server_http::{ApiError, Caller, FromPath, Http, Path, PathParams, RawRequest, Read, Result, Versioned, Write, missing, refused};
+use crate::{
+    edits::{convert_edits, with_conditions},
+    namespace_requests::{NamespaceRef, expected_change, unconditional},
+    watch::as_client,
+};
 use axum::extract::State;
-use holdfast_api::{ClientHeard, ClientRow, ClientWord, Code, Page, Problem, RolloutAct, RolloutAnswer, RolloutRequest, RolloutRow, StageRow, StagedWriteRequest, StagesRequest};
-use holdfast_domain::{State as Decided, config::{ConfigCommand, RolloutStep}, plan::{ClientReport, ClientReports}, state::{Reader, Rollout}};
+use holdfast_api::{
+    ClientHeard, ClientRow, ClientWord, Code, Page, Problem, RolloutAct, RolloutAnswer, RolloutRequest,
+    RolloutRow, StageRow, StagedWriteRequest, StagesRequest,
+};
+use holdfast_domain::{
+    State as Decided,
+    config::{ConfigCommand, RolloutStep},
+    plan::{ClientReport, ClientReports},
+    state::{Reader, Rollout},
+};
+use holdfast_server_core::heartbeats::{CONFIG_CLIENTS, CONFIG_CLIENTS_PER_CALLER_MAX, ReportError};
+use holdfast_server_http::{
+    ApiError, Caller, FromPath, Http, Path, PathParams, RawRequest, Read, Result, Versioned, Write, missing,
+    refused,
+};
+use holdfast_server_services::config_to_api::by_whom;
 use holdfast_types::{ClientId, Name, NamespaceId, NamespacePath, Stages, limits};
 use std::sync::Arc;
 

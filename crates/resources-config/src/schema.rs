@@ -1,10 +1,19 @@
 //! The schema of a namespace. One that existing values violate is refused with a list of them, unless the caller
 //! confirms it.
 
-use crate::{namespace_requests::{NamespaceRef, VersionedNamespace, expected_change}, namespaces};
-use holdfast_server_http::{ActionPreview, Confirm, GuardedAction, Read, Result, Write, bound, proof, refused, submission};
+use crate::{
+    namespace_requests::{NamespaceRef, VersionedNamespace, expected_change},
+    namespaces,
+};
 use holdfast_api::{Code, SchemaAnswer, SchemaRequest, exact_json};
-use holdfast_domain::{Command, Content, State as Decided, config::{ConfigCommand, ConfigRefusal, Schema}, state::Namespace};
+use holdfast_domain::{
+    Command, Content, State as Decided,
+    config::{ConfigCommand, ConfigRefusal, Schema},
+    state::Namespace,
+};
+use holdfast_server_http::{
+    ActionPreview, Confirm, GuardedAction, Read, Result, Write, bound, proof, refused, submission,
+};
 use holdfast_types::NamespacePath;
 use serde_json::Value as Json;
 use std::sync::Arc;

@@ -1,10 +1,10 @@
 //! Search for values in all namespaces of an org, without inherited ones.
 
-use crate::{namespace_requests::no_cursor, values::PageBuilder, value_filter::ValueFilter};
-use holdfast_server_services::config_to_api::row;
-use holdfast_server_http::{Caller, Read, Result};
+use crate::{namespace_requests::no_cursor, value_filter::ValueFilter, values::PageBuilder};
 use holdfast_api::{Page, SearchQuery, ValueRow, ValuesQuery};
 use holdfast_domain::{State as Decided, state::Reader};
+use holdfast_server_http::{Caller, Read, Result};
+use holdfast_server_services::config_to_api::row;
 use holdfast_types::{ConfigKey, NamespacePath, OrgId};
 use std::ops::Bound;
 

@@ -1,9 +1,9 @@
 //! Which values a list or a document has, by the query of its request.
 
 use crate::namespace_requests::{key, no_cursor};
-use holdfast_server_http::{Result, refused};
 use holdfast_api::{Code, ValuesQuery};
 use holdfast_domain::config::Value;
+use holdfast_server_http::{Result, refused};
 use holdfast_types::{ConfigKey, Name, ValueKind};
 
 /// The filter of a query.

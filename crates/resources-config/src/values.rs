@@ -1,12 +1,36 @@
 //! Values: reading single ones, pages and documents, and writing.
 
-use holdfast_server_http::{FromPath as _, Caller, Http, Path, PathParams, Query, RawRequest, Read, Result, Versioned, Write, missing, read, write};
-use crate::{edits::{with_conditions, invalid_value, convert_edits}, documents::{self, document_too_large, CONFIG_DOCUMENT_BYTES, Representation, negotiate}, value_filter::ValueFilter, from_api, namespace_requests::{NamespaceRef, find_namespace, key, newest, not_modified, with_etag, with_vary}, releases::{self, PastValues}};
-use holdfast_server_services::{config_history::CONFIG_PAGE_BYTES, config_to_api::{row, row_of}};
-use axum::{extract::State, http::{HeaderMap, HeaderValue, header}, response::{IntoResponse, Response}};
-use holdfast_api::{Code, ExplainQuery, LayerRow, LayerSays, Page, Problem, Receipt, ValueBody, ValueQuery, ValueRow, ValueWriteQuery, ValuesQuery, WriteRequest};
-use holdfast_domain::{State as Decided, config::{ConfigCommand, Edit, Put, Value, control_character}, state::{Entry, Layer, Reader, Seen}};
+use crate::{
+    documents::{self, CONFIG_DOCUMENT_BYTES, Representation, document_too_large, negotiate},
+    edits::{convert_edits, invalid_value, with_conditions},
+    from_api,
+    namespace_requests::{NamespaceRef, find_namespace, key, newest, not_modified, with_etag, with_vary},
+    releases::{self, PastValues},
+    value_filter::ValueFilter,
+};
+use axum::{
+    extract::State,
+    http::{HeaderMap, HeaderValue, header},
+    response::{IntoResponse, Response},
+};
+use holdfast_api::{
+    Code, ExplainQuery, LayerRow, LayerSays, Page, Problem, Receipt, ValueBody, ValueQuery, ValueRow,
+    ValueWriteQuery, ValuesQuery, WriteRequest,
+};
+use holdfast_domain::{
+    State as Decided,
+    config::{ConfigCommand, Edit, Put, Value, control_character},
+    state::{Entry, Layer, Reader, Seen},
+};
 use holdfast_formats::{Format, without_line_end};
+use holdfast_server_http::{
+    Caller, FromPath as _, Http, Path, PathParams, Query, RawRequest, Read, Result, Versioned, Write,
+    missing, read, write,
+};
+use holdfast_server_services::{
+    config_history::CONFIG_PAGE_BYTES,
+    config_to_api::{row, row_of},
+};
 use holdfast_types::{ClientId, ConfigKey, EventId, NamespaceId, ValueKind, hex, limits};
 use sha2::{Digest as _, Sha256};
 use std::sync::Arc;
@@ -103,9 +127,6 @@ fn plain(event: EventId, media: &'static str, bytes: Vec<u8>) -> Response {
     response
 }
 
-
-
-
 /// Cost of skipping a key without a value, in searched bytes.
 const SKIPPED_KEY_COST_BYTES: u64 = 64;
 
@@ -192,7 +213,6 @@ fn document(seen: &Seen<'_>, query: &ValuesQuery, format: Format) -> Result<Stri
     documents::document(format, &values).map_err(documents::not_acceptable)
 }
 
-
 /// Representations of one value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ValueForm {
@@ -269,9 +289,6 @@ pub(crate) async fn write(write: Write<WriteRequest>, namespace_ref: NamespaceRe
     let edits = convert_edits(&write.state, &write.precondition, namespace, edits)?;
     Ok(with_conditions(ConfigCommand::Write { namespace, edits, note: note.into() }, namespace, only_if))
 }
-
-
-
 
 /// `PUT …/values/{key}`
 pub(crate) async fn put(

@@ -6,13 +6,25 @@
 //! A member without a connection to the leader would be silent. So it returns what it knows, with its age, and ends
 //! the wait so that the client can try another member.
 
-use holdfast_server_http::{ApiError, Caller, Http, Path, Query, Result, layers::forwarding::{self, LINEARIZABLE_WAIT}, missing, read, refused, Stopping, streams, StreamPermit};
-use holdfast_server_services::change_feed::{FeedEnded, Message, Position, Watch};
-use axum::{body::Body, extract::State, http::{HeaderMap, HeaderValue, header}, response::{IntoResponse, Response}};
+use axum::{
+    body::Body,
+    extract::State,
+    http::{HeaderMap, HeaderValue, header},
+    response::{IntoResponse, Response},
+};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use holdfast_api::{Code, Problem, WatchQuery, routes};
-use holdfast_domain::{State as Decided, node_plans, view::{Configs, View as _}};
+use holdfast_domain::{
+    State as Decided, node_plans,
+    view::{Configs, View as _},
+};
+use holdfast_server_http::{
+    ApiError, Caller, Http, Path, Query, Result, Stopping, StreamPermit,
+    layers::forwarding::{self, LINEARIZABLE_WAIT},
+    missing, read, refused, streams,
+};
+use holdfast_server_services::change_feed::{FeedEnded, Message, Position, Watch};
 use holdfast_types::{ClientId, Epoch, EventId, Name, NamespacePath, NodeId, OrgId, limits};
 use std::{convert::Infallible, time::Duration};
 use tokio::time::{Instant, Interval, MissedTickBehavior};

@@ -12,14 +12,30 @@
 //! A cursor has the position in each source, so no line is missed or repeated, even if a server was unreachable.
 
 use crate::events::{Visibility, actor_name};
-use holdfast_server_http::{ApiError, Caller, Http, Permission, Producer, Query, Result, Stopping, StreamPermit, Versioned, refused, scopes, streams};
-use holdfast_server_storage::audit::{Filter, JournalPage, JournalRequest, JournalResponse, last_of_log, of_log, CONFIRMATION_TTL};
-use axum::{Json, extract::State, http::HeaderMap, response::{IntoResponse, Response}};
+use axum::{
+    Json,
+    extract::State,
+    http::HeaderMap,
+    response::{IntoResponse, Response},
+};
 use bytes::Bytes;
-use holdfast_api::{AuditJournal, AuditNews, AuditPage, AuditQuery, AuditRow, AuditVerified, Code, Page, Problem, routes};
+use holdfast_api::{
+    AuditJournal, AuditNews, AuditPage, AuditQuery, AuditRow, AuditVerified, Code, Page, Problem, routes,
+};
 use holdfast_domain::{Actor, Envelope, State as Decided};
+use holdfast_server_http::{
+    ApiError, Caller, Http, Permission, Producer, Query, Result, Stopping, StreamPermit, Versioned, refused,
+    scopes, streams,
+};
+use holdfast_server_storage::audit::{
+    CONFIRMATION_TTL, Filter, JournalPage, JournalRequest, JournalResponse, last_of_log, of_log,
+};
 use holdfast_types::{DurationMs, EventId, NodeId, RequestId, RoleScope, limits};
-use std::{collections::{BTreeMap, VecDeque}, fmt, str::FromStr};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    fmt,
+    str::FromStr,
+};
 use tokio::time::sleep;
 
 /// How long another member may take to give a page of its journal.
@@ -254,7 +270,12 @@ pub struct Merged {
 
 /// Merges the sources and keeps the order of each. With `is_last` the last rows are taken, otherwise the first ones. The
 /// cursor moves behind the rows that were taken, and behind those that did not match the filter.
-pub fn merge(sources: Vec<(Source, JournalPage)>, wanted: usize, is_last: bool, cursor: &mut Cursor) -> Merged {
+pub fn merge(
+    sources: Vec<(Source, JournalPage)>,
+    wanted: usize,
+    is_last: bool,
+    cursor: &mut Cursor,
+) -> Merged {
     let mut start = cursor.clone();
     let earlier = is_last && sources.iter().any(|(_, page)| page.cut);
     let mut sources: Vec<(Source, JournalPage, VecDeque<AuditRow>)> = sources

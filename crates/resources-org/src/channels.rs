@@ -1,9 +1,15 @@
 //! Notification channels: create, list, test, delete. What they are sent is made with the messages of webhooks.
 
-use holdfast_server_http::{ActionPreview, Caller, FromPath, GuardedAction, PathParams, Read, Result, Write, missing};
-use holdfast_server_services::webhooks::channel_context;
 use holdfast_api::{ActRequest, ChannelKind, ChannelRequest, ChannelRow, Code, Page, Problem};
-use holdfast_domain::{Command, State, state::Webhook, webhooks::{self, Channel, WebhookCommand}};
+use holdfast_domain::{
+    Command, State,
+    state::Webhook,
+    webhooks::{self, Channel, WebhookCommand},
+};
+use holdfast_server_http::{
+    ActionPreview, Caller, FromPath, GuardedAction, PathParams, Read, Result, Write, missing,
+};
+use holdfast_server_services::webhooks::channel_context;
 use holdfast_types::{Name, OrgId, WebhookId};
 
 /// `{channel}` of `{org}`.

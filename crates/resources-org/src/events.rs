@@ -2,12 +2,22 @@
 //!
 //! `gapless_order`: both have every event that the caller may see, in order, once. The id of an event is the cursor.
 
-use holdfast_server_services::actor_names::name_of;
-use holdfast_server_http::{ApiError, Caller, Http, Permission, Producer, Query, Result, Stopping, StreamPermit, Versioned, read, receipt::id_of, refused, request_visibility::principal_org, streams};
-use axum::{extract::State, http::HeaderMap, response::{IntoResponse, Response}};
+use axum::{
+    extract::State,
+    http::HeaderMap,
+    response::{IntoResponse, Response},
+};
 use bytes::Bytes;
 use holdfast_api::{Code, EventPage, EventRow, EventsQuery, Subject as Row, routes};
-use holdfast_domain::{Actor, Envelope, Event, State as Decided, Subject, Verdict, view::{SubjectScopes, Topic}};
+use holdfast_domain::{
+    Actor, Envelope, Event, State as Decided, Subject, Verdict,
+    view::{SubjectScopes, Topic},
+};
+use holdfast_server_http::{
+    ApiError, Caller, Http, Permission, Producer, Query, Result, Stopping, StreamPermit, Versioned, read,
+    receipt::id_of, refused, request_visibility::principal_org, streams,
+};
+use holdfast_server_services::actor_names::name_of;
 use holdfast_types::{EventId, RoleScope, ValueKind, limits};
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 use tokio::{sync::watch, time::Instant};

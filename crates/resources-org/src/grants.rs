@@ -1,8 +1,8 @@
 //! The roles of users and tokens: what a new one gets, what is shown of them, and how they change.
 
-use holdfast_server_http::{Caller, Permission, Result, Write, missing, permissions, refused};
 use holdfast_api::{Code, GrantRequest, RoleRow};
 use holdfast_domain::{AccessCommand, Actor, Command, Role, Roles, State};
+use holdfast_server_http::{Caller, Permission, Result, Write, missing, permissions, refused};
 use holdfast_types::{OrgId, RoleScope};
 
 /// The command that creates a user or a token with a role on these scopes. Without any, it gets the default ones of the

@@ -1,8 +1,8 @@
 //! Orgs.
 
-use holdfast_server_http::{Permission, Read, Result, Write};
 use holdfast_api::{OrgRequest, OrgRow, Page};
 use holdfast_domain::{AccessCommand, Command};
+use holdfast_server_http::{Permission, Read, Result, Write};
 use holdfast_types::RoleScope;
 
 /// `GET /v1/orgs`: those in which the caller has a role; all of them for those who read the cluster.

@@ -1,9 +1,15 @@
 //! Quotas and ceilings. The path of an org's limits names no org, and that of an app's no app: neither sets its own.
 
-use holdfast_server_http::{lookup::AppRef, Read, Result, Write};
 use holdfast_api::{Page, QuotaRequest, QuotaRow};
-use holdfast_domain::{Command, State, quotas::{QuotaCommand, usage}};
-use holdfast_types::{Name, OrgId, quota::{Amounts, Resource}};
+use holdfast_domain::{
+    Command, State,
+    quotas::{QuotaCommand, usage},
+};
+use holdfast_server_http::{Read, Result, Write, lookup::AppRef};
+use holdfast_types::{
+    Name, OrgId,
+    quota::{Amounts, Resource},
+};
 
 /// `GET …/quotas`: the org, then its apps, also deleted ones that still have limits.
 pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<QuotaRow>> {

@@ -1,10 +1,13 @@
 //! Requests: their outcome, and voiding one so that it never runs.
 
 use crate::audit;
-use holdfast_server_http::{ApiError, Caller, Http, Path, Permission, Read, Result, Versioned, missing, permissions::PermissionRoles as _, refused, request_visibility::is_visible, submission};
 use axum::extract::State;
 use holdfast_api::{Code, Outcome, Problem, RequestState, RequestVerdict};
 use holdfast_domain::{Command, RequestCommand, State as Decided, Verdict};
+use holdfast_server_http::{
+    ApiError, Caller, Http, Path, Permission, Read, Result, Versioned, missing,
+    permissions::PermissionRoles as _, refused, request_visibility::is_visible, submission,
+};
 use holdfast_types::{RequestId, Timestamp, limits};
 
 /// `GET /v1/requests/{id}`

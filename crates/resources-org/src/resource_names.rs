@@ -1,9 +1,12 @@
 //! The names and scopes of resources of any type, also of deleted ones. Handlers decide which a caller may see.
 
 use crate::events::Visibility;
-use holdfast_server_http::{Caller, Http, Result, receipt, refused};
 use holdfast_api::{Code, ResourceRef};
-use holdfast_domain::{Subject, view::{self, Configs, DeployHistory}};
+use holdfast_domain::{
+    Subject,
+    view::{self, Configs, DeployHistory},
+};
+use holdfast_server_http::{Caller, Http, Result, receipt, refused};
 use holdfast_types::{ResourceKind, RoleScope};
 
 /// The state, and views that are at least as new.

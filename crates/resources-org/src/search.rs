@@ -1,9 +1,9 @@
 //! Search of an org's resources, and of nodes, servers, users and tokens. A caller finds what its lists would show.
 
-use crate::{resource_names::Catalog, events::unreadable, grants};
-use holdfast_server_http::{Permission, Read, Result, missing};
+use crate::{events::unreadable, grants, resource_names::Catalog};
 use holdfast_api::{OrgSearchQuery, ResourceRef, SearchGroup, SearchResults};
 use holdfast_domain::{Actor, Subject, state::Route};
+use holdfast_server_http::{Permission, Read, Result, missing};
 use holdfast_types::{EventId, HostName, OrgId, ResourceKind, RoleScope, limits, plan::RouteMatch};
 
 /// Matches of each type, unless the query has a limit.

@@ -1,8 +1,15 @@
 //! Logging in and out. The sessions themselves are in [`holdfast_server_http::sessions`].
 
-use holdfast_server_http::{Caller, Http, RawRequest, Result, Versioned, sessions::{NewSession, check_origin, close, is_browser, open}};
-use axum::{extract::State, http::{HeaderValue, header}, response::{IntoResponse, Response}};
+use axum::{
+    extract::State,
+    http::{HeaderValue, header},
+    response::{IntoResponse, Response},
+};
 use holdfast_api::LoginRequest;
+use holdfast_server_http::{
+    Caller, Http, RawRequest, Result, Versioned,
+    sessions::{NewSession, check_origin, close, is_browser, open},
+};
 
 /// `POST /v1/login`. Pages of other sites may not log a user in.
 pub(crate) async fn login(State(http): State<Http>, request: RawRequest) -> Result<Response> {

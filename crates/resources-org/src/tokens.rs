@@ -1,15 +1,18 @@
 //! Tokens of users and programs.
 
-use holdfast_server_http::{token_lifetime::lifetime, lookup::no_such_token, Caller, Read, Result, Write, permissions, refused, scopes::significant};
 use crate::grants;
-use holdfast_server_core::Secret;
 use holdfast_api::{Code, GrantRequest, Page, TokenRequest, TokenRow};
-use holdfast_domain::{Actor, Command, NewToken, State, TokenCommand, state::{Holder, Scope, Token}};
+use holdfast_domain::{
+    Actor, Command, NewToken, State, TokenCommand,
+    state::{Holder, Scope, Token},
+};
+use holdfast_server_core::Secret;
+use holdfast_server_http::{
+    Caller, Read, Result, Write, lookup::no_such_token, permissions, refused, scopes::significant,
+    token_lifetime::lifetime,
+};
 use holdfast_types::{RoleScope, TokenId};
 use std::collections::BTreeSet;
-
-
-
 
 /// `GET /v1/tokens`
 pub(crate) async fn list(read: Read, (): ()) -> Result<Page<TokenRow>> {
@@ -76,7 +79,6 @@ fn scope(text: &str) -> Result<Scope> {
         refused(Code::InvalidRequest, error.to_string()).with_path("scopes")
     })
 }
-
 
 /// `DELETE /v1/tokens/{id}`
 pub(crate) async fn revoke(write: Write, token: TokenId) -> Result<Command> {

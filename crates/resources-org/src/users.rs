@@ -1,11 +1,22 @@
 //! Users: members of an org with a name, a password and a role, and what each user does for itself.
 
 use crate::{grants, tokens};
-use holdfast_server_http::{Credential, Principal, Read, Result, permissions, refused, Caller, FromPath, PathParams, Write, missing, sessions::{self, password}, token_lifetime, lookup};
-use holdfast_api::{Code, Whoami, GrantRequest, OwnTokenRequest, Page, PasswordChange, PersonChange, PersonIdentity, PersonRequest, PersonRow, TokenRow};
-use holdfast_types::{OrgId, EventId, Name, PersonId, Timestamp, TokenId};
+use holdfast_api::{
+    Code, GrantRequest, OwnTokenRequest, Page, PasswordChange, PersonChange, PersonIdentity, PersonRequest,
+    PersonRow, TokenRow, Whoami,
+};
+use holdfast_domain::{
+    Actor, Command, NewToken, State, TokenCommand, UserCommand,
+    state::{Holder, Identity, Person},
+};
 use holdfast_server_core::Secret;
-use holdfast_domain::{Actor, Command, NewToken, State, TokenCommand, UserCommand, state::{Holder, Identity, Person}};
+use holdfast_server_http::{
+    Caller, Credential, FromPath, PathParams, Principal, Read, Result, Write, lookup, missing, permissions,
+    refused,
+    sessions::{self, password},
+    token_lifetime,
+};
+use holdfast_types::{EventId, Name, OrgId, PersonId, Timestamp, TokenId};
 
 /// A user that a path names, whom the caller may change.
 pub(crate) struct UserRef {

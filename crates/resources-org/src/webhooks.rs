@@ -1,13 +1,14 @@
 //! Webhooks: create, list, rotate the key, test, delete.
 
-use holdfast_server_http::{FromPath as _, Caller, Http, PathParams, RawRequest, Read, Result, Versioned, Write, write};
-use holdfast_server_services::webhooks::Key;
 use axum::extract::State;
 use holdfast_api::{Code, DeliveryRow, DeliveryState, Page, Problem, Receipt, WebhookRequest, WebhookRow};
 use holdfast_domain::{Command, State as Decided, state::Webhook, webhooks::WebhookCommand};
+use holdfast_server_http::{
+    Caller, FromPath as _, Http, PathParams, RawRequest, Read, Result, Versioned, Write, write,
+};
+use holdfast_server_services::webhooks::Key;
 use holdfast_types::{Name, OrgId, WebhookId};
 use std::sync::Arc;
-
 
 /// `GET …/webhooks`
 pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<WebhookRow>> {

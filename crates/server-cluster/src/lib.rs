@@ -9,5 +9,14 @@ pub mod peer;
 mod sealed_box;
 mod settings;
 
-pub use member::{Cluster, LEADER_TRANSFER_TIMEOUT, Leader, PEER_HEALTH_REPORT_TIMEOUT, Services, join::{Invitation, JoinError, Joined, Joiner, ServerToken, join}, listen_for_others::{ServeApi, peer_port}, open_log::OpenError, postgres::{copy_log, use_database}, repair::RepairProgress, report::MemberReport, rpc_messages::{Forwarded, HttpRequest, HttpResponse}};
+pub use member::{
+    Cluster, LEADER_TRANSFER_TIMEOUT, Leader, PEER_HEALTH_REPORT_TIMEOUT, Services,
+    join::{Invitation, JoinError, Joined, Joiner, ServerToken, join},
+    listen_for_others::{ServeApi, peer_port},
+    open_log::OpenError,
+    postgres::{copy_log, use_database},
+    repair::RepairProgress,
+    report::MemberReport,
+    rpc_messages::{Forwarded, HttpRequest, HttpResponse},
+};
 pub use settings::{Settings, SettingsError};

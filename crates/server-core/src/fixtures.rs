@@ -1,10 +1,22 @@
 //! Events, commands and a core over a log in memory, for the tests of all crates of the server.
 
-use holdfast_log::{cluster::{Member, Status}, Batch, Log as _, MemoryLog};
-use holdfast_types::{Index, Term, Epoch, EventId, Generation, NodeId, OrgId, Timestamp, ValueKind, plan::{Lease, Listening, NodeRole}};
-use crate::{command_result::Answer, writer::{Core, Driver}};
-use holdfast_domain::{Actor, Command, Envelope, Event, codec, config::{ConfigCommand, Edit, Inherits, Put, Value}};
+use crate::{
+    command_result::Answer,
+    writer::{Core, Driver},
+};
+use holdfast_domain::{
+    Actor, Command, Envelope, Event, codec,
+    config::{ConfigCommand, Edit, Inherits, Put, Value},
+};
+use holdfast_log::{
+    Batch, Log as _, MemoryLog,
+    cluster::{Member, Status},
+};
 use holdfast_rt::{OsRandom, SimClock};
+use holdfast_types::{
+    Epoch, EventId, Generation, Index, NodeId, OrgId, Term, Timestamp, ValueKind,
+    plan::{Lease, Listening, NodeRole},
+};
 use std::{collections::BTreeMap, sync::Arc};
 
 pub const START: Timestamp = Timestamp::from_ms(1_763_673_600_000);
@@ -78,29 +90,29 @@ pub fn empty_lease(role: NodeRole) -> Lease {
     }
 }
 
-    /// A cluster whose leader is member 1.
+/// A cluster whose leader is member 1.
 pub fn status(voters: &[u128], learners: &[u128], matched: &[(u128, u64)]) -> Status {
-        let all = voters.iter().chain(learners);
-        Status {
-            leader: Some(id(1)),
-            term: Term::new(1),
-            voters: voters.iter().map(|number| id(*number)).collect(),
-            stable_voters: voters.iter().map(|number| id(*number)).collect(),
-            members: all.map(|number| (id(*number), member(&format!("m{number}")))).collect(),
-            matched: matched.iter().map(|(number, at)| (id(*number), Index::new(*at))).collect(),
-            own: id(1),
-            quorum_silent: None,
-            last_contact: None,
-            epoch: holdfast_types::Epoch::new(1),
-            committed: Index::new(9),
-            event: EventId::new(9),
-            fenced: None,
-            short_of_space: false,
-            aside: Vec::new(),
-            state: holdfast_types::MemberRole::Leader,
-        }
+    let all = voters.iter().chain(learners);
+    Status {
+        leader: Some(id(1)),
+        term: Term::new(1),
+        voters: voters.iter().map(|number| id(*number)).collect(),
+        stable_voters: voters.iter().map(|number| id(*number)).collect(),
+        members: all.map(|number| (id(*number), member(&format!("m{number}")))).collect(),
+        matched: matched.iter().map(|(number, at)| (id(*number), Index::new(*at))).collect(),
+        own: id(1),
+        quorum_silent: None,
+        last_contact: None,
+        epoch: holdfast_types::Epoch::new(1),
+        committed: Index::new(9),
+        event: EventId::new(9),
+        fenced: None,
+        short_of_space: false,
+        aside: Vec::new(),
+        state: holdfast_types::MemberRole::Leader,
     }
+}
 
 pub fn member(name: &str) -> Member {
-        Member { name: name.into(), peer: format!("{name}:7071"), api: String::new() }
-    }
+    Member { name: name.into(), peer: format!("{name}:7071"), api: String::new() }
+}

@@ -20,4 +20,8 @@ pub use bearer_secret::Secret;
 pub use command_result::{Answer, Guard};
 pub use sequencer::{Decided, Proposal, Sequencer};
 pub use text::{ADOPT_LISTED_NAMES_MAX, truncated};
-pub use writer::{COMMAND_QUEUE, Core, Driver, NotVisible, STALE_AFTER, StartError, clock::{CLOCK_STABLE_PERIOD, Clocks, LEADER_WAIT}, views::RebuildResult};
+pub use writer::{
+    COMMAND_QUEUE, Core, Driver, NotVisible, STALE_AFTER, StartError,
+    clock::{CLOCK_STABLE_PERIOD, Clocks, LEADER_WAIT},
+    views::RebuildResult,
+};

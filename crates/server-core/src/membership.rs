@@ -8,10 +8,15 @@
 //! loss of a standby costs no quorum, at any moment of its join.
 
 use crate::{command_result::Answer, writer::Core};
-use holdfast_domain::{Actor, ClusterCommand, Command, Confirmation, Confirmed, NewMember, state::MemberState as Declared};
+use holdfast_domain::{
+    Actor, ClusterCommand, Command, Confirmation, Confirmed, NewMember, state::MemberState as Declared,
+};
 use holdfast_log::cluster::{ClusterLog, Member, Status};
 use holdfast_types::{DurationMs, Index, NodeId};
-use std::{collections::{BTreeMap, BTreeSet}, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 /// How long a membership change may take before it is checked again.
 const MEMBERSHIP_CHANGE_TIMEOUT: DurationMs = DurationMs::from_secs(10);
@@ -202,9 +207,8 @@ async fn apply(log: &ClusterLog, change: &Change, status: &Status) -> bool {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use holdfast_types::EventId;
     use crate::fixtures::{id, member, status};
-
+    use holdfast_types::EventId;
 
     fn one(name: &str) -> Declared {
         Declared {
@@ -217,7 +221,6 @@ pub(crate) mod tests {
             sequence: 1,
         }
     }
-
 
     fn log(entries: &[(u128, Declared)]) -> BTreeMap<NodeId, Declared> {
         entries.iter().map(|(number, member)| (id(*number), member.clone())).collect()

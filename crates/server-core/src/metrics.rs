@@ -4,7 +4,11 @@ use crate::command_result::Answer;
 use holdfast_log::AppendError;
 use holdfast_rt::metrics::Histogram;
 use parking_lot::Mutex;
-use std::{collections::BTreeMap, sync::atomic::{AtomicU64, Ordering::Relaxed}, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    time::Duration,
+};
 
 /// Refusals are counted for this many problem codes; further codes count as `other`.
 const CODES: usize = 64;

@@ -12,7 +12,9 @@
 //! - A batch always fits into the log: the size of one command's events is bounded.
 
 use crate::command_result::Answer;
-use holdfast_domain::{Actor, Command, Context, Envelope, Event, Handled, Rejection, State, Verdict, codec, handle};
+use holdfast_domain::{
+    Actor, Command, Context, Envelope, Event, Handled, Rejection, State, Verdict, codec, handle,
+};
 use holdfast_log::Batch;
 use holdfast_types::{Epoch, EventId, RequestId, Timestamp, limits};
 
@@ -199,7 +201,10 @@ fn repeated(verdict: Verdict, event: EventId) -> Answer {
 mod tests {
     use super::*;
     use crate::fixtures::create_namespace;
-    use holdfast_domain::{ClusterCommand, NewToken, config::{ConfigCommand, Edit, Inherits, Put, Value}};
+    use holdfast_domain::{
+        ClusterCommand, NewToken,
+        config::{ConfigCommand, Edit, Inherits, Put, Value},
+    };
     use holdfast_types::ValueKind;
     use std::sync::Arc;
 

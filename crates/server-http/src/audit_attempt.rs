@@ -1,15 +1,22 @@
 //! What the audit journal needs to know of a request: its body, its source, its actor and how it ended.
 
-use holdfast_server_storage::audit::{self, Ended};
-use holdfast_server_cluster::Forwarded;
 use crate::serve::Peer;
-use axum::{body::{Body, HttpBody}, http::{Extensions, request::Parts}};
+use axum::{
+    body::{Body, HttpBody},
+    http::{Extensions, request::Parts},
+};
 use bytes::{Bytes, BytesMut};
 use holdfast_api::{Code, Problem, routes as at};
 use holdfast_domain::Actor;
+use holdfast_server_cluster::Forwarded;
+use holdfast_server_storage::audit::{self, Ended};
 use holdfast_types::limits;
 use hyper::body::{Frame, SizeHint};
-use std::{pin::Pin, sync::{Arc, Mutex, MutexGuard, PoisonError}, task::{Context, Poll}};
+use std::{
+    pin::Pin,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    task::{Context, Poll},
+};
 
 /// The data of a request that would change something, as an extension of the request.
 #[derive(Clone, Debug, Default)]

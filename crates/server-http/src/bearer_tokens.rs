@@ -2,12 +2,18 @@
 //!
 //! Tokens are 256 random bits and are looked up by their SHA-256, so the duration of a lookup reveals nothing about them.
 
-use crate::{caller::{Principal, Credential, Caller}, response::{ApiError, Result, refused}};
-use holdfast_server_core::Secret;
+use crate::{
+    caller::{Caller, Credential, Principal},
+    response::{ApiError, Result, refused},
+};
 use axum::http::{HeaderMap, header};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use holdfast_api::Code;
-use holdfast_domain::{Role, State as Decided, state::{Holder, Token}};
+use holdfast_domain::{
+    Role, State as Decided,
+    state::{Holder, Token},
+};
+use holdfast_server_core::Secret;
 use holdfast_types::{Timestamp, TokenId};
 
 /// The hint for an invalid token.

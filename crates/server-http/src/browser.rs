@@ -1,16 +1,33 @@
 //! What the web console needs besides the API: the session of a browser, logins, and audit entries for forms that it
 //! answers itself.
 
+pub use crate::{
+    extract::form as read_form,
+    permissions::{given_by, may},
+    serve::connection_of,
+    sessions::{
+        ActiveSession, SEC_FETCH_SITE, Secrets, UNATTENDED,
+        oidc::{Callback, LoggedIn, ProviderLogin, Redirect},
+        shells::SHELL_GRANT_TTL,
+    },
+    streams::{respond as stream_events, wants_events},
+};
 
-
-pub use crate::{sessions::{ActiveSession, SEC_FETCH_SITE, Secrets, UNATTENDED, oidc::{Callback, LoggedIn, ProviderLogin, Redirect}, shells::SHELL_GRANT_TTL}, serve::connection_of, extract::form as read_form, permissions::{given_by, may}, streams::{respond as stream_events, wants_events}};
-
-use holdfast_server_storage::audit::{self, AuditedAttempt, Ended, Note};
-use holdfast_server_core::Secret;
-use crate::{sessions, state::Http, audit_attempt::{kind, source}};
-use axum::{extract::{Request, State}, http::{Extensions, HeaderMap, HeaderValue, Method, request::Parts}, middleware::Next, response::Response};
+use crate::{
+    audit_attempt::{kind, source},
+    sessions,
+    state::Http,
+};
+use axum::{
+    extract::{Request, State},
+    http::{Extensions, HeaderMap, HeaderValue, Method, request::Parts},
+    middleware::Next,
+    response::Response,
+};
 use holdfast_api::{Outcome, Problem};
 use holdfast_domain::Actor;
+use holdfast_server_core::Secret;
+use holdfast_server_storage::audit::{self, AuditedAttempt, Ended, Note};
 use holdfast_types::{InstanceId, Name, TokenId};
 
 pub type Result<T> = std::result::Result<T, Box<Problem>>;
@@ -57,7 +74,8 @@ impl Browser<'_> {
 
     /// A single-use grant for a shell in an instance, if its user may call this path of `exec`.
     pub fn grant_shell(&self, path: &str, instance: InstanceId) -> Result<String> {
-        sessions::shells::issue(&self.http.auth, self.session(), path, instance).map_err(|refused| refused.problem)
+        sessions::shells::issue(&self.http.auth, self.session(), path, instance)
+            .map_err(|refused| refused.problem)
     }
 
     /// Why its last WebSocket for a shell was refused; empty if none was since its newest grant.

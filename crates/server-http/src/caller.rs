@@ -1,9 +1,15 @@
 //! The caller of a request: who it is, how it was authenticated, and what it may do by that alone.
 
-use crate::{response::{ApiError, Result, missing, refused}, permissions::{Permission, PermissionRoles as _}};
+use crate::{
+    permissions::{Permission, PermissionRoles as _},
+    response::{ApiError, Result, missing, refused},
+};
 use axum::{extract::FromRequestParts, http::request::Parts};
 use holdfast_api::Code;
-use holdfast_domain::{Actor, Role, State as Decided, state::{Holder, Scope}};
+use holdfast_domain::{
+    Actor, Role, State as Decided,
+    state::{Holder, Scope},
+};
 use holdfast_types::{EventId, Name, NodeId, OrgId, PersonId, TokenId};
 use std::collections::BTreeSet;
 
@@ -156,8 +162,6 @@ impl Caller {
             },
         }
     }
-
-
 }
 
 impl<S: Send + Sync> FromRequestParts<S> for Caller {

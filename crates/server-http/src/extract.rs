@@ -1,7 +1,11 @@
 //! Extractors: bodies with limits of size and time, JSON, query and path parameters.
 
 use crate::response::{ApiError, Result, refused};
-use axum::{body::Body, extract::{self, FromRequestParts, RawPathParams, Request}, http::{HeaderMap, Method, header, request::Parts}};
+use axum::{
+    body::Body,
+    extract::{self, FromRequestParts, RawPathParams, Request},
+    http::{HeaderMap, Method, header, request::Parts},
+};
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
 use holdfast_api::{Code, Problem, routes::IDEMPOTENCY_KEY};
@@ -140,7 +144,9 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for Query<T> {
 /// Parses the query of a request.
 pub(crate) fn query<T: DeserializeOwned>(uri: &axum::http::Uri) -> Result<T> {
     let query = extract::Query::try_from_uri(uri);
-    query.map(|extract::Query(values)| values).map_err(|error| refused(Code::InvalidRequest, error.body_text()))
+    query
+        .map(|extract::Query(values)| values)
+        .map_err(|error| refused(Code::InvalidRequest, error.body_text()))
 }
 
 /// A request whose body was read but not parsed.

@@ -8,13 +8,33 @@
 //!
 //! From the moment its token is used up an action runs to its end, even if the client disconnects.
 
+use crate::{
+    audit_attempt::{self, Attempt},
+    caller::Caller,
+    confirmation::{self, ActionPreview},
+    extract::{PathParams, RawRequest},
+    lookup::FromPath,
+    receipt::Executed,
+    response::{ApiError, Result, Versioned, refused},
+    router::Handler,
+    state::Http,
+    submission::Submission,
+    write::{self, StartWrite, Write},
+};
+use axum::{
+    Json,
+    extract::State,
+    response::{IntoResponse, Response},
+};
 use futures_util::future::BoxFuture;
-use crate::{confirmation::{self, ActionPreview}, response::{ApiError, Result, Versioned, refused}, caller::Caller, audit_attempt::{self, Attempt}, receipt::Executed, submission::Submission, lookup::FromPath, state::Http, extract::{PathParams, RawRequest}, write::{self, Write, StartWrite}, router::Handler};
-use holdfast_server_storage::audit::Ended;
-use axum::{Json, extract::State, response::{IntoResponse, Response}};
-use holdfast_api::{operation::{Declared, Operation}, ActDone, Code, Explained, Proof, routes};
+use holdfast_api::{
+    ActDone, Code, Explained, Proof,
+    operation::{Declared, Operation},
+    routes,
+};
 use holdfast_domain::{Command, Confirmed, Content};
 use holdfast_rt::Failpoint;
+use holdfast_server_storage::audit::Ended;
 use holdfast_types::EventId;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -62,10 +82,7 @@ impl GuardedAction {
 }
 
 /// Mounts a handler of a guarded action.
-pub fn guarded<I, R, F>(
-    operation: Operation<I, ActDone>,
-    handler: fn(Write<I>, R) -> F,
-) -> Handler
+pub fn guarded<I, R, F>(operation: Operation<I, ActDone>, handler: fn(Write<I>, R) -> F) -> Handler
 where
     I: DeserializeOwned + Send + 'static,
     R: FromPath + Send + 'static,
@@ -187,41 +204,48 @@ where
 type Action = Box<dyn FnOnce(Confirmed) -> BoxFuture<'static, Finished> + Send>;
 
 /// The body of [`run`], which is compiled once.
-fn run_boxed<'a>(http: &'a Http, caller: &'a Caller, request: RawRequest, name: String, explained: Result<ActionPreview>, action: Action) -> BoxFuture<'a, Result<Response>> {
-Box::pin(async move {
-    let preview = match explained {
-        Ok(preview) => ActionPreview { act: name, ..preview },
-        Err(denied) => {
-            http.confirmations.denied(caller, &request, &name, &denied.problem).await;
-            return Err(denied);
+fn run_boxed<'a>(
+    http: &'a Http,
+    caller: &'a Caller,
+    request: RawRequest,
+    name: String,
+    explained: Result<ActionPreview>,
+    action: Action,
+) -> BoxFuture<'a, Result<Response>> {
+    Box::pin(async move {
+        let preview = match explained {
+            Ok(preview) => ActionPreview { act: name, ..preview },
+            Err(denied) => {
+                http.confirmations.denied(caller, &request, &name, &denied.problem).await;
+                return Err(denied);
+            }
+        };
+        if confirmation::wants_explanation(&request) {
+            return Ok(Json(http.confirmations.explain(caller, &request, preview)?).into_response());
         }
-    };
-    if confirmation::wants_explanation(&request) {
-        return Ok(Json(http.confirmations.explain(caller, &request, preview)?).into_response());
-    }
-    let confirmed = http.confirmations.judge(caller, &request, &preview).await?;
-    // The token is used up. Nothing is awaited before the task starts, so that a client that disconnects cannot stop
-    // the action.
-    Attempt::is_confirmed(&request.parts);
-    let http = Arc::clone(http);
-    let task = holdfast_rt::spawn(async move {
-        http.confirmations.confirm(&confirmed, &request, &preview).await?;
-        let Finished { ended, answer } = action(confirmed.clone()).await;
-        Failpoint::ActDone.reached();
-        let problem = answer.as_ref().err().map(|error| error.problem.as_ref());
-        Attempt::is_written(&request.parts);
-        // If the journal cannot be written, the action is done all the same, and its confirmation is in the journal.
-        let result =
-            ended.as_ref().map(|(ended, why)| confirmation::ActionResult { ended: *ended, why, problem });
-        if let Some(result) = result
-            && let Err(error) = http.confirmations.ended(&confirmed, &request, &preview, result).await
-        {
-            tracing::error!(why = error.problem.detail, "cannot record the outcome of a guarded action");
-        }
-        answer
-    });
-    Ok(task.await.map_err(|gone| refused(Code::Internal, gone.to_string()))??.into_response())
-})
+        let confirmed = http.confirmations.judge(caller, &request, &preview).await?;
+        // The token is used up. Nothing is awaited before the task starts, so that a client that disconnects cannot stop
+        // the action.
+        Attempt::is_confirmed(&request.parts);
+        let http = Arc::clone(http);
+        let task = holdfast_rt::spawn(async move {
+            http.confirmations.confirm(&confirmed, &request, &preview).await?;
+            let Finished { ended, answer } = action(confirmed.clone()).await;
+            Failpoint::ActDone.reached();
+            let problem = answer.as_ref().err().map(|error| error.problem.as_ref());
+            Attempt::is_written(&request.parts);
+            // If the journal cannot be written, the action is done all the same, and its confirmation is in the journal.
+            let result =
+                ended.as_ref().map(|(ended, why)| confirmation::ActionResult { ended: *ended, why, problem });
+            if let Some(result) = result
+                && let Err(error) = http.confirmations.ended(&confirmed, &request, &preview, result).await
+            {
+                tracing::error!(why = error.problem.detail, "cannot record the outcome of a guarded action");
+            }
+            answer
+        });
+        Ok(task.await.map_err(|gone| refused(Code::Internal, gone.to_string()))??.into_response())
+    })
 }
 
 /// What the token of an action is bound to.

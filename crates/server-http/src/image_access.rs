@@ -3,7 +3,7 @@
 //! An empty volume is filled from an image, files in it may be run there, and `backup.verify` runs in the image that had
 //! it last. So a volume is as closed as the images that it was last deployed with.
 
-use crate::{caller::Caller, state::Http, response::Result, image_pinning};
+use crate::{caller::Caller, image_pinning, response::Result, state::Http};
 use holdfast_api::Code;
 use holdfast_domain::state::Release;
 use holdfast_oci::repository_of;

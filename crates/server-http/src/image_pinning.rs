@@ -1,11 +1,26 @@
 //! Pins the images of a manifest to digests before a deploy is decided, with the logins that its org has.
 
-use futures_util::{future::BoxFuture, StreamExt as _, TryStreamExt as _, stream};
-use crate::{response::{ApiError, Result, refused}, caller::Caller, state::Http, image_resolver::{ImageQuery, problem}};
+use crate::{
+    caller::Caller,
+    image_resolver::{ImageQuery, problem},
+    response::{ApiError, Result, refused},
+    state::Http,
+};
+use futures_util::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
 use holdfast_api::{Code, Problem};
 use holdfast_oci::{Login, Platform, RegistryAccess, Trust};
-use holdfast_types::{Digest, Name, OrgId, image::{Pins, ResolvedImage}, limits, manifest::Manifest, plan::{PinnedImage, registry_of}, registry::{Repository, login_name}};
-use std::{collections::{BTreeMap, BTreeSet}, sync::Arc};
+use holdfast_types::{
+    Digest, Name, OrgId,
+    image::{Pins, ResolvedImage},
+    limits,
+    manifest::Manifest,
+    plan::{PinnedImage, registry_of},
+    registry::{Repository, login_name},
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// Images of one request that are resolved at a time.
 const CONCURRENT_QUERIES: usize = 8;
@@ -31,20 +46,20 @@ pub fn pin<'a>(
     manifest: &'a Manifest,
     shown: impl Fn(Option<&Name>) -> Option<Digest> + Send + Sync + 'a,
 ) -> BoxFuture<'a, Result<Pins>> {
-Box::pin(async move {
-    let wanted = |name: Option<&Name>, reference: &str| (reference.to_owned(), shown(name));
-    let all = manifest.images().map(|(name, reference)| wanted(name, reference)).collect();
-    let found = resolve_all(http, caller, org, all).await.map_err(|(failed, mut error)| {
-        let first = manifest.images().find(|(name, reference)| wanted(*name, reference) == failed);
-        if let Some((Some(name), _)) = first {
-            let path = manifest.image_path(Some(name));
-            error.problem.detail = format!("{path}: {}", error.problem.detail);
-            error.problem.path = Some(path);
-        }
-        error
-    })?;
-    Ok(Pins::new(manifest, |name, reference| found[&wanted(name, reference)].clone()))
-})
+    Box::pin(async move {
+        let wanted = |name: Option<&Name>, reference: &str| (reference.to_owned(), shown(name));
+        let all = manifest.images().map(|(name, reference)| wanted(name, reference)).collect();
+        let found = resolve_all(http, caller, org, all).await.map_err(|(failed, mut error)| {
+            let first = manifest.images().find(|(name, reference)| wanted(*name, reference) == failed);
+            if let Some((Some(name), _)) = first {
+                let path = manifest.image_path(Some(name));
+                error.problem.detail = format!("{path}: {}", error.problem.detail);
+                error.problem.path = Some(path);
+            }
+            error
+        })?;
+        Ok(Pins::new(manifest, |name, reference| found[&wanted(name, reference)].clone()))
+    })
 }
 
 /// Resolves references concurrently. The error is that of the first one that fails.

@@ -4,7 +4,11 @@ use futures_util::future::BoxFuture;
 use holdfast_api::{Code, Problem};
 use holdfast_oci::{Login, Platform, Registries, RegistryAccess, ResolveError, Trust};
 use holdfast_types::{Digest, DurationMs, image::ResolvedImage, limits};
-use std::{collections::BTreeMap, sync::{Arc, Mutex, PoisonError}, time::{Duration, Instant}};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError},
+    time::{Duration, Instant},
+};
 
 /// How long an image is assumed to exist after a registry confirmed it.
 const IMAGE_EXISTS_CACHE_TTL: DurationMs = DurationMs::from_secs(600);
@@ -74,12 +78,3 @@ pub fn problem(error: &ResolveError) -> Problem {
     };
     Problem::new(code, error.to_string()).with_path("image.ref")
 }
-
-
-
-
-
-
-
-
-

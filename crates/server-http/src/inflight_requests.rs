@@ -1,7 +1,10 @@
 //! The requests whose commands this server has submitted, and that are not decided yet.
 
 use holdfast_types::RequestId;
-use std::{collections::BTreeMap, sync::{Arc, Mutex, MutexGuard}};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard},
+};
 
 /// The number of copies of each request that are in flight: read, and not answered by the log yet.
 #[derive(Clone, Debug, Default)]
@@ -41,6 +44,3 @@ impl Drop for InFlight {
         }
     }
 }
-
-
-

@@ -7,9 +7,9 @@
 //! `MEMBER.NONCE.SIGNATURE`, signed with a key of the cluster ([`holdfast_server_core::Core::derive_key`]): every server can verify it
 //! without storing it.
 
-use holdfast_server_core::Core;
 use crate::cookies::{self, CookieName};
 use axum::http::{Extensions, HeaderMap, HeaderValue};
+use holdfast_server_core::Core;
 use holdfast_types::{DurationMs, PersonId, cookie, hex};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};

@@ -5,7 +5,10 @@ use bytes::Bytes;
 use holdfast_api::{LogsAsk, RemoteLogsAsk, copy::CopyAsk, exec};
 use holdfast_rt::{OsRandom, Random};
 use holdfast_types::{NodeId, limits};
-use std::{collections::BTreeMap, sync::{Mutex, MutexGuard}};
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, MutexGuard},
+};
 use tokio::sync::{mpsc, oneshot};
 
 /// Asks that one agent may have waiting. Their clients hold streams, so the shares of those apply.
@@ -111,11 +114,7 @@ impl LogRelay {
     }
 
     /// Opens a pipe to the agent of a node for an ask.
-    pub fn offer_input(
-        &self,
-        id: u64,
-        node: NodeId,
-    ) -> (mpsc::Sender<Bytes>, RemoveOnDrop<'_, Input>) {
+    pub fn offer_input(&self, id: u64, node: NodeId) -> (mpsc::Sender<Bytes>, RemoveOnDrop<'_, Input>) {
         let (input, chunks) = mpsc::channel(limits::AGENT_BUFFERED_CHUNKS_MAX);
         lock(&self.inputs).insert(id, (node, chunks));
         (input, RemoveOnDrop(&self.inputs, id))

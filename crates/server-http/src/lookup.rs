@@ -1,9 +1,13 @@
 //! Finds the resources that a path names, within the caller's org.
 
-use crate::{caller::Caller, extract::PathParams, response::{Result, refused, ApiError, missing}};
+use crate::{
+    caller::Caller,
+    extract::PathParams,
+    response::{ApiError, Result, missing, refused},
+};
 use holdfast_api::Code;
 use holdfast_domain::{State, state::Environment};
-use holdfast_types::{registry::Repository, TokenId, Name, WebhookId, NodeId, EnvId, EventId, OrgId, AppId};
+use holdfast_types::{AppId, EnvId, EventId, Name, NodeId, OrgId, TokenId, WebhookId, registry::Repository};
 use std::sync::Arc;
 
 /// A resource that the path of an operation names.

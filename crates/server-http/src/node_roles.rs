@@ -1,9 +1,12 @@
 //! Checks that a calling node has the role that its request needs.
 
-use crate::{state::Http, response::{Result, refused}};
+use crate::{
+    response::{Result, refused},
+    state::Http,
+};
 use holdfast_api::Code;
-use holdfast_types::{NodeId, plan::NodeRole};
 use holdfast_domain::State as Decided;
+use holdfast_types::{NodeId, plan::NodeRole};
 
 /// Fails if a node was not enrolled with this role, or is revoked.
 pub fn check_role(state: &Decided, node: NodeId, role: NodeRole) -> Result<()> {

@@ -1,9 +1,12 @@
 //! Each node's share of the requests that a server answers, and of its log.
 
-use crate::{rate_limit::rate_limited, response::{ApiError, Result}};
-use holdfast_server_core::{COMMAND_QUEUE, Core};
+use crate::{
+    rate_limit::rate_limited,
+    response::{ApiError, Result},
+};
 use holdfast_domain::{Actor, Command, Context, State};
 use holdfast_rt::{Permit, SharedPool};
+use holdfast_server_core::{COMMAND_QUEUE, Core};
 use holdfast_types::{DurationMs, NodeId, Timestamp};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, time::Duration};

@@ -4,8 +4,21 @@
 
 use crate::permissions::PermissionRoles as _;
 use axum::{Json, response::IntoResponse};
-use holdfast_api::{operation::{Access, Answer, Body, Declared, Shape}, routes};
-use utoipa::{OpenApi, openapi::{Components, Content, ContentBuilder, HttpMethod, ObjectBuilder, PathItem, Paths, Ref, RefOr, Required, Response, ResponseBuilder, Schema, path::{Operation, OperationBuilder, ParameterBuilder, ParameterIn}, request_body::RequestBodyBuilder, schema::{ArrayBuilder, OneOfBuilder, SchemaType, Type}, security::{HttpAuthScheme, HttpBuilder, SecurityRequirement, SecurityScheme}}};
+use holdfast_api::{
+    operation::{Access, Answer, Body, Declared, Shape},
+    routes,
+};
+use utoipa::{
+    OpenApi,
+    openapi::{
+        Components, Content, ContentBuilder, HttpMethod, ObjectBuilder, PathItem, Paths, Ref, RefOr,
+        Required, Response, ResponseBuilder, Schema,
+        path::{Operation, OperationBuilder, ParameterBuilder, ParameterIn},
+        request_body::RequestBodyBuilder,
+        schema::{ArrayBuilder, OneOfBuilder, SchemaType, Type},
+        security::{HttpAuthScheme, HttpBuilder, SecurityRequirement, SecurityScheme},
+    },
+};
 
 /// Types that no operation declares.
 #[derive(OpenApi)]

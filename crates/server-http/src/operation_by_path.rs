@@ -34,7 +34,10 @@ pub(crate) fn methods(path: &str) -> String {
 mod tests {
     use super::*;
     use crate::permissions::PermissionRoles as _;
-    use holdfast_api::operation::{Access::{May, Node, Open}, Permission::{Arrange, Read, ReadAccess, ReadLogs, ReadServer}};
+    use holdfast_api::operation::{
+        Access::{May, Node, Open},
+        Permission::{Arrange, Read, ReadAccess, ReadLogs, ReadServer},
+    };
 
     #[test]
     fn node_paths_hold_only_node_operations_and_require_node() {

@@ -9,11 +9,18 @@
 //! `cannot_grant_more_than_own_permissions`: a role can be assigned or removed only by a role with all of its permissions, see
 //! [`Role::covers`]. Where a role applies is in [`super::scopes`].
 
-pub use holdfast_server_services::roles_to_api::to_api;
 pub use holdfast_api::operation::Permission;
+pub use holdfast_server_services::roles_to_api::to_api;
 
-use Permission::{Arrange, Configure, Deploy, Enlarge, Exec, Govern, Guarded, Operate, Own, Read, ReadAccess, ReadLogs, ReadServer, Review};
-use holdfast_api::{RoleRow, TokenRole, operation::{Access, Declared, Reach}, routes};
+use Permission::{
+    Arrange, Configure, Deploy, Enlarge, Exec, Govern, Guarded, Operate, Own, Read, ReadAccess, ReadLogs,
+    ReadServer, Review,
+};
+use holdfast_api::{
+    RoleRow, TokenRole,
+    operation::{Access, Declared, Reach},
+    routes,
+};
 use holdfast_domain::Role;
 use holdfast_types::RoleScope;
 use std::fmt::Write as _;

@@ -1,10 +1,21 @@
 //! Rate limits: failed logins by name and address, requests by caller, announcements by node. In memory and bounded.
 
-use crate::{response::{ApiError, Result}, known_devices::Device};
+use crate::{
+    known_devices::Device,
+    response::{ApiError, Result},
+};
 use holdfast_api::{Code, Problem};
 use holdfast_domain::Actor;
 use holdfast_types::{DurationMs, PersonId};
-use std::{collections::BTreeMap, net::IpAddr, sync::{Mutex, MutexGuard, PoisonError, atomic::{AtomicU64, Ordering}}, time::Duration};
+use std::{
+    collections::BTreeMap,
+    net::IpAddr,
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 use tokio::time::Instant;
 
 /// Failed logins within [`LOGIN_WINDOW`] per known device, and per name and address; further logins from there are
@@ -223,8 +234,6 @@ impl RateLimiter {
         None
     }
 }
-
-
 
 fn locked<T>(all: &Mutex<T>) -> MutexGuard<'_, T> {
     all.lock().unwrap_or_else(PoisonError::into_inner)

@@ -1,9 +1,23 @@
 //! Handlers that read: they get the state and the resource that the path names, and return the body of the answer.
 
-use crate::{caller::Caller, lookup::FromPath, state::Http, extract::{self, PathParams}, response::{Result, Versioned, refused}, router::Handler};
-use axum::{extract::State, http::Uri, response::{IntoResponse, Response}};
+use crate::{
+    caller::Caller,
+    extract::{self, PathParams},
+    lookup::FromPath,
+    response::{Result, Versioned, refused},
+    router::Handler,
+    state::Http,
+};
+use axum::{
+    extract::State,
+    http::Uri,
+    response::{IntoResponse, Response},
+};
 use futures_util::future::BoxFuture;
-use holdfast_api::{operation::{Declared, Operation}, Code, Page, PageQuery};
+use holdfast_api::{
+    Code, Page, PageQuery,
+    operation::{Declared, Operation},
+};
 use holdfast_domain::State as Decided;
 use holdfast_types::{EnvId, EventId, OrgId, limits};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -25,10 +39,7 @@ struct Freshness {
 }
 
 /// Mounts a handler of an operation that reads. The answer has the resource's version as its `ETag`.
-pub fn read<Q, R, O, F>(
-    operation: Operation<(), O>,
-    handler: fn(Read<Q>, R) -> F,
-) -> Handler
+pub fn read<Q, R, O, F>(operation: Operation<(), O>, handler: fn(Read<Q>, R) -> F) -> Handler
 where
     Q: DeserializeOwned + Send + 'static,
     R: FromPath + Send + 'static,
@@ -97,11 +108,7 @@ impl Read {
 
 /// Sorts rows by their keys and cuts out a page. The cursor is the last key of a page, so rows that are added or
 /// removed between two pages do not shift the others.
-pub fn page<T>(
-    rows: impl IntoIterator<Item = (String, T)>,
-    query: &PageQuery,
-    order: Order,
-) -> Page<T> {
+pub fn page<T>(rows: impl IntoIterator<Item = (String, T)>, query: &PageQuery, order: Order) -> Page<T> {
     let limit = query.limit.unwrap_or(limits::PAGE_ROWS).clamp(1, limits::PAGE_ROWS);
     let is_after = |key: &String| match (&query.cursor, order) {
         (None, _) => true,

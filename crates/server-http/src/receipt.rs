@@ -1,9 +1,11 @@
 //! Receipts: the events that a write caused, and the ids of what it changed.
 
-use holdfast_domain::{Done, Envelope, Event, State, Subject, runs::RunEvent, state::Release, volumes::VolumeEvent};
-use holdfast_types::{EventId, RequestId, limits, microvm::MicroVm};
-use crate::{state::Http, response::Versioned};
+use crate::{response::Versioned, state::Http};
 use holdfast_api::{EventSummary, Outcome, Receipt, ResultBody};
+use holdfast_domain::{
+    Done, Envelope, Event, State, Subject, runs::RunEvent, state::Release, volumes::VolumeEvent,
+};
+use holdfast_types::{EventId, RequestId, limits, microvm::MicroVm};
 use std::collections::BTreeMap;
 
 /// An executed command.

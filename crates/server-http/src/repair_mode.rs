@@ -1,6 +1,10 @@
 //! The answers of a server while its damaged log is repaired.
 
-use crate::{listener::Listener, serve::{Transport, serve_with}, response};
+use crate::{
+    listener::Listener,
+    response,
+    serve::{Transport, serve_with},
+};
 use axum::{Json, Router, extract::State, response::Response, routing::get};
 use holdfast_api::{Code, Live, Problem, routes as at};
 use std::sync::Arc;

@@ -1,6 +1,9 @@
 //! Hashes of requests: two requests with the same intent have the same hash, whatever their spaces and order of keys.
 
-use crate::{extract::{self, RawRequest}, response::Result};
+use crate::{
+    extract::{self, RawRequest},
+    response::Result,
+};
 use axum::extract::Query;
 use holdfast_api::ValueWriteQuery;
 use holdfast_types::ValueKind;

@@ -4,7 +4,7 @@
 //! about one copy of the request, and another copy may have run or may be queued. So a problem reports *not executed* only
 //! if the log has no verdict, cannot have forgotten one, and no other copy is in flight here.
 
-use crate::{caller::Caller, state::Http, request_visibility::is_visible, response::PendingProblem};
+use crate::{caller::Caller, request_visibility::is_visible, response::PendingProblem, state::Http};
 use holdfast_api::{Code, Outcome, Problem};
 use holdfast_domain::{State, Verdict, state::Decided};
 use holdfast_types::RequestId;

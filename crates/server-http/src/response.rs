@@ -1,9 +1,13 @@
 //! Responses: JSON with the event that it reflects, or a problem.
 
-use axum::{body::Body, http::{HeaderValue, StatusCode, header, HeaderName}, response::{IntoResponse, Response}};
+use axum::{
+    body::Body,
+    http::{HeaderName, HeaderValue, StatusCode, header},
+    response::{IntoResponse, Response},
+};
 use holdfast_api::{Code, Problem, routes};
-use holdfast_server_storage::images::StoreError;
 use holdfast_domain::images::PUSH_GRACE;
+use holdfast_server_storage::images::StoreError;
 use holdfast_types::{EventId, NamespacePath};
 use serde::Serialize;
 
@@ -119,7 +123,9 @@ impl<T: Serialize> IntoResponse for Versioned<T> {
 fn json_response(event: EventId, tag: Option<EventId>, body: serde_json::Result<Vec<u8>>) -> Response {
     let mut response = match body {
         Ok(body) => Response::new(Body::from(body)),
-        Err(error) => return refused(Code::Internal, format!("JSON encoding failed: {error}")).into_response(),
+        Err(error) => {
+            return refused(Code::Internal, format!("JSON encoding failed: {error}")).into_response();
+        }
     };
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));

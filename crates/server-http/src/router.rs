@@ -3,10 +3,20 @@
 //! The API has over two hundred operations, so whatever is generic over a handler is compiled that often. Each handler
 //! is therefore boxed at once as a [`Handler`], and the routes and layers are compiled for that one type.
 
-use crate::{state::Http, layers};
-use axum::{Router, extract::{Request, State}, http::Method, middleware, response::Response, routing::on};
+use crate::{layers, state::Http};
+use axum::{
+    Router,
+    extract::{Request, State},
+    http::Method,
+    middleware,
+    response::Response,
+    routing::on,
+};
 use futures_util::future::BoxFuture;
-use holdfast_api::{operation::{Declared, Operation}, routes};
+use holdfast_api::{
+    operation::{Declared, Operation},
+    routes,
+};
 use std::sync::Arc;
 
 type Answer = dyn Fn(Request, Http) -> BoxFuture<'static, Response> + Send + Sync;
@@ -20,7 +30,8 @@ pub struct Handler {
 
 impl Handler {
     pub fn new<H: axum::handler::Handler<T, Http>, T: 'static>(operation: &Declared, handler: H) -> Self {
-        let answer: Arc<Answer> = Arc::new(move |request, http| Box::pin(handler.clone().call(request, http)));
+        let answer: Arc<Answer> =
+            Arc::new(move |request, http| Box::pin(handler.clone().call(request, http)));
         Self { method: operation.method, path: operation.path, answer }
     }
 }

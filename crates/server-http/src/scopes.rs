@@ -3,8 +3,15 @@
 //! `answers_stay_in_scope`: the authorization layer checks each request against the scope that its operation declares ([`Caller::must_call`]). Only
 //! handlers of operations with [`Reach::Filtered`] check further, with [`Caller::reaches`].
 
-use crate::{response::{ApiError, Result, missing, refused}, caller::{Caller, Principal}, permissions::{self, Permission, PermissionRoles as _}};
-use holdfast_api::{Code, operation::{Declared, Reach}};
+use crate::{
+    caller::{Caller, Principal},
+    permissions::{self, Permission, PermissionRoles as _},
+    response::{ApiError, Result, missing, refused},
+};
+use holdfast_api::{
+    Code,
+    operation::{Declared, Reach},
+};
 use holdfast_domain::{Actor, Role, State};
 use holdfast_types::{EventId, Name, RoleScope};
 use std::str::FromStr;

@@ -4,16 +4,36 @@
 //! On shutdown streams, long polls and logs end at once (see [`Stopping`]), and other requests have
 //! [`limits::SERVER_DRAIN`] to finish.
 
+use crate::{
+    listener::{Accepted, Listener},
+    response::{self, ApiError},
+    write_timeout::WriteTimeout,
+};
+use axum::{
+    Router,
+    extract::FromRequestParts,
+    http::{Extensions, HeaderValue, header, request::Parts},
+    response::Response,
+};
 use futures_util::future::BoxFuture;
-use axum::{http::{Extensions, HeaderValue, header, request::Parts}, Router, extract::FromRequestParts, response::Response};
-use std::{net::{IpAddr, Ipv4Addr}, io, sync::Arc, time::Duration};
-use crate::{response::{self, ApiError}, listener::{Accepted, Listener}, write_timeout::WriteTimeout};
-use holdfast_server_cluster::peer::ApiCertificates;
 use holdfast_api::{Code, Problem};
+use holdfast_server_cluster::peer::ApiCertificates;
 use holdfast_types::{DurationMs, limits, proxy_header};
 use hyper::server::conn::http1;
-use hyper_util::{rt::{TokioIo, TokioTimer}, service::TowerToHyperService};
-use tokio::{io::{AsyncRead, AsyncReadExt as _, AsyncWrite}, net::{TcpListener, TcpStream}};
+use hyper_util::{
+    rt::{TokioIo, TokioTimer},
+    service::TowerToHyperService,
+};
+use std::{
+    io,
+    net::{IpAddr, Ipv4Addr},
+    sync::Arc,
+    time::Duration,
+};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite},
+    net::{TcpListener, TcpStream},
+};
 use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tower::ServiceExt;
@@ -83,49 +103,49 @@ pub fn serve_with(
     router: Router,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, ()> {
-Box::pin(async move {
-    let slots = holdfast_rt::ConnectionPool::new("API connections", connection_limit());
-    let connections = TaskTracker::new();
-    let cut = CancellationToken::new();
-    loop {
-        slots.let_evicted_close().await;
-        let stream = tokio::select! {
-            accepted = listener.accept() => accepted,
-            () = shutdown.cancelled() => break,
-        };
-        match stream {
-            Ok(stream) => {
-                let Some(from) = stream.address() else { continue };
-                let Some(permit) = slots.admit(from.into(), None, || true) else { continue };
-                let transport = transport.clone();
-                let router = router.clone();
-                let cut = cut.clone();
-                let stopping = Stopping(shutdown.clone());
-                let usage = Arc::clone(permit.usage());
-                let connection = Connection { transport, router, stopping, usage };
-                drop(connections.spawn(async move {
-                    tokio::select! {
-                        _ = cut.run_until_cancelled_owned(connection.serve(stream)) => {}
-                        () = permit.evicted() => {}
-                    }
-                }));
-            }
-            Err(error) => {
-                tracing::warn!(%error,"a connection could not be accepted");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+    Box::pin(async move {
+        let slots = holdfast_rt::ConnectionPool::new("API connections", connection_limit());
+        let connections = TaskTracker::new();
+        let cut = CancellationToken::new();
+        loop {
+            slots.let_evicted_close().await;
+            let stream = tokio::select! {
+                accepted = listener.accept() => accepted,
+                () = shutdown.cancelled() => break,
+            };
+            match stream {
+                Ok(stream) => {
+                    let Some(from) = stream.address() else { continue };
+                    let Some(permit) = slots.admit(from.into(), None, || true) else { continue };
+                    let transport = transport.clone();
+                    let router = router.clone();
+                    let cut = cut.clone();
+                    let stopping = Stopping(shutdown.clone());
+                    let usage = Arc::clone(permit.usage());
+                    let connection = Connection { transport, router, stopping, usage };
+                    drop(connections.spawn(async move {
+                        tokio::select! {
+                            _ = cut.run_until_cancelled_owned(connection.serve(stream)) => {}
+                            () = permit.evicted() => {}
+                        }
+                    }));
+                }
+                Err(error) => {
+                    tracing::warn!(%error,"a connection could not be accepted");
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                }
             }
         }
-    }
-    drop(listener);
-    connections.close();
-    let drained = tokio::time::timeout(limits::SERVER_DRAIN.into(), connections.wait()).await;
-    if drained.is_err() {
-        tracing::warn!("closing connections still open after {}", limits::SERVER_DRAIN);
-    }
-    // No connection may outlive the server, since the next server needs its log.
-    cut.cancel();
-    connections.wait().await;
-})
+        drop(listener);
+        connections.close();
+        let drained = tokio::time::timeout(limits::SERVER_DRAIN.into(), connections.wait()).await;
+        if drained.is_err() {
+            tracing::warn!("closing connections still open after {}", limits::SERVER_DRAIN);
+        }
+        // No connection may outlive the server, since the next server needs its log.
+        cut.cancel();
+        connections.wait().await;
+    })
 }
 
 /// The most connections, so that the log can always open its next file.

@@ -1,8 +1,11 @@
 //! Turns for reads that take long. A user or an org waits for its own share, so others wait behind only a few of its reads.
 
-use crate::{caller::Caller, response::{Result, refused}};
-use holdfast_domain::State;
+use crate::{
+    caller::Caller,
+    response::{Result, refused},
+};
 use holdfast_api::Code;
+use holdfast_domain::State;
 use holdfast_rt::{Permit, SharedPool};
 use std::time::Duration;
 

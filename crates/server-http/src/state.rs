@@ -1,19 +1,36 @@
 //! The settings of a router, and the state that all its handlers share.
 
-
-use crate::{sessions::{Authenticator, oidc::Providers, providers}, streams::{self, NODE_STREAMS, STREAMS}, inflight_requests, confirmation, status_cache, slow_read_limit, image_resolver::{self, Images, ResolvedImages}, response::{Result, refused}, log_relay::LogRelay, metrics::HttpMetrics, rate_limit, node_shares};
-use holdfast_server_services::{acme::Acme, change_feed::ChangeFeed, webhooks::{self, Webhooks}};
-use holdfast_server_storage::{audit::{Audit, Mirrors}, graphs::Graphs, images::{PushedImages, Store}};
-use holdfast_server_cluster::{Cluster, log_sizes::LogSizes, announcement_limit};
-use holdfast_server_core::Core;
+use crate::{
+    confirmation,
+    image_resolver::{self, Images, ResolvedImages},
+    inflight_requests,
+    log_relay::LogRelay,
+    metrics::HttpMetrics,
+    node_shares, rate_limit,
+    response::{Result, refused},
+    sessions::{Authenticator, oidc::Providers, providers},
+    slow_read_limit, status_cache,
+    streams::{self, NODE_STREAMS, STREAMS},
+};
 use axum::Router;
 use holdfast_api::{ActivityRow, Fingerprint};
 use holdfast_domain::{Actor, Subject};
 use holdfast_egress::Policy;
 use holdfast_oci::Registries;
+use holdfast_server_cluster::{Cluster, announcement_limit, log_sizes::LogSizes};
+use holdfast_server_core::Core;
+use holdfast_server_services::{
+    acme::Acme,
+    change_feed::ChangeFeed,
+    webhooks::{self, Webhooks},
+};
+use holdfast_server_storage::{
+    audit::{Audit, Mirrors},
+    graphs::Graphs,
+    images::{PushedImages, Store},
+};
 use holdfast_types::EventId;
 use std::{collections::BTreeMap, sync::Arc};
-
 
 /// The sustained request rate of one token or user, per second. Nodes have their own.
 const REQUESTS_PER_SECOND: u32 = 1_000;
@@ -158,7 +175,6 @@ impl ApiState {
     }
 }
 
-
 /// Creates the state that all handlers share.
 pub fn shared(core: Core, options: Options) -> Http {
     let providers = options.providers.as_ref().map(|settings| Providers::new(settings, &options.egress));
@@ -172,19 +188,17 @@ pub fn shared(core: Core, options: Options) -> Http {
         core,
         pin: options.pin,
         ranges: options.ranges,
-        pushed_images: options
-            .image_store
-            .map(|store| match &options.cluster { Some(cluster) => cluster.pushed_images(store), None => PushedImages { store, cluster: None } }),
+        pushed_images: options.image_store.map(|store| match &options.cluster {
+            Some(cluster) => cluster.pushed_images(store),
+            None => PushedImages { store, cluster: None },
+        }),
         graphs: options.graphs,
         cluster: options.cluster,
         images: options.images.unwrap_or_else(|| image_resolver::from_registries(options.registries.clone())),
         registries: options.registries,
         resolved_images: ResolvedImages::default(),
         log_relay: LogRelay::default(),
-        rate_limiter: rate_limit::RateLimiter::new(
-            options.requests_per_second,
-            options.requests_burst,
-        ),
+        rate_limiter: rate_limit::RateLimiter::new(options.requests_per_second, options.requests_burst),
         metrics: HttpMetrics::default(),
         log_sizes: LogSizes::default(),
         in_flight: inflight_requests::InFlightRequests::default(),

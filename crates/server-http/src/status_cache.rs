@@ -2,10 +2,10 @@
 //!
 //! It has all environments of an org: a handler must filter them for its caller.
 
-use holdfast_server_core::Core;
 use crate::{caller::Caller, response::Result, slow_read_limit::Turns};
-use holdfast_domain::State;
 use holdfast_api::EnvSummary;
+use holdfast_domain::State;
+use holdfast_server_core::Core;
 use holdfast_types::{DurationMs, EnvId, EventId, OrgId, Timestamp, limits};
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -67,7 +67,8 @@ impl StatusCache {
         // A view knows who deployed. If it is stuck, the rest is shown all the same.
         let _late = core.wait_for(head).await;
         // While a tenant writes, each of its reads can need a new status.
-        let _turn = if freshness == Freshness::Current { Some(self.turns.take(caller, state).await?) } else { None };
+        let _turn =
+            if freshness == Freshness::Current { Some(self.turns.take(caller, state).await?) } else { None };
         let mut all = self.orgs.lock().await;
         let now = core.steady();
         let leads = core.leads();

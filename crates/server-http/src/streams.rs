@@ -1,7 +1,14 @@
 //! What all streams share: a limit of their number, server-sent events, and their headers.
 
-use crate::{caller::Caller, response::{Result, refused}};
-use axum::{body::Body, http::{HeaderMap, HeaderName, header}, response::{IntoResponse, Response}};
+use crate::{
+    caller::Caller,
+    response::{Result, refused},
+};
+use axum::{
+    body::Body,
+    http::{HeaderMap, HeaderName, header},
+    response::{IntoResponse, Response},
+};
 use bytes::Bytes;
 use futures_util::Stream;
 use holdfast_api::Code;

@@ -4,14 +4,24 @@
 //! repeated gets it even if what it needed then, such as a registry, is gone now. The sequencer checks again,
 //! including requests in flight.
 
-use futures_util::future::BoxFuture;
-use crate::{receipt::{self, Executed}, response::{ApiError, Result, Versioned, refused}, caller::Caller, layers::forwarding, state::Http, extract::RawRequest, inflight_requests::InFlight, request_fingerprint::fingerprint, bearer_tokens::NEW_TOKEN};
-use holdfast_server_cluster::clock_warnings;
-use holdfast_server_core::{Answer, Proposal};
+use crate::{
+    bearer_tokens::NEW_TOKEN,
+    caller::Caller,
+    extract::RawRequest,
+    inflight_requests::InFlight,
+    layers::forwarding,
+    receipt::{self, Executed},
+    request_fingerprint::fingerprint,
+    response::{ApiError, Result, Versioned, refused},
+    state::Http,
+};
 use axum::http::{HeaderMap, header};
+use futures_util::future::BoxFuture;
 use holdfast_api::{Code, Outcome, Problem, Receipt, routes};
 use holdfast_domain::{Actor, Command, Context, Event, Rejection, State, Verdict, config::Expect};
 use holdfast_rt::Failpoint;
+use holdfast_server_cluster::clock_warnings;
+use holdfast_server_core::{Answer, Proposal};
 use holdfast_types::{DurationMs, EventId, RequestId, Timestamp, limits};
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
@@ -41,7 +51,6 @@ pub enum Precondition {
     OneOf(Vec<String>),
 }
 
-
 impl Submission {
     /// Reads the headers of a write. The request is in flight from here until the log has answered or the handler has
     /// ended.
@@ -50,12 +59,7 @@ impl Submission {
     }
 
     /// Reads the submission of a client without a credential, which is checked where the command is decided.
-    pub fn of(
-        http: &Http,
-        request: &RawRequest,
-        actor: Actor,
-        judged: Option<EventId>,
-    ) -> Result<Self> {
+    pub fn of(http: &Http, request: &RawRequest, actor: Actor, judged: Option<EventId>) -> Result<Self> {
         let headers = &request.parts.headers;
         let Some(value) = headers.get(routes::IDEMPOTENCY_KEY) else {
             let detail = "a write must have a request id in the Idempotency-Key header";
@@ -98,36 +102,36 @@ impl Submission {
 
     /// Has a command decided under this request, within [`VERDICT_WAIT`].
     pub fn submit<'a>(&'a self, http: &'a Http, command: Command) -> BoxFuture<'a, Result<Executed>> {
-Box::pin(async move {
-        Failpoint::WriteReceived.reached();
-        let command = http.core.encrypt_values(command).await.map_err(Problem::from)?;
-        let actor = self.actor;
-        let judged = self.judged;
-        let request = Some((self.id, self.hash));
-        let decided = self.decide(http, Proposal { command, actor, judged, request, cause: None });
-        let Ok(answer) = tokio::time::timeout(VERDICT_WAIT.into(), decided).await else {
-            return Err(self.unknown(no_answer()));
-        };
-        Failpoint::WriteAnswered.reached();
-        match answer {
-            Answer::Executed { done, event, replayed, caused } => {
-                Ok(Executed { done, event, replayed, caused })
-            }
-            Answer::Refused { code, text, path, event, .. } => {
-                let mut refused = refusal(known(&code), text, path, event);
-                add_clock_hint(http, &mut refused.problem);
-                // This copy did not run, but an earlier one may have.
-                if refused.problem.code == Code::RequestExpired
-                    && http.core.state().requests.may_have_forgotten(self.id)
-                {
-                    refused.problem.outcome = Outcome::Unknown;
+        Box::pin(async move {
+            Failpoint::WriteReceived.reached();
+            let command = http.core.encrypt_values(command).await.map_err(Problem::from)?;
+            let actor = self.actor;
+            let judged = self.judged;
+            let request = Some((self.id, self.hash));
+            let decided = self.decide(http, Proposal { command, actor, judged, request, cause: None });
+            let Ok(answer) = tokio::time::timeout(VERDICT_WAIT.into(), decided).await else {
+                return Err(self.unknown(no_answer()));
+            };
+            Failpoint::WriteAnswered.reached();
+            match answer {
+                Answer::Executed { done, event, replayed, caused } => {
+                    Ok(Executed { done, event, replayed, caused })
                 }
-                Err(refused)
+                Answer::Refused { code, text, path, event, .. } => {
+                    let mut refused = refusal(known(&code), text, path, event);
+                    add_clock_hint(http, &mut refused.problem);
+                    // This copy did not run, but an earlier one may have.
+                    if refused.problem.code == Code::RequestExpired
+                        && http.core.state().requests.may_have_forgotten(self.id)
+                    {
+                        refused.problem.outcome = Outcome::Unknown;
+                    }
+                    Err(refused)
+                }
+                Answer::Unavailable { storage_full, why } => Err(unavailable(storage_full, why).into()),
+                Answer::Unknown { why } => Err(self.unknown(why)),
             }
-            Answer::Unavailable { storage_full, why } => Err(unavailable(storage_full, why).into()),
-            Answer::Unknown { why } => Err(self.unknown(why)),
-        }
-    })
+        })
     }
 
     /// Proposes a command. If schemas must be parsed before it can be decided, they are parsed here, for up to
@@ -167,14 +171,14 @@ Box::pin(async move {
         executed: Executed,
         secret: Option<String>,
     ) -> BoxFuture<'a, Versioned<Receipt>> {
-Box::pin(async move {
-        // Reads of configuration wait for their view themselves.
-        if !executed.caused.iter().any(|envelope| matches!(envelope.event, Event::Config(_))) {
-            // A late view does not change the receipt. A read that needs the event waits again.
-            let _late = http.core.wait_for(executed.event).await;
-        }
-        receipt::receipt(http, self.id, executed, secret).await
-    })
+        Box::pin(async move {
+            // Reads of configuration wait for their view themselves.
+            if !executed.caused.iter().any(|envelope| matches!(envelope.event, Event::Config(_))) {
+                // A late view does not change the receipt. A read that needs the event waits again.
+                let _late = http.core.wait_for(executed.event).await;
+            }
+            receipt::receipt(http, self.id, executed, secret).await
+        })
     }
 }
 
@@ -233,20 +237,20 @@ pub fn decide(
     judged: Option<EventId>,
     command: Command,
 ) -> BoxFuture<'_, Result<EventId>> {
-Box::pin(async move {
-    let _permit = match actor {
-        Actor::Node(node) => Some(http.node_shares.take_command(&http.core, node, &command)?),
-        Actor::System | Actor::Token(_) | Actor::Person(_) => None,
-    };
-    let proposal = Proposal { command, actor, judged, request: None, cause: None };
-    match tokio::time::timeout(VERDICT_WAIT.into(), http.core.propose(proposal)).await {
-        Ok(Answer::Executed { event, .. }) => Ok(event),
-        Ok(Answer::Refused { code, text, .. }) => Err(refused(known(&code), text)),
-        Ok(Answer::Unavailable { storage_full, why }) => Err(unavailable(storage_full, why).into()),
-        Ok(Answer::Unknown { why }) => Err(refused(Code::UnknownOutcome, why)),
-        Err(_) => Err(refused(Code::UnknownOutcome, no_answer())),
-    }
-})
+    Box::pin(async move {
+        let _permit = match actor {
+            Actor::Node(node) => Some(http.node_shares.take_command(&http.core, node, &command)?),
+            Actor::System | Actor::Token(_) | Actor::Person(_) => None,
+        };
+        let proposal = Proposal { command, actor, judged, request: None, cause: None };
+        match tokio::time::timeout(VERDICT_WAIT.into(), http.core.propose(proposal)).await {
+            Ok(Answer::Executed { event, .. }) => Ok(event),
+            Ok(Answer::Refused { code, text, .. }) => Err(refused(known(&code), text)),
+            Ok(Answer::Unavailable { storage_full, why }) => Err(unavailable(storage_full, why).into()),
+            Ok(Answer::Unknown { why }) => Err(refused(Code::UnknownOutcome, why)),
+            Err(_) => Err(refused(Code::UnknownOutcome, no_answer())),
+        }
+    })
 }
 
 fn no_answer() -> String {

@@ -1,7 +1,11 @@
 //! Switches a connection to WebSocket (RFC 6455).
 
 use crate::response::{ApiError, Result, refused};
-use axum::{extract::FromRequestParts, http::{StatusCode, header, request::Parts}, response::{IntoResponse, Response}};
+use axum::{
+    extract::FromRequestParts,
+    http::{StatusCode, header, request::Parts},
+    response::{IntoResponse, Response},
+};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use holdfast_api::Code;
 use hyper::upgrade::{OnUpgrade, Upgraded};

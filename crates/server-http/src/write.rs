@@ -3,10 +3,22 @@
 //! Everything else is the same for each of them and happens here: the request id, the verdict that the request got
 //! before, `If-Match`, the decision of the log, and the receipt.
 
-use crate::{caller::Caller, receipt::Executed, submission::{Submission, Precondition}, lookup::FromPath, state::Http, extract::{PathParams, RawRequest}, response::{Result, Versioned}, router::Handler};
+use crate::{
+    caller::Caller,
+    extract::{PathParams, RawRequest},
+    lookup::FromPath,
+    receipt::Executed,
+    response::{Result, Versioned},
+    router::Handler,
+    state::Http,
+    submission::{Precondition, Submission},
+};
 use axum::extract::State;
 use futures_util::future::BoxFuture;
-use holdfast_api::{operation::{Declared, Operation}, Receipt};
+use holdfast_api::{
+    Receipt,
+    operation::{Declared, Operation},
+};
 use holdfast_domain::{Command, State as Decided, config::ConfigCommand};
 use holdfast_types::NamespacePath;
 use serde::de::DeserializeOwned;
@@ -108,10 +120,7 @@ impl From<(Command, Option<String>, OwnedMutexGuard<()>)> for Prepared {
 }
 
 /// Mounts a handler of an operation that writes.
-pub fn write<I, R, C, F>(
-    operation: Operation<I, Receipt>,
-    handler: fn(Write<I>, R) -> F,
-) -> Handler
+pub fn write<I, R, C, F>(operation: Operation<I, Receipt>, handler: fn(Write<I>, R) -> F) -> Handler
 where
     I: DeserializeOwned + Send + 'static,
     R: FromPath + Send + 'static,
@@ -128,7 +137,9 @@ where
 }
 
 /// The part of a write or a guarded action that depends on the types of its handler.
-pub(crate) type StartWrite<T> = dyn Fn(&Http, &Caller, PathParams, &Submission, &RawRequest) -> Result<BoxFuture<'static, Result<T>>> + Send + Sync;
+pub(crate) type StartWrite<T> = dyn Fn(&Http, &Caller, PathParams, &Submission, &RawRequest) -> Result<BoxFuture<'static, Result<T>>>
+    + Send
+    + Sync;
 
 /// The part that all writes share, which is compiled once.
 fn mount(operation: &Declared, start: Arc<StartWrite<Prepared>>) -> Handler {
@@ -144,31 +155,31 @@ fn mount(operation: &Declared, start: Arc<StartWrite<Prepared>>) -> Handler {
 }
 
 /// Reads the headers of a write, and the verdict that it got before.
-pub fn open(
-    http: &Http,
-    caller: &Caller,
-    request: &RawRequest,
-) -> Result<(Submission, Option<Executed>)> {
+pub fn open(http: &Http, caller: &Caller, request: &RawRequest) -> Result<(Submission, Option<Executed>)> {
     let submission = Submission::read(http, request, caller)?;
     let before = submission.before(&http.core.state())?;
     Ok((submission, before))
 }
 
-fn execute<'a>(http: &'a Http, submission: &'a Submission, prepared: Prepared) -> BoxFuture<'a, Result<Versioned<Receipt>>> {
-Box::pin(async move {
-    let Prepared { command, secret, lock, namespace, warnings } = prepared;
-    let executed = submission.submit(http, command).await;
-    let executed = executed.map_err(|refused| match &namespace {
-        Some(path) => refused.about(path),
-        None => refused,
-    })?;
-    drop(lock);
-    // If another copy of the request was executed first, this secret is not the valid one.
-    let secret = secret.filter(|_| !executed.replayed);
-    let mut receipt = submission.receipt(http, executed, secret).await;
-    receipt.body.result.warnings.extend(warnings);
-    Ok(receipt)
-})
+fn execute<'a>(
+    http: &'a Http,
+    submission: &'a Submission,
+    prepared: Prepared,
+) -> BoxFuture<'a, Result<Versioned<Receipt>>> {
+    Box::pin(async move {
+        let Prepared { command, secret, lock, namespace, warnings } = prepared;
+        let executed = submission.submit(http, command).await;
+        let executed = executed.map_err(|refused| match &namespace {
+            Some(path) => refused.about(path),
+            None => refused,
+        })?;
+        drop(lock);
+        // If another copy of the request was executed first, this secret is not the valid one.
+        let secret = secret.filter(|_| !executed.replayed);
+        let mut receipt = submission.receipt(http, executed, secret).await;
+        receipt.body.result.warnings.extend(warnings);
+        Ok(receipt)
+    })
 }
 
 /// Does what [`write()`] does, for a handler that extracts its parameters itself.

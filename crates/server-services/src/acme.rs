@@ -4,13 +4,29 @@
 
 pub use holdfast_acme::{Config, ConfigError, ExternalAccount, LETS_ENCRYPT};
 
-use holdfast_server_core::{Core, encryption::KeyError};
 use holdfast_acme::{Edges, HostError, Issuer, Secret, Wanted};
-use holdfast_domain::{Actor, Command, State, certificates::{Certificate, CertificateCommand, CertificateEvent, NO_ORG}, plan::{self, Observed, RoleStatus}, state::NodeState};
+use holdfast_domain::{
+    Actor, Command, State,
+    certificates::{Certificate, CertificateCommand, CertificateEvent, NO_ORG},
+    plan::{self, Observed, RoleStatus},
+    state::NodeState,
+};
 use holdfast_rt::Failpoint;
-use holdfast_types::{Digest, DurationMs, HostName, HostPattern, OrgId, Timestamp, certificate::{Cause, Ledger, Renewal}, limits, plan::Challenge};
+use holdfast_server_core::{Core, encryption::KeyError};
+use holdfast_types::{
+    Digest, DurationMs, HostName, HostPattern, OrgId, Timestamp,
+    certificate::{Cause, Ledger, Renewal},
+    limits,
+    plan::Challenge,
+};
 use parking_lot::Mutex;
-use std::{collections::BTreeMap, fmt, net::{IpAddr, SocketAddr}, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
 use tokio_util::sync::CancellationToken;
 
 /// How long an order waits until all edges have its challenge. After that one edge is enough.

@@ -2,8 +2,16 @@
 
 use crate::roles_to_api;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use holdfast_api::{ByWhom, NamespaceRow, NamespaceSettings, PublicationRow, PutBody, ReviewersBody, ValueBody, ValueRow, VersionKind, VersionRow};
-use holdfast_domain::{State, config::{Put, Reviewers, Value, Who}, state::{Entry, Namespace, Policy}, view::{self, Became}};
+use holdfast_api::{
+    ByWhom, NamespaceRow, NamespaceSettings, PublicationRow, PutBody, ReviewersBody, ValueBody, ValueRow,
+    VersionKind, VersionRow,
+};
+use holdfast_domain::{
+    State,
+    config::{Put, Reviewers, Value, Who},
+    state::{Entry, Namespace, Policy},
+    view::{self, Became},
+};
 use holdfast_types::{ByteSize, ConfigKey, NamespaceId, NamespacePath, ValueKind, hex};
 use serde_json::Value as Json;
 

@@ -8,4 +8,3 @@ pub mod config_history;
 pub mod config_to_api;
 pub mod roles_to_api;
 pub mod webhooks;
-

@@ -7,4 +7,3 @@ pub mod audit;
 pub mod backups;
 pub mod graphs;
 pub mod images;
-

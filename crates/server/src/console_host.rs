@@ -3,10 +3,13 @@
 //! The leader writes its setting to the log, and orders the certificate like that of a route. Every server serves what
 //! the log has. Edges only pass connections through, and never get the key.
 
-use holdfast_server_services::acme::certificate_context;
-use holdfast_server_core::Core;
+use holdfast_domain::{
+    Actor, Command,
+    certificates::{Certificate, CertificateCommand, CertificateEvent, NO_ORG},
+};
 use holdfast_server_cluster::peer::ApiCertificates;
-use holdfast_domain::{Actor, Command, certificates::{Certificate, CertificateCommand, CertificateEvent, NO_ORG}};
+use holdfast_server_core::Core;
+use holdfast_server_services::acme::certificate_context;
 use holdfast_types::{HostName, HostPattern};
 use rustls::ServerConfig;
 use std::{sync::Arc, time::Duration};
@@ -74,5 +77,6 @@ async fn open(core: &Core, certificate: &Certificate) -> Result<ServerConfig, St
     let context = certificate_context(&certificate.facts.fingerprint);
     let key = core.decrypt_password(NO_ORG, &context, &certificate.sealed).await;
     let key = key.map_err(|error| error.to_string())?;
-    holdfast_server_cluster::peer::ca::config_of_chain(&certificate.chain, &key).map_err(|error| error.to_string())
+    holdfast_server_cluster::peer::ca::config_of_chain(&certificate.chain, &key)
+        .map_err(|error| error.to_string())
 }

@@ -16,15 +16,38 @@ mod router;
 mod server;
 
 pub use holdfast_server_cluster::{self as cluster, peer};
+pub use holdfast_server_cluster::{
+    announcement_limit::{OVERLAY_ANNOUNCE_BURST, OVERLAY_ANNOUNCE_INTERVAL},
+    peer::{API_CERTIFICATE_TTL, PEER_CHUNK_BYTES, PEER_HELLO_BYTES, PEER_MESSAGE, PEER_REQUESTS},
+};
 pub use holdfast_server_core::encryption;
+pub use holdfast_server_core::{
+    Answer, CLOCK_STABLE_PERIOD, COMMAND_QUEUE, Clocks, Core, Decided, Driver, NotVisible, Proposal,
+    RebuildResult, STALE_AFTER, Secret, Sequencer, StartError, heartbeats::Heartbeats, truncated,
+};
 pub use holdfast_server_http::browser;
+pub use holdfast_server_http::{
+    Http, Listener, NODE_STREAMS, Options, Pages, STREAMS,
+    image_resolver::{ImageQuery, Images, Resolving},
+    openapi::openapi,
+    permissions::access,
+    rate_limit::{LOGIN_FAILURES, LOGIN_FAILURES_PER_NAME, LOGIN_WINDOW},
+    serve::{SERVER_CONNECTIONS, SERVER_RESERVED_FDS, Transport, serve, serve_with},
+    sessions::{
+        REAUTHENTICATION_TTL, SESSION_IDLE, SESSION_TTL, SESSIONS_PER_PRINCIPAL_MAX,
+        oidc::{OIDC_LOGIN_TIMEOUT, PROVIDER_CACHE_TTL, PROVIDER_PENDING_LOGINS_MAX, PROVIDER_WAIT},
+        providers,
+    },
+};
+pub use holdfast_server_services::webhooks::WEBHOOK_ATTEMPTS_MAX;
 pub use holdfast_server_services::{acme, webhooks};
+pub use holdfast_server_storage::{
+    audit::{
+        Audit, Ended, Entry, FLOOD_LINES, FLOOD_WINDOW, Journal, JournalError, LogPosition, Note, Recorder,
+        Verified,
+    },
+    images::Store as ImageStore,
+};
 pub use holdfast_server_storage::{backups, graphs};
-pub use holdfast_server_core::{Answer, Clocks, Core, Driver, NotVisible, RebuildResult, StartError, Decided, Proposal, Sequencer, Secret, heartbeats::Heartbeats, truncated, CLOCK_STABLE_PERIOD, COMMAND_QUEUE, STALE_AFTER};
-pub use holdfast_server_storage::{audit::{Audit, Ended, Entry, Journal, JournalError, LogPosition, Note, Recorder, Verified, FLOOD_LINES, FLOOD_WINDOW}, images::Store as ImageStore};
-pub use holdfast_server_http::{Http, Listener, Options, Pages, image_resolver::{ImageQuery, Images, Resolving}, openapi::openapi, permissions::access, serve::{Transport, serve, serve_with, SERVER_CONNECTIONS, SERVER_RESERVED_FDS}, sessions::{REAUTHENTICATION_TTL, SESSION_IDLE, SESSION_TTL, providers, SESSIONS_PER_PRINCIPAL_MAX, oidc::{OIDC_LOGIN_TIMEOUT, PROVIDER_CACHE_TTL, PROVIDER_PENDING_LOGINS_MAX, PROVIDER_WAIT}}, NODE_STREAMS, STREAMS, rate_limit::{LOGIN_FAILURES, LOGIN_FAILURES_PER_NAME, LOGIN_WINDOW}};
 pub use router::router;
 pub use server::{Config, Initialised, Server, ServerError, address_of, init};
-pub use holdfast_server_cluster::{peer::{PEER_MESSAGE, API_CERTIFICATE_TTL, PEER_CHUNK_BYTES, PEER_HELLO_BYTES, PEER_REQUESTS}, announcement_limit::{OVERLAY_ANNOUNCE_BURST, OVERLAY_ANNOUNCE_INTERVAL}};
-pub use holdfast_server_services::webhooks::WEBHOOK_ATTEMPTS_MAX;
-

@@ -6,20 +6,38 @@
 //! All is decided before the server first runs, so no planner sees a name without its volume. The agent fills the volumes
 //! when it starts. A recovery only reads the store.
 
-use holdfast_server_storage::{backups::{catalog, images, store_setting::{self, Store}}, images::{PushedImages, Store as ImageStore}};
-use holdfast_server_core::{Secret, Answer, Core};
-use holdfast_server_cluster::Settings;
-use holdfast_server_http::{ApiError, Result, refused};
-use holdfast_resources_apps::volumes::{backup_store, store_check::restore_command};
 use crate::server::{OWNER_FILE, with_core};
 use holdfast_api::{Code, Enrolled, Problem, StoredVolume};
 use holdfast_backup::{Files, Key, NewIdentity, To};
-use holdfast_domain::{Actor, Addressing, Command, Confirmation, Confirmed, Done, NewToken, NodeCommand, Role, TokenCommand, volumes::{Volume, VolumeCommand}};
+use holdfast_domain::{
+    Actor, Addressing, Command, Confirmation, Confirmed, Done, NewToken, NodeCommand, Role, TokenCommand,
+    volumes::{Volume, VolumeCommand},
+};
+use holdfast_resources_apps::volumes::{backup_store, store_check::restore_command};
 use holdfast_restic::Contents;
 use holdfast_rt::{Clock as _, OsRandom, Random as _, RealDisk, SystemClock};
-use holdfast_types::{EventId, Name, NodeId, Timestamp, VolumeId, network::{IpPrefix, Ranges}, plan::{Capacity, NodeRole}, volume::{Backup, Origin, RepositoryName}};
+use holdfast_server_cluster::Settings;
+use holdfast_server_core::{Answer, Core, Secret};
+use holdfast_server_http::{ApiError, Result, refused};
+use holdfast_server_storage::{
+    backups::{
+        catalog, images,
+        store_setting::{self, Store},
+    },
+    images::{PushedImages, Store as ImageStore},
+};
+use holdfast_types::{
+    EventId, Name, NodeId, Timestamp, VolumeId,
+    network::{IpPrefix, Ranges},
+    plan::{Capacity, NodeRole},
+    volume::{Backup, Origin, RepositoryName},
+};
 use serde::Serialize;
-use std::{collections::{BTreeMap, BTreeSet}, path::Path, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    sync::Arc,
+};
 
 /// Master keys that are written to the key file, whose size is limited.
 const MASTER_KEYS: usize = 64;

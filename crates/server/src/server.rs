@@ -1,20 +1,43 @@
 //! Starts and stops a server: the cluster member with its log, the core, the reconcilers and HTTP.
 
-use futures_util::future::BoxFuture;
-use holdfast_server_http::{Pages, Options, Listener, serve::{self, Transport}, sessions::providers, can_have_socket, repair_mode};
-use holdfast_server_cluster::{ServeApi, Cluster, OpenError, RepairProgress, Services, Settings, peer::{ApiCertificates, CaError, Identity, host_of}};
-use holdfast_server_services::{acme::Acme, webhooks::{self, Webhooks}};
-use holdfast_server_storage::{audit::Audit, backups::{self, Backups}, graphs::Graphs, images::Store};
-use holdfast_server_core::{Secret, Answer, Core, StartError, reconciler, encryption::{Keyring, Source}};
 use crate::console_host;
+use futures_util::future::BoxFuture;
 use holdfast_api::{Fingerprint, ServerAddress};
 use holdfast_domain::{Actor, ClusterCommand, Command, NewToken};
 use holdfast_egress::Policy;
 use holdfast_log::Log;
 use holdfast_oci::Registries;
 use holdfast_rt::{Clock, Disk, OsRandom, Random, RealDisk, SystemClock};
+use holdfast_server_cluster::{
+    Cluster, OpenError, RepairProgress, ServeApi, Services, Settings,
+    peer::{ApiCertificates, CaError, Identity, host_of},
+};
+use holdfast_server_core::{
+    Answer, Core, Secret, StartError,
+    encryption::{Keyring, Source},
+    reconciler,
+};
+use holdfast_server_http::{
+    Listener, Options, Pages, can_have_socket, repair_mode,
+    serve::{self, Transport},
+    sessions::providers,
+};
+use holdfast_server_services::{
+    acme::Acme,
+    webhooks::{self, Webhooks},
+};
+use holdfast_server_storage::{
+    audit::Audit,
+    backups::{self, Backups},
+    graphs::Graphs,
+    images::Store,
+};
 use holdfast_types::{DurationMs, HostName, Name, NodeId, PortRange, Timestamp};
-use std::{net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr}, path::{Path, PathBuf}, sync::Arc};
+use std::{
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 use tokio::{net::TcpListener, runtime::Handle, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
@@ -170,42 +193,45 @@ impl Server {
     ///
     /// # Errors
     /// As [`Self::start`]; or it was stopped.
-    pub fn start_unless(config: Config, stop: CancellationToken) -> BoxFuture<'static, Result<Self, ServerError>> {
-Box::pin(async move {
-        // Bound first, so that no log is initialised by a server that cannot be reached.
-        let listen_error = |source| ServerError::Listen { address: config.listen, source };
-        let port = TcpListener::bind(config.listen).await.map_err(listen_error)?;
-        let address = port.local_addr().map_err(listen_error)?;
-        let listener = Arc::new(Listener::with_socket(port).map_err(listen_error)?);
-        let cluster = open(&config, address, Arc::clone(&listener), stop).await?;
-        let peers = listen_for_members(&cluster, &config).await?;
-        let stop_peers = CancellationToken::new();
-        if let Some(peers) = peers {
-            let cluster = cluster.clone();
-            let stop = stop_peers.clone();
-            tokio::spawn(async move { cluster.serve(peers, stop).await });
-        }
-        let begun = match api_tls(&cluster, &config) {
-            Ok(tls) => replay_and_bootstrap(&cluster, &config.org, config.master_key.clone())
-                .await
-                .map(|begun| (begun, tls)),
-            Err(error) => Err(error),
-        };
-        match begun {
-            Ok(((core, writer, owner), tls)) => {
-                let listens = [Some(address), cluster.settings().listen].into_iter().flatten();
-                let listens = listens.map(|address| address.port()).collect();
-                core.heartbeats().set_ports(listens, config.route_ports);
-                cluster.reserve_names(&core, &config.names());
-                core.heartbeats().set_acme_off(!config.acme.is_on());
-                Ok(Self { config, core, cluster, address, tls, owner, listener, writer, stop_peers })
+    pub fn start_unless(
+        config: Config,
+        stop: CancellationToken,
+    ) -> BoxFuture<'static, Result<Self, ServerError>> {
+        Box::pin(async move {
+            // Bound first, so that no log is initialised by a server that cannot be reached.
+            let listen_error = |source| ServerError::Listen { address: config.listen, source };
+            let port = TcpListener::bind(config.listen).await.map_err(listen_error)?;
+            let address = port.local_addr().map_err(listen_error)?;
+            let listener = Arc::new(Listener::with_socket(port).map_err(listen_error)?);
+            let cluster = open(&config, address, Arc::clone(&listener), stop).await?;
+            let peers = listen_for_members(&cluster, &config).await?;
+            let stop_peers = CancellationToken::new();
+            if let Some(peers) = peers {
+                let cluster = cluster.clone();
+                let stop = stop_peers.clone();
+                tokio::spawn(async move { cluster.serve(peers, stop).await });
             }
-            Err(error) => {
-                stop_peers.cancel();
-                Err(error)
+            let begun = match api_tls(&cluster, &config) {
+                Ok(tls) => replay_and_bootstrap(&cluster, &config.org, config.master_key.clone())
+                    .await
+                    .map(|begun| (begun, tls)),
+                Err(error) => Err(error),
+            };
+            match begun {
+                Ok(((core, writer, owner), tls)) => {
+                    let listens = [Some(address), cluster.settings().listen].into_iter().flatten();
+                    let listens = listens.map(|address| address.port()).collect();
+                    core.heartbeats().set_ports(listens, config.route_ports);
+                    cluster.reserve_names(&core, &config.names());
+                    core.heartbeats().set_acme_off(!config.acme.is_on());
+                    Ok(Self { config, core, cluster, address, tls, owner, listener, writer, stop_peers })
+                }
+                Err(error) => {
+                    stop_peers.cancel();
+                    Err(error)
+                }
             }
-        }
-    })
+        })
     }
 
     /// The address of the HTTP API.
@@ -249,79 +275,84 @@ Box::pin(async move {
     /// # Errors
     /// A background task ended unexpectedly; all others are stopped then.
     pub fn run(mut self, shutdown: CancellationToken) -> BoxFuture<'static, Result<(), ServerError>> {
-Box::pin(async move {
-        let stop = shutdown.child_token();
-        let mut parts = JoinSet::new();
-        reconciler::spawn_all(&mut parts, &self.core, &stop);
-        let (audit, recording) = record(&self.cluster, &self.core);
-        let (certificates, pin) = self.tls.unzip();
-        let pin = pin.filter(|_| !can_have_socket(self.address));
-        let names = self.config.names();
-        let webhooks = Webhooks::new(self.config.webhooks, self.config.egress.clone());
-        let images = Store::open(self.cluster.data_dir().join("registry"));
-        let graphs = Graphs::new(self.cluster.data_dir().join("graphs"));
-        let options = Options {
-            graphs: graphs.clone(),
-            image_store: Some(images.clone()),
-            cluster: Some(self.cluster.clone()),
-            audit: audit.clone(),
-            pin,
-            ranges: self.config.ranges,
-            providers: self.config.providers,
-            webhooks: webhooks.clone(),
-            acme: self.config.acme.clone(),
-            egress: self.config.egress,
-            registries: self.config.registries,
-            console: self.config.console,
-            ..Options::default()
-        };
-        let core = self.core;
-        let cluster = self.cluster;
-        parts.spawn(webhooks.run(core.clone(), stop.clone()));
-        parts.spawn(self.config.acme.run(core.clone(), stop.clone()));
-        let host = self.config.console_host;
-        let tls = certificates.clone();
-        parts.spawn(console_host::run(core.clone(), host, tls, stop.clone()));
-        let router = crate::router::router(core.clone(), options);
-        let backups = self.config.backups.map(Backups::new);
-        if let Some(backups) = backups.clone() {
-            let log = Arc::new(cluster.log().clone());
-            let dir = cluster.data_dir().join("log");
-            parts.spawn(backups.run(core.clone(), log, dir, images.clone(), stop.clone()));
-        }
-        let pushed = cluster.pushed_images(images.clone());
-        parts.spawn(pushed.run(core.clone(), stop.clone()));
-        parts.spawn(graphs.clone().run(core.clone(), Arc::new(cluster.clone()), stop.clone()));
-        let services =
-            Services { core: core.clone(), router: router.clone(), audit, backups, images, graphs };
-        cluster.spawn_listeners(&mut parts, certificates.clone().map(|it| serve_api(it, router.clone())), &stop, &self.stop_peers);
-        cluster.start_services(services);
-        spawn_member(&mut parts, &cluster, &core, names, &stop);
-        parts.spawn(cluster.clone().keep_api_addresses(core.clone(), self.address, pin, stop.clone()));
-        let transport = transport(self.address, certificates);
-        parts.spawn(serve::serve_with(self.listener, transport, router, stop.clone()));
-        let ended = tokio::select! {
-            biased;
-            () = shutdown.cancelled() => None,
-            ended = &mut self.writer.handle => Some(("the log writer", ended)),
-            Some(ended) = parts.join_next() => Some(("a reconciler or the HTTP server", ended)),
-        };
-        stop.cancel();
-        join_all(parts).await;
-        // After HTTP, so that all accepted requests are answered and recorded. Forwarded requests that are refused from
-        // here on are recorded by the members that forward them.
-        cluster.stop_services().await;
-        self.writer.end().await;
-        recording.end().await;
-        self.stop_peers.cancel();
-        // Blocks until queued entries are written and, if possible, the leadership is handed over.
-        if let Err(error) = tokio::task::spawn_blocking(move || cluster.log().close()).await {
-            tracing::error!(%error, "closing the log failed");
-        }
-        let Some((part, ended)) = ended else { return Ok(()) };
-        let why = ended.err().map_or("no shutdown was requested".to_owned(), |error| error.to_string());
-        Err(ServerError::Ended { part, why })
-    })
+        Box::pin(async move {
+            let stop = shutdown.child_token();
+            let mut parts = JoinSet::new();
+            reconciler::spawn_all(&mut parts, &self.core, &stop);
+            let (audit, recording) = record(&self.cluster, &self.core);
+            let (certificates, pin) = self.tls.unzip();
+            let pin = pin.filter(|_| !can_have_socket(self.address));
+            let names = self.config.names();
+            let webhooks = Webhooks::new(self.config.webhooks, self.config.egress.clone());
+            let images = Store::open(self.cluster.data_dir().join("registry"));
+            let graphs = Graphs::new(self.cluster.data_dir().join("graphs"));
+            let options = Options {
+                graphs: graphs.clone(),
+                image_store: Some(images.clone()),
+                cluster: Some(self.cluster.clone()),
+                audit: audit.clone(),
+                pin,
+                ranges: self.config.ranges,
+                providers: self.config.providers,
+                webhooks: webhooks.clone(),
+                acme: self.config.acme.clone(),
+                egress: self.config.egress,
+                registries: self.config.registries,
+                console: self.config.console,
+                ..Options::default()
+            };
+            let core = self.core;
+            let cluster = self.cluster;
+            parts.spawn(webhooks.run(core.clone(), stop.clone()));
+            parts.spawn(self.config.acme.run(core.clone(), stop.clone()));
+            let host = self.config.console_host;
+            let tls = certificates.clone();
+            parts.spawn(console_host::run(core.clone(), host, tls, stop.clone()));
+            let router = crate::router::router(core.clone(), options);
+            let backups = self.config.backups.map(Backups::new);
+            if let Some(backups) = backups.clone() {
+                let log = Arc::new(cluster.log().clone());
+                let dir = cluster.data_dir().join("log");
+                parts.spawn(backups.run(core.clone(), log, dir, images.clone(), stop.clone()));
+            }
+            let pushed = cluster.pushed_images(images.clone());
+            parts.spawn(pushed.run(core.clone(), stop.clone()));
+            parts.spawn(graphs.clone().run(core.clone(), Arc::new(cluster.clone()), stop.clone()));
+            let services =
+                Services { core: core.clone(), router: router.clone(), audit, backups, images, graphs };
+            cluster.spawn_listeners(
+                &mut parts,
+                certificates.clone().map(|it| serve_api(it, router.clone())),
+                &stop,
+                &self.stop_peers,
+            );
+            cluster.start_services(services);
+            spawn_member(&mut parts, &cluster, &core, names, &stop);
+            parts.spawn(cluster.clone().keep_api_addresses(core.clone(), self.address, pin, stop.clone()));
+            let transport = transport(self.address, certificates);
+            parts.spawn(serve::serve_with(self.listener, transport, router, stop.clone()));
+            let ended = tokio::select! {
+                biased;
+                () = shutdown.cancelled() => None,
+                ended = &mut self.writer.handle => Some(("the log writer", ended)),
+                Some(ended) = parts.join_next() => Some(("a reconciler or the HTTP server", ended)),
+            };
+            stop.cancel();
+            join_all(parts).await;
+            // After HTTP, so that all accepted requests are answered and recorded. Forwarded requests that are refused from
+            // here on are recorded by the members that forward them.
+            cluster.stop_services().await;
+            self.writer.end().await;
+            recording.end().await;
+            self.stop_peers.cancel();
+            // Blocks until queued entries are written and, if possible, the leadership is handed over.
+            if let Err(error) = tokio::task::spawn_blocking(move || cluster.log().close()).await {
+                tracing::error!(%error, "closing the log failed");
+            }
+            let Some((part, ended)) = ended else { return Ok(()) };
+            let why = ended.err().map_or("no shutdown was requested".to_owned(), |error| error.to_string());
+            Err(ServerError::Ended { part, why })
+        })
     }
 }
 
@@ -458,12 +489,8 @@ async fn open(
     let _ends = done.clone().drop_guard();
     let repairing = RepairProgress::new(stop);
     let transport = transport(config.listen, stored_certificates(config));
-    let status_server = tokio::spawn(repair_mode::serve_meanwhile(
-        listener,
-        transport,
-        repairing.subscribe(),
-        done.clone(),
-    ));
+    let status_server =
+        tokio::spawn(repair_mode::serve_meanwhile(listener, transport, repairing.subscribe(), done.clone()));
     let dir = config.data_dir.clone();
     let runtime = Handle::current();
     let opened = tokio::task::spawn_blocking(move || {

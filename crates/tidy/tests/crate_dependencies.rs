@@ -34,16 +34,72 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("pool", &["types"]),
     // All that the simulator runs of a server. It opens no socket.
     ("server-core", &["types", "domain", "api", "rt", "log", "backup"]),
-    ("server-storage", &["types", "domain", "api", "rt", "egress", "oci", "log", "backup", "restic", "store", "server-core"]),
+    (
+        "server-storage",
+        &["types", "domain", "api", "rt", "egress", "oci", "log", "backup", "restic", "store", "server-core"],
+    ),
     ("server-services", &["types", "domain", "api", "rt", "egress", "acme", "server-core"]),
     ("server-cluster", &["types", "domain", "api", "rt", "egress", "log", "server-core", "server-storage"]),
-    ("server-http", &["types", "domain", "api", "rt", "egress", "oci", "log", "server-core", "server-storage", "server-services", "server-cluster"]),
+    (
+        "server-http",
+        &[
+            "types",
+            "domain",
+            "api",
+            "rt",
+            "egress",
+            "oci",
+            "log",
+            "server-core",
+            "server-storage",
+            "server-services",
+            "server-cluster",
+        ],
+    ),
     ("resources-apps", BELOW_HANDLERS),
     ("resources-config", BELOW_HANDLERS),
     ("resources-org", BELOW_HANDLERS),
     // Acts on nodes say what they mean for instances and volumes.
-    ("resources-cluster", &["types", "domain", "api", "rt", "log", "server-core", "server-storage", "server-services", "server-cluster", "server-http", "resources-apps"]),
-    ("server", &["types", "domain", "api", "rt", "egress", "oci", "acme", "log", "backup", "restic", "server-core", "server-storage", "server-services", "server-cluster", "server-http", "resources-apps", "resources-cluster", "resources-config", "resources-org"]),
+    (
+        "resources-cluster",
+        &[
+            "types",
+            "domain",
+            "api",
+            "rt",
+            "log",
+            "server-core",
+            "server-storage",
+            "server-services",
+            "server-cluster",
+            "server-http",
+            "resources-apps",
+        ],
+    ),
+    (
+        "server",
+        &[
+            "types",
+            "domain",
+            "api",
+            "rt",
+            "egress",
+            "oci",
+            "acme",
+            "log",
+            "backup",
+            "restic",
+            "server-core",
+            "server-storage",
+            "server-services",
+            "server-cluster",
+            "server-http",
+            "resources-apps",
+            "resources-cluster",
+            "resources-config",
+            "resources-org",
+        ],
+    ),
     // Pages use API responses and the server's browser sessions.
     ("console", &["types", "domain", "api", "rt", "compose", "manifest", "server-core", "server-http"]),
     ("agent-host", &["types", "api", "rt", "pool", "guest"]),
@@ -84,7 +140,22 @@ const MAY_USE: &[(&str, &[&str])] = &[
 ];
 
 /// What a crate of handlers may use.
-const BELOW_HANDLERS: &[&str] = &["types", "domain", "api", "formats", "rt", "oci", "acme", "restic", "store", "server-core", "server-storage", "server-services", "server-cluster", "server-http"];
+const BELOW_HANDLERS: &[&str] = &[
+    "types",
+    "domain",
+    "api",
+    "formats",
+    "rt",
+    "oci",
+    "acme",
+    "restic",
+    "store",
+    "server-core",
+    "server-storage",
+    "server-services",
+    "server-cluster",
+    "server-http",
+];
 
 /// Crates of ours that only tests use.
 const TESTS_MAY_USE: &[(&str, &[&str])] = &[

@@ -4,10 +4,15 @@
 //! The command has the content that was confirmed, and the sequencer compares it with the current one, so that a deploy
 //! between confirmation and decision is not lost.
 
-use holdfast_server_http::{lookup::{AppRef, EnvironmentRef}, ActionPreview, Caller, Confirm, GuardedAction, Permission, Result, Write, bound, proof, refused, submission::would_be_refused};
 use crate::instances;
 use holdfast_api::{ActRequest, Code};
 use holdfast_domain::{AppCommand, Command, Content, State, state::Environment};
+use holdfast_server_http::{
+    ActionPreview, Caller, Confirm, GuardedAction, Permission, Result, Write, bound,
+    lookup::{AppRef, EnvironmentRef},
+    proof, refused,
+    submission::would_be_refused,
+};
 use holdfast_types::{EnvId, Name, limits};
 use std::sync::Arc;
 

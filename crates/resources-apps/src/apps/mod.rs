@@ -2,11 +2,9 @@
 
 pub(crate) mod delete;
 
-use holdfast_server_http::{lookup::AppRef, Read, Result, missing};
 use holdfast_api::{AppRow, Page};
+use holdfast_server_http::{Read, Result, lookup::AppRef, missing};
 use holdfast_types::{AppId, OrgId, RoleScope};
-
-
 
 /// `GET …/apps`
 pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<AppRow>> {

@@ -4,13 +4,21 @@ mod status;
 
 pub(crate) mod org_status;
 
-use holdfast_server_http::{FromPath as _, lookup::{EnvironmentRef, AppRef}, Read, Result, Write, image_access, missing, refused, image_pinning};
-use crate::{manifest_diff, deploys, releases, routes::ports, volumes, deploy_command};
-use holdfast_api::{ApplyRequest, Code, DeployRequest, EnvRow, EnvStatus, Explanation, Page, Problem, RestartRequest, RollbackPlan, RollbackQuery, RollbackRequest, ScaleRequest};
-use holdfast_domain::{Command, DeployCommand, State, state::{InstanceState, Release}};
+use crate::{deploy_command, deploys, manifest_diff, releases, routes::ports, volumes};
+use holdfast_api::{
+    ApplyRequest, Code, DeployRequest, EnvRow, EnvStatus, Explanation, Page, Problem, RestartRequest,
+    RollbackPlan, RollbackQuery, RollbackRequest, ScaleRequest,
+};
+use holdfast_domain::{
+    Command, DeployCommand, State,
+    state::{InstanceState, Release},
+};
+use holdfast_server_http::{
+    FromPath as _, Read, Result, Write, image_access, image_pinning,
+    lookup::{AppRef, EnvironmentRef},
+    missing, refused,
+};
 use holdfast_types::{EnvId, Name, ReleaseId, image::Pins, manifest::Manifest};
-
-
 
 /// `GET …/envs`
 pub(crate) async fn list(read: Read, app: AppRef) -> Result<Page<EnvRow>> {

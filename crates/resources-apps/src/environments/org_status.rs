@@ -1,12 +1,27 @@
 //! The status of all environments of an org, and a digest of it that is cheap enough for open pages to poll.
 
 use super::status;
-use holdfast_server_http::{Permission, Read, Result, status_cache::{EnvEntry, Freshness, OrgStatus}};
-use crate::{deploys::{self, Snapshot}, routes};
+use crate::{
+    deploys::{self, Snapshot},
+    routes,
+};
 use holdfast_api::{EnvFault, EnvSummary, EnvUsage, ExplanationLine, FaultKind, Page, StatusDigest};
-use holdfast_domain::{NodeHealth, State, plan::Contact, routes::ports::EdgePorts, runs::{Cause, Run}, state::InstanceState};
+use holdfast_domain::{
+    NodeHealth, State,
+    plan::Contact,
+    routes::ports::EdgePorts,
+    runs::{Cause, Run},
+    state::InstanceState,
+};
+use holdfast_server_http::{
+    Permission, Read, Result,
+    status_cache::{EnvEntry, Freshness, OrgStatus},
+};
 use holdfast_types::{DurationMs, EnvHealth, EnvId, InstanceId, OrgId, RoleScope, limits, run::Outcome};
-use std::{collections::BTreeMap, hash::{DefaultHasher, Hash, Hasher}};
+use std::{
+    collections::BTreeMap,
+    hash::{DefaultHasher, Hash, Hasher},
+};
 
 /// Faults of one kind in a row, so that many hosts or links hide no failed task.
 const FAULTS_MAX: usize = 5;

@@ -1,11 +1,24 @@
 //! The status of an environment, and why it differs from its manifest.
 
-use holdfast_server_http::{lookup::EnvironmentRef, Read, Result, missing};
-use crate::{deploys::{self, STATUS_NOTES, Snapshot}, manifest_diff, instances, microvms, releases, routes, volumes::to_api::Rows};
+use crate::{
+    deploys::{self, STATUS_NOTES, Snapshot},
+    instances, manifest_diff, microvms, releases, routes,
+    volumes::to_api::Rows,
+};
 use holdfast_api::{EnvStatus, Explanation, ExplanationLine, FaultKind, ProcessStatus};
-use holdfast_domain::{NodeHealth, State, microvms::placed_before_warning, node_plans::edge_plan, plan::{self, About, EnvVerdict, Observed, Verdicts}, state::{Instance, InstanceState}};
+use holdfast_domain::{
+    NodeHealth, State,
+    microvms::placed_before_warning,
+    node_plans::edge_plan,
+    plan::{self, About, EnvVerdict, Observed, Verdicts},
+    state::{Instance, InstanceState},
+};
+use holdfast_server_http::{Read, Result, lookup::EnvironmentRef, missing};
 use holdfast_types::{Generation, InstanceId, Name, manifest::EnvLabel};
-use std::{collections::{BTreeMap, BTreeSet}, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// Everything about one environment.
 pub(crate) fn of(read: &Read, env: &EnvironmentRef) -> Result<EnvStatus> {

@@ -2,10 +2,18 @@
 
 pub mod leaves;
 
-use leaves::Flat;
 use holdfast_api::Difference;
-use holdfast_domain::{State, state::{Environment, Release}};
-use holdfast_types::{Name, image::Pins, manifest::{Manifest, Process, Route}, plan::RouteMatch};
+use holdfast_domain::{
+    State,
+    state::{Environment, Release},
+};
+use holdfast_types::{
+    Name,
+    image::Pins,
+    manifest::{Manifest, Process, Route},
+    plan::RouteMatch,
+};
+use leaves::Flat;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The current release of an environment, or the one that is being deployed.

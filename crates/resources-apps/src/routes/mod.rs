@@ -2,10 +2,25 @@
 
 pub(crate) mod ports;
 
-use holdfast_server_http::{lookup::EnvironmentRef, Read, Result, Write};
-use holdfast_api::{AppDomain, BackendRow, Page, RouteGrant, RouteGrantWithdrawal, RouteRow, RouteState as ApiState};
-use holdfast_domain::{Command, State, node_plans::edge_plan, plan::Observed, routes::{owners::{Grant, GrantCommand}, ports::EdgePorts}, state::{Route, RouteState}};
-use holdfast_types::{OrgId, RouteId, manifest::EnvLabel, plan::{EdgePlan, RouteMatch}};
+use holdfast_api::{
+    AppDomain, BackendRow, Page, RouteGrant, RouteGrantWithdrawal, RouteRow, RouteState as ApiState,
+};
+use holdfast_domain::{
+    Command, State,
+    node_plans::edge_plan,
+    plan::Observed,
+    routes::{
+        owners::{Grant, GrantCommand},
+        ports::EdgePorts,
+    },
+    state::{Route, RouteState},
+};
+use holdfast_server_http::{Read, Result, Write, lookup::EnvironmentRef};
+use holdfast_types::{
+    OrgId, RouteId,
+    manifest::EnvLabel,
+    plan::{EdgePlan, RouteMatch},
+};
 
 /// `GET …/routes`
 pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<RouteRow>> {

@@ -1,7 +1,7 @@
 //! Ports in use, for commands that assign ports to routes.
 
-use holdfast_server_http::Http;
 use holdfast_domain::{Ports, State, plan::Observed};
+use holdfast_server_http::Http;
 use holdfast_types::{limits, manifest::Manifest, plan::NodeRole};
 use std::sync::Arc;
 use tokio::time::Instant;

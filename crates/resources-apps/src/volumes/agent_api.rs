@@ -1,12 +1,17 @@
 //! What agents send and ask about their volumes. A node reaches only its own.
 
 use super::{backup_store, repositories};
-use holdfast_server_http::{Caller, Http, RawRequest, Read, Result, missing, refused, submission, node_roles};
 use axum::{extract::State, http::StatusCode};
 use futures_util::future::join_all;
 use holdfast_api::{Code, NodeBackupStore, VolumeReports};
 use holdfast_domain::{Command, volumes::VolumeCommand};
-use holdfast_types::{limits, volume::{DesiredVolume, RepositoryName}};
+use holdfast_server_http::{
+    Caller, Http, RawRequest, Read, Result, missing, node_roles, refused, submission,
+};
+use holdfast_types::{
+    limits,
+    volume::{DesiredVolume, RepositoryName},
+};
 
 /// `POST /v1/node/volumes`: durable when it is answered. A report that is refused does not hold up the others.
 pub(crate) async fn report(

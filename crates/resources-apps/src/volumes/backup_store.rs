@@ -7,15 +7,27 @@
 //! Invariant `backups_stay_readable`: once there are backups, the place and the password of the store change only by a
 //! guarded act.
 
-use holdfast_server_storage::backups::{store_setting::{decrypt, ACCESS_KEY, Store, ENCRYPTION_CONTEXT, CLUSTER}, catalog};
 use super::{repositories, store_check};
-use holdfast_server_core::{Secret, Core};
-use holdfast_server_http::{ActionPreview, ApiError, GuardedAction, Http, Order, Prepared, Read, Result, Write, missing, page, refused, lookup};
-use holdfast_server_services::actor_names::name_of;
 use axum::http::Uri;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use holdfast_api::{BACKUP_STORE_VARIABLES, BackupStoreReplaceRequest, BackupStoreRequest, BackupStoreRow, Code, Override, Page, PageQuery, Problem, SecretText, StoredVolume};
-use holdfast_domain::{Command, State, volumes::{Volume, VolumeCommand}};
+use holdfast_api::{
+    BACKUP_STORE_VARIABLES, BackupStoreReplaceRequest, BackupStoreRequest, BackupStoreRow, Code, Override,
+    Page, PageQuery, Problem, SecretText, StoredVolume,
+};
+use holdfast_domain::{
+    Command, State,
+    volumes::{Volume, VolumeCommand},
+};
+use holdfast_server_core::{Core, Secret};
+use holdfast_server_http::{
+    ActionPreview, ApiError, GuardedAction, Http, Order, Prepared, Read, Result, Write, lookup, missing,
+    page, refused,
+};
+use holdfast_server_services::actor_names::name_of;
+use holdfast_server_storage::backups::{
+    catalog,
+    store_setting::{ACCESS_KEY, CLUSTER, ENCRYPTION_CONTEXT, Store, decrypt},
+};
 use holdfast_types::{NodeId, OrgId, limits};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -25,8 +37,6 @@ const BACKUPS_STAY_READABLE: &str = "backups_stay_readable";
 const ENDPOINT: [&str; 2] = ["AWS_ENDPOINT", "AWS_ENDPOINT_URL"];
 /// Repositories in one page of a list. Opening one takes two derivations of keys.
 const LISTED_REPOSITORIES: usize = 8;
-
-
 
 /// `GET …/backup-store`
 pub(crate) async fn show(read: Read, org: OrgId) -> Result<BackupStoreRow> {
@@ -168,7 +178,6 @@ async fn replace_of(write: Write<BackupStoreReplaceRequest>, org: Option<OrgId>)
 pub(super) async fn open(http: &Http, state: &State, org: OrgId) -> Result<Option<Store>> {
     Ok(decrypt(&http.core, state, Some(org)).await?)
 }
-
 
 /// The command that sets the store of an org or of the cluster.
 pub async fn command(core: &Core, org: Option<OrgId>, store: &Store) -> Result<Command> {

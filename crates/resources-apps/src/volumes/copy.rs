@@ -7,16 +7,30 @@
 //! ```
 
 use super::VolumeRef;
-use holdfast_server_http::{Caller, FromPath as _, Http, Path, PathParams, Producer, Query, Result, Stopping, StreamPermit, image_access, log_relay::AgentRequest, missing, refused, streams, submission::would_be_refused};
-use holdfast_server_cluster::Forwarded;
-use crate::{remote_agents, logs::AGENT_REQUEST_TIMEOUT};
-use axum::{body::BodyDataStream, extract::{Request, State}, http::{StatusCode, request::Parts}, response::{IntoResponse, Response}};
+use crate::{logs::AGENT_REQUEST_TIMEOUT, remote_agents};
+use axum::{
+    body::BodyDataStream,
+    extract::{Request, State},
+    http::{StatusCode, request::Parts},
+    response::{IntoResponse, Response},
+};
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, stream};
-use holdfast_api::{Code, copy::{self, CopyAsk, CopyQuery, CopySource, Direction, Frame}};
+use holdfast_api::{
+    Code,
+    copy::{self, CopyAsk, CopyQuery, CopySource, Direction, Frame},
+};
+use holdfast_server_cluster::Forwarded;
+use holdfast_server_http::{
+    Caller, FromPath as _, Http, Path, PathParams, Producer, Query, Result, Stopping, StreamPermit,
+    image_access, log_relay::AgentRequest, missing, refused, streams, submission::would_be_refused,
+};
 use holdfast_types::{EnvId, Name, NodeId, VolumeId, limits};
 use std::convert::Infallible;
-use tokio::{sync::{mpsc, oneshot}, time::timeout};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::timeout,
+};
 
 /// A copy that a client has asked for.
 struct Copy {

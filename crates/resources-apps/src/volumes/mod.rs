@@ -12,11 +12,25 @@ pub mod to_api;
 pub(crate) mod trust;
 pub mod warnings;
 
-use crate::{manifest_diff, deploy_command};
-use holdfast_server_http::{lookup::{self, EnvironmentRef}, Caller, FromPath, Http, Order, PathParams, Read, Result, Write, image_access, missing, page, refused};
-use holdfast_api::{ApplyRequest, Code, Page, VolumeAttachRequest, VolumeGrowRequest, VolumeRequest, VolumeRow, VolumeTaskRequest, VolumesQuery};
-use holdfast_domain::{Command, State, state::Release, volumes::{Rooms, Volume, VolumeCommand}};
-use holdfast_types::{EventId, Name, OrgId, RoleScope, VolumeId, manifest::{self, EnvLabel, Manifest}};
+use crate::{deploy_command, manifest_diff};
+use holdfast_api::{
+    ApplyRequest, Code, Page, VolumeAttachRequest, VolumeGrowRequest, VolumeRequest, VolumeRow,
+    VolumeTaskRequest, VolumesQuery,
+};
+use holdfast_domain::{
+    Command, State,
+    state::Release,
+    volumes::{Rooms, Volume, VolumeCommand},
+};
+use holdfast_server_http::{
+    Caller, FromPath, Http, Order, PathParams, Read, Result, Write, image_access,
+    lookup::{self, EnvironmentRef},
+    missing, page, refused,
+};
+use holdfast_types::{
+    EventId, Name, OrgId, RoleScope, VolumeId,
+    manifest::{self, EnvLabel, Manifest},
+};
 use std::sync::Arc;
 use to_api::Rows;
 
@@ -198,7 +212,8 @@ pub(crate) async fn attach(write: Write<VolumeAttachRequest>, volume: VolumeRef)
     let request = changed(&env, manifest)?;
     deploy_command::check_volumes(&write.http, env.org, &request)?;
     image_access::check_release(&write.http, &write.caller, env.org, release).await?;
-    deploy_command::check_volume_images(&write.http, &write.caller, env.org, &request, &release.images).await?;
+    deploy_command::check_volume_images(&write.http, &write.caller, env.org, &request, &release.images)
+        .await?;
     Ok(deploy_command::command(&write.http, env.org, request, release.images.clone()).await)
 }
 

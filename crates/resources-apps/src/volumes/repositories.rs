@@ -3,13 +3,16 @@
 //! Invariant `backup_password_has_one_node`: new backups go to a repository whose password only the volume's node was
 //! given. All of it follows from the state, so nothing is stored for a repository.
 
-use holdfast_server_storage::backups::store_setting::Store;
 use super::to_api::node_name;
-use holdfast_server_http::{Result, refused};
-use holdfast_server_core::ADOPT_LISTED_NAMES_MAX;
 use holdfast_api::{Code, VolumeProblem};
 use holdfast_domain::{State, volumes::Volume};
-use holdfast_types::{NodeId, OrgId, VolumeId, hex, volume::{EarlierRepository, Origin, RepositoryAccess, RepositoryName}};
+use holdfast_server_core::ADOPT_LISTED_NAMES_MAX;
+use holdfast_server_http::{Result, refused};
+use holdfast_server_storage::backups::store_setting::Store;
+use holdfast_types::{
+    NodeId, OrgId, VolumeId, hex,
+    volume::{EarlierRepository, Origin, RepositoryAccess, RepositoryName},
+};
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};

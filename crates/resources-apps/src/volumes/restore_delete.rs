@@ -2,10 +2,19 @@
 //!
 //! A confirmation is bound to the texts of its explanation. So they have times, never ages.
 
-use super::{VolumeName, VolumeRef, backup_store, rooms, to_api::{handle, node_name}};
-use holdfast_server_http::{ActionPreview, GuardedAction, Result, Write, bound, proof, refused, submission::would_be_refused, lookup};
+use super::{
+    VolumeName, VolumeRef, backup_store, rooms,
+    to_api::{handle, node_name},
+};
 use holdfast_api::{Code, Override, VolumeDeleteRequest, VolumeRestoreRequest};
-use holdfast_domain::{Command, Content, PARTIAL_VIEW_REMOVES_NOTHING, State, plan::Observed, volumes::{self, Loss, Restoration, Restore, Restored, Source, Volume, VolumeCommand, replica_name}};
+use holdfast_domain::{
+    Command, Content, PARTIAL_VIEW_REMOVES_NOTHING, State,
+    plan::Observed,
+    volumes::{self, Loss, Restoration, Restore, Restored, Source, Volume, VolumeCommand, replica_name},
+};
+use holdfast_server_http::{
+    ActionPreview, GuardedAction, Result, Write, bound, lookup, proof, refused, submission::would_be_refused,
+};
 use holdfast_types::{RoleScope, Timestamp, VolumeId, volume::Origin};
 use serde_json::json;
 

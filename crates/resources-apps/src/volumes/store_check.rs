@@ -1,10 +1,13 @@
 //! Tries a backup store while the user who sets it is still there, and remembers what it holds of other clusters.
 
-use super::{backup_store::{self, invalid}, repositories::listed};
-use holdfast_server_storage::backups::{store_setting::Store, catalog};
-use holdfast_server_http::{Http, Result};
+use super::{
+    backup_store::{self, invalid},
+    repositories::listed,
+};
 use holdfast_api::{ApplyRequest, VolumeProblem};
 use holdfast_domain::{State, volumes::Volume};
+use holdfast_server_http::{Http, Result};
+use holdfast_server_storage::backups::{catalog, store_setting::Store};
 use holdfast_store::Deletion;
 use holdfast_types::{ByteSize, DurationMs, NodeId, OrgId, limits, volume::Origin};
 use std::os::unix::fs::MetadataExt as _;

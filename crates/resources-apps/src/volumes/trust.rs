@@ -1,9 +1,11 @@
 //! Lets a container have a volume that a microVM has written. It is guarded, since the host's kernel then reads it.
 
 use super::{VolumeRef, to_api::node_name};
-use holdfast_server_http::{ActionPreview, GuardedAction, Result, Write, bound, submission::would_be_refused};
 use holdfast_api::{ActRequest, Override};
 use holdfast_domain::{Command, Content, volumes::VolumeCommand};
+use holdfast_server_http::{
+    ActionPreview, GuardedAction, Result, Write, bound, submission::would_be_refused,
+};
 use serde_json::json;
 
 const HOSTS_MOUNT_NO_GUEST_DATA: &str = "hosts_mount_no_guest_data";

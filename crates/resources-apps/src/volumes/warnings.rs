@@ -1,10 +1,15 @@
 //! What applying a manifest, or an act on a node, means for volumes.
 
 use super::to_api::{handle, node_name};
-use holdfast_server_core::ADOPT_LISTED_NAMES_MAX;
 use crate::manifest_diff;
 use holdfast_domain::{State, plan::Observed, state::Release};
-use holdfast_types::{EnvId, Name, NodeId, image::Pins, manifest::{self, Manifest}, volume::DesiredVolume};
+use holdfast_server_core::ADOPT_LISTED_NAMES_MAX;
+use holdfast_types::{
+    EnvId, Name, NodeId,
+    image::Pins,
+    manifest::{self, Manifest},
+    volume::DesiredVolume,
+};
 
 /// Warnings before a manifest is applied. `id` is the environment, if it exists.
 pub(crate) fn of_apply(

@@ -3,19 +3,27 @@
 //! The leader does it, since nodes report their plans to it. It is one event, and all later plans follow the plans that
 //! the event names.
 
-use crate::nodes::{plans::ADOPT_DRAIN_TIMEOUT, foreign_nodes::{self, ADOPT_NODES, Apart}};
 use super::{Executor, forward_to_executor};
-use holdfast_server_http::{ActionPreview, ApiError, Caller, Finished, Http, RawRequest, Reason, Result, Versioned, guarded_action::{self, already_done}, proof, refused, write};
-use holdfast_server_core::ADOPT_LISTED_NAMES_MAX;
+use crate::nodes::{
+    foreign_nodes::{self, ADOPT_NODES, Apart},
+    plans::ADOPT_DRAIN_TIMEOUT,
+};
 use axum::{extract::State, response::Response};
 use holdfast_api::{ActDone, ApartRow, ClusterActRequest, Code};
-use holdfast_domain::{ClusterCommand, Command, State as Decided, state::{InstanceState, Taken}};
+use holdfast_domain::{
+    ClusterCommand, Command, State as Decided,
+    state::{InstanceState, Taken},
+};
+use holdfast_server_core::ADOPT_LISTED_NAMES_MAX;
+use holdfast_server_http::{
+    ActionPreview, ApiError, Caller, Finished, Http, RawRequest, Reason, Result, Versioned,
+    guarded_action::{self, already_done},
+    proof, refused, write,
+};
 use holdfast_types::{Generation, InstanceId, plan::NodeRole};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
-
-
 
 pub(crate) async fn adopt(State(http): State<Http>, caller: Caller, request: RawRequest) -> Result<Response> {
     let body: ClusterActRequest = request.json()?;

@@ -1,13 +1,19 @@
 //! Leadership transfer and fencing.
 
 use super::{Executor, cluster, forward_to_executor, name_of, named};
-use holdfast_server_storage::audit::Ended;
-use holdfast_server_cluster::{Cluster, LEADER_TRANSFER_TIMEOUT};
-use holdfast_server_http::{ActionPreview, Caller, Finished, Http, RawRequest, Reason, Result, Versioned, guarded_action, proof, refused};
 use axum::{extract::State, response::Response};
 use holdfast_api::{ActDone, ClusterActRequest, Code, Problem};
 use holdfast_domain::Confirmed;
-use holdfast_log::{Log, cluster::{HandedOver, TransportError}};
+use holdfast_log::{
+    Log,
+    cluster::{HandedOver, TransportError},
+};
+use holdfast_server_cluster::{Cluster, LEADER_TRANSFER_TIMEOUT};
+use holdfast_server_http::{
+    ActionPreview, Caller, Finished, Http, RawRequest, Reason, Result, Versioned, guarded_action, proof,
+    refused,
+};
+use holdfast_server_storage::audit::Ended;
 use holdfast_types::{EventId, NodeId};
 use serde_json::json;
 

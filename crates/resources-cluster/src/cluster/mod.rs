@@ -9,22 +9,29 @@ pub(crate) mod promote;
 pub mod remove;
 mod restore_tail;
 
-
 pub(crate) use adopt::adopt;
 pub(crate) use leadership::{fence, handover};
 pub(crate) use promote::promote;
 pub(crate) use remove::remove;
 pub(crate) use restore_tail::restore_tail;
 
-use holdfast_server_http::{Http, Result, ApiError, Caller, RawRequest, Read, Versioned, layers::forwarding, missing, refused, write, token_lifetime};
-use axum::{Json, extract::State, response::Response};
-use holdfast_api::{KeyRotated, Problem, ClusterActRequest, ClusterStatus, Code, Fingerprint, MemberJoinRequest, MemberJoinSecret, MemberRow, Outcome, PeerRefused, Ready, SnapshotDone, routes as at};
 use crate::{backups, nodes::foreign_nodes};
-use holdfast_server_core::Secret;
-use holdfast_server_cluster::{Cluster, HttpRequest, Invitation, MemberReport, clock_warnings, PEER_HEALTH_REPORT_TIMEOUT};
+use axum::{Json, extract::State, response::Response};
 use bytes::Bytes;
+use holdfast_api::{
+    ClusterActRequest, ClusterStatus, Code, Fingerprint, KeyRotated, MemberJoinRequest, MemberJoinSecret,
+    MemberRow, Outcome, PeerRefused, Problem, Ready, SnapshotDone, routes as at,
+};
 use holdfast_domain::{ClusterCommand, Command, NewToken};
 use holdfast_log::cluster::{Member, TransportError};
+use holdfast_server_cluster::{
+    Cluster, HttpRequest, Invitation, MemberReport, PEER_HEALTH_REPORT_TIMEOUT, clock_warnings,
+};
+use holdfast_server_core::Secret;
+use holdfast_server_http::{
+    ApiError, Caller, Http, RawRequest, Read, Result, Versioned, layers::forwarding, missing, refused,
+    token_lifetime, write,
+};
 use holdfast_types::{ByteSize, DurationMs, EventId, NodeId, Timestamp};
 use std::time::Duration;
 

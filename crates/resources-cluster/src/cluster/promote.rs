@@ -1,12 +1,18 @@
 //! `POST /v1/cluster/promote`: makes another server the leader.
 
 use super::{Executor, cluster, forward_to_executor, leadership::in_epoch, name_of, named};
-use holdfast_server_storage::audit::Ended;
-use holdfast_server_cluster::Cluster;
-use holdfast_server_http::{ActionPreview, ApiError, Caller, Finished, Http, RawRequest, Reason, Result, Versioned, guarded_action, proof, refused};
 use axum::{extract::State, response::Response};
 use holdfast_api::{ActDone, ClusterActRequest, Code, Problem};
-use holdfast_log::{Log, cluster::{Denied, Position, PreVote, Promotion, Validation}};
+use holdfast_log::{
+    Log,
+    cluster::{Denied, Position, PreVote, Promotion, Validation},
+};
+use holdfast_server_cluster::Cluster;
+use holdfast_server_http::{
+    ActionPreview, ApiError, Caller, Finished, Http, RawRequest, Reason, Result, Versioned, guarded_action,
+    proof, refused,
+};
+use holdfast_server_storage::audit::Ended;
 use serde_json::{Value, json};
 
 /// The named server does it.

@@ -1,11 +1,15 @@
 //! Removes a member.
 
 use super::{ACTION_TIMEOUT, Executor, cluster, forward_to_executor, name_of, named};
-use holdfast_server_cluster::Cluster;
-use holdfast_server_http::{ActionPreview, Caller, Finished, Http, RawRequest, Reason, Result, Versioned, guarded_action::{self, already_done}, proof, refused, write};
 use axum::{extract::State, response::Response};
 use holdfast_api::{ActDone, ClusterActRequest, Code};
 use holdfast_domain::{ClusterCommand, Command, State as Decided};
+use holdfast_server_cluster::Cluster;
+use holdfast_server_http::{
+    ActionPreview, Caller, Finished, Http, RawRequest, Reason, Result, Versioned,
+    guarded_action::{self, already_done},
+    proof, refused, write,
+};
 use holdfast_types::NodeId;
 use serde_json::json;
 use std::{collections::BTreeSet, time::Duration};

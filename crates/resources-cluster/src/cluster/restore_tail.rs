@@ -1,12 +1,15 @@
 //! `POST /v1/cluster/restore-tail`: gives a database that went back the entries of a member's copy.
 
 use super::{Executor, cluster, forward_to_executor, name_of, named};
-use holdfast_server_storage::audit::Ended;
-use holdfast_server_cluster::Cluster;
-use holdfast_server_http::{ActionPreview, Caller, Finished, Http, RawRequest, Reason, Result, Versioned, guarded_action, proof, refused};
 use axum::{extract::State, response::Response};
 use holdfast_api::{ActDone, ClusterActRequest, Code};
 use holdfast_log::cluster::postgres::{CopyError, DatabaseError};
+use holdfast_server_cluster::Cluster;
+use holdfast_server_http::{
+    ActionPreview, Caller, Finished, Http, RawRequest, Reason, Result, Versioned, guarded_action, proof,
+    refused,
+};
+use holdfast_server_storage::audit::Ended;
 use serde_json::json;
 
 /// The named server does it.

@@ -1,10 +1,10 @@
 //! Certificates of the hosts of HTTP routes. From the log, so that all members report the same.
 
 use super::Page;
-use holdfast_server_http::ApiState;
-use holdfast_resources_apps::certificates::state_of;
 use holdfast_api::CertificateState;
 use holdfast_domain::certificates::NO_ORG;
+use holdfast_resources_apps::certificates::state_of;
+use holdfast_server_http::ApiState;
 use holdfast_types::{HostPattern, OrgId};
 
 pub(crate) fn figures(http: &ApiState, page: &mut Page) {

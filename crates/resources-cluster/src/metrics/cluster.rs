@@ -1,7 +1,7 @@
 //! Authority, members and disk: the metrics behind `holdfast cluster status`.
 
 use super::Page;
-use holdfast_server_cluster::{peer::MEMBER_LIST_TTL, Cluster, log_sizes::PARTS};
+use holdfast_server_cluster::{Cluster, log_sizes::PARTS, peer::MEMBER_LIST_TTL};
 use holdfast_server_http::ApiState;
 use holdfast_types::MemberRole;
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};

@@ -7,13 +7,17 @@ mod nodes;
 mod overlay;
 mod volumes;
 
-use holdfast_server_core::{metrics::Outcome, COMMAND_QUEUE};
-use holdfast_server_http::{ApiError, Http, ApiState, refused};
-use holdfast_server_storage::audit::AUDIT_QUEUE;
-use axum::{extract::State, http::{HeaderValue, header}, response::{IntoResponse, Response}};
+use axum::{
+    extract::State,
+    http::{HeaderValue, header},
+    response::{IntoResponse, Response},
+};
 use holdfast_api::Code;
 use holdfast_domain::view;
 use holdfast_rt::metrics::{CONTENT_TYPE, Page};
+use holdfast_server_core::{COMMAND_QUEUE, metrics::Outcome};
+use holdfast_server_http::{ApiError, ApiState, Http, refused};
+use holdfast_server_storage::audit::AUDIT_QUEUE;
 use holdfast_types::{BackupStep, Timestamp, limits};
 
 /// `GET /metrics`

@@ -1,9 +1,9 @@
 //! Nodes, instances and deploys.
 
 use super::Page;
-use holdfast_server_http::ApiState;
 use crate::metrics::volumes::METRICS_NODES;
 use holdfast_domain::{Alert, NodeHealth, state::NodeState};
+use holdfast_server_http::ApiState;
 use holdfast_types::{NodeId, plan::NodeRole};
 use serde::Serialize;
 use std::{cmp::Reverse, collections::BTreeMap, sync::atomic::Ordering};

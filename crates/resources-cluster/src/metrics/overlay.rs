@@ -1,9 +1,9 @@
 //! Links of the overlay network, as nodes report them to the leader.
 
 use super::Page;
-use holdfast_server_http::ApiState;
 use crate::{metrics::volumes::METRICS_NODES, nodes::overlay::tunnel};
 use holdfast_api::Link;
+use holdfast_server_http::ApiState;
 use std::cmp::Reverse;
 
 /// Links that have metrics of their own, the worst first.

@@ -1,9 +1,9 @@
 //! Volumes, by their ids. Only the leader has their usage, so only it reports them.
 
 use super::Page;
-use holdfast_server_http::ApiState;
-use holdfast_resources_apps::volumes::to_api::{Rows, state_of};
 use holdfast_api::VolumeState;
+use holdfast_resources_apps::volumes::to_api::{Rows, state_of};
+use holdfast_server_http::ApiState;
 use std::cmp::Reverse;
 
 /// Nodes that have lines of their own in a server's metrics: those silent for longest.

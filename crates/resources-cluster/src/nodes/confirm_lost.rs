@@ -1,10 +1,12 @@
 //! Confirms that an offline node is switched off, which the control plane cannot know by itself.
 
-use holdfast_server_http::{ActionPreview, GuardedAction, Result, Write, bound, missing, refused};
-use holdfast_server_core::ADOPT_LISTED_NAMES_MAX;
-use holdfast_resources_apps::{instances, volumes::warnings};
 use holdfast_api::{ActRequest, Code, Override};
-use holdfast_domain::{Command, Content, NodeHealth, PARTIAL_VIEW_REMOVES_NOTHING, SchedulerCommand, State, state::Node};
+use holdfast_domain::{
+    Command, Content, NodeHealth, PARTIAL_VIEW_REMOVES_NOTHING, SchedulerCommand, State, state::Node,
+};
+use holdfast_resources_apps::{instances, volumes::warnings};
+use holdfast_server_core::ADOPT_LISTED_NAMES_MAX;
+use holdfast_server_http::{ActionPreview, GuardedAction, Result, Write, bound, missing, refused};
 use holdfast_types::NodeId;
 
 /// `POST /v1/nodes/{node}/confirm-lost`

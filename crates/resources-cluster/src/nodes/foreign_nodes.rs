@@ -1,10 +1,16 @@
 //! Nodes that have a plan of another log: that plan, the plan of this log, and what would change.
 
-use holdfast_server_core::{Core, heartbeats::{ForeignPlan, LogRef}};
-use holdfast_resources_apps::volumes::warnings;
 use holdfast_api::ApartRow;
 use holdfast_domain::{State, node_plans, plan::Observed};
-use holdfast_types::{InstanceId, NodeId, plan::{Desired, NodeRole}};
+use holdfast_resources_apps::volumes::warnings;
+use holdfast_server_core::{
+    Core,
+    heartbeats::{ForeignPlan, LogRef},
+};
+use holdfast_types::{
+    InstanceId, NodeId,
+    plan::{Desired, NodeRole},
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Nodes that the facts of an adoption, and the status of the cluster, have a row for.

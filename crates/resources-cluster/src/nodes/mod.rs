@@ -8,18 +8,27 @@ pub(crate) mod remove;
 pub(crate) mod reports;
 pub(crate) mod revoke;
 
+use axum::extract::State;
+use holdfast_api::{
+    Code, EnrolRequest, Enrolled, NodeRow, NodeSettings, NodeState as ApiState, Outcome, Page, Problem,
+};
+use holdfast_domain::{
+    Actor, Command, NodeCommand, NodeHealth, Role, State as Decided,
+    plan::{Contact, NO_LEASES, Observed, RoleStatus},
+    state::{Node, NodeState},
+};
 use holdfast_resources_apps::volumes::warnings;
 use holdfast_server_core::Secret;
-use holdfast_server_http::{ApiError, Executed, Http, RawRequest, Read, Result, Submission, Versioned, Write, missing, refused};
-use axum::extract::State;
-use holdfast_api::{Code, EnrolRequest, Enrolled, NodeRow, NodeSettings, NodeState as ApiState, Outcome, Page, Problem};
-use holdfast_domain::{Actor, Command, NodeCommand, NodeHealth, Role, State as Decided, plan::{Contact, NO_LEASES, Observed, RoleStatus}, state::{Node, NodeState}};
-use holdfast_types::{NodeId, Timestamp, TokenId, limits, plan::{CONNECTIONS_LIMITED, CONNECTIONS_REFUSED, Capacity, NodeRole}};
+use holdfast_server_http::{
+    ApiError, Executed, Http, RawRequest, Read, Result, Submission, Versioned, Write, missing, refused,
+};
+use holdfast_types::{
+    NodeId, Timestamp, TokenId, limits,
+    plan::{CONNECTIONS_LIMITED, CONNECTIONS_REFUSED, Capacity, NodeRole},
+};
 
 /// Notes about refused connections in the row of one node.
 const REFUSED_CONNECTIONS_MAX: usize = 32;
-
-
 
 /// `GET /v1/nodes`
 pub(crate) async fn list(read: Read, (): ()) -> Result<Page<NodeRow>> {

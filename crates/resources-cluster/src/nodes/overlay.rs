@@ -1,10 +1,19 @@
 //! The overlay network: plans for nodes, their reports, and key rotation.
 
-use holdfast_server_core::Core;
-use holdfast_server_http::{Caller, Http, Query, RawRequest, Result, Stopping, Versioned, Write, refused, submission};
-use axum::{extract::State, http::StatusCode, response::{IntoResponse, Response}};
+use axum::{
+    extract::State,
+    http::StatusCode,
+    response::{IntoResponse, Response},
+};
 use holdfast_api::{Code, NodeRow, NodeStreamQuery, OverlayReport};
-use holdfast_domain::{Command, NodeHealth, State as Decided, overlay::{self, OverlayCommand}};
+use holdfast_domain::{
+    Command, NodeHealth, State as Decided,
+    overlay::{self, OverlayCommand},
+};
+use holdfast_server_core::Core;
+use holdfast_server_http::{
+    Caller, Http, Query, RawRequest, Result, Stopping, Versioned, Write, refused, submission,
+};
 use holdfast_types::{NodeId, limits};
 use std::time::Duration;
 use tokio::time::Instant;

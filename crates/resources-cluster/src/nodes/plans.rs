@@ -2,13 +2,26 @@
 //!
 //! A plan is complete, so a stream only has to remember the generation that it sent last, and never falls behind.
 
-use holdfast_types::{DurationMs, Generation, NodeId, limits, plan::{EdgePlan, NodePlan, NodeRole}, plan_lineage::Held};
-use holdfast_server_http::{node_roles::check_role, Caller, Http, Producer, Query, Result, Stopping, Versioned, log_relay::{AgentRequest, LogRequests}, refused, streams};
-use holdfast_server_core::heartbeats::LogRef;
-use axum::{extract::State, http::StatusCode, response::{IntoResponse, Response}};
+use axum::{
+    extract::State,
+    http::StatusCode,
+    response::{IntoResponse, Response},
+};
 use bytes::Bytes;
 use holdfast_api::{Code, NodeStreamQuery};
 use holdfast_domain::{State as Decided, node_plans, plan, state::PlanOrigin};
+use holdfast_server_core::heartbeats::LogRef;
+use holdfast_server_http::{
+    Caller, Http, Producer, Query, Result, Stopping, Versioned,
+    log_relay::{AgentRequest, LogRequests},
+    node_roles::check_role,
+    refused, streams,
+};
+use holdfast_types::{
+    DurationMs, Generation, NodeId, limits,
+    plan::{EdgePlan, NodePlan, NodeRole},
+    plan_lineage::Held,
+};
 use std::time::Duration;
 use tokio::{sync::watch, time::Instant};
 
@@ -92,7 +105,6 @@ async fn answer(
 pub(crate) fn validate_plan_id(plan: Held) -> Result<Held> {
     if plan.is_valid() { Ok(plan) } else { Err(refused(Code::InvalidRequest, "invalid plan identifier")) }
 }
-
 
 /// The generation of the newest plan for a role of a node.
 pub(crate) fn newest(state: &Decided, node: NodeId, role: NodeRole) -> Option<Generation> {

@@ -4,11 +4,17 @@
 //! replacements. `remove` deletes the node: a reachable one must have stopped everything, and for an offline one the user
 //! must confirm that it is switched off.
 
-use holdfast_server_http::{ActionPreview, GuardedAction, Result, Write, bound, missing, proof, refused, submission::would_be_refused};
-use holdfast_server_core::ADOPT_LISTED_NAMES_MAX;
-use holdfast_resources_apps::{instances, volumes::warnings};
 use holdfast_api::{ActRequest, Code, Override};
-use holdfast_domain::{Command, Content, NodeCommand, NodeHealth, PARTIAL_VIEW_REMOVES_NOTHING, State, plan::Observed, state::{Node, NodeState}};
+use holdfast_domain::{
+    Command, Content, NodeCommand, NodeHealth, PARTIAL_VIEW_REMOVES_NOTHING, State,
+    plan::Observed,
+    state::{Node, NodeState},
+};
+use holdfast_resources_apps::{instances, volumes::warnings};
+use holdfast_server_core::ADOPT_LISTED_NAMES_MAX;
+use holdfast_server_http::{
+    ActionPreview, GuardedAction, Result, Write, bound, missing, proof, refused, submission::would_be_refused,
+};
 use holdfast_types::{NodeId, limits, plan::NodeRole};
 use std::collections::BTreeMap;
 

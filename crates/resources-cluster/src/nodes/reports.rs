@@ -1,12 +1,20 @@
 //! Reports of nodes: heartbeats, and state changes of their instances.
 
-use holdfast_server_http::{node_roles::{self, check_agent}, Caller, Http, RawRequest, Result, Versioned, refused, submission};
-use holdfast_server_core::heartbeats::LogRef;
 use crate::nodes::plans;
 use axum::extract::State;
 use holdfast_api::{Code, LeaseAnswer, ReportAnswer, ReportRequest, graphs::Measurements};
 use holdfast_domain::{Command, InstanceCommand, hosts};
-use holdfast_types::{HostPattern, InstanceId, limits, plan::{Change, Lease, NodeRole, Transition}, run::RunEnd};
+use holdfast_server_core::heartbeats::LogRef;
+use holdfast_server_http::{
+    Caller, Http, RawRequest, Result, Versioned,
+    node_roles::{self, check_agent},
+    refused, submission,
+};
+use holdfast_types::{
+    HostPattern, InstanceId, limits,
+    plan::{Change, Lease, NodeRole, Transition},
+    run::RunEnd,
+};
 use std::collections::BTreeMap;
 
 /// `POST /v1/node/lease`: a heartbeat, kept in memory only.
@@ -80,7 +88,6 @@ pub(crate) async fn report(
     .await?;
     Ok(Versioned::new(event, ReportAnswer { accepted }))
 }
-
 
 fn highest(transitions: &[Transition]) -> BTreeMap<InstanceId, u64> {
     let mut highest = BTreeMap::new();

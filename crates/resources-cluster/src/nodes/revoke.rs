@@ -3,9 +3,12 @@
 //! The confirmation is bound to the node's name and id alone. All that the node can change is in the facts, which bind
 //! nothing and have no size limit.
 
-use holdfast_server_http::{ActionPreview, GuardedAction, Result, Write, missing, proof};
 use holdfast_api::ActRequest;
-use holdfast_domain::{Command, NodeCommand, State, state::{Exposure, MemberState, Node}};
+use holdfast_domain::{
+    Command, NodeCommand, State,
+    state::{Exposure, MemberState, Node},
+};
+use holdfast_server_http::{ActionPreview, GuardedAction, Result, Write, missing, proof};
 use holdfast_types::{EnvId, NodeId, OrgId, plan::NodeRole};
 use serde::Serialize;
 use serde_json::json;

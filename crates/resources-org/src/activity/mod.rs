@@ -5,11 +5,14 @@
 
 pub mod sentences;
 
-use crate::{resource_names::Catalog, events::{actor_name, unreadable}};
-use holdfast_server_services::config_history::HistoryError;
-use holdfast_server_http::{Read, Result, missing, request_visibility::principal_org};
+use crate::{
+    events::{actor_name, unreadable},
+    resource_names::Catalog,
+};
 use holdfast_api::{ActivityQuery, ActivityRow, Page};
 use holdfast_domain::{Actor, Subject, view::Topic};
+use holdfast_server_http::{Read, Result, missing, request_visibility::principal_org};
+use holdfast_server_services::config_history::HistoryError;
 use holdfast_types::{EventId, NamespacePath, OrgId, RoleScope, limits};
 use std::time::{Duration, Instant};
 

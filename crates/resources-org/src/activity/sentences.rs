@@ -1,11 +1,21 @@
 //! An event as a sentence without its actor. The words are the same for all who may see the event: besides names they
 //! use only what the list of events shows, and earlier values of the same namespace.
 
-use holdfast_server_services::{config_history::{HistoryError, read_values}, config_to_api};
-use holdfast_server_core::{Core, truncated};
-use crate::{resource_names::Catalog, events};
+use crate::{events, resource_names::Catalog};
 use holdfast_api::{ActivityRow, ResourceRef, display::Side};
-use holdfast_domain::{DeployKind, Envelope, Event, NodeHealth, Verdict, config::ConfigEvent, runs::RunEvent, secrets::SecretEvent, view::{Became, VersionRow}, volumes::VolumeEvent};
+use holdfast_domain::{
+    DeployKind, Envelope, Event, NodeHealth, Verdict,
+    config::ConfigEvent,
+    runs::RunEvent,
+    secrets::SecretEvent,
+    view::{Became, VersionRow},
+    volumes::VolumeEvent,
+};
+use holdfast_server_core::{Core, truncated};
+use holdfast_server_services::{
+    config_history::{HistoryError, read_values},
+    config_to_api,
+};
 use holdfast_types::{ConfigKey, ValueKind, plan::Change, run::Outcome, volume::Task};
 use serde_json::Value;
 

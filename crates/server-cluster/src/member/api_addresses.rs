@@ -3,13 +3,19 @@
 //! Consensus stores one for each member. Each member also finds all of its own, and the others ask it for them. Those are
 //! kept in memory only: they matter while that member runs.
 
-use super::{Cluster, PEER_HEALTH_REPORT_TIMEOUT, rpc_messages::{RpcRequest, RpcResponse}};
-use crate::{settings::Settings, peer::host_of};
-use holdfast_server_core::Core;
+use super::{
+    Cluster, PEER_HEALTH_REPORT_TIMEOUT,
+    rpc_messages::{RpcRequest, RpcResponse},
+};
+use crate::{peer::host_of, settings::Settings};
 use holdfast_api::{Fingerprint, ServerAddress};
 use holdfast_domain::hosts::Host;
+use holdfast_server_core::Core;
 use holdfast_types::{NodeId, limits};
-use std::{net::{IpAddr, SocketAddr}, time::Duration};
+use std::{
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
 use tokio_util::sync::CancellationToken;
 
 /// Interval between checks.

@@ -1,9 +1,15 @@
 //! Carries the requests with which servers copy pushed images and graphs from each other.
 
-use super::{Cluster, rpc_messages::{RpcRequest, RpcResponse}};
-use holdfast_server_core::Core;
-use holdfast_server_storage::{graphs::{self, GraphPeers}, images::{self, ImagePeers, PushedImages, Store}};
+use super::{
+    Cluster,
+    rpc_messages::{RpcRequest, RpcResponse},
+};
 use futures_util::future::BoxFuture;
+use holdfast_server_core::Core;
+use holdfast_server_storage::{
+    graphs::{self, GraphPeers},
+    images::{self, ImagePeers, PushedImages, Store},
+};
 use holdfast_types::NodeId;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -13,7 +19,12 @@ impl Cluster {
         PushedImages { store, cluster: Some(Arc::new(self.clone())) }
     }
 
-    async fn call_member(&self, to: NodeId, request: RpcRequest, timeout: Duration) -> Result<RpcResponse, String> {
+    async fn call_member(
+        &self,
+        to: NodeId,
+        request: RpcRequest,
+        timeout: Duration,
+    ) -> Result<RpcResponse, String> {
         let member = self.log().status().members.remove(&to).ok_or("is no longer a member")?;
         self.call(to, &member, &request, timeout).await.map_err(|error| error.to_string())
     }
@@ -31,7 +42,8 @@ impl ImagePeers for Cluster {
     fn others(&self) -> Vec<NodeId> {
         let status = self.log().status();
         let health = self.transport().health();
-        let mut peers: Vec<NodeId> = status.members.keys().copied().filter(|node| *node != status.own).collect();
+        let mut peers: Vec<NodeId> =
+            status.members.keys().copied().filter(|node| *node != status.own).collect();
         peers.sort_by_key(|node| {
             (status.leader != Some(*node), !health.get(node).is_some_and(|it| it.connected))
         });
@@ -42,7 +54,12 @@ impl ImagePeers for Cluster {
         Cluster::age(self, core)
     }
 
-    fn ask_for_images(&self, to: NodeId, request: images::PeerRequest, timeout: Duration) -> BoxFuture<'_, Result<images::PeerResponse, String>> {
+    fn ask_for_images(
+        &self,
+        to: NodeId,
+        request: images::PeerRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<images::PeerResponse, String>> {
         Box::pin(async move {
             match self.call_member(to, RpcRequest::Images(request), timeout).await? {
                 RpcResponse::Images(answer) => Ok(answer),
@@ -57,7 +74,12 @@ impl GraphPeers for Cluster {
         ImagePeers::others(self)
     }
 
-    fn ask_for_graphs(&self, to: NodeId, request: graphs::PeerRequest, timeout: Duration) -> BoxFuture<'_, Result<graphs::PeerResponse, String>> {
+    fn ask_for_graphs(
+        &self,
+        to: NodeId,
+        request: graphs::PeerRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<graphs::PeerResponse, String>> {
         Box::pin(async move {
             match self.call_member(to, RpcRequest::Graphs(request), timeout).await? {
                 RpcResponse::Graphs(answer) => Ok(answer),

@@ -3,10 +3,13 @@
 
 use super::Cluster;
 use crate::peer::MEMBER_LIST_TTL;
-use holdfast_server_core::Core;
 use holdfast_log::cluster::Status;
+use holdfast_server_core::Core;
 use holdfast_types::{DurationMs, NodeId, Timestamp};
-use std::{collections::{BTreeMap, BTreeSet}, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 use tokio_util::sync::CancellationToken;
 
 /// Interval between checks.

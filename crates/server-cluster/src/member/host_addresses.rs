@@ -1,13 +1,23 @@
 //! Records the addresses of nodes and servers in the log, while this member leads. Nodes name theirs in their leases,
 //! and members are asked.
 
-use super::{Cluster, PEER_HEALTH_REPORT_TIMEOUT, rpc_messages::{RpcRequest, RpcResponse}};
-use holdfast_server_core::Core;
+use super::{
+    Cluster, PEER_HEALTH_REPORT_TIMEOUT,
+    rpc_messages::{RpcRequest, RpcResponse},
+};
 use crate::{announcement_limit::Announcements, peer::host_of};
-use holdfast_domain::{Actor, ClusterCommand, Command, hosts::{self, Host}};
+use holdfast_domain::{
+    Actor, ClusterCommand, Command,
+    hosts::{self, Host},
+};
 use holdfast_log::cluster::Member;
+use holdfast_server_core::Core;
 use holdfast_types::NodeId;
-use std::{collections::{BTreeMap, BTreeSet}, net::IpAddr, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    time::Duration,
+};
 use tokio_util::sync::CancellationToken;
 
 /// Interval between checks. A new address is open to instances for about this long.

@@ -14,17 +14,35 @@
 //! id is in the log and the secret in a shell's history, so a repeated request also needs the nonce, which is in neither.
 
 use super::Cluster;
-use crate::{settings::{Settings, SettingsError}, sealed_box, peer::{AdmissionError, Authority, CaError, Identity, JoinRefusal, ask_to_join}};
-use holdfast_server_storage::audit::{AuditedAttempt, Ended, Note};
-use holdfast_server_core::{Secret, Answer, encryption::{KeyError, Source}};
+use crate::{
+    peer::{AdmissionError, Authority, CaError, Identity, JoinRefusal, ask_to_join},
+    sealed_box,
+    settings::{Settings, SettingsError},
+};
 use holdfast_api::{AuditRequest, Code, Failover, Fingerprint, Outcome};
 use holdfast_domain::{Actor, ClusterCommand, Command, NewMember, Role, secrets::KeyName};
-use holdfast_log::{cluster::{TransportError, postgres::{self, DatabaseError, Standby, Target}}, wal::{CreateError, OpenError, Wal}};
+use holdfast_log::{
+    cluster::{
+        TransportError,
+        postgres::{self, DatabaseError, Standby, Target},
+    },
+    wal::{CreateError, OpenError, Wal},
+};
 use holdfast_rt::{Clock, Disk, DiskError, Failpoint, OsRandom, Random, RealDisk, SystemClock};
+use holdfast_server_core::{
+    Answer, Secret,
+    encryption::{KeyError, Source},
+};
+use holdfast_server_storage::audit::{AuditedAttempt, Ended, Note};
 use holdfast_types::{NodeId, RequestId, TokenId, hex, limits};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use std::{fmt, path::{Path, PathBuf}, str::FromStr, sync::Arc};
+use std::{
+    fmt,
+    path::{Path, PathBuf},
+    str::FromStr,
+    sync::Arc,
+};
 
 /// The version of the join messages.
 const VERSION: u8 = 1;
@@ -383,7 +401,11 @@ impl Cluster {
         answer
     }
 
-    async fn answer_join(&self, core: &holdfast_server_core::Core, join: &[u8]) -> Result<Vec<u8>, AdmissionError> {
+    async fn answer_join(
+        &self,
+        core: &holdfast_server_core::Core,
+        join: &[u8],
+    ) -> Result<Vec<u8>, AdmissionError> {
         if join.first() != Some(&VERSION) {
             return Err(refused("protocol version mismatch with this member: use the same release"));
         }

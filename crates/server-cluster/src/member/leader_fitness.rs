@@ -1,9 +1,15 @@
 //! Whether a member is fit to lead, and leaders whose disk hangs.
 
-use super::{Cluster, Leader, rpc_messages::{RpcRequest, RpcResponse}, LEADER_TRANSFER_TIMEOUT};
+use super::{
+    Cluster, LEADER_TRANSFER_TIMEOUT, Leader,
+    rpc_messages::{RpcRequest, RpcResponse},
+};
 use crate::peer::MEMBER_LIST_TTL;
+use holdfast_log::{
+    Log as _,
+    cluster::{HandedOver, TransportError, Unfit},
+};
 use holdfast_server_core::Core;
-use holdfast_log::{Log as _, cluster::{HandedOver, TransportError, Unfit}};
 use holdfast_types::{NodeId, limits};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;

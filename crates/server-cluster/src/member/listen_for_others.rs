@@ -3,12 +3,17 @@
 //! The addresses are stored in the member's settings, and the listeners follow those.
 
 use super::Cluster;
-use crate::{settings::Settings, peer::host_of};
-use holdfast_server_core::Core;
+use crate::{peer::host_of, settings::Settings};
 use futures_util::future::BoxFuture;
 use holdfast_api::Fingerprint;
+use holdfast_server_core::Core;
 use holdfast_types::{DurationMs, Name, network::is_routable};
-use std::{collections::BTreeSet, net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr}, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
 use tokio::{net::TcpListener, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
@@ -45,7 +50,8 @@ struct Addresses {
 impl Cluster {
     /// Records what the server knows from its command line, which lets it be opened to others later.
     pub fn introduce(&self, name: Name, listen: SocketAddr, options: String) {
-        let _once = self.0.local.set(StartOptions { name, listen, options, change: tokio::sync::Mutex::new(()) });
+        let _once =
+            self.0.local.set(StartOptions { name, listen, options, change: tokio::sync::Mutex::new(()) });
     }
 
     /// The fingerprint for clients on other machines, if this server listens on loopback and was opened to them.
@@ -59,11 +65,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Why not, and what to do.
-    pub async fn open_to_others(
-        &self,
-        core: &Core,
-        advertise: Option<IpAddr>,
-    ) -> Result<String, String> {
+    pub async fn open_to_others(&self, core: &Core, advertise: Option<IpAddr>) -> Result<String, String> {
         let local = self.0.local.get().ok_or("this server cannot change its addresses")?;
         let _turn = local.change.lock().await;
         let addresses =
@@ -135,11 +137,7 @@ impl Cluster {
         }
     }
 
-    async fn serve_opened_api(
-        self,
-        serve_api: ServeApi,
-        shutdown: CancellationToken,
-    ) {
+    async fn serve_opened_api(self, serve_api: ServeApi, shutdown: CancellationToken) {
         let mut settings = self.0.settings.subscribe();
         while !shutdown.is_cancelled() {
             let address = settings.borrow_and_update().api_listen;
@@ -239,7 +237,8 @@ mod tests {
         let own = Addresses { routed: vec![ip("192.0.2.1")], all: [ip("192.0.2.1"), ip("10.0.0.1")].into() };
         let name = "one".parse().expect("a name");
         let listen = listen.parse().expect("an address");
-        let local = StartOptions { name, listen, options: String::new(), change: tokio::sync::Mutex::new(()) };
+        let local =
+            StartOptions { name, listen, options: String::new(), change: tokio::sync::Mutex::new(()) };
         opened(before, &local, advertise.map(ip), &own)
     }
 

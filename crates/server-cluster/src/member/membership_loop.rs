@@ -1,9 +1,15 @@
 //! Drives the changes of membership while this member leads, and tells the others when its address has changed.
 
-use holdfast_server_core::{membership::{Hold, MembershipInput, declared, reconcile_members}, Core};
-use super::{Cluster, PEER_HEALTH_REPORT_TIMEOUT, rpc_messages::{RpcRequest, RpcResponse}};
+use super::{
+    Cluster, PEER_HEALTH_REPORT_TIMEOUT,
+    rpc_messages::{RpcRequest, RpcResponse},
+};
 use crate::peer::host_of;
 use holdfast_domain::NewMember;
+use holdfast_server_core::{
+    Core,
+    membership::{Hold, MembershipInput, declared, reconcile_members},
+};
 use holdfast_types::{EventId, HostName, NodeId};
 use std::{collections::BTreeMap, time::Duration};
 use tokio_util::sync::CancellationToken;
@@ -13,19 +19,10 @@ const TICK: Duration = Duration::from_millis(500);
 /// The maximum time between two passes while a learner starts.
 const STARTING_TICK: Duration = Duration::from_millis(100);
 
-
-
-
-
 impl Cluster {
     /// Adapts the consensus membership while this member leads, and reserves the names of the members and those that
     /// are `configured` here, until shutdown.
-    pub async fn keep_members(
-        self,
-        core: Core,
-        configured: Vec<HostName>,
-        shutdown: CancellationToken,
-    ) {
+    pub async fn keep_members(self, core: Core, configured: Vec<HostName>, shutdown: CancellationToken) {
         let mut changes = core.relevant_changes();
         while !shutdown.is_cancelled() {
             self.reserve_names(&core, &configured);
@@ -106,12 +103,6 @@ impl Cluster {
     }
 }
 
-
-
-
-
-
-
 /// Sends this member's new address to all members until consensus has it: a leader cannot reach a member at its old
 /// address. Forwards the new addresses of others to the leader.
 async fn announce_address(cluster: &Cluster) {
@@ -138,4 +129,3 @@ async fn announce_address(cluster: &Cluster) {
     });
     futures_util::future::join_all(sent).await;
 }
-

@@ -26,20 +26,34 @@ pub(crate) mod report;
 mod rpc_handler;
 pub(crate) mod rpc_messages;
 
-use crate::{settings::Settings, peer::{MEMBER_LIST_TTL, Contacts, Identity, PeerTransport, serve}};
 use self::report::MemberReport;
-use rpc_messages::{HttpRequest, HttpResponse, RpcRequest, RpcResponse};
-use holdfast_server_storage::{audit::{Audit, JournalRequest, JournalResponse}, backups::Backups};
-use holdfast_server_core::Core;
+use crate::{
+    peer::{Contacts, Identity, MEMBER_LIST_TTL, PeerTransport, serve},
+    settings::Settings,
+};
 use axum::Router;
 use holdfast_api::Failover;
-use holdfast_log::{Log as _, cluster::{ClusterLog, Member, Transport, TransportError}};
+use holdfast_log::{
+    Log as _,
+    cluster::{ClusterLog, Member, Transport, TransportError},
+};
+use holdfast_server_core::Core;
+use holdfast_server_storage::{
+    audit::{Audit, JournalRequest, JournalResponse},
+    backups::Backups,
+};
 use holdfast_types::{DurationMs, NodeId, limits};
 use parking_lot::Mutex;
-use std::{collections::BTreeMap, fmt, path::{Path, PathBuf}, sync::{Arc, OnceLock}, time::Duration};
+use rpc_messages::{HttpRequest, HttpResponse, RpcRequest, RpcResponse};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    path::{Path, PathBuf},
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 use tokio::{net::TcpListener, sync::watch, time::Instant};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-
 
 /// The interval at which the commit index is written to disk.
 const COMMIT_INDEX_FLUSH_INTERVAL: DurationMs = DurationMs::from_ms(500);

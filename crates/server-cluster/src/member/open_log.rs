@@ -1,12 +1,24 @@
 //! Opens the log of a member and its connections to others.
 
-use super::{Cluster, MemberState, repair::{RepairProgress, DamagedMember, is_alone}};
-use crate::{settings::{Settings, SettingsError}, peer::{Authority, CaError, Contacts, Identity, PeerTransport}};
-use holdfast_log::{cluster::{ClusterLog, NotRepaired, OpenClusterError, postgres::CopyError}, wal::{OpenError as OpenLogError, Recovered, Wal}};
+use super::{
+    Cluster, MemberState,
+    repair::{DamagedMember, RepairProgress, is_alone},
+};
+use crate::{
+    peer::{Authority, CaError, Contacts, Identity, PeerTransport},
+    settings::{Settings, SettingsError},
+};
+use holdfast_log::{
+    cluster::{ClusterLog, NotRepaired, OpenClusterError, postgres::CopyError},
+    wal::{OpenError as OpenLogError, Recovered, Wal},
+};
 use holdfast_rt::{Clock, Disk, OsRandom, Random, RealDisk, SystemClock, ThreadSpawner};
 use holdfast_types::NodeId;
 use parking_lot::Mutex;
-use std::{path::Path, sync::{Arc, OnceLock}};
+use std::{
+    path::Path,
+    sync::{Arc, OnceLock},
+};
 use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
 

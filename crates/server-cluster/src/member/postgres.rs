@@ -1,9 +1,16 @@
 //! The log on PostgreSQL: choosing a database for a data directory, moving to it and back, and its status.
 
-use super::{Cluster, open_log::{OpenError, create_cluster}};
+use super::{
+    Cluster,
+    open_log::{OpenError, create_cluster},
+};
 use crate::settings::Settings;
 use holdfast_api::{DatabaseRow, Durability};
-use holdfast_log::{Head, cluster::postgres::{self, CopyError, Standby, Target}, wal};
+use holdfast_log::{
+    Head,
+    cluster::postgres::{self, CopyError, Standby, Target},
+    wal,
+};
 use holdfast_rt::{Disk, RealDisk, SystemClock};
 use std::{io, path::Path, sync::Arc};
 

@@ -1,11 +1,22 @@
 //! Repairs a damaged log from other members. Until that is done the member only reports its progress. See
 //! [`holdfast_log::cluster::repair()`].
 
-use super::{Cluster, open_log::OpenError, report::MemberReport, rpc_messages::{RpcRequest, RpcResponse}};
-use crate::{settings::Settings, peer::{Contacts, Membership, PeerTransport, RequestHandler, Tls, serve}};
+use super::{
+    Cluster,
+    open_log::OpenError,
+    report::MemberReport,
+    rpc_messages::{RpcRequest, RpcResponse},
+};
+use crate::{
+    peer::{Contacts, Membership, PeerTransport, RequestHandler, Tls, serve},
+    settings::Settings,
+};
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
-use holdfast_log::{cluster::{Answer, Member, NotRepaired, Others, Question, Transport, TransportError}, wal::Options};
+use holdfast_log::{
+    cluster::{Answer, Member, NotRepaired, Others, Question, Transport, TransportError},
+    wal::Options,
+};
 use holdfast_rt::{Clock, Disk};
 use holdfast_types::{DurationMs, NodeId};
 use std::{path::Path, sync::Arc};

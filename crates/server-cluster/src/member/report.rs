@@ -1,9 +1,9 @@
 //! The status report of a member.
 
 use super::Cluster;
-use holdfast_server_storage::backups;
 use holdfast_log::Log;
 use holdfast_rt::{Disk, RealDisk};
+use holdfast_server_storage::backups;
 use holdfast_types::{Epoch, EventId, Index, MemberRole, Term, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::path::Path;

@@ -1,14 +1,21 @@
 //! Handles requests of other members.
 
-use super::{Cluster, rpc_messages::{Forwarded, HttpRequest, HttpResponse, RpcRequest, RpcResponse}, LEADER_TRANSFER_TIMEOUT};
-use crate::peer::{PEER_MESSAGE, PEER_JOIN_TIMEOUT, AdmissionError, JoinRefusal, Membership, RequestHandler};
-use holdfast_server_storage::audit::JournalRequest;
-use holdfast_server_core::{Core, RebuildResult};
-use axum::{body::{Body, to_bytes}, http::{HeaderName, HeaderValue, Method, Request}, response::Response};
+use super::{
+    Cluster, LEADER_TRANSFER_TIMEOUT,
+    rpc_messages::{Forwarded, HttpRequest, HttpResponse, RpcRequest, RpcResponse},
+};
+use crate::peer::{AdmissionError, JoinRefusal, Membership, PEER_JOIN_TIMEOUT, PEER_MESSAGE, RequestHandler};
+use axum::{
+    body::{Body, to_bytes},
+    http::{HeaderName, HeaderValue, Method, Request},
+    response::Response,
+};
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use holdfast_api::VIEW_VERIFY_TIMEOUT;
 use holdfast_log::cluster::TransportError;
+use holdfast_server_core::{Core, RebuildResult};
+use holdfast_server_storage::audit::JournalRequest;
 use holdfast_types::NodeId;
 use std::time::Duration;
 use tower::ServiceExt;
@@ -81,8 +88,7 @@ impl Cluster {
                 }
             }
             RpcRequest::Images(request) => {
-                let images =
-                    self.pushed_images(self.services()?.images.clone());
+                let images = self.pushed_images(self.services()?.images.clone());
                 images.answer(request).await.map(RpcResponse::Images)
             }
             RpcRequest::Graphs(request) => {
@@ -96,10 +102,7 @@ impl Cluster {
     }
 
     /// Has every member verify its views, including this one. Returns each member's name and result.
-    pub async fn verify_views(
-        &self,
-        core: &Core,
-    ) -> Vec<(String, Result<Vec<RebuildResult>, String>)> {
+    pub async fn verify_views(&self, core: &Core) -> Vec<(String, Result<Vec<RebuildResult>, String>)> {
         let mut members = self.log().status().members;
         members.entry(self.node_id()).or_insert_with(|| self.settings().member());
         let requests = members.into_iter().map(|(node, member)| async move {
@@ -116,8 +119,6 @@ impl Cluster {
         });
         futures_util::future::join_all(requests).await
     }
-
-
 
     /// Admits a member if this one leads, and asks the leader otherwise.
     async fn forward_join(&self, join: Bytes) -> Result<Bytes, AdmissionError> {
@@ -214,11 +215,11 @@ const BODY_WAIT: Duration = Duration::from_secs(10);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_server_storage::audit::Audit;
     use crate::member::Services;
     use axum::{Router, routing::get};
     use holdfast_log::MemoryLog;
     use holdfast_rt::{OsRandom, SystemClock};
+    use holdfast_server_storage::audit::Audit;
     use std::sync::Arc;
     use tokio::{runtime::Handle, sync::Notify};
 

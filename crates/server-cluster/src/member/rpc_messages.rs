@@ -5,10 +5,10 @@
 
 use super::report::MemberReport;
 use crate::peer::JoinRefusal;
-use holdfast_server_storage::{audit::JournalRequest, graphs, images};
-use holdfast_server_core::RebuildResult;
 use bytes::Bytes;
 use holdfast_log::cluster::{Answer, Member, Question, TransportError};
+use holdfast_server_core::RebuildResult;
+use holdfast_server_storage::{audit::JournalRequest, graphs, images};
 use holdfast_types::{Epoch, NodeId};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, net::IpAddr};

@@ -7,15 +7,34 @@
 //!      └── after a wait ─┴──────────────────────────┴─────┘ broke: what waits fails
 //! ```
 
-use super::{PEER_HELLO_BYTES, PEER_REQUESTS, ca::{Tls, server_name}, frame::{Frame, FrameError, Kind, Outbox, Queue, Reader, SendState, outbox, write, write_one}, handshake::Handshake, transport::HealthRecorder};
+use super::{
+    PEER_HELLO_BYTES, PEER_REQUESTS,
+    ca::{Tls, server_name},
+    frame::{Frame, FrameError, Kind, Outbox, Queue, Reader, SendState, outbox, write, write_one},
+    handshake::Handshake,
+    transport::HealthRecorder,
+};
 use crate::peer::{PEER_MESSAGE, join_request::PEER_CONNECT};
 use bytes::Bytes;
 use holdfast_log::cluster::TransportError;
 use holdfast_types::{Backoff, DurationMs, NodeId, limits};
 use parking_lot::Mutex;
 use rustls::{AlertDescription, CertificateError};
-use std::{collections::BTreeMap, io, sync::{Arc, atomic::{AtomicBool, Ordering}}, time::Duration};
-use tokio::{io::{ReadHalf, WriteHalf}, net::TcpStream, sync::{mpsc, oneshot}, time::{Instant, MissedTickBehavior, interval, timeout}};
+use std::{
+    collections::BTreeMap,
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+use tokio::{
+    io::{ReadHalf, WriteHalf},
+    net::TcpStream,
+    sync::{mpsc, oneshot},
+    time::{Instant, MissedTickBehavior, interval, timeout},
+};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
 /// The ping interval between members.
@@ -59,7 +78,10 @@ enum CloseReason {
     Idle,
     /// No more requests can come.
     Unused,
-    Broken { why: String, was_useful: bool },
+    Broken {
+        why: String,
+        was_useful: bool,
+    },
 }
 
 impl PeerConnection {

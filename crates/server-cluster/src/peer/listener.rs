@@ -7,16 +7,36 @@
 //!                an alert                  the reason               requests, answered as they end
 //! ```
 
-use super::{join_request::JoinRefusal, PEER_HELLO_BYTES, PEER_JOIN_TIMEOUT, PEER_REQUESTS, ca::{Tls, names}, frame::{Frame, FrameError, Kind, Outbox, Reader, outbox, write, write_one}, handshake::Handshake};
-use crate::peer::{MEMBER_LIST_TTL, PEER_MESSAGE, connection::PEER_PING, join_request::PEER_HANDSHAKE_TIMEOUT};
+use super::{
+    PEER_HELLO_BYTES, PEER_JOIN_TIMEOUT, PEER_REQUESTS,
+    ca::{Tls, names},
+    frame::{Frame, FrameError, Kind, Outbox, Reader, outbox, write, write_one},
+    handshake::Handshake,
+    join_request::JoinRefusal,
+};
+use crate::peer::{
+    MEMBER_LIST_TTL, PEER_MESSAGE, connection::PEER_PING, join_request::PEER_HANDSHAKE_TIMEOUT,
+};
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use holdfast_log::cluster::{ClusterLog, TransportError};
 use holdfast_rt::{Clock, ConnectionPermit, ConnectionPool};
 use holdfast_types::{MemberRole, NodeId, Timestamp};
 use parking_lot::Mutex;
-use std::{collections::{BTreeMap, BTreeSet}, io::ErrorKind, net::SocketAddr, sync::Arc, time::Duration};
-use tokio::{io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf}, net::{TcpListener, TcpStream}, sync::mpsc, task::JoinSet, time::{Instant, MissedTickBehavior, interval, timeout}};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::ErrorKind,
+    net::SocketAddr,
+    sync::Arc,
+    time::Duration,
+};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf},
+    net::{TcpListener, TcpStream},
+    sync::mpsc,
+    task::JoinSet,
+    time::{Instant, MissedTickBehavior, interval, timeout},
+};
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 

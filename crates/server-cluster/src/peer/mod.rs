@@ -35,7 +35,6 @@ mod join_request;
 mod listener;
 mod transport;
 
-
 /// The timeout for admitting a joining member; less than `PEER_IO_TIMEOUT`.
 pub(crate) const PEER_JOIN_TIMEOUT: DurationMs = DurationMs::from_secs(4);
 /// Larger peer messages are split into pieces of this size, interleaved with small messages.

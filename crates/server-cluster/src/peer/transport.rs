@@ -1,6 +1,11 @@
 //! Sends requests to other members over TLS and records their health.
 
-use super::{PEER_REQUESTS, ca::Tls, connection::{PeerConnection, PeerRequest}, frame::SendState};
+use super::{
+    PEER_REQUESTS,
+    ca::Tls,
+    connection::{PeerConnection, PeerRequest},
+    frame::SendState,
+};
 use crate::peer::PEER_MESSAGE;
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
@@ -8,8 +13,19 @@ use holdfast_log::cluster::{Member, Transport, TransportError};
 use holdfast_rt::Clock;
 use holdfast_types::{NodeId, Timestamp};
 use parking_lot::Mutex;
-use std::{collections::BTreeMap, sync::{Arc, atomic::{AtomicBool, Ordering}}, time::Duration};
-use tokio::{runtime::Handle, sync::{mpsc, oneshot}, time::timeout};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+use tokio::{
+    runtime::Handle,
+    sync::{mpsc, oneshot},
+    time::timeout,
+};
 
 /// The health of a member. Times are those of [`Clock::steady`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -153,12 +153,7 @@ impl DataKey {
     }
 
     /// Encrypts a value for its place.
-    pub fn seal(
-        &self,
-        random: &dyn holdfast_rt::Random,
-        aad: &AssociatedData<'_>,
-        value: &str,
-    ) -> Sealed {
+    pub fn seal(&self, random: &dyn holdfast_rt::Random, aad: &AssociatedData<'_>, value: &str) -> Sealed {
         self.cipher.seal(random, &aad.bytes(), value.as_bytes()).into()
     }
 

@@ -3,8 +3,11 @@
 //! Invariant: the first reporter of a client owns it until the client is silent for too long. Only a node with the
 //! client's name may take it over.
 
-use super::{ClockJump, CONFIG_CLIENTS, CONFIG_CLIENTS_PER_CALLER_MAX};
-use holdfast_domain::{Actor, plan::{ClientReport, ClientReports}};
+use super::{CONFIG_CLIENTS, CONFIG_CLIENTS_PER_CALLER_MAX, ClockJump};
+use holdfast_domain::{
+    Actor,
+    plan::{ClientReport, ClientReports},
+};
 use holdfast_types::{ClientId, DurationMs, NamespaceId, Timestamp};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

@@ -10,14 +10,28 @@ mod pacing;
 #[cfg(test)]
 mod tests;
 
-
 pub use config_clients::{ConfigClients, ReportError};
 
 use crate::text::ADOPT_LISTED_NAMES_MAX;
-use holdfast_domain::{State, plan::{DeadLinks, NodeStatus, Observed, RoleStatus}, state::{ForeignReason, PlanOrigin}};
-use holdfast_types::{DurationMs, EventId, Generation, HostName, InstanceId, InstanceUsage, NodeId, PortRange, Timestamp, limits, microvm::Support, plan::{HttpListeners, Lease, Listening, NodeRole, StoredImages}, plan_lineage::Held, volume::{NodeVolumes, Usage}};
+use holdfast_domain::{
+    State,
+    plan::{DeadLinks, NodeStatus, Observed, RoleStatus},
+    state::{ForeignReason, PlanOrigin},
+};
+use holdfast_types::{
+    DurationMs, EventId, Generation, HostName, InstanceId, InstanceUsage, NodeId, PortRange, Timestamp,
+    limits,
+    microvm::Support,
+    plan::{HttpListeners, Lease, Listening, NodeRole, StoredImages},
+    plan_lineage::Held,
+    volume::{NodeVolumes, Usage},
+};
 use parking_lot::Mutex;
-use std::{collections::{BTreeMap, BTreeSet}, fmt, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    sync::Arc,
+};
 
 /// Holdfast's own ports that a role of a node reports in its lease.
 const OWN_PORTS: usize = 64;

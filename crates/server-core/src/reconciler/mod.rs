@@ -7,16 +7,26 @@
 mod alerts;
 mod watchdog;
 
-use crate::{command_result::Answer, writer::Core, sequencer::Proposal};
+use crate::{command_result::Answer, sequencer::Proposal, writer::Core};
 use alerts::Pending;
-use watchdog::{Watchdog, PLANNER_TIMEOUT};
 use futures_util::future::join_all;
-use holdfast_domain::{Actor, Alert, Command, InstanceCommand, State, certificates::{CertificateCommand, needs_cleanup}, plan::{self, Observed, Step}, previews::Countdown, state::RouteState};
+use holdfast_domain::{
+    Actor, Alert, Command, InstanceCommand, State,
+    certificates::{CertificateCommand, needs_cleanup},
+    plan::{self, Observed, Step},
+    previews::Countdown,
+    state::RouteState,
+};
 use holdfast_rt::Failpoint;
 use holdfast_types::{ChangeId, EnvId, EventId, Timestamp};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
-use tokio::{sync::watch, task::JoinSet, time::{Interval, MissedTickBehavior}};
+use tokio::{
+    sync::watch,
+    task::JoinSet,
+    time::{Interval, MissedTickBehavior},
+};
 use tokio_util::sync::CancellationToken;
+use watchdog::{PLANNER_TIMEOUT, Watchdog};
 
 /// Maximum time between two passes of the rollout reconciler.
 const TICK: Duration = Duration::from_millis(500);

@@ -7,7 +7,10 @@
 use crate::writer::Core;
 use holdfast_domain::{Actor, Alert, Command, SchedulerCommand, plan::backoff};
 use holdfast_types::DurationMs;
-use std::{sync::{Arc, atomic::Ordering}, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 use tokio::time::{Instant, timeout};
 
 /// A planner that has not returned after this long hangs.

@@ -8,9 +8,9 @@
 //! little ahead, until the clocks catch up. If it is far ahead, a clock was wrong when the newest event was written:
 //! the leader corrects the log's time once the clocks agree and run steadily.
 
-use holdfast_types::{DurationMs, EventId, RequestId, Timestamp, limits};
 use super::{Core, StartError, replay};
 use holdfast_domain::{Actor, ClusterCommand, Command, Event, Spent};
+use holdfast_types::{DurationMs, EventId, RequestId, Timestamp, limits};
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::Instant;
 

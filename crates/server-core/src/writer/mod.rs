@@ -18,19 +18,34 @@ mod plan_changes;
 mod snapshot;
 pub(crate) mod views;
 
-use futures_util::{future::BoxFuture, StreamExt, stream::FuturesOrdered};
-use crate::{metrics::Metrics, command_result::{Answer, Guard, Responder}, sequencer::{BATCH_COMMANDS, Decided, Proposal, Sequencer}, encryption::Keyring, heartbeats::Heartbeats};
-use holdfast_types::{DurationMs, EventId, NodeId, RequestId, Timestamp, limits, plan_lineage::Held};
+use crate::{
+    command_result::{Answer, Guard, Responder},
+    encryption::Keyring,
+    heartbeats::Heartbeats,
+    metrics::Metrics,
+    sequencer::{BATCH_COMMANDS, Decided, Proposal, Sequencer},
+};
+use futures_util::{StreamExt, future::BoxFuture, stream::FuturesOrdered};
 use group_commit::GroupCommit;
-use holdfast_domain::{Actor, Command, Envelope, State, codec, state::{ForeignReason, PlanOrigin}, view::Views};
+use holdfast_domain::{
+    Actor, Command, Envelope, State, codec,
+    state::{ForeignReason, PlanOrigin},
+    view::Views,
+};
 use holdfast_log::{AppendError, Authority, Log};
 use holdfast_rt::Failpoint;
+use holdfast_types::{DurationMs, EventId, NodeId, RequestId, Timestamp, limits, plan_lineage::Held};
 use parking_lot::{Mutex, RwLock};
-use std::sync::{Arc, OnceLock, atomic::{AtomicBool, Ordering}};
-use tokio::{sync::{mpsc, watch}, time::Instant};
+use std::sync::{
+    Arc, OnceLock,
+    atomic::{AtomicBool, Ordering},
+};
+use tokio::{
+    sync::{mpsc, watch},
+    time::Instant,
+};
 use tokio_util::sync::CancellationToken;
 use views::RecentBatches;
-
 
 /// A member that has not heard from a leader for this long answers only requests that accept stale data.
 pub const STALE_AFTER: DurationMs = DurationMs::from_secs(10);
@@ -460,39 +475,39 @@ struct InFlight {
 impl Driver {
     /// Decides, writes, publishes and answers commands until shutdown, then finishes what is in flight.
     pub fn run(mut self, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
-Box::pin(async move {
-        let views = holdfast_rt::spawn(views::follow(self.core.clone(), shutdown.clone()));
-        let time = holdfast_rt::spawn(clock::watch(self.core.clone()));
-        let format = holdfast_rt::spawn(event_format::raise(self.core.clone()));
-        let mut authority = self.core.0.log.authority();
-        let mut waiting: Vec<Waiting> = Vec::new();
-        loop {
-            let current = *authority.borrow_and_update();
-            if let Err(error) = self.catch_up() {
-                tracing::error!(%error, "cannot apply the log to the state");
-                break;
+        Box::pin(async move {
+            let views = holdfast_rt::spawn(views::follow(self.core.clone(), shutdown.clone()));
+            let time = holdfast_rt::spawn(clock::watch(self.core.clone()));
+            let format = holdfast_rt::spawn(event_format::raise(self.core.clone()));
+            let mut authority = self.core.0.log.authority();
+            let mut waiting: Vec<Waiting> = Vec::new();
+            loop {
+                let current = *authority.borrow_and_update();
+                if let Err(error) = self.catch_up() {
+                    tracing::error!(%error, "cannot apply the log to the state");
+                    break;
+                }
+                let keep_running = match current {
+                    Some(current) => self.lead(current, &mut authority, &mut waiting, &shutdown).await,
+                    None => self.follow(&mut authority, &mut waiting, &shutdown).await,
+                };
+                if !keep_running {
+                    break;
+                }
             }
-            let keep_running = match current {
-                Some(current) => self.lead(current, &mut authority, &mut waiting, &shutdown).await,
-                None => self.follow(&mut authority, &mut waiting, &shutdown).await,
-            };
-            if !keep_running {
-                break;
+            // Commands left over are certainly not executed.
+            self.queue.close();
+            while let Ok(late) = self.queue.try_recv() {
+                waiting.push(late);
             }
-        }
-        // Commands left over are certainly not executed.
-        self.queue.close();
-        while let Ok(late) = self.queue.try_recv() {
-            waiting.push(late);
-        }
-        self.refuse_all(&mut waiting, false, NOT_LEADING);
-        drop(self.queue);
-        // Awaited, so that nothing uses the log after this returns.
-        for task in [views, time, format] {
-            task.abort();
-            let _aborted = task.await;
-        }
-    })
+            self.refuse_all(&mut waiting, false, NOT_LEADING);
+            drop(self.queue);
+            // Awaited, so that nothing uses the log after this returns.
+            for task in [views, time, format] {
+                task.abort();
+                let _aborted = task.await;
+            }
+        })
     }
 
     /// Decides and writes while this node leads. Returns when the leadership ends or an append failed; the

@@ -10,17 +10,32 @@
 //!   explained state changes.
 //! - a confirmation is valid only if the journal has it.
 
-use holdfast_server_storage::audit::{CONFIRMATION_TTL, CONFIRMATIONS, Audit, AuditedAttempt, Ended, Note, confirmed_by};
-use crate::{extract::RawRequest, audit_attempt::{self, Attempt}, caller::Caller, request_fingerprint::canonicalise, response::{ApiError, Result, refused}};
-use holdfast_server_core::Core;
+use crate::{
+    audit_attempt::{self, Attempt},
+    caller::Caller,
+    extract::RawRequest,
+    request_fingerprint::canonicalise,
+    response::{ApiError, Result, refused},
+};
 use holdfast_api::{Code, ConfirmedBy, Explained, Outcome, Override, Problem, Proof, routes};
-use holdfast_domain::{Actor, Confirmation, Confirmed, State, state::{Holder, Scope}};
+use holdfast_domain::{
+    Actor, Confirmation, Confirmed, State,
+    state::{Holder, Scope},
+};
 use holdfast_rt::Failpoint;
+use holdfast_server_core::Core;
+use holdfast_server_storage::audit::{
+    Audit, AuditedAttempt, CONFIRMATION_TTL, CONFIRMATIONS, Ended, Note, confirmed_by,
+};
 use holdfast_types::{Name, Timestamp, limits};
 use serde::Deserialize;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
-use std::{collections::{BTreeMap, BTreeSet}, sync::{Mutex, MutexGuard, PoisonError}, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 use tokio::time::Instant;
 
 /// Instances that the explanation of an act lists one by one; the rest is counted.

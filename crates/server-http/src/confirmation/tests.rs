@@ -1,17 +1,36 @@
 //! Confirmations behind a real listener: one act, the production layers, the real client.
 
 use super::*;
-use holdfast_server_storage::audit::{CONFIRMATIONS, FLOOD_LINES, Journal};
-use holdfast_server_core::{Secret, fixtures::{ORG, START, clock, execute, log_with, open_core}};
-use crate::{guarded_action::{self, Finished}, state::{Http, Options, shared}, response::{Result, Versioned}, layers::error, serve, bearer_tokens};
-use axum::{Json, Router, extract::{Request, State}, middleware::{self, Next}, response::{IntoResponse, Response}, routing::post};
+use crate::{
+    bearer_tokens,
+    guarded_action::{self, Finished},
+    layers::error,
+    response::{Result, Versioned},
+    serve,
+    state::{Http, Options, shared},
+};
+use axum::{
+    Json, Router,
+    extract::{Request, State},
+    middleware::{self, Next},
+    response::{IntoResponse, Response},
+    routing::post,
+};
 use holdfast_api::{ActDone, Client, ClientError, routes};
 use holdfast_domain::{Command, Event, NewToken, Role, TokenCommand};
 use holdfast_rt::{Clock as _, Disk, Fault, OsRandom, Random as _, SimClock, SimDisk};
+use holdfast_server_core::{
+    Secret,
+    fixtures::{ORG, START, clock, execute, log_with, open_core},
+};
+use holdfast_server_storage::audit::{CONFIRMATIONS, FLOOD_LINES, Journal};
 use holdfast_types::{DurationMs, EventId, RequestId, TokenId};
 use serde_json::json;
 use std::{net::SocketAddr, path::Path, sync::Arc};
-use tokio::{io::AsyncWriteExt, net::{TcpListener, TcpStream}};
+use tokio::{
+    io::AsyncWriteExt,
+    net::{TcpListener, TcpStream},
+};
 use tokio_util::sync::CancellationToken;
 
 const ACT: &str = "/v1/test/acts/one";

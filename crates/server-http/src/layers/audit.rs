@@ -3,20 +3,27 @@
 //! Executed ones are in the log. If another server answered, its journal has the line. Guarded actions write their own
 //! lines.
 
-use crate::{audit_attempt::{source, Attempt, kind}, serve::Peer, caller::Caller, state::Http, extract::{is_raw, request_id}, response::PendingProblem, bearer_tokens};
 use super::{authorization, error::Call, forwarding::FromOtherServer};
-use holdfast_server_storage::audit::{self, AuditedAttempt, Ended, Note};
-use holdfast_server_cluster::Forwarded;
+use crate::{
+    audit_attempt::{Attempt, kind, source},
+    bearer_tokens,
+    caller::Caller,
+    extract::{is_raw, request_id},
+    response::PendingProblem,
+    serve::Peer,
+    state::Http,
+};
 use axum::{extract::Request, http::request::Parts, middleware::Next, response::Response};
-use holdfast_api::{Code, Outcome, Problem, exec::{self, Grant}, operation::{Access, Answer, Declared}, routes as at};
+use holdfast_api::{
+    Code, Outcome, Problem,
+    exec::{self, Grant},
+    operation::{Access, Answer, Declared},
+    routes as at,
+};
 use holdfast_domain::Actor;
+use holdfast_server_cluster::Forwarded;
+use holdfast_server_storage::audit::{self, AuditedAttempt, Ended, Note};
 use serde_json::json;
-
-
-
-
-
-
 
 /// Operations without an event in the log: the journal has a line if they are executed, too.
 const UNLOGGED: [&str; 7] = [
@@ -173,7 +180,6 @@ impl Watched {
     }
 }
 
-
 /// Whether it only asks what would happen.
 fn is_dry_run(operation: &Declared, parts: &Parts) -> bool {
     let is_flag = |pair: &str| {
@@ -182,7 +188,6 @@ fn is_dry_run(operation: &Declared, parts: &Parts) -> bool {
     };
     parts.uri.query().is_some_and(|query| query.split('&').any(is_flag))
 }
-
 
 /// Records the grant of an exec session. Fails if the line is not durable.
 pub async fn grant(http: &Http, caller: &Caller, parts: &Parts, grant: &Grant) -> Result<(), String> {
@@ -221,13 +226,12 @@ fn of_session(
     (Note { source: source(parts), ..Note::new(kind, caller.actor().to_string(), request, outcome) }, secrets)
 }
 
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_server_storage::audit::FLOOD_LINES;
-    use crate::{response::ApiError, confirmation::tests::ConfirmationServer, operation_by_path};
+    use crate::{confirmation::tests::ConfirmationServer, operation_by_path, response::ApiError};
     use axum::{http::header, response::IntoResponse};
+    use holdfast_server_storage::audit::FLOOD_LINES;
 
     /// A write that another member has to answer, when it is known here already: it is not authorized yet.
     fn watched(http: &Http, token: Option<&str>) -> Watched {

@@ -1,17 +1,28 @@
 //! Authentication and authorization of every request. Denies by default.
 
-use crate::{bearer_tokens::{NEW_TOKEN, of_token, authenticate}, caller::{Principal, Credential, Caller}, sessions, response::{ApiError, Result, refused, PendingProblem}, state::{Http, ApiState}, audit_attempt::Attempt, request_outcome};
 use super::{error, forwarding, nodes};
-use axum::{extract::{MatchedPath, Request}, http::{Extensions, HeaderMap, HeaderValue, Uri}, middleware::Next, response::{IntoResponse, Response}};
-use holdfast_api::{Code, operation::{Access, Declared}, routes};
+use crate::{
+    audit_attempt::Attempt,
+    bearer_tokens::{NEW_TOKEN, authenticate, of_token},
+    caller::{Caller, Credential, Principal},
+    request_outcome,
+    response::{ApiError, PendingProblem, Result, refused},
+    sessions,
+    state::{ApiState, Http},
+};
+use axum::{
+    extract::{MatchedPath, Request},
+    http::{Extensions, HeaderMap, HeaderValue, Uri},
+    middleware::Next,
+    response::{IntoResponse, Response},
+};
+use holdfast_api::{
+    Code,
+    operation::{Access, Declared},
+    routes,
+};
 use holdfast_domain::state::Person;
 use holdfast_types::RequestId;
-
-
-
-
-
-
 
 /// Passes a request to its handler if the caller is authorized, and completes the problem of an answer.
 pub(crate) async fn authorize(http: &Http, call: &error::Call, mut request: Request, next: Next) -> Response {
@@ -121,15 +132,6 @@ fn authenticated(
     }
     Ok(Some(caller))
 }
-
-
-
-
-
-
-
-
-
 
 impl Caller {
     /// Whether its credential is still valid with the same role. Streams check this repeatedly.

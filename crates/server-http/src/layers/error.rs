@@ -1,13 +1,33 @@
 //! The outermost layer: every error leaves the server as a problem in JSON, including panics and errors that the HTTP
 //! library makes by itself. It also counts requests.
 
-use crate::{response::{write_out, ApiError, refused, PendingProblem}, state::Http, extract::request_id, operation_by_path, bearer_tokens};
 use super::{audit, forwarding};
-use axum::{body::Body, extract::{MatchedPath, Request, State}, http::{HeaderValue, Method, StatusCode, header}, middleware::Next, response::{IntoResponse, Response}};
+use crate::{
+    bearer_tokens,
+    extract::request_id,
+    operation_by_path,
+    response::{ApiError, PendingProblem, refused, write_out},
+    state::Http,
+};
+use axum::{
+    body::Body,
+    extract::{MatchedPath, Request, State},
+    http::{HeaderValue, Method, StatusCode, header},
+    middleware::Next,
+    response::{IntoResponse, Response},
+};
 use futures_util::FutureExt;
-use holdfast_api::{Code, Problem, operation::{Answer, Declared}, routes};
+use holdfast_api::{
+    Code, Problem,
+    operation::{Answer, Declared},
+    routes,
+};
 use holdfast_types::RequestId;
-use std::{panic::AssertUnwindSafe, pin::pin, time::{Duration, UNIX_EPOCH}};
+use std::{
+    panic::AssertUnwindSafe,
+    pin::pin,
+    time::{Duration, UNIX_EPOCH},
+};
 use tokio::time::Instant;
 
 /// Where the paths of the registry begin.
@@ -106,8 +126,6 @@ pub(crate) async fn leave(http: &Http, call: &Call, answer: impl Future<Output =
     }
     response
 }
-
-
 
 /// A problem that is also an error of the OCI distribution specification, whose message Docker and others print.
 fn with_registry_errors(problem: &Problem) -> Body {

@@ -13,14 +13,27 @@
 //!   sent again.
 //! - A read that shows leases goes to the leader first. Without its answer it is a read like any other.
 
-use futures_util::future::BoxFuture;
-use holdfast_server_core::{STALE_AFTER, LEADER_WAIT, COMMAND_QUEUE};
-use holdfast_server_cluster::{Cluster, Forwarded, HttpRequest, HttpResponse, Leader};
-use crate::{response::{ApiError, Result, refused}, state::Http, extract, audit_attempt};
-use axum::{body::Body, extract::Request, http::{HeaderName, HeaderValue, StatusCode, Uri, header, request::Parts}, response::{IntoResponse, Response}};
+use crate::{
+    audit_attempt, extract,
+    response::{ApiError, Result, refused},
+    state::Http,
+};
+use axum::{
+    body::Body,
+    extract::Request,
+    http::{HeaderName, HeaderValue, StatusCode, Uri, header, request::Parts},
+    response::{IntoResponse, Response},
+};
 use bytes::Bytes;
-use holdfast_api::{Code, Outcome, Problem, operation::{Declared, ServedBy}, routes as at};
+use futures_util::future::BoxFuture;
+use holdfast_api::{
+    Code, Outcome, Problem,
+    operation::{Declared, ServedBy},
+    routes as at,
+};
 use holdfast_log::cluster::TransportError;
+use holdfast_server_cluster::{Cluster, Forwarded, HttpRequest, HttpResponse, Leader};
+use holdfast_server_core::{COMMAND_QUEUE, LEADER_WAIT, STALE_AFTER};
 use holdfast_types::{DurationMs, NodeId, RequestId, limits};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -351,10 +364,10 @@ pub async fn to_member(
 /// The leader's answer to a request that this server cannot answer; none without a leader, or if the request was
 /// forwarded before.
 pub fn instead<'a>(http: &'a Http, request: &'a extract::RawRequest) -> BoxFuture<'a, Option<Response>> {
-Box::pin(async move {
-    let cluster = http.cluster.as_ref()?;
-    to_member(cluster, cluster.leader()?.node, request, false).await.ok()
-})
+    Box::pin(async move {
+        let cluster = http.cluster.as_ref()?;
+        to_member(cluster, cluster.leader()?.node, request, false).await.ok()
+    })
 }
 
 /// A request as one server sends it to another.
@@ -382,7 +395,8 @@ fn forwarded_headers(parts: &Parts) -> Vec<(String, Vec<u8>)> {
     ];
     let kept = parts.headers.iter().filter(|(name, _)| !HOP_BY_HOP.contains(*name));
     let kept = kept.map(|(name, value)| (name.to_string(), value.as_bytes().to_vec()));
-    let source = audit_attempt::source(parts).map(|source| (at::HOLDFAST_SOURCE.to_owned(), source.into_bytes()));
+    let source =
+        audit_attempt::source(parts).map(|source| (at::HOLDFAST_SOURCE.to_owned(), source.into_bytes()));
     kept.chain(source).collect()
 }
 

@@ -2,18 +2,15 @@
 //!
 //! A node over its share is refused and named. It repeats its requests later, so nothing is lost.
 
-use crate::{node_shares::{REQUEST_BURST, REQUESTS_PER_SECOND}, caller::Caller, response::{Result, refused}, state::ApiState};
+use crate::{
+    caller::Caller,
+    node_shares::{REQUEST_BURST, REQUESTS_PER_SECOND},
+    response::{Result, refused},
+    state::ApiState,
+};
 use holdfast_api::{Code, operation::Declared, routes};
 use holdfast_domain::Actor;
 use holdfast_types::DurationMs;
-
-
-
-
-
-
-
-
 
 /// Counts a request and checks it, if the caller is a node.
 pub(super) fn admit(http: &ApiState, operation: &Declared, caller: Option<&Caller>) -> Result<()> {
@@ -54,4 +51,3 @@ fn is_open_to_disabled(operation: &Declared) -> bool {
     ];
     open.contains(&operation.path)
 }
-

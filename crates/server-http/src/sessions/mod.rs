@@ -27,18 +27,37 @@ pub mod password;
 pub mod providers;
 pub mod shells;
 
+use crate::{
+    audit_attempt::Attempt,
+    bearer_tokens,
+    caller::{Caller, Credential, Principal, SessionKey},
+    cookies::{CookieName, is_encrypted},
+    known_devices::Device,
+    permissions,
+    rate_limit::Logins,
+    response::{ApiError, Result},
+    serve::Peer,
+};
+use axum::{
+    extract::Request,
+    http::{Extensions, HeaderMap, HeaderName, HeaderValue, header, request::Parts},
+};
 use futures_util::future::BoxFuture;
+use holdfast_api::{
+    Code, LoginAnswer, LoginRequest, Problem,
+    operation::{Access, Declared},
+    routes,
+};
+use holdfast_domain::{
+    Actor, State as Decided,
+    state::{Identity, Person},
+};
+use holdfast_server_cluster::Forwarded;
 use holdfast_server_core::{Core, Secret};
 use holdfast_server_storage::audit::Audit;
-use crate::{rate_limit::Logins, cookies::{CookieName, is_encrypted}, caller::{SessionKey, Caller, Credential, Principal}, serve::Peer, response::{ApiError, Result}, audit_attempt::Attempt, permissions, bearer_tokens};
-use password::Lane;
-use holdfast_server_cluster::Forwarded;
-use axum::{extract::Request, http::{Extensions, HeaderMap, HeaderName, HeaderValue, header, request::Parts}};
-use crate::known_devices::Device;
-use holdfast_api::{Code, LoginAnswer, LoginRequest, Problem, operation::{Access, Declared}, routes};
-use holdfast_domain::{Actor, State as Decided, state::{Identity, Person}};
 use holdfast_types::{DurationMs, EventId, Name, PersonId, Timestamp, TokenId, cookie};
 use parking_lot::Mutex;
+use password::Lane;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 
@@ -60,11 +79,6 @@ pub const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site")
 /// Marks requests that an open page makes by itself.
 pub const UNATTENDED: HeaderName = HeaderName::from_static("holdfast-unattended");
 
-
-
-
-
-
 /// What logins and sessions need of a server.
 pub struct Authenticator {
     core: Core,
@@ -77,7 +91,14 @@ pub struct Authenticator {
 
 impl Authenticator {
     pub(crate) fn new(core: Core, audit: Audit, providers: oidc::Providers) -> Self {
-        Self { core, audit, sessions: Sessions::default(), logins: Logins::default(), providers, hashers: password::Hashers::default() }
+        Self {
+            core,
+            audit,
+            sessions: Sessions::default(),
+            logins: Logins::default(),
+            providers,
+            hashers: password::Hashers::default(),
+        }
     }
 }
 
@@ -292,7 +313,11 @@ pub fn user_of(state: &Decided, id: PersonId, proof: EventId) -> Option<&Person>
 }
 
 /// The session whose cookie and CSRF token a request has. Keeps it alive, unless the page made the request by itself.
-pub(crate) fn find(auth: &Authenticator, headers: &HeaderMap, connection: &Extensions) -> Option<ActiveSession> {
+pub(crate) fn find(
+    auth: &Authenticator,
+    headers: &HeaderMap,
+    connection: &Extensions,
+) -> Option<ActiveSession> {
     let csrf = headers.get(routes::CSRF)?.as_bytes();
     let is_use = !headers.contains_key(UNATTENDED);
     // Without TLS a sibling name can add cookies of the same name.
@@ -318,7 +343,11 @@ fn key_of(cookie: &str, csrf: &[u8]) -> SessionKey {
 }
 
 /// The open session of a browser.
-pub(crate) fn current_key(auth: &Authenticator, headers: &HeaderMap, connection: &Extensions) -> Option<SessionKey> {
+pub(crate) fn current_key(
+    auth: &Authenticator,
+    headers: &HeaderMap,
+    connection: &Extensions,
+) -> Option<SessionKey> {
     find(auth, headers, connection).map(|session| session.key)
 }
 
@@ -375,7 +404,12 @@ pub(crate) fn end(auth: &Authenticator, headers: &HeaderMap, connection: &Extens
 
 /// Opens a session in place of the browser's previous one. Both secrets are new, so that a thief of the old ones gains
 /// nothing from a reauthentication.
-fn replace(auth: &Authenticator, by: Credential, previous: Option<SessionKey>, connection: &Extensions) -> Secrets {
+fn replace(
+    auth: &Authenticator,
+    by: Credential,
+    previous: Option<SessionKey>,
+    connection: &Extensions,
+) -> Secrets {
     auth.sessions.end(previous);
     begin(auth, Session::new(auth, by, previous.is_some()), connection)
 }
@@ -389,54 +423,59 @@ fn begin(auth: &Authenticator, session: Session, connection: &Extensions) -> Sec
 }
 
 /// Verifies a name and a password and opens a session.
-pub fn open<'a>(auth: &'a Authenticator, body: &'a LoginRequest, parts: &'a Parts) -> BoxFuture<'a, Result<NewSession>> {
-Box::pin(async move {
-    let address = parts.extensions.get::<Peer>().map(|peer| peer.0);
-    let name = body.name.trim().parse::<Name>().ok();
-    // Invalid names are counted together.
-    let counted = name.as_ref().map_or("", Name::as_str).to_owned();
-    let state = auth.core.state();
-    let id = name.and_then(|name| state.person_names.get(&name).copied());
-    let user = id.and_then(|id| Some((id, state.people.get(&id)?)));
-    let device = Device::of(&auth.core, &parts.headers, &parts.extensions).await;
-    let device = device.filter(|device| Some(device.member) == id);
-    // Without a free place the password is not tried.
-    let slot = auth.hashers.reserve(if device.is_some() { Lane::Known } else { Lane::Unknown })?;
-    let attempt = auth.logins.begin(&counted, address, device)?;
-    // A user without a password is treated like an unknown one.
-    let hash = user.map(|(_, person)| person.hash.clone()).filter(|hash| !hash.is_empty());
-    let fits = slot.check(&body.password, hash).await?;
-    let Some((id, person)) = user.filter(|_| fits) else {
-        auth.logins.failed();
-        tracing::info!(name = counted, ?address, "a login failed");
-        return Err(Problem::new(Code::Unauthenticated, "the name or the password is wrong").into());
-    };
-    // Verifying took a while: the password may have changed.
-    if user_of(&auth.core.state(), id, person.password).is_none() {
-        return Err(session_ended());
-    }
-    auth.logins.forgive(&attempt);
-    let role = permissions::to_api(person.role).ok_or_else(session_ended)?;
-    let by = Credential::Session { person: id, proof: person.password };
-    Attempt::is_of(&parts.extensions, by.owner());
-    let previous = current_key(auth, &parts.headers, &parts.extensions);
-    // Other clients log in for the one thing that they do, as `holdfast login` does for a token.
-    let is_reauthentication = previous.is_some() || !is_browser(&parts.headers);
-    auth.sessions.end(previous);
-    let Secrets { cookie, csrf } =
-        begin(auth, Session::new(auth, by, is_reauthentication), &parts.extensions);
-    let cookies = std::iter::once(cookie).chain(Device::cookie(&auth.core, id, &parts.extensions).await).collect();
-    let answer = LoginAnswer {
-        person: id,
-        name: person.name.clone(),
-        role,
-        org: state.orgs.get(&person.org).map(|org| org.name.clone()),
-        csrf,
-        idle: SESSION_IDLE,
-        ends: auth.core.now().plus(SESSION_TTL),
-    };
-    Ok(NewSession { cookies, answer })
-})
+pub fn open<'a>(
+    auth: &'a Authenticator,
+    body: &'a LoginRequest,
+    parts: &'a Parts,
+) -> BoxFuture<'a, Result<NewSession>> {
+    Box::pin(async move {
+        let address = parts.extensions.get::<Peer>().map(|peer| peer.0);
+        let name = body.name.trim().parse::<Name>().ok();
+        // Invalid names are counted together.
+        let counted = name.as_ref().map_or("", Name::as_str).to_owned();
+        let state = auth.core.state();
+        let id = name.and_then(|name| state.person_names.get(&name).copied());
+        let user = id.and_then(|id| Some((id, state.people.get(&id)?)));
+        let device = Device::of(&auth.core, &parts.headers, &parts.extensions).await;
+        let device = device.filter(|device| Some(device.member) == id);
+        // Without a free place the password is not tried.
+        let slot = auth.hashers.reserve(if device.is_some() { Lane::Known } else { Lane::Unknown })?;
+        let attempt = auth.logins.begin(&counted, address, device)?;
+        // A user without a password is treated like an unknown one.
+        let hash = user.map(|(_, person)| person.hash.clone()).filter(|hash| !hash.is_empty());
+        let fits = slot.check(&body.password, hash).await?;
+        let Some((id, person)) = user.filter(|_| fits) else {
+            auth.logins.failed();
+            tracing::info!(name = counted, ?address, "a login failed");
+            return Err(Problem::new(Code::Unauthenticated, "the name or the password is wrong").into());
+        };
+        // Verifying took a while: the password may have changed.
+        if user_of(&auth.core.state(), id, person.password).is_none() {
+            return Err(session_ended());
+        }
+        auth.logins.forgive(&attempt);
+        let role = permissions::to_api(person.role).ok_or_else(session_ended)?;
+        let by = Credential::Session { person: id, proof: person.password };
+        Attempt::is_of(&parts.extensions, by.owner());
+        let previous = current_key(auth, &parts.headers, &parts.extensions);
+        // Other clients log in for the one thing that they do, as `holdfast login` does for a token.
+        let is_reauthentication = previous.is_some() || !is_browser(&parts.headers);
+        auth.sessions.end(previous);
+        let Secrets { cookie, csrf } =
+            begin(auth, Session::new(auth, by, is_reauthentication), &parts.extensions);
+        let cookies =
+            std::iter::once(cookie).chain(Device::cookie(&auth.core, id, &parts.extensions).await).collect();
+        let answer = LoginAnswer {
+            person: id,
+            name: person.name.clone(),
+            role,
+            org: state.orgs.get(&person.org).map(|org| org.name.clone()),
+            csrf,
+            idle: SESSION_IDLE,
+            ends: auth.core.now().plus(SESSION_TTL),
+        };
+        Ok(NewSession { cookies, answer })
+    })
 }
 
 /// Opens a session for an identity that a provider has confirmed, and ends the browser's previous one. None if no
@@ -459,7 +498,6 @@ pub fn close(auth: &Authenticator, caller: &Caller, parts: &Parts) -> HeaderValu
     auth.sessions.end(caller.session);
     cookie("", is_encrypted(&parts.extensions))
 }
-
 
 fn cookie(secret: &str, encrypted: bool) -> HeaderValue {
     let ttl = if secret.is_empty() { DurationMs::from_ms(0) } else { SESSION_TTL };

@@ -2,9 +2,14 @@
 //!
 //! The check takes as long for an unknown name as for a known one: its password is compared with a dummy hash.
 
-use argon2::password_hash::{PasswordHasher as _, PasswordVerifier as _};
-use crate::{sessions::Authenticator, response::{Result, refused}};
-use argon2::{Algorithm, Argon2, Params, PasswordHash, Version, password_hash::SaltString};
+use crate::{
+    response::{Result, refused},
+    sessions::Authenticator,
+};
+use argon2::{
+    Algorithm, Argon2, Params, PasswordHash, Version,
+    password_hash::{PasswordHasher as _, PasswordVerifier as _, SaltString},
+};
 use holdfast_api::{Code, Password};
 use holdfast_domain::Actor;
 use holdfast_rt::{Permit, SharedPool};

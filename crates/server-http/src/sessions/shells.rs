@@ -3,11 +3,17 @@
 //! Any page can open a WebSocket with the browser's cookies. So a session reaches `exec` only with a grant from a form of
 //! the console, and only from the console's origin. Grants are kept in their session, which bounds them and ends them.
 
-use crate::{sessions::Authenticator, caller::{SessionKey, Caller}, cookies::is_encrypted, permissions::Permission, response::{Result, refused}};
 use super::{ActiveSession, Sessions, caller, session_ended};
-use holdfast_server_core::Secret;
+use crate::{
+    caller::{Caller, SessionKey},
+    cookies::is_encrypted,
+    permissions::Permission,
+    response::{Result, refused},
+    sessions::Authenticator,
+};
 use axum::http::{HeaderMap, header, request::Parts};
 use holdfast_api::{Code, routes};
+use holdfast_server_core::Secret;
 use holdfast_types::{DurationMs, InstanceId, Timestamp};
 use std::collections::VecDeque;
 

@@ -17,19 +17,29 @@ mod reader;
 #[cfg(test)]
 mod tests;
 
-
 pub use buffer::Message;
 pub use reader::Position;
 pub(crate) use reader::TopicKey;
 
 use crate::config_history::{ClientStages, History, HistoryError};
-use holdfast_server_core::Core;
 use buffer::{Memory, Next, Topic};
 use holdfast_domain::{Actor, State};
+use holdfast_server_core::Core;
 use holdfast_types::{EventId, NamespaceId, limits};
 use parking_lot::Mutex;
-use std::{collections::{BTreeMap, BTreeSet, VecDeque}, sync::{Arc, Weak, atomic::{AtomicU64, Ordering}}, time::Duration};
-use tokio::{sync::{Notify, Semaphore, watch}, task::JoinHandle, time::{Instant, MissedTickBehavior}};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+use tokio::{
+    sync::{Notify, Semaphore, watch},
+    task::JoinHandle,
+    time::{Instant, MissedTickBehavior},
+};
 
 /// Watches that read the log at the same time. One caller has one less, whether they read or wait.
 const CONFIG_CATCH_UPS: usize = 4;

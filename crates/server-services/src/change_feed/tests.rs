@@ -1,8 +1,11 @@
 //! What wakes a watch, and how often updates are serialized, over an in-memory log.
 
 use super::*;
+use holdfast_domain::{
+    Command, Event,
+    config::{ConfigCommand, Inherits},
+};
 use holdfast_server_core::fixtures::{ORG, clock, create_namespace, edit, execute, log_with, open_core};
-use holdfast_domain::{Command, Event, config::{ConfigCommand, Inherits}};
 use holdfast_types::NamespacePath;
 use tokio_util::sync::{CancellationToken, DropGuard};
 

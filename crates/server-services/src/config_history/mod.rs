@@ -6,9 +6,14 @@
 //! Callers wait for the view first ([`Core::wait_for`]).
 
 use crate::config_to_api;
-use holdfast_server_core::{Core, StartError};
 use holdfast_api::ValueRow;
-use holdfast_domain::{Event, State, config::{ConfigEvent, Put, Value}, state::{Entry, Held, reached_in}, view::{Became, Configs, NamespaceRow, VersionRow, View as _}};
+use holdfast_domain::{
+    Event, State,
+    config::{ConfigEvent, Put, Value},
+    state::{Entry, Held, reached_in},
+    view::{Became, Configs, NamespaceRow, VersionRow, View as _},
+};
+use holdfast_server_core::{Core, StartError};
 use holdfast_types::{ConfigKey, EventId, NamespaceId, limits};
 use std::{collections::BTreeSet, ops::Bound, sync::Arc};
 
@@ -176,7 +181,11 @@ impl History {
 
     /// The API row of a value.
     pub fn row(&self, versioned: &VersionedValue) -> Option<ValueRow> {
-        config_to_api::row_of(&self.view.namespaces.get(&versioned.from)?.path, &versioned.key, &versioned.entry)
+        config_to_api::row_of(
+            &self.view.namespaces.get(&versioned.from)?.path,
+            &versioned.key,
+            &versioned.entry,
+        )
     }
 
     /// Reads the values of versions, in the same order. Blocks.
@@ -218,10 +227,7 @@ impl History {
 ///
 /// # Errors
 /// The log cannot be read, or an event does not contain the value.
-pub fn read_values(
-    core: &Core,
-    wanted: &[(EventId, &ConfigKey)],
-) -> Result<Vec<Arc<Value>>, HistoryError> {
+pub fn read_values(core: &Core, wanted: &[(EventId, &ConfigKey)]) -> Result<Vec<Arc<Value>>, HistoryError> {
     let mut positions: Vec<(EventId, usize)> =
         wanted.iter().enumerate().map(|(nth, (event, _))| (*event, nth)).collect();
     positions.sort_unstable();

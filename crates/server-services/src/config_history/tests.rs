@@ -1,8 +1,8 @@
 //! The past over a log in memory that was written event by event.
 
 use super::*;
-use holdfast_server_core::fixtures::{ORG, clock, log_with, open_core, put};
 use holdfast_domain::config::{Based, Stage, Who};
+use holdfast_server_core::fixtures::{ORG, clock, log_with, open_core, put};
 use holdfast_types::ChangeId;
 
 const BASE: NamespaceId = NamespaceId::from_u128(1);

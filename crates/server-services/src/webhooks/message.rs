@@ -2,9 +2,15 @@
 
 use super::{Key, channel_context};
 use crate::config_to_api::by_whom;
-use holdfast_server_core::Core;
 use holdfast_api::{ChannelMessage, WebhookMessage, routes};
-use holdfast_domain::{BackupNote, Envelope, Event, SchedulerEvent, State, author_of, certificates::{Age, CertificateEvent}, config::{ConfigEvent, Stage, Who}, state::Webhook, webhooks::{self, Channel}};
+use holdfast_domain::{
+    BackupNote, Envelope, Event, SchedulerEvent, State, author_of,
+    certificates::{Age, CertificateEvent},
+    config::{ConfigEvent, Stage, Who},
+    state::Webhook,
+    webhooks::{self, Channel},
+};
+use holdfast_server_core::Core;
 use holdfast_types::{EventId, Name, NamespacePath, OrgId, WebhookId};
 use reqwest::header::HeaderMap;
 

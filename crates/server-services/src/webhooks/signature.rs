@@ -3,8 +3,8 @@
 //! Keys are derived from the cluster's key, the webhook and the key number, so none is stored. Messages are also
 //! signed with the previous key, for receivers that still use it.
 
-use holdfast_server_core::{Core, encryption::KeyError};
 use holdfast_api::routes;
+use holdfast_server_core::{Core, encryption::KeyError};
 use holdfast_types::{WebhookId, hex};
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 use std::fmt::Write as _;

@@ -3,10 +3,17 @@
 //! Each webhook has its own task, so a slow one delays no other. An event stays in the state until the log has
 //! recorded its delivery: after a change of the leader it may be sent again with the same number.
 
-use super::{Attempt, WEBHOOK_ATTEMPTS_MAX, Webhooks, message::{self, Prepared}};
-use holdfast_server_core::{Answer, Core};
-use holdfast_domain::{Actor, Command, state::Webhook, webhooks::{GivenUp, WebhookCommand}};
+use super::{
+    Attempt, WEBHOOK_ATTEMPTS_MAX, Webhooks,
+    message::{self, Prepared},
+};
+use holdfast_domain::{
+    Actor, Command,
+    state::Webhook,
+    webhooks::{GivenUp, WebhookCommand},
+};
 use holdfast_rt::Failpoint;
+use holdfast_server_core::{Answer, Core};
 use holdfast_types::{Backoff, DurationMs, EventId, WebhookId, limits};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::{task::JoinSet, time::Instant};

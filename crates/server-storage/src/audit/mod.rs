@@ -26,25 +26,28 @@ mod recorder;
 mod recovery;
 mod redact;
 mod segments;
-pub use self::recorder::AuditedAttempt;
+pub use self::flood::source;
+pub use self::mirrors::Mirrors;
 pub use self::reading::Filter;
 pub use self::reading::JournalPage;
 pub use self::reading::JournalRequest;
 pub use self::reading::JournalResponse;
-pub use self::mirrors::Mirrors;
 pub use self::reading::confirmed_by;
 pub use self::reading::last_of_log;
 pub use self::reading::of_log;
+pub use self::recorder::AuditedAttempt;
 pub use self::redact::request;
 pub use self::redact::scrubbed;
-pub use self::flood::source;
 
-pub use self::{entry::{Entry, LogPosition, Note}, flood::{FLOOD_LINES, FLOOD_WINDOW}, journal::{Journal, JournalError, Verified}, recorder::{Audit, Recorder}};
+pub use self::{
+    entry::{Entry, LogPosition, Note},
+    flood::{FLOOD_LINES, FLOOD_WINDOW},
+    journal::{Journal, JournalError, Verified},
+    recorder::{Audit, Recorder},
+};
 pub use holdfast_api::AuditType as Ended;
 
 use holdfast_types::DurationMs;
-
-
 
 /// Attempts queued for the journal; further ones are counted as lost, and the count is recorded.
 pub const AUDIT_QUEUE: usize = 1024;

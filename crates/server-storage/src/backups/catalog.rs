@@ -14,7 +14,10 @@ use holdfast_api::StoredVolume;
 use holdfast_backup::Key;
 use holdfast_restic::{Contents, Error, Repository};
 use holdfast_store::{Deletion, Location};
-use holdfast_types::{NodeId, volume::{BackupStore, RepositoryName}};
+use holdfast_types::{
+    NodeId,
+    volume::{BackupStore, RepositoryName},
+};
 use tokio::{runtime::Handle, sync::Semaphore, task::spawn_blocking};
 use tokio_util::sync::CancellationToken;
 

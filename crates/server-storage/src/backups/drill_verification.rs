@@ -2,9 +2,12 @@
 //! with the live ones.
 
 use super::worker::StepError;
-use holdfast_server_core::{Core, StartError};
-use holdfast_domain::{codec, view::{self, Views}};
+use holdfast_domain::{
+    codec,
+    view::{self, Views},
+};
 use holdfast_log::Record;
+use holdfast_server_core::{Core, StartError};
 use holdfast_types::{EventId, limits};
 
 /// Views built from a restored log.

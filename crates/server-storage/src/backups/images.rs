@@ -141,11 +141,7 @@ async fn upload(
 }
 
 /// Copies the images of the log from the store to this server. Returns those that are missing or damaged there.
-pub async fn restore(
-    state: &State,
-    files: &Files,
-    images: &PushedImages,
-) -> Result<Vec<String>, String> {
+pub async fn restore(state: &State, files: &Files, images: &PushedImages) -> Result<Vec<String>, String> {
     let mut lost = Vec::new();
     for (repository, digest) in all(state) {
         let mut is_whole = download(files, images, &repository, &digest).await?;

@@ -24,17 +24,24 @@ mod scheduler;
 pub mod store_setting;
 mod worker;
 
-use scheduler::BACKUP_BACKOFF_MAX;
-use holdfast_server_core::Core;
 use crate::images::Store as ImageStore;
 use holdfast_backup::{Key, OpenStoreError, Store};
 use holdfast_domain::State;
 use holdfast_log::Log;
 use holdfast_rt::{Spawner, ThreadSpawner};
-use holdfast_types::{BackupStep, ByteSize, Digest, DurationMs, EventId, Timestamp, limits, registry::Repository};
+use holdfast_server_core::Core;
+use holdfast_types::{
+    BackupStep, ByteSize, Digest, DurationMs, EventId, Timestamp, limits, registry::Repository,
+};
 use parking_lot::Mutex;
+use scheduler::BACKUP_BACKOFF_MAX;
 use serde::{Deserialize, Serialize};
-use std::{collections::{BTreeMap, BTreeSet}, num::NonZeroUsize, path::{Path, PathBuf}, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    num::NonZeroUsize,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 use tokio::sync::{Notify, oneshot};
 use tokio_util::sync::CancellationToken;
 use worker::Worker;

@@ -1,9 +1,9 @@
 //! The setting of a backup store: its address and its secrets, which are sealed in the log.
 
 use super::catalog;
-use holdfast_server_core::Core;
 use holdfast_api::{Code, Problem};
 use holdfast_domain::State;
+use holdfast_server_core::Core;
 use holdfast_types::{ByteSize, NodeId, OrgId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

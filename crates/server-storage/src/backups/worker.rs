@@ -1,12 +1,15 @@
 //! Runs the backup steps while this node leads, and records their results.
 
 use super::{Backups, Settings, catalog};
-use holdfast_server_core::Core;
-use crate::{images::{PushedImages, Store as ImageStore}, backups::store_setting};
+use crate::{
+    backups::store_setting,
+    images::{PushedImages, Store as ImageStore},
+};
 use holdfast_backup::{ArchiveError, Archiver, Key, Live, Source, Store, VerifyError};
 use holdfast_domain::{Actor, BackupNote, Command, state::BackupFailed};
 use holdfast_log::Log;
 use holdfast_rt::{Disk, RealDisk};
+use holdfast_server_core::Core;
 use holdfast_types::{Backoff, BackupStep, DurationMs, EventId, Timestamp, limits};
 use std::{error::Error, path::Path, sync::Arc};
 
@@ -86,8 +89,7 @@ impl Worker {
         if state.volumes.is_rehearsal {
             return Ok(None);
         }
-        let setting =
-            store_setting::decrypt(&core, &state, None).await.map_err(|it| it.detail)?;
+        let setting = store_setting::decrypt(&core, &state, None).await.map_err(|it| it.detail)?;
         let (place, key) = match (&setting, backups.0.settings.destination.clone()) {
             (Some(setting), unused) => {
                 if unused.is_some() {

@@ -15,22 +15,25 @@ mod store;
 #[cfg(test)]
 mod tests;
 
-
 pub use frame::{Frame, Key, Row, Series};
 pub use store::{Selection, Store, Table};
 
-use holdfast_server_core::Core;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use holdfast_api::graphs::{GraphRange, Measurements};
 use holdfast_domain::State;
+use holdfast_server_core::Core;
 use holdfast_types::{NodeId, Timestamp, plan::Lease};
 use parking_lot::Mutex;
 use recorder::{Recorder, Samples};
 use serde::{Deserialize, Serialize};
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 use store::FrameId;
-use tokio::{sync::Semaphore, task::spawn_blocking, time::{sleep, timeout}};
+use tokio::{
+    sync::Semaphore,
+    task::spawn_blocking,
+    time::{sleep, timeout},
+};
 use tokio_util::sync::CancellationToken;
 
 /// A frame is made this long after its step has ended, so that a timer that is a little early does not miss it.
@@ -77,7 +80,12 @@ pub trait GraphPeers: Send + Sync {
     /// The other servers.
     fn others(&self) -> Vec<NodeId>;
     /// Asks another server for frames.
-    fn ask_for_graphs(&self, to: NodeId, request: PeerRequest, timeout: Duration) -> BoxFuture<'_, Result<PeerResponse, String>>;
+    fn ask_for_graphs(
+        &self,
+        to: NodeId,
+        request: PeerRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<PeerResponse, String>>;
 }
 
 impl Graphs {

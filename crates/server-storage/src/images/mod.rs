@@ -9,23 +9,29 @@
 
 mod store;
 
-
 pub use store::Quota;
 pub use store::StoreError;
 pub use store::Upload;
 
 pub use store::Store;
 
-use holdfast_server_core::{Core, STALE_AFTER};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, future::BoxFuture, stream};
 use holdfast_api::IMAGE_COPY_TIMEOUT;
 use holdfast_domain::{Actor, Command, State, images::ImageCommand};
 use holdfast_oci::{Chunks, ClusterImages, FetchError, References};
+use holdfast_server_core::{Core, STALE_AFTER};
 use holdfast_types::{Digest, DurationMs, NodeId, limits, registry::Repository};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
-use std::{collections::BTreeSet, fmt, io::{self, Read as _}, os::unix::fs::FileExt as _, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    fmt,
+    io::{self, Read as _},
+    os::unix::fs::FileExt as _,
+    sync::Arc,
+    time::Duration,
+};
 use tokio::{sync::Semaphore, time::Instant};
 use tokio_util::sync::CancellationToken;
 
@@ -72,7 +78,12 @@ pub trait ImagePeers: fmt::Debug + Send + Sync {
     /// The maximum age of what can be read on this server; none if it is unknown.
     fn age(&self, core: &Core) -> Option<Duration>;
     /// Asks another server for a part of an image, or to copy one.
-    fn ask_for_images(&self, to: NodeId, request: PeerRequest, timeout: Duration) -> BoxFuture<'_, Result<PeerResponse, String>>;
+    fn ask_for_images(
+        &self,
+        to: NodeId,
+        request: PeerRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<PeerResponse, String>>;
 }
 
 /// The images of this server, and the others that it can copy from.
@@ -171,12 +182,7 @@ impl PushedImages {
     }
 
     /// Fails with an image that a server has, and none of those that are left without it.
-    pub async fn check_removal(
-        &self,
-        state: &State,
-        leaving: NodeId,
-        left: &[NodeId],
-    ) -> Result<(), String> {
+    pub async fn check_removal(&self, state: &State, leaving: NodeId, left: &[NodeId]) -> Result<(), String> {
         let Some(cluster) = &self.cluster else { return Ok(()) };
         let missing = async |node: NodeId| {
             let mut missing = BTreeSet::new();

@@ -1,7 +1,7 @@
 //! Events as sentences.
 
-use serde_json::json;
 use holdfast_resources_org::activity::sentences::generic;
+use serde_json::json;
 
 #[test]
 fn kinds_become_sentences() {

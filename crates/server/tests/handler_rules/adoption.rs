@@ -1,12 +1,24 @@
 //! What an adoption of many nodes is shown and confirmed by.
 
-use holdfast_server_core::{Core, fixtures::{START, clock, empty_lease, envelope, log_with, open_core}, heartbeats::LogRef, ADOPT_LISTED_NAMES_MAX};
-use holdfast_server_http::confirmation;
 use holdfast_domain::{Event, State as Decided};
-use holdfast_types::{ByteSize, Epoch, EventId, MilliCpu, NodeId, OrgId, TokenId, VolumeId, plan::{Capacity, Lease, NodeRole}, plan_lineage::Held, volume::{NodeVolumes, Usage}, Generation, InstanceId};
-use std::{collections::BTreeSet, net::Ipv6Addr};
-use holdfast_resources_cluster::{nodes::foreign_nodes::{self, ADOPT_NODES}, cluster::adopt::Plan};
+use holdfast_resources_cluster::{
+    cluster::adopt::Plan,
+    nodes::foreign_nodes::{self, ADOPT_NODES},
+};
+use holdfast_server_core::{
+    ADOPT_LISTED_NAMES_MAX, Core,
+    fixtures::{START, clock, empty_lease, envelope, log_with, open_core},
+    heartbeats::LogRef,
+};
+use holdfast_server_http::confirmation;
+use holdfast_types::{
+    ByteSize, Epoch, EventId, Generation, InstanceId, MilliCpu, NodeId, OrgId, TokenId, VolumeId,
+    plan::{Capacity, Lease, NodeRole},
+    plan_lineage::Held,
+    volume::{NodeVolumes, Usage},
+};
 use serde_json::Value;
+use std::{collections::BTreeSet, net::Ipv6Addr};
 
 const NODES: u64 = 1_000;
 const IDENTITY: &str = "new";

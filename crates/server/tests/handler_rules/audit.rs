@@ -1,9 +1,9 @@
 //! Pages of the audit, merged from the log and from journals.
 
-use holdfast_server_storage::audit::{Mirrors, Filter, JournalPage};
-use holdfast_api::{AuditRequest, AuditType, Outcome, AuditRow};
-use holdfast_types::{Epoch, Timestamp, EventId, NodeId};
-use holdfast_resources_org::audit::{merge, Source, Cursor, Sourced};
+use holdfast_api::{AuditRequest, AuditRow, AuditType, Outcome};
+use holdfast_resources_org::audit::{Cursor, Source, Sourced, merge};
+use holdfast_server_storage::audit::{Filter, JournalPage, Mirrors};
+use holdfast_types::{Epoch, EventId, NodeId, Timestamp};
 
 const ONE: NodeId = NodeId::from_u128(1);
 const TWO: NodeId = NodeId::from_u128(2);

@@ -1,11 +1,11 @@
 //! Values of configuration as one document.
 
-use holdfast_api::Code;
 use axum::http::{HeaderMap, header};
+use holdfast_api::Code;
 use holdfast_domain::config::Value;
 use holdfast_formats::Format;
+use holdfast_resources_config::documents::{Representation, document, negotiate};
 use holdfast_types::{ConfigKey, ValueKind};
-use holdfast_resources_config::documents::{document, negotiate, Representation};
 
 #[test]
 fn namespace_renders_as_one_document_without_secrets() {

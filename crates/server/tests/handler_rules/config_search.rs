@@ -1,7 +1,7 @@
 //! Pages of a search among values.
 
-use holdfast_types::limits;
 use holdfast_resources_config::values::PageBuilder;
+use holdfast_types::limits;
 
 #[test]
 fn search_page_can_end_among_deleted_keys() {

@@ -1,11 +1,14 @@
 //! Values of configuration as requests give them.
 
-use holdfast_domain::{state::{Held, Entry}, config::{Expect, InvalidValue, Put, Value}};
-use holdfast_types::{EventId, ValueKind};
-use serde_json::{json, Value as Json};
 use holdfast_api::ValueBody;
-use std::sync::Arc;
+use holdfast_domain::{
+    config::{Expect, InvalidValue, Put, Value},
+    state::{Entry, Held},
+};
 use holdfast_resources_config::from_api::expect_unchanged;
+use holdfast_types::{EventId, ValueKind};
+use serde_json::{Value as Json, json};
+use std::sync::Arc;
 
 fn made(kind: Option<ValueKind>, value: Json) -> Result<(ValueKind, Vec<u8>), InvalidValue> {
     let body = ValueBody { kind, value, description: None, tags: None };

@@ -1,14 +1,13 @@
 //! The differences between manifests.
 
-use holdfast_resources_apps::manifest_diff::{leaves::Flat, compare, range_warnings, declared_changes};
 use holdfast_api::Difference;
+use holdfast_resources_apps::manifest_diff::{compare, declared_changes, leaves::Flat, range_warnings};
 use holdfast_types::manifest::{Manifest, Route};
 
 #[test]
 fn warns_of_open_route_around_allowed_ranges() {
     use serde_json::json;
-    let route =
-        |host: &str, path: &str| json!({ "host": host, "path": path, "process": "web", "port": 80 });
+    let route = |host: &str, path: &str| json!({ "host": host, "path": path, "process": "web", "port": 80 });
     let mut admin = route("a.test", "/admin");
     let mut api = route("a.test", "/api");
     admin["allow_from"] = json!(["192.0.2.0/24"]);
@@ -51,15 +50,13 @@ fn diff_omits_unchanged_and_keeps_manifest_order() {
 #[test]
 fn unequal_manifests_always_have_a_difference() {
     let with = |keys: &str| -> Manifest {
-        toml::from_str(&format!("app = 'shop'\nimage.ref = 'shop:1'\n[processes.web]\n{keys}"))
-            .expect(keys)
+        toml::from_str(&format!("app = 'shop'\nimage.ref = 'shop:1'\n[processes.web]\n{keys}")).expect(keys)
     };
     let [one, two] = ["{ name = 'a', port = 1 }", "{ name = 'b', port = 2 }"];
     let ports = format!("ports = [{one}, {two}]");
     let swapped = format!("ports = [{two}, {one}]");
-    let all =
-        ["", "replicas = 2", "args = ['a b']", "args = ['a', 'b']", "user = 'app'", &ports, &swapped]
-            .map(with);
+    let all = ["", "replicas = 2", "args = ['a b']", "args = ['a', 'b']", "user = 'app'", &ports, &swapped]
+        .map(with);
     for (before, after) in all.iter().flat_map(|before| all.iter().map(move |after| (before, after))) {
         assert_eq!(declared_changes(before, after).is_empty(), before == after, "{before:?}\n{after:?}");
     }

@@ -1,7 +1,7 @@
 //! A manifest as a flat list.
 
-use holdfast_types::manifest::Manifest;
 use holdfast_resources_apps::manifest_diff::leaves::of;
+use holdfast_types::manifest::Manifest;
 
 #[test]
 fn lists_are_keyed_and_files_are_brief() {
@@ -18,8 +18,7 @@ fn lists_are_keyed_and_files_are_brief() {
         ]"#,
     )
     .expect("a manifest");
-    let lines: Vec<String> =
-        of(&manifest).iter().map(|(path, value)| format!("{path} = {value}")).collect();
+    let lines: Vec<String> = of(&manifest).iter().map(|(path, value)| format!("{path} = {value}")).collect();
     assert!(!lines.iter().any(|line| line.starts_with("tasks.report.replicas")), "{lines:#?}");
     let mut rest = lines.iter();
     for start in [

@@ -1,9 +1,9 @@
 //! Which voters remain when a member is removed.
 
-use holdfast_domain::{state::MemberState, State as Decided};
+use holdfast_domain::{State as Decided, state::MemberState};
+use holdfast_resources_cluster::cluster::remove::remaining_voters;
 use holdfast_types::{EventId, NodeId};
 use std::collections::BTreeSet;
-use holdfast_resources_cluster::cluster::remove::remaining_voters;
 
 #[test]
 fn remaining_voters_exclude_leaving_members() {

@@ -1,8 +1,8 @@
 //! The verification of views.
 
-use holdfast_server_core::RebuildResult;
 use holdfast_api::ViewVerdict;
 use holdfast_resources_cluster::system::verified;
+use holdfast_server_core::RebuildResult;
 
 #[test]
 fn view_is_equal_only_with_two_equal_fingerprints() {
@@ -15,8 +15,7 @@ fn view_is_equal_only_with_two_equal_fingerprints() {
         (one, one, Some("a bug".to_owned()), ViewVerdict::Quarantined),
     ] {
         let name = "apps".to_owned();
-        let result =
-            RebuildResult { name, before, after, events: 1, live_fault: None, rebuilt_fault: fault };
+        let result = RebuildResult { name, before, after, events: 1, live_fault: None, rebuilt_fault: fault };
         assert_eq!(verified("one", result).verdict, verdict);
     }
 }

@@ -1,7 +1,7 @@
 //! When a volume will be full.
 
-use holdfast_types::{ByteSize, Timestamp, volume::Usage};
 use holdfast_resources_apps::volumes::to_api::full_at;
+use holdfast_types::{ByteSize, Timestamp, volume::Usage};
 
 #[test]
 fn only_growing_volume_has_projected_full_date() {

@@ -1,7 +1,16 @@
 //! One OpenID provider: its metadata (OpenID Connect Discovery 1.0) and its token endpoint.
 
-use crate::{sessions::{Authenticator, providers::Provider}, response::{ApiError, Result}, known_devices::Device};
-use super::{fetch::{Fetch, PROVIDER_WAIT, Response}, id_token::{Expected, InvalidToken, Keys}, pending::PendingLogin, sanitized};
+use super::{
+    fetch::{Fetch, PROVIDER_WAIT, Response},
+    id_token::{Expected, InvalidToken, Keys},
+    pending::PendingLogin,
+    sanitized,
+};
+use crate::{
+    known_devices::Device,
+    response::{ApiError, Result},
+    sessions::{Authenticator, providers::Provider},
+};
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use form_urlencoded::{Serializer, byte_serialize};
 use holdfast_api::{Code, Problem};
@@ -12,7 +21,10 @@ use parking_lot::Mutex;
 use reqwest::Url;
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
-use std::{net::{IpAddr, Ipv4Addr}, sync::Arc};
+use std::{
+    net::{IpAddr, Ipv4Addr},
+    sync::Arc,
+};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Concurrent logins that wait for one provider; further ones are rejected.

@@ -6,7 +6,10 @@
 use crate::sessions::providers::is_loopback;
 use holdfast_egress::{Client, Policy, Refused, error_chain};
 use holdfast_types::DurationMs;
-use reqwest::{Method, RequestBuilder, StatusCode, Url, header::{ACCEPT, CONTENT_TYPE}};
+use reqwest::{
+    Method, RequestBuilder, StatusCode, Url,
+    header::{ACCEPT, CONTENT_TYPE},
+};
 
 /// How long one answer of a provider may take, to its last byte.
 pub const PROVIDER_WAIT: DurationMs = DurationMs::from_secs(5);

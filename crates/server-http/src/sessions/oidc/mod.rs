@@ -16,20 +16,25 @@ mod fetch;
 mod id_token;
 mod pending;
 
-
-
 pub use client::{PROVIDER_CACHE_TTL, PROVIDER_PENDING_LOGINS_MAX};
 pub use fetch::PROVIDER_WAIT;
 
-use crate::{sessions::{self, Authenticator}, cookies::CookieName, known_devices::Device, response::{ApiError, Result, missing}, audit_attempt::kind, serve::Peer};
 use super::{Secrets, providers::Settings};
-use holdfast_server_storage::audit::{self, AuditedAttempt, Ended, Note};
-use holdfast_server_core::Secret;
+use crate::{
+    audit_attempt::kind,
+    cookies::CookieName,
+    known_devices::Device,
+    response::{ApiError, Result, missing},
+    serve::Peer,
+    sessions::{self, Authenticator},
+};
 use axum::http::{Extensions, HeaderMap, HeaderValue};
 use client::Client;
 use holdfast_api::{AuditRequest, Code, Outcome, Problem};
 use holdfast_domain::{Actor, state::Identity};
 use holdfast_egress::Policy;
+use holdfast_server_core::Secret;
+use holdfast_server_storage::audit::{self, AuditedAttempt, Ended, Note};
 use holdfast_types::{DurationMs, Name, PersonId, cookie};
 use pending::{Pending, PendingLogin};
 use std::net::IpAddr;

@@ -4,9 +4,9 @@
 //! encrypted in a cookie, so that many open logins use no memory here.
 
 use super::OIDC_LOGIN_TIMEOUT;
-use holdfast_server_core::encryption::{AssociatedData, DataKey};
-use crate::{known_devices::Device, caller::SessionKey};
+use crate::{caller::SessionKey, known_devices::Device};
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
+use holdfast_server_core::encryption::{AssociatedData, DataKey};
 use holdfast_types::{Name, Timestamp};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};

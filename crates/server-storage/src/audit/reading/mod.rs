@@ -1,9 +1,11 @@
 //! Queries over the journal and the log, with rows of one shape.
 
 use super::{Audit, Journal, JournalError, Verified};
-use holdfast_server_core::{Core, StartError};
-use holdfast_api::{AuditConfirmation, AuditRequest, AuditRow, AuditType, AuditVerified, ConfirmationKind, Outcome};
+use holdfast_api::{
+    AuditConfirmation, AuditRequest, AuditRow, AuditType, AuditVerified, ConfirmationKind, Outcome,
+};
 use holdfast_domain::{Actor, Confirmation, Envelope, Event, Verdict, config::ConfigEvent, runs::RunEvent};
+use holdfast_server_core::{Core, StartError};
 use holdfast_types::{EventId, RequestId, Timestamp, limits};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;

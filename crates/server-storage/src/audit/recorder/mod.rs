@@ -7,10 +7,15 @@
 //!
 //! Confirmed actions do not use this queue: see [`Audit::write`].
 
-use super::{AUDIT_QUEUE, CONFIRMATIONS, entry::{LogPosition, Note}, flood::{Floods, Verdict}, journal::{Files, Journal, JournalError}};
-use holdfast_server_core::Core;
+use super::{
+    AUDIT_QUEUE, CONFIRMATIONS,
+    entry::{LogPosition, Note},
+    flood::{Floods, Verdict},
+    journal::{Files, Journal, JournalError},
+};
 use crate::audit::CONFIRMATION_TTL;
 use holdfast_api::{AuditMore, AuditRequest, AuditType, Outcome};
+use holdfast_server_core::Core;
 use holdfast_types::{DurationMs, NodeId, Timestamp, limits};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};

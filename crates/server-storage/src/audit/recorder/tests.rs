@@ -1,5 +1,5 @@
 use super::*;
-use crate::audit::{CONFIRMATIONS, FLOOD_LINES, FLOOD_WINDOW, CONFIRMATION_TTL};
+use crate::audit::{CONFIRMATION_TTL, CONFIRMATIONS, FLOOD_LINES, FLOOD_WINDOW};
 use holdfast_log::MemoryLog;
 use holdfast_rt::{Clock as _, Disk, Fault, Operation, OsRandom, SimClock, SimDisk};
 use holdfast_types::DurationMs;
