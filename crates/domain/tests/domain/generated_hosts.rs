@@ -166,7 +166,7 @@ fn hosts_from_before_the_domain_stay() {
     assert_refused(set_domain(&mut sim, "test"), "two or more labels");
     set_domain(&mut sim, "apps.test").expect("set");
     assert!(taken_warning(&sim.state).expect("a warning").ends_with("www.apps.test (site/prod)"));
-    assert_refused(sim.apply(unnamed("www", "web")), "already belongs to another environment");
+    assert_rejected!(sim.apply(unnamed("www", "web")), Rejection::RouteTaken { .. });
     sim.apply(app("site", RouteMode::Http, "www.apps.test/new")).expect("still its own");
 }
 

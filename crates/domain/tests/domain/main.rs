@@ -2,6 +2,14 @@
 //! to converge, the storage encoding of events, and idempotent requests.
 #![allow(clippy::disallowed_methods, reason = "tests read and rewrite their golden files")]
 
+/// Asserts that a command is refused with a rejection that matches the pattern.
+macro_rules! assert_rejected {
+    ($result:expr, $pattern:pat $(if $guard:expr)? $(,)?) => {{
+        let rejection = $result.expect_err("refused");
+        assert!(matches!(rejection, $pattern $(if $guard)?), "{rejection:?}");
+    }};
+}
+
 mod adoption;
 mod backups;
 mod certificates;
@@ -44,3 +52,4 @@ mod views;
 mod volume_deploys;
 mod volumes;
 mod webhooks;
+mod wording;

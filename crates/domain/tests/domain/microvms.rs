@@ -5,7 +5,8 @@ use crate::{
     sim_cluster::{SimCluster, assert_refused, confirmed, manifest, name, scale},
 };
 use holdfast_domain::{
-    Actor, Command, DeployCommand, Event, Handled, InstanceCommand, Ports, Role,
+    Actor, Command, DeployCommand, Event, Handled, InstanceCommand, Ports, Rejection, Role,
+    microvms::MicrovmRefusal,
     microvms::{MicrovmCommand, placed_before},
     node_plans::node_plan,
     runs::RunCommand,
@@ -116,7 +117,7 @@ fn runtime_replaces_only_its_process_and_counts_overhead() {
     assert_explains(&sim, env, "340Mi is required");
     let allocate =
         InstanceCommand::Allocate { env, process: name("web"), deploy: sim.latest_deploy(env), node };
-    assert_refused(sim.submit(Command::Instance(allocate)), "the instance needs 340Mi");
+    assert_rejected!(sim.submit(Command::Instance(allocate)), Rejection::NoMemory { wanted, .. } if wanted == ByteSize::from_mib(340));
     sim.assert_replays();
 }
 
@@ -230,7 +231,10 @@ fn placement_from_before_a_requirement_is_refused() {
 fn requiring_microvms_needs_an_operator() {
     let (mut sim, _, _) = serving(Some(Support::Kvm));
     let developer = Actor::Token(sim.create_token(100, Role::Developer, None));
-    assert_refused(sim.submit_by(developer, require(&sim, None, ANY)), "only an operator of the cluster");
+    assert_rejected!(
+        sim.submit_by(developer, require(&sim, None, ANY)),
+        Rejection::Microvm(MicrovmRefusal::NotOperator(_))
+    );
 }
 
 #[test]
@@ -243,7 +247,7 @@ fn first_deploy_under_a_requirement_leaves_the_spare_host() {
     sim.apply(protected).expect("accepted");
     let blog = manifest("blog", "1", &[("web", 6, 128)], None);
     sim.ok(require(&sim, Some("blog/prod"), KVM));
-    assert_refused(sim.apply(blog.clone()), "keeps room for the loss of one host");
+    assert_rejected!(sim.apply(blog.clone()), Rejection::NoSpareHost { .. });
     sim.ok(require(&sim, Some("blog/prod"), None));
     sim.apply(blog).expect("containers leave the room");
 }

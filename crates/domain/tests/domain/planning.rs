@@ -327,7 +327,6 @@ fn placement_spreads_evenly_within_memory() {
         cpu: MilliCpu::new(250),
         rules: Default::default(),
         kept: Vec::new(),
-        need: Default::default(),
         count,
     };
     let asks = vec![

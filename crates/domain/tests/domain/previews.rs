@@ -5,9 +5,11 @@ use crate::{
     sim_cluster::{SimCluster, assert_refused, kinds, manifest, name, new_token, pins, scale},
 };
 use holdfast_domain::{
-    AccessCommand, Actor, AppCommand, ClusterCommand, Command, Content, DeployCommand, Event, Ports, Role,
-    Spent, TokenCommand,
+    AccessCommand, Actor, AppCommand, ClusterCommand, Command, Content, DeployCommand, Event, Ports,
+    Rejection, Role, Spent, TokenCommand,
+    previews::PreviewRefusal,
     previews::{Countdown, PREVIEWS_MAX, PreviewCommand},
+    quotas::QuotaRefusal,
 };
 use holdfast_types::{DurationMs, EnvId, Timestamp, manifest::Manifest, quota::Resource};
 
@@ -87,10 +89,13 @@ impl Fixture {
 #[test]
 fn only_previews_expire() {
     let Fixture { mut sim, env, .. } = Fixture::new();
-    assert_refused(sim.submit(preview(&sim, "prod", shop(None))), "prod cannot be a preview");
+    assert_rejected!(
+        sim.submit(preview(&sim, "prod", shop(None))),
+        Rejection::Preview(PreviewRefusal::Reserved)
+    );
     sim.ok(apply(&sim, "staging", shop(None)));
     assert_refused(sim.submit(preview(&sim, "staging", shop(None))), "is not a preview");
-    assert_refused(sim.submit(delete(&sim, sim.env("shop", "staging"))), "needs a confirmation");
+    assert_rejected!(sim.submit(delete(&sim, sim.env("shop", "staging"))), Rejection::Unconfirmed { .. });
     sim.ok(apply(&sim, "pr-1", manifest("shop", "2", &[("web", 1, 64)], None)));
     assert_eq!(sim.state.expires(env), Some(sim.now.plus(HOURS_3)), "it stays a preview");
 
@@ -98,8 +103,8 @@ fn only_previews_expire() {
     sim.ok(apply(&sim, "pr-1", shop(None)));
     let namesake = sim.env("shop", "pr-1");
     assert_eq!(sim.state.expires(namesake), None);
-    assert_refused(sim.submit(delete(&sim, env)), "does not exist");
-    assert_refused(sim.submit(delete(&sim, namesake)), "needs a confirmation");
+    assert_rejected!(sim.submit(delete(&sim, env)), Rejection::NotFound { .. });
+    assert_rejected!(sim.submit(delete(&sim, namesake)), Rejection::Unconfirmed { .. });
     sim.assert_replays();
 }
 
@@ -149,7 +154,7 @@ fn previews_are_bounded_in_lifetime_and_number() {
     let Fixture { mut sim, env, .. } = Fixture::new();
     let renewal = Box::new(apply(&sim, "pr-1", shop(None)));
     let for_a_year = Command::Preview(PreviewCommand::Apply { apply: renewal, lifetime: YEAR });
-    assert_refused(sim.submit(for_a_year), "1s to 30d");
+    assert_rejected!(sim.submit(for_a_year), Rejection::Preview(PreviewRefusal::Lifetime(_)));
     for number in 2..=PREVIEWS_MAX {
         sim.ok(preview(&sim, &format!("pr-{number}"), shop(None)));
     }
@@ -166,8 +171,11 @@ fn previews_leave_half_of_a_quota() {
     quotas::set(&mut sim, Resource::Memory, 320 * MIB);
     sim.apply(shop(None)).expect("accepted");
     sim.ok(preview(&sim, "pr-2", shop(None)));
-    assert_refused(sim.submit(preview(&sim, "pr-3", shop(None))), "previews may use half");
-    assert_refused(sim.submit(scale(env, "web", 2)), "previews may use half");
+    assert_rejected!(
+        sim.submit(preview(&sim, "pr-3", shop(None))),
+        Rejection::Quota(QuotaRefusal::Previews { .. })
+    );
+    assert_rejected!(sim.submit(scale(env, "web", 2)), Rejection::Quota(QuotaRefusal::Previews { .. }));
     sim.ok(scale(sim.env("shop", "prod"), "web", 3));
 }
 

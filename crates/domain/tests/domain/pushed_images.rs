@@ -3,6 +3,7 @@
 use crate::sim_cluster::{SimCluster, assert_refused, kinds, manifest, name};
 use holdfast_domain::{
     Command, DeployCommand, Event, Ports, Rejection,
+    images::ImageRefusal,
     images::{ImageCommand, ImageEvent, PUSH_GRACE, Push},
     previews::PreviewCommand,
 };
@@ -66,7 +67,10 @@ fn prune(sim: &mut SimCluster) -> Vec<u8> {
 #[test]
 fn pushed_image_runs_only_in_its_app() {
     let mut sim = SimCluster::new();
-    assert_refused(sim.submit(apply(&sim, ("shop", "prod"), 1, None)), "no longer have");
+    assert_rejected!(
+        sim.submit(apply(&sim, ("shop", "prod"), 1, None)),
+        Rejection::Image(ImageRefusal::Removed { .. })
+    );
     assert_eq!(kinds(&push(&mut sim, image(1, None)).expect("pushed")), ["image.pushed"]);
     assert_eq!(push(&mut sim, image(1, None)), Ok(Vec::new()), "a repeated push writes nothing");
     assert_refused(sim.submit(apply(&sim, ("blog", "prod"), 1, None)), "run only in that app");
@@ -77,7 +81,10 @@ fn pushed_image_runs_only_in_its_app() {
 fn tag_of_previews_does_not_reach_production() {
     let mut sim = SimCluster::new();
     push(&mut sim, image(1, Some(("latest", APP)))).expect("pushed");
-    assert_refused(push(&mut sim, image(2, Some(("latest", PREVIEWS)))), "which yours does not cover");
+    assert_rejected!(
+        push(&mut sim, image(2, Some(("latest", PREVIEWS)))),
+        Rejection::Image(ImageRefusal::TagTaken { .. })
+    );
     push(&mut sim, image(2, Some(("next", PREVIEWS)))).expect("a free tag");
     assert_refused(
         sim.submit(apply(&sim, ("shop", "prod"), 2, Some("next"))),
@@ -133,7 +140,7 @@ fn images_of_the_last_releases_and_tags_are_kept() {
     let env = sim.env("shop", "prod");
     let first = sim.state.envs[&env].releases.first().copied();
     let rollback = DeployCommand::Rollback { env, release: first, ports: Ports::default() };
-    assert_refused(sim.submit(Command::Deploy(rollback)), "raise deploy.keep_images");
+    assert_rejected!(sim.submit(Command::Deploy(rollback)), Rejection::Image(ImageRefusal::Removed { .. }));
     sim.assert_replays();
 }
 
@@ -163,7 +170,7 @@ fn image_is_removed_on_request_unless_it_runs() {
     let remove = |number| Command::Image(ImageCommand::Remove(shop(), digest(number).to_string()));
     assert_refused(sim.submit(remove(2)), "in use by prod");
     assert_eq!(kinds(&sim.ok(remove(1))), ["image.removed"]);
-    assert_refused(sim.submit(remove(1)), "does not exist");
+    assert_rejected!(sim.submit(remove(1)), Rejection::NotFound { .. });
 }
 
 #[test]

@@ -2,7 +2,8 @@
 
 use crate::sim_cluster::{SimCluster, apply_command, assert_refused, crashed, manifest, name, pins, scale};
 use holdfast_domain::{
-    Actor, Command, DeployCommand, Event, NodeCommand, Ports, Role,
+    Actor, Command, DeployCommand, Event, NodeCommand, Ports, Rejection, Role,
+    quotas::QuotaRefusal,
     quotas::{QuotaCommand, usage},
     state::Org,
 };
@@ -73,12 +74,15 @@ fn quota_binds_apply_scale_and_rollback_across_envs() {
     set(&mut sim, Memory, 256 * MIB);
     // It counts before any of its instances is placed.
     sim.ok(apply_in(sim.org, "staging", web("shop", "2", 2, 64), Ports::default()));
-    let message = "org acme has a quota of 256Mi for memory, uses 256Mi, and would use 320Mi";
-    assert_refused(sim.apply(web("blog", "1", 1, 64)), message);
-    assert_refused(sim.submit(scale(env, "web", 3)), message);
-    assert_refused(sim.apply(web("shop", "3", 2, 96)), message);
+    for refused in [
+        sim.apply(web("blog", "1", 1, 64)).map(drop),
+        sim.submit(scale(env, "web", 3)).map(drop),
+        sim.apply(web("shop", "3", 2, 96)).map(drop),
+    ] {
+        assert_rejected!(refused, Rejection::Quota(QuotaRefusal::Exceeded { resource: Memory, used, needed, .. }) if (used, needed) == (256 * MIB, 320 * MIB));
+    }
     let back = DeployCommand::Rollback { env, release: None, ports: Ports::default() };
-    assert_refused(sim.submit(Command::Deploy(back)), "would use 384Mi");
+    assert_rejected!(sim.submit(Command::Deploy(back)), Rejection::Quota(QuotaRefusal::Exceeded { needed, .. }) if needed == 384 * MIB);
     sim.ok(scale(env, "web", 0));
     sim.apply(web("blog", "1", 2, 64)).expect("a process at zero uses nothing");
     sim.assert_replays();
@@ -113,7 +117,10 @@ fn app_over_a_lowered_quota_runs_shrinks_and_redeploys() {
     settle(&mut sim, env);
     assert_eq!(used(&sim, Instances), 3);
     sim.ok(scale(env, "web", 2));
-    assert_refused(sim.submit(scale(env, "web", 3)), "a quota of 1 for instances, uses 2, and would use 3");
+    assert_rejected!(
+        sim.submit(scale(env, "web", 3)),
+        Rejection::Quota(QuotaRefusal::Exceeded { limit: 1, used: 2, needed: 3, .. })
+    );
 }
 
 #[test]
@@ -121,8 +128,8 @@ fn scaling_during_a_deploy_counts_for_the_old_release() {
     let (mut sim, env) = serving(1, 256);
     set(&mut sim, Memory, 256 * MIB);
     sim.apply(web("shop", "2", 1, 16)).expect("accepted");
-    assert_refused(sim.submit(scale(env, "web", 2)), "would use 512Mi");
-    assert_refused(sim.apply(web("blog", "1", 1, 16)), "would use 272Mi");
+    assert_rejected!(sim.submit(scale(env, "web", 2)), Rejection::Quota(QuotaRefusal::Exceeded { needed, .. }) if needed == 512 * MIB);
+    assert_rejected!(sim.apply(web("blog", "1", 1, 16)), Rejection::Quota(QuotaRefusal::Exceeded { needed, .. }) if needed == 272 * MIB);
 }
 
 #[test]
@@ -135,7 +142,10 @@ fn instances_that_a_failed_deploy_leaves_count() {
         if state.instances.keys().next() == Some(&id) { Change::Ready } else { crashed(Reason::Exited) }
     });
     assert_eq!(sim.state.envs[&sim.env("shop", "prod")].target(), None, "the deploy failed");
-    assert_refused(sim.apply(web("blog", "1", 2, 64)), "uses 1, and would use 3");
+    assert_rejected!(
+        sim.apply(web("blog", "1", 2, 64)),
+        Rejection::Quota(QuotaRefusal::Exceeded { used: 1, needed: 3, .. })
+    );
 }
 
 #[test]
@@ -147,9 +157,12 @@ fn stopping_instances_cannot_pile_up() {
         sim.ok(scale(env, "web", replicas));
         sim.plan();
     }
-    assert_refused(sim.submit(restart(env)), "holds 6");
+    assert_rejected!(sim.submit(restart(env)), Rejection::Quota(QuotaRefusal::StillHeld { held: 6, .. }));
     sim.ok(scale(env, "web", 1));
-    assert_refused(sim.submit(scale(env, "web", 2)), "holds 6");
+    assert_rejected!(
+        sim.submit(scale(env, "web", 2)),
+        Rejection::Quota(QuotaRefusal::StillHeld { held: 6, .. })
+    );
     sim.run(20);
     sim.ok(restart(env));
 }
@@ -186,7 +199,10 @@ fn app_quota_needs_an_operator_and_outlives_the_app() {
     assert_eq!(early.expect("set before the app exists").len(), 1);
     sim.ok(limit);
     let developer = Actor::Token(sim.create_token(100, Role::Developer, None));
-    assert_refused(sim.submit_by(developer, lift.clone()), "only an operator");
+    assert_rejected!(
+        sim.submit_by(developer, lift.clone()),
+        Rejection::Quota(QuotaRefusal::NotOperator { .. })
+    );
     sim.apply(web("blog", "1", 2, 64)).expect("another app");
     sim.delete_app(sim.state.envs[&env].app).expect("deleted");
     assert_refused(sim.apply(web("shop", "1", 2, 64)), "app shop has a quota of 1 for instances");
@@ -209,11 +225,20 @@ fn no_env_app_or_org_takes_all_ports() {
         sim.submit_by(developer, apply_in(org, env, manifest, ports.clone()))
     };
     // Of 18 ports an org gets 16, an app 14 of those, and an environment 12 of those.
-    assert_refused(take(ours, "shop", "prod", 10_000..10_013), "this environment has 0 of 18");
+    assert_rejected!(
+        take(ours, "shop", "prod", 10_000..10_013),
+        Rejection::Quota(QuotaRefusal::Share { held: 0, size: 18, .. })
+    );
     take(ours, "shop", "prod", 10_000..10_012).expect("its share");
-    assert_refused(take(ours, "shop", "staging", 10_012..10_015), "this app has 12 of 18");
+    assert_rejected!(
+        take(ours, "shop", "staging", 10_012..10_015),
+        Rejection::Quota(QuotaRefusal::Share { held: 12, size: 18, .. })
+    );
     take(ours, "shop", "staging", 10_012..10_013).expect("left for it");
-    assert_refused(take(ours, "blog", "prod", 10_013..10_017), "this org has 13 of 18");
+    assert_rejected!(
+        take(ours, "blog", "prod", 10_013..10_017),
+        Rejection::Quota(QuotaRefusal::Share { held: 13, size: 18, .. })
+    );
     take(ours, "blog", "prod", 10_013..10_014).expect("left for it");
     take(theirs, "mail", "prod", 10_014..10_015).expect("left for it");
 }

@@ -3,8 +3,10 @@
 use crate::sim_cluster::{SimCluster, assert_refused, manifest, name};
 use holdfast_domain::{
     Alert, Command, Content, DeployCommand, DeployFailure, Event, PARTIAL_VIEW_REMOVES_NOTHING, Ports,
-    SchedulerCommand, Subject, node_plans,
+    Rejection, SchedulerCommand, Subject, node_plans,
     quotas::QuotaCommand,
+    quotas::QuotaRefusal,
+    runs::RunRefusal,
     runs::{Cause, NewRun, RUNS_KEPT, Run, RunCommand, RunEvent},
     state::{DeployState, InstanceState},
     view::{SCHEDULED_SCOPES_KEPT, View as _},
@@ -165,7 +167,10 @@ fn failed_migration_fails_the_deploy_until_an_apply_repeats_it() {
     let release = it.sim.state.envs[&it.env].releases.last().copied();
     let rollback =
         |release| Command::Deploy(DeployCommand::Rollback { env, release, ports: Ports::default() });
-    assert_refused(it.sim.submit(rollback(release)), "task job has not succeeded for release 2");
+    assert_rejected!(
+        it.sim.submit(rollback(release)),
+        Rejection::Run(RunRefusal::Unmigrated { release: 2, .. })
+    );
     it.apply(migrating("2"));
     it.exit(it.last(), 0);
     for command in [rollback(None), rollback(release), restart(env)] {
@@ -216,8 +221,8 @@ fn unknown_migration_repeats_only_after_a_confirmation() {
     assert_eq!((it.deploy().0, it.outcomes()), (DeployState::Rolling, vec![Some(Outcome::Unknown)]));
     it.sim.run(60);
     assert!(it.deploy().1.contains("is unknown: node one is offline"), "{:?}", it.deploy());
-    assert_refused(it.sim.apply(migrating("2")), &format!("holdfast tasks confirm {run}"));
-    assert_refused(it.sim.apply(migrating("3")), "is unknown");
+    assert_rejected!(it.sim.apply(migrating("2")), Rejection::Run(RunRefusal::Unconfirmed { run: unknown, .. }) if unknown == run);
+    assert_rejected!(it.sim.apply(migrating("3")), Rejection::Run(RunRefusal::Unconfirmed { .. }));
     it.sim.ok(Command::Run(RunCommand::Confirm { run, outcome: Outcome::Failed }));
     it.apply(migrating("2"));
     assert!(it.sim.explain(it.env)[0].why.contains("confirm-lost one"), "the first may still run");
@@ -395,7 +400,7 @@ fn scopes_of_old_scheduled_runs_are_forgotten() {
 #[test]
 fn run_of_a_process_is_no_replica_and_is_not_moved() {
     let mut it = Fixture::new(task());
-    assert_refused(it.sim.submit(it.start("web", &[])), "give it a command");
+    assert_rejected!(it.sim.submit(it.start("web", &[])), Rejection::Run(RunRefusal::NoCommand { .. }));
     assert_refused(it.sim.submit(it.start("none", &[])), "there are: web, job");
     it.sim.ok(it.start("web", &["date"]));
     it.sim.run(5);
@@ -429,13 +434,16 @@ fn waiting_command_does_not_get_a_later_release() {
 fn run_without_room_or_quota_fails_with_the_reason() {
     let mut it = Fixture::new(Task::new(Process::new(ByteSize::from_mib(2048))));
     it.sim.ok(it.start("job", &[]));
-    assert_refused(it.sim.submit(it.start("job", &[])), "does not overlap");
+    assert_rejected!(it.sim.submit(it.start("job", &[])), Rejection::Run(RunRefusal::Overlap { .. }));
     it.sim.run(61);
     let detail = &it.runs()[0].1.end.as_ref().expect("it has ended").detail;
     assert!(detail.contains("no node has room: one has 896Mi of memory left"), "{detail}");
     let limits = [(Resource::Memory, Some(ByteSize::from_mib(150).bytes()))].into();
     it.sim.ok(Command::Quota(QuotaCommand { org: it.sim.org, app: None, limits }));
-    assert_refused(it.sim.submit(it.start("web", &["date"])), "has a quota of");
+    assert_rejected!(
+        it.sim.submit(it.start("web", &["date"])),
+        Rejection::Quota(QuotaRefusal::Exceeded { .. } | QuotaRefusal::StillHeld { .. })
+    );
     it.apply(migrating("2"));
     assert!(it.deploy().1.contains("not started: org acme has a quota"), "{:?}", it.deploy());
 }

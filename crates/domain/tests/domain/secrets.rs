@@ -253,7 +253,7 @@ fn rejects_unsetting_required_or_wrong_version_secret() {
     );
     sim.run(10);
     let without = change(&sim.state, env, &[], &["API_KEY"]);
-    assert_refused(sim.submit(without), "release 1 of shop/prod requires API_KEY");
+    assert_rejected!(sim.submit(without), Rejection::Secrets(SecretRefusal::Required { release: 1, .. }));
     let unknown = change(&sim.state, env, &[], &["TYPO"]);
     assert!(matches!(sim.submit(unknown), Err(Rejection::NotFound { .. })));
     sim.ok(change(&sim.state, env, &[], &["OTHER"]));
@@ -357,7 +357,7 @@ fn process_gets_and_follows_only_the_secrets_it_names() {
     edited.processes.get_mut(&name("db")).expect("a process").files[0].content.push('\n');
     assert_eq!(replaced_by(&mut sim, |sim| drop(sim.apply(edited))), ["db"]);
     let without = change(&sim.state, env, &[], &["A"]);
-    assert_refused(sim.submit(without), "requires A");
+    assert_rejected!(sim.submit(without), Rejection::Secrets(SecretRefusal::Required { .. }));
     sim.assert_replays();
 }
 

@@ -10,6 +10,7 @@ use crate::sim_cluster::{SimCluster, assert_refused, kinds, manifest, name};
 use holdfast_domain::{
     Alert, Command, Content, DeployCommand, Event, NodeHealth, PARTIAL_VIEW_REMOVES_NOTHING, Rejection,
     node_plans, plan,
+    volumes::VolumeRefusal,
     volumes::{Rooms, Volume, VolumeCommand, VolumeEvent},
     webhooks::{Channel, ChannelKind, WebhookCommand},
 };
@@ -277,12 +278,12 @@ fn reserved_space_is_not_allocated_twice() {
     let other = fixture.other;
     let big = fixture.create("big", 900, None).expect("fits");
     assert_eq!(fixture.volume(big).node, home, "beside the other volume of its replica");
-    assert_refused(fixture.create("more", 100, Some(home)), "room for 60Mi of volumes, and 100Mi");
+    assert_rejected!(fixture.create("more", 100, Some(home)), Rejection::Volume(VolumeRefusal::NoRoom { room, wanted, .. }) if (room.bytes() >> 20, wanted) == (60, mib(100)));
     fixture.grow(124).expect("all that is left");
-    assert_refused(fixture.grow(125), "room for 0B");
-    assert_refused(fixture.create("huge", 2000, None), "no node can take a volume of 2000Mi");
-    assert_refused(fixture.create("tiny", 1, None), "volume size must be between 16Mi");
-    assert_refused(fixture.create("data", 64, Some(other)), "the name data is taken");
+    assert_rejected!(fixture.grow(125), Rejection::Volume(VolumeRefusal::NoRoom { room, .. }) if room < mib(1));
+    assert_rejected!(fixture.create("huge", 2000, None), Rejection::Volume(VolumeRefusal::NoNode { wanted, .. }) if wanted == mib(2000));
+    assert_rejected!(fixture.create("tiny", 1, None), Rejection::Volume(VolumeRefusal::Size { .. }));
+    assert_rejected!(fixture.create("data", 64, Some(other)), Rejection::NameTaken { .. });
     fixture.sim.agent_status(other).pressure = Some(Reason::DiskFull);
     assert_refused(fixture.create("more", 64, Some(other)), "its disk is nearly full");
     fixture.sim.lease(other);
@@ -293,7 +294,7 @@ fn reserved_space_is_not_allocated_twice() {
 fn a_volume_never_shrinks() {
     let mut fixture = Fixture::new();
     let shrunk = fixture.grow(32);
-    assert_refused(shrunk, "volume data has 64Mi, of which 10Mi are used, and a volume never shrinks");
+    assert_rejected!(shrunk, Rejection::Volume(VolumeRefusal::Smaller { size, used: Some(_), .. }) if size == mib(64));
     assert_eq!(fixture.grow(64), Ok(vec![]));
 }
 
@@ -301,7 +302,7 @@ fn a_volume_never_shrinks() {
 fn tasks_are_bounded_and_end_with_their_results() {
     let mut fixture = Fixture::new();
     assert_refused(fixture.request(Task::Verify), "has no backup");
-    assert_refused(fixture.request(Task::DeleteSnapshot(1)), "snapshot 1 of volume data does not exist");
+    assert_rejected!(fixture.request(Task::DeleteSnapshot(1)), Rejection::NotFound { .. });
     (0..limits::VOLUME_TASKS).for_each(|_| drop(fixture.request(Task::Snapshot).expect("waits")));
     assert_refused(fixture.request(Task::Backup), "tasks that wait");
     let now = fixture.sim.now;
@@ -314,7 +315,7 @@ fn tasks_are_bounded_and_end_with_their_results() {
     assert!(tasks.contains_key(&1) && !tasks.contains_key(&2));
     assert_refused(fixture.request(Task::Snapshot), "snapshots of one volume");
     fixture.sim.state.volumes.stores.clear();
-    assert_refused(fixture.request(Task::Backup), "no backup store");
+    assert_rejected!(fixture.request(Task::Backup), Rejection::Volume(VolumeRefusal::NoStore));
 }
 
 #[test]
@@ -326,9 +327,12 @@ fn delete_needs_detached_verified_volume_and_keeps_backups() {
     assert_refused(fixture.delete(data, true), "attached to process db");
     fixture.deploy(bare());
     assert_eq!(fixture.plan(home).volumes[&data].desired, DesiredVolume::Active, "detaching deletes nothing");
-    assert_refused(fixture.delete(data, false), "has no proven backup");
-    assert_refused(fixture.sim.delete_env(env), "still has volumes: shop/prod/data");
-    assert_refused(fixture.sim.delete_app(fixture.sim.state.envs[&env].app), "still has volumes");
+    assert_rejected!(fixture.delete(data, false), Rejection::Volume(VolumeRefusal::Unproven { .. }));
+    assert_rejected!(fixture.sim.delete_env(env), Rejection::Volume(VolumeRefusal::Remaining { ref volumes, .. }) if volumes.starts_with("shop/prod/data"));
+    assert_rejected!(
+        fixture.sim.delete_app(fixture.sim.state.envs[&env].app),
+        Rejection::Volume(VolumeRefusal::Remaining { .. })
+    );
     let made = fixture.prove(1);
     let loss = holdfast_domain::volumes::deletion(&fixture.sim.state, data, false).expect("allowed");
     assert_eq!(loss.from, Some(made.at));
@@ -349,7 +353,7 @@ fn a_node_with_a_volume_is_not_removed() {
     fixture.power(fixture.home, false);
     fixture.sim.disable(fixture.home).expect("disabled");
     let removed = fixture.sim.remove(fixture.home, &[PARTIAL_VIEW_REMOVES_NOTHING]);
-    assert_refused(removed, "node home still has volumes");
+    assert_rejected!(removed, Rejection::Volume(VolumeRefusal::Remaining { .. }));
 }
 
 #[test]

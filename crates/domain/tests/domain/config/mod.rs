@@ -6,7 +6,6 @@ mod reviews;
 mod rollouts;
 mod schemas;
 mod values;
-mod wording;
 mod write_permissions;
 
 use crate::sim_cluster::{SimCluster, confirmed, kinds};

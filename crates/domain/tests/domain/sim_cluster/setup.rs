@@ -176,6 +176,7 @@ pub fn kinds(events: &[Event]) -> Vec<&'static str> {
     events.iter().map(Event::kind).collect()
 }
 
+/// Checks the message of a rejection whose cause has no variant of its own. Prefer `assert_rejected!`.
 #[track_caller]
 pub fn assert_refused<T: Debug>(result: Result<T, Rejection>, expected: &str) {
     let message = result.expect_err("refused").to_string();

@@ -6,7 +6,8 @@ use crate::{
     sim_cluster::{assert_refused, manifest, name},
 };
 use holdfast_domain::{
-    Actor, Command, Content, DeployCommand, Ports, Role,
+    Actor, Command, Content, DeployCommand, Ports, Rejection, Role,
+    microvms::MicrovmRefusal,
     microvms::warnings,
     state::DeployState,
     volumes::{Restore, Rooms, Source, VolumeCommand},
@@ -74,7 +75,10 @@ fn one_deploy_there_and_back_only_with_trust() {
     assert_refused(fixture.sim.apply(container("2")), UNTRUSTED);
     assert_refused(fixture.sim.submit(roll_back(&fixture)), UNTRUSTED);
     let developer = Actor::Token(fixture.sim.create_token(100, Role::Developer, None));
-    assert_refused(fixture.sim.submit_by(developer, trust(&fixture)), "only an operator of the cluster");
+    assert_rejected!(
+        fixture.sim.submit_by(developer, trust(&fixture)),
+        Rejection::Microvm(MicrovmRefusal::NotOperator(_))
+    );
 
     // The next microVM ends the trust, and a confirmation that was shown before it.
     let earlier = trust(&fixture);

@@ -5,6 +5,7 @@ use crate::{
     quotas::{MIB, set, used},
     sim_cluster::scale,
 };
+use holdfast_domain::quotas::QuotaRefusal;
 use holdfast_domain::volumes::Source;
 use holdfast_types::quota::Resource::{Instances, Memory, VolumeSpace};
 
@@ -18,10 +19,10 @@ fn quota_counts_volumes_replicas_and_snapshots() {
     let mut larger = database();
     larger.volumes[0].size = mib(129);
     assert_refused(fixture.sim.apply(larger), message);
-    assert_refused(fixture.sim.submit(scale(fixture.env, "db", 3)), "would use 192Mi");
+    assert_rejected!(fixture.sim.submit(scale(fixture.env, "db", 3)), Rejection::Quota(QuotaRefusal::Exceeded { needed, .. }) if needed == 192 * MIB);
     let mut scaled = fixture.sim.clone();
     fixture.request(Task::Snapshot).expect("within the quota");
-    assert_refused(fixture.request(Task::Snapshot), "would use 192Mi");
+    assert_rejected!(fixture.request(Task::Snapshot), Rejection::Quota(QuotaRefusal::Exceeded { needed, .. }) if needed == 192 * MIB);
 
     // The planner creates what was accepted, and a detached volume still counts.
     scaled.ok(scale(fixture.env, "db", 2));
@@ -47,7 +48,7 @@ fn hand_over_and_one_restore_work_at_the_quota() {
     let new = fixture.sim.state.volumes.replacement(old).expect("started").0;
     fixture.ready(new);
     fixture.seconds(10);
-    assert_refused(fixture.try_restore_from(Source::LastProven, None), "uses 128Mi, and would use 192Mi");
+    assert_rejected!(fixture.try_restore_from(Source::LastProven, None), Rejection::Quota(QuotaRefusal::Exceeded { used, needed, .. }) if (used, needed) == (128 * MIB, 192 * MIB));
     fixture.delete(old, true).expect("deleted");
     fixture.try_restore_from(Source::LastProven, None).expect("the fenced copy is gone");
 }

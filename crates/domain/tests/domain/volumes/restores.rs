@@ -106,7 +106,7 @@ fn unverified_backup_is_restored_only_by_id() {
     fixture.report(fixture.data, |report| report.backups = vec![backup(1, now), backup(2, now)]);
     assert_refused(fixture.try_restore_from(Source::LastProven, None), "--backup: ab020000 of");
     assert_refused(fixture.try_restore_from(Source::Backup("ab".into()), None), "matches several");
-    assert_refused(fixture.try_restore_from(Source::Backup("cd".into()), None), "does not exist");
+    assert_rejected!(fixture.try_restore_from(Source::Backup("cd".into()), None), Rejection::NotFound { .. });
     let latest = fixture.explain(&fixture.restore_request(Source::Backup("latest".into()), None));
     assert_eq!(latest.new.source, Some(backup(2, now)));
     let new = fixture.restore(fixture.restore_request(Source::Backup("ab01".into()), None));
