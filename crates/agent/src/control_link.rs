@@ -164,7 +164,10 @@ impl holdfast_client::Server for ConfigServer {
         Ok(self.client.config_stream(&[&self.org, &self.namespace], query).await?.boxed())
     }
 
-    async fn send_heartbeat(&self, word: &holdfast_api::ClientWord) -> Result<(), holdfast_api::ClientError> {
+    async fn send_heartbeat(
+        &self,
+        word: &holdfast_api::ClientHeartbeat,
+    ) -> Result<(), holdfast_api::ClientError> {
         self.client.config_heartbeat(&[&self.org, &self.namespace], word).await.map(drop)
     }
 }

@@ -102,7 +102,7 @@ pub use config::namespaces::{
 };
 pub use config::releases::{CompareQuery, ComparedRow, ConfigRollbackRequest, PublicationRow};
 pub use config::rollouts::{
-    ClientHeard, ClientRow, ClientWord, RolloutAct, RolloutAnswer, RolloutRequest, RolloutRow, StageRow,
+    ClientHeard, ClientHeartbeat, ClientRow, RolloutAct, RolloutAnswer, RolloutRequest, RolloutRow, StageRow,
     StagedPublishRequest, StagedWriteRequest, StagesRequest,
 };
 pub use config::schema::{SchemaAnswer, SchemaRequest};

@@ -5,7 +5,7 @@ use crate::{
     server::Server,
     snapshot::{Snapshot, Source},
 };
-use holdfast_api::ClientWord;
+use holdfast_api::ClientHeartbeat;
 use holdfast_types::{ClientId, DurationMs, limits};
 use std::{sync::Arc, time::Duration};
 use tokio::{
@@ -28,7 +28,7 @@ pub(crate) struct Heartbeat {
     pub(crate) snapshot: watch::Receiver<Snapshot>,
     pub(crate) trouble: watch::Receiver<Option<String>>,
     /// What a server has heard last, or may have.
-    pub(crate) last_sent: Option<ClientWord>,
+    pub(crate) last_sent: Option<ClientHeartbeat>,
 }
 
 impl Heartbeat {
@@ -83,7 +83,7 @@ impl Heartbeat {
         let release = document.release;
         let trouble = self.trouble.borrow_and_update().as_deref().map(short);
         let Some(client) = self.client.clone() else { return release };
-        let heartbeat = ClientWord { client, event, release, trouble, stays: self.stays };
+        let heartbeat = ClientHeartbeat { client, event, release, trouble, stays: self.stays };
         if self.stays {
             // From now on servers may expect heartbeats, even if no answer arrives.
             self.last_sent.get_or_insert_with(|| heartbeat.clone());

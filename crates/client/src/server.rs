@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use futures_util::{StreamExt, stream::BoxStream};
-use holdfast_api::{Client, ClientError, ClientWord, ConfigNews, ConfigNewsPage, WatchQuery, routes};
+use holdfast_api::{Client, ClientError, ClientHeartbeat, ConfigNews, ConfigNewsPage, WatchQuery, routes};
 use holdfast_types::{Name, NamespacePath};
 use std::{fmt, sync::Arc};
 
@@ -23,7 +23,7 @@ pub trait Server: Send + Sync + fmt::Debug + 'static {
     async fn stream(&self, query: &WatchQuery) -> Result<News, ClientError>;
 
     /// Reports this client's release and health. Implementations may ignore it.
-    async fn send_heartbeat(&self, _heartbeat: &ClientWord) -> Result<(), ClientError> {
+    async fn send_heartbeat(&self, _heartbeat: &ClientHeartbeat) -> Result<(), ClientError> {
         Ok(())
     }
 }
@@ -67,7 +67,7 @@ impl Server for Remote {
         Ok(self.client.config_stream(&[&self.org, &self.namespace], query).await?.boxed())
     }
 
-    async fn send_heartbeat(&self, heartbeat: &ClientWord) -> Result<(), ClientError> {
+    async fn send_heartbeat(&self, heartbeat: &ClientHeartbeat) -> Result<(), ClientError> {
         self.client
             .post(routes::CONFIG_CLIENT_HEARD, &[&self.org, &self.namespace], heartbeat)
             .await

@@ -4,7 +4,7 @@
 use async_trait::async_trait;
 use futures_util::StreamExt;
 use holdfast_api::{
-    ClientError, ClientWord, Code, ConfigNews, ConfigNewsPage, Problem, ValueRow, WatchQuery,
+    ClientError, ClientHeartbeat, Code, ConfigNews, ConfigNewsPage, Problem, ValueRow, WatchQuery,
 };
 use holdfast_client::{
     Client, Config, Freshness, News, Platform, ReadError, Server, Settings, Snapshot, Source,
@@ -30,7 +30,7 @@ struct History {
     values: Mutex<Vec<(String, u64)>>,
     head: watch::Sender<u64>,
     /// The heartbeats of clients.
-    heartbeats: Mutex<Vec<ClientWord>>,
+    heartbeats: Mutex<Vec<ClientHeartbeat>>,
 }
 
 impl History {
@@ -214,7 +214,7 @@ impl Server for Fake {
         Ok(futures_util::stream::iter(first).chain(later).map(Ok).boxed())
     }
 
-    async fn send_heartbeat(&self, heartbeat: &ClientWord) -> Result<(), ClientError> {
+    async fn send_heartbeat(&self, heartbeat: &ClientHeartbeat) -> Result<(), ClientError> {
         let (history, _) = self.look(&WatchQuery::default())?;
         history.heartbeats.lock().expect("no panic").push(heartbeat.clone());
         if self.is_unresponsive.load(Ordering::Relaxed) {

@@ -209,7 +209,7 @@ fn migrations(state: &State, deploy: &Deploy) -> impl Iterator<Item = DeployStep
     own.map(|(id, run)| DeployStep::Task {
         task: run.of.name.clone(),
         run: id,
-        state: super::tasks::state_of(run),
+        state: crate::tasks::state_of(run),
     })
 }
 

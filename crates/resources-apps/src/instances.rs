@@ -69,7 +69,7 @@ fn row(read: &Read, observed: &Observed, id: InstanceId, instance: &Instance) ->
         node: node.name.clone(),
         is_microvm: instance.microvm.is_some(),
         state: match state.runs.get(id).filter(|_| instance.is_live()) {
-            Some(run) => super::tasks::state_of(run).into(),
+            Some(run) => crate::tasks::state_of(run).into(),
             None => state_to_api(instance.state),
         },
         reason,

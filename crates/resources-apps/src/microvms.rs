@@ -7,7 +7,7 @@ use holdfast_domain::{
     microvms::{MicrovmCommand, placed_before},
     plan::Observed,
 };
-use holdfast_server_core::ADOPT_LISTED_NAMES_MAX;
+use holdfast_server_core::LISTED_NAMES_MAX;
 use holdfast_server_http::{Read, Result, Write};
 use holdfast_types::{
     ByteSize, EnvId, Name, NodeId, OrgId,
@@ -94,7 +94,7 @@ pub(crate) fn warnings(
             .collect();
         // Only the leader has leases.
         if let Some(mut reasons) = reasons.filter(|it| !it.is_empty() && !observed.nodes.is_empty()) {
-            reasons.truncate(ADOPT_LISTED_NAMES_MAX);
+            reasons.truncate(LISTED_NAMES_MAX);
             let reasons = reasons.join("; ");
             warnings.push(format!("no node can run {name} in a microVM, so it waits for one: {reasons}"));
         }

@@ -3,7 +3,7 @@
 use holdfast_api::{RecoveryStatus, VolumeProblem, rounded_duration};
 use holdfast_domain::{State, volumes::Volume};
 use holdfast_resources_apps::volumes::store_check;
-use holdfast_server_core::ADOPT_LISTED_NAMES_MAX;
+use holdfast_server_core::LISTED_NAMES_MAX;
 use holdfast_server_http::{Http, Read, Result};
 use holdfast_types::Timestamp;
 use std::collections::BTreeSet;
@@ -73,14 +73,12 @@ fn of_volumes(state: &State, now: Timestamp, status: &mut RecoveryStatus) {
     let mut all: Vec<&Volume> =
         all.filter(|it| it.is_current() && !state.is_disposable(it.env, &it.name)).collect();
     all.sort_by_key(|volume| newest(volume));
-    for volume in all.iter().take(ADOPT_LISTED_NAMES_MAX) {
+    for volume in all.iter().take(LISTED_NAMES_MAX) {
         let part = newest(volume).map_or_else(|| "all".to_owned(), |at| rounded_duration(now.since(at)));
         status.losses.push(format!("{part} of volume {}", volume.label));
     }
-    if all.len() > ADOPT_LISTED_NAMES_MAX {
-        status
-            .losses
-            .push(format!("no more than that of {} other volumes", all.len() - ADOPT_LISTED_NAMES_MAX));
+    if all.len() > LISTED_NAMES_MAX {
+        status.losses.push(format!("no more than that of {} other volumes", all.len() - LISTED_NAMES_MAX));
     }
     let count = all.iter().filter(|volume| newest(volume).is_none()).count();
     if let Some(first) = all.first().filter(|_| count > 0) {

@@ -7,7 +7,7 @@ use crate::{
 };
 use axum::extract::State;
 use holdfast_api::{
-    ClientHeard, ClientRow, ClientWord, Code, Page, Problem, RolloutAct, RolloutAnswer, RolloutRequest,
+    ClientHeard, ClientHeartbeat, ClientRow, Code, Page, Problem, RolloutAct, RolloutAnswer, RolloutRequest,
     RolloutRow, StageRow, StagedWriteRequest, StagesRequest,
 };
 use holdfast_domain::{
@@ -107,7 +107,7 @@ pub(crate) async fn stages(
     write: Write<StagesRequest>,
     namespace_ref: NamespaceRef,
 ) -> Result<ConfigCommand> {
-    super::namespaces::must_reach_descendants(&write.state, &write.caller, namespace_ref.id)?;
+    crate::namespaces::must_reach_descendants(&write.state, &write.caller, namespace_ref.id)?;
     let stages = write.body.stages.map(check_stages).transpose()?;
     let expect = expected_change(&write.precondition);
     Ok(ConfigCommand::SetStages { namespace: namespace_ref.id, stages, expect })
@@ -131,21 +131,21 @@ pub(crate) async fn report_of_node(
     Path((org, path)): Path<(Name, NamespacePath)>,
     request: RawRequest,
 ) -> Result<Versioned<ClientHeard>> {
-    let report: ClientWord = request.json()?;
+    let report: ClientHeartbeat = request.json()?;
     let state = http.core.state();
     let (org, client) = as_client(&state, &caller, &org, &path)?;
     let found = state.config.at(org, &path);
     let (id, _) = found.ok_or_else(|| missing(format_args!("namespace {path}")))?;
-    record(&http, &caller, id, ClientWord { client, ..report })
+    record(&http, &caller, id, ClientHeartbeat { client, ..report })
 }
 
 fn record(
     http: &Http,
     caller: &Caller,
     id: NamespaceId,
-    report: ClientWord,
+    report: ClientHeartbeat,
 ) -> Result<Versioned<ClientHeard>> {
-    let ClientWord { client, event, release, trouble, stays } = report;
+    let ClientHeartbeat { client, event, release, trouble, stays } = report;
     let state = http.core.state();
     if trouble.as_ref().is_some_and(|message| message.len() > limits::CONFIG_CLIENT_ERROR_BYTES) {
         let detail = format!("the error message is longer than {} bytes", limits::CONFIG_CLIENT_ERROR_BYTES);

@@ -19,7 +19,7 @@ mod writer;
 pub use bearer_secret::Secret;
 pub use command_result::{Answer, Guard};
 pub use sequencer::{Decided, Proposal, Sequencer};
-pub use text::{ADOPT_LISTED_NAMES_MAX, truncated};
+pub use text::{LISTED_NAMES_MAX, truncated};
 pub use writer::{
     COMMAND_QUEUE, Core, Driver, NotVisible, STALE_AFTER, StartError,
     clock::{CLOCK_STABLE_PERIOD, Clocks, LEADER_WAIT},

@@ -3,7 +3,12 @@
 //! An empty volume is filled from an image, files in it may be run there, and `backup.verify` runs in the image that had
 //! it last. So a volume is as closed as the images that it was last deployed with.
 
-use crate::{caller::Caller, image_pinning, response::Result, state::Http};
+use crate::{
+    caller::Caller,
+    image_pinning,
+    response::{Result, refused},
+    state::Http,
+};
 use holdfast_api::Code;
 use holdfast_domain::state::Release;
 use holdfast_oci::repository_of;
@@ -39,7 +44,7 @@ pub async fn check_images(
         error.problem.detail = detail;
         return Err(error);
     }
-    Err(super::refused(Code::Forbidden, detail).with_hint("ask an owner, admin or operator to do it"))
+    Err(refused(Code::Forbidden, detail).with_hint("ask an owner, admin or operator to do it"))
 }
 
 /// Fails unless the caller may pull the images that a volume was last deployed with.
@@ -103,7 +108,7 @@ pub async fn check_fallback(
             match image_pinning::resolve_for_developers(http, org, image).await {
                 Err(error) if error.problem.code != Code::ImageUnavailable => {
                     let detail = format!("developers may not pull {}, and {why}", image.reference);
-                    return Err(super::refused(Code::Forbidden, detail).with_hint(hint));
+                    return Err(refused(Code::Forbidden, detail).with_hint(hint));
                 }
                 other => other?,
             }

@@ -12,7 +12,7 @@ use std::{
 use tokio::sync::{mpsc, oneshot};
 
 /// Asks that one agent may have waiting. Their clients hold streams, so the shares of those apply.
-const AGENT_PENDING_REQUESTS_MAX: usize = super::STREAMS;
+const AGENT_PENDING_REQUESTS_MAX: usize = crate::streams::STREAMS;
 
 /// Open asks, and connected agents.
 #[derive(Default)]

@@ -7,7 +7,7 @@
 //! `docs/access.md` is generated from both; a test keeps it equal.
 //!
 //! `cannot_grant_more_than_own_permissions`: a role can be assigned or removed only by a role with all of its permissions, see
-//! [`Role::covers`]. Where a role applies is in [`super::scopes`].
+//! [`Role::covers`]. Where a role applies is in [`crate::scopes`].
 
 pub use holdfast_api::operation::Permission;
 pub use holdfast_server_services::roles_to_api::to_api;

@@ -205,7 +205,7 @@ impl RateLimiter {
         self.rejected.load(Ordering::Relaxed)
     }
 
-    /// Counts a request. Nodes have limits of their own: [`super::nodes`].
+    /// Counts a request. Nodes have limits of their own: [`crate::node_shares`].
     pub(crate) fn take(&self, caller: Actor) -> Result<()> {
         if matches!(caller, Actor::Node(_) | Actor::System) {
             return Ok(());

@@ -19,7 +19,7 @@ pub type Result<T> = std::result::Result<T, ApiError>;
 pub struct ApiError {
     pub problem: Box<Problem>,
     pub event: Option<EventId>,
-    /// The outcome is final for the request. Otherwise [`super::request_outcome`] checks what else is known about it.
+    /// The outcome is final for the request. Otherwise [`crate::request_outcome`] checks what else is known about it.
     pub settled: bool,
 }
 
@@ -66,7 +66,7 @@ pub fn missing(what: impl std::fmt::Display) -> ApiError {
 }
 
 impl IntoResponse for ApiError {
-    /// The problem is an extension of the response, and [`super::layers::error`] writes it out.
+    /// The problem is an extension of the response, and [`crate::layers::error`] writes it out.
     fn into_response(self) -> Response {
         let status = StatusCode::from_u16(self.problem.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         let mut response = status.into_response();

@@ -282,7 +282,7 @@ mod tests {
     use crate::fixtures;
     use async_trait::async_trait;
     use futures_util::{StreamExt as _, stream};
-    use holdfast_api::{ClientError, ClientWord, ConfigNewsPage, WatchQuery};
+    use holdfast_api::{ClientError, ClientHeartbeat, ConfigNewsPage, WatchQuery};
     use holdfast_client::{News, Server};
     use holdfast_types::EventId;
 
@@ -304,7 +304,7 @@ mod tests {
             Ok(stream::pending().boxed())
         }
 
-        async fn send_heartbeat(&self, word: &ClientWord) -> Result<(), ClientError> {
+        async fn send_heartbeat(&self, word: &ClientHeartbeat) -> Result<(), ClientError> {
             self.0.send_replace(word.trouble.clone());
             Ok(())
         }

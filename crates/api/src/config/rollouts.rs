@@ -125,7 +125,7 @@ pub struct RolloutAnswer {
 /// A client's heartbeat, sent on every status change and every 30 seconds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct ClientWord {
+pub struct ClientHeartbeat {
     /// The client id: unique in the namespace and stable across restarts.
     pub client: ClientId,
     /// The event of the last update that it applied.

@@ -10,9 +10,10 @@ mod volume_copy;
 mod volumes;
 
 use crate::{
-    ClientError, ClientHeard, ClientWord, ConfigNews, ConfigNewsPage, EnrolRequest, Enrolled, LeaseAnswer,
-    NodeMessage, NodeSecrets, NodeSecretsQuery, NodeStreamQuery, ReportAnswer, ReportRequest, WatchQuery,
-    client::Wire, graphs::Measurements, node_server_selector::Servers, operation::PathParams, routes,
+    ClientError, ClientHeard, ClientHeartbeat, ConfigNews, ConfigNewsPage, EnrolRequest, Enrolled,
+    LeaseAnswer, NodeMessage, NodeSecrets, NodeSecretsQuery, NodeStreamQuery, ReportAnswer, ReportRequest,
+    WatchQuery, client::Wire, graphs::Measurements, node_server_selector::Servers, operation::PathParams,
+    routes,
 };
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
@@ -215,7 +216,7 @@ impl NodeClient {
     pub async fn config_heartbeat(
         &self,
         path: PathParams<'_>,
-        heartbeat: &ClientWord,
+        heartbeat: &ClientHeartbeat,
     ) -> Result<ClientHeard, ClientError> {
         let wire = self.wire();
         let path = routes::NODE_CONFIG.filled(path);

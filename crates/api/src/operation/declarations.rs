@@ -3,7 +3,7 @@
 use crate::{
     AppRow, ApplyRequest, ApproveRequest, AuditNews, AuditPage, AuditVerified, BackupAsked,
     CertificateRequest, CertificateRow, ChangeEdit, ChangeRow, ChangeView, ChannelRequest, ChannelRow,
-    ClientHeard, ClientRow, ClientWord, ClusterActRequest, ClusterStatus, CommentRequest, ComparedRow,
+    ClientHeard, ClientHeartbeat, ClientRow, ClusterActRequest, ClusterStatus, CommentRequest, ComparedRow,
     ConfigNews, ConfigNewsPage, ConfigRollbackRequest, DeliveryRow, DeployRequest, DeployRow, DraftRequest,
     EnrolRequest, Enrolled, EnvRow, EnvStatus, EventPage, EventRow, Explanation, InstanceRow,
     JoinTokenRequest, KeyRotated, LayerRow, LeaseAnswer, Live, LogList, LoginAnswer, LoginRequest, LogsAsk,
@@ -313,7 +313,7 @@ operations! {
         stream::<_, ConfigNews>("/v1/node/config/{org}/{namespace}", Node)
             .query(&["after", "log", "epoch", "prefix", "wait"]);
     /// Report the namespace release of the node's instances
-    NODE_CONFIG_HEARD: Operation<ClientWord, ClientHeard> = post("/v1/node/config/{org}/{namespace}", Node);
+    NODE_CONFIG_HEARD: Operation<ClientHeartbeat, ClientHeard> = post("/v1/node/config/{org}/{namespace}", Node);
     /// Wait for the node's next overlay plan
     NODE_OVERLAY: One<data_plane::OverlayPlan> =
         get("/v1/node/overlay", Node).by_local().query(&["after", "cluster", "epoch", "event", "poll"]);
@@ -490,7 +490,7 @@ operations! {
     /// List the clients of a namespace and their releases
     CONFIG_CLIENTS: List<ClientRow> = list("/v1/orgs/{org}/config/{namespace}/clients", Read).by_leader();
     /// Report a client's release and health
-    CONFIG_CLIENT_HEARD: Operation<ClientWord, ClientHeard> =
+    CONFIG_CLIENT_HEARD: Operation<ClientHeartbeat, ClientHeard> =
         post("/v1/orgs/{org}/config/{namespace}/clients", May(Read));
     /// List the use and the limits of an org and its apps
     QUOTAS: List<crate::QuotaRow> = list("/v1/orgs/{org}/quotas", Read);

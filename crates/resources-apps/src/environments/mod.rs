@@ -91,7 +91,7 @@ pub(crate) async fn rollback_plan(read: Read<RollbackQuery>, env: EnvironmentRef
     let observed = read.http.core.heartbeats().snapshot();
     let mut warnings = volumes::warnings::of_apply(state, &observed, Some(env.id), &to.manifest, &to.images);
     let names = (env.org, &env.record.name, Some(env.id));
-    warnings.extend(super::microvms::warnings(state, &observed, names, &to.manifest));
+    warnings.extend(crate::microvms::warnings(state, &observed, names, &to.manifest));
     Ok(RollbackPlan {
         release: releases::row(state, &env.record, id)
             .ok_or_else(|| missing(format_args!("release {id}")))?,

@@ -6,7 +6,7 @@
 use super::to_api::node_name;
 use holdfast_api::{Code, VolumeProblem};
 use holdfast_domain::{State, volumes::Volume};
-use holdfast_server_core::ADOPT_LISTED_NAMES_MAX;
+use holdfast_server_core::LISTED_NAMES_MAX;
 use holdfast_server_http::{Result, refused};
 use holdfast_server_storage::backups::store_setting::Store;
 use holdfast_types::{
@@ -176,7 +176,7 @@ pub(super) fn problems(state: &State, org: OrgId, store: &Store) -> Vec<VolumePr
 
 /// The first names, and the number of the others; `None` if there are none.
 pub(super) fn listed(mut names: impl Iterator<Item = String>) -> Option<String> {
-    let first: Vec<String> = names.by_ref().take(ADOPT_LISTED_NAMES_MAX).collect();
+    let first: Vec<String> = names.by_ref().take(LISTED_NAMES_MAX).collect();
     match names.count() {
         0 => (!first.is_empty()).then(|| first.join(", ")),
         more => Some(format!("{} and {more} more", first.join(", "))),

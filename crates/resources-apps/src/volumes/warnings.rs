@@ -3,7 +3,7 @@
 use super::to_api::{handle, node_name};
 use crate::manifest_diff;
 use holdfast_domain::{State, plan::Observed, state::Release};
-use holdfast_server_core::ADOPT_LISTED_NAMES_MAX;
+use holdfast_server_core::LISTED_NAMES_MAX;
 use holdfast_types::{
     EnvId, Name, NodeId,
     image::Pins,
@@ -136,13 +136,13 @@ pub fn unknown_on(state: &State, observed: &Observed, node: NodeId) -> Option<St
 /// The warnings of [`unknown_on`] for the first nodes that have such volumes.
 pub fn unknown(state: &State, observed: &Observed) -> Vec<String> {
     let texts = state.nodes.keys().filter_map(|node| unknown_on(state, observed, *node));
-    texts.take(ADOPT_LISTED_NAMES_MAX).collect()
+    texts.take(LISTED_NAMES_MAX).collect()
 }
 
 /// The volumes that stay on a node that is disabled or lost.
 pub fn staying_on(state: &State, node: NodeId) -> impl Iterator<Item = String> {
     let current = state.volumes.on_node(node).filter(|(_, volume)| volume.is_current());
-    current.take(ADOPT_LISTED_NAMES_MAX).map(move |(id, volume)| {
+    current.take(LISTED_NAMES_MAX).map(move |(id, volume)| {
         format!(
             "volume {} stays on {}, and its process cannot start elsewhere until you run: holdfast volumes \
              restore {} --to NODE",
@@ -159,5 +159,5 @@ pub fn going_with(state: &State, node: NodeId) -> impl Iterator<Item = String> {
     let text = |(id, label)| {
         format!("the fenced volume {label} ({id}) is abandoned with its snapshots; its backups stay")
     };
-    fenced.take(ADOPT_LISTED_NAMES_MAX).map(|(id, volume)| (id, &volume.label)).map(text)
+    fenced.take(LISTED_NAMES_MAX).map(|(id, volume)| (id, &volume.label)).map(text)
 }

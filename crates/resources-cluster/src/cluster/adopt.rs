@@ -14,7 +14,7 @@ use holdfast_domain::{
     ClusterCommand, Command, State as Decided,
     state::{InstanceState, Taken},
 };
-use holdfast_server_core::ADOPT_LISTED_NAMES_MAX;
+use holdfast_server_core::LISTED_NAMES_MAX;
 use holdfast_server_http::{
     ActionPreview, ApiError, Caller, Finished, Http, RawRequest, Reason, Result, Versioned,
     guarded_action::{self, already_done},
@@ -106,7 +106,7 @@ impl Plan {
 
     pub fn shown(&self, state: &Decided) -> ActionPreview {
         let Self { identity, taken, apart, .. } = self;
-        let first = apart.rows.iter().take(ADOPT_LISTED_NAMES_MAX);
+        let first = apart.rows.iter().take(LISTED_NAMES_MAX);
         let plans: BTreeMap<String, String> =
             first.map(|row| (node_label(row), row.holds.to_string())).collect();
         ActionPreview {
@@ -210,7 +210,7 @@ impl Plan {
         };
         let agents = || self.apart.rows.iter().filter(|row| row.role == NodeRole::Agent);
         let is_silent = |row: &ApartRow| self.apart.silent.contains(&row.node);
-        for row in agents().take(ADOPT_LISTED_NAMES_MAX) {
+        for row in agents().take(LISTED_NAMES_MAX) {
             let mut line = |what: &str, ids: &[InstanceId]| {
                 if !ids.is_empty() {
                     let count = ids.len();
@@ -228,7 +228,7 @@ impl Plan {
                 ));
             }
         }
-        let more = || agents().skip(ADOPT_LISTED_NAMES_MAX);
+        let more = || agents().skip(LISTED_NAMES_MAX);
         if more().next().is_some() {
             let (stops, starts, keeps) = totals(more());
             let silent = more().filter(|row| is_silent(row)).count();
@@ -271,7 +271,7 @@ fn node_label(row: &ApartRow) -> String {
 /// The first few, and the number of the others.
 fn join_names<T: std::fmt::Display>(all: impl IntoIterator<Item = T>) -> String {
     let all: Vec<String> = all.into_iter().map(|each| each.to_string()).collect();
-    let more = all.len().saturating_sub(ADOPT_LISTED_NAMES_MAX);
+    let more = all.len().saturating_sub(LISTED_NAMES_MAX);
     let first = all[..all.len() - more].join(", ");
     if more == 0 { first } else { format!("{first} and {more} more") }
 }

@@ -5,7 +5,7 @@ use holdfast_domain::{
     Command, Content, NodeHealth, PARTIAL_VIEW_REMOVES_NOTHING, SchedulerCommand, State, state::Node,
 };
 use holdfast_resources_apps::{instances, volumes::warnings};
-use holdfast_server_core::ADOPT_LISTED_NAMES_MAX;
+use holdfast_server_core::LISTED_NAMES_MAX;
 use holdfast_server_http::{ActionPreview, GuardedAction, Result, Write, bound, missing, refused};
 use holdfast_types::NodeId;
 
@@ -30,7 +30,7 @@ fn explain(state: &State, id: NodeId, node: &Node, content: &Content) -> Result<
     let movable = || state.instances_on(id).filter(|(id, it)| !it.is_run && !state.has_volumes(*id));
     let running = || movable().map(|(_, instance)| instance).filter(|instance| instance.holds_memory());
     let unique =
-        running().filter(|instance| state.is_unique(instance)).take(ADOPT_LISTED_NAMES_MAX).map(|instance| {
+        running().filter(|instance| state.is_unique(instance)).take(LISTED_NAMES_MAX).map(|instance| {
             let label = state.env_label(instance.env);
             format!(
                 "{label}/{} is unique and starts elsewhere: if {name} still runs, it runs twice",

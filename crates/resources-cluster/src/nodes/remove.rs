@@ -11,7 +11,7 @@ use holdfast_domain::{
     state::{Node, NodeState},
 };
 use holdfast_resources_apps::{instances, volumes::warnings};
-use holdfast_server_core::ADOPT_LISTED_NAMES_MAX;
+use holdfast_server_core::LISTED_NAMES_MAX;
 use holdfast_server_http::{
     ActionPreview, GuardedAction, Result, Write, bound, missing, proof, refused, submission::would_be_refused,
 };
@@ -93,7 +93,7 @@ fn touched(state: &State, id: NodeId, of: &BTreeMap<String, u32>) -> Vec<String>
     for instance in state.instances.values().filter(|instance| instance.is_live()) {
         *all.entry(format!("{}/{}", state.env_label(instance.env), instance.process)).or_default() += 1;
     }
-    let named = of.iter().take(ADOPT_LISTED_NAMES_MAX).map(|(label, here)| {
+    let named = of.iter().take(LISTED_NAMES_MAX).map(|(label, here)| {
         let all = all.get(label).copied().unwrap_or(0).max(*here);
         format!("{label}: {here} of {all} instances are there")
     });

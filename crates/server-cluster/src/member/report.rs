@@ -14,7 +14,7 @@ pub struct MemberReport {
     /// The release of Holdfast that the member runs.
     pub version: String,
     pub role: MemberRole,
-    /// Whether it is a learner that votes when another server has joined ([`super::Settings::standby`]).
+    /// Whether it is a learner that votes when another server has joined ([`crate::Settings::standby`]).
     pub is_standby: bool,
     /// Whether its log is damaged and being repaired.
     pub is_repairing: bool,

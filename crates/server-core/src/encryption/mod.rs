@@ -8,7 +8,7 @@
 //! `secrets_stay_home`: a secret decrypts only with the key of its environment and only in its place: org,
 //! environment, bundle, version and name. [`KeyError`] says why something cannot be decrypted.
 //!
-//! Other keys, such as those that sign webhooks, are derived: [`crate::writer::Core::derive_key`].
+//! Other keys, such as those that sign webhooks, are derived: [`crate::Core::derive_key`].
 
 mod cipher;
 mod joining;

@@ -12,7 +12,7 @@ mod tests;
 
 pub use config_clients::{ConfigClients, ReportError};
 
-use crate::text::ADOPT_LISTED_NAMES_MAX;
+use crate::text::LISTED_NAMES_MAX;
 use holdfast_domain::{
     State,
     plan::{DeadLinks, NodeStatus, Observed, RoleStatus},
@@ -490,7 +490,7 @@ fn limit_support(support: &Support) -> Support {
 /// Keeps the usage of the node's own volumes and of the first unknown ones, and limits the texts.
 fn limit_volumes(all: &NodeVolumes, node: NodeId, state: &State) -> NodeVolumes {
     let cut = |text: &Option<String>| Some(text.as_ref()?.chars().take(limits::DETAIL_CHARS).collect());
-    let unknown = state.volumes.unknown(node, all).take(ADOPT_LISTED_NAMES_MAX);
+    let unknown = state.volumes.unknown(node, all).take(LISTED_NAMES_MAX);
     let own = state.volumes.on_node(node).map(|(id, _)| id).chain(unknown).filter_map(|id| {
         let usage = all.usage.get(&id)?;
         Some((id, Usage { activity: cut(&usage.activity), ..*usage }))

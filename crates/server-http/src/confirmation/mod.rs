@@ -377,7 +377,7 @@ fn is_flag(part: &str) -> bool {
 /// SHA-256 over method, path, the query without the flag, and the body without its acknowledgements, which are entered
 /// after the explanation.
 fn fingerprint(request: &RawRequest) -> Result<[u8; 32]> {
-    let mut body: Value = super::extract::json(&request.body)?;
+    let mut body: Value = crate::extract::json(&request.body)?;
     if let Some(object) = body.as_object_mut() {
         object.remove("acknowledge");
     }

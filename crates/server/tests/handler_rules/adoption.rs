@@ -6,7 +6,7 @@ use holdfast_resources_cluster::{
     nodes::foreign_nodes::{self, ADOPT_NODES},
 };
 use holdfast_server_core::{
-    ADOPT_LISTED_NAMES_MAX, Core,
+    Core, LISTED_NAMES_MAX,
     fixtures::{START, clock, empty_lease, envelope, log_with, open_core},
     heartbeats::LogRef,
 };
@@ -112,7 +112,7 @@ async fn unknown_volumes_are_listed_with_bounded_output() {
         renew(&core, &Lease { volumes: volumes.clone(), ..lease(index, NodeRole::Agent, 20) }, index);
     }
     let will = bound(&core, &core.state())["what it will do"].to_string();
-    assert_eq!(will.matches(&VolumeId::from_u128(1).to_string()).count(), ADOPT_LISTED_NAMES_MAX, "{will}");
+    assert_eq!(will.matches(&VolumeId::from_u128(1).to_string()).count(), LISTED_NAMES_MAX, "{will}");
 }
 
 #[tokio::test]

@@ -6,8 +6,8 @@ use crate::http_api::{
     test_server::*,
 };
 use holdfast_api::{
-    Client, ClientError, ClientHeard, ClientWord, Code, ExplainQuery, Receipt, RolloutAct, RolloutRequest,
-    RolloutRow, StagedWriteRequest, StagesRequest, WatchQuery, routes,
+    Client, ClientError, ClientHeard, ClientHeartbeat, Code, ExplainQuery, Receipt, RolloutAct,
+    RolloutRequest, RolloutRow, StagedWriteRequest, StagesRequest, WatchQuery, routes,
 };
 use holdfast_types::EventId;
 
@@ -24,7 +24,7 @@ async fn rollout(client: &Client) -> Option<RolloutRow> {
     client.read(routes::CONFIG_ROLLOUT, SHOP).await.expect("an answer").rollout
 }
 
-async fn report(client: &Client, word: ClientWord) -> Result<ClientHeard, ClientError> {
+async fn report(client: &Client, word: ClientHeartbeat) -> Result<ClientHeard, ClientError> {
     client.post(routes::CONFIG_CLIENT_HEARD, SHOP, &word).await
 }
 
@@ -39,10 +39,10 @@ async fn server_with_instance() -> TestServer {
     api
 }
 
-fn word(client: &str, event: EventId, release: u32, trouble: Option<&str>) -> ClientWord {
+fn word(client: &str, event: EventId, release: u32, trouble: Option<&str>) -> ClientHeartbeat {
     let client = client.parse().expect("an id");
     let trouble = trouble.map(str::to_owned);
-    ClientWord { client, event, release, trouble, stays: false }
+    ClientHeartbeat { client, event, release, trouble, stays: false }
 }
 
 #[tokio::test]

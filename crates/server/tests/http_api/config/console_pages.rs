@@ -12,7 +12,7 @@ use crate::http_api::{
     test_server::*,
 };
 use holdfast_api::{
-    ChangeEdit, ChangesQuery, ClientWord, DraftRequest, EditBody, OpenStepRow, PutBody, TokenRole,
+    ChangeEdit, ChangesQuery, ClientHeartbeat, DraftRequest, EditBody, OpenStepRow, PutBody, TokenRole,
     ValuesQuery, WriteRequest, operation::PathParams, routes,
 };
 use holdfast_domain::config::Settings;
@@ -346,7 +346,7 @@ async fn release_is_advanced_and_rolled_back_from_its_page() {
         .write(routes::CONFIG_ROLLOUT_WRITE, SHOP, api.id(), &request)
         .await
         .expect("begun");
-    let word = ClientWord {
+    let word = ClientHeartbeat {
         client: "canary".parse().expect("an id"),
         event: receipt.event,
         release: 2,
