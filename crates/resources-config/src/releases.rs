@@ -226,7 +226,10 @@ fn keys_after<'h>(
 }
 
 /// A key with its version in each of two releases.
-type Pair = (ConfigKey, [Option<view::VersionRow>; 2]);
+struct KeyVersions {
+    key: ConfigKey,
+    both: [Option<view::VersionRow>; 2],
+}
 
 /// `GET …/compare`: only the namespace's own values, without inherited ones.
 pub(crate) async fn compare(
@@ -251,8 +254,8 @@ fn differing(
     own: &view::NamespaceRow,
     releases: [u32; 2],
     after: Option<&ConfigKey>,
-) -> (Vec<Pair>, Option<String>) {
-    let mut found = Vec::<Pair>::new();
+) -> (Vec<KeyVersions>, Option<String>) {
+    let mut found = Vec::<KeyVersions>::new();
     let mut bytes = 0;
     for key in keys_after(own, after) {
         let both = releases.map(|release| own.version_at(key, release).copied());
@@ -260,21 +263,21 @@ fn differing(
             continue;
         }
         if found.len() >= CONFIG_DIFF_ROWS || bytes >= CONFIG_PAGE_BYTES {
-            let next = found.last().map(|(key, _)| key.to_string());
+            let next = found.last().map(|last| last.key.to_string());
             return (found, next);
         }
         bytes += both.iter().flatten().map(size).sum::<u64>();
-        found.push((key.clone(), both));
+        found.push(KeyVersions { key: key.clone(), both });
     }
     (found, None)
 }
 
-fn compared(past: &History, id: NamespaceId, found: Vec<Pair>) -> Result<Vec<ComparedRow>> {
-    let versions = found.iter().flat_map(|(key, both)| {
+fn compared(past: &History, id: NamespaceId, found: Vec<KeyVersions>) -> Result<Vec<ComparedRow>> {
+    let versions = found.iter().flat_map(|KeyVersions { key, both }| {
         both.iter().flatten().map(|row| Version { key: key.clone(), from: id, row: *row })
     });
     let mut read = past.read(versions.collect()).map_err(unreadable)?.into_iter();
-    let row = |(key, both): Pair| {
+    let row = |KeyVersions { key, both }| {
         let [before, after] = both.map(|row| row.and_then(|_| read.next()));
         let value = |of: &Option<VersionedValue>| of.as_ref().and_then(|of| of.entry.value()).cloned();
         let shown = |of: Option<VersionedValue>| past.row(&of?);

@@ -5,7 +5,7 @@
 
 use crate::{
     caller::Caller,
-    image_pinning,
+    image_pinning::{self, WantedImage},
     response::{Result, refused},
     state::Http,
 };
@@ -32,7 +32,9 @@ pub async fn check_images(
         return Ok(());
     }
     images.retain(|image| !release.restricted.contains(image));
-    let wanted = images.into_iter().map(|image| (image.reference.clone(), Some(image.digest.clone())));
+    let wanted = images
+        .into_iter()
+        .map(|image| WantedImage { reference: image.reference.clone(), digest: Some(image.digest.clone()) });
     let Err((_, mut error)) = image_pinning::resolve_all(http, caller, org, wanted.collect()).await else {
         return Ok(());
     };

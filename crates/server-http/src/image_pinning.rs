@@ -36,7 +36,11 @@ pub fn trust(http: &Http, caller: &Caller, org: OrgId, registry: &str) -> Trust 
 }
 
 /// A reference, and the digest that it must have.
-type Wanted = (String, Option<Digest>);
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct WantedImage {
+    pub(crate) reference: String,
+    pub(crate) digest: Option<Digest>,
+}
 
 /// Pins the images of a manifest. `shown` gives the digest that a plan showed for one of [`Manifest::images`].
 pub fn pin<'a>(
@@ -47,7 +51,10 @@ pub fn pin<'a>(
     shown: impl Fn(Option<&Name>) -> Option<Digest> + Send + Sync + 'a,
 ) -> BoxFuture<'a, Result<Pins>> {
     Box::pin(async move {
-        let wanted = |name: Option<&Name>, reference: &str| (reference.to_owned(), shown(name));
+        let wanted = |name: Option<&Name>, reference: &str| WantedImage {
+            reference: reference.to_owned(),
+            digest: shown(name),
+        };
         let all = manifest.images().map(|(name, reference)| wanted(name, reference)).collect();
         let found = resolve_all(http, caller, org, all).await.map_err(|(failed, mut error)| {
             let first = manifest.images().find(|(name, reference)| wanted(*name, reference) == failed);
@@ -67,10 +74,10 @@ pub(crate) async fn resolve_all(
     http: &Http,
     caller: &Caller,
     org: OrgId,
-    all: BTreeSet<Wanted>,
-) -> std::result::Result<BTreeMap<Wanted, Arc<ResolvedImage>>, (Wanted, ApiError)> {
-    let one = |wanted: Wanted| async move {
-        match resolve(http, caller, org, &wanted.0, wanted.1.clone()).await {
+    all: BTreeSet<WantedImage>,
+) -> std::result::Result<BTreeMap<WantedImage, Arc<ResolvedImage>>, (WantedImage, ApiError)> {
+    let one = |wanted: WantedImage| async move {
+        match resolve(http, caller, org, &wanted.reference, wanted.digest.clone()).await {
             Ok(image) => Ok((wanted, image)),
             Err(error) => Err((wanted, error)),
         }

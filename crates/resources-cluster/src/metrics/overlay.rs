@@ -9,20 +9,34 @@ use std::cmp::Reverse;
 /// Links that have metrics of their own, the worst first.
 const METRICS_LINKS: usize = 1024;
 
-/// The name of a gauge, its help, and its value for a link.
-type Gauge = (&'static str, &'static str, fn(&Link) -> Option<f64>);
+/// A gauge that each link has.
+struct Gauge {
+    name: &'static str,
+    help: &'static str,
+    value: fn(&Link) -> Option<f64>,
+}
 
 const GAUGES: [Gauge; 4] = [
-    ("overlay_link_up", "1 if the peer answers through the tunnel and large packets pass.", |link| {
-        Some(f64::from(u8::from(link.is_up())))
-    }),
-    ("overlay_link_round_trip_seconds", "The median round-trip time to the peer.", |link| {
-        link.round_trip_us.map(|us| us as f64 / 1e6)
-    }),
-    ("overlay_link_loss_ratio", "The share of recent probes that were lost.", |link| {
-        Some(f64::from(link.loss_percent) / 100.0)
-    }),
-    ("overlay_link_mtu_bytes", "The measured MTU of the tunnel to the peer.", |link| link.mtu.map(f64::from)),
+    Gauge {
+        name: "overlay_link_up",
+        help: "1 if the peer answers through the tunnel and large packets pass.",
+        value: |link| Some(f64::from(u8::from(link.is_up()))),
+    },
+    Gauge {
+        name: "overlay_link_round_trip_seconds",
+        help: "The median round-trip time to the peer.",
+        value: |link| link.round_trip_us.map(|us| us as f64 / 1e6),
+    },
+    Gauge {
+        name: "overlay_link_loss_ratio",
+        help: "The share of recent probes that were lost.",
+        value: |link| Some(f64::from(link.loss_percent) / 100.0),
+    },
+    Gauge {
+        name: "overlay_link_mtu_bytes",
+        help: "The measured MTU of the tunnel to the peer.",
+        value: |link| link.mtu.map(f64::from),
+    },
 ];
 
 pub(crate) fn figures(http: &ApiState, page: &mut Page) {
@@ -51,7 +65,7 @@ pub(crate) fn figures(http: &ApiState, page: &mut Page) {
     let mut links: Vec<(&str, &Link)> = links.collect();
     links.sort_by_key(|(_, link)| (link.is_up(), Reverse(link.loss_percent)));
     links.truncate(METRICS_LINKS);
-    for (gauge, help, value) in GAUGES {
+    for Gauge { name: gauge, help, value } in GAUGES {
         page.head(gauge, "gauge", help);
         for (name, link) in &links {
             if let Some(value) = value(link) {

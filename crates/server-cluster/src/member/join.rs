@@ -174,8 +174,14 @@ struct Admission {
     identity: [String; 3],
 }
 
-/// What follows the admission of a cluster on PostgreSQL: the URL, the password for a voter, and what was declared.
-pub type Database = (String, Option<String>, Standby);
+/// What follows the admission in a cluster on PostgreSQL.
+#[derive(Serialize, Deserialize)]
+struct Database {
+    url: String,
+    /// Only a voter gets the password.
+    password: Option<String>,
+    standby: Standby,
+}
 
 /// Why a join failed. The same command can be run again.
 #[derive(Debug, thiserror::Error)]
@@ -331,7 +337,7 @@ async fn database(
     shared: Option<Database>,
     cluster: &str,
 ) -> Result<Option<Target>, JoinError> {
-    let Some((url, password, standby)) = shared else {
+    let Some(Database { url, password, standby }) = shared else {
         let embedded = || {
             JoinError::Refused(JoinRefusal::Other {
                 detail: "this cluster uses the embedded log: leave out --log".into(),
@@ -456,7 +462,7 @@ impl Cluster {
         let Some(target) = &settings.postgres else { return Ok(answer) };
         // Like the key of the CA, the password gives control of the cluster.
         let password = target.read_password().map_err(AdmissionError::Unclear)?.filter(|_| votes);
-        let database: Database = (target.url().to_owned(), password, target.standby);
+        let database = Database { url: target.url().to_owned(), password, standby: target.standby };
         Ok(postcard::to_extend(&database, answer).expect("it is plain data"))
     }
 }

@@ -188,11 +188,14 @@ impl ChangeFeed {
 }
 
 /// A topic, and the event after which it changed.
-type Moved = (Arc<Topic>, EventId);
+struct ChangedTopic {
+    topic: Arc<Topic>,
+    after: EventId,
+}
 
 impl FeedState {
     /// Finds topics with changes; none if nothing is watched any more.
-    fn changed_topics(&self) -> Option<(History, Vec<Moved>)> {
+    fn changed_topics(&self) -> Option<(History, Vec<ChangedTopic>)> {
         let history = History::of(&self.core);
         let mut topics = self.topics.lock();
         if topics.subscribers.is_empty() {
@@ -225,8 +228,9 @@ impl FeedState {
         let topic_key: BTreeSet<&TopicKey> = moved.into_iter().flat_map(of_layer).collect();
         let topics_to_update =
             topic_key.into_iter().filter_map(|topic_key| topics.subscribers.get(topic_key));
-        let topics_to_update =
-            topics_to_update.map(|subscribers| (subscribers.topic.clone(), from)).collect();
+        let topics_to_update = topics_to_update
+            .map(|subscribers| ChangedTopic { topic: subscribers.topic.clone(), after: from })
+            .collect();
         Some((history, topics_to_update))
     }
 
@@ -329,7 +333,8 @@ fn update_topics(shared: Arc<FeedState>) -> Option<Option<JoinHandle<()>>> {
     if moved.is_empty() {
         return Some(None);
     }
-    let update = move || moved.iter().for_each(|(topic, from)| shared.update_topic(&history, topic, *from));
+    let update =
+        move || moved.iter().for_each(|changed| shared.update_topic(&history, &changed.topic, changed.after));
     Some(Some(tokio::task::spawn_blocking(update)))
 }
 
