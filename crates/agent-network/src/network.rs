@@ -14,7 +14,7 @@ use crate::{
 };
 use holdfast_agent_host::{paths::AgentPaths, preflight::Tools};
 use holdfast_types::{
-    EnvId, InstanceId,
+    EnvId, InstanceId, InstanceNote,
     plan::{Desired, InstancePlan, NodePlan},
 };
 use parking_lot::Mutex;
@@ -210,7 +210,7 @@ impl Network {
 
     /// Notes on the connections of an instance that the firewall had refused at the last check. `table` is made once
     /// for all instances, if any needs it.
-    pub fn notes(&self, id: InstanceId, table: &OnceCell<Table>) -> Vec<String> {
+    pub fn notes(&self, id: InstanceId, table: &OnceCell<Table>) -> Vec<InstanceNote> {
         let interface = veth::host_end(id);
         let denied = self.firewall.denied(&interface);
         let mut notes = self.firewall.notes(&interface);
@@ -221,7 +221,12 @@ impl Network {
     }
 
     /// The note on those refused connections that a grant would open.
-    fn not_allowed(&self, id: InstanceId, table: &Table, denied: BTreeSet<SocketAddr>) -> Option<String> {
+    fn not_allowed(
+        &self,
+        id: InstanceId,
+        table: &Table,
+        denied: BTreeSet<SocketAddr>,
+    ) -> Option<InstanceNote> {
         let plan = self.policy.lock().plan.clone()?;
         let own = plan.instances.get(&id)?.spec.env_id;
         let is_open = |env| env == own || plan.allowed.get(&env).is_some_and(|from| from.contains(&own));

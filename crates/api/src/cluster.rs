@@ -183,6 +183,14 @@ pub struct MemberRow {
     /// A description of its problem, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,
+    /// Whether it is a learner that votes when another server has joined.
+    #[serde(default)]
+    pub standby: bool,
+}
+
+impl MemberRow {
+    /// Why a standby has no vote, for users.
+    pub const STANDBY: &str = "standby: it votes when another server has joined";
 }
 
 /// A refused peer connection.

@@ -1,10 +1,12 @@
 //! Environments: what is declared, what runs, and why they differ.
 
 use crate::{
-    DeployRow, DeployState, FaultKind, ReleaseRow, RouteRow,
+    DeployRow, DeployState, ReleaseRow, RouteRow,
     pagination::{Cell, Column, Listed},
 };
-use holdfast_types::{ByteSize, EnvHealth, EnvId, EventId, Name, Timestamp, wait::ProcessWait};
+use holdfast_types::{
+    ByteSize, EnvHealth, EnvId, EventId, Name, Timestamp, env_fault::EnvFault, wait::ProcessWait,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
@@ -69,7 +71,7 @@ pub struct EnvStatus {
     pub converged: bool,
     /// Each line of the verdict as a sentence.
     pub why: Vec<String>,
-    /// Notes on running instances, such as out-of-memory kills or an ignored signal.
+    /// Notes on running instances, such as out-of-memory kills or an ignored signal, unless the verdict has them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
     /// The event this reflects.
@@ -152,14 +154,12 @@ pub struct ExplanationLine {
     /// Whether it keeps the environment from converging.
     #[serde(default)]
     pub awaited: bool,
+    /// The fault as data, with its `kind`. The texts below are made from it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Object>)]
+    pub fault: Option<EnvFault>,
     /// The subject.
     pub subject: String,
-    /// What the subject is.
-    #[serde(default)]
-    pub kind: FaultKind,
-    /// The id of the deploy, volume or task's run, the name of the process or node, or the host of the route.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub target: Option<String>,
     /// The desired state.
     pub desired: String,
     /// The actual state.

@@ -47,6 +47,9 @@ pub struct InstanceRow {
     /// Notes on the running instance.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
+    /// The note about data outside of its volumes, which a restart would lose.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lost_at_restart: Option<String>,
     /// What it uses, measured within the last seconds. Absent unless it runs on a node that is online.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub usage: Option<InstanceUsage>,

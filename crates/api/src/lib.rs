@@ -48,6 +48,7 @@ mod orgs;
 mod overlay;
 pub mod pagination;
 mod problem;
+mod problem_list;
 mod pushed_images;
 mod quotas;
 mod registries;
@@ -133,10 +134,14 @@ pub use nodes::{
     NodeRow, NodeSettings, NodeState, NodeStreamQuery, ReportAnswer, ReportRequest,
 };
 pub use operation::declarations as routes;
-pub use org_status::{EnvFault, EnvSummary, EnvUsage, FaultKind, StatusDigest};
+pub use org_status::{EnvSummary, EnvUsage, StatusDigest};
 pub use orgs::{GrantRequest, OrgRequest, OrgRow};
 pub use overlay::{Link, OverlayReport};
 pub use problem::{BodyError, Code, Outcome, Problem};
+pub use problem_list::{
+    BackupFault, CertificateFault, Check, Fault, FaultText, MemberFault, NodeFault, Passed, ProblemList,
+    ProblemRow, Severity, loss_text,
+};
 pub use pushed_images::{IMAGE_COPY_TIMEOUT, PushedImageRow, PushedImages, UPLOAD_OFFSET, UPLOAD_STALL};
 pub use quotas::{QuotaRequest, QuotaRow};
 pub use registries::{NodeRegistry, NodeRegistryQuery, RegistryLoginRequest, RegistryRow};

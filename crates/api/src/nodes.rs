@@ -76,12 +76,12 @@ pub struct NodeRow {
     /// Why its tunnel could not be set up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overlay_error: Option<String>,
+    /// Whether it has no tunnel because its agent keeps its own routing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub outside_overlay: bool,
     /// Names volumes on it that this log does not know, as after a restore of the log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unknown_volumes: Option<String>,
-    /// Connections of its instances that its firewall has refused lately, each with its environment.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub refused_connections: Vec<String>,
     /// Its links to other hosts, the worst first. With many hosts only the first ones.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub links: Vec<crate::Link>,
@@ -370,25 +370,6 @@ impl NodeRow {
                 NodeRole::Edge => self.edge_acknowledged,
             };
             acknowledged.is_none() || self.silent.contains(role)
-        })
-    }
-
-    /// Why it is not ready, unless an operator has taken it out of service.
-    pub fn fault(&self) -> Option<String> {
-        let silent = self
-            .silent_roles()
-            .next()
-            .filter(|_| self.unknown.is_none() && self.state != NodeState::Disabled);
-        Some(match (self.state, silent) {
-            (NodeState::Revoked, _) => "it is revoked: rotate what it knew, then remove it".to_owned(),
-            (state @ (NodeState::Offline | NodeState::Lost | NodeState::Suspected), _) => {
-                format!("it is {state}")
-            }
-            _ if self.apart.is_some() => return self.apart.clone(),
-            (_, silent) => match silent? {
-                NodeRole::Agent => "its agent is silent: nothing is started or restarted there".to_owned(),
-                NodeRole::Edge => "its edge is silent: clients may get no answer there".to_owned(),
-            },
         })
     }
 

@@ -1,6 +1,6 @@
 //! The status of all environments of an org, in one row each.
 
-use crate::{Deployed, ExplanationLine};
+use crate::Deployed;
 use holdfast_types::{EnvHealth, Name};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -27,9 +27,6 @@ pub struct EnvSummary {
     /// Its first URL or, without one, the host name or port of its first route.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
-    /// The worst reasons why it is degraded, down, unknown or stalled, then tasks that were started by hand and failed lately.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub faults: Vec<EnvFault>,
 }
 
 /// What the instances of an environment use.
@@ -41,44 +38,6 @@ pub struct EnvUsage {
     pub memory_limit_bytes: u64,
     /// CPU in use; 1000 is one core.
     pub cpu_millicores: u64,
-}
-
-/// Something that is wrong with an environment.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct EnvFault {
-    /// What it is about.
-    pub kind: FaultKind,
-    /// The `target` of its line.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub target: Option<String>,
-    /// The reason, as in the environment's status; a long one is cut.
-    pub line: ExplanationLine,
-}
-
-/// What a fault is about.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum FaultKind {
-    /// The last deploy.
-    Deploy,
-    /// The rollout of secrets.
-    Secrets,
-    /// The instances of a process.
-    Process,
-    /// A route.
-    Route,
-    /// A run of a task.
-    Task,
-    /// A volume.
-    Volume,
-    /// A node, or its edge.
-    Node,
-    /// Links between nodes, or missing reports of all nodes.
-    Network,
-    /// Anything else.
-    #[default]
-    #[serde(other)]
-    Other,
 }
 
 /// Tells a client whether to read the status again.

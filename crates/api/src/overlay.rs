@@ -38,6 +38,9 @@ pub struct OverlayReport {
     pub announcement: Option<Announcement>,
     /// Why its tunnel could not be set up.
     pub error: Option<String>,
+    /// Whether the error is that its agent keeps its own routing. That raises no alert, which would never end and hide others.
+    #[serde(default)]
+    pub is_outside: bool,
     /// Its links, the worst first. With many peers only the first ones.
     pub links: Vec<Link>,
     /// How many of all its links are not up.
@@ -45,7 +48,7 @@ pub struct OverlayReport {
 }
 
 impl OverlayReport {
-    /// The error of an agent that keeps its own routing. It raises no alert, which would never end and hide others.
+    /// The error of an agent that keeps its own routing.
     pub const OUTSIDE: &str = "its traffic with other hosts is not encrypted, because its agent has --edge. To encrypt it, \
         allow the overlay's UDP port, and start the agent with --advertise IP";
 

@@ -218,6 +218,7 @@ proptest! {
             reason: seed.maybe(Reason::OomKilled), detail: seed.maybe(seed.text.clone()), restarts: seed.small(),
             address: seed.address(), since: Timestamp::from_ms(seed.n),
             secrets: Some(3), is_microvm: seed.some, notes: vec![seed.text.clone()],
+            lost_at_restart: seed.maybe(seed.text.clone()),
         });
     }
 
@@ -235,8 +236,8 @@ proptest! {
             acknowledged: seed.maybe(Generation::new(seed.n)), edge_acknowledged: None,
             pressure: seed.maybe(Reason::DiskFull), apart: seed.maybe(seed.text.clone()),
             endpoint: None, public_key: seed.maybe(seed.text.clone()), overlay_error: None,
+            outside_overlay: seed.some,
             unknown_volumes: seed.maybe(seed.text.clone()),
-            refused_connections: vec![seed.text.clone()],
             links: vec![holdfast_api::Link {
                 peer: seed.name.clone(), round_trip_us: seed.maybe(seed.n), loss_percent: 5, mtu: Some(1420), error: None,
             }],
@@ -263,7 +264,7 @@ proptest! {
                 health: seed.maybe(holdfast_types::EnvHealth::Down), awaited: seed.some, next: seed.maybe(seed.text.clone()),
                 subject: seed.text.clone(), desired: seed.text.clone(), actual: seed.text.clone(),
                 why: seed.text.clone(), since_event: seed.maybe(EventId::new(seed.n)),
-                kind: FaultKind::Node, target: seed.maybe(seed.text.clone()),
+                fault: seed.maybe(holdfast_types::env_fault::EnvFault::EdgeSilent { node: seed.text.clone() }),
             }],
         });
         same(PlanQuery { plan: seed.some });
@@ -415,7 +416,7 @@ proptest! {
             disk_free: seed.maybe(ByteSize::from_bytes(seed.n)), snapshot_event: seed.maybe(EventId::new(seed.n)),
             snapshot_age_ms: seed.maybe(seed.n), clock_ahead_ms: seed.maybe(seed.n.cast_signed()),
             fenced: seed.some, short_of_space: seed.some,
-            aside: vec![seed.text.clone()], trouble: seed.maybe(seed.text.clone()),
+            aside: vec![seed.text.clone()], standby: seed.some, trouble: seed.maybe(seed.text.clone()),
         });
         let refused =
             PeerRefused { from: seed.text.clone(), why: seed.text.clone(), at: Timestamp::from_ms(seed.n) };

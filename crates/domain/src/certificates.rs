@@ -19,6 +19,7 @@ use crate::{
 use holdfast_types::{
     Digest, DurationMs, EnvId, HostPattern, OrgId, PathPrefix, Timestamp,
     certificate::{Facts, Ledger, Renewal},
+    env_fault::{ClosureCause, RouteClosure},
     limits,
     plan::{Challenge, RouteMatch},
 };
@@ -645,21 +646,23 @@ impl State {
 pub const ACME_OFF: &str = "the server runs with --acme-directory off; upload a certificate: holdfast certs upload --cert FILE --key FILE";
 
 /// Why a host has no certificate while nothing has gone wrong.
-pub(crate) const BEING_ORDERED: &str = "one is being ordered; see holdfast certs";
+const BEING_ORDERED: &str = "one is being ordered; see holdfast certs";
 
 /// Why the host of an HTTP route has no valid certificate, if it has none.
-pub(crate) fn lacking(state: &State, observed: &Observed, host: &HostPattern) -> Option<String> {
+pub(crate) fn lacking(state: &State, observed: &Observed, host: &HostPattern) -> Option<RouteClosure> {
     let org = state.org_of_host(host)?;
-    let what = match state.certificates.chosen(org, host) {
+    let chosen = state.certificates.chosen(org, host);
+    let what = match chosen {
         Some(found) if found.age != Age::Expired => return None,
         Some(found) => format!("its certificate expired at {}", found.facts().not_after),
         None => "no certificate yet".to_owned(),
     };
     let renewal = state.certificates.renewals.get(&(org, host.clone()));
-    let why = match renewal.and_then(|renewal| renewal.failure()) {
-        _ if observed.is_acme_off => ACME_OFF,
-        Some(failure) => &failure.message,
-        None => BEING_ORDERED,
+    let (cause, why) = match renewal.and_then(|renewal| renewal.failure()) {
+        _ if observed.is_acme_off => (ClosureCause::NoCertificate, ACME_OFF),
+        Some(failure) => (ClosureCause::NoCertificate, failure.message.as_str()),
+        None if chosen.is_some() => (ClosureCause::NoCertificate, BEING_ORDERED),
+        None => (ClosureCause::CertificateOrdered, BEING_ORDERED),
     };
-    Some(format!("{what}: {why}"))
+    Some(RouteClosure { cause, detail: format!("{what}: {why}") })
 }

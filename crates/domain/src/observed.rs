@@ -61,7 +61,7 @@ pub struct RoleStatus {
     /// What runs there.
     pub running: BTreeSet<InstanceId>,
     /// Notes on its running instances, for users. Planners ignore them.
-    pub notes: Arc<BTreeMap<InstanceId, Vec<String>>>,
+    pub notes: Arc<BTreeMap<InstanceId, Vec<holdfast_types::InstanceNote>>>,
     /// Instances that left the plan and still have open connections.
     pub draining: BTreeSet<InstanceId>,
     /// The draining instances with open requests of HTTP routes.

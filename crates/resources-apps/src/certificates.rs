@@ -27,8 +27,23 @@ use holdfast_types::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
+/// Which names of an org are listed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Selection {
+    All,
+    Failing,
+}
+
 /// `GET …/certificates`
 pub(crate) async fn list(read: Read<CertificatesQuery>, org: OrgId) -> Result<Page<CertificateRow>> {
+    let selection = if read.query.failing { Selection::Failing } else { Selection::All };
+    let rows = rows(&read, org, selection).into_iter().map(|row| (row.name.to_string(), row));
+    let query = PageQuery { cursor: read.query.cursor.clone(), limit: read.query.limit, at_least: None };
+    Ok(page(rows, &query, Order::Ascending))
+}
+
+/// The names of an org that the caller may see, with their certificates.
+pub(crate) fn rows<Q>(read: &Read<Q>, org: OrgId, selection: Selection) -> Vec<CertificateRow> {
     let state = &read.state;
     let acme = &read.http.acme;
     let now = read.http.core.now();
@@ -43,7 +58,7 @@ pub(crate) async fn list(read: Read<CertificatesQuery>, org: OrgId) -> Result<Pa
     if acme.is_on() && state.operates_cluster(read.caller.actor()) {
         names.extend(stored.console.iter().map(|name| (name, NO_ORG)));
     }
-    names.retain(|name, org| !read.query.failing || is_failing(state, *org, name, now));
+    names.retain(|name, org| selection == Selection::All || is_failing(state, *org, name, now));
     // Mostly none is failing, and the search for those in use is saved.
     let mut served = BTreeSet::<&Digest>::new();
     if !names.is_empty() {
@@ -62,7 +77,7 @@ pub(crate) async fn list(read: Read<CertificatesQuery>, org: OrgId) -> Result<Pa
         let is_planned = |it: &&holdfast_acme::Wanted| {
             it.renewal.failure().is_none_or(|failure| failure.cause != Cause::Setup)
         };
-        let row = CertificateRow {
+        CertificateRow {
             name: name.clone(),
             state: match chosen {
                 Some(certificate) if !served.contains(&certificate.facts().fingerprint) => {
@@ -77,11 +92,9 @@ pub(crate) async fn list(read: Read<CertificatesQuery>, org: OrgId) -> Result<Pa
                 .as_ref()
                 .filter(is_planned)
                 .map(|it| it.renewal.due(it.certificate.as_ref()).max(now)),
-        };
-        (name.to_string(), row)
+        }
     });
-    let query = PageQuery { cursor: read.query.cursor.clone(), limit: read.query.limit, at_least: None };
-    Ok(page(rows, &query, Order::Ascending))
+    rows.collect()
 }
 
 fn is_failing(state: &holdfast_domain::State, org: OrgId, name: &HostPattern, now: Timestamp) -> bool {

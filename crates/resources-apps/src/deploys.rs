@@ -10,7 +10,7 @@ use holdfast_domain::{
 };
 use holdfast_server_http::{Order, Read, Result, lookup::EnvironmentRef, missing, page};
 use holdfast_server_services::actor_names::name_of;
-use holdfast_types::{DeployId, EnvId, Timestamp};
+use holdfast_types::{DeployId, EnvId, Timestamp, env_fault::EnvFault};
 use std::{collections::BTreeSet, sync::Arc};
 
 /// Such lines in the status of an environment.
@@ -146,7 +146,10 @@ fn row_of(snapshot: &Snapshot, id: DeployId, deploy: &Deploy, ended: Option<Time
         Some(failure) => Some(failure.description()),
         None if deploy.state.is_active() && is_latest => {
             let lines = plan::explain(state, deploy.env, observed, *now);
-            lines.into_iter().find(|line| line.about == plan::About::Deploy(id)).map(|line| line.why)
+            lines
+                .into_iter()
+                .find(|line| matches!(line.fault, EnvFault::Deploy { .. }))
+                .map(|line| line.fault.why())
         }
         None => (deploy.crashes > 0).then(|| crashes(deploy)),
     };

@@ -8,7 +8,7 @@ use holdfast_domain::{
     state::{Instance, InstanceState},
 };
 use holdfast_server_http::{Read, Result, confirmation::ACTION_LISTED_INSTANCES_MAX, lookup::EnvironmentRef};
-use holdfast_types::InstanceId;
+use holdfast_types::{InstanceId, InstanceNote, NoteKind};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
@@ -43,7 +43,7 @@ pub(crate) async fn by_node(read: Read, (): ()) -> Result<Page<NodeInstances>> {
 }
 
 /// What its agent reports about a running instance.
-pub(crate) fn notes<'a>(observed: &'a Observed, id: InstanceId, instance: &Instance) -> &'a [String] {
+pub(crate) fn notes<'a>(observed: &'a Observed, id: InstanceId, instance: &Instance) -> &'a [InstanceNote] {
     let agent = observed.nodes.get(&instance.node).and_then(|node| node.agent.as_ref());
     agent.and_then(|agent| agent.notes.get(&id)).map(Vec::as_slice).unwrap_or_default()
 }
@@ -78,7 +78,11 @@ fn row(read: &Read, observed: &Observed, id: InstanceId, instance: &Instance) ->
         address: instance.address,
         since: instance.since,
         secrets: instance.secrets,
-        notes: notes(observed, id, instance).to_vec(),
+        notes: notes(observed, id, instance).iter().map(ToString::to_string).collect(),
+        lost_at_restart: notes(observed, id, instance)
+            .iter()
+            .find(|note| note.kind == NoteKind::LostAtRestart)
+            .map(ToString::to_string),
         usage: heartbeats.usage(instance.node, id).filter(|_| node.health != NodeHealth::Offline),
     })
 }

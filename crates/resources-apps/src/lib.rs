@@ -17,6 +17,7 @@ mod logs;
 pub mod manifest_diff;
 mod microvms;
 mod previews;
+pub mod problems;
 mod pushed_images;
 mod registries;
 mod releases;

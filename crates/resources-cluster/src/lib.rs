@@ -5,6 +5,7 @@ pub mod cluster;
 mod join_tokens;
 mod metrics;
 pub mod nodes;
+pub mod problems;
 mod recovery;
 pub mod system;
 
@@ -37,6 +38,8 @@ handlers! {
     VIEW_REBUILD: custom(system::rebuild),
     VIEWS_VERIFY: custom(system::verify_views),
     CLUSTER: read(cluster::status),
+    CLUSTER_PROBLEMS: read(problems::of_cluster),
+    PROBLEMS: read(problems::of_org),
     CLUSTER_JOIN_TOKENS: custom(cluster::join_token),
     CLUSTER_PROMOTE: custom(cluster::promote),
     CLUSTER_HANDOVER: custom(cluster::handover),

@@ -12,6 +12,11 @@ const ENABLE: &str = "holdfast backups enable s3://BUCKET/PREFIX";
 
 /// `GET /v1/backups`
 pub(crate) async fn show(read: Read, (): ()) -> Result<RecoveryStatus> {
+    Ok(status(&read).await)
+}
+
+/// What the loss of a machine would cost. Only the leader knows that.
+pub(crate) async fn status(read: &Read) -> RecoveryStatus {
     let http = &read.http;
     let state = &*read.state;
     let now = read.http.core.now();
@@ -23,7 +28,7 @@ pub(crate) async fn show(read: Read, (): ()) -> Result<RecoveryStatus> {
         let hint = "for real use: holdfast backups recover, without --rehearse".to_owned();
         status.losses.push("all that this rehearsal has written".to_owned());
         status.problems.push(VolumeProblem { what, hint });
-        return Ok(status);
+        return status;
     }
     // Other servers have the log, the master key and the images.
     if http.cluster.as_ref().is_none_or(|cluster| cluster.log().status().voters.len() < 2) {
@@ -38,7 +43,7 @@ pub(crate) async fn show(read: Read, (): ()) -> Result<RecoveryStatus> {
             status.problems.push(VolumeProblem { what, hint });
         }
     }
-    Ok(status)
+    status
 }
 
 fn of_server(http: &Http, state: &State, now: Timestamp, status: &mut RecoveryStatus) {

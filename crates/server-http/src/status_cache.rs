@@ -5,6 +5,7 @@
 use crate::{caller::Caller, response::Result, slow_read_limit::Turns};
 use holdfast_api::EnvSummary;
 use holdfast_domain::State;
+use holdfast_domain::plan::Difference;
 use holdfast_server_core::Core;
 use holdfast_types::{DurationMs, EnvId, EventId, OrgId, Timestamp, limits};
 use std::{collections::BTreeMap, sync::Arc};
@@ -23,6 +24,8 @@ pub struct OrgStatus {
 pub struct EnvEntry {
     pub id: EnvId,
     pub summary: EnvSummary,
+    /// The faults that need attention, the worst first.
+    pub faults: Vec<Difference>,
     /// A hash of its verdict.
     pub hash: u64,
 }

@@ -12,11 +12,13 @@ mod change_step;
 mod config;
 pub mod cookie;
 mod counter;
+pub mod env_fault;
 mod env_health;
 mod error_cause;
 pub mod hex;
 mod id;
 pub mod image;
+mod instance_note;
 mod label;
 pub mod limits;
 #[warn(missing_docs)]
@@ -59,6 +61,7 @@ pub use id::{
     AppId, ChangeId, Correlation, DeployId, EnvId, InstanceId, NamespaceId, NodeId, OrgId, PersonId,
     ReleaseId, RequestId, RouteId, TokenId, VolumeId, WebhookId,
 };
+pub use instance_note::{InstanceNote, NoteKind};
 pub use label::{LabelValue, Labels, ZONE_LABEL, labels_text, parse_label};
 pub use member_role::MemberRole;
 pub use name::{Digest, HostName, Name, ParseError, SecretKey};

@@ -477,26 +477,6 @@ pub enum NodeRole {
     Edge,
 }
 
-/// The prefix of the note that an instance has written data outside of a volume.
-pub const LOST_AT_RESTART: &str = "a restart or a deploy loses what it has written";
-/// The prefix of the note that an instance has tried to connect to a host or to cloud metadata.
-pub const CONNECTIONS_REFUSED: &str = "the firewall has refused its connections to";
-/// The prefix of the note that an instance has tried to connect to an environment that does not admit it.
-pub const CONNECTIONS_NOT_ALLOWED: &str = "allow_from does not admit its connections to";
-/// The prefix of the note that connections were refused because the host's conntrack table was short.
-pub const CONNECTIONS_LIMITED: &str = "its environment has exceeded its share of tracked connections";
-/// The end of the note that processes in an instance were lately killed for memory.
-pub const WORKERS_KILLED: &str = "killed at its memory cap; the instance survived";
-/// The prefix of the note that an instance cannot write outside of its volumes.
-pub const SCRATCH_FULL: &str = "its scratch space is full";
-/// A part of the note that a port does not speak the protocol of its route.
-pub const ROUTE_MISMATCH: &str = "its clients get no answer";
-
-/// How such a note begins for a TCP or UDP route to the port with this name.
-pub fn route_to_port(mode: RouteMode, port: &Name) -> String {
-    format!("the {} route to port {port} ", if mode == RouteMode::Udp { "udp" } else { "tcp" })
-}
-
 /// A renewal of a node's lease, with its current state. Not an event.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
@@ -513,10 +493,10 @@ pub struct Lease {
     /// started; after its restart one that it has yet to adopt is missing for a moment. So it is for
     /// people: nothing may be concluded from an instance that is not in it. Empty for edges.
     pub running: Vec<InstanceId>,
-    /// Notes for people about instances: the progress of an image pull, workers killed for memory, an ignored stop
+    /// Notes about instances: the progress of an image pull, workers killed for memory, an ignored stop
     /// signal. At most [`crate::limits::INSTANCE_NOTES`] lines for each. Agents only.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub notes: BTreeMap<InstanceId, Vec<String>>,
+    pub notes: BTreeMap<InstanceId, Vec<crate::InstanceNote>>,
     /// What running instances use. Agents only.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub usage: BTreeMap<InstanceId, crate::InstanceUsage>,

@@ -143,7 +143,7 @@ impl Firewall {
     }
 
     /// Notes on the refused connections of the instance with this interface.
-    pub fn notes(&self, interface: &str) -> Vec<String> {
+    pub fn notes(&self, interface: &str) -> Vec<holdfast_types::InstanceNote> {
         self.refusals.lock().notes(interface)
     }
 

@@ -1,7 +1,7 @@
 //! What the firewall has refused. The kernel collects it in sets, and the agent turns those into notes on instances.
 
 use crate::dns::{Entry, Table};
-use holdfast_types::plan::{CONNECTIONS_LIMITED, CONNECTIONS_NOT_ALLOWED, CONNECTIONS_REFUSED};
+use holdfast_types::{InstanceNote, NoteKind};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
@@ -84,21 +84,21 @@ impl Refusals {
     }
 
     /// The notes for the instance with this interface.
-    pub(crate) fn notes(&self, interface: &str) -> Vec<String> {
+    pub(crate) fn notes(&self, interface: &str) -> Vec<InstanceNote> {
         let closed = self.closed.get(interface).and_then(|all| {
             let named = all.iter().take(NAMED_MAX).map(SocketAddr::to_string).collect::<Vec<_>>().join(", ");
             let more = if all.len() > NAMED_MAX { " and more" } else { "" };
             let first = all.first()?;
-            Some(format!(
-                "{CONNECTIONS_REFUSED} {named}{more}: hosts and cloud metadata are closed; an operator opens one with \
-                 --allow-service {first}"
-            ))
+            let text = format!(
+                "the firewall has refused its connections to {named}{more}: hosts and cloud metadata are closed; an \
+                 operator opens one with --allow-service {first}"
+            );
+            Some(InstanceNote::new(NoteKind::ConnectionsRefused, text))
         });
         let limited = self.limited.contains(interface).then(|| {
-            format!(
-                "{CONNECTIONS_LIMITED}, and new ones were refused; reuse connections, or have an operator raise \
-                 net.netfilter.nf_conntrack_max"
-            )
+            let text = "its environment has exceeded its share of tracked connections, and new ones were refused; \
+                        reuse connections, or have an operator raise net.netfilter.nf_conntrack_max";
+            InstanceNote::new(NoteKind::ConnectionsLimited, text)
         });
         closed.into_iter().chain(limited).collect()
     }
@@ -106,7 +106,7 @@ impl Refusals {
 
 /// The note for an instance whose connections to these addresses of other environments were refused. It has only the
 /// names that the instance can look up itself.
-pub(crate) fn not_allowed(table: &Table, client: &Entry, denied: &[SocketAddr]) -> Option<String> {
+pub(crate) fn not_allowed(table: &Table, client: &Entry, denied: &[SocketAddr]) -> Option<InstanceNote> {
     let name = |to: &SocketAddr| match table.name_of(client, to.ip()) {
         Some(name) => format!("{name}:{}", to.port()),
         None => to.to_string(),
@@ -115,10 +115,11 @@ pub(crate) fn not_allowed(table: &Table, client: &Entry, denied: &[SocketAddr]) 
     let first = names.first()?;
     let Entry { app, env, .. } = client;
     let more = if names.len() > 1 { " and more" } else { "" };
-    Some(format!(
-        "{CONNECTIONS_NOT_ALLOWED} {first}{more}; an app of this org opens itself with allow_from = [\"{app}/{env}\"] \
-         below [network]"
-    ))
+    let text = format!(
+        "allow_from does not admit its connections to {first}{more}; an app of this org opens itself with \
+         allow_from = [\"{app}/{env}\"] below [network]"
+    );
+    Some(InstanceNote::new(NoteKind::ConnectionsNotAllowed, text))
 }
 
 #[cfg(test)]
@@ -139,9 +140,11 @@ mod tests {
         let (fixed, refusals) = Refusals::split(&listing("\t\telements = { \"hf2\" }\n", refused));
         assert_eq!(fixed, Refusals::split(&listing("", "")).0);
         assert!(!fixed.contains("set edges") && fixed.contains("chain closed"));
-        let [closed, limited, none] = ["hf1", "hf2", "hf3"].map(|name| refusals.notes(name).join("\n"));
+        let [closed, limited, none] = ["hf1", "hf2", "hf3"].map(|name| refusals.notes(name));
+        let InstanceNote { kind, text: closed } = &closed[0];
+        assert_eq!(*kind, NoteKind::ConnectionsRefused);
         assert!(closed.contains("to [2001:db8::1]:22, [fd00:42::42]:80: "), "{closed}");
         assert!(closed.ends_with("--allow-service [2001:db8::1]:22"), "{closed}");
-        assert!(limited.starts_with(CONNECTIONS_LIMITED) && none.is_empty());
+        assert!(limited[0].kind == NoteKind::ConnectionsLimited && none.is_empty());
     }
 }

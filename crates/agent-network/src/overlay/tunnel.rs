@@ -309,7 +309,7 @@ impl Tunnel {
         let announcement = announcement.filter(|own| Some(own) != plan.own.announced.as_ref());
         let error =
             self.error.clone().or_else(|| self.probe_error.clone().filter(|_| !self.links.is_empty()));
-        OverlayReport { announcement, error, links, links_down }
+        OverlayReport { announcement, error, is_outside: false, links, links_down }
     }
 }
 

@@ -44,7 +44,7 @@ use holdfast_agent_network::{
 };
 use holdfast_rt::{Clock, Disk, DiskError, DiskLock, SystemClock};
 use holdfast_types::{
-    Backoff, Generation, HostPattern, InstanceId, InstanceUsage, limits,
+    Backoff, Generation, HostPattern, InstanceId, InstanceNote, InstanceUsage, limits,
     plan::{Change, NodePlan, Reason},
     plan_lineage::Held,
 };
@@ -404,7 +404,7 @@ impl AgentState {
     }
 
     /// Notes for users about instances that run or are starting.
-    fn notes(&self) -> BTreeMap<InstanceId, Vec<String>> {
+    fn notes(&self) -> BTreeMap<InstanceId, Vec<InstanceNote>> {
         let supervised: Vec<_> =
             self.supervised.lock().iter().map(|(id, one)| (*id, Arc::clone(&one.status))).collect();
         let shared = &self.shared;
@@ -422,12 +422,13 @@ impl AgentState {
                         .images
                         .pull_progress(digest)
                         .or_else(|| shared.images.pull_wait(digest, &Tenant::of(spec)))
+                        .map(InstanceNote::info)
                 }));
                 return (!notes.is_empty()).then_some((id, notes));
             }
             notes.extend(shared.runtime.limit_notes(id));
             notes.extend(status.lock().notes(spec.and_then(|spec| shared.unclean_stops.of(spec))));
-            notes.extend(dns.error.clone().or_else(|| dns.note(&Tenant::of(spec?))));
+            notes.extend(dns.error.clone().or_else(|| dns.note(&Tenant::of(spec?))).map(InstanceNote::info));
             (!notes.is_empty()).then_some((id, notes))
         };
         supervised.into_iter().filter_map(note).collect()

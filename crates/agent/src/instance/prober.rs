@@ -13,9 +13,9 @@ use crate::{
 };
 use holdfast_agent_host::{command::detail, tenant::Tenant};
 use holdfast_types::{
-    Backoff, DurationMs, InstanceId, Name,
+    Backoff, DurationMs, InstanceId, InstanceNote, Name, NoteKind,
     manifest::{Health, HealthKind, HttpVersion, ProxyProtocol, RouteMode, Scheme},
-    plan::{Change, InstanceSpec, ROUTE_MISMATCH, RoutedPort, route_to_port},
+    plan::{Change, InstanceSpec, RoutedPort},
     proxy_header,
 };
 use parking_lot::Mutex;
@@ -106,14 +106,15 @@ impl<'a> Prober<'a> {
         let mut backoff = Backoff::new(ROUTE_CHECK_INTERVAL, ROUTE_CHECK_INTERVAL_MAX);
         let pauses = std::iter::repeat_with(move || backoff.next_wait());
         for (round, pause) in std::iter::once(PROBE_NOT_READY_REPORT_DELAY.into()).chain(pauses).enumerate() {
-            let mut notes: Vec<String> =
+            let mut notes: Vec<InstanceNote> =
                 self.spec.routed.iter().filter_map(|(name, routed)| self.closed_port(name, routed)).collect();
             for route @ (host, port, routed, needed) in std::mem::take(&mut unproven) {
                 let tried = needed.candidates(port);
                 let found =
                     self.protocol_of(port, routed, if round == 0 { &tried[..1] } else { tried }).await;
                 if found != Some(needed) {
-                    notes.push(detail(&protocol::mismatch(host, port, needed, found)));
+                    let text = detail(&protocol::mismatch(host, port, needed, found));
+                    notes.push(InstanceNote::new(NoteKind::WrongProtocol { host: host.to_owned() }, text));
                     unproven.push(route);
                 }
             }
@@ -129,14 +130,17 @@ impl<'a> Prober<'a> {
     }
 
     /// The note for a TCP or UDP route to a port that is not open.
-    fn closed_port(&self, name: &Name, routed: &RoutedPort) -> Option<String> {
+    fn closed_port(&self, name: &Name, routed: &RoutedPort) -> Option<InstanceNote> {
         let (mode, transport) = match routed {
             RoutedPort { udp: true, .. } => (RouteMode::Udp, Transport::Udp),
             RoutedPort { host: None, http: None, .. } => (RouteMode::Tcp, Transport::Tcp),
             RoutedPort { .. } => return None,
         };
         let why = self.ports(transport).ok()?.address_of(self.port(name)?).err()?;
-        Some(detail(&format!("{}is closed, so {ROUTE_MISMATCH}: {why}", route_to_port(mode, name))))
+        let protocol = if mode == RouteMode::Udp { "udp" } else { "tcp" };
+        let text =
+            format!("the {protocol} route to port {name} is closed, so its clients get no answer: {why}");
+        Some(InstanceNote::new(NoteKind::PortClosed { mode, port: name.clone() }, detail(&text)))
     }
 
     /// The first of these protocols that a port speaks.

@@ -2,8 +2,7 @@
 
 use crate::runtime::Usage;
 use holdfast_types::{
-    ByteSize, EnvId, HostPattern, InstanceUsage, Name, limits,
-    plan::{InstanceSpec, WORKERS_KILLED},
+    ByteSize, EnvId, HostPattern, InstanceNote, InstanceUsage, Name, NoteKind, limits, plan::InstanceSpec,
 };
 use parking_lot::Mutex;
 use std::{
@@ -27,7 +26,7 @@ pub(crate) struct InstanceStatus {
     /// Notes about how it was started.
     pub(crate) notes: Vec<String>,
     /// Routes that cannot work with the protocol of the app.
-    pub(crate) wrong_routes: Vec<String>,
+    pub(crate) wrong_routes: Vec<InstanceNote>,
     /// Other hosts that the certificates at the ports of its TLS routes are for.
     pub(crate) certified: BTreeSet<HostPattern>,
     /// Data that a restart would lose.
@@ -66,17 +65,23 @@ impl InstanceStatus {
     }
 
     /// Notes for users. `unclean_stop`: how the previous instance was stopped.
-    pub(crate) fn notes(&self, unclean_stop: Option<String>) -> Vec<String> {
+    pub(crate) fn notes(&self, unclean_stop: Option<String>) -> Vec<InstanceNote> {
         let is_recent = self.oom_recent_until.is_some_and(|until| Instant::now() < until);
-        let what = if is_recent { WORKERS_KILLED } else { "killed at its memory cap, over an hour ago" };
+        let (kind, what) = if is_recent {
+            (NoteKind::WorkersKilled, "killed at its memory cap; the instance survived")
+        } else {
+            (NoteKind::Info, "killed at its memory cap, over an hour ago")
+        };
         let killed = match self.oom_kills {
             0 => None,
             1 => Some(format!("1 process was {what}")),
             count => Some(format!("{count} processes were {what}")),
         };
         let unclean_stop = unclean_stop.map(|text| format!("the previous instance {text}"));
-        let all = killed.into_iter().chain(self.wrong_routes.iter().chain(&self.lost_at_restart).cloned());
-        let all = all.chain(unclean_stop).chain(self.notes.iter().cloned());
+        let killed = killed.map(|text| InstanceNote::new(kind, text));
+        let lost = self.lost_at_restart.iter().map(|text| InstanceNote::new(NoteKind::LostAtRestart, text));
+        let infos = unclean_stop.into_iter().chain(self.notes.iter().cloned()).map(InstanceNote::info);
+        let all = killed.into_iter().chain(self.wrong_routes.iter().cloned()).chain(lost).chain(infos);
         all.take(limits::INSTANCE_NOTES).collect()
     }
 }
@@ -114,10 +119,11 @@ mod tests {
             (2, 0, 1)
         );
         let notes = status.notes(Some("was slow".into()));
-        assert_eq!(notes[0], "3 processes were killed at its memory cap; the instance survived");
-        assert_eq!(notes[1..], ["the previous instance was slow", "a note"]);
+        let killed = "3 processes were killed at its memory cap; the instance survived";
+        assert_eq!(notes[0], InstanceNote::new(NoteKind::WorkersKilled, killed));
+        assert_eq!(notes[1..], ["the previous instance was slow", "a note"].map(InstanceNote::info));
         status.oom_recent_until = Some(Instant::now());
-        assert_eq!(status.notes(None)[0], "3 processes were killed at its memory cap, over an hour ago");
+        assert_eq!(status.notes(None)[0].kind, NoteKind::Info);
     }
 
     #[test]

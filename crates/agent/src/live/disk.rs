@@ -93,7 +93,10 @@ async fn greedy_instance_fills_only_its_share_and_is_named() {
     host.start_agent().await;
     host.control.leases.lock().clear();
     let is_named = |lease: &Lease| {
-        lease.notes.get(&greedy.id).is_some_and(|notes| notes[0].contains("scratch space is full"))
+        lease
+            .notes
+            .get(&greedy.id)
+            .is_some_and(|notes| notes[0].kind == holdfast_types::NoteKind::ScratchFull)
     };
     host.control.wait_lease("it is named", is_named).await;
     let own = host.paths().instance(greedy.id);

@@ -124,7 +124,10 @@ async fn guest_has_the_hosts_time_its_scratch_limit_and_each_configuration_whole
     let fill = "dd if=/dev/zero of=/large bs=1M count=24 2>&1; true";
     eventually!("it has the limit", fixture.output(id, "stat -fc %a /").await.trim().len() < 5);
     assert!(fixture.output(id, fill).await.contains("No space left on device"));
-    wait_until("it has a note", || fixture.runtime.limit_notes(id).concat().contains("is full")).await;
+    wait_until("it has a note", || {
+        fixture.runtime.limit_notes(id).iter().any(|note| note.kind == holdfast_types::NoteKind::ScratchFull)
+    })
+    .await;
     fixture
         .output(id, "echo > /data/goes-on; rm /large; dd if=/dev/zero of=/again bs=1M count=4 conv=fsync")
         .await;

@@ -180,7 +180,10 @@ async fn other_hosts_are_closed_and_refusals_are_reported() {
 
     let setting = format!("--allow-service {MACHINE_FOUR}:{port}");
     let is_reported = |lease: &Lease| {
-        lease.notes.get(&red.app.id).is_some_and(|notes| notes.iter().any(|note| note.ends_with(&setting)))
+        lease
+            .notes
+            .get(&red.app.id)
+            .is_some_and(|notes| notes.iter().any(|note| note.text.ends_with(&setting)))
     };
     // The agent lists its table when something is removed from any table.
     must("nft", "add table inet other; delete table inet other");

@@ -66,7 +66,7 @@ async fn init_reaps_orphans_forwards_signals_reports_early_exit() {
     wait_until("only the init and its program are left", || cgroups.processes(orphans).len() == 2).await;
     let has_note = |lease: &Lease| {
         let notes = lease.notes.get(&worker);
-        notes.is_some_and(|notes| notes[0].contains("1 process was killed at its memory cap"))
+        notes.is_some_and(|notes| notes[0].kind == holdfast_types::NoteKind::WorkersKilled)
     };
     host.control.wait_lease("the lease reports the killed process", has_note).await;
     assert!(host.metrics().await.contains("\nholdfast_agent_worker_oom_kills_total 1\n"));

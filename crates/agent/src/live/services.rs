@@ -5,7 +5,7 @@ use super::{
     *,
 };
 use holdfast_agent_network::dns::Table;
-use holdfast_types::plan::CONNECTIONS_NOT_ALLOWED;
+use holdfast_types::NoteKind;
 use std::{
     io::{ErrorKind, Read as _, Write as _},
     net::{IpAddr, TcpListener, TcpStream, UdpSocket},
@@ -168,8 +168,8 @@ async fn service_address_is_closed_without_a_grant() {
             .notes
             .get(&of.id)?
             .iter()
-            .find(|note| note.starts_with(CONNECTIONS_NOT_ALLOWED))
-            .cloned()
+            .find(|note| note.kind == NoteKind::ConnectionsNotAllowed)
+            .map(|note| note.text.clone())
     };
     // The agent lists its table when something is removed from any table.
     must("nft", "add table inet other; delete table inet other");

@@ -1,7 +1,7 @@
 //! Finds out whether a port speaks what a route needs. Any answer in that protocol is enough.
 
 use crate::{probe::http::PROBE_DRAIN_TIMEOUT, probe::http::PROBE_RESPONSE_HEAD_BYTES};
-use holdfast_types::{manifest::HttpVersion, plan::ROUTE_MISMATCH};
+use holdfast_types::manifest::HttpVersion;
 use std::fmt;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
@@ -92,7 +92,9 @@ pub(crate) fn mismatch(host: &str, port: u16, needed: Protocol, found: Option<Pr
         (_, _) => "enable TLS in the app, or give the route a dedicated port (mode = \"tcp\")",
     };
     let found = found.map_or("does not speak it".to_owned(), |found| format!("speaks {found}"));
-    format!("the route {host} needs {needed} at port {port}, and the app {found}: {ROUTE_MISMATCH}; {advice}")
+    format!(
+        "the route {host} needs {needed} at port {port}, and the app {found}: its clients get no answer; {advice}"
+    )
 }
 
 #[cfg(test)]

@@ -40,7 +40,7 @@ use holdfast_agent_images::{UnpackedImage, rootfs};
 use holdfast_api::exec::Size;
 use holdfast_guest::shared::{self, program_check, programs};
 use holdfast_types::{
-    ByteSize, DurationMs, InstanceId, StopSignal, VolumeId, limits,
+    ByteSize, DurationMs, InstanceId, InstanceNote, StopSignal, VolumeId, limits,
     plan::{InstanceSpec, Reason},
 };
 use parking_lot::Mutex;
@@ -658,7 +658,7 @@ impl Runtime for Containers {
         notes
     }
 
-    fn limit_notes(&self, id: InstanceId) -> Vec<String> {
+    fn limit_notes(&self, id: InstanceId) -> Vec<InstanceNote> {
         self.shares.notes(&self.paths.instance(id))
     }
 

@@ -10,10 +10,7 @@ use holdfast_agent_host::{
 };
 use holdfast_pool::{Error, Scratch};
 use holdfast_rt::share;
-use holdfast_types::{
-    ByteSize, InstanceId, limits,
-    plan::{InstanceSpec, SCRATCH_FULL},
-};
+use holdfast_types::{ByteSize, InstanceId, InstanceNote, NoteKind, limits, plan::InstanceSpec};
 use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
@@ -144,13 +141,14 @@ impl Shares {
     }
 
     /// Notes for users about the limits of a container.
-    pub(crate) fn notes(&self, paths: &InstancePaths) -> Vec<String> {
+    pub(crate) fn notes(&self, paths: &InstancePaths) -> Vec<InstanceNote> {
         let holders = self.holders.lock();
         let Some(holder) = holders.get(&paths.dir) else { return Vec::new() };
         let unlimited = holder.scratch.is_none().then(|| {
             "its scratch space has no limit: the host needs loop devices and e2fsprogs; see the agent's log".to_owned()
         });
-        holder.scratch_note.iter().chain(&holder.pids_note).cloned().chain(unlimited).collect()
+        let full = holder.scratch_note.iter().map(|text| InstanceNote::new(NoteKind::ScratchFull, text));
+        full.chain(holder.pids_note.iter().cloned().chain(unlimited).map(InstanceNote::info)).collect()
     }
 
     /// Moves the limits if the usage has changed. On an idle host this is one system call for each container. Blocks.
@@ -205,7 +203,7 @@ impl Shares {
             };
             holder.scratch_note = (limit < used + SCRATCH_FULL_BYTES.min(limit / 4)).then(|| {
                 let used = ByteSize::from_mib(used.div_ceil(1 << 20));
-                format!("{SCRATCH_FULL} at {used}; delete files, or write them to a volume")
+                format!("its scratch space is full at {used}; delete files, or write them to a volume")
             });
         }
     }
@@ -366,7 +364,7 @@ mod tests {
         };
         admit(true).expect_err("it gets no unlimited space");
         admit(false).expect("it runs");
-        assert!(shares.notes(&paths)[0].contains("has no limit"));
+        assert!(shares.notes(&paths)[0].text.contains("has no limit"));
     }
 
     #[test]

@@ -50,7 +50,7 @@ use holdfast_agent_host::{
 use holdfast_agent_images::{ImageError, UnpackedImage};
 use holdfast_api::exec::{Size, Terminal};
 use holdfast_types::{
-    ByteSize, InstanceId, VolumeId,
+    ByteSize, InstanceId, InstanceNote, VolumeId,
     plan::{InstanceSpec, Reason},
 };
 use rustix::termios::{Winsize, tcsetwinsize};
@@ -194,7 +194,7 @@ pub(crate) trait Runtime: Send + Sync {
     fn start_notes(&self, id: InstanceId) -> Vec<String>;
 
     /// Notes for users about the limits that an instance has reached.
-    fn limit_notes(&self, id: InstanceId) -> Vec<String>;
+    fn limit_notes(&self, id: InstanceId) -> Vec<InstanceNote>;
 
     /// A note for users about data that a restart of an instance would delete. Blocks on the disk.
     fn lost_at_restart(&self, id: InstanceId) -> Option<String>;

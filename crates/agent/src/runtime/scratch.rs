@@ -1,6 +1,6 @@
 //! The scratch layer of an instance, which a restart deletes.
 
-use holdfast_types::{ByteSize, plan::LOST_AT_RESTART};
+use holdfast_types::ByteSize;
 use std::{os::unix::fs::MetadataExt, path::Path};
 
 /// Less written data than this is not reported.
@@ -19,7 +19,7 @@ pub(crate) fn used(disk: &Path) -> ByteSize {
 pub(crate) fn lost_at_restart((sum, folder): (u64, String)) -> Option<String> {
     (sum >= SCRATCH_REPORT_MIN_BYTES.bytes()).then(|| {
         let size = ByteSize::from_bytes(sum.next_multiple_of(1 << if sum < 1 << 20 { 10 } else { 20 }));
-        format!("{LOST_AT_RESTART}: {size} of files, most of them in /{folder}; [[volumes]] in the manifest keeps data")
+        format!("a restart or a deploy loses what it has written: {size} of files, most of them in /{folder}; [[volumes]] in the manifest keeps data")
     })
 }
 
@@ -42,10 +42,7 @@ mod tests {
         assert_eq!(lost_at_restart(dir.path()), None);
         write("var/lib/app/data/table", 3 << 20);
         let note = lost_at_restart(dir.path()).expect("there is data");
-        assert!(
-            note.starts_with(LOST_AT_RESTART) && note.contains("in /var/lib/app/data; [[volumes]]"),
-            "{note}"
-        );
+        assert!(note.contains("in /var/lib/app/data; [[volumes]]"), "{note}");
         assert_eq!(lost_at_restart(&dir.path().join("none")), None);
     }
 }

@@ -67,6 +67,8 @@ operations! {
     /// Get a digest that changes with the verdicts of an org's environments
     STATUS_DIGEST: One<crate::StatusDigest> =
         get("/v1/orgs/{org}/status/digest", May(Read)).by_leader_first().filtered();
+    /// List the problems of an org, with those of the cluster that the caller may see
+    PROBLEMS: One<crate::ProblemList> = get("/v1/orgs/{org}/problems", May(Read)).by_leader_first().filtered();
     /// List the apps of an org
     APPS: List<AppRow> = list("/v1/orgs/{org}/apps", Read).filtered();
     /// Get an app
@@ -365,6 +367,8 @@ operations! {
     VIEWS_VERIFY: List<crate::ViewVerified> = list("/v1/views/verify", Operate).query(&[]).by_local();
     /// Get the cluster status
     CLUSTER: One<ClusterStatus> = get("/v1/cluster", May(Read)).by_local();
+    /// List the problems of the cluster alone
+    CLUSTER_PROBLEMS: One<crate::ProblemList> = get("/v1/cluster/problems", May(Read)).by_leader_first();
     /// Create a join token for one cluster member
     CLUSTER_JOIN_TOKENS: Operation<MemberJoinRequest, MemberJoinSecret> =
         post("/v1/cluster/join-tokens", May(Enlarge)).with_verdict().reauthenticated();

@@ -180,7 +180,8 @@ fn problems(row: &MemberRow) -> Vec<String> {
     let fenced = row.fenced.then(|| "fenced: accepts no writes until it learns of a newer epoch".to_owned());
     let full = row.short_of_space.then(|| "disk almost full: refuses writes".to_owned());
     let removed = row.aside.iter().map(|file| format!("uncommitted entries moved to {file}"));
-    row.trouble.iter().cloned().chain(fenced).chain(full).chain(removed).collect()
+    let standby = row.standby.then(|| MemberRow::STANDBY.to_owned());
+    row.trouble.iter().cloned().chain(standby).chain(fenced).chain(full).chain(removed).collect()
 }
 
 fn backups(status: &BackupStatus, now: Timestamp) -> Markup {

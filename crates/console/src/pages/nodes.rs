@@ -180,7 +180,7 @@ fn problems(node: &NodeRow) -> Vec<String> {
     let down = node.links.iter().filter(|link| !link.is_up() && !node.is_offline());
     let down: Vec<&str> = down.map(|link| link.peer.as_str()).collect();
     let all = [
-        node.fault(),
+        node.fault().map(|fault| fault.to_string()),
         node.held.clone(),
         node.pressure.map(|reason| format!("takes no new instances: {reason}")),
         node.drain.as_ref().filter(|drain| !drain.stuck.is_empty()).map(ToString::to_string),

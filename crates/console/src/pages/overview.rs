@@ -11,8 +11,7 @@ use crate::{
 };
 use axum::response::Response;
 use holdfast_api::{
-    CertificateRow, ChangeRow, ClusterStatus, Code, EnvSummary, NodeRow, Ready, RecoveryStatus,
-    operation::List, percent, routes,
+    ChangeRow, Code, EnvSummary, Fault, ProblemList, Ready, operation::List, percent, routes,
 };
 use holdfast_types::{EnvHealth, Timestamp};
 use maud::{Markup, html};
@@ -22,14 +21,10 @@ use std::{cmp::Ordering, collections::BTreeMap};
 /// What the page reads. A read that fails hides no other.
 pub(super) struct Overview {
     pub(super) apps: ApiResult<Vec<EnvSummary>>,
-    /// Only those that are failing.
-    pub(super) certificates: ApiResult<Vec<CertificateRow>>,
-    /// Only those that wait for the user's approval.
+    pub(super) problems: ApiResult<ProblemList>,
+    /// The changes that wait for the user's approval.
     pub(super) changes: ApiResult<Vec<ChangeRow>>,
-    pub(super) hosts: ApiResult<Vec<NodeRow>>,
     pub(super) ready: ApiResult<Ready>,
-    pub(super) cluster: ApiResult<ClusterStatus>,
-    pub(super) recovery: ApiResult<RecoveryStatus>,
 }
 
 /// A column: its name in the URL, its heading, whether the first click puts the largest first, and its ascending order.
@@ -63,24 +58,22 @@ fn by_name(row: &EnvSummary) -> impl Ord {
 
 /// `GET /`
 pub(crate) async fn show(page: PageContext) -> Response {
-    let (apps, certificates, changes, hosts, ready, cluster, recovery) = tokio::join!(
-        apps(&page),
-        rows(&page, &routes::CERTIFICATES, "failing=true"),
+    let (apps, problems, changes, ready) = tokio::join!(
+        rows(&page, &routes::STATUS, ""),
+        problems(&page),
         rows(&page, &routes::CHANGES, "mine=true"),
-        rows(&page, &routes::NODES, ""),
         page.get(&routes::HEALTH_READY, &[], ""),
-        page.get(&routes::CLUSTER, &[], ""),
-        page.get(&routes::BACKUPS, &[], ""),
     );
-    let overview = Overview { apps, certificates, changes, hosts, ready, cluster, recovery };
+    let overview = Overview { apps, problems, changes, ready };
     page.render("Overview", Refresh::OnEventsAndTimer, Ok(render(&page, &overview)))
 }
 
-async fn apps(page: &PageContext) -> ApiResult<Vec<EnvSummary>> {
-    match rows(page, &routes::STATUS, "").await {
-        // A leader of the last release lacks the operation. This server lists the apps, with unknown health.
-        Err(problem) if problem.code == Code::NotFound => {
-            rows(page, &routes::STATUS, "consistency=stale").await
+/// Without a leader, this server's own copy tells which servers are missing.
+async fn problems(page: &PageContext) -> ApiResult<ProblemList> {
+    let operation = if page.orgs().is_empty() { &routes::CLUSTER_PROBLEMS } else { &routes::PROBLEMS };
+    match page.get(operation, &[], "").await {
+        Err(error) if matches!(error.code, Code::NoQuorum | Code::Unavailable) => {
+            page.get(operation, &[], "consistency=stale").await
         }
         result => result,
     }
@@ -114,7 +107,7 @@ fn render(page: &PageContext, overview: &Overview) -> Markup {
         div #first-steps data-renewed {
             @if overview.apps.as_ref().is_ok_and(Vec::is_empty) { (first_steps(page, overview)) }
         }
-        div #attention data-renewed { (attention::section(overview, &page.url, page.now)) }
+        div #attention data-renewed { (attention::section(overview, &page.url)) }
         div #apps data-renewed {
             @match &overview.apps {
                 Ok(apps) if apps.is_empty() => {},
@@ -126,7 +119,8 @@ fn render(page: &PageContext, overview: &Overview) -> Markup {
 }
 
 fn first_steps(page: &PageContext, overview: &Overview) -> Markup {
-    let lacks_host = overview.hosts.as_ref().is_ok_and(Vec::is_empty);
+    let mut problems = overview.problems.iter().flat_map(|list| &list.problems);
+    let lacks_host = problems.any(|row| matches!(row.fault, Fault::NoHosts { .. }));
     let may_apply = page.may(&routes::APPLY);
     html! {
         section .card aria-label="First steps" {

@@ -10,6 +10,7 @@ use crate::{
     state::{Route, State},
 };
 use holdfast_types::{
+    env_fault::{ClosureCause, RouteClosure},
     limits::HOLDFAST_PORTS,
     manifest::RouteMode,
     plan::{CertificateError, Listening, RouteMatch},
@@ -18,22 +19,34 @@ use std::net::SocketAddr;
 
 /// Why edges do not listen for a route that they have in their plan, if some do not.
 pub fn closed(state: &State, observed: &Observed, route: &Route) -> Option<String> {
-    if let Some(why) = server_names::closed(&observed.server_names, &route.matches) {
-        return Some(why);
+    let causes = closures(state, observed, route);
+    (!causes.is_empty()).then(|| RouteClosure::text(&causes))
+}
+
+/// The reasons of [`closed`] as data.
+pub(super) fn closures(state: &State, observed: &Observed, route: &Route) -> Vec<RouteClosure> {
+    if let Some(detail) = server_names::closed(&observed.server_names, &route.matches) {
+        return vec![RouteClosure { cause: ClosureCause::ServerName, detail }];
     }
-    let listen = match route.matches {
-        RouteMatch::Tcp { listen } | RouteMatch::Udp { listen } => listen,
-        RouteMatch::Tls { .. } => return None,
-        RouteMatch::Http { ref host, .. } => {
+    let of_edge = |detail| RouteClosure { cause: ClosureCause::Edge, detail };
+    match &route.matches {
+        RouteMatch::Tcp { listen } | RouteMatch::Udp { listen } => {
+            Vec::from_iter(port_error(state, observed, route, *listen).map(of_edge))
+        }
+        RouteMatch::Tls { .. } => Vec::new(),
+        RouteMatch::Http { host, .. } => {
             let own = if host.is_local() {
-                loopback_error(state, observed)
+                loopback_error(state, observed).map(of_edge)
             } else {
                 certificates::lacking(state, observed, host)
             };
-            let reasons = [own, http_error(state, observed, host)];
-            return reasons.into_iter().flatten().reduce(|first, second| format!("{first}; {second}"));
+            own.into_iter().chain(http_error(state, observed, host).map(of_edge)).collect()
         }
-    };
+    }
+}
+
+/// Why an edge does not open the port of a TCP or UDP route.
+fn port_error(state: &State, observed: &Observed, route: &Route, listen: u16) -> Option<String> {
     if HOLDFAST_PORTS.contains(&listen)
         || of_servers(state, observed).contains(&listen)
         || is_own_udp(state, &route.matches)

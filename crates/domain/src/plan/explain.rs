@@ -9,19 +9,21 @@ use super::{
     waits::{LISTED_INSTANCES_MAX, group_waits, secrets_wait, waiting},
 };
 use crate::{
-    certificates,
     deploys::DeployFailure,
     event::DeployKind,
     nodes::NodeHealth,
     plan::closed_routes,
-    routes::server_names,
     state::{Crash, Deploy, DeployState, InstanceState, NodeState, Route, RouteState, State},
 };
 use holdfast_types::{
     DeployId, DurationMs,
     EnvHealth::{self, Degraded, Deploying, Down, Healthy, Unknown},
-    EnvId, EventId, HostPattern, InstanceId, Name, NodeId, SecretKey, Timestamp, VolumeId,
-    plan::{CONNECTIONS_NOT_ALLOWED, NodeRole, RouteMatch},
+    EnvId, EventId, Name, NodeId, NoteKind, SecretKey, Timestamp,
+    env_fault::{
+        ClosureCause, DeployFault, EnvFault, HostFault, RouteClosure, RoutePhase, SecretsInUse,
+        SecretsRollout, Symptom,
+    },
+    plan::{NodeRole, RouteMatch},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,86 +39,26 @@ pub enum Severity {
     Problem,
 }
 
-/// The subject of a [`Difference`] as data. A route has its host, and a task the run that went wrong.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum About {
-    Deploy(DeployId),
-    Secrets,
-    Process(Name),
-    Route(Option<HostPattern>),
-    Task(InstanceId),
-    Volume(VolumeId),
-    Node(NodeId),
-    Network,
-    Other,
-}
-
-/// One thing that is not as declared, or that people ask about.
+/// A fault of an environment, with its weight in the verdict.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
-    /// The verdict that it alone would lead to.
+    /// The verdict that the fault alone would lead to.
     pub health: EnvHealth,
-    /// Whether it is waited for.
     pub severity: Severity,
-    /// What it is about: `web`, `deploy`, `route shop.example`, `node eu-1`.
-    pub subject: String,
-    /// The same for programs.
-    pub about: About,
-    /// The desired state.
-    pub desired: String,
-    pub actual: String,
-    /// Why they differ.
-    pub why: String,
-    /// The last event that changed it.
+    pub fault: EnvFault,
+    /// The last event that changed the fault.
     pub since: EventId,
-    /// What to do about it, unless `why` says that or it only takes time.
-    pub next: Option<String>,
-}
-
-impl Difference {
-    /// The `actual` of an agent or edge without a recent lease.
-    pub(super) const SILENT: &str = "silent";
-
-    pub(super) fn about(self, about: About) -> Self {
-        Self { about, ..self }
-    }
-
-    pub(super) fn with_next(self, next: impl Into<String>) -> Self {
-        Self { next: Some(next.into()), ..self }
-    }
 }
 
 impl Inventory<'_> {
     /// A line that keeps the environment from converging.
-    pub(super) fn line(
-        &self,
-        health: EnvHealth,
-        subject: impl Into<String>,
-        states: [&str; 2],
-        why: impl Into<String>,
-    ) -> Difference {
-        let [desired, actual] = states.map(str::to_owned);
-        let subject = subject.into();
-        let why = why.into();
-        let severity = Severity::Problem;
-        let since = self.env.changed;
-        Difference { health, severity, subject, about: About::Other, desired, actual, why, since, next: None }
+    pub(super) fn line(&self, health: EnvHealth, fault: EnvFault) -> Difference {
+        Difference { health, severity: Severity::Problem, fault, since: self.env.changed }
     }
 
-    /// A line that does not.
-    pub(super) fn note(
-        &self,
-        health: EnvHealth,
-        subject: impl Into<String>,
-        states: [&str; 2],
-        why: impl Into<String>,
-    ) -> Difference {
-        Difference { severity: Severity::Info, ..self.line(health, subject, states, why) }
-    }
-
-    /// A command line for this environment.
-    pub(super) fn command(&self, words: &str) -> String {
-        command(self.state, self.env_id, words)
+    /// A line that does not keep the environment from converging.
+    pub(super) fn note(&self, health: EnvHealth, fault: EnvFault) -> Difference {
+        Difference { severity: Severity::Info, ..self.line(health, fault) }
     }
 
     /// How much what the last deploy has left behind counts: an old failure holds up nothing.
@@ -157,21 +99,23 @@ pub(super) fn differences(inventory: &Inventory<'_>, shortfalls: &Shortfalls) ->
 
 /// A scheduled task whose last run went wrong.
 fn task_line(inventory: &Inventory<'_>, task: &Name) -> Option<Difference> {
-    let (alert, why, run) = inventory.state.finding(inventory.env_id, task)?;
-    let actual = alert.name().trim_start_matches("task.");
-    let line = inventory.note(Degraded, format!("task {task}"), ["succeeded", actual], why);
-    Some(line.about(About::Task(run)).with_next(inventory.command(&format!("tasks runs {task}"))))
+    let (_, detail, run) = inventory.state.finding(inventory.env_id, task)?;
+    let (_, ended) = inventory.state.runs.of(inventory.env_id).find(|(id, _)| *id == run)?;
+    let fault =
+        EnvFault::Task { task: task.clone(), run, outcome: ended.outcome()?, is_scheduled: true, detail };
+    Some(inventory.note(Degraded, fault))
 }
 
 /// For each process, connections to other environments that the firewall has refused.
 fn refusal_lines(inventory: &Inventory<'_>) -> impl Iterator<Item = Difference> {
     let refused = inventory.state.instances_of(inventory.env_id).filter_map(|(id, instance)| {
         let notes = inventory.observed.agent(instance.node)?.notes.get(&id)?;
-        Some((&instance.process, notes.iter().find(|note| note.starts_with(CONNECTIONS_NOT_ALLOWED))?))
+        Some((&instance.process, notes.iter().find(|note| note.kind == NoteKind::ConnectionsNotAllowed)?))
     });
     refused.collect::<BTreeMap<_, _>>().into_iter().map(move |(process, note)| {
-        let why = note.replace(char::is_control, " ");
-        inventory.note(Healthy, format!("connections of {process}"), ["allowed", "refused"], why)
+        let detail = note.text.replace(char::is_control, " ");
+        let symptom = Symptom::ConnectionsNotAllowed;
+        inventory.note(Healthy, EnvFault::Symptom { process: process.clone(), symptom, detail })
     })
 }
 
@@ -179,18 +123,18 @@ fn deploy_line(inventory: &Inventory<'_>) -> Option<Difference> {
     let id = inventory.env.latest?;
     let deploy = inventory.state.deploys.get(&id)?;
     let number = inventory.state.releases.get(&deploy.release).map_or(0, |release| release.number);
-    let (actual, why) = match (deploy.state, &deploy.failure) {
+    let (state, detail) = match (deploy.state, &deploy.failure) {
         (DeployState::Succeeded, _) => return None,
         (DeployState::Failed, failure) => {
             let cause = failure.as_ref().map_or_else(String::new, failure_text);
             let back = rollback_hint(inventory.state, id).unwrap_or_default();
-            ("failed".to_owned(), [cause, back].join(" — ").trim_matches([' ', '—']).to_owned())
+            (DeployFault::Failed, [cause, back].join(" — ").trim_matches([' ', '—']).to_owned())
         }
-        (DeployState::Cutover, _) => ("cut over".to_owned(), waiting(inventory)),
+        (DeployState::Cutover, _) => (DeployFault::CutOver, waiting(inventory)),
         _ if inventory.waiting.is_some_and(|(waiting, _)| waiting == id) => {
             let left = deploy.deadline.since(inventory.now).as_ms() / 1000;
             let wanted = secrets_wanted(inventory.state, deploy);
-            ("waiting".to_owned(), format!("{wanted}; gives up in {left}s"))
+            (DeployFault::NeedsSecrets, format!("{wanted}; gives up in {left}s"))
         }
         (state, _) => {
             let tries = format!("{} of {} attempts failed", deploy.failures, deploy.attempts);
@@ -198,7 +142,7 @@ fn deploy_line(inventory: &Inventory<'_>) -> Option<Difference> {
             let end =
                 if inventory.is_deadline_paused() { String::new() } else { format!("; gives up in {left}s") };
             let text = format!("{}; {tries}{end}", waiting(inventory));
-            (format!("{state:?}").to_lowercase(), text)
+            (if state == DeployState::Started { DeployFault::Started } else { DeployFault::Rolling }, text)
         }
     };
     let health = match deploy.state {
@@ -206,9 +150,8 @@ fn deploy_line(inventory: &Inventory<'_>) -> Option<Difference> {
         DeployState::Failed => Degraded,
         _ => Deploying,
     };
-    let line = inventory.line(health, "deploy", [format!("release {number}").as_str(), actual.as_str()], why);
-    let next = (health != Deploying).then(|| inventory.command(&format!("logs --release {number}")));
-    Some(Difference { severity: inventory.severity_of_deploy(), next, about: About::Deploy(id), ..line })
+    let line = inventory.line(health, EnvFault::Deploy { deploy: id, release: number, state, detail });
+    Some(Difference { severity: inventory.severity_of_deploy(), ..line })
 }
 
 /// The secrets that a deploy waits for, with the command to set them.
@@ -223,30 +166,22 @@ pub(super) fn secrets_wanted(state: &State, deploy: &Deploy) -> String {
 fn secrets_line(inventory: &Inventory<'_>) -> Option<Difference> {
     let bundle = inventory.state.secrets.bundles.get(&inventory.env_id)?;
     let newest = bundle.newest();
-    let mut counts = BTreeMap::<Option<u32>, usize>::new();
+    let mut counts = BTreeMap::<Option<u32>, u32>::new();
     let live = inventory.state.replicas_of(inventory.env_id).filter(|(_, instance)| instance.is_live());
     live.for_each(|(_, instance)| *counts.entry(inventory.state.secrets_version(instance)).or_default() += 1);
     if counts.keys().all(|version| *version == Some(newest)) {
         return None;
     }
-    let text = |(version, count): (&Option<u32>, &usize)| match version {
-        Some(version) => format!("version {version} on {count}"),
-        None => format!("none on {count}"),
-    };
     let carried = |deploy: &Deploy| deploy.secrets == Some(newest) && deploy.state.is_active();
     let rolling = inventory.env.rolling.and_then(|id| inventory.state.deploys.get(&id));
-    let why = match rolling {
-        Some(deploy) if carried(deploy) => "instances are replaced one by one".to_owned(),
-        Some(_) => "the pending deploy will apply it".to_owned(),
-        None => "its rollout has stopped; resume with holdfast restart, or revert with holdfast secrets \
-                 rollback"
-            .to_owned(),
+    let rollout = match rolling {
+        Some(deploy) if carried(deploy) => SecretsRollout::Rolling,
+        Some(_) => SecretsRollout::Pending,
+        None => SecretsRollout::Stopped,
     };
-    let desired = format!("version {newest}");
-    let actual = counts.iter().map(text).collect::<Vec<_>>().join(", ");
+    let in_use = counts.into_iter().map(|(version, instances)| SecretsInUse { version, instances }).collect();
     let health = if rolling.is_some() { Deploying } else { Degraded };
-    let line =
-        inventory.line(health, "secrets", [desired.as_str(), actual.as_str()], why).about(About::Secrets);
+    let line = inventory.line(health, EnvFault::Secrets { newest, in_use, rollout });
     Some(Difference { severity: inventory.severity_of_deploy(), since: bundle.current()?.event, ..line })
 }
 
@@ -309,7 +244,7 @@ pub fn serves(state: &State, env_id: EnvId) -> String {
 fn process_line(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Option<Difference> {
     let mut problems: Vec<String> =
         group_waits(inventory, name, group).iter().map(ToString::to_string).collect();
-    let ready = group.ready().count();
+    let ready = group.ready().count() as u32;
     let is_healthy =
         problems.is_empty() && (group.is_rolled(inventory.now) || matches!(inventory.mode, Mode::Idle));
     let crashes: Vec<(&Replica<'_>, &Crash)> = group
@@ -329,13 +264,11 @@ fn process_line(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Op
     let health = if crashes.is_empty() { process_health(inventory, group) } else { Degraded };
     let has_crashed =
         group.keep.iter().chain(&group.old).any(|it| it.instance.recent_crash(inventory.now).is_some());
-    let next = has_crashed.then(|| inventory.command(&format!("logs --process {name} --previous")));
-    let desired = format!("{} wanted", group.desired);
-    let actual = format!("{ready} ready");
-    let line =
-        inventory.line(health, name.as_str(), [desired.as_str(), actual.as_str()], problems.join("; "));
+    let detail = problems.join("; ");
+    let fault =
+        EnvFault::Process { process: name.clone(), desired: group.desired, ready, has_crashed, detail };
     let severity = if is_healthy && !is_looping { Severity::Info } else { Severity::Problem };
-    Some(Difference { severity, since, next, about: About::Process(name.clone()), ..line })
+    Some(Difference { health, severity, fault, since })
 }
 
 /// How bad it is that a process is not as wanted. Instances that start, or are replaced as planned, are no fault.
@@ -374,37 +307,33 @@ fn crash_text(replica: &Replica<'_>, crash: &Crash) -> String {
 }
 
 fn route_line(inventory: &Inventory<'_>, route: &Route) -> Option<Difference> {
-    let (health, actual, why) = match closed_routes::closed(inventory.state, inventory.observed, route) {
-        Some(why) => (closed_health(inventory, route), "closed".to_owned(), why),
-        None if route.state == RouteState::Active => return None,
-        None => {
-            let behind = inventory.edges.behind(route.routed).join(", ");
-            (Deploying, format!("{:?}", route.state).to_lowercase(), behind)
-        }
+    let causes = closed_routes::closures(inventory.state, inventory.observed, route);
+    let line = if causes.is_empty() {
+        let phase = match route.state {
+            RouteState::Active => return None,
+            RouteState::Requested => RoutePhase::Requested,
+            RouteState::Validated => RoutePhase::Validated,
+            RouteState::Updating => RoutePhase::Updating,
+        };
+        let detail = inventory.edges.behind(route.routed).join(", ");
+        inventory.line(Deploying, EnvFault::RoutePending { route: route.matches.clone(), phase, detail })
+    } else {
+        let health = closed_health(inventory, route, &causes);
+        inventory.line(health, EnvFault::RouteClosed { route: route.matches.clone(), causes })
     };
-    let line = inventory.line(health, format!("route {}", route.matches), ["active", actual.as_str()], why);
     let since = inventory.state.event_of(route.routed).unwrap_or(inventory.state.head);
-    Some(Difference { since, about: About::Route(route.matches.host()), ..line })
+    Some(Difference { since, ..line })
 }
 
 /// Whether a route that is closed still answers some clients: over plain HTTP, or at another edge.
-fn closed_health(inventory: &Inventory<'_>, route: &Route) -> EnvHealth {
-    let state = inventory.state;
-    let observed = inventory.observed;
-    let edges = observed.nodes.values().filter(|seen| seen.edge.is_some()).count();
+fn closed_health(inventory: &Inventory<'_>, route: &Route, causes: &[RouteClosure]) -> EnvHealth {
+    let has = |cause| causes.iter().any(|closure| closure.cause == cause);
+    let edges = inventory.observed.nodes.values().filter(|seen| seen.edge.is_some()).count();
     match &route.matches {
-        matches if server_names::closed(&observed.server_names, matches).is_some() => Down,
-        RouteMatch::Http { host, .. } if !host.is_local() => {
-            match certificates::lacking(state, observed, host) {
-                Some(why)
-                    if why.strip_suffix(certificates::BEING_ORDERED) == Some("no certificate yet: ") =>
-                {
-                    Deploying
-                }
-                Some(_) if route.http.redirect => Down,
-                _ => Degraded,
-            }
-        }
+        _ if has(ClosureCause::ServerName) => Down,
+        _ if has(ClosureCause::CertificateOrdered) => Deploying,
+        _ if has(ClosureCause::NoCertificate) && route.http.redirect => Down,
+        RouteMatch::Http { host, .. } if !host.is_local() => Degraded,
         _ if edges > 1 => Degraded,
         _ => Down,
     }
@@ -428,49 +357,35 @@ fn node_line(inventory: &Inventory<'_>, id: NodeId) -> Option<Difference> {
     let Inventory { state, observed, env_id, now, .. } = *inventory;
     let node = state.nodes.get(&id)?;
     let pressure = observed.agent(id).and_then(|seen| seen.pressure);
-    let apart = observed.nodes.get(&id).and_then(|seen| seen.apart.as_deref());
+    let apart = observed.nodes.get(&id).and_then(|seen| seen.apart.clone());
     let has_volumes =
         state.volumes.of_env(env_id).any(|(_, volume)| volume.node == id && volume.is_current());
     let is_needed = || has_volumes || state.instances_of(env_id).any(|(_, it)| it.node == id && it.is_live());
-    let subject = format!("node {}", node.name);
-    let line =
-        |health, actual: &str, why: &str| inventory.line(health, subject.as_str(), ["well", actual], why);
-    let note =
-        |health, actual: &str, why: &str| inventory.note(health, subject.as_str(), ["well", actual], why);
-    let silent = |health| line(health, Difference::SILENT, "its agent has not reported recently");
-    let mut found = match (node.health, node.state, observed.contact(state, id, NodeRole::Agent, now)) {
-        _ if node.is_revoked && is_needed() => {
-            line(Degraded, "revoked", "its instances may run, and are not reached")
+    let contact = observed.contact(state, id, NodeRole::Agent, now);
+    let (health, severity, fault) = match (node.health, node.state, contact) {
+        _ if node.is_revoked => {
+            let is_needed = is_needed();
+            let severity = if is_needed { Severity::Problem } else { Severity::Info };
+            (Degraded, severity, HostFault::Revoked { is_needed })
         }
-        _ if node.is_revoked => note(Degraded, "revoked", "its old instances may run until it is removed"),
-        _ if apart.is_some() => line(Unknown, "apart", apart.unwrap_or_default()),
+        _ if apart.is_some() => (Unknown, Severity::Problem, HostFault::Apart { detail: apart? }),
         // The node may stay offline for good.
         (NodeHealth::Offline, ..) if !is_needed() => {
-            note(Healthy, "offline", "its old instances are stopped when it returns")
+            (Healthy, Severity::Info, HostFault::Offline { is_needed: false, hold: None })
         }
         (NodeHealth::Offline, ..) => {
             let hold = move_hold(state, observed, env_id, id, now);
-            line(
-                Degraded,
-                "offline",
-                hold.as_deref().unwrap_or("its instances are replaced where there is room"),
-            )
+            (Degraded, Severity::Problem, HostFault::Offline { is_needed: true, hold })
         }
-        (_, NodeState::Disabled, _) => {
-            line(Deploying, "disabled", "its instances are stopped, and replaced on other nodes")
-        }
-        (.., Contact::Expected) => silent(Unknown),
-        (.., Contact::Silent) => silent(Degraded),
+        (_, NodeState::Disabled, _) => (Deploying, Severity::Problem, HostFault::Disabled),
+        (.., Contact::Expected) => (Unknown, Severity::Problem, HostFault::Silent),
+        (.., Contact::Silent) => (Degraded, Severity::Problem, HostFault::Silent),
         // Instances with volumes stay, and the lines of processes wait for the others.
-        (_, NodeState::Draining, _) if has_volumes => {
-            note(Healthy, "draining", "its instances move to other nodes")
-        }
-        (_, NodeState::Draining, _) => line(Deploying, "draining", "its instances move to other nodes"),
-        _ => note(Degraded, "under pressure", &format!("{}: nothing new is placed there", pressure?)),
+        (_, NodeState::Draining, _) if has_volumes => (Healthy, Severity::Info, HostFault::Draining),
+        (_, NodeState::Draining, _) => (Deploying, Severity::Problem, HostFault::Draining),
+        _ => (Degraded, Severity::Info, HostFault::UnderPressure { reason: pressure? }),
     };
-    if has_volumes && (node.health == NodeHealth::Offline || node.state != NodeState::Active) {
-        found.why.push_str("; processes with volumes there are not started elsewhere");
-    }
-    let next = (found.health >= Degraded).then(|| "holdfast nodes".to_owned());
-    Some(Difference { since: node.changed, next, about: About::Node(id), ..found })
+    let pins_volumes = has_volumes && (node.health == NodeHealth::Offline || node.state != NodeState::Active);
+    let fault = EnvFault::Node { node: node.name.to_string(), state: fault, pins_volumes };
+    Some(Difference { health, severity, fault, since: node.changed })
 }

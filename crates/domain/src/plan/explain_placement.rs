@@ -10,7 +10,9 @@ use crate::{
     state::{Node, State},
 };
 use holdfast_types::{
-    EnvHealth, EnvId, InstanceId, Name, NodeId, Timestamp, ZONE_LABEL, labels_text, limits,
+    EnvHealth, EnvId, InstanceId, Name, NodeId, Timestamp, ZONE_LABEL,
+    env_fault::{EnvFault, Symptom},
+    labels_text, limits,
 };
 use std::{cell::OnceCell, collections::BTreeMap};
 
@@ -98,9 +100,9 @@ pub(super) fn spare_host_lines(inventory: &Inventory<'_>, all: &Shortfalls) -> V
     let all = all.get_or_init(|| shortfalls(inventory.state, None));
     let own = all.iter().filter(|((env, _), _)| *env == inventory.env_id);
     own.map(|((_, name), shortfall)| {
-        let states = ["room for the loss of one host", "not enough room"];
-        let why = format!("{shortfall}; add a node or free memory");
-        inventory.note(EnvHealth::Degraded, format!("spare host of {name}"), states, why)
+        let detail = format!("{shortfall}; add a node or free memory");
+        let fault = EnvFault::Symptom { process: name.clone(), symptom: Symptom::NoSpareHost, detail };
+        inventory.note(EnvHealth::Degraded, fault)
     })
     .collect()
 }

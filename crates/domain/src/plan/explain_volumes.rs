@@ -1,7 +1,7 @@
 //! Explains what is wrong with a volume, each with the way on.
 
 use super::{
-    About, Difference,
+    Difference,
     environment_inventory::{Group, Inventory},
 };
 use crate::{
@@ -9,7 +9,11 @@ use crate::{
     state::{Deploy, State},
     volumes::{Rooms, Volume},
 };
-use holdfast_types::{ByteSize, DurationMs, EnvHealth, Name, NodeId, VolumeId, volume::Condition};
+use holdfast_types::{
+    ByteSize, DurationMs, EnvHealth, Name, NodeId, VolumeId,
+    env_fault::{EnvFault, VolumeFault},
+    volume::Condition,
+};
 
 /// How far a node's clock may be behind for its snapshot to count as one of a deploy.
 const CLOCK_SKEW: DurationMs = DurationMs::from_secs(5);
@@ -46,7 +50,9 @@ pub(super) fn snapshots_text(state: &State, deploy: &Deploy) -> Option<String> {
 /// The volumes of wanted replicas that cannot be used, or do not have their size.
 pub(super) fn volume_lines(inventory: &Inventory<'_>) -> Vec<Difference> {
     let unplaced = inventory.unplaced_shared_volume().map(|(name, why)| {
-        inventory.line(EnvHealth::Degraded, format!("volume {name}"), ["ready", "not created"], why)
+        let state = VolumeFault::NotCreated;
+        let fault = EnvFault::Volume { name: name.to_string(), volume: None, state, detail: why.to_string() };
+        inventory.line(EnvHealth::Degraded, fault)
     });
     let mut lines = Vec::from_iter(unplaced);
     for declared in inventory.release.iter().flat_map(|release| &release.manifest.volumes) {
@@ -58,23 +64,20 @@ pub(super) fn volume_lines(inventory: &Inventory<'_>) -> Vec<Difference> {
             };
             let size = declared.size.max(volume.size);
             let trouble = unusable(inventory.state, id, volume, process);
-            let trouble = trouble.map(|(actual, why)| ("ready".to_owned(), actual.to_owned(), why));
-            let small =
-                || Some((size.to_string(), volume.report.size.to_string(), small(inventory, volume, size)?));
+            let too_small = VolumeFault::TooSmall { desired: size, actual: volume.report.size };
+            let small = || Some((too_small, small(inventory, volume, size)?));
             let is_new = volume.report.condition == Condition::Creating;
             let health = if is_new { EnvHealth::Deploying } else { EnvHealth::Degraded };
-            lines.extend(trouble.or_else(small).map(|(desired, actual, why)| {
-                let subject = format!("volume {}", volume.short_name());
-                inventory
-                    .line(health, subject, [desired.as_str(), actual.as_str()], why)
-                    .about(About::Volume(id))
+            lines.extend(trouble.or_else(small).map(|(state, detail)| {
+                let name = volume.short_name();
+                inventory.line(health, EnvFault::Volume { name, volume: Some(id), state, detail })
             }));
         }
     }
     lines
 }
 
-fn unusable(state: &State, id: VolumeId, volume: &Volume, process: &Name) -> Option<(&'static str, String)> {
+fn unusable(state: &State, id: VolumeId, volume: &Volume, process: &Name) -> Option<(VolumeFault, String)> {
     let name = volume.short_name();
     let node = state.node_name(volume.node);
     let restore = |to: &str| match (
@@ -103,17 +106,29 @@ fn unusable(state: &State, id: VolumeId, volume: &Volume, process: &Name) -> Opt
     };
     Some(match &volume.report.condition {
         _ if !state.is_reachable(volume.node) => (
-            if state.scheduler.is_lost(volume.node) { "on a lost node" } else { "on an offline node" },
+            if state.scheduler.is_lost(volume.node) {
+                VolumeFault::OnLostNode
+            } else {
+                VolumeFault::OnOfflineNode
+            },
             format!(
                 "{process} is not started elsewhere, and resumes when {node} returns; if that host is \
                  gone, {}",
                 restore(" --to NODE")
             ),
         ),
-        Condition::Damaged(why) => ("damaged", format!("{why}; it is kept as it is; {}", restore(""))),
-        Condition::Failed(why) => ("not created", format!("{why}; the agent of {node} tries again")),
-        Condition::Creating => ("being created", format!("{process} starts when it is ready on {node}")),
-        Condition::Deleted => ("gone", format!("nothing of it is left on {node}; {}", restore(""))),
+        Condition::Damaged(why) => {
+            (VolumeFault::Damaged, format!("{why}; it is kept as it is; {}", restore("")))
+        }
+        Condition::Failed(why) => {
+            (VolumeFault::NotCreated, format!("{why}; the agent of {node} tries again"))
+        }
+        Condition::Creating => {
+            (VolumeFault::BeingCreated, format!("{process} starts when it is ready on {node}"))
+        }
+        Condition::Deleted => {
+            (VolumeFault::Gone, format!("nothing of it is left on {node}; {}", restore("")))
+        }
         Condition::Ready => return None,
     })
 }

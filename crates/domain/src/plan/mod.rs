@@ -49,13 +49,13 @@ pub use alerts::{alert, alerts};
 pub use config_rollouts::{ClientReport, ClientReports, staging};
 pub use config_schedule::publishing;
 pub use edge_acks::edges_acknowledged;
-pub use explain::{About, Difference, Severity, explain, rollback_hint, serves};
+pub use explain::{Difference, Severity, explain, rollback_hint, serves};
 pub use explain_placement::{Candidate, candidates};
 pub use node_drains::{Drain, drain};
 pub use node_liveness::{garbage, liveness, next_expiry, suspicion};
 pub use rollout::{Round, next_wake, rollout};
 pub use task_runs::run_wait;
-pub use verdict::{DeadLinks, EnvVerdict, NO_LEASES, Verdicts};
+pub use verdict::{DeadLinks, EnvVerdict, Verdicts};
 pub use volume_placement::check_volumes;
 pub use waits::{deploy_waits, process_waits};
 

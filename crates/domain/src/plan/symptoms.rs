@@ -3,7 +3,7 @@
 //! No planner mends these, so they do not keep an environment from converging, unless its instances are cut off.
 
 use super::{
-    About, Contact, Difference, Observed,
+    Contact, Difference, Observed,
     environment_inventory::{Group, Inventory, Replica},
     suspicion,
     verdict::DeadLinks,
@@ -14,20 +14,15 @@ use crate::{
 };
 use holdfast_types::{
     EnvHealth::{Degraded, Down, Unknown},
-    NodeId, Timestamp, limits,
-    plan::{NodeRole, ROUTE_MISMATCH, SCRATCH_FULL, WORKERS_KILLED, route_to_port},
+    InstanceNote, Name, NodeId, NoteKind, Timestamp,
+    env_fault::{EnvFault, Symptom, Unreachable, VolumeFault},
+    limits,
+    plan::NodeRole,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Silent edges, and dead links, that one verdict names.
 const LISTED_MAX: usize = 8;
-
-/// Notes of agents that are faults: their text, what they are about, and the way on.
-const FAULTS: [(&str, &str, &str); 3] = [
-    (WORKERS_KILLED, "memory", "raise `memory` in the manifest, or use fewer workers"),
-    (SCRATCH_FULL, "scratch space", "delete files, or write them to a volume"),
-    (ROUTE_MISMATCH, "protocol", "correct the manifest, then holdfast apply"),
-];
 
 /// The edges and the links between hosts.
 pub(super) struct Network {
@@ -77,15 +72,12 @@ impl Network {
     pub(super) fn symptoms(&self, inventory: &Inventory<'_>, known: &[Difference]) -> Vec<Difference> {
         let routes: Vec<&Route> =
             inventory.state.routes_of(inventory.env_id).map(|(_, route)| route).collect();
-        let mut lines = Vec::new();
-        for route in &routes {
-            let line = self.route_line(inventory, route, known);
-            lines.extend(line.map(|line| line.about(About::Route(route.matches.host()))));
-        }
+        let mut lines: Vec<Difference> =
+            routes.iter().filter_map(|route| self.route_line(inventory, route, known)).collect();
         if !routes.is_empty() {
             let absent = self.edges.iter().filter(|(_, contact)| **contact != Contact::Live);
             for (id, contact) in absent.take(LISTED_MAX) {
-                lines.push(self.edge_line(inventory, *id, *contact).about(About::Node(*id)));
+                lines.push(self.edge_line(inventory, *id, *contact));
             }
         }
         lines.extend(self.link_lines(inventory, &routes));
@@ -101,15 +93,12 @@ impl Network {
     }
 
     fn edge_line(&self, inventory: &Inventory<'_>, id: NodeId, contact: Contact) -> Difference {
-        let name = inventory.state.node_name(id);
-        let subject = format!("edge {name}");
+        let node = inventory.state.node_name(id);
         if contact == Contact::Expected || self.is_suspicious {
-            let why = "this server does not hear from it, and it may still serve";
-            return inventory.note(Unknown, subject, ["well", "unknown"], why).with_next("holdfast nodes");
+            inventory.note(Unknown, EnvFault::EdgeUnknown { node })
+        } else {
+            inventory.note(Degraded, EnvFault::EdgeSilent { node })
         }
-        let why = "it does not report; if it does not run, clients that connect to it get no answer";
-        let next = format!("start it on its machine, or give it up: holdfast nodes drain {name}");
-        inventory.note(Degraded, subject, ["well", Difference::SILENT], why).with_next(next)
     }
 
     /// A route that answers no one.
@@ -119,39 +108,36 @@ impl Network {
         route: &Route,
         known: &[Difference],
     ) -> Option<Difference> {
-        let subject = format!("route {}", route.matches);
-        let down = |why: &str| inventory.note(Down, subject.as_str(), ["active", "unreachable"], why);
+        let fault = |cause| EnvFault::RouteUnreachable { route: route.matches.clone(), cause };
+        let down = |cause| Some(inventory.note(Down, fault(cause)));
         if self.edges.is_empty() {
-            return Some(down("there is no edge").with_next("holdfast nodes join-token --role edge"));
+            return down(Unreachable::NoEdge);
         }
         if !self.is_suspicious && self.edges.values().all(|contact| *contact == Contact::Silent) {
-            return Some(down("all edges are silent").with_next("holdfast nodes"));
+            return down(Unreachable::EdgesSilent);
         }
         let (name, group) = group_of(inventory, route)?;
+        let process = name.clone();
         if group.desired == 0 {
-            let next = inventory.command(&format!("scale {name}=1"));
-            return Some(down(&format!("{name} is scaled to 0")).with_next(next));
+            return down(Unreachable::ScaledToZero { process });
         }
-        if known.iter().any(|line| line.subject == name && line.health == Down) {
-            return Some(down(&format!("{name} has no ready instance")));
+        if known.iter().any(|line| line.fault.is_of_process(name) && line.health == Down) {
+            return down(Unreachable::NoReadyInstance { process });
         }
         let ready: Vec<&Replica<'_>> = group.ready().collect();
         if ready.is_empty() || self.live_edges().next().is_none() {
             return None;
         }
-        let named = match route.matches.host() {
-            Some(host) => format!(" {host} "),
-            None => route_to_port(route.matches.mode(), route.port.as_ref()?),
+        let mismatch = match route.matches.host() {
+            Some(host) => NoteKind::WrongProtocol { host: host.to_string() },
+            None => NoteKind::PortClosed { mode: route.matches.mode(), port: route.port.clone()? },
         };
-        let is_mismatch = |note: &String| note.contains(ROUTE_MISMATCH) && note.contains(&named);
-        if ready.iter().all(|replica| notes(inventory, replica).iter().any(is_mismatch)) {
-            return Some(down(&format!("{name} does not speak its protocol")));
+        if ready.iter().all(|replica| notes(inventory, replica).iter().any(|note| note.kind == mismatch)) {
+            return down(Unreachable::WrongProtocol { process });
         }
         let reaches = |edge: NodeId| ready.iter().any(|replica| !self.is_cut(edge, replica.instance.node));
-        (!self.live_edges().any(reaches)).then(|| {
-            let why = format!("no edge reaches the hosts of {name}");
-            inventory.line(Down, subject.as_str(), ["active", "unreachable"], why)
-        })
+        (!self.live_edges().any(reaches))
+            .then(|| inventory.line(Down, fault(Unreachable::CutOff { process })))
     }
 
     /// Dead links from edges to the hosts of routed processes, and from its hosts to those of processes that it may call.
@@ -189,18 +175,16 @@ impl Network {
             dead.extend(needed.map(|from| ((*from).min(*to), (*from).max(*to))));
         }
         let line = |(one, other): (NodeId, NodeId)| {
-            let mut names = [one, other].map(|id| state.node_name(id));
-            names.sort();
-            let why = "connections between these hosts fail";
-            inventory.note(Degraded, format!("link {}", names.join(" to ")), ["up", "down"], why)
+            let mut nodes = [one, other].map(|id| state.node_name(id));
+            nodes.sort();
+            inventory.note(Degraded, EnvFault::LinkDown { nodes })
         };
         let mut lines: Vec<Difference> = dead.into_iter().take(LISTED_MAX).map(line).collect();
         let needs_links = callers.len() > 1 || (!routed.is_empty() && self.edges.len() > 1);
         if needs_links && !listeners.is_disjoint(&self.unreported) {
-            let why = "this server has just begun to lead, and not all hosts have reported their links";
-            lines.push(inventory.note(Unknown, "links", ["up", "unknown"], why));
+            lines.push(inventory.note(Unknown, EnvFault::LinksUnknown));
         }
-        lines.into_iter().map(|line| line.about(About::Network).with_next("holdfast nodes links")).collect()
+        lines
     }
 }
 
@@ -208,26 +192,35 @@ impl Network {
 pub(super) fn group_of<'i, 'a>(
     inventory: &'i Inventory<'a>,
     route: &Route,
-) -> Option<(&'i str, &'i Group<'a>)> {
+) -> Option<(&'i Name, &'i Group<'a>)> {
     let (name, group) = inventory.groups.get_key_value(route.process.as_ref()?)?;
-    group.declared.then_some((name.as_str(), group))
+    group.declared.then_some((name, group))
 }
 
-fn notes<'a>(inventory: &Inventory<'a>, replica: &Replica<'_>) -> &'a [String] {
+fn notes<'a>(inventory: &Inventory<'a>, replica: &Replica<'_>) -> &'a [InstanceNote] {
     let agent = inventory.observed.agent(replica.instance.node);
     agent.and_then(|agent| agent.notes.get(&replica.id)).map(Vec::as_slice).unwrap_or_default()
+}
+
+/// What a note of an agent means for the verdict.
+const fn symptom_of(kind: &NoteKind) -> Option<Symptom> {
+    match kind {
+        NoteKind::WorkersKilled => Some(Symptom::WorkersKilled),
+        NoteKind::ScratchFull => Some(Symptom::ScratchFull),
+        NoteKind::WrongProtocol { .. } | NoteKind::PortClosed { .. } => Some(Symptom::WrongProtocol),
+        _ => None,
+    }
 }
 
 /// Faults in instances that go on running, once for each process.
 pub(super) fn of_instances(inventory: &Inventory<'_>) -> Vec<Difference> {
     let mut lines = Vec::new();
     for (name, group) in &inventory.groups {
-        for (text, what, next) in FAULTS {
+        for symptom in [Symptom::WorkersKilled, Symptom::ScratchFull, Symptom::WrongProtocol] {
             let mut all = group.keep.iter().chain(&group.old).flat_map(|replica| notes(inventory, replica));
-            let Some(note) = all.find(|note| note.contains(text)) else { continue };
-            let line =
-                inventory.note(Degraded, format!("{what} of {name}"), ["well", "failing"], note.as_str());
-            lines.push(line.with_next(next));
+            let Some(note) = all.find(|note| symptom_of(&note.kind) == Some(symptom)) else { continue };
+            let fault = EnvFault::Symptom { process: name.clone(), symptom, detail: note.text.clone() };
+            lines.push(inventory.note(Degraded, fault));
         }
     }
     lines
@@ -243,16 +236,15 @@ pub(super) fn of_volumes(inventory: &Inventory<'_>) -> Vec<Difference> {
             continue;
         }
         for (alert, raised) in &volume.alerts {
-            if matches!(alert, Alert::VolumeDamaged | Alert::VolumeNodeLost) {
-                continue;
-            }
-            let name = volume.short_name();
-            let actual = alert.name().trim_start_matches("volume.");
-            let subject = format!("volume {name}");
-            let actual = actual.replace('_', " ");
-            let line = inventory.note(Degraded, subject, ["well", actual.as_str()], raised.text.as_str());
-            let next = inventory.command(&format!("volumes show {name}"));
-            lines.push(line.about(About::Volume(id)).with_next(next));
+            let state = match alert {
+                Alert::VolumeFull => VolumeFault::NearlyFull,
+                Alert::VolumeBackupFailed => VolumeFault::BackupFailed,
+                Alert::VolumeUnproven => VolumeFault::Unproven,
+                _ => continue,
+            };
+            let detail = raised.text.clone();
+            let fault = EnvFault::Volume { name: volume.short_name(), volume: Some(id), state, detail };
+            lines.push(inventory.note(Degraded, fault));
         }
     }
     lines

@@ -8,7 +8,7 @@
 //! - a verdict has no reason that belongs to another environment.
 
 use super::{
-    About, Difference, Observed, Severity,
+    Difference, Observed, Severity,
     edge_acks::Edges,
     environment_inventory::Inventory,
     explain::differences,
@@ -16,16 +16,16 @@ use super::{
     symptoms::{self, Network},
 };
 use crate::state::State;
-use holdfast_types::{EnvHealth, EnvId, NodeId, Timestamp};
+use holdfast_types::{
+    EnvHealth, EnvId, NodeId, Timestamp,
+    env_fault::{EnvFault, HostFault},
+};
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
-/// Why a server knows no leases.
-pub const NO_LEASES: &str = "only the leader knows whether agents, edges and links work, and this answer is from \
-                             another server";
 /// Subjects that a summary names.
 const SUMMARY_SUBJECTS_MAX: usize = 3;
 
@@ -35,11 +35,10 @@ pub type DeadLinks = BTreeMap<NodeId, BTreeSet<NodeId>>;
 /// How an environment is doing, and why.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EnvVerdict {
-    /// In one word.
     pub health: EnvHealth,
-    /// In one line.
+    /// The verdict and its subjects in one line.
     pub summary: String,
-    /// The worst first. A healthy environment may have some that are only worth knowing.
+    /// The worst reason is first. A healthy environment may have some that are only worth knowing.
     pub reasons: Vec<Difference>,
 }
 
@@ -80,9 +79,8 @@ impl<'a> Verdicts<'a> {
             reasons.extend(network.symptoms(&inventory, &reasons));
         } else {
             // Without leases every node seems silent.
-            reasons.retain(|reason| reason.actual != Difference::SILENT);
-            let unknown = inventory.line(EnvHealth::Unknown, "nodes", ["well", "unknown"], NO_LEASES);
-            reasons.insert(0, unknown.about(About::Network).with_next("holdfast cluster status"));
+            reasons.retain(|reason| !matches!(reason.fault, EnvFault::Node { state: HostFault::Silent, .. }));
+            reasons.insert(0, inventory.line(EnvHealth::Unknown, EnvFault::NotLeader));
         }
         let has_down = reasons.iter().any(|reason| reason.health == EnvHealth::Down);
         if has_down && (self.network.is_none() || serves(&inventory, &reasons)) {
@@ -97,22 +95,21 @@ impl<'a> Verdicts<'a> {
 
 /// Whether a route to one of its processes answers or, without such routes, one of its processes runs.
 fn serves(inventory: &Inventory<'_>, reasons: &[Difference]) -> bool {
-    let routes = inventory.state.routes_of(inventory.env_id);
-    let routes = routes.filter(|(_, route)| symptoms::group_of(inventory, route).is_some());
-    let mut subjects: Vec<String> = routes.map(|(_, route)| format!("route {}", route.matches)).collect();
-    if subjects.is_empty() {
-        let wanted = inventory.groups.iter().filter(|(_, group)| group.desired > 0);
-        subjects.extend(wanted.map(|(name, _)| name.to_string()));
+    let down =
+        || reasons.iter().filter(|reason| reason.health == EnvHealth::Down).map(|reason| &reason.fault);
+    let routes = inventory.state.routes_of(inventory.env_id).map(|(_, route)| route);
+    let mut routes = routes.filter(|route| symptoms::group_of(inventory, route).is_some()).peekable();
+    if routes.peek().is_some() {
+        return routes.any(|route| down().all(|fault| fault.route() != Some(&route.matches)));
     }
-    let down = reasons.iter().filter(|reason| reason.health == EnvHealth::Down);
-    let down: BTreeSet<&String> = down.map(|reason| &reason.subject).collect();
-    subjects.iter().any(|subject| !down.contains(subject))
+    let mut wanted = inventory.groups.iter().filter(|(_, group)| group.desired > 0);
+    wanted.any(|(name, _)| down().all(|fault| !fault.is_of_process(name)))
 }
 
 fn summary(inventory: &Inventory<'_>, health: EnvHealth, reasons: &[Difference]) -> String {
     let label = inventory.state.env_label(inventory.env_id);
     let worst = reasons.iter().filter(|reason| reason.health == health);
-    let worst: BTreeSet<&str> = worst.map(|reason| reason.subject.as_str()).collect();
+    let worst: BTreeSet<String> = worst.map(|reason| reason.fault.subject()).collect();
     let more = if worst.len() > SUMMARY_SUBJECTS_MAX { ", …" } else { "" };
     let subjects = worst.into_iter().take(SUMMARY_SUBJECTS_MAX).collect::<Vec<_>>().join(", ");
     match (health, inventory.release) {

@@ -90,7 +90,10 @@ fn failing_dependency_leaves_dependents_and_is_named() {
     let env = sim.env("shop", "prod");
     let words = "waits until db is deployed and ready (depends_on)";
     let lines = sim.explain(env);
-    assert!(lines.iter().any(|line| line.subject == "web" && line.why.contains(words)), "{lines:?}");
+    assert!(
+        lines.iter().any(|line| line.fault.subject() == "web" && line.fault.why().contains(words)),
+        "{lines:?}"
+    );
     sim.run_with(60, db_crashes);
     let failure = sim.state.deploys[&sim.latest_deploy(env)].failure.clone();
     let Some(DeployFailure::Deadline { waiting }) = failure else { panic!("{failure:?}") };

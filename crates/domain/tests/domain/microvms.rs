@@ -94,7 +94,7 @@ fn runtimes(sim: &SimCluster, node: NodeId) -> Vec<Option<MicroVm>> {
 #[track_caller]
 fn assert_explains(sim: &SimCluster, env: EnvId, words: &str) {
     let lines = sim.explain(env);
-    assert!(lines.iter().any(|line| line.why.contains(words)), "{lines:?}");
+    assert!(lines.iter().any(|line| line.fault.why().contains(words)), "{lines:?}");
 }
 
 #[test]

@@ -135,7 +135,8 @@ fn foreign_plan_of_unrelated_agent_is_no_problem_of_an_app() {
     for (node, is_problem) in [(stranger, false), (edge, true)] {
         sim.observed.nodes.get_mut(&node).expect("a lease").apart = Some("another log".to_owned());
         let lines = sim.explain(env);
-        let is_apart = lines.iter().any(|line| line.actual == "apart" && line.severity == Severity::Problem);
+        let is_apart =
+            lines.iter().any(|line| line.fault.actual() == "apart" && line.severity == Severity::Problem);
         assert_eq!(is_apart, is_problem, "{lines:?}");
     }
 }

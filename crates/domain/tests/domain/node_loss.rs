@@ -70,7 +70,8 @@ fn raised(sim: &SimCluster) -> Vec<Alert> {
 }
 
 fn explained(sim: &SimCluster) -> String {
-    format!("{:?}", sim.explain(sim.env("shop", "prod")))
+    let lines = sim.explain(sim.env("shop", "prod"));
+    lines.iter().map(|line| format!("{:?} {}\n", line.severity, line.fault)).collect()
 }
 
 fn confirm(sim: &mut SimCluster, node: NodeId, acknowledged: &[&str]) -> Result<Vec<Event>, Rejection> {
@@ -97,7 +98,7 @@ fn lost_host_is_routed_until_lease_expires_then_replaced() {
     seconds(&mut sim, 1);
     assert_eq!(placed(&sim), 3);
     assert!(routed(&sim).contains(&a), "it may only be cut off from the control plane");
-    assert!(explained(&sim).contains("Problem, subject: \"node a\""), "{}", explained(&sim));
+    assert!(explained(&sim).contains("Problem node a:"), "{}", explained(&sim));
     seconds(&mut sim, 4);
     assert_eq!(routed(&sim), [b, b], "its edge is not waited for");
     seconds(&mut sim, 4);

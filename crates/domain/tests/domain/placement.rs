@@ -89,7 +89,7 @@ fn hosts(sim: &SimCluster, env: EnvId) -> Vec<&str> {
 }
 
 fn explained(sim: &SimCluster, env: EnvId) -> String {
-    sim.explain(env).iter().map(|line| format!("{}: {}\n", line.subject, line.why)).collect()
+    sim.explain(env).iter().map(|line| format!("{}: {}\n", line.fault.subject(), line.fault.why())).collect()
 }
 
 fn drain(sim: &SimCluster, node: NodeId) -> plan::Drain {

@@ -84,7 +84,7 @@ fn failing_deploy_ends_with_last_reason_and_rollback_hint() {
     assert_eq!(ready.count(), 2, "what served goes on");
     let lines = sim.explain(env);
     assert!(
-        lines.iter().any(|line| line.subject == "deploy" && line.why.contains("oom_killed")),
+        lines.iter().any(|line| line.fault.subject() == "deploy" && line.fault.why().contains("oom_killed")),
         "{lines:?}"
     );
 }
@@ -135,7 +135,7 @@ fn deploy_without_capacity_reports_it_and_times_out() {
     sim.apply(manifest("shop", "2", &[("web", 2, 1024)], Some("shop.example"))).expect("accepted");
     sim.run(1);
     let lines = sim.explain(env);
-    let why = &lines.iter().find(|line| line.subject == "web").expect("a difference").why;
+    let why = &lines.iter().find(|line| line.fault.subject() == "web").expect("a difference").fault.why();
     assert!(why.contains("no node has room: a has 448Mi of memory left and 1Gi is required"), "{why}");
     let wake = plan::next_wake(&sim.state, env, &sim.observed, sim.now).expect("a deadline");
     assert!(wake <= sim.now.plus(DurationMs::from_secs(60)));

@@ -179,13 +179,13 @@ fn route_on_port_now_used_by_holdfast_shows_closed() {
     let env = sim.env("shop", "prod");
     let of_route = |sim: &SimCluster| {
         let lines = sim.explain(env);
-        lines.into_iter().find(|line| line.subject == "route port 17480").expect("not active yet")
+        lines.into_iter().find(|line| line.fault.subject() == "route port 17480").expect("not active yet")
     };
-    assert_eq!(of_route(&sim).actual, "validated");
+    assert_eq!(of_route(&sim).fault.actual(), "validated");
     sim.observed.listens = [17_480].into();
     let line = of_route(&sim);
-    assert_eq!(line.actual, "closed");
-    assert!(line.why.contains("port 17480 is used by Holdfast itself"), "{line:?}");
+    assert_eq!(line.fault.actual(), "closed");
+    assert!(line.fault.why().contains("port 17480 is used by Holdfast itself"), "{line:?}");
     let mut moved = on("shop", 17_481);
     moved.image.reference = "registry.test/shop:2".into();
     apply(&mut sim, developer, moved, &[]).expect("the way out");

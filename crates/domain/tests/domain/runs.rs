@@ -148,7 +148,7 @@ fn migration_runs_after_its_dependencies_and_before_the_rest() {
         // Longer than the deadline of the deploy.
         it.sim.run(100);
         assert_eq!(it.replicas(), ["db 2", "web 1", "web 1"]);
-        assert!(it.sim.explain(it.env)[0].why.contains(") runs"), "{:?}", it.sim.explain(it.env));
+        assert!(it.sim.explain(it.env)[0].fault.why().contains(") runs"), "{:?}", it.sim.explain(it.env));
         it.exit(it.last(), 0);
         assert_eq!((it.deploy().0, it.outcomes()), (DeployState::Succeeded, vec![Some(Outcome::Succeeded)]));
         assert_eq!(it.replicas(), ["db 2", "web 2", "web 2"]);
@@ -225,7 +225,7 @@ fn unknown_migration_repeats_only_after_a_confirmation() {
     assert_rejected!(it.sim.apply(migrating("3")), Rejection::Run(RunRefusal::Unconfirmed { .. }));
     it.sim.ok(Command::Run(RunCommand::Confirm { run, outcome: Outcome::Failed }));
     it.apply(migrating("2"));
-    assert!(it.sim.explain(it.env)[0].why.contains("confirm-lost one"), "the first may still run");
+    assert!(it.sim.explain(it.env)[0].fault.why().contains("confirm-lost one"), "the first may still run");
     let shown = Content::of_removal(&it.sim.state, node);
     let confirmed = it.sim.confirmed(&[PARTIAL_VIEW_REMOVES_NOTHING]);
     it.sim.ok(Command::Scheduler(SchedulerCommand::ConfirmLost { node, shown, confirmed }));
@@ -293,7 +293,12 @@ fn scheduled_failure_alerts_after_its_retries_and_resolves() {
     it.exit(it.last(), 1);
     assert_eq!((it.alert(), it.runs().len()), (Some(Alert::TaskFailed), 2));
     assert_eq!(it.sim.state.webhooks.all.values().map(|it| it.waiting.len()).sum::<usize>(), 1);
-    assert!(it.sim.explain(it.env).iter().any(|line| line.subject == "task job" && line.actual == "failed"));
+    assert!(
+        it.sim
+            .explain(it.env)
+            .iter()
+            .any(|line| line.fault.subject() == "task job" && line.fault.actual() == "failed")
+    );
     let verdict = it.sim.verdict(it.env);
     assert!(verdict.health >= holdfast_types::EnvHealth::Degraded, "{verdict:?}");
     it.pause(3600);

@@ -76,7 +76,7 @@ fn versions(sim: &SimCluster, env: EnvId) -> Vec<Option<u32>> {
 }
 
 fn why(sim: &SimCluster, env: EnvId, subject: &str) -> Option<plan::Difference> {
-    sim.explain(env).into_iter().find(|line| line.subject == subject)
+    sim.explain(env).into_iter().find(|line| line.fault.subject() == subject)
 }
 
 #[test]
@@ -85,14 +85,14 @@ fn deploy_waits_for_required_secrets_then_continues() {
     sim.run(5);
     assert!(versions(&sim, env).is_empty(), "nothing is placed");
     let line = why(&sim, env, "deploy").expect("it waits");
-    assert_eq!(line.actual, "waiting");
+    assert_eq!(line.fault.actual(), "waiting");
     let wanted = "holdfast secrets set API_KEY DATABASE_URL --app shop --env prod";
-    assert!(line.why.contains(wanted), "{}", line.why);
+    assert!(line.fault.why().contains(wanted), "{}", line.fault.why());
     set(&mut sim, env, &["API_KEY"]);
     sim.run(2);
     assert!(versions(&sim, env).is_empty(), "one is still missing");
     let line = why(&sim, env, "deploy").expect("it waits");
-    assert!(line.why.contains("the secrets DATABASE_URL: "), "{}", line.why);
+    assert!(line.fault.why().contains("the secrets DATABASE_URL: "), "{}", line.fault.why());
     let events = set(&mut sim, env, &["DATABASE_URL"]);
     let started = events.iter().filter(|event| matches!(event, Event::DeployStarted { .. })).count();
     assert_eq!(started, 0, "the deploy that waited goes on");
@@ -151,7 +151,11 @@ fn new_version_replaces_instances_and_can_be_rolled_back() {
     set(&mut sim, env, &["API_KEY"]);
     sim.run(1);
     let line = why(&sim, env, "secrets").expect("both versions are there");
-    assert_eq!((line.desired.as_str(), line.why.contains("one by one")), ("version 1", true), "{line:?}");
+    assert_eq!(
+        (line.fault.desired().as_str(), line.fault.why().contains("one by one")),
+        ("version 1", true),
+        "{line:?}"
+    );
     sim.run(30);
     assert_eq!(versions(&sim, env), [Some(1), Some(1)]);
     set(&mut sim, env, &["API_KEY", "OTHER"]);
@@ -188,8 +192,8 @@ fn failed_rotation_shows_mixed_versions_and_rolls_back() {
     assert_eq!(sim.state.deploys[&failed].state, DeployState::Failed);
     assert_eq!(versions(&sim, env), [Some(1), Some(2)], "mixed");
     let line = why(&sim, env, "secrets").expect("it is shown");
-    assert_eq!(line.actual, "version 1 on 1, version 2 on 1");
-    assert!(line.why.contains("holdfast secrets rollback"), "{}", line.why);
+    assert_eq!(line.fault.actual(), "version 1 on 1, version 2 on 1");
+    assert!(line.fault.why().contains("holdfast secrets rollback"), "{}", line.fault.why());
     assert!(plan::rollback_hint(&sim.state, failed).expect("one").contains("holdfast secrets rollback"));
     sim.ok(roll_back(env, None));
     sim.run(30);

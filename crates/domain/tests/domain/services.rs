@@ -7,9 +7,11 @@ use crate::{
 };
 use holdfast_domain::{Command, NodeCommand, node_plans::node_plan, plan, state::InstanceState};
 use holdfast_types::{
-    DurationMs, InstanceId, NodeId, limits,
+    DurationMs, InstanceId, InstanceNote, NodeId, NoteKind,
+    env_fault::{EnvFault, Symptom},
+    limits,
     manifest::Manifest,
-    plan::{CONNECTIONS_NOT_ALLOWED, Change, NodePlan},
+    plan::{Change, NodePlan},
 };
 use std::sync::Arc;
 
@@ -140,11 +142,13 @@ fn explain_shows_refused_connections() {
     let (mut sim, [shop, ..]) = cluster();
     let env = sim.env("shop", "prod");
     let (id, _) = sim.state.instances_of(env).next().expect("an instance");
-    let note = format!("{CONNECTIONS_NOT_ALLOWED} web.blog.internal:80");
-    sim.agent_status(shop).notes = Arc::new([(id, vec!["another".to_owned(), note.clone()])].into());
+    let detail = "web.blog.internal:80".to_owned();
+    let notes =
+        vec![InstanceNote::info("another"), InstanceNote::new(NoteKind::ConnectionsNotAllowed, &detail)];
+    sim.agent_status(shop).notes = Arc::new([(id, notes)].into());
     let lines = plan::explain(&sim.state, env, &sim.observed, sim.now);
     assert_eq!(
-        lines.into_iter().map(|line| (line.subject, line.why)).collect::<Vec<_>>(),
-        [("connections of web".to_owned(), note)]
+        lines.into_iter().map(|line| line.fault).collect::<Vec<_>>(),
+        [EnvFault::Symptom { process: name("web"), symptom: Symptom::ConnectionsNotAllowed, detail }]
     );
 }

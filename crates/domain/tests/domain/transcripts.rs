@@ -400,7 +400,13 @@ impl Runner {
             self.note("all is as wanted");
         }
         for line in lines {
-            let text = format!("{}: {}, {}: {}", line.subject, line.desired, line.actual, line.why);
+            let text = format!(
+                "{}: {}, {}: {}",
+                line.fault.subject(),
+                line.fault.desired(),
+                line.fault.actual(),
+                line.fault.why()
+            );
             self.note(&text);
         }
     }

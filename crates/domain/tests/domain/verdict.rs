@@ -13,9 +13,9 @@ use holdfast_types::plan::CertificateError;
 use holdfast_types::{
     ByteSize, DurationMs,
     EnvHealth::{self, Degraded, Deploying, Down, Healthy, Unknown},
-    EnvId, InstanceId, NodeId,
+    EnvId, InstanceId, InstanceNote, NodeId, NoteKind,
     manifest::{Manifest, RouteMode, Volume},
-    plan::{Change, HttpListeners, Listening, ROUTE_MISMATCH, Reason, WORKERS_KILLED, route_to_port},
+    plan::{Change, HttpListeners, Listening, Reason},
     volume::{Condition, NodeVolumes},
 };
 use std::sync::Arc;
@@ -169,7 +169,7 @@ fn healthy_at_once_after_a_power_cut_despite_old_crashes() {
 #[test]
 fn killed_worker_and_silent_agent_degrade_it() {
     let mut it = Fixture::new();
-    let notes = [(it.instances()[0], vec![format!("1 process was {WORKERS_KILLED}")])];
+    let notes = [(it.instances()[0], vec![InstanceNote::new(NoteKind::WorkersKilled, "any words")])];
     it.sim.agent_status(it.host).notes = Arc::new(notes.into());
     check(&it.verdict(), Degraded, "memory of web");
     assert!(it.verdict().is_converged());
@@ -189,7 +189,8 @@ fn udp_route_to_closed_port_is_down() {
     it.sim.run(40);
     it.env = it.sim.env("game", "prod");
     check(&it.verdict(), Healthy, "release 1");
-    let note = format!("{}is closed, so {ROUTE_MISMATCH}", route_to_port(RouteMode::Udp, &name("http")));
+    let note =
+        InstanceNote::new(NoteKind::PortClosed { mode: RouteMode::Udp, port: name("http") }, "any words");
     let notes = [(it.instances()[0], vec![note])];
     it.sim.agent_status(it.host).notes = Arc::new(notes.into());
     check(&it.verdict(), Down, "route port 27015/udp");

@@ -204,7 +204,10 @@ impl Fixture {
 
     fn explained(&self) -> String {
         let lines = self.sim.explain(self.env());
-        lines.iter().map(|line| format!("{}: {}: {}\n", line.subject, line.actual, line.why)).collect()
+        lines
+            .iter()
+            .map(|line| format!("{}: {}: {}\n", line.fault.subject(), line.fault.actual(), line.fault.why()))
+            .collect()
     }
 
     #[track_caller]

@@ -50,7 +50,7 @@ pub async fn run(context: &Context, verb: Option<BackupsVerb>) -> Result<(), Fai
     let status = context.read(routes::BACKUPS, &[]).await?;
     context.form.print(&status, || {
         output::line(&format!("store: {}", status.store.as_deref().unwrap_or("none")));
-        output::line(&cost(&status));
+        output::line(&holdfast_api::loss_text(&status.losses));
         for problem in &status.problems {
             output::line(&problem.what);
             output::line(&format!("  next: {}", problem.hint));
@@ -89,12 +89,6 @@ async fn enable(context: &Context, args: EnableArgs) -> Result<(), Failure> {
         );
     }
     write_progress::print_receipt(context, done).await
-}
-
-/// What the loss of a machine would cost, in one line.
-pub fn cost(status: &RecoveryStatus) -> String {
-    let losses = if status.losses.is_empty() { "nothing".to_owned() } else { status.losses.join("; ") };
-    format!("a lost machine would cost: {losses}")
 }
 
 /// Sorts repositories by the names of their volumes, and makes a table of them.

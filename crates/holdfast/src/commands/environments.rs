@@ -75,12 +75,9 @@ fn print_status(status: &EnvStatus, now: Timestamp) {
     }
     output::line("");
     verdict_lines(status).iter().for_each(|line| output::line(line));
-    let is_reason =
-        |note: &String| status.verdict.lines.iter().any(|line| note.ends_with(&format!(": {}", line.why)));
-    let notes: Vec<&String> = status.notes.iter().filter(|note| !is_reason(note)).collect();
-    if !notes.is_empty() {
+    if !status.notes.is_empty() {
         output::line("notes:");
-        notes.iter().for_each(|note| output::line(&format!("  {note}")));
+        status.notes.iter().for_each(|note| output::line(&format!("  {note}")));
     }
 }
 

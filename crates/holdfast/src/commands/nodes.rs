@@ -140,7 +140,7 @@ async fn list(context: &Context) -> Result<(), Failure> {
         context.form.note(&format!("note: {node}: {drain}"));
     }
     for row in &rows {
-        for why in row.fault().iter().chain(&row.throttled) {
+        for why in row.fault().map(|fault| fault.to_string()).iter().chain(&row.throttled) {
             context.form.note(&format!("note: {}: {why}", row.name));
         }
     }

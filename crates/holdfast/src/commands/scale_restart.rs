@@ -4,7 +4,7 @@ use crate::{
     args::YesArgs, commands::write_progress, context::Context, failure::Failure, output, prompt::confirm,
 };
 use holdfast_api::{EnvStatus, RestartRequest, ScaleRequest, routes};
-use holdfast_types::{Name, plan::LOST_AT_RESTART};
+use holdfast_types::Name;
 use std::io::IsTerminal as _;
 
 /// Parses `PROCESS=N`.
@@ -46,8 +46,7 @@ pub async fn restart(context: &Context, process: Option<Name>) -> Result<(), Fai
     // Without the list there are no warnings.
     let rows = context.client.rows(routes::INSTANCES, &env.names()).await.unwrap_or_default();
     let restarted = rows.iter().filter(|row| process.as_ref().is_none_or(|process| *process == row.process));
-    let lost = restarted
-        .filter_map(|row| Some((row, row.notes.iter().find(|note| note.starts_with(LOST_AT_RESTART))?)));
+    let lost = restarted.filter_map(|row| Some((row, row.lost_at_restart.as_ref()?)));
     let lost: Vec<String> =
         lost.map(|(row, note)| format!("warning: {} {}: {note}", row.process, row.id)).collect();
     if context.form.is_text() && !lost.is_empty() {

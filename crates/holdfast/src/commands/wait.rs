@@ -7,7 +7,7 @@ use crate::{
     output::{self, Progress},
 };
 use holdfast_api::{ClientError, Code, EnvStatus, EventsQuery, Problem, routes};
-use holdfast_types::{DeployId, EnvHealth, EventId, limits};
+use holdfast_types::{DeployId, EnvHealth, EventId, env_fault::EnvFault, limits};
 
 /// Waits for what is named.
 pub async fn run(context: &Context, what: &str) -> Result<(), Failure> {
@@ -36,7 +36,11 @@ async fn wait_for_env(
 ) -> Result<(), Failure> {
     let env = context.environment()?;
     let failure = |status: &EnvStatus| {
-        let is_awaited = status.verdict.lines.iter().any(|line| line.subject == "deploy" && line.awaited);
+        let is_awaited = status
+            .verdict
+            .lines
+            .iter()
+            .any(|line| line.awaited && matches!(line.fault, Some(EnvFault::Deploy { .. })));
         let is_in_the_way = !is_reached(status) && (is_awaited || status.converged);
         status.deploy.as_ref().filter(|_| is_in_the_way).and_then(write_progress::deploy_failure)
     };

@@ -41,7 +41,11 @@ const DIRECTORY: &str = "overlay";
 /// Reports that this agent is outside the overlay. Never returns: a new leader knows no earlier report.
 pub async fn report_outside(client: Arc<NodeClient>) {
     tracing::warn!("this host is outside the overlay: {}", OverlayReport::OUTSIDE);
-    let report = OverlayReport { error: Some(OverlayReport::OUTSIDE.to_owned()), ..OverlayReport::default() };
+    let report = OverlayReport {
+        error: Some(OverlayReport::OUTSIDE.to_owned()),
+        is_outside: true,
+        ..OverlayReport::default()
+    };
     loop {
         if let Err(error) = client.overlay_report(&report).await {
             tracing::debug!(%error, "the state of the overlay was not reported");

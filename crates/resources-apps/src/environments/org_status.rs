@@ -5,10 +5,10 @@ use crate::{
     deploys::{self, Snapshot},
     routes,
 };
-use holdfast_api::{EnvFault, EnvSummary, EnvUsage, ExplanationLine, FaultKind, Page, StatusDigest};
+use holdfast_api::{EnvSummary, EnvUsage, Page, StatusDigest};
 use holdfast_domain::{
     NodeHealth, State,
-    plan::Contact,
+    plan::{Contact, Difference, Severity},
     routes::ports::EdgePorts,
     runs::{Cause, Run},
     state::InstanceState,
@@ -17,10 +17,17 @@ use holdfast_server_http::{
     Permission, Read, Result,
     status_cache::{EnvEntry, Freshness, OrgStatus},
 };
-use holdfast_types::{DurationMs, EnvHealth, EnvId, InstanceId, OrgId, RoleScope, limits, run::Outcome};
+use holdfast_types::{
+    DurationMs, EnvHealth, EnvId, InstanceId, OrgId, RoleScope,
+    env_fault::{ClosureCause, DeployFault, EnvFault},
+    limits,
+    run::Outcome,
+};
 use std::{
     collections::BTreeMap,
     hash::{DefaultHasher, Hash, Hasher},
+    mem::discriminant,
+    sync::Arc,
 };
 
 /// Faults of one kind in a row, so that many hosts or links hide no failed task.
@@ -49,7 +56,8 @@ pub(crate) async fn digest(read: Read, org: OrgId) -> Result<StatusDigest> {
     Ok(StatusDigest { digest: format!("{:016x}", hasher.finish()) })
 }
 
-fn visible<'a>(read: &Read, org: OrgId, status: &'a OrgStatus) -> Vec<&'a EnvEntry> {
+/// The environments that the caller may see.
+pub(crate) fn visible<'a>(read: &Read, org: OrgId, status: &'a OrgStatus) -> Vec<&'a EnvEntry> {
     let sees_all = read.caller.reaches(&read.state, read.state.org_scope(org));
     status.envs.iter().filter(|entry| sees_all || read.shows(org, entry.id)).collect()
 }
@@ -70,14 +78,16 @@ fn of_org(read: &Read, org: OrgId) -> OrgStatus {
     let entry = |id: EnvId| {
         let env = state.envs.get(&id)?;
         let app = state.apps.get(&env.app).filter(|app| app.org == org)?;
-        let verdict = status::to_api(state, verdicts.of(id)?);
+        let verdict = verdicts.of(id)?;
         let mut hasher = DefaultHasher::new();
-        for line in &verdict.lines {
-            (id, line.health.map(|health| health as u8), &line.subject, &line.actual, &line.why)
-                .hash(&mut hasher);
+        for reason in &verdict.reasons {
+            (id, reason.health as u8, reason.fault.to_string()).hash(&mut hasher);
         }
-        let mut faults = faults(snapshot, id, verdict.lines);
+        let mut faults = faults(snapshot, id, verdict.reasons);
         faults.extend(failed_manual_runs(snapshot, id, &faults));
+        for detail in faults.iter_mut().filter_map(|line| line.fault.detail_mut()) {
+            *detail = holdfast_server_core::truncated(detail, limits::DETAIL_CHARS);
+        }
         let summary = EnvSummary {
             app: app.name.clone(),
             env: env.name.clone(),
@@ -87,9 +97,8 @@ fn of_org(read: &Read, org: OrgId) -> OrgStatus {
             serving: deploys::serving(snapshot, id),
             usage: usage(read, id),
             address: address(state, ports, id),
-            faults,
         };
-        Some(EnvEntry { id, summary, hash: hasher.finish() })
+        Some(EnvEntry { id, summary, faults, hash: hasher.finish() })
     };
     // By name: a deleted environment has none, even if its instances are still running.
     OrgStatus {
@@ -99,37 +108,39 @@ fn of_org(read: &Read, org: OrgId) -> OrgStatus {
 }
 
 /// The reasons of a verdict that need attention.
-fn faults(Snapshot { state, now, .. }: &Snapshot, env: EnvId, lines: Vec<ExplanationLine>) -> Vec<EnvFault> {
+fn faults(Snapshot { state, now, .. }: &Snapshot, env: EnvId, lines: Vec<Difference>) -> Vec<Difference> {
     let is_stalled = || {
         let deploy = state.envs.get(&env).and_then(|env| state.deploys.get(&env.latest?));
         let changes = state.replicas_of(env).map(|(_, it)| it.since).chain(deploy.map(|it| it.started));
         changes.max().is_some_and(|at| now.since(at) >= STALLED_AFTER)
     };
-    let mut faults = Vec::<EnvFault>::new();
+    let mut faults = Vec::<Difference>::new();
     for line in lines {
-        let lacks_secrets = line.kind == FaultKind::Deploy && line.actual == "waiting";
-        let is_listed = match line.health {
-            Some(EnvHealth::Deploying) => lacks_secrets || (faults.is_empty() && is_stalled()),
-            health => health > Some(EnvHealth::Deploying),
+        let is_listed = match (line.health, &line.fault) {
+            (_, EnvFault::Deploy { state: DeployFault::NeedsSecrets, .. }) => true,
+            // A fault of an edge may be why the first certificate does not come.
+            (_, EnvFault::RouteClosed { causes, .. })
+                if causes.iter().any(|it| it.cause == ClosureCause::Edge) =>
+            {
+                true
+            }
+            (EnvHealth::Deploying, _) => faults.is_empty() && is_stalled(),
+            (health, _) => health > EnvHealth::Deploying,
         };
-        if is_listed && faults.iter().filter(|known| known.kind == line.kind).count() < FAULTS_MAX {
-            faults.push(fault(line));
+        let alike = faults.iter().filter(|known| discriminant(&known.fault) == discriminant(&line.fault));
+        if is_listed && alike.count() < FAULTS_MAX {
+            faults.push(line);
         }
     }
     faults
-}
-
-fn fault(mut line: ExplanationLine) -> EnvFault {
-    line.why = holdfast_server_core::truncated(&line.why, limits::DETAIL_CHARS);
-    EnvFault { kind: line.kind, target: line.target.clone(), line }
 }
 
 /// The tasks whose last run was started by a user, and failed by itself. They do not count for the verdict.
 fn failed_manual_runs(
     Snapshot { state, now, .. }: &Snapshot,
     env: EnvId,
-    known: &[EnvFault],
-) -> Vec<EnvFault> {
+    known: &[Difference],
+) -> Vec<Difference> {
     let of_tasks = state.runs.of(env).filter(|(_, run)| run.of.command.is_empty());
     let mut last = BTreeMap::new();
     for (id, run) in of_tasks {
@@ -138,24 +149,21 @@ fn failed_manual_runs(
     let failure = |(id, run): (InstanceId, &Run)| {
         let end = run.end.as_ref()?;
         let (at, event) = run.ended?;
-        let subject = format!("task {}", run.of.name);
+        let name = &run.of.name;
         let is_listed = run.of.cause == Cause::Request
             && end.outcome == Outcome::Failed
             && run.withdrawn.is_none()
             && now.since(at) < MANUAL_RUN_TTL
-            && known.iter().all(|fault| fault.line.subject != subject);
-        let line = ExplanationLine {
-            health: Some(EnvHealth::Healthy),
-            desired: "succeeded".to_owned(),
-            actual: "failed".to_owned(),
-            why: format!("{subject} failed: {}", end.detail),
-            since_event: Some(event),
-            subject,
-            kind: FaultKind::Task,
-            target: Some(id.to_string()),
-            ..ExplanationLine::default()
-        };
-        is_listed.then(|| fault(line))
+            && !known.iter().any(|line| matches!(&line.fault, EnvFault::Task { task, .. } if task == name));
+        let detail = format!("task {name} failed: {}", end.detail);
+        let fault =
+            EnvFault::Task { task: name.clone(), run: id, outcome: end.outcome, is_scheduled: false, detail };
+        is_listed.then_some(Difference {
+            health: EnvHealth::Healthy,
+            severity: Severity::Info,
+            fault,
+            since: event,
+        })
     };
     last.into_values().filter_map(failure).take(FAULTS_MAX).collect()
 }
@@ -201,7 +209,7 @@ fn nodes_hash(Snapshot { state, observed, now, .. }: &Snapshot) -> u64 {
 }
 
 /// The status of an org, which is made anew if the cache has none that is fresh enough.
-async fn cached(read: &Read, org: OrgId, freshness: Freshness) -> Result<std::sync::Arc<OrgStatus>> {
+pub(crate) async fn cached(read: &Read, org: OrgId, freshness: Freshness) -> Result<Arc<OrgStatus>> {
     let Read { http, caller, state, .. } = read;
     http.status_cache.get(&http.core, caller, state, org, freshness, || of_org(read, org)).await
 }

@@ -5,16 +5,16 @@ use crate::{
     instances, manifest_diff, microvms, releases, routes,
     volumes::to_api::Rows,
 };
-use holdfast_api::{EnvStatus, Explanation, ExplanationLine, FaultKind, ProcessStatus};
+use holdfast_api::{EnvStatus, Explanation, ExplanationLine, ProcessStatus};
 use holdfast_domain::{
-    NodeHealth, State,
+    NodeHealth,
     microvms::placed_before_warning,
     node_plans::edge_plan,
-    plan::{self, About, EnvVerdict, Observed, Verdicts},
+    plan::{self, EnvVerdict, Observed, Verdicts},
     state::{Instance, InstanceState},
 };
 use holdfast_server_http::{Read, Result, lookup::EnvironmentRef, missing};
-use holdfast_types::{Generation, InstanceId, Name, manifest::EnvLabel};
+use holdfast_types::{Generation, InstanceId, Name, env_fault::EnvFault, manifest::EnvLabel};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -42,9 +42,9 @@ pub(crate) fn of(read: &Read, env: &EnvironmentRef) -> Result<EnvStatus> {
         routes: routes.filter_map(|(id, route)| routes::row(state, &edges, observed, id, route)).collect(),
         volumes: Rows { state, observed, now: *now }.of_env(env.id),
         converged: verdict.is_converged(),
-        why: verdict.reasons.iter().map(sentence).collect(),
-        verdict: to_api(state, verdict),
-        notes: notes(snapshot, env),
+        why: verdict.reasons.iter().map(|reason| reason.fault.to_string()).collect(),
+        notes: notes(snapshot, env, &verdict.reasons),
+        verdict: to_api(env, verdict),
         event: state.head,
     })
 }
@@ -62,32 +62,34 @@ fn verdict(read: &Read, snapshot: &Snapshot, env: &EnvironmentRef) -> Result<Env
     verdict.ok_or_else(|| missing(format_args!("environment {}/{}", env.app, env.record.name)))
 }
 
-pub(super) fn to_api(state: &State, EnvVerdict { health, summary, reasons }: EnvVerdict) -> Explanation {
-    let line = |line: plan::Difference| {
-        let (kind, target) = match line.about {
-            About::Deploy(id) => (FaultKind::Deploy, Some(id.to_string())),
-            About::Secrets => (FaultKind::Secrets, None),
-            About::Process(name) => (FaultKind::Process, Some(name.to_string())),
-            About::Route(host) => (FaultKind::Route, host.map(|host| host.to_string())),
-            About::Task(run) => (FaultKind::Task, Some(run.to_string())),
-            About::Volume(id) => (FaultKind::Volume, Some(id.to_string())),
-            About::Node(id) => (FaultKind::Node, state.nodes.get(&id).map(|node| node.name.to_string())),
-            About::Network => (FaultKind::Network, None),
-            About::Other => (FaultKind::Other, None),
-        };
-        let plan::Difference { health, severity, subject, desired, actual, why, since, next, .. } = line;
-        let health = Some(health);
-        let since_event = Some(since);
-        let awaited = severity == plan::Severity::Problem;
-        ExplanationLine { health, awaited, subject, kind, target, desired, actual, why, since_event, next }
+fn to_api(env: &EnvironmentRef, EnvVerdict { health, summary, reasons }: EnvVerdict) -> Explanation {
+    let line = |plan::Difference { health, severity, fault, since }| ExplanationLine {
+        health: Some(health),
+        awaited: severity == plan::Severity::Problem,
+        subject: fault.subject(),
+        desired: fault.desired(),
+        actual: fault.actual(),
+        why: fault.why(),
+        since_event: Some(since),
+        next: fault.next(&env.app, &env.record.name),
+        fault: Some(fault),
     };
     Explanation { health, summary, lines: reasons.into_iter().map(line).collect(), placement: Vec::new() }
 }
 
-/// Warnings about its runtime and its data, then what agents report about its instances, without repetitions.
-fn notes(Snapshot { state, observed, .. }: &Snapshot, env: &EnvironmentRef) -> Vec<String> {
+/// Warnings about its runtime and its data, then what agents report about its instances, without repetitions and without
+/// the notes that are `reasons` of the verdict.
+fn notes(
+    Snapshot { state, observed, .. }: &Snapshot,
+    env: &EnvironmentRef,
+    reasons: &[plan::Difference],
+) -> Vec<String> {
+    let is_reason = |text: &String| {
+        reasons.iter().any(|it| matches!(&it.fault, EnvFault::Symptom { detail, .. } if detail == text))
+    };
     let all = state.instances_of(env.id).flat_map(|(id, instance)| {
-        instances::notes(observed, id, instance).iter().map(|note| format!("{}: {note}", instance.process))
+        let notes = instances::notes(observed, id, instance).iter().filter(|note| !is_reason(&note.text));
+        notes.map(|note| format!("{}: {note}", instance.process))
     });
     let all: BTreeSet<String> = all.collect();
     let warnings = manifest_diff::target(state, &env.record)
@@ -96,15 +98,6 @@ fn notes(Snapshot { state, observed, .. }: &Snapshot, env: &EnvironmentRef) -> V
     let label = EnvLabel { app: env.app.clone(), env: env.record.name.clone() };
     let warnings = placed_before_warning(state, env.org, Some(&label)).into_iter().chain(warnings);
     warnings.take(STATUS_NOTES).chain(all.into_iter().take(STATUS_NOTES)).collect()
-}
-
-fn sentence(line: &plan::Difference) -> String {
-    let desired = line.desired.trim_end_matches(" wanted");
-    if line.why.is_empty() {
-        format!("{}: wanted {desired}, is {}", line.subject, line.actual)
-    } else {
-        format!("{}: wanted {desired}, is {}: {}", line.subject, line.actual, line.why)
-    }
 }
 
 fn depends_on(snapshot: &Snapshot, env: &EnvironmentRef) -> BTreeMap<Name, Vec<Name>> {
@@ -159,10 +152,7 @@ fn processes(
             }),
             waits: waits.get(name).cloned().unwrap_or_default(),
             microvm_overhead: in_microvm.map(microvms::overhead),
-            why: lines
-                .iter()
-                .find(|it| it.about == About::Process(name.clone()))
-                .map(|line| line.why.clone()),
+            why: lines.iter().find(|it| it.fault.is_of_process(name)).map(|line| line.fault.why()),
         }
     };
     names.into_iter().map(one).collect()
@@ -190,5 +180,5 @@ pub(crate) fn explanation(read: &Read, env: &EnvironmentRef) -> Result<Explanati
     };
     let candidates = plan::candidates(&snapshot.state, env.id, &snapshot.observed, snapshot.now);
     let placement = candidates.into_iter().filter(|_| read.http.core.leads()).map(row).collect();
-    Ok(Explanation { placement, ..to_api(&snapshot.state, verdict(read, snapshot, env)?) })
+    Ok(Explanation { placement, ..to_api(env, verdict(read, snapshot, env)?) })
 }

@@ -40,8 +40,13 @@ const LISTED_REPOSITORIES: usize = 8;
 
 /// `GET …/backup-store`
 pub(crate) async fn show(read: Read, org: OrgId) -> Result<BackupStoreRow> {
-    let store = read.state.volumes.store_of(org);
-    let store = store.ok_or_else(|| missing("the backup store").with_hint("holdfast volumes store set"))?;
+    let row = row(&read, org).await;
+    row.ok_or_else(|| missing("the backup store").with_hint("holdfast volumes store set"))
+}
+
+/// The backup store of an org with its problems, if it has one.
+pub(crate) async fn row(read: &Read, org: OrgId) -> Option<BackupStoreRow> {
+    let store = read.state.volumes.store_of(org)?;
     let backups = backups_in(&read.state, Some(org), &store.url);
     let by = name_of(&read.state, store.by);
     // A server without its master key still shows the rest, and its health names that fault.
@@ -49,7 +54,7 @@ pub(crate) async fn show(read: Read, org: OrgId) -> Result<BackupStoreRow> {
     let problems = opened.map_or_else(Vec::new, |it| {
         [store_check::problems(&read.state, org, &it), repositories::problems(&read.state, org, &it)].concat()
     });
-    Ok(BackupStoreRow { url: store.url.clone(), backups, by, at: store.at, problems })
+    Some(BackupStoreRow { url: store.url.clone(), backups, by, at: store.at, problems })
 }
 
 /// `GET …/backup-store/volumes`

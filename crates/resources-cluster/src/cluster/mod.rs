@@ -136,7 +136,11 @@ fn name_of(cluster: &Cluster, node: NodeId) -> String {
 
 /// `GET /v1/cluster`
 pub(crate) async fn status(read: Read, (): ()) -> Result<ClusterStatus> {
-    let http = &read.http;
+    status_of(&read.http).await
+}
+
+/// The cluster as this server sees it, after it has asked the others.
+pub(crate) async fn status_of(http: &Http) -> Result<ClusterStatus> {
     let cluster = cluster(http)?;
     let status = cluster.log().status();
     let mut reports = cluster.reports().await;
@@ -189,8 +193,6 @@ pub(crate) async fn status(read: Read, (): ()) -> Result<ClusterStatus> {
 
 /// The name of a member without a name.
 const UNNAMED: &str = "unnamed";
-/// Why a standby has no vote.
-const STANDBY: &str = "standby: it votes when another server has joined";
 
 /// What a member reports. `now` is the time by its own clock.
 fn row(
@@ -207,7 +209,7 @@ fn row(
         Err(TransportError::Refused(why)) => (None, Some(format!("refuses: {why}"))),
     };
     let known = report.as_ref();
-    let standby = known.filter(|report| report.is_standby).map(|_| STANDBY.to_owned());
+    let standby = known.is_some_and(|report| report.is_standby);
     MemberRow {
         node,
         name: member.name.parse().unwrap_or_else(|_| UNNAMED.parse().expect("a valid name")),
@@ -227,7 +229,8 @@ fn row(
         fenced: known.is_some_and(|report| report.fenced),
         short_of_space: known.is_some_and(|report| report.short_of_space),
         aside: known.map(|report| report.aside.clone()).unwrap_or_default(),
-        trouble: report.and_then(|report| report.trouble).or(unreachable).or(standby),
+        trouble: report.and_then(|report| report.trouble).or(unreachable),
+        standby,
     }
 }
 

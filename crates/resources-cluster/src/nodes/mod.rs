@@ -10,36 +10,51 @@ pub(crate) mod revoke;
 
 use axum::extract::State;
 use holdfast_api::{
-    Code, EnrolRequest, Enrolled, NodeRow, NodeSettings, NodeState as ApiState, Outcome, Page, Problem,
+    Code, DrainStatus, EnrolRequest, Enrolled, NodeRow, NodeSettings, NodeState as ApiState, Outcome, Page,
+    Problem,
 };
 use holdfast_domain::{
     Actor, Command, NodeCommand, NodeHealth, Role, State as Decided,
-    plan::{Contact, NO_LEASES, Observed, RoleStatus},
+    plan::{Contact, Observed, RoleStatus},
     state::{Node, NodeState},
 };
 use holdfast_resources_apps::volumes::warnings;
-use holdfast_server_core::Secret;
+use holdfast_server_core::{Core, Secret};
 use holdfast_server_http::{
     ApiError, Executed, Http, RawRequest, Read, Result, Submission, Versioned, Write, missing, refused,
 };
 use holdfast_types::{
-    NodeId, Timestamp, TokenId, limits,
-    plan::{CONNECTIONS_LIMITED, CONNECTIONS_REFUSED, Capacity, NodeRole},
+    NodeId, Timestamp, TokenId,
+    env_fault::NO_LEASES,
+    limits,
+    plan::{Capacity, NodeRole},
 };
-
-/// Notes about refused connections in the row of one node.
-const REFUSED_CONNECTIONS_MAX: usize = 32;
 
 /// `GET /v1/nodes`
 pub(crate) async fn list(read: Read, (): ()) -> Result<Page<NodeRow>> {
-    let leads = read.http.core.leads();
-    let (mut observed, now) = read.http.core.observed();
-    if !leads {
-        // A former leader has outdated ones.
+    let (observed, now) = observed(&read.http.core);
+    let mut page = read.page(rows(&read, &observed, now).into_iter().map(|row| (row.name.to_string(), row)));
+    for row in &mut page.rows {
+        row.throttled = read.http.node_shares.throttled(row.id, read.http.core.steady());
+        row.drain = drain_status(&read, row.id, &observed, now);
+    }
+    Ok(page)
+}
+
+/// What this server knows of nodes from their heartbeats, and the time. What a former leader knows is outdated.
+pub(crate) fn observed(core: &Core) -> (Observed, Timestamp) {
+    let (mut observed, now) = core.observed();
+    if !core.leads() {
         observed.nodes = Default::default();
     }
+    (observed, now)
+}
+
+/// All nodes, without their drains and throttling.
+pub(crate) fn rows(read: &Read, observed: &Observed, now: Timestamp) -> Vec<NodeRow> {
+    let leads = read.http.core.leads();
     let nodes = read.state.nodes.iter();
-    let rows = nodes.map(|(id, node)| with_loss(&read.state, row(&read.state, *id, node, &observed, now)));
+    let rows = nodes.map(|(id, node)| with_loss(&read.state, row(&read.state, *id, node, observed, now)));
     let rows = rows.map(|row| {
         if leads {
             overlay::with_links(&read.http.core, &read.state, row)
@@ -51,18 +66,23 @@ pub(crate) async fn list(read: Read, (): ()) -> Result<Page<NodeRow>> {
             }
         }
     });
-    let mut page = read.page(rows.map(|row| (row.name.to_string(), row)));
-    for row in &mut page.rows {
-        row.throttled = read.http.node_shares.throttled(row.id, read.http.core.steady());
-        let drain = holdfast_domain::plan::drain(&read.state, row.id, &observed, now);
-        row.drain = drain.map(|drain| holdfast_api::DrainStatus {
-            left: drain.left,
-            parallel: read.state.nodes[&row.id].drain_parallel,
-            // Only the leader has the leases that tell.
-            stuck: if leads { drain.stuck } else { Vec::new() },
-        });
-    }
-    Ok(page)
+    rows.collect()
+}
+
+/// The progress of a node's drain, while it is draining.
+pub(crate) fn drain_status(
+    read: &Read,
+    node: NodeId,
+    observed: &Observed,
+    now: Timestamp,
+) -> Option<DrainStatus> {
+    let drain = holdfast_domain::plan::drain(&read.state, node, observed, now)?;
+    Some(DrainStatus {
+        left: drain.left,
+        parallel: read.state.nodes[&node].drain_parallel,
+        // Only the leader has the leases that tell.
+        stuck: if read.http.core.leads() { drain.stuck } else { Vec::new() },
+    })
 }
 
 /// `GET /v1/node/status`
@@ -133,23 +153,9 @@ fn row(state: &Decided, id: NodeId, node: &Node, observed: &Observed, now: Times
         public_key: announced.map(|announced| announced.key.to_string()),
         overlay_error: None,
         unknown_volumes: warnings::unknown_on(state, observed, id),
-        refused_connections: agent.map(|agent| refused_connections(state, id, agent)).unwrap_or_default(),
+        outside_overlay: false,
         links: Vec::new(),
     }
-}
-
-/// The notes of a node's firewall about its instances.
-fn refused_connections(state: &Decided, node: NodeId, agent: &RoleStatus) -> Vec<String> {
-    let mut all = std::collections::BTreeSet::new();
-    for (id, instance) in state.instances_on(node) {
-        for note in agent.notes.get(&id).into_iter().flatten() {
-            if note.starts_with(CONNECTIONS_REFUSED) || note.starts_with(CONNECTIONS_LIMITED) {
-                let note = note.replace(char::is_control, " ");
-                all.insert(format!("{}: {note}", state.env_label(instance.env)));
-            }
-        }
-    }
-    all.into_iter().take(REFUSED_CONNECTIONS_MAX).collect()
 }
 
 /// The instances of a node that have not stopped, by `app/env/process`.

@@ -106,6 +106,6 @@ pub(crate) fn tunnel(core: &Core, state: &Decided, node: NodeId) -> OverlayRepor
 
 /// Adds what a node has reported about its tunnel.
 pub(crate) fn with_links(core: &Core, state: &Decided, row: NodeRow) -> NodeRow {
-    let OverlayReport { error, links, .. } = tunnel(core, state, row.id);
-    NodeRow { overlay_error: error, links, ..row }
+    let OverlayReport { error, is_outside, links, .. } = tunnel(core, state, row.id);
+    NodeRow { overlay_error: error, outside_overlay: is_outside, links, ..row }
 }

@@ -19,8 +19,8 @@ use holdfast_domain::{
     state::{ForeignReason, PlanOrigin},
 };
 use holdfast_types::{
-    DurationMs, EventId, Generation, HostName, InstanceId, InstanceUsage, NodeId, PortRange, Timestamp,
-    limits,
+    DurationMs, EventId, Generation, HostName, InstanceId, InstanceNote, InstanceUsage, NodeId, NoteKind,
+    PortRange, Timestamp, limits,
     microvm::Support,
     plan::{HttpListeners, Lease, Listening, NodeRole, StoredImages},
     plan_lineage::Held,
@@ -403,10 +403,7 @@ impl Heartbeats {
     /// The links that nodes report as down, except those to agents that are reached by routes of their operators.
     pub fn dead_links(&self, state: &State) -> DeadLinks {
         let known = self.known.lock();
-        let is_inside = |id: &NodeId| {
-            let error = known.tunnels.get(id).and_then(|report| report.error.as_deref());
-            error != Some(holdfast_api::OverlayReport::OUTSIDE)
-        };
+        let is_inside = |id: &NodeId| known.tunnels.get(id).is_none_or(|report| !report.is_outside);
         let dead = |report: &holdfast_api::OverlayReport| -> BTreeSet<NodeId> {
             let down = report.links.iter().filter(|link| !link.is_up());
             down.filter_map(|link| state.node_names.get(&link.peer).copied()).filter(is_inside).collect()
@@ -473,9 +470,16 @@ impl Heartbeats {
 }
 
 /// Limits the notes of an agent.
-fn limit_notes(all: &BTreeMap<InstanceId, Vec<String>>) -> BTreeMap<InstanceId, Vec<String>> {
-    let cut = |text: &String| text.chars().take(limits::DETAIL_CHARS).collect();
-    let few = |lines: &Vec<String>| lines.iter().take(limits::INSTANCE_NOTES).map(cut).collect();
+fn limit_notes(all: &BTreeMap<InstanceId, Vec<InstanceNote>>) -> BTreeMap<InstanceId, Vec<InstanceNote>> {
+    let short = |text: &str| text.chars().take(limits::DETAIL_CHARS).collect::<String>();
+    let cut = |note: &InstanceNote| {
+        let kind = match &note.kind {
+            NoteKind::WrongProtocol { host } => NoteKind::WrongProtocol { host: short(host) },
+            other => other.clone(),
+        };
+        InstanceNote::new(kind, short(&note.text))
+    };
+    let few = |notes: &Vec<InstanceNote>| notes.iter().take(limits::INSTANCE_NOTES).map(cut).collect();
     all.iter().take(INSTANCES_WITH_NOTES_MAX).map(|(id, lines)| (*id, few(lines))).collect()
 }
 

@@ -55,7 +55,7 @@ pub(super) fn links_down(
     let mut texts = Vec::new();
     for (id, node) in &state.nodes {
         let Some(report) = heartbeats.faulty_tunnel(*id).filter(|_| is_live(id)) else { continue };
-        let error = report.error.filter(|error| error != holdfast_api::OverlayReport::OUTSIDE);
+        let error = report.error.filter(|_| !report.is_outside);
         texts.extend(error.map(|error| format!("{} has no tunnel: {error}", node.name)));
         for link in report.links.iter().filter(|link| !link.is_up()) {
             if state.node_names.get(&link.peer).is_some_and(is_live) {
@@ -105,7 +105,8 @@ mod tests {
         let links = vec![Link { peer, round_trip_us: None, loss_percent: 100, mtu: None, error: None }];
         heartbeats.record_tunnel(NODES[0].0, OverlayReport { links, ..OverlayReport::default() });
         let error = Some(OverlayReport::OUTSIDE.to_owned());
-        heartbeats.record_tunnel(NODES[1].0, OverlayReport { error, ..OverlayReport::default() });
+        heartbeats
+            .record_tunnel(NODES[1].0, OverlayReport { error, is_outside: true, ..OverlayReport::default() });
         let check = |seconds: u64, heard: usize| {
             let now = START.plus(DurationMs::from_secs(seconds));
             let agent = Some(RoleStatus { last: now, ..RoleStatus::default() });

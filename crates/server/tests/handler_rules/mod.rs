@@ -11,6 +11,7 @@ mod config_values;
 mod manifest_diff;
 mod manifest_leaves;
 mod member_removal;
+mod problems;
 mod search;
 mod views;
 mod volumes;

@@ -3,7 +3,7 @@
 use crate::http_api::{
     certificates::certificate, config, console::Visitor, scopes::secret_on, test_server::*,
 };
-use holdfast_api::{ApplyRequest, DraftRequest, ScaleRequest, TokenRole, routes};
+use holdfast_api::{ApplyRequest, Check, DraftRequest, Fault, NodeFault, ScaleRequest, TokenRole, routes};
 use holdfast_domain::{
     Actor, Alert, Command, DeployCommand, DeployFailure, InstanceCommand,
     config::{Reviewers, Settings},
@@ -13,14 +13,16 @@ use holdfast_domain::{
 };
 use holdfast_rt::Clock as _;
 use holdfast_types::{
-    ByteSize, DurationMs, EnvId, InstanceId, InstanceUsage,
-    plan::{Change, Lease, NodeRole, Reason, Transition, WORKERS_KILLED},
+    ByteSize, DurationMs, EnvId, InstanceId, InstanceNote, InstanceUsage, NoteKind,
+    env_fault::{EnvFault, Symptom},
+    plan::{Change, Lease, NodeRole, Reason, Transition},
     run::{Outcome, RunEnd},
     volume::{Condition, NodeVolumes, VolumeReport},
 };
 use serde_json::json;
 use std::time::Duration;
 
+const WORKERS_KILLED: &str = "killed for memory";
 const ALL_WELL: &str = "Nothing needs attention";
 const LAST: &str = "/apps/last/prod";
 const LAST_PROD: [&(dyn std::fmt::Display + Sync); 3] = [&"main", &"last", &"prod"];
@@ -153,9 +155,10 @@ impl Fixture {
         found.expect("it runs").0
     }
 
-    async fn note_on_web(&self, note: &str) {
+    async fn kill_worker_of_web(&self, text: &str) {
         let web = self.web();
-        self.renew(|lease| lease.notes = [(web, vec![note.to_owned()])].into()).await;
+        let note = InstanceNote::new(NoteKind::WorkersKilled, text);
+        self.renew(|lease| lease.notes = [(web, vec![note.clone()])].into()).await;
     }
 
     async fn scale(&self, replicas: u32) {
@@ -229,7 +232,7 @@ async fn overview_shows_eight_faults_of_the_last_of_300_apps() {
     fixture.assert_shown(visitor, &["web has 0 ready"]).await;
     fixture.assert_recovers(visitor).await;
 
-    fixture.note_on_web(&format!("a worker was {WORKERS_KILLED}")).await;
+    fixture.kill_worker_of_web(&format!("a worker was {WORKERS_KILLED}")).await;
     fixture.assert_shown(visitor, &["memory of web", WORKERS_KILLED]).await;
     fixture.assert_recovers(visitor).await;
 
@@ -291,13 +294,45 @@ async fn user_of_one_environment_sees_no_other_on_the_overview() {
         api.client(secret).read(routes::STATUS_DIGEST, MAIN_ORG).await.expect("a digest")
     };
     let before = (digest(&secret).await, digest(OWNER).await);
-    fixture.note_on_web(WORKERS_KILLED).await;
+    fixture.kill_worker_of_web(WORKERS_KILLED).await;
     assert!(digest(&secret).await == before.0 && digest(OWNER).await != before.1);
     let page = Visitor::new(api, &secret).await.page("/").await;
     assert!(rows(&page).len() == 1 && page.contains(">1 healthy<") && page.contains(ALL_WELL), "{page}");
     assert!(!page.contains("last/prod") && !page.contains("last.test") && !page.contains("app-2"), "{page}");
     let paged = api.owner().rows_with(routes::STATUS, MAIN_ORG, &[("limit", 2)]).await.expect("rows");
     assert_eq!(paged.iter().map(|row| row.app.as_str()).collect::<Vec<_>>(), ["app-1", "app-2", "last"]);
+}
+
+#[tokio::test]
+async fn problems_stay_within_the_callers_scopes() {
+    let fixture = Fixture::with_apps(2).await;
+    let api = &fixture.api;
+    let faults = async |secret: &str| {
+        let list = api.client(secret).read(routes::PROBLEMS, MAIN_ORG).await.expect("a list");
+        (list.problems, list.forbidden)
+    };
+    let tenant = secret_on(api, TokenRole::Viewer, &["env:main/app-1/prod"]).await;
+    fixture.kill_worker_of_web(WORKERS_KILLED).await;
+    let (problems, forbidden) = faults(&tenant).await;
+    assert!(problems.is_empty() && forbidden.contains(&Check::Nodes), "{problems:#?}");
+    let (problems, forbidden) = faults(OWNER).await;
+    let is_killed = |fault: &Fault| {
+        matches!(fault, Fault::Environment { env, fault: EnvFault::Symptom { symptom: Symptom::WorkersKilled, .. }, .. }
+            if env.app.as_str() == "last")
+    };
+    assert!(problems.iter().any(|row| is_killed(&row.fault)) && forbidden.is_empty(), "{problems:#?}");
+
+    // A tenant learns of a host only through the verdict on its own environment.
+    fixture.renew(|lease| lease.pressure = Some(Reason::DiskFull)).await;
+    let (problems, _) = faults(&tenant).await;
+    let [row] = &problems[..] else { panic!("{problems:#?}") };
+    assert!(matches!(row.fault, Fault::Infrastructure { .. }), "{row:#?}");
+    assert_eq!(row.affects, ["app-1/prod".parse().expect("a label")]);
+    let (problems, _) = faults(OWNER).await;
+    let pressed = problems
+        .iter()
+        .filter(|row| matches!(row.fault, Fault::Host { state: NodeFault::UnderPressure(_), .. }));
+    assert_eq!(pressed.count(), 2, "{problems:#?}");
 }
 
 #[tokio::test]
@@ -308,7 +343,7 @@ async fn open_page_learns_of_a_verdict_that_has_no_event() {
     let mut stream = visitor.get(&format!("/live?after={head}&status=true")).await;
     // The stream may take its first digest after the first note.
     for round in 0..40 {
-        fixture.note_on_web(&format!("{round} {WORKERS_KILLED}")).await;
+        fixture.kill_worker_of_web(&format!("{round} {WORKERS_KILLED}")).await;
         if let Ok(line) = tokio::time::timeout(Duration::from_millis(500), stream.chunk()).await {
             assert_eq!(line.expect("bytes").expect("a line"), "data: status\n\n");
             return;

@@ -120,7 +120,7 @@ async fn lease_renewal_returns_latest_generation() {
     one.renew(&lease(NodeRole::Edge, Generation::ZERO)).await.expect("renewed");
     let row = api.owner().rows(routes::NODES, &[]).await.expect("nodes").remove(0);
     assert_eq!((row.state.as_str(), row.is_ready()), ("active", false));
-    assert!(row.fault().is_some_and(|fault| fault.starts_with("its agent is silent")), "{row:?}");
+    assert_eq!(row.fault(), Some(holdfast_api::NodeFault::Silent(NodeRole::Agent)), "{row:?}");
 }
 
 #[tokio::test]

@@ -166,7 +166,7 @@ impl SimHosts {
         }
         for env in state.envs.keys() {
             for line in plan::explain(&state, *env, &self.control.observed, self.control.now) {
-                self.control.log(format_args!("{env} {}: {}: {}", line.subject, line.actual, line.why));
+                self.control.log(format_args!("{env} {}", line.fault));
             }
         }
     }

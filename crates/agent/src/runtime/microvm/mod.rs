@@ -30,7 +30,7 @@ use holdfast_guest::{
     shim,
 };
 use holdfast_types::{
-    ByteSize, InstanceId, StopSignal, VolumeId,
+    ByteSize, InstanceId, InstanceNote, NoteKind, StopSignal, VolumeId,
     plan::{InstanceSpec, Reason},
 };
 use machine::Machine;
@@ -365,11 +365,11 @@ impl Runtime for MicroVms {
         emulated.into_iter().chain(self.containers.start_notes(id)).collect()
     }
 
-    fn limit_notes(&self, id: InstanceId) -> Vec<String> {
+    fn limit_notes(&self, id: InstanceId) -> Vec<InstanceNote> {
         let scratch = self.status(id).map(|status| status.sample.scratch);
         let is_full = scratch.is_some_and(|it| it.free < SCRATCH_FULL_BYTES.min(it.used));
-        let full =
-            is_full.then(|| "its scratch space is full; delete files, or write them to a volume".to_owned());
+        let text = "its scratch space is full; delete files, or write them to a volume";
+        let full = is_full.then(|| InstanceNote::new(NoteKind::ScratchFull, text));
         full.into_iter().chain(self.containers.limit_notes(id)).collect()
     }
 

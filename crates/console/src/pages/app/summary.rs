@@ -8,10 +8,10 @@ use crate::{
 };
 use axum::response::Response;
 use holdfast_api::{
-    DeployRow, DeployState, DeployTimeline, ExplanationLine, FaultKind, InstanceRow, InstanceState, Page,
-    TaskRow, routes,
+    DeployRow, DeployState, DeployTimeline, ExplanationLine, InstanceRow, InstanceState, Page, TaskRow,
+    routes,
 };
-use holdfast_types::{DurationMs, EnvHealth};
+use holdfast_types::{DurationMs, EnvHealth, env_fault::EnvFault};
 use maud::{Markup, html};
 
 /// How long a deploy stays on the page after its end, so that a user who watches it sees the result.
@@ -66,7 +66,7 @@ fn verdict(app: &AppPage, instances: &[InstanceRow]) -> Markup {
                 @for line in &verdict.lines {
                     li {
                         strong { (line.subject) } ": " (line.actual) " "
-                        span .quiet { "(desired: " (line.desired.trim_end_matches(" wanted")) ")" }
+                        span .quiet { "(desired: " (line.fault.as_ref().map(EnvFault::wanted).unwrap_or_default()) ")" }
                         @if !line.why.is_empty() { ". " (line.why) }
                         div {
                             @if let Some((url, title)) = next_step(app, line, instances) { a href=(url) { (title) } " · " }
@@ -75,7 +75,7 @@ fn verdict(app: &AppPage, instances: &[InstanceRow]) -> Markup {
                         }
                     }
                 }
-                @for note in notes { @if !verdict.lines.iter().any(|line| !line.why.is_empty() && note.ends_with(&line.why)) { li { (note) } } }
+                @for note in notes { li { (note) } }
             }
         }
     }
@@ -87,27 +87,30 @@ fn next_step(
     line: &ExplanationLine,
     instances: &[InstanceRow],
 ) -> Option<(String, &'static str)> {
-    match (line.kind, line.target.as_deref()) {
-        (FaultKind::Deploy, _) => app.status.deploy.as_ref().map(|deploy| {
+    let fault = line.fault.as_ref()?;
+    match fault {
+        EnvFault::Deploy { .. } => app.status.deploy.as_ref().map(|deploy| {
             let title =
                 if deploy.state == DeployState::Failed { "Show why it failed" } else { "Show the deploy" };
             (deploys::url(app, deploy.id), title)
         }),
-        (FaultKind::Secrets, _) => Some((app.url("/settings#secrets"), "Show the secrets")),
-        (FaultKind::Process, Some(process)) => {
+        EnvFault::Secrets { .. } => Some((app.url("/settings#secrets"), "Show the secrets")),
+        EnvFault::Process { process, .. } => {
             let failing = instances
                 .iter()
-                .filter(|it| it.process.as_str() == process && (it.reason.is_some() || it.restarts > 0));
+                .filter(|it| it.process == *process && (it.reason.is_some() || it.restarts > 0));
             let worst = failing.max_by_key(|it| (it.reason.is_some(), it.since))?;
             Some((app.url(format!("/instances/{}", worst.id)), "Show its output"))
         }
-        (FaultKind::Task, _) => Some((app.url("/tasks"), "Show its runs")),
-        (FaultKind::Route, _) => Some((app.url("/settings#routes"), "Show the routes")),
-        (FaultKind::Volume, Some(id)) => Some((app.url(format!("/volumes/{id}")), "Show the volume")),
-        (FaultKind::Node, Some(name)) if app.page.may(&routes::NODES) => {
+        EnvFault::Task { .. } => Some((app.url("/tasks"), "Show its runs")),
+        _ if fault.route().is_some() => Some((app.url("/settings#routes"), "Show the routes")),
+        EnvFault::Volume { volume: Some(id), .. } => {
+            Some((app.url(format!("/volumes/{id}")), "Show the volume"))
+        }
+        _ => {
+            let name = fault.node().filter(|_| app.page.may(&routes::NODES))?;
             Some((format!("/nodes/{name}"), "Show the host"))
         }
-        _ => None,
     }
 }
 

@@ -85,7 +85,10 @@ fn volumes_pull_their_users_to_a_node_with_memory_for_all() {
     fixture.seconds(5);
     let lines = fixture.sim.explain(fixture.sim.env("mail", "prod"));
     let words = "has 512Mi of memory left, and all that share it need 900Mi";
-    assert!(lines.iter().any(|it| it.subject == "volume data" && it.why.contains(words)), "{lines:?}");
+    assert!(
+        lines.iter().any(|it| it.fault.subject() == "volume data" && it.fault.why().contains(words)),
+        "{lines:?}"
+    );
 }
 
 #[test]

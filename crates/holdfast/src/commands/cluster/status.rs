@@ -107,6 +107,7 @@ fn cells(status: &ClusterStatus, row: &MemberRow) -> Vec<String> {
     state.extend(row.short_of_space.then(|| "short of space".to_owned()));
     state.extend((!row.aside.is_empty()).then(|| format!("{} aside", row.aside.len())));
     state.extend(row.trouble.clone());
+    state.extend(row.standby.then(|| MemberRow::STANDBY.to_owned()));
     let state = if state.is_empty() { "-".to_owned() } else { state.join("; ") };
     vec![
         row.name.to_string(),
@@ -176,6 +177,7 @@ mod tests {
             short_of_space: false,
             aside: Vec::new(),
             trouble: None,
+            standby: false,
         }
     }
 

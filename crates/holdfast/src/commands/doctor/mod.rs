@@ -1,9 +1,10 @@
-//! `holdfast doctor`: checks this machine and the server. Each problem names one command to continue with. It changes
-//! nothing.
+//! `holdfast doctor`: makes the checks that only a client can make, and prints the server's list of problems. Each problem
+//! names one command to continue with. The command changes nothing.
 
 mod edges;
 #[cfg(feature = "roles")]
 mod machine;
+mod problems;
 mod server;
 
 use crate::{context::Context, output};
@@ -46,6 +47,7 @@ impl Finding {
     }
 
     /// Needs attention if there is a problem.
+    #[cfg(feature = "roles")]
     fn judge(check: &'static str, is_problem: bool, what: String, next: &str) -> Self {
         if is_problem { Self::attention(check, what, next) } else { Self::ok(check, what) }
     }

@@ -1,0 +1,546 @@
+//! The one list of what is wrong with a cluster and its environments (docs/decisions/0129-one-list-of-problems.md).
+//!
+//! The server decides what is in the list. `holdfast doctor` and the console's overview print it, in the words of `text`.
+
+mod text;
+
+#[cfg(test)]
+mod tests;
+
+use crate::{DrainStatus, Durability, NodeRow, NodeState, Problem, Ready, VolumeProblem};
+use holdfast_types::{
+    BackupStep, DurationMs, EnvHealth, Epoch, EventId, HostPattern, Name,
+    env_fault::{DeployFault, EnvFault},
+    manifest::EnvLabel,
+    microvm::Support,
+    plan::{NodeRole, Reason},
+    run::Outcome,
+};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+pub use text::{FaultText, loss_text};
+
+/// The problems that the caller may see, and the checks that found none.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ProblemList {
+    /// The worst first. Within one severity, causes come before their effects: servers, hosts, then apps.
+    pub problems: Vec<ProblemRow>,
+    /// How many more problems there are than the list can hold.
+    pub omitted: u32,
+    /// What was checked and is well.
+    pub passed: Vec<Passed>,
+    /// The checks for which the caller has no permission.
+    pub forbidden: Vec<Check>,
+}
+
+/// One problem.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ProblemRow {
+    /// How urgent it is.
+    pub severity: Severity,
+    /// What is wrong.
+    pub fault: Fault,
+    /// The environments, as `app/env`, that suffer from this fault of a host, link, edge or certificate.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub affects: Vec<EnvLabel>,
+}
+
+/// How urgent a problem is, from least to most.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Severity {
+    /// Nothing is broken, and an operator may have chosen this setup. The overview leaves it out.
+    Advice,
+    /// A change has stalled, or waits for a user.
+    Waiting,
+    /// Something is broken or at risk.
+    Warning,
+    /// Something has failed, or serves no one.
+    Critical,
+}
+
+/// The part of a cluster that a problem belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Check {
+    /// Whether the server that a client talks to accepts writes.
+    Ready,
+    /// The servers.
+    Members,
+    /// The PostgreSQL database of the log.
+    Database,
+    /// The backups of the log.
+    Backups,
+    /// What the loss of a machine would cost.
+    Recovery,
+    /// The hosts.
+    Nodes,
+    /// The links between hosts.
+    Overlay,
+    /// Connections that the firewalls of hosts have refused.
+    Firewall,
+    /// Which hosts can run microVMs.
+    Microvms,
+    /// The read views.
+    Views,
+    /// The verdicts on environments.
+    Apps,
+    /// The routes at the edges.
+    Routes,
+    /// The certificates.
+    Certificates,
+    /// The backup store of volumes.
+    Volumes,
+}
+
+/// What is wrong. A `detail` is an explanation for users, which programs should not parse.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+pub enum Fault {
+    /// A check could not be made.
+    Unchecked {
+        /// The check.
+        check: Check,
+        /// The error.
+        detail: String,
+        /// What to do about the error.
+        hint: Option<String>,
+    },
+    /// The server that the client talks to refuses writes. Clients add this from `/health/ready`.
+    NotReady {
+        /// The reason.
+        detail: String,
+        /// What to do about it.
+        hint: Option<String>,
+    },
+    /// The server that the client talks to is ready, with a warning. Clients add this from `/health/ready`.
+    ReadyWithWarning {
+        /// The warning.
+        detail: String,
+    },
+    /// No leader has a majority.
+    NoQuorum,
+    /// No server can write to the database of the log.
+    NoWriter {
+        /// The error of the database, if there is one.
+        error: Option<String>,
+    },
+    /// A server is not well.
+    Member {
+        /// The server's name.
+        name: Name,
+        /// What is wrong with it.
+        state: MemberFault,
+    },
+    /// Nodes hold plans of another log.
+    NodesApart {
+        /// Their number.
+        count: u32,
+    },
+    /// Acknowledged writes may not survive a failover of the database.
+    DatabaseUnprotected {
+        /// The database's URL, without its password.
+        url: String,
+        /// What is known of its standby.
+        durability: Durability,
+    },
+    /// The backups of the log are not well.
+    LogBackup {
+        /// What is wrong with them.
+        state: BackupFault,
+    },
+    /// Something could not be recovered after the loss of a machine.
+    Unrecoverable {
+        /// What it is.
+        problem: VolumeProblem,
+        /// All that the loss of a machine would cost. Only the first of these faults has it.
+        losses: Option<Vec<String>>,
+    },
+    /// The backup store of the org is not safe.
+    BackupStore {
+        /// Why not.
+        problem: VolumeProblem,
+    },
+    /// The cluster has no hosts.
+    NoHosts {
+        /// Whether apps wait for one.
+        has_apps: bool,
+    },
+    /// A host is not well.
+    Host {
+        /// The host's name.
+        name: Name,
+        /// What is wrong with it.
+        state: NodeFault,
+    },
+    /// A view has stopped following the log.
+    ViewQuarantined {
+        /// The view's name.
+        name: String,
+        /// The error.
+        detail: String,
+    },
+    /// An edge cannot open or serve routes.
+    RoutesClosed {
+        /// The reason.
+        detail: String,
+    },
+    /// The certificate of an app behind a TLS route also covers a host of another environment.
+    CertificateCoversOthers {
+        /// The route's host.
+        host: HostPattern,
+        /// The route's environment, as `app/env`.
+        #[schema(value_type = String)]
+        env: EnvLabel,
+        /// What it covers.
+        detail: String,
+    },
+    /// A certificate is missing, or ends soon.
+    Certificate {
+        /// The host, or the wildcard that covers it.
+        name: HostPattern,
+        /// What is wrong with the certificate.
+        state: CertificateFault,
+        /// Why the last order failed.
+        error: Option<String>,
+    },
+    /// A host or link is not well, as the verdicts on environments know it.
+    Infrastructure {
+        /// The reason of those verdicts.
+        #[schema(value_type = Object)]
+        fault: EnvFault,
+    },
+    /// An environment is not well.
+    Environment {
+        /// The environment, as `app/env`.
+        #[schema(value_type = String)]
+        env: EnvLabel,
+        /// The verdict that this fault alone would lead to.
+        health: EnvHealth,
+        /// A reason of its verdict, or a task that was started by hand and has failed lately.
+        #[schema(value_type = Object)]
+        fault: EnvFault,
+    },
+}
+
+/// What is wrong with a server.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum MemberFault {
+    /// It cannot be reached, or reports this trouble.
+    Unhealthy(String),
+    /// It has this trouble, and its clock differs from the others.
+    WrongClock(String),
+    /// It refuses writes for lack of space.
+    DiskFull,
+    /// It writes nothing until it learns of a higher epoch.
+    Fenced,
+    /// It has no vote until another server has joined.
+    Standby,
+    /// Clients cannot fail over to it.
+    NoAddress,
+}
+
+/// What is wrong with the backups of the log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum BackupFault {
+    /// They are not enabled.
+    Disabled,
+    /// The first backup has not been made.
+    NoneYet,
+    /// A step keeps failing.
+    Failing {
+        /// The step.
+        step: BackupStep,
+        /// The error.
+        detail: String,
+    },
+    /// The last backup is old.
+    Old {
+        /// Its last event.
+        event: EventId,
+        /// Its age.
+        age: DurationMs,
+    },
+    /// No backup was restored in a drill lately.
+    Unproven {
+        /// The period without a drill.
+        within: DurationMs,
+    },
+}
+
+/// What is wrong with a host.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum NodeFault {
+    /// Its credential is revoked.
+    Revoked,
+    /// An operator has confirmed that it is off.
+    Lost,
+    /// Its lease is over.
+    Offline {
+        /// Why its instances are not replaced.
+        hold: Option<String>,
+    },
+    /// Its heartbeats are overdue.
+    Suspected,
+    /// It holds a plan that this log did not produce, for this reason.
+    Apart(String),
+    /// This role sends no heartbeats.
+    Silent(NodeRole),
+    /// It takes no new instances, for this reason.
+    UnderPressure(Reason),
+    /// Its drain makes no progress.
+    DrainStuck(DrainStatus),
+    /// It has these volumes, which the log does not know.
+    UnknownVolumes(String),
+    /// Its agent keeps its own routing, without encryption.
+    OutsideOverlay,
+    /// Its tunnel could not be set up, for this reason.
+    NoOverlay(String),
+    /// Its link to another host does not work.
+    LinkDown {
+        /// The other host.
+        peer: Name,
+        /// What is wrong, and what to do.
+        detail: String,
+    },
+    /// Its firewall has refused connections of an environment to hosts or to cloud metadata.
+    ConnectionsRefused {
+        /// The environment, as `app/env`.
+        env: String,
+        /// The addresses.
+        detail: String,
+    },
+    /// An environment has exceeded its share of the host's tracked connections.
+    ConnectionsLimited {
+        /// The environment, as `app/env`.
+        env: String,
+        /// The agent's note.
+        detail: String,
+    },
+    /// It emulates microVMs, without KVM.
+    EmulatesMicrovms,
+}
+
+/// What is wrong with a certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum CertificateFault {
+    /// There is none, and none could be ordered.
+    Missing,
+    /// It has expired.
+    Expired,
+    /// It expires after this time, and should have been renewed.
+    Expiring(DurationMs),
+    /// Its renewal has failed, with this much time left.
+    NotRenewed(DurationMs),
+}
+
+/// A check that found no problem, with what it saw.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(tag = "check", rename_all = "snake_case")]
+pub enum Passed {
+    /// All servers are well.
+    Members {
+        /// Their number.
+        count: u32,
+        /// The leader's name.
+        leader: Name,
+        /// The leader's epoch.
+        epoch: Epoch,
+    },
+    /// The database is protected, or declared not to be.
+    Database {
+        /// Its URL, without its password.
+        url: String,
+        /// What is known of its standby.
+        durability: Durability,
+    },
+    /// The log has a recent backup.
+    Backups {
+        /// The backup's last event.
+        event: EventId,
+        /// The backup's age.
+        age: DurationMs,
+    },
+    /// Everything can be recovered.
+    Recovery {
+        /// The recent writes that the loss of a machine would cost.
+        losses: Vec<String>,
+    },
+    /// All hosts are online.
+    Nodes {
+        /// Their number.
+        count: u32,
+        /// How many of them are ready.
+        ready: u32,
+    },
+    /// All links between hosts are up.
+    Overlay {
+        /// Their number, in both directions.
+        links: u32,
+    },
+    /// Some hosts have KVM, or cannot run microVMs for one reason.
+    Microvms {
+        /// The first of these hosts.
+        first: Name,
+        /// The number of the others.
+        others: u32,
+        /// `"kvm"` or `{"unavailable": WHY}`.
+        #[schema(value_type = serde_json::Value)]
+        support: Support,
+    },
+    /// No view is quarantined.
+    Views {
+        /// The number of views.
+        count: u32,
+        /// How many events the slowest lacks.
+        behind: u64,
+    },
+    /// No environment has a fault of its own.
+    Apps {
+        /// The number of environments.
+        count: u32,
+    },
+    /// Edges serve all routes.
+    Routes {
+        /// Their number.
+        count: u32,
+    },
+    /// No certificate is missing or ends soon.
+    Certificates,
+    /// The backup store of the org is safe.
+    Volumes {
+        /// The store's URL.
+        url: String,
+        /// The number of backups in it.
+        backups: u32,
+    },
+}
+
+impl From<Fault> for ProblemRow {
+    fn from(fault: Fault) -> Self {
+        Self { severity: fault.severity(), fault, affects: Vec::new() }
+    }
+}
+
+impl Fault {
+    /// The fault of a check that ended with this error.
+    pub fn unchecked(check: Check, error: &Problem) -> Self {
+        Self::Unchecked { check, detail: error.detail.clone(), hint: error.hint.clone() }
+    }
+
+    /// What the answer to `/health/ready` says is wrong. Only the client knows which server it depends on.
+    pub fn of_readiness(answer: Result<&Ready, &Problem>) -> Option<Self> {
+        match answer {
+            Ok(ready) => ready.reason.clone().map(|detail| Self::ReadyWithWarning { detail }),
+            Err(error) => Some(Self::NotReady { detail: error.detail.clone(), hint: error.hint.clone() }),
+        }
+    }
+
+    /// The check that finds this fault.
+    pub const fn check(&self) -> Check {
+        match self {
+            Self::Unchecked { check, .. } => *check,
+            Self::NotReady { .. } | Self::ReadyWithWarning { .. } => Check::Ready,
+            Self::NoQuorum | Self::NoWriter { .. } | Self::Member { .. } | Self::NodesApart { .. } => {
+                Check::Members
+            }
+            Self::DatabaseUnprotected { .. } => Check::Database,
+            Self::LogBackup { .. } => Check::Backups,
+            Self::Unrecoverable { .. } => Check::Recovery,
+            Self::BackupStore { .. } => Check::Volumes,
+            Self::Host { state, .. } => match state {
+                NodeFault::OutsideOverlay | NodeFault::NoOverlay(_) | NodeFault::LinkDown { .. } => {
+                    Check::Overlay
+                }
+                NodeFault::ConnectionsRefused { .. } | NodeFault::ConnectionsLimited { .. } => {
+                    Check::Firewall
+                }
+                NodeFault::EmulatesMicrovms => Check::Microvms,
+                _ => Check::Nodes,
+            },
+            Self::Infrastructure { fault: EnvFault::LinkDown { .. } | EnvFault::LinksUnknown } => {
+                Check::Overlay
+            }
+            Self::NoHosts { .. } | Self::Infrastructure { .. } => Check::Nodes,
+            Self::ViewQuarantined { .. } => Check::Views,
+            Self::RoutesClosed { .. } | Self::CertificateCoversOthers { .. } => Check::Routes,
+            Self::Certificate { .. } => Check::Certificates,
+            Self::Environment { .. } => Check::Apps,
+        }
+    }
+
+    /// How urgent the fault is.
+    pub const fn severity(&self) -> Severity {
+        match self {
+            Self::Member { state: MemberFault::Standby | MemberFault::NoAddress, .. }
+            | Self::LogBackup { state: BackupFault::Disabled | BackupFault::NoneYet }
+            | Self::NoHosts { has_apps: false }
+            | Self::Host {
+                state:
+                    NodeFault::OutsideOverlay | NodeFault::ConnectionsRefused { .. } | NodeFault::EmulatesMicrovms,
+                ..
+            } => Severity::Advice,
+            Self::Environment { health: EnvHealth::Deploying, .. } => Severity::Waiting,
+            Self::NotReady { .. }
+            | Self::NoQuorum
+            | Self::NoWriter { .. }
+            | Self::NoHosts { has_apps: true }
+            | Self::Host {
+                state: NodeFault::Revoked | NodeFault::Lost | NodeFault::Offline { .. }, ..
+            }
+            | Self::Certificate { state: CertificateFault::Missing | CertificateFault::Expired, .. }
+            | Self::Environment { health: EnvHealth::Down, .. }
+            | Self::Environment {
+                fault:
+                    EnvFault::Deploy { state: DeployFault::Failed, .. }
+                    | EnvFault::Process { has_crashed: true, .. }
+                    | EnvFault::Task { outcome: Outcome::Failed, .. },
+                ..
+            } => Severity::Critical,
+            _ => Severity::Warning,
+        }
+    }
+}
+
+impl NodeRow {
+    /// Why the node is not ready, unless an operator has taken it out of service.
+    pub fn fault(&self) -> Option<NodeFault> {
+        let silent = self
+            .silent_roles()
+            .next()
+            .filter(|_| self.unknown.is_none() && self.state != NodeState::Disabled);
+        match self.state {
+            NodeState::Revoked => Some(NodeFault::Revoked),
+            NodeState::Lost => Some(NodeFault::Lost),
+            NodeState::Offline => Some(NodeFault::Offline { hold: self.held.clone() }),
+            NodeState::Suspected => Some(NodeFault::Suspected),
+            _ => self.apart.clone().map(NodeFault::Apart).or(silent.map(NodeFault::Silent)),
+        }
+    }
+}
+
+impl Passed {
+    /// The check that has passed.
+    pub const fn check(&self) -> Check {
+        match self {
+            Self::Members { .. } => Check::Members,
+            Self::Database { .. } => Check::Database,
+            Self::Backups { .. } => Check::Backups,
+            Self::Recovery { .. } => Check::Recovery,
+            Self::Nodes { .. } => Check::Nodes,
+            Self::Overlay { .. } => Check::Overlay,
+            Self::Microvms { .. } => Check::Microvms,
+            Self::Views { .. } => Check::Views,
+            Self::Apps { .. } => Check::Apps,
+            Self::Routes { .. } => Check::Routes,
+            Self::Certificates => Check::Certificates,
+            Self::Volumes { .. } => Check::Volumes,
+        }
+    }
+}

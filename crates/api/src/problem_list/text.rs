@@ -1,0 +1,348 @@
+//! The wording of problems, which the command line and the console share. `wording.txt` shows all of it.
+
+use super::{BackupFault, CertificateFault, Check, Fault, MemberFault, NodeFault, Passed};
+use crate::{MemberRow, OverlayReport, rounded_duration};
+use holdfast_types::{
+    EnvHealth, HostPattern, Name,
+    env_fault::{DeployFault, EnvFault},
+    manifest::EnvLabel,
+    microvm::Support,
+    plan::NodeRole,
+};
+use std::fmt;
+
+const CLUSTER_STATUS: &str = "holdfast cluster status";
+
+/// A fault in words.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FaultText {
+    /// The state in a word or two, for a badge: `offline`.
+    pub status: String,
+    /// What the fault is about, as a title: `Host eu-1`.
+    pub subject: String,
+    /// What follows the title: `it is offline`.
+    pub reason: String,
+    /// The fault in one line without a title: `eu-1: it is offline`.
+    pub line: String,
+    /// What to do, if that is more than to look at the subject.
+    pub next: Option<String>,
+}
+
+impl FaultText {
+    fn new(status: impl Into<String>, subject: impl Into<String>, reason: impl Into<String>) -> Self {
+        let reason = reason.into();
+        Self { status: status.into(), subject: subject.into(), line: reason.clone(), reason, next: None }
+    }
+
+    fn with_line(self, line: impl Into<String>) -> Self {
+        Self { line: line.into(), ..self }
+    }
+
+    /// Begins the line with the name of what the reason is about.
+    fn named(self, name: impl fmt::Display) -> Self {
+        Self { line: format!("{name}: {}", self.reason), ..self }
+    }
+
+    fn with_next(self, next: impl Into<String>) -> Self {
+        Self { next: Some(next.into()), ..self }
+    }
+}
+
+impl Fault {
+    /// The fault in words.
+    pub fn text(&self) -> FaultText {
+        match self {
+            Self::Unchecked { check, detail, hint } => {
+                FaultText { next: hint.clone(), ..FaultText::new("cannot tell", check.title(), detail) }
+            }
+            Self::NotReady { detail, hint } => {
+                FaultText { next: hint.clone(), ..FaultText::new("writes refused", "This server", detail) }
+            }
+            Self::ReadyWithWarning { detail } => FaultText::new("warning", "This server", detail),
+            Self::NoQuorum => FaultText::new("no quorum", "Servers", "no majority answers")
+                .with_line("there is no leader with a quorum")
+                .with_next(CLUSTER_STATUS),
+            Self::NoWriter { error } => {
+                let line = "no server can write";
+                let text = FaultText::new("no database", "Servers", error.as_deref().unwrap_or(line));
+                text.with_line(line).with_next(CLUSTER_STATUS)
+            }
+            Self::Member { name, state } => of_member(name, state),
+            Self::NodesApart { count } => {
+                FaultText::new("apart", "Hosts", format!("{count} nodes hold plans of another log"))
+                    .with_next("holdfast cluster adopt --reason \"…\" --explain")
+            }
+            Self::DatabaseUnprotected { url, durability } => {
+                let next = "set synchronous_standby_names, or declare why not: holdfast cluster init \
+                            --log-standby provider|none";
+                FaultText::new("at risk", "Database", durability.describe()).named(url).with_next(next)
+            }
+            Self::LogBackup { state } => of_log_backup(state),
+            Self::Unrecoverable { problem, losses } => {
+                let cost =
+                    losses.as_ref().map(|losses| format!("; {}", loss_text(losses))).unwrap_or_default();
+                let text = FaultText::new("at risk", "Cluster backups", &problem.what);
+                text.with_line(format!("{}{cost}", problem.what)).with_next(&problem.hint)
+            }
+            Self::BackupStore { problem } => {
+                FaultText::new("at risk", "Volume backups", &problem.what).with_next(&problem.hint)
+            }
+            Self::NoHosts { .. } => FaultText::new("no hosts", "Hosts", "apps cannot run until you add one")
+                .with_line("there are none")
+                .with_next("holdfast nodes join-token"),
+            Self::Host { name, state } => of_host(name, state),
+            Self::ViewQuarantined { name, detail } => {
+                FaultText::new("quarantined", format!("View {name}"), detail)
+                    .with_line(format!("{name} is quarantined: {detail}"))
+                    .with_next(format!("holdfast views rebuild {name}"))
+            }
+            Self::RoutesClosed { detail } => FaultText::new("route closed", "Routes", detail)
+                .with_next("ss -ltnp, or the edge's log, on that node"),
+            Self::CertificateCoversOthers { host, env, detail } => FaultText::new(
+                "shared certificate",
+                env.to_string(),
+                format!("tls {host}: {detail}"),
+            )
+            .with_line(format!("tls {host} of {env}: {detail}"))
+            .with_next(
+                "holdfast apply, with mode = \"http\" on this route or a certificate for its host alone",
+            ),
+            Self::Certificate { name, state, error } => of_certificate(name, *state, error.as_deref()),
+            Self::Infrastructure { fault } => of_infrastructure(fault),
+            Self::Environment { env, health, fault } => of_environment(env, *health, fault),
+        }
+    }
+
+    /// The command that shows more about the fault, for one whose text has no next step.
+    pub fn inspect_command(&self) -> String {
+        match (self, self.check()) {
+            (Self::Environment { env, .. }, _) => {
+                format!("holdfast explain --app {} --env {}", env.app, env.env)
+            }
+            (Self::Unchecked { .. }, _) => CLUSTER_STATUS.to_owned(),
+            (_, Check::Nodes | Check::Overlay) => "holdfast nodes list".to_owned(),
+            (_, Check::Certificates) => "holdfast certs".to_owned(),
+            _ => CLUSTER_STATUS.to_owned(),
+        }
+    }
+}
+
+/// What the loss of a machine would cost, in one line.
+pub fn loss_text(losses: &[String]) -> String {
+    let losses = if losses.is_empty() { "nothing".to_owned() } else { losses.join("; ") };
+    format!("a lost machine would cost: {losses}")
+}
+
+fn of_member(name: &Name, state: &MemberFault) -> FaultText {
+    let text = |status: &str, reason: &str| FaultText::new(status, format!("Server {name}"), reason);
+    match state {
+        MemberFault::Unhealthy(detail) => text("unhealthy", detail).named(name),
+        MemberFault::WrongClock(detail) => text("unhealthy", detail)
+            .named(name)
+            .with_next("timedatectl set-ntp true, on the machine whose clock is wrong"),
+        MemberFault::DiskFull => {
+            text("unhealthy", "its disk is full").with_line(format!("{name} is short of disk space"))
+        }
+        MemberFault::Fenced => text("unhealthy", "it is fenced").with_line(format!("{name} is fenced")),
+        MemberFault::Standby => text("standby", MemberRow::STANDBY).named(name),
+        MemberFault::NoAddress => {
+            let reason = "announces no address, so nodes and command lines cannot fail over to it";
+            text("no address", reason)
+                .with_line(format!("{name} {reason}"))
+                .with_next("restart that server with --listen 0.0.0.0:7070")
+        }
+    }
+}
+
+fn of_log_backup(state: &BackupFault) -> FaultText {
+    let text = |status: &str, reason: &str| FaultText::new(status, "Backups", reason);
+    match state {
+        BackupFault::Disabled => {
+            text("no backups", "there are none").with_next("holdfast backups enable s3://BUCKET/PREFIX")
+        }
+        BackupFault::NoneYet => text("no backups", "there is none yet").with_next("holdfast cluster backup"),
+        BackupFault::Failing { step, detail } => text("backup failed", &format!("{step}: {detail}"))
+            .with_line(format!("{step} fails: {detail}"))
+            .with_next(CLUSTER_STATUS),
+        BackupFault::Old { event, age } => {
+            text("old backup", &format!("the last backup of the log is {} old", rounded_duration(*age)))
+                .with_line(Passed::Backups { event: *event, age: *age }.to_string())
+                .with_next("holdfast cluster backup")
+        }
+        BackupFault::Unproven { within } => {
+            let reason =
+                format!("no backup of the log was restored in a drill within {}", rounded_duration(*within));
+            text("unproven", &reason).with_next(CLUSTER_STATUS)
+        }
+    }
+}
+
+fn of_host(name: &Name, state: &NodeFault) -> FaultText {
+    let text = |status: &str| FaultText::new(status, format!("Host {name}"), state.to_string()).named(name);
+    match state {
+        NodeFault::Revoked => text("revoked"),
+        NodeFault::Lost => text("lost"),
+        NodeFault::Offline { hold } => FaultText { next: hold.clone(), ..text("offline") },
+        NodeFault::Suspected | NodeFault::Apart(_) | NodeFault::Silent(_) => text("unhealthy"),
+        NodeFault::UnderPressure(_) => text("under pressure"),
+        NodeFault::DrainStuck(_) => text("stuck"),
+        NodeFault::UnknownVolumes(detail) => {
+            text("unknown volumes").with_line(detail).with_next("holdfast volumes list")
+        }
+        NodeFault::OutsideOverlay | NodeFault::NoOverlay(_) => {
+            text("no overlay").with_line(format!("{name} has no overlay: {state}"))
+        }
+        NodeFault::LinkDown { .. } => text("link down").with_line(format!("{name} {state}")),
+        NodeFault::ConnectionsRefused { .. } => text("connections refused")
+            .with_next("holdfast agent --allow-service ADDRESS:PORT, on that node, if the app needs it"),
+        NodeFault::ConnectionsLimited { .. } => {
+            text("connections refused").with_next("sysctl net.netfilter.nf_conntrack_max, on that node")
+        }
+        NodeFault::EmulatesMicrovms => {
+            text("no KVM").with_next("holdfast agent without --emulate-microvms, on a host with KVM")
+        }
+    }
+}
+
+fn of_certificate(name: &HostPattern, state: CertificateFault, error: Option<&str>) -> FaultText {
+    let (status, what) = match state {
+        CertificateFault::Missing => ("no certificate", "has no certificate".to_owned()),
+        CertificateFault::Expired => ("expired", "has a certificate that has expired".to_owned()),
+        CertificateFault::Expiring(left) => {
+            ("expiring", format!("has a certificate that expires in {}", rounded_duration(left)))
+        }
+        CertificateFault::NotRenewed(left) => {
+            ("renewal failed", format!("is not renewed, with {} left", rounded_duration(left)))
+        }
+    };
+    let reason = error.map(|error| format!("{what}: {error}")).unwrap_or(what);
+    FaultText::new(status, name.as_str(), &reason).with_line(format!("{name} {reason}"))
+}
+
+fn of_infrastructure(fault: &EnvFault) -> FaultText {
+    let subject = match (fault, fault.node()) {
+        (_, Some(name)) => format!("Host {name}"),
+        (EnvFault::LinkDown { nodes: [one, other] }, _) => format!("Link {one} to {other}"),
+        (EnvFault::LinksUnknown, _) => "Links".to_owned(),
+        _ => "Hosts".to_owned(),
+    };
+    let text = FaultText::new(fault.actual(), subject, fault.why()).named(fault.subject());
+    FaultText { next: fault.next_anywhere(), ..text }
+}
+
+fn of_environment(env: &EnvLabel, health: EnvHealth, fault: &EnvFault) -> FaultText {
+    let status = match fault {
+        EnvFault::Deploy { state: DeployFault::NeedsSecrets, .. } => "needs secrets".to_owned(),
+        _ if health == EnvHealth::Deploying => "still deploying".to_owned(),
+        EnvFault::Deploy { .. } => "deploy failed".to_owned(),
+        EnvFault::Process { has_crashed: true, .. } => "crashing".to_owned(),
+        EnvFault::Task { .. } => format!("task {}", fault.actual()),
+        EnvFault::Volume { volume: Some(_), .. } => fault.actual(),
+        EnvFault::RouteClosed { .. } => "route closed".to_owned(),
+        _ => health.to_string(),
+    };
+    let reason = match fault {
+        EnvFault::Deploy { detail, .. } => format!("{}: {detail}", fault.desired()),
+        EnvFault::Process { process, detail, .. } => {
+            format!("{process} has {}, {}. {detail}", fault.actual(), fault.desired())
+        }
+        // The text of an alert names its task or volume.
+        EnvFault::Task { detail, .. } => detail.clone(),
+        EnvFault::Volume { state, detail, .. } if state.is_alert() => detail.clone(),
+        _ => format!("{}: {}", fault.subject(), fault.why()),
+    };
+    let text = FaultText::new(status, env.to_string(), reason).named(env);
+    FaultText { next: fault.next(&env.app, &env.env), ..text }
+}
+
+/// What follows the name of the host.
+impl fmt::Display for NodeFault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Revoked => f.write_str("it is revoked: rotate what it knew, then remove it"),
+            Self::Lost => f.write_str("it is lost"),
+            Self::Offline { .. } => f.write_str("it is offline"),
+            Self::Suspected => f.write_str("it is suspected"),
+            Self::Apart(detail) | Self::UnknownVolumes(detail) | Self::NoOverlay(detail) => {
+                f.write_str(detail)
+            }
+            Self::Silent(NodeRole::Agent) => {
+                f.write_str("its agent is silent: nothing is started or restarted there")
+            }
+            Self::Silent(NodeRole::Edge) => {
+                f.write_str("its edge is silent: clients may get no answer there")
+            }
+            Self::UnderPressure(reason) => write!(f, "it takes no new instances: {reason}"),
+            Self::DrainStuck(drain) => write!(f, "{drain}"),
+            Self::OutsideOverlay => f.write_str(OverlayReport::OUTSIDE),
+            Self::LinkDown { peer, detail } => write!(f, "to {peer}: {detail}"),
+            Self::ConnectionsRefused { env, detail } | Self::ConnectionsLimited { env, detail } => {
+                write!(f, "{env}: {detail}")
+            }
+            Self::EmulatesMicrovms => f.write_str("emulated, which is slow and promises no isolation"),
+        }
+    }
+}
+
+impl fmt::Display for Passed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Members { count, leader, epoch } => write!(f, "{count}, {leader} leads in epoch {epoch}"),
+            Self::Database { url, durability } => write!(f, "{url}: {}", durability.describe()),
+            Self::Backups { event, age } => {
+                write!(f, "the last one has event {event} and is {} old", rounded_duration(*age))
+            }
+            Self::Recovery { losses } => f.write_str(&loss_text(losses)),
+            Self::Nodes { count, ready } => write!(f, "{count}, all online, {ready} ready"),
+            Self::Overlay { links } => write!(f, "{links} links between hosts, all up"),
+            Self::Microvms { first, others, support } => {
+                let more = if *others > 0 { format!(" and {others} more") } else { String::new() };
+                match support {
+                    Support::Kvm => write!(f, "{first}{more}: kvm"),
+                    Support::Emulated => write!(f, "{first}{more}: emulated"),
+                    Support::Unavailable(why) => write!(f, "{first}{more}: no: {why}"),
+                }
+            }
+            Self::Views { count, behind } => write!(f, "{count}, at most {behind} events behind"),
+            Self::Apps { count } => write!(f, "{count} environments, none has a fault of its own"),
+            Self::Routes { count } => write!(f, "{count} in this org"),
+            Self::Certificates => f.write_str("none expires soon"),
+            Self::Volumes { url, backups } => write!(f, "{backups} backups in {url}"),
+        }
+    }
+}
+
+impl Check {
+    /// The name of the check, as in JSON.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Ready => "ready",
+            Self::Members => "members",
+            Self::Database => "database",
+            Self::Backups => "backups",
+            Self::Recovery => "recovery",
+            Self::Nodes => "nodes",
+            Self::Overlay => "overlay",
+            Self::Firewall => "firewall",
+            Self::Microvms => "microvms",
+            Self::Views => "views",
+            Self::Apps => "apps",
+            Self::Routes => "routes",
+            Self::Certificates => "certificates",
+            Self::Volumes => "volumes",
+        }
+    }
+
+    const fn title(self) -> &'static str {
+        match self {
+            Self::Ready => "This server",
+            Self::Members | Self::Views => "Servers",
+            Self::Database => "Database",
+            Self::Backups | Self::Recovery | Self::Volumes => "Backups",
+            Self::Nodes | Self::Overlay | Self::Firewall | Self::Microvms => "Hosts",
+            Self::Apps => "Apps",
+            Self::Routes => "Routes",
+            Self::Certificates => "Certificates",
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! The server's list of problems as findings of `doctor`.
+
+use super::Finding;
+use crate::context::Context;
+use holdfast_api::{Check, ClientError, Code, Fault, Passed, ProblemList, operation::Operation};
+use holdfast_types::microvm::Support;
+use std::fmt::Display;
+
+const NO_PERMISSION: &str = "this token has no permission for this check";
+
+/// Reads the list. Without a leader, the server's own copy tells which servers are missing.
+pub(super) async fn read(
+    context: &Context,
+    operation: Operation<(), ProblemList>,
+    path: &[&(dyn Display + Sync)],
+) -> Result<ProblemList, ClientError> {
+    match context.client.read(operation, path).await {
+        Err(error) if matches!(error.code(), Some(Code::NoQuorum | Code::Unavailable)) => {
+            context.client.read_with(operation, path, &[("consistency", "stale")]).await
+        }
+        result => result,
+    }
+}
+
+/// The findings in the order of their checks.
+pub(super) fn findings(list: Result<ProblemList, ClientError>) -> Vec<Finding> {
+    let list = match list {
+        Ok(list) => list,
+        Err(error) if error.code() == Some(Code::Forbidden) => {
+            return vec![Finding::skipped(Check::Members.as_str(), NO_PERMISSION)];
+        }
+        Err(error) => {
+            return vec![finding(&Fault::Unchecked {
+                check: Check::Members,
+                detail: error.to_string(),
+                hint: None,
+            })];
+        }
+    };
+    let problems = list.problems.iter().map(|row| (row.fault.check(), finding(&row.fault)));
+    let passed = list.passed.iter().map(|passed| (passed.check(), of_passed(passed)));
+    let forbidden =
+        list.forbidden.iter().map(|check| (*check, Finding::skipped(check.as_str(), NO_PERMISSION)));
+    let mut all: Vec<(Check, Finding)> = problems.chain(passed).chain(forbidden).collect();
+    all.sort_by_key(|(check, _)| *check);
+    let omitted = (list.omitted > 0)
+        .then(|| Finding::skipped("problems", format!("{} more are not listed", list.omitted)));
+    all.into_iter().map(|(_, finding)| finding).chain(omitted).collect()
+}
+
+pub(super) fn finding(fault: &Fault) -> Finding {
+    let text = fault.text();
+    Finding::attention(
+        fault.check().as_str(),
+        text.line,
+        text.next.unwrap_or_else(|| fault.inspect_command()),
+    )
+}
+
+fn of_passed(passed: &Passed) -> Finding {
+    let check = passed.check().as_str();
+    match passed {
+        // Most clusters need no microVMs.
+        Passed::Microvms { support: Support::Unavailable(_), .. } => {
+            Finding::skipped(check, passed.to_string())
+        }
+        _ => Finding::ok(check, passed.to_string()),
+    }
+}

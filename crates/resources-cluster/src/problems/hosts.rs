@@ -1,0 +1,104 @@
+//! The problems of hosts, of their firewalls and of the links between them.
+
+use crate::nodes;
+use holdfast_api::{Fault, NodeFault, NodeRow, Passed, ProblemList};
+use holdfast_domain::{State, plan::Observed};
+use holdfast_server_http::Read;
+use holdfast_types::{Name, NodeId, NoteKind, env_fault::EnvFault, microvm::Support};
+use std::collections::BTreeSet;
+
+/// Notes about refused connections that are listed for one host.
+const REFUSED_CONNECTIONS_MAX: usize = 32;
+
+pub(super) fn add(read: &Read, list: &mut ProblemList) {
+    let state = &read.state;
+    let core = &read.http.core;
+    let (observed, now) = nodes::observed(core);
+    let mut rows = nodes::rows(read, &observed, now);
+    rows.sort_by(|one, other| one.name.cmp(&other.name));
+    if !core.leads() {
+        list.problems.push(Fault::Infrastructure { fault: EnvFault::NotLeader }.into());
+    }
+    if rows.is_empty() {
+        list.problems.push(Fault::NoHosts { has_apps: !state.env_names.is_empty() }.into());
+    }
+    let offline: BTreeSet<&Name> = rows.iter().filter(|row| row.is_offline()).map(|row| &row.name).collect();
+    for row in &rows {
+        let mut faults = Vec::from_iter(row.fault());
+        faults.extend(row.pressure.map(NodeFault::UnderPressure));
+        let drain = nodes::drain_status(read, row.id, &observed, now);
+        faults.extend(drain.filter(|drain| !drain.stuck.is_empty()).map(NodeFault::DrainStuck));
+        faults.extend(row.unknown_volumes.clone().map(NodeFault::UnknownVolumes));
+        // What an offline host has reported is outdated.
+        if !row.is_offline() {
+            faults.extend(overlay_faults(row, &offline));
+            faults.extend(firewall_faults(state, &observed, row.id));
+        }
+        faults.extend((row.microvms == Some(Support::Emulated)).then_some(NodeFault::EmulatesMicrovms));
+        list.problems
+            .extend(faults.into_iter().map(|state| Fault::Host { name: row.name.clone(), state }.into()));
+    }
+    let ready = rows.iter().filter(|row| row.is_ready()).count() as u32;
+    list.passed.push(Passed::Nodes { count: rows.len() as u32, ready });
+    let online = rows.iter().filter(|row| !row.is_offline());
+    let links = online.flat_map(|row| &row.links).filter(|link| !offline.contains(&link.peer)).count() as u32;
+    list.passed.extend((links > 0).then_some(Passed::Overlay { links }));
+    list.passed.extend(microvm_support(&rows));
+}
+
+/// A link to an offline host is no problem of its own.
+fn overlay_faults(row: &NodeRow, offline: &BTreeSet<&Name>) -> Vec<NodeFault> {
+    let tunnel = match &row.overlay_error {
+        _ if row.outside_overlay => Some(NodeFault::OutsideOverlay),
+        error => error.clone().map(NodeFault::NoOverlay),
+    };
+    let links = row.links.iter().filter(|link| !offline.contains(&link.peer));
+    let down = links.filter_map(|link| {
+        Some(NodeFault::LinkDown { peer: link.peer.clone(), detail: link.error.clone()? })
+    });
+    tunnel.into_iter().chain(down).collect()
+}
+
+/// The connections of a host's instances that its firewall has refused lately.
+fn firewall_faults(state: &State, observed: &Observed, node: NodeId) -> Vec<NodeFault> {
+    let Some(agent) = observed.nodes.get(&node).and_then(|seen| seen.agent.as_ref()) else {
+        return Vec::new();
+    };
+    let mut faults = Vec::new();
+    for (id, instance) in state.instances_on(node) {
+        for note in agent.notes.get(&id).into_iter().flatten() {
+            let env = state.env_label(instance.env);
+            let detail = note.text.replace(char::is_control, " ");
+            let fault = match note.kind {
+                NoteKind::ConnectionsRefused => NodeFault::ConnectionsRefused { env, detail },
+                NoteKind::ConnectionsLimited => NodeFault::ConnectionsLimited { env, detail },
+                _ => continue,
+            };
+            if faults.len() < REFUSED_CONNECTIONS_MAX && !faults.contains(&fault) {
+                faults.push(fault);
+            }
+        }
+    }
+    faults
+}
+
+/// One entry for the hosts that have KVM, and one for each reason why others cannot run microVMs.
+fn microvm_support(rows: &[NodeRow]) -> Vec<Passed> {
+    let mut groups = Vec::new();
+    for row in rows {
+        let Some(own) = row.microvms.as_ref().filter(|support| **support != Support::Emulated) else {
+            continue;
+        };
+        let same = groups.iter_mut().find_map(|group| match group {
+            Passed::Microvms { others, support, .. } if support == own => Some(others),
+            _ => None,
+        });
+        match same {
+            Some(others) => *others += 1,
+            None => {
+                groups.push(Passed::Microvms { first: row.name.clone(), others: 0, support: own.clone() })
+            }
+        }
+    }
+    groups
+}

@@ -1,0 +1,87 @@
+//! The one list of problems, which `holdfast doctor` and the console's overview print
+//! (docs/decisions/0129-one-list-of-problems.md).
+//!
+//! Invariant: the list shows a caller only what the operations for servers, hosts, backups and apps would show.
+
+mod hosts;
+pub mod servers;
+
+use crate::{cluster, recovery};
+use holdfast_api::{Check, Fault, Passed, ProblemList};
+use holdfast_domain::view;
+use holdfast_server_http::{Permission, Read, Result};
+use holdfast_types::{OrgId, RoleScope};
+use std::{cmp::Reverse, collections::BTreeSet};
+
+/// Problems in one list. The least urgent ones are left out and counted.
+pub const PROBLEMS_MAX: usize = 2000;
+
+/// `GET /v1/orgs/{org}/problems`
+pub(crate) async fn of_org(read: Read, org: OrgId) -> Result<ProblemList> {
+    let mut list = cluster_problems(&read).await;
+    holdfast_resources_apps::problems::add(&read, org, &mut list).await?;
+    Ok(finished(list))
+}
+
+/// `GET /v1/cluster/problems`
+pub(crate) async fn of_cluster(read: Read, (): ()) -> Result<ProblemList> {
+    Ok(finished(cluster_problems(&read).await))
+}
+
+async fn cluster_problems(read: &Read) -> ProblemList {
+    let may = |permission| read.caller.may(&read.state, permission, &RoleScope::Cluster);
+    let mut list = ProblemList::default();
+    if may(Permission::Read) {
+        match cluster::status_of(&read.http).await {
+            Ok(status) => servers::add(&status, &mut list),
+            Err(error) => list.problems.push(Fault::unchecked(Check::Members, &error.problem).into()),
+        }
+        add_views(read, &mut list);
+    } else {
+        list.forbidden.extend([Check::Members, Check::Views]);
+    }
+    if may(Permission::ReadServer) {
+        hosts::add(read, &mut list);
+        add_recovery(read, &mut list).await;
+    } else {
+        list.forbidden.extend([Check::Recovery, Check::Nodes]);
+    }
+    list
+}
+
+fn add_views(read: &Read, list: &mut ProblemList) {
+    read.http.core.with_views(|views| {
+        let quarantined = view::NAMES.iter().filter_map(|name| {
+            let detail = views.quarantined(name)?.fault.to_string();
+            Some(Fault::ViewQuarantined { name: (*name).to_owned(), detail })
+        });
+        list.problems.extend(quarantined.map(Into::into));
+        let slowest = view::NAMES.iter().filter_map(|name| views.checkpoint(name)).min();
+        let behind = slowest.map_or(0, |checkpoint| read.state.head.get().saturating_sub(checkpoint.get()));
+        list.passed.push(Passed::Views { count: view::NAMES.len() as u32, behind });
+    });
+}
+
+async fn add_recovery(read: &Read, list: &mut ProblemList) {
+    // Only the leader knows how far backups are. Another server lists that it does not lead.
+    if !read.http.core.leads() {
+        return;
+    }
+    let status = recovery::status(read).await;
+    let mut losses = Some(status.losses.clone());
+    for problem in status.problems {
+        list.problems.push(Fault::Unrecoverable { problem, losses: losses.take() }.into());
+    }
+    list.passed.push(Passed::Recovery { losses: status.losses });
+}
+
+/// Sorts and bounds the list. A check with a problem has not passed.
+pub fn finished(mut list: ProblemList) -> ProblemList {
+    let failed: BTreeSet<Check> = list.problems.iter().map(|row| row.fault.check()).collect();
+    // An entry for microVMs speaks only of some hosts.
+    list.passed.retain(|passed| passed.check() == Check::Microvms || !failed.contains(&passed.check()));
+    list.problems.sort_by_key(|row| Reverse(row.severity));
+    list.omitted = list.problems.len().saturating_sub(PROBLEMS_MAX) as u32;
+    list.problems.truncate(PROBLEMS_MAX);
+    list
+}

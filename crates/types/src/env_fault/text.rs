@@ -1,0 +1,283 @@
+//! The wording of an environment's faults. It is here, below the API, because the verdict's summary names their subjects.
+
+use super::{
+    DeployFault, EnvFault, HostFault, RouteClosure, RoutePhase, SecretsInUse, SecretsRollout, Symptom,
+    Unreachable, VolumeFault,
+};
+use crate::{Name, run::Outcome};
+use std::fmt;
+
+/// Why a server knows no leases.
+pub const NO_LEASES: &str = "only the leader knows whether agents, edges and links work, and this answer is from \
+                             another server";
+
+impl EnvFault {
+    /// What the fault is about: `web`, `deploy`, `route shop.example`, `node eu-1`.
+    pub fn subject(&self) -> String {
+        match self {
+            Self::Deploy { .. } => "deploy".to_owned(),
+            Self::Secrets { .. } => "secrets".to_owned(),
+            Self::Process { process, .. } => process.to_string(),
+            Self::Symptom { process, symptom, .. } => format!("{} of {process}", symptom.subject()),
+            Self::Task { task, .. } => format!("task {task}"),
+            Self::Volume { name, .. } => format!("volume {name}"),
+            Self::RoutePending { route, .. }
+            | Self::RouteClosed { route, .. }
+            | Self::RouteUnreachable { route, .. } => format!("route {route}"),
+            Self::Node { node, .. } => format!("node {node}"),
+            Self::EdgeSilent { node } | Self::EdgeUnknown { node } => format!("edge {node}"),
+            Self::LinkDown { nodes: [one, other] } => format!("link {one} to {other}"),
+            Self::LinksUnknown => "links".to_owned(),
+            Self::NotLeader => "nodes".to_owned(),
+        }
+    }
+
+    /// The desired state, as it follows the word "wanted".
+    pub fn wanted(&self) -> String {
+        let word = match self {
+            Self::Deploy { release, .. } => return format!("release {release}"),
+            Self::Secrets { newest, .. } => return format!("version {newest}"),
+            Self::Process { desired, .. } => return desired.to_string(),
+            Self::Volume { state: VolumeFault::TooSmall { desired, .. }, .. } => return desired.to_string(),
+            Self::Volume { state, .. } if state.is_alert() => "well",
+            Self::Volume { .. } => "ready",
+            Self::Symptom { symptom: Symptom::ConnectionsNotAllowed, .. } => "allowed",
+            Self::Symptom { symptom: Symptom::NoSpareHost, .. } => "room for the loss of one host",
+            Self::Task { .. } => "succeeded",
+            Self::RoutePending { .. } | Self::RouteClosed { .. } | Self::RouteUnreachable { .. } => "active",
+            Self::LinkDown { .. } | Self::LinksUnknown => "up",
+            Self::Symptom { .. }
+            | Self::Node { .. }
+            | Self::EdgeSilent { .. }
+            | Self::EdgeUnknown { .. }
+            | Self::NotLeader => "well",
+        };
+        word.to_owned()
+    }
+
+    /// The desired state, as it stands alone.
+    pub fn desired(&self) -> String {
+        match self {
+            Self::Process { desired, .. } => format!("{desired} wanted"),
+            _ => self.wanted(),
+        }
+    }
+
+    /// The actual state.
+    pub fn actual(&self) -> String {
+        let word = match self {
+            Self::Deploy { state, .. } => match state {
+                DeployFault::NeedsSecrets => "waiting",
+                DeployFault::Started => "started",
+                DeployFault::Rolling => "rolling",
+                DeployFault::CutOver => "cut over",
+                DeployFault::Failed => "failed",
+            },
+            Self::Secrets { in_use, .. } => {
+                return in_use.iter().map(SecretsInUse::to_string).collect::<Vec<_>>().join(", ");
+            }
+            Self::Process { ready, .. } => return format!("{ready} ready"),
+            Self::Symptom { symptom: Symptom::ConnectionsNotAllowed, .. } => "refused",
+            Self::Symptom { symptom: Symptom::NoSpareHost, .. } => "not enough room",
+            Self::Symptom { .. } => "failing",
+            Self::Task { outcome, .. } => match outcome {
+                Outcome::Succeeded => "succeeded",
+                Outcome::Failed => "failed",
+                Outcome::Unknown => "unknown",
+                Outcome::Missed => "missed",
+            },
+            Self::Volume { state, .. } => return state.to_string(),
+            Self::RoutePending { phase, .. } => match phase {
+                RoutePhase::Requested => "requested",
+                RoutePhase::Validated => "validated",
+                RoutePhase::Updating => "updating",
+            },
+            Self::RouteClosed { .. } => "closed",
+            Self::RouteUnreachable { .. } => "unreachable",
+            Self::Node { state, .. } => state.actual(),
+            Self::EdgeSilent { .. } => "silent",
+            Self::LinkDown { .. } => "down",
+            Self::EdgeUnknown { .. } | Self::LinksUnknown | Self::NotLeader => "unknown",
+        };
+        word.to_owned()
+    }
+
+    /// Why the two states differ. It may be empty.
+    pub fn why(&self) -> String {
+        let text = match self {
+            Self::Deploy { detail, .. }
+            | Self::Process { detail, .. }
+            | Self::Symptom { detail, .. }
+            | Self::Task { detail, .. }
+            | Self::Volume { detail, .. }
+            | Self::RoutePending { detail, .. } => detail,
+            Self::Secrets { rollout, .. } => match rollout {
+                SecretsRollout::Rolling => "instances are replaced one by one",
+                SecretsRollout::Pending => "the pending deploy will apply it",
+                SecretsRollout::Stopped => {
+                    "its rollout has stopped; resume with holdfast restart, or revert with holdfast secrets rollback"
+                }
+            },
+            Self::RouteClosed { causes, .. } => return RouteClosure::text(causes),
+            Self::RouteUnreachable { cause, .. } => return cause.to_string(),
+            Self::Node { state, pins_volumes: true, .. } => {
+                return format!("{}; processes with volumes there are not started elsewhere", state.why());
+            }
+            Self::Node { state, .. } => return state.why(),
+            Self::EdgeSilent { .. } => {
+                "it does not report; if it does not run, clients that connect to it get no answer"
+            }
+            Self::EdgeUnknown { .. } => "this server does not hear from it, and it may still serve",
+            Self::LinkDown { .. } => "connections between these hosts fail",
+            Self::LinksUnknown => {
+                "this server has just begun to lead, and not all hosts have reported their links"
+            }
+            Self::NotLeader => NO_LEASES,
+        };
+        text.to_owned()
+    }
+
+    /// What to do about the fault in the environment `app/env`, unless [`Self::why`] says that or it only takes time.
+    pub fn next(&self, app: &Name, env: &Name) -> Option<String> {
+        let words = match self {
+            Self::Deploy { state: DeployFault::Failed, release, .. } => format!("logs --release {release}"),
+            Self::Process { process, has_crashed: true, .. } => {
+                format!("logs --process {process} --previous")
+            }
+            Self::Task { task, is_scheduled: true, .. } => format!("tasks runs {task}"),
+            Self::Volume { name, state, .. } if state.is_alert() => format!("volumes show {name}"),
+            Self::RouteUnreachable { cause: Unreachable::ScaledToZero { process }, .. } => {
+                format!("scale {process}=1")
+            }
+            _ => return self.next_anywhere(),
+        };
+        Some(format!("holdfast {words} --app {app} --env {env}"))
+    }
+
+    /// The next step, if it is the same in every environment.
+    pub fn next_anywhere(&self) -> Option<String> {
+        let next = match self {
+            Self::Symptom { symptom, .. } => match symptom {
+                Symptom::WorkersKilled => "raise `memory` in the manifest, or use fewer workers",
+                Symptom::ScratchFull => "delete files, or write them to a volume",
+                Symptom::WrongProtocol => "correct the manifest, then holdfast apply",
+                Symptom::ConnectionsNotAllowed | Symptom::NoSpareHost => return None,
+            },
+            Self::RouteUnreachable { cause: Unreachable::NoEdge, .. } => {
+                "holdfast nodes join-token --role edge"
+            }
+            Self::Node {
+                state: HostFault::Offline { is_needed: false, .. } | HostFault::Disabled | HostFault::Draining,
+                ..
+            } => return None,
+            Self::RouteUnreachable { cause: Unreachable::EdgesSilent, .. }
+            | Self::Node { .. }
+            | Self::EdgeUnknown { .. } => "holdfast nodes",
+            Self::EdgeSilent { node } => {
+                return Some(format!("start it on its machine, or give it up: holdfast nodes drain {node}"));
+            }
+            Self::LinkDown { .. } | Self::LinksUnknown => "holdfast nodes links",
+            Self::NotLeader => "holdfast cluster status",
+            _ => return None,
+        };
+        Some(next.to_owned())
+    }
+}
+
+/// The fault as one line of `holdfast status`.
+impl fmt::Display for EnvFault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: wanted {}, is {}", self.subject(), self.wanted(), self.actual())?;
+        let why = self.why();
+        if why.is_empty() { Ok(()) } else { write!(f, ": {why}") }
+    }
+}
+
+impl Symptom {
+    const fn subject(self) -> &'static str {
+        match self {
+            Self::WorkersKilled => "memory",
+            Self::ScratchFull => "scratch space",
+            Self::WrongProtocol => "protocol",
+            Self::ConnectionsNotAllowed => "connections",
+            Self::NoSpareHost => "spare host",
+        }
+    }
+}
+
+impl HostFault {
+    const fn actual(&self) -> &'static str {
+        match self {
+            Self::Revoked { .. } => "revoked",
+            Self::Apart { .. } => "apart",
+            Self::Offline { .. } => "offline",
+            Self::Disabled => "disabled",
+            Self::Silent => "silent",
+            Self::Draining => "draining",
+            Self::UnderPressure { .. } => "under pressure",
+        }
+    }
+
+    fn why(&self) -> String {
+        let text = match self {
+            Self::Revoked { is_needed: true } => "its instances may run, and are not reached",
+            Self::Revoked { is_needed: false } => "its old instances may run until it is removed",
+            Self::Apart { detail } => detail,
+            Self::Offline { is_needed: false, .. } => "its old instances are stopped when it returns",
+            Self::Offline { hold, .. } => {
+                hold.as_deref().unwrap_or("its instances are replaced where there is room")
+            }
+            Self::Disabled => "its instances are stopped, and replaced on other nodes",
+            Self::Silent => "its agent has not reported recently",
+            Self::Draining => "its instances move to other nodes",
+            Self::UnderPressure { reason } => return format!("{reason}: nothing new is placed there"),
+        };
+        text.to_owned()
+    }
+}
+
+impl RouteClosure {
+    /// All reasons why one route is closed, in one line.
+    pub fn text(causes: &[Self]) -> String {
+        causes.iter().map(|closure| closure.detail.as_str()).collect::<Vec<_>>().join("; ")
+    }
+}
+
+impl fmt::Display for SecretsInUse {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.version {
+            Some(version) => write!(f, "version {version} on {}", self.instances),
+            None => write!(f, "none on {}", self.instances),
+        }
+    }
+}
+
+impl fmt::Display for VolumeFault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::BeingCreated => "being created",
+            Self::NotCreated => "not created",
+            Self::OnOfflineNode => "on an offline node",
+            Self::OnLostNode => "on a lost node",
+            Self::Damaged => "damaged",
+            Self::Gone => "gone",
+            Self::TooSmall { actual, .. } => return write!(f, "{actual}"),
+            Self::NearlyFull => "nearly full",
+            Self::BackupFailed => "backup failed",
+            Self::Unproven => "unproven",
+        })
+    }
+}
+
+impl fmt::Display for Unreachable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NoEdge => f.write_str("there is no edge"),
+            Self::EdgesSilent => f.write_str("all edges are silent"),
+            Self::ScaledToZero { process } => write!(f, "{process} is scaled to 0"),
+            Self::NoReadyInstance { process } => write!(f, "{process} has no ready instance"),
+            Self::WrongProtocol { process } => write!(f, "{process} does not speak its protocol"),
+            Self::CutOff { process } => write!(f, "no edge reaches the hosts of {process}"),
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! What an agent has noticed about an instance, as its lease reports it.
+
+use crate::{Name, manifest::RouteMode};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// One observation about an instance. Programs read its `kind`, and users its `text`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InstanceNote {
+    pub kind: NoteKind,
+    pub text: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum NoteKind {
+    /// No program acts on the note.
+    Info,
+    /// Processes in the instance were lately killed for memory, and the instance went on.
+    WorkersKilled,
+    /// The instance cannot write outside of its volumes.
+    ScratchFull,
+    /// The port behind the route of this host does not speak the protocol that the route needs.
+    WrongProtocol { host: String },
+    /// The port behind a TCP or UDP route is not open.
+    PortClosed { mode: RouteMode, port: Name },
+    /// The instance has written data outside of a volume.
+    LostAtRestart,
+    /// The instance has tried to connect to a host or to cloud metadata.
+    ConnectionsRefused,
+    /// The instance has tried to connect to an environment that does not admit it.
+    ConnectionsNotAllowed,
+    /// Connections were refused because the host's conntrack table was short.
+    ConnectionsLimited,
+}
+
+impl InstanceNote {
+    pub fn new(kind: NoteKind, text: impl Into<String>) -> Self {
+        Self { kind, text: text.into() }
+    }
+
+    pub fn info(text: impl Into<String>) -> Self {
+        Self::new(NoteKind::Info, text)
+    }
+}
+
+impl fmt::Display for InstanceNote {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
