@@ -3,7 +3,7 @@
 use crate::ResourceRef;
 use holdfast_types::{EventId, Name, RequestId, Timestamp};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// Filters and paging for activity.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,7 +23,7 @@ pub struct ActivityQuery {
 }
 
 /// One request of a user, or one thing that Holdfast did.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ActivityRow {
     /// The event that stands for it.
     pub event: EventId,

@@ -7,11 +7,11 @@ use holdfast_types::{
 };
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 named_enum! {
     /// The lifecycle state of a route.
-    #[derive(ToSchema)]
+    #[derive(JsonSchema)]
     pub enum RouteState {
         /// A deploy has asked for it.
         Requested = "requested",
@@ -35,7 +35,7 @@ impl From<RouteState> for StateLabel {
 }
 
 /// A route: a host name or a port that leads to a process of an environment.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RouteRow {
     /// The id of the route, as in `rte_…`.
     pub id: RouteId,
@@ -85,7 +85,7 @@ pub struct RouteRow {
 
 /// The permission for another environment of the org to route a host name that this environment owns, a wildcard over
 /// it, or a name below its wildcard.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RouteGrant {
     /// The host, as the other environment's route has it.
@@ -100,7 +100,7 @@ pub struct RouteGrant {
 }
 
 /// Withdraw the grants for a host and an environment, for all paths. The routes that needed them are removed.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RouteGrantWithdrawal {
     /// The host of the grants.
@@ -112,14 +112,14 @@ pub struct RouteGrantWithdrawal {
 }
 
 /// The domain below which HTTP routes without a host get their names.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AppDomain {
     /// The domain below which routes without a host get their names; `localhost` by default.
     pub domain: HostName,
 }
 
 /// One instance behind a route.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackendRow {
     /// The instance that edges send connections to.
     pub instance: InstanceId,

@@ -7,10 +7,10 @@ use holdfast_types::{
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// Apply a manifest to an environment. With `?plan=true` nothing is written.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ApplyRequest {
     /// The environment; created if it does not exist.
@@ -51,7 +51,7 @@ impl ApplyRequest {
 }
 
 /// The manifest that an environment runs or is deploying.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ReleaseManifest {
     /// The number of the release that has this manifest.
     pub release: u64,
@@ -68,7 +68,7 @@ pub struct PlanQuery {
 }
 
 /// The changes that an apply would make; nothing has changed yet.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PlanAnswer {
     /// Differences from the current declaration, in manifest order. Empty if there is nothing to do.
     pub changes: Vec<Difference>,
@@ -90,7 +90,7 @@ pub struct PlanAnswer {
 }
 
 /// One difference between the current and the new declaration.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Difference {
     /// The path of the field, as keys joined by dots.
     pub path: String,
@@ -101,7 +101,7 @@ pub struct Difference {
 }
 
 /// The result of a write. Repeating a request id returns the same receipt, except that a secret is returned only once.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Receipt {
     /// The id of the request, with which its outcome can be looked up again.
     pub request_id: RequestId,
@@ -136,7 +136,7 @@ impl Receipt {
 }
 
 /// An event without its payload, as a receipt lists it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EventSummary {
     /// The position of the event in the log.
     pub id: EventId,
@@ -147,7 +147,7 @@ pub struct EventSummary {
 }
 
 /// The objects that a write created or changed. Fields that do not apply are absent.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ResultBody {
     /// The app that the request created or changed, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -3,10 +3,10 @@
 use crate::pagination::{Cell, Column, Listed};
 use holdfast_types::{AppId, Name, Timestamp};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// An app of an org, with the names of its environments.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AppRow {
     /// The id of the app, as in `app_…`.
     pub id: AppId,

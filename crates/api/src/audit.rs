@@ -4,10 +4,10 @@ use crate::Outcome;
 use holdfast_types::{Epoch, EventId, NodeId, RequestId, Timestamp, named_enum};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// The type of an audit row.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum AuditType {
     /// A guarded act was confirmed and is about to run. Its outcome is in the log or in a later row.
@@ -70,7 +70,7 @@ impl std::str::FromStr for AuditType {
 pub struct UnknownAuditType(pub String);
 
 /// The request that a row of the audit log records.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AuditRequest {
     /// The id of the request, if it had one.
@@ -92,7 +92,7 @@ pub struct AuditRequest {
 
 named_enum! {
     /// Who confirmed a guarded act.
-    #[derive(ToSchema)]
+    #[derive(JsonSchema)]
     pub enum ConfirmationKind {
         /// A person who was shown the explanation.
         Person = "person",
@@ -106,7 +106,7 @@ named_enum! {
 }
 
 /// How a guarded act was confirmed.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AuditConfirmation {
     /// Who confirmed it.
@@ -117,7 +117,7 @@ pub struct AuditConfirmation {
 }
 
 /// Attempts that were only counted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AuditMore {
     /// The number of attempts.
@@ -129,7 +129,7 @@ pub struct AuditMore {
 }
 
 /// One attempt. It comes from the log if it was executed there, otherwise from a member's journal.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AuditRow {
     /// The time, by the clock of the server that recorded it.
     pub at: Timestamp,
@@ -203,7 +203,7 @@ pub struct AuditQuery {
 }
 
 /// The status of one member's journal.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AuditJournal {
     /// The member; absent for a standalone server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -222,7 +222,7 @@ pub struct AuditJournal {
 }
 
 /// One page of the audit log.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AuditPage {
     /// Rows, ordered by last event seen, member and line number.
     pub rows: Vec<AuditRow>,
@@ -242,7 +242,7 @@ pub struct AuditPage {
 }
 
 /// One message of the audit's stream: a row, or the journals when their readability has changed.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum AuditNews {
     /// The next row of the audit log.
@@ -252,7 +252,7 @@ pub enum AuditNews {
 }
 
 /// The result of verifying the hash chain of one member's journal.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AuditVerified {
     /// The member; absent for a standalone server.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -2,10 +2,10 @@
 
 use holdfast_types::{BackupStep, ByteSize, EventId, Timestamp};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// The status of backups, from the log and from the member that makes them. Unknown fields are absent.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupStatus {
     /// The leader's backup destination; absent if backups are not configured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -28,7 +28,7 @@ pub struct BackupStatus {
 }
 
 /// A backup, or a drill of one.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupRow {
     /// The backup's name in the store.
     pub id: String,
@@ -41,7 +41,7 @@ pub struct BackupRow {
 }
 
 /// How far the log is archived.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ArchiveRow {
     /// The last event that is archived.
     pub event: EventId,
@@ -52,7 +52,7 @@ pub struct ArchiveRow {
 }
 
 /// A failed backup step.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupFailure {
     /// The step: `backup`, `archive`, `prune`, `drill` or `images`.
     pub step: BackupStep,
@@ -65,7 +65,7 @@ pub struct BackupFailure {
 }
 
 /// A backup was requested. It runs in the background; the backup status shows when it is done.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupAsked {
     /// Always *executed*: the request was accepted.
     pub outcome: crate::Outcome,
@@ -76,7 +76,7 @@ pub struct BackupAsked {
 }
 
 /// What the loss of a machine would cost now.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RecoveryStatus {
     /// The cluster's backup store; absent if it has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -88,7 +88,7 @@ pub struct RecoveryStatus {
 }
 
 /// A repository in a backup store, as it describes itself.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StoredVolume {
     /// `ORG/APP/ENV/NAME`; empty if it has no backup or cannot be read.
     pub label: String,

@@ -7,10 +7,10 @@ use crate::{
 };
 use holdfast_types::{Digest, HostPattern, Timestamp, plan::CertifiedKey};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// Upload a certificate. It is served for the hosts of the org that it covers.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CertificateRequest {
     /// The certificate, then its issuers, in PEM.
@@ -20,7 +20,7 @@ pub struct CertificateRequest {
 }
 
 /// Whether a name has a certificate, and for how long.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum CertificateState {
     /// The host has a certificate that is valid.
@@ -64,7 +64,7 @@ impl CertificateState {
 }
 
 /// A name of an org, with its certificate.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CertificateRow {
     /// The host of a route, or a name in a certificate.
     pub name: HostPattern,
@@ -81,7 +81,7 @@ pub struct CertificateRow {
 }
 
 /// The public facts of a certificate; its key is never shown.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CertificateDetails {
     /// SHA-256 of the certificate in DER.
     pub fingerprint: Digest,
@@ -119,7 +119,7 @@ pub struct NodeCertificatesQuery {
 }
 
 /// Certificates with their keys, for an edge.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeCertificates {
     /// The certificates that were asked for and are in the current plan.
     pub certificates: Vec<CertifiedKey>,

@@ -6,10 +6,10 @@ use crate::{
 };
 use holdfast_types::{EventId, Name, Timestamp};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// The format of a channel's messages.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ChannelKind {
     /// The channel gets each alert as JSON, in the shape of `ChannelMessage`.
@@ -19,7 +19,7 @@ pub enum ChannelKind {
 }
 
 /// Create a notification channel.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ChannelRequest {
     /// The name by which users and commands refer to the channel.
@@ -33,7 +33,7 @@ pub struct ChannelRequest {
 }
 
 /// A notification channel: a URL that gets the alerts of an org.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ChannelRow {
     /// The name by which users and commands refer to the channel.
     pub name: Name,
@@ -55,7 +55,7 @@ pub struct ChannelRow {
 }
 
 /// What a channel of the kind `webhook` is sent.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ChannelMessage {
     /// The number of the event. A repeated message has the same.
     pub event: EventId,

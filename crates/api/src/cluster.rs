@@ -6,10 +6,10 @@ use holdfast_types::{
     plan_lineage::Held,
 };
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// The failover mode: which members may become leader without an operator.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Failover {
     /// Any voter that loses contact with the leader.
@@ -20,7 +20,7 @@ pub enum Failover {
 }
 
 /// The cluster status, as known to the responding member.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterStatus {
     /// The identity of the log.
     pub cluster: String,
@@ -59,7 +59,7 @@ pub struct ClusterStatus {
 }
 
 /// The PostgreSQL database of the log, as the responding member sees it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DatabaseRow {
     /// Its URL, without password and parameters.
     pub url: String,
@@ -71,7 +71,7 @@ pub struct DatabaseRow {
 }
 
 /// Whether an acknowledged write would survive a failover of the database.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Durability {
     /// Commits wait for a standby that `synchronous_standby_names` names.
@@ -106,7 +106,7 @@ impl Durability {
 }
 
 /// A node that holds a plan which this log did not produce, and the effect of adopting it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ApartRow {
     /// The node.
     pub node: NodeId,
@@ -130,7 +130,7 @@ pub struct ApartRow {
 }
 
 /// A member, as last seen by the responding member. Unknown fields are absent.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MemberRow {
     /// Its id, never reused.
     pub node: NodeId,
@@ -194,7 +194,7 @@ impl MemberRow {
 }
 
 /// A refused peer connection.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PeerRefused {
     /// Its source address and claimed identity.
     pub from: String,
@@ -205,7 +205,7 @@ pub struct PeerRefused {
 }
 
 /// Create a join token for one cluster member.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct MemberJoinRequest {
     /// How long it is valid.
@@ -213,7 +213,7 @@ pub struct MemberJoinRequest {
 }
 
 /// A single-use join token for a cluster member. It is returned only once.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MemberJoinSecret {
     /// Always *executed*.
     pub outcome: Outcome,
@@ -231,7 +231,7 @@ impl std::fmt::Debug for MemberJoinSecret {
 }
 
 /// A guarded act on the cluster.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ClusterActRequest {
     /// The target member, by name or id. Defaults to the contacted member.
@@ -246,7 +246,7 @@ pub struct ClusterActRequest {
 }
 
 /// The result of a guarded act.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ActDone {
     /// Always *executed*.
     pub outcome: Outcome,
@@ -271,7 +271,7 @@ impl ActDone {
 }
 
 /// A snapshot taken on demand.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SnapshotDone {
     /// Always *executed*.
     pub outcome: Outcome,

@@ -5,10 +5,10 @@
 //! `acknowledge` may be added to its body), and to the state that was shown.
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// The effects of a guarded act, and its confirmation token.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Explained {
     /// The act and its target, as in `cluster promote three`.
     pub act: String,
@@ -23,7 +23,6 @@ pub struct Explained {
     /// The invariants that do not hold or are not proven, each to be acknowledged.
     pub overrides: Vec<Override>,
     /// The facts that the explanation is based on: an object, or an array of objects (rows).
-    #[schema(value_type = Object)]
     pub facts: serde_json::Value,
     /// The single-use token to send with the same call. Empty if nothing is lost by the act; it then runs without a
     /// token.
@@ -33,7 +32,7 @@ pub struct Explained {
 }
 
 /// A guarded act on the resource in the path.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ActRequest {
     /// The reason, recorded in the log.
@@ -45,7 +44,7 @@ pub struct ActRequest {
 }
 
 /// An invariant that holds.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Proof {
     /// The name of the invariant that still holds.
     pub name: String,
@@ -54,7 +53,7 @@ pub struct Proof {
 }
 
 /// An invariant that the act overrides.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Override {
     /// The name of the invariant that the action overrides.
     pub invariant: String,
@@ -63,7 +62,7 @@ pub struct Override {
 }
 
 /// Who confirms, as declared by the client.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ConfirmedBy {
     /// A person who was shown the explanation and typed the answer.

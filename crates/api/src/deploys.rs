@@ -13,10 +13,10 @@ use holdfast_types::{
 };
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt};
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// A release: a manifest with pinned images, which can be deployed again.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ReleaseRow {
     /// The id of the release, as in `rel_…`.
     pub id: ReleaseId,
@@ -66,7 +66,7 @@ impl ReleaseRow {
 
 named_enum! {
     /// The lifecycle state of a release.
-    #[derive(ToSchema)]
+    #[derive(JsonSchema)]
     pub enum ReleaseState {
         /// The release is recorded.
         Created = "created",
@@ -96,7 +96,7 @@ impl From<ReleaseState> for StateLabel {
 
 named_enum! {
     /// What started a deploy.
-    #[derive(ToSchema)]
+    #[derive(JsonSchema)]
     pub enum DeployKind {
         /// A manifest was applied, or an image was deployed.
         Deploy = "deploy",
@@ -111,7 +111,7 @@ named_enum! {
 
 named_enum! {
     /// The lifecycle state of a deploy.
-    #[derive(ToSchema)]
+    #[derive(JsonSchema)]
     pub enum DeployState {
         /// Accepted.
         Started = "started",
@@ -145,7 +145,7 @@ impl From<DeployState> for StateLabel {
 }
 
 /// A deploy, which moves an environment to a release.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DeployRow {
     /// The id of the deploy, as in `dep_…`.
     pub id: DeployId,
@@ -189,7 +189,7 @@ pub struct DeployRow {
 }
 
 /// Something that a deploy has done, or does next.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "step", rename_all = "snake_case")]
 pub enum DeployStep {
     /// The deploy was accepted.
@@ -286,7 +286,7 @@ impl fmt::Display for DeployStep {
 }
 
 /// The deploy that brought the release which serves. Later restarts and new secrets do not count.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Deployed {
     /// The number of the release.
     pub release: u64,
@@ -299,7 +299,7 @@ pub struct Deployed {
 }
 
 /// What a deploy changed, and what its instances and runs did while it lasted.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DeployTimeline {
     /// The time at which the deploy started.
     pub from: Timestamp,
@@ -318,7 +318,7 @@ pub struct DeployTimeline {
 }
 
 /// One instance or run in a deploy.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TimelineBar {
     /// The instance or run that the bar shows.
     pub instance: InstanceId,
@@ -340,7 +340,7 @@ pub struct TimelineBar {
 
 named_enum! {
     /// What an instance or run does in a phase of a deploy.
-    #[derive(ToSchema)]
+    #[derive(JsonSchema)]
     pub enum PhaseKind {
         /// The instance is placed, and its node has not begun.
         Waiting = "waiting",
@@ -362,7 +362,7 @@ named_enum! {
 }
 
 /// One phase of an instance or run, by the time at which its reports were recorded.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TimelinePhase {
     /// What the instance or run did.
     pub name: PhaseKind,
@@ -373,7 +373,7 @@ pub struct TimelinePhase {
 }
 
 /// An instance of a deploy that failed.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FailedInstance {
     /// The id of the instance that failed.
     pub id: InstanceId,
@@ -384,7 +384,7 @@ pub struct FailedInstance {
 }
 
 /// Set the number of instances of a process.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ScaleRequest {
     /// The process whose number of instances is set.
@@ -394,7 +394,7 @@ pub struct ScaleRequest {
 }
 
 /// Replace instances with new ones of the same release, one at a time.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RestartRequest {
     /// The process to restart; absent means all.
@@ -403,7 +403,7 @@ pub struct RestartRequest {
 }
 
 /// Roll back to an earlier release.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RollbackRequest {
     /// A release id or number. Defaults to the last successful release before the current one.
@@ -420,7 +420,7 @@ pub struct RollbackQuery {
 }
 
 /// The changes that a rollback would make; nothing has changed yet.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RollbackPlan {
     /// The release that the rollback would deploy.
     pub release: ReleaseRow,
@@ -431,7 +431,7 @@ pub struct RollbackPlan {
 }
 
 /// Deploy another image with the current manifest.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DeployRequest {
     /// The image reference, as in a manifest.

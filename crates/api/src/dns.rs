@@ -7,13 +7,13 @@ use std::{
     net::{IpAddr, SocketAddr},
 };
 use tokio::{net::TcpStream, time::timeout};
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// The timeout for a test connection to an edge.
 const EDGE_CHECK_TIMEOUT: DurationMs = DurationMs::from_secs(3);
 
 /// The names of an org and the edges that serve them.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DnsStatus {
     /// All edges that are not disabled.
     pub edges: Vec<DnsEdge>,
@@ -30,7 +30,7 @@ pub struct DnsQuery {
 }
 
 /// An edge, as clients see it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DnsEdge {
     /// The name of the edge's node.
     pub node: Name,
@@ -39,19 +39,17 @@ pub struct DnsEdge {
     /// The address that it accepts TLS connections on, if it has reported that.
     pub listen: Option<SocketAddr>,
     /// The addresses at which clients reach it.
-    #[schema(value_type = Vec<String>)]
     pub addresses: Vec<IpAddr>,
     /// After a check: a test connection to each of them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub connections: Vec<TestConnection>,
     /// The networks of the proxies that it trusts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schema(value_type = Vec<String>)]
     pub trusted_proxies: Vec<IpPrefix>,
 }
 
 /// The result of connecting to an edge.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TestConnection {
     /// The address and port.
     pub to: SocketAddr,
@@ -62,7 +60,7 @@ pub struct TestConnection {
 }
 
 /// The host of one or more routes.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DnsName {
     /// The name, or a wildcard.
     pub name: HostPattern,
@@ -70,7 +68,6 @@ pub struct DnsName {
     pub ipv4: bool,
     /// After a check: its addresses in DNS. Absent if DNS gave no answer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<Vec<String>>)]
     pub resolved: Option<Vec<IpAddr>>,
 }
 

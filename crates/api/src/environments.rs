@@ -9,10 +9,10 @@ use holdfast_types::{
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// An environment in a list.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EnvRow {
     /// Its id.
     pub id: EnvId,
@@ -34,7 +34,7 @@ pub struct EnvRow {
 }
 
 /// What is declared for an environment, what runs, what is routed, and why they differ.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EnvStatus {
     /// The environment's id.
     pub id: EnvId,
@@ -79,7 +79,7 @@ pub struct EnvStatus {
 }
 
 /// One process of an environment.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ProcessStatus {
     /// Its name.
     pub process: Name,
@@ -110,7 +110,7 @@ pub struct ProcessStatus {
 }
 
 /// The verdict on an environment, with its reasons.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Explanation {
     /// `healthy`, `deploying`, `degraded`, `down` or `unknown`.
     #[serde(default)]
@@ -133,7 +133,7 @@ impl Default for Explanation {
 }
 
 /// One node as a place for one process.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PlacementRow {
     /// The process.
     pub process: Name,
@@ -146,7 +146,7 @@ pub struct PlacementRow {
 }
 
 /// The desired and actual state of one subject, and why they differ.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ExplanationLine {
     /// The verdict that this line alone would lead to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -156,7 +156,6 @@ pub struct ExplanationLine {
     pub awaited: bool,
     /// The fault as data, with its `kind`. The texts below are made from it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<Object>)]
     pub fault: Option<EnvFault>,
     /// The subject.
     pub subject: String,

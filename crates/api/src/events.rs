@@ -2,7 +2,7 @@
 
 use holdfast_types::{Epoch, EventId, Name, RequestId, ResourceKind, Timestamp};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// The filter and the page of a read of events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,7 +19,7 @@ pub struct EventsQuery {
 }
 
 /// One page of events.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct EventPage {
     /// The events of the page, in order and without gaps.
     pub events: Vec<EventRow>,
@@ -28,7 +28,7 @@ pub struct EventPage {
 }
 
 /// One event of the log, with its payload.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct EventRow {
     /// The event's sequence number in the log.
     pub id: EventId,
@@ -58,12 +58,11 @@ pub struct EventRow {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<EventId>,
     /// The payload of the event; its shape depends on `kind`.
-    #[schema(value_type = Object)]
     pub data: serde_json::Value,
 }
 
 /// The aggregate that an event belongs to, and the event's sequence number within it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Subject {
     /// The type of aggregate, as in `deploy`.
     #[serde(rename = "type")]

@@ -3,7 +3,7 @@
 use holdfast_types::{InstanceId, RouteId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// How far back a graph goes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -54,7 +54,7 @@ pub struct GraphQuery {
 }
 
 /// A set of graphs that share one time axis.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct GraphSet {
     /// The time at which the first point of each graph begins.
     pub start: Timestamp,
@@ -71,7 +71,7 @@ pub struct GraphSet {
 }
 
 /// One graph, whose lines share a unit.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Graph {
     /// What it shows, such as `Memory` or `Latency`.
     pub title: String,
@@ -84,7 +84,7 @@ pub struct Graph {
 }
 
 /// The unit of a graph.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum GraphUnit {
     /// The values are amounts in bytes.
@@ -98,7 +98,7 @@ pub enum GraphUnit {
 }
 
 /// One line of a graph.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct GraphLine {
     /// A process, a percentile, or what else it shows.
     pub name: String,
@@ -109,7 +109,7 @@ pub struct GraphLine {
 }
 
 /// The start of a deploy.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DeployMark {
     /// The time at which graphs mark the deploy.
     pub at: Timestamp,

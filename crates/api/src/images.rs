@@ -3,10 +3,10 @@
 use crate::pagination::{Cell, Column, Listed};
 use holdfast_types::{ByteSize, Digest, Name, Timestamp};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// The disk usage of images on a node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeImages {
     /// The name of the node that has the images.
     pub node: Name,
@@ -19,7 +19,7 @@ pub struct NodeImages {
 }
 
 /// An image on a node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ImageRow {
     /// The reference that it was pulled by.
     pub reference: String,
@@ -38,7 +38,7 @@ pub struct ImageRow {
 }
 
 /// Why an image is kept on a node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ImageNeed {
     /// Instances on the node run from the image.

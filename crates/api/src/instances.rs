@@ -9,10 +9,10 @@ use crate::{
 use holdfast_types::{ByteSize, InstanceId, InstanceUsage, Name, Timestamp, named_enum, plan::Reason};
 use serde::{Deserialize, Serialize};
 use std::net::Ipv6Addr;
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// An instance.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct InstanceRow {
     /// Its id.
     pub id: InstanceId,
@@ -57,7 +57,7 @@ pub struct InstanceRow {
 
 named_enum! {
     /// The lifecycle state of an instance. The live instance of a run has the state of that run.
-    #[derive(ToSchema)]
+    #[derive(JsonSchema)]
     pub enum InstanceState {
         /// It is placed on a node.
         Allocated = "allocated",
@@ -122,7 +122,7 @@ impl From<InstanceState> for StateLabel {
 }
 
 /// The instances of a node that hold memory, as far as the caller may read their environments.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeInstances {
     /// The node's name.
     pub node: Name,
@@ -131,7 +131,7 @@ pub struct NodeInstances {
 }
 
 /// An instance on a node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PlacedInstance {
     /// The org of its app.
     pub org: Name,

@@ -12,13 +12,13 @@ use futures_util::{
 use holdfast_types::{EnvId, InstanceId, Name, NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// The longest [`LogLine`] as JSON: agents split lines at 1 MiB, and escaping makes a byte up to eight.
 const LINE_JSON_BYTES: usize = 9 << 20;
 
 /// The output stream that a line of a log comes from.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum LogStream {
     /// The program wrote the line to its standard output.
@@ -82,7 +82,7 @@ pub struct LogsQuery {
 }
 
 /// What an agent is to read, beyond the last lines of an instance.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LogSelect {
     /// The environment that the log must be of.
     pub env: EnvId,
@@ -107,7 +107,7 @@ pub struct LogSelect {
 }
 
 /// A request to an agent for the log of an instance. The agent responds at the request's own path.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LogsAsk {
     /// The number to respond with.
     pub ask: u64,
@@ -132,7 +132,7 @@ pub struct RemoteLogsAsk {
 }
 
 /// One line that an instance printed.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LogLine {
     /// When it was printed, in nanoseconds since 1970, by the clock of its node.
     pub at: u64,
@@ -196,7 +196,7 @@ pub fn log_lines<E: Send + 'static>(
 }
 
 /// The log of an instance that a node has.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LogRow {
     /// The instance that wrote the log.
     pub instance: InstanceId,
@@ -228,7 +228,7 @@ pub struct LogRow {
 }
 
 /// How a run of an instance ended.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum LogEnding {
     /// The agent stopped the instance.
@@ -250,7 +250,7 @@ impl std::fmt::Display for LogEnding {
 }
 
 /// The logs of an environment that are stored on nodes.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LogList {
     /// The logs, by instance.
     pub rows: Vec<LogRow>,

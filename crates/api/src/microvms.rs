@@ -3,17 +3,16 @@
 use crate::pagination::{Cell, Column, Listed};
 use holdfast_types::{Name, manifest::EnvLabel};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// Require microVMs of an org or an environment, or clear that requirement. Instances that exist stay as they are.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct MicrovmsRequest {
     /// The org that the requirement applies to.
     pub org: Name,
     /// The environment, as `app/env`; absent means the whole org.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>)]
     pub env: Option<EnvLabel>,
     /// Whether every new instance runs in a microVM.
     pub required: bool,
@@ -23,10 +22,9 @@ pub struct MicrovmsRequest {
 }
 
 /// A requirement of microVMs.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MicrovmsRow {
     /// The environment, as `app/env`; none for the whole org.
-    #[schema(value_type = Option<String>)]
     pub env: Option<EnvLabel>,
     /// Whether software emulation meets it. An environment is bound by its own requirement and by its org's.
     pub allow_emulation: bool,

@@ -20,10 +20,10 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     net::Ipv6Addr,
 };
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// A node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeRow {
     /// Its id.
     pub id: NodeId,
@@ -52,7 +52,6 @@ pub struct NodeRow {
     pub pressure: Option<Reason>,
     /// Whether it can run microVMs: `"kvm"`, `"emulated"` or `{"unavailable": WHY}`. Absent until its agent has said so.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = serde_json::Value)]
     pub microvms: Option<Support>,
     /// Why it gets no plans: it holds a plan that this log did not produce.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -68,7 +67,6 @@ pub struct NodeRow {
     pub throttled: Option<String>,
     /// The UDP address of its WireGuard interface. Absent without an overlay network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>)]
     pub endpoint: Option<std::net::SocketAddr>,
     /// Its WireGuard public key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -87,7 +85,6 @@ pub struct NodeRow {
     pub links: Vec<crate::Link>,
     /// Its labels. The label `zone` names its zone.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    #[schema(value_type = BTreeMap<String, String>)]
     pub labels: Labels,
     /// How many instances it has of each process, as `app/env/process`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -99,7 +96,7 @@ pub struct NodeRow {
 
 named_enum! {
     /// The lifecycle state of a node. Missing heartbeats hide the first four.
-    #[derive(ToSchema)]
+    #[derive(JsonSchema)]
     pub enum NodeState {
         /// It has joined and takes no instances yet.
         Enrolled = "enrolled",
@@ -134,7 +131,7 @@ impl From<NodeState> for StateLabel {
 }
 
 /// The progress of a drain.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DrainStatus {
     /// Instances that have not stopped yet. The drain is finished at 0.
     pub left: u32,
@@ -155,12 +152,11 @@ impl std::fmt::Display for DrainStatus {
 }
 
 /// Change the labels or the drain limit of a node. What is left out stays.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NodeSettings {
     /// Labels to set.
     #[serde(default)]
-    #[schema(value_type = BTreeMap<String, String>)]
     pub labels: Labels,
     /// Labels to remove.
     #[serde(default)]
@@ -171,7 +167,7 @@ pub struct NodeSettings {
 }
 
 /// Create a join token. The response's `result.secret` enrols one node, once.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct JoinTokenRequest {
     /// How long it is valid.
@@ -181,7 +177,6 @@ pub struct JoinTokenRequest {
     pub roles: Vec<NodeRole>,
     /// The labels that the node gets; it cannot choose others. By default it chooses its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<BTreeMap<String, String>>)]
     pub labels: Option<Labels>,
 }
 
@@ -194,7 +189,7 @@ impl JoinTokenRequest {
 
 /// Create a join token, and make the leader listen for other machines if it does not yet. The response's `result.secret`
 /// lets one machine join, once.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct MachineTokenRequest {
     /// How long it is valid; for a server at most an hour.
@@ -207,17 +202,15 @@ pub struct MachineTokenRequest {
     pub roles: Vec<NodeRole>,
     /// The labels that its node gets; it cannot choose others. By default it chooses its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<BTreeMap<String, String>>)]
     pub labels: Option<Labels>,
     /// The address at which other machines reach the leader. By default the one that it has announced, or that of its
     /// default route.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>)]
     pub advertise: Option<std::net::IpAddr>,
 }
 
 /// Enrol a node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct EnrolRequest {
     /// The single-use secret.
@@ -230,11 +223,9 @@ pub struct EnrolRequest {
     pub capacity: Capacity,
     /// Its labels. The label `zone` names its zone.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    #[schema(value_type = BTreeMap<String, String>)]
     pub labels: Labels,
     /// The networks that the host uses, each with its interface. The cluster's ranges must not overlap with them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<BTreeMap<String, String>>)]
     pub host_networks: Option<BTreeMap<holdfast_types::network::IpPrefix, String>>,
     /// The credential that the node has made for itself: `hf_` and 64 random hexadecimal digits. With it, an enrolment
     /// whose answer was lost can be repeated. By default the server makes one.
@@ -243,7 +234,7 @@ pub struct EnrolRequest {
 }
 
 /// A node's identity. The credential is returned only once; the node stores it on disk.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Enrolled {
     /// The node's id.
     pub node: NodeId,
@@ -305,7 +296,7 @@ pub enum NodeMessage {
 }
 
 /// The answer to a renewed lease.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LeaseAnswer {
     /// The newest plan generation for this role. A node with an older one reopens its stream.
     pub generation: Generation,
@@ -328,7 +319,6 @@ pub struct LeaseAnswer {
     pub console_host: Option<holdfast_types::HostName>,
     /// The networks that connections of instances may come from. Only for edges that trust proxies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<Vec<String>>)]
     pub instance_sources: Option<BTreeSet<holdfast_types::network::IpPrefix>>,
     /// When to renew next, unless something changes. Absent in small clusters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -346,7 +336,7 @@ impl LeaseAnswer {
 }
 
 /// Instance transitions observed by an agent.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReportRequest {
     /// The transitions, in order for each instance.
@@ -354,10 +344,9 @@ pub struct ReportRequest {
 }
 
 /// How far the reports are durable, so that the agent may forget them.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ReportAnswer {
     /// For each reported instance: the highest sequence number that is durable or no longer needed.
-    #[schema(value_type = Object)]
     pub accepted: BTreeMap<InstanceId, u64>,
 }
 

@@ -3,10 +3,10 @@
 use crate::Deployed;
 use holdfast_types::{EnvHealth, Name};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// The status of an environment in short. What comes from heartbeats may be two seconds old.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EnvSummary {
     /// The app's name.
     pub app: Name,
@@ -30,7 +30,7 @@ pub struct EnvSummary {
 }
 
 /// What the instances of an environment use.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EnvUsage {
     /// Memory in use.
     pub memory_bytes: u64,
@@ -41,7 +41,7 @@ pub struct EnvUsage {
 }
 
 /// Tells a client whether to read the status again.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StatusDigest {
     /// Changes within two seconds of a change of the verdicts, or of the health of nodes, that the caller may read.
     pub digest: String,

@@ -6,10 +6,10 @@ use crate::{
 };
 use holdfast_types::{Name, OrgId, RoleScope, Timestamp};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// Create an org. The caller gets the role on it that it has on the cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct OrgRequest {
     /// The name of the new org.
@@ -17,7 +17,7 @@ pub struct OrgRequest {
 }
 
 /// An org: a tenant, which owns apps and configuration.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct OrgRow {
     /// The id of the org, as in `org_…`.
     pub id: OrgId,
@@ -28,7 +28,7 @@ pub struct OrgRow {
 }
 
 /// Give a user or a token a role on scopes, or take its roles there away.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GrantRequest {
     /// The role, which replaces one that is held on the same scope; omit it to revoke.

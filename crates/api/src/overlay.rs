@@ -3,13 +3,13 @@
 use holdfast_types::{DurationMs, Name, limits, overlay::Announcement};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// Each peer adds this to the interval of reports that have no news.
 const OVERLAY_REPORT_PER_PEER: DurationMs = DurationMs::from_ms(50);
 
 /// The tunnel from a node to one peer, as that node measures it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Link {
     /// The other node.
     pub peer: Name,
@@ -31,10 +31,9 @@ impl Link {
 }
 
 /// The state of a node's tunnel.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct OverlayReport {
     /// Its public key and endpoint. They are written to the log if they have changed.
-    #[schema(value_type = Option<Object>)]
     pub announcement: Option<Announcement>,
     /// Why its tunnel could not be set up.
     pub error: Option<String>,

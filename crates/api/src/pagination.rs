@@ -4,10 +4,10 @@ use crate::state_label::StateLabel;
 use holdfast_types::{EventId, Name, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::fmt::Display;
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// One page of a list.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Page<T> {
     /// The rows, in the order of their ids or names.
     pub rows: Vec<T>,

@@ -4,15 +4,12 @@
 //! each has a page under `docs/errors/`. What differs from case to case is in `detail` and `hint`.
 
 use holdfast_types::RequestId;
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
-use std::{fmt, str::FromStr};
-use utoipa::{
-    ToSchema,
-    openapi::{ObjectBuilder, RefOr, Schema, Type},
-};
+use std::{borrow::Cow, fmt, str::FromStr};
 
 /// The outcome of a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
     /// The request took effect and is durable.
@@ -73,16 +70,16 @@ macro_rules! codes {
     };
 }
 
-// By hand: the derive does not see through the macro, and would name the variants and not their words.
-impl utoipa::PartialSchema for Code {
-    fn schema() -> RefOr<Schema> {
-        let words = Self::ALL.iter().map(|code| code.as_str());
-        let schema = ObjectBuilder::new().schema_type(Type::String).enum_values(Some(words));
-        schema.description(Some("The machine-readable problem code.")).into()
+impl JsonSchema for Code {
+    fn schema_name() -> Cow<'static, str> {
+        "Code".into()
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        let words: Vec<&str> = Self::ALL.iter().map(|code| code.as_str()).collect();
+        json_schema!({ "description": "The machine-readable problem code.", "type": "string", "enum": words })
     }
 }
-
-impl ToSchema for Code {}
 
 codes! {
     /// The request cannot be read: bad JSON, a missing header, a value out of range.
@@ -249,7 +246,7 @@ impl FromStr for Code {
 pub struct UnknownCode(pub String);
 
 /// An RFC 9457 problem, with media type `application/problem+json`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, thiserror::Error)]
 #[error("{title}: {detail}")]
 pub struct Problem {
     /// Where the code is explained: `docs/errors/CODE.md`.
@@ -283,7 +280,7 @@ pub struct Problem {
 }
 
 /// An error in the JSON of a request's body.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BodyError {
     /// The line, counted from 1.
     pub line: usize,

@@ -7,7 +7,7 @@ use crate::{
 };
 use holdfast_types::{ByteSize, Digest, DurationMs, Name, Timestamp};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// The header with the bytes that an upload has. `Range` cannot say that it has none.
 pub const UPLOAD_OFFSET: &str = "upload-offset";
@@ -17,7 +17,7 @@ pub const UPLOAD_STALL: DurationMs = DurationMs::from_secs(30);
 pub const IMAGE_COPY_TIMEOUT: DurationMs = DurationMs::from_secs(900);
 
 /// The pushed images of an app.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PushedImages {
     /// The processor architecture of the cluster, as images name it: `amd64`, `arm64`.
     pub architecture: String,
@@ -30,7 +30,7 @@ pub struct PushedImages {
 }
 
 /// An image that was pushed to the cluster for an app.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PushedImageRow {
     /// The digest of the image's manifest or index.
     pub digest: Digest,

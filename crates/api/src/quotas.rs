@@ -7,30 +7,27 @@ use holdfast_types::{
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// Changes limits of an org or an app. Those that it does not name stay.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct QuotaRequest {
     /// The org or the app, depending on the operation.
     pub name: Name,
     /// Any of `memory`, `volume_space` and `image_space` in bytes, `instances`, `cpu` in thousandths of a core, and `pids_limit`.
     /// `null` removes a limit.
-    #[schema(value_type = Object)]
     pub limits: BTreeMap<Resource, Option<u64>>,
 }
 
 /// The use and the limits of an org or an app.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct QuotaRow {
     /// The app; none for the whole org.
     pub app: Option<Name>,
     /// `memory` and `volume_space` in bytes, and `instances`.
-    #[schema(value_type = Object)]
     pub used: Amounts,
     /// The limits that are set: those three, `image_space` in bytes, `cpu` in thousandths of a core, and `pids_limit`.
-    #[schema(value_type = Object)]
     pub limits: Amounts,
 }
 

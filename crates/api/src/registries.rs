@@ -6,10 +6,10 @@ use crate::{
 };
 use holdfast_types::{EnvId, Timestamp, registry::Credential};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// An org's login for all images from a registry.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RegistryLoginRequest {
     /// Host, and port if it has one: `registry.example:5000`; `docker.io` for Docker Hub.
     pub registry: String,
@@ -20,7 +20,7 @@ pub struct RegistryLoginRequest {
 }
 
 /// A registry at which an org is logged in.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RegistryRow {
     /// The host of the registry, with its port if it has one.
     pub registry: String,
@@ -42,7 +42,7 @@ pub struct NodeRegistryQuery {
 }
 
 /// The login of an org, for a node that pulls an image for it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeRegistry {
     /// User and password; none if the org has none there.
     pub login: Option<Credential>,

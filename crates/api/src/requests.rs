@@ -3,10 +3,10 @@
 use crate::{AuditRow, Code, Outcome};
 use holdfast_types::{EventId, RequestId, Timestamp};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// The state of a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum RequestVerdict {
     /// The request took effect.
@@ -33,7 +33,7 @@ impl RequestVerdict {
 }
 
 /// The state of a request according to the log.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RequestState {
     /// The id of the request that was looked up.
     pub request_id: RequestId,

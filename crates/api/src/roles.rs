@@ -4,10 +4,10 @@ use crate::pagination::Cell;
 use holdfast_types::RoleScope;
 use serde::{Deserialize, Serialize};
 use std::{fmt, str::FromStr};
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// A role on a scope.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RoleRow {
     /// The role that is held on the scope.
     pub role: TokenRole,
@@ -25,7 +25,7 @@ impl RoleRow {
 }
 
 /// A role, which determines permissions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum TokenRole {
     /// An owner has every permission.

@@ -2,10 +2,10 @@
 
 use holdfast_types::{Name, NamespacePath, ResourceKind};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// A resource of any type, and where it is.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ResourceRef {
     /// The type of an event's subject, or `run`, `channel`, `key` or `event`.
     #[serde(rename = "type")]
@@ -43,14 +43,14 @@ pub struct OrgSearchQuery {
 }
 
 /// The result of a search.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SearchResults {
     /// One group for each type with a match, that with the best match first.
     pub groups: Vec<SearchGroup>,
 }
 
 /// The matches of a search among the resources of one type.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SearchGroup {
     /// The type of the resources in this group.
     #[serde(rename = "type")]

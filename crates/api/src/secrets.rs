@@ -8,10 +8,10 @@ use crate::{
 use holdfast_types::{DeployId, EnvId, InstanceId, Name, SecretKey, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// Create the next version of an environment's secrets, atomically.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SecretsRequest {
     /// The secrets to set, by name.
@@ -19,12 +19,11 @@ pub struct SecretsRequest {
     pub secrets: BTreeMap<SecretKey, SecretText>,
     /// The secrets to remove.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    #[schema(value_type = Vec<String>)]
     pub unset: BTreeSet<SecretKey>,
 }
 
 /// Restore an earlier version as a new version.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SecretsRollbackRequest {
     /// The version to restore. Defaults to the previous one.
@@ -33,7 +32,7 @@ pub struct SecretsRollbackRequest {
 }
 
 /// Show one value. Only for a service principal with the scope `secrets:reveal`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RevealRequest {
     /// The name of the secret whose value is revealed.
@@ -41,7 +40,7 @@ pub struct RevealRequest {
 }
 
 /// The secrets of an environment, without values, and the version that each instance has.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SecretsStatus {
     /// The newest version; zero if there is none.
     pub version: u32,
@@ -56,7 +55,7 @@ pub struct SecretsStatus {
 }
 
 /// One secret of an environment; its value is never listed.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SecretRow {
     /// The name by which users and commands refer to the secret.
     pub name: SecretKey,
@@ -71,7 +70,7 @@ pub struct SecretRow {
 }
 
 /// An instance and the secrets it has.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SecretsInstance {
     /// The id of the instance, as in `ins_…`.
     pub id: InstanceId,
@@ -86,7 +85,7 @@ pub struct SecretsInstance {
 }
 
 /// One version of an environment's secrets.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SecretsVersionRow {
     /// The version's number.
     pub version: u32,
@@ -106,7 +105,7 @@ pub struct SecretsVersionRow {
 }
 
 /// The result of a key rotation: all data keys are wrapped by the newest master key.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct KeyRotated {
     /// The name of that master key.
     pub master_key: String,
@@ -129,7 +128,7 @@ pub struct NodeSecretsQuery {
 }
 
 /// One version of an environment's secrets, with their values, for a node that has an instance with it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeSecrets {
     /// The values by name.
     pub secrets: BTreeMap<SecretKey, SecretText>,

@@ -6,13 +6,13 @@ use crate::{
 };
 use holdfast_types::{DurationMs, Epoch, EventId, MemberRole, Name, Timestamp, TokenId};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// How long a server may take to verify its views: it reads the whole log.
 pub const VIEW_VERIFY_TIMEOUT: DurationMs = DurationMs::from_secs(10 * 60);
 
 /// A read view: a fold over the log.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ViewRow {
     /// The name by which users and commands refer to the view.
     pub name: String,
@@ -27,7 +27,7 @@ pub struct ViewRow {
 }
 
 /// A view rebuilt from the first event, compared with the live one.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RebuildAnswer {
     /// The outcome is always *executed*; a failure is answered with a problem.
     pub outcome: Outcome,
@@ -47,7 +47,7 @@ pub struct RebuildAnswer {
 }
 
 /// One view of one server, compared with a rebuilt one that replaces nothing.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ViewVerified {
     /// The name of the server that verified its view.
     pub server: String,
@@ -66,7 +66,7 @@ pub struct ViewVerified {
 }
 
 /// The result of verifying a view.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ViewVerdict {
     /// The live and the rebuilt view are equal.
@@ -92,14 +92,14 @@ impl ViewVerdict {
 }
 
 /// The response to a check of liveness.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Live {
     /// This is always true: a server that is not live does not answer.
     pub live: bool,
 }
 
 /// The readiness and role of the server.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Ready {
     /// Whether the server accepts writes.
     pub ready: bool,
@@ -119,7 +119,7 @@ pub struct Ready {
 }
 
 /// The versions of the server and of its API.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Version {
     /// The version of Holdfast.
     pub version: String,
@@ -133,7 +133,7 @@ pub struct Version {
 }
 
 /// The identity and the roles of the caller.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Whoami {
     /// The principal, as events name it.
     pub principal: String,

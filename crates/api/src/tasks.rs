@@ -4,10 +4,10 @@ use crate::pagination::{Cell, Column, Listed};
 use crate::state_label::{StateClass, StateLabel};
 use holdfast_types::{DurationMs, InstanceId, Name, Timestamp, named_enum};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// A task of an environment.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TaskRow {
     /// The name of the task in the manifest.
     pub name: Name,
@@ -22,7 +22,7 @@ pub struct TaskRow {
 }
 
 /// What starts a task.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum TaskTrigger {
     /// The task runs in each deploy, before the release serves.
@@ -50,7 +50,7 @@ impl std::fmt::Display for TaskTrigger {
 
 named_enum! {
     /// Why a run exists.
-    #[derive(ToSchema)]
+    #[derive(JsonSchema)]
     pub enum RunCause {
         /// A deploy waits for it.
         Deploy = "deploy",
@@ -63,7 +63,7 @@ named_enum! {
 
 named_enum! {
     /// The lifecycle state of a run.
-    #[derive(ToSchema)]
+    #[derive(JsonSchema)]
     pub enum RunState {
         /// The run waits for a node.
         Pending = "pending",
@@ -102,7 +102,7 @@ impl From<RunState> for StateLabel {
 }
 
 /// A run of a task, or of another command in the workload of a task or a process.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RunRow {
     /// The run's id, which is also that of its instance and its log.
     pub id: InstanceId,
@@ -136,7 +136,7 @@ pub struct RunRow {
 }
 
 /// The request to start a run.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RunRequest {
     /// A task or, with `command`, a process; absent means the only process, or `web`.
@@ -157,7 +157,7 @@ pub struct RunRequest {
 }
 
 /// Confirm how an unknown run ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RunConfirmRequest {
     /// `failed` or `succeeded`. The next apply runs a failed task of a deploy again.

@@ -8,10 +8,10 @@ use crate::{
 };
 use holdfast_types::{DurationMs, Name, RoleScope, Timestamp, TokenId};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// Create a token. Its secret is returned only once, in `result.secret`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TokenRequest {
     /// The name by which users and commands refer to the token.
@@ -34,7 +34,7 @@ pub struct TokenRequest {
 }
 
 /// An API token; its secret is never listed.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TokenRow {
     /// The id of the token, as in `tok_…`.
     pub id: TokenId,
@@ -62,7 +62,7 @@ pub struct TokenRow {
 }
 
 /// Create a personal token. Its secret is returned only once, in `result.secret`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct OwnTokenRequest {
     /// The name by which users and commands refer to the token.

@@ -7,10 +7,10 @@ use crate::{
 use holdfast_types::{DurationMs, Name, PersonId, RoleScope, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::fmt;
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// A password. It is redacted in debug output.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Password(String);
 
@@ -33,7 +33,7 @@ impl fmt::Debug for Password {
 }
 
 /// The request to log in with a name and a password.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct LoginRequest {
     /// The name of the user who logs in.
@@ -43,7 +43,7 @@ pub struct LoginRequest {
 }
 
 /// A session. Its secret is in the cookie of this response.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LoginAnswer {
     /// The id of the user who logged in.
     pub person: PersonId,
@@ -63,7 +63,7 @@ pub struct LoginAnswer {
 }
 
 /// The request to add a user to an org.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PersonRequest {
     /// The login name, unique on the server.
@@ -80,7 +80,7 @@ pub struct PersonRequest {
 }
 
 /// An identity at an OpenID provider.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PersonIdentity {
     /// The provider's issuer URL, exactly as the provider reports it.
@@ -90,7 +90,7 @@ pub struct PersonIdentity {
 }
 
 /// Change a user's role, password or both.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PersonChange {
     /// The new role, on all scopes of a user who has one role.
@@ -102,7 +102,7 @@ pub struct PersonChange {
 }
 
 /// A user of an org.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PersonRow {
     /// The user's id, as events name it.
     pub id: PersonId,
@@ -128,7 +128,7 @@ pub struct PersonRow {
 }
 
 /// Change the caller's own password.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PasswordChange {
     /// The user's present password, which authorises the change.

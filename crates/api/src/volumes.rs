@@ -16,7 +16,7 @@ use holdfast_types::{
 };
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt};
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// The variables that a backup store can have.
 pub const BACKUP_STORE_VARIABLES: [&str; 9] = [
@@ -32,7 +32,7 @@ pub const BACKUP_STORE_VARIABLES: [&str; 9] = [
 ];
 
 /// A volume: storage on one node that outlives instances.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VolumeRow {
     /// The id of the volume, as in `vol_…`.
     pub id: VolumeId,
@@ -98,10 +98,8 @@ pub struct VolumeRow {
     /// The last change of its writer, with the gap.
     pub handover: Option<Handover>,
     /// Tasks without a result yet, by their numbers.
-    #[schema(value_type = Object)]
     pub tasks: BTreeMap<u64, Task>,
     /// Results of the newest tasks, by their numbers.
-    #[schema(value_type = Object)]
     pub results: BTreeMap<u64, TaskResult>,
     /// `last proven copy: 6 h old, restored in 41 s`, or `no proven copy`.
     pub proven: String,
@@ -110,7 +108,7 @@ pub struct VolumeRow {
 }
 
 /// The lifecycle state of a volume.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum VolumeState {
     /// The node is still creating the volume.
@@ -175,7 +173,7 @@ impl fmt::Display for VolumeState {
 }
 
 /// The process and the path at which a volume is mounted.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VolumeAttachment {
     /// The process that mounts the volume.
     pub process: Name,
@@ -185,12 +183,11 @@ pub struct VolumeAttachment {
     pub instance: Option<InstanceId>,
     /// All mounts of a shared volume; `process` and `path` are those of the first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schema(value_type = Vec<Object>)]
     pub mounts: Vec<holdfast_types::manifest::VolumeMount>,
 }
 
 /// Something that is wrong with a volume or a backup store.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VolumeProblem {
     /// A description of what is wrong with the volume.
     pub what: String,
@@ -226,7 +223,7 @@ impl VolumesQuery {
 }
 
 /// Create an empty volume that is not attached. The receipt has its id.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VolumeRequest {
     /// The name of the volume, which is unique in its environment.
@@ -239,7 +236,7 @@ pub struct VolumeRequest {
 }
 
 /// The request to make a volume larger.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VolumeGrowRequest {
     /// The size that the volume grows to.
@@ -247,7 +244,7 @@ pub struct VolumeGrowRequest {
 }
 
 /// Mount a volume in a process, with a deploy of the same image. The receipt has the deploy.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VolumeAttachRequest {
     /// The process that gets the volume.
@@ -257,17 +254,16 @@ pub struct VolumeAttachRequest {
 }
 
 /// Ask a volume's agent for a task. The receipt has its number, under which [`VolumeRow::results`] gets its result.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VolumeTaskRequest {
     /// `"snapshot"`, `"backup"`, `"verify"` or `{"delete_snapshot": NUMBER}`.
-    #[schema(value_type = serde_json::Value)]
     pub task: Task,
 }
 
 /// Restore a volume as a new one, which takes its name when it is ready. Without a source, the newest verified backup
 /// is restored.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VolumeRestoreRequest {
     /// The number of one of its snapshots.
@@ -297,7 +293,7 @@ pub struct VolumeRestoreRequest {
 }
 
 /// Delete a volume with its snapshots.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VolumeDeleteRequest {
     /// Delete it although it has no verified backup.
@@ -312,7 +308,7 @@ pub struct VolumeDeleteRequest {
 }
 
 /// Set where an org's volumes, or the whole cluster, are backed up to. What is absent stays as it is.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BackupStoreRequest {
     /// An absolute directory that each node has, or `s3://BUCKET/PREFIX`.
@@ -337,7 +333,7 @@ pub struct BackupStoreRequest {
 }
 
 /// Change the URL, the endpoint or the password of a store that holds backups.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BackupStoreReplaceRequest {
     /// The settings that replace those of the store.
@@ -351,7 +347,7 @@ pub struct BackupStoreReplaceRequest {
 }
 
 /// The backup store of an org, without its secrets.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupStoreRow {
     /// A directory, or `s3://BUCKET/PREFIX`. Each volume has a repository below it, named by its id.
     pub url: String,
@@ -367,18 +363,16 @@ pub struct BackupStoreRow {
 }
 
 /// An agent's reports of its volumes.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VolumeReports {
     /// The reports, by the ids of the volumes.
-    #[schema(value_type = Object)]
     pub volumes: BTreeMap<VolumeId, VolumeReport>,
 }
 
 /// The backup store of a volume, for the volume's node.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeBackupStore {
     /// The volume's repository with its secrets; none if the org has no store.
-    #[schema(value_type = Option<Object>)]
     pub store: Option<RepositoryAccess>,
 }
 

@@ -7,10 +7,10 @@ use crate::{
 };
 use holdfast_types::{ChangeId, Epoch, EventId, Name, NamespacePath, Timestamp, WebhookId};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// Create a webhook. Its signing key is returned only in the receipt.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct WebhookRequest {
     /// The name by which users and commands refer to the webhook.
@@ -26,7 +26,7 @@ pub struct WebhookRequest {
 }
 
 /// A webhook: a URL that gets events of configuration.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct WebhookRow {
     /// The id of the webhook, as in `whk_…`.
     pub id: WebhookId,
@@ -58,7 +58,7 @@ pub struct WebhookRow {
 }
 
 /// The delivery state of an event.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum DeliveryState {
     /// Pending or being sent.
@@ -72,7 +72,7 @@ pub enum DeliveryState {
 }
 
 /// An event for a webhook, or one attempt to deliver it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DeliveryRow {
     /// The event that the message reports.
     pub event: EventId,
@@ -89,7 +89,7 @@ pub struct DeliveryRow {
 }
 
 /// A webhook message: the event, its namespace and its actor. It never contains a value.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct WebhookMessage {
     /// The event number. It is the same in retries, and increases within one log.
     pub event: EventId,

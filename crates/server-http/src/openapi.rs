@@ -5,108 +5,52 @@
 use crate::permissions::PermissionRoles as _;
 use axum::{Json, response::IntoResponse};
 use holdfast_api::{
-    operation::{Access, Answer, Body, Declared, Shape},
+    LogLine, Problem, WebhookMessage,
+    operation::{Access, Answer, Body, Declared},
     routes,
 };
-use utoipa::{
-    OpenApi,
-    openapi::{
-        Components, Content, ContentBuilder, HttpMethod, ObjectBuilder, PathItem, Paths, Ref, RefOr,
-        Required, Response, ResponseBuilder, Schema,
-        path::{Operation, OperationBuilder, ParameterBuilder, ParameterIn},
-        request_body::RequestBodyBuilder,
-        schema::{ArrayBuilder, OneOfBuilder, SchemaType, Type},
-        security::{HttpAuthScheme, HttpBuilder, SecurityRequirement, SecurityScheme},
-    },
-};
+use schemars::{SchemaGenerator, generate::SchemaSettings};
+use serde_json::{Value, json};
 
-/// Types that no operation declares.
-#[derive(OpenApi)]
-#[openapi(components(schemas(
-    holdfast_api::LogLine,
-    holdfast_api::Problem,
-    holdfast_api::SecretText,
-    holdfast_api::WebhookMessage
-)))]
-struct Others;
+/// Where the document keeps the schemas of types.
+const SCHEMAS_PATH: &str = "/components/schemas";
 
 /// `GET /v1/openapi.json`
 pub async fn show() -> impl IntoResponse {
     Json(openapi())
 }
 
-/// The OpenAPI document.
-pub fn openapi() -> serde_json::Value {
-    let mut document = serde_json::to_value(declared()).expect("an OpenAPI document is JSON");
-    let schemas = &mut document["components"]["schemas"];
-    schemas["Manifest"] = holdfast_types::manifest::schema::json_schema();
-    for name in ["ApplyRequest", "ReleaseManifest"] {
-        schemas[name]["properties"]["manifest"] =
-            serde_json::json!({ "$ref": "#/components/schemas/Manifest" });
-    }
-    document
-}
+/// The OpenAPI 3.1 document.
+pub fn openapi() -> Value {
+    let mut settings = SchemaSettings::draft2020_12();
+    settings.definitions_path = SCHEMAS_PATH.into();
+    let mut types = settings.into_generator();
+    // No operation declares these types, because they travel in streams and in webhooks.
+    types.subschema_for::<LogLine>();
+    types.subschema_for::<WebhookMessage>();
 
-/// The document without the manifest, whose schema comes from another library.
-fn declared() -> utoipa::openapi::OpenApi {
-    let mut document = Others::openapi();
-    document.info.title = "Holdfast".to_owned();
-    document.info.version = env!("CARGO_PKG_VERSION").to_owned();
-    document.info.description = Some(
-        "Writes take an Idempotency-Key (a new ULID or UUIDv7 for each write) and return a receipt. \
-         Errors are RFC 9457 problems; their codes are explained in docs/errors."
-            .to_owned(),
-    );
-    document.info.license = None;
-    document.info.contact = None;
-    document.paths = paths();
-    let components = document.components.get_or_insert_with(Components::new);
-    let mut schemas = Vec::new();
-    for shape in routes::ALL.iter().flat_map(shapes) {
-        shape.describe(&mut schemas);
-    }
-    components.schemas.extend(schemas);
-    let bearer = HttpBuilder::new().scheme(HttpAuthScheme::Bearer).build();
-    components.security_schemes.insert("token".to_owned(), SecurityScheme::Http(bearer));
-    document
-}
-
-/// The types of the body and answer of an operation.
-fn shapes(operation: &Declared) -> Vec<Shape> {
-    let mut shapes = match operation.answer {
-        Answer::Json(one) | Answer::Page(one) => vec![one],
-        Answer::Stream(page, message, other) => [page, message].into_iter().chain(other).collect(),
-        Answer::Either(one, other) => vec![one, other],
-        Answer::Text(_) | Answer::Log | Answer::Session | Answer::Distribution | Answer::Nothing => {
-            Vec::new()
-        }
-    };
-    if let Some(Body::Json(body)) = operation.body {
-        shapes.push(body);
-    }
-    shapes
-}
-
-fn paths() -> Paths {
-    let mut paths = Paths::new();
+    let mut paths = json!({});
     for row in routes::ALL {
-        let method = match row.method {
-            "POST" => HttpMethod::Post,
-            "DELETE" => HttpMethod::Delete,
-            "PUT" => HttpMethod::Put,
-            "PATCH" => HttpMethod::Patch,
-            _ => HttpMethod::Get,
-        };
-        let item = PathItem::new(method, operation(row));
-        match paths.paths.get_mut(row.path) {
-            Some(there) => there.merge_operations(item),
-            None => drop(paths.paths.insert(row.path.to_owned(), item)),
-        }
+        paths[row.path][row.method.to_ascii_lowercase()] = operation(row, &mut types);
     }
-    paths
+    let schemas = types.take_definitions(true);
+    json!({
+        "openapi": "3.1.0",
+        "info": {
+            "title": "Holdfast",
+            "description": "Writes take an Idempotency-Key (a new ULID or UUIDv7 for each write) and return a receipt. \
+                Errors are RFC 9457 problems; their codes are explained in docs/errors.",
+            "version": env!("CARGO_PKG_VERSION"),
+        },
+        "paths": paths,
+        "components": {
+            "schemas": schemas,
+            "securitySchemes": { "token": { "type": "http", "scheme": "bearer" } },
+        },
+    })
 }
 
-fn operation(row: &Declared) -> Operation {
+fn operation(row: &Declared, types: &mut SchemaGenerator) -> Value {
     let who = match row.access {
         Access::Open => "Open to all.".to_owned(),
         Access::May(permission) => {
@@ -114,43 +58,27 @@ fn operation(row: &Declared) -> Operation {
         }
         Access::Node => "For nodes.".to_owned(),
     };
-    let mut operation = OperationBuilder::new()
-        .summary(Some(row.summary))
-        .description(Some(who))
-        .operation_id(Some(operation_id(row)))
-        .response("default", problem());
-    operation = match row.answer {
-        Answer::Nothing => operation.response("204", Response::new("Done.")),
-        Answer::Session => operation.response("101", Response::new("A WebSocket: see docs/exec.md.")),
-        Answer::Distribution => {
-            operation.response("2XX", Response::new("See the OCI distribution specification."))
-        }
-        response_kind => operation.response("200", answer(response_kind)),
-    };
-    let path_params = row.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
-    for name in path_params {
-        operation = operation.parameter(parameter(name, ParameterIn::Path, Required::True));
-    }
-    for name in row.query {
-        operation = operation.parameter(parameter(name, ParameterIn::Query, Required::False));
-    }
-    if row.has_verdict {
-        let required = if row.query.contains(&"plan") { Required::False } else { Required::True };
-        operation = operation.parameter(parameter(routes::IDEMPOTENCY_KEY, ParameterIn::Header, required));
-        operation = operation.parameter(parameter("if-match", ParameterIn::Header, Required::False));
+    let mut operation = json!({ "summary": row.summary, "description": who, "operationId": operation_id(row) });
+    let parameters = parameters(row);
+    if !parameters.is_empty() {
+        operation["parameters"] = parameters.into();
     }
     if let Some(body) = row.body {
-        let body = match body {
-            Body::Bytes => RequestBodyBuilder::new()
-                .content("application/octet-stream", Content::new::<RefOr<Schema>>(None)),
-            Body::Json(of) => RequestBodyBuilder::new().content("application/json", shape(&of.name())),
+        let content = match body {
+            Body::Bytes => json!({ "application/octet-stream": {} }),
+            Body::Json(shape) => json_content(shape.schema(types)),
         };
-        operation = operation.request_body(Some(body.required(Some(Required::True)).build()));
+        operation["requestBody"] = json!({ "content": content, "required": true });
     }
+    operation["responses"] = success(row.answer, types);
+    operation["responses"]["default"] = json!({
+        "description": "An error.",
+        "content": { (Problem::MEDIA_TYPE): { "schema": types.subschema_for::<Problem>() } },
+    });
     if row.access != Access::Open {
-        operation = operation.security(SecurityRequirement::new("token", Vec::<String>::new()));
+        operation["security"] = json!([{ "token": [] }]);
     }
-    operation.build()
+    operation
 }
 
 /// `get_v1_orgs_org_apps`: the method and the path.
@@ -160,79 +88,77 @@ fn operation_id(row: &Declared) -> String {
     format!("{}_{}", row.method.to_ascii_lowercase(), words.join("_"))
 }
 
-fn parameter(name: &str, location: ParameterIn, required: Required) -> utoipa::openapi::path::Parameter {
-    let kind = match name {
-        "after" | "at_least" | "last" | "limit" | "since" | "tail" | "ask" | "epoch" | "event" | "from"
-        | "release" | "size" | "to" | "until" | "version" => Type::Integer,
-        "plan" | "poll" | "follow" | "wait" | "inherit" | "open" | "mine" | "failing" => Type::Boolean,
-        _ => Type::String,
-    };
-    let schema = ObjectBuilder::new().schema_type(SchemaType::Type(kind)).build();
-    ParameterBuilder::new().name(name).parameter_in(location).required(required).schema(Some(schema)).build()
-}
-
-fn shape(name: &str) -> Content {
-    ContentBuilder::new().schema(Some(RefOr::Ref(Ref::from_schema_name(name)))).build()
-}
-
-fn problem() -> Response {
-    ResponseBuilder::new()
-        .description("An error.")
-        .content(holdfast_api::Problem::MEDIA_TYPE, shape("Problem"))
-        .build()
-}
-
-fn answer(response_kind: Answer) -> Response {
-    let answer = ResponseBuilder::new().description("Done.");
-    match response_kind {
-        Answer::Json(one) => answer.content("application/json", shape(&one.name())).build(),
-        Answer::Either(done, alternative) => {
-            let of = |shape: Shape| RefOr::Ref(Ref::from_schema_name(shape.name()));
-            let either = OneOfBuilder::new().item(of(done)).item(of(alternative)).build();
-            let content = ContentBuilder::new().schema(Some(RefOr::T(Schema::OneOf(either)))).build();
-            answer.content("application/json", content).build()
-        }
-        Answer::Page(row) => {
-            let rows = ArrayBuilder::new().items(RefOr::Ref(Ref::from_schema_name(row.name()))).build();
-            let next = ObjectBuilder::new()
-                .schema_type(Type::String)
-                .description(Some("The cursor of the next page."))
-                .build();
-            let page = ObjectBuilder::new()
-                .schema_type(Type::Object)
-                .property("rows", rows)
-                .property("next", next)
-                .required("rows")
-                .build();
-            let content = ContentBuilder::new().schema(Some(RefOr::T(Schema::Object(page)))).build();
-            answer.content("application/json", content).build()
-        }
-        Answer::Stream(page, message, other) => {
-            let messages: Vec<_> = [message].into_iter().chain(other).map(|shape| shape.name()).collect();
-            let events = ObjectBuilder::new()
-                .schema_type(Type::String)
-                .description(Some(format!(
-                    "Server-sent events; the data of each is {}.",
-                    messages.join(" or ")
-                )))
-                .build();
-            let events = ContentBuilder::new().schema(Some(RefOr::T(Schema::Object(events)))).build();
-            answer
-                .content("application/json", shape(&page.name()))
-                .content("text/event-stream", events)
-                .build()
-        }
-        Answer::Log => {
-            let events = ObjectBuilder::new().schema_type(Type::String).description(Some(
-                "With `follow`: server-sent events; the data of each is the next chunk, in base64.",
-            ));
-            let events = ContentBuilder::new().schema(Some(RefOr::T(Schema::Object(events.build())))).build();
-            let text = Content::new::<RefOr<Schema>>(None);
-            answer.content("text/plain", text).content("text/event-stream", events).build()
-        }
-        Answer::Text(media) => answer.content(media, Content::new::<RefOr<Schema>>(None)).build(),
-        Answer::Session | Answer::Distribution | Answer::Nothing => answer.build(),
+fn parameters(row: &Declared) -> Vec<Value> {
+    let in_path = row.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
+    let mut all: Vec<Value> = in_path.map(|name| parameter(name, "path")).collect();
+    all.extend(row.query.iter().map(|name| parameter(name, "query")));
+    if row.has_verdict {
+        let mut key = parameter(routes::IDEMPOTENCY_KEY, "header");
+        // A request for a plan changes nothing, so it needs no key.
+        key["required"] = (!row.query.contains(&"plan")).into();
+        all.extend([key, parameter("if-match", "header")]);
     }
+    all
+}
+
+fn parameter(name: &str, location: &str) -> Value {
+    let json_type = match name {
+        "after" | "at_least" | "last" | "limit" | "since" | "tail" | "ask" | "epoch" | "event" | "from"
+        | "release" | "size" | "to" | "until" | "version" => "integer",
+        "plan" | "poll" | "follow" | "wait" | "inherit" | "open" | "mine" | "failing" => "boolean",
+        _ => "string",
+    };
+    json!({ "name": name, "in": location, "required": location == "path", "schema": { "type": json_type } })
+}
+
+/// The successful response of an operation, under its status code.
+fn success(answer: Answer, types: &mut SchemaGenerator) -> Value {
+    let content = match answer {
+        Answer::Nothing => return json!({ "204": { "description": "Done." } }),
+        Answer::Session => return json!({ "101": { "description": "A WebSocket: see docs/exec.md." } }),
+        Answer::Distribution => {
+            return json!({ "2XX": { "description": "See the OCI distribution specification." } });
+        }
+        Answer::Json(shape) => json_content(shape.schema(types)),
+        Answer::Either(done, alternative) => {
+            json_content(json!({ "oneOf": [done.schema(types), alternative.schema(types)] }))
+        }
+        Answer::Page(row) => json_content(json!({
+            "type": "object",
+            "required": ["rows"],
+            "properties": {
+                "next": { "type": "string", "description": "The cursor of the next page." },
+                "rows": { "type": "array", "items": row.schema(types) },
+            },
+        })),
+        Answer::Stream(page, message, other) => {
+            let mut names = Vec::new();
+            for shape in [message].into_iter().chain(other) {
+                // The description names the type, so the document has to define it.
+                shape.schema(types);
+                names.push(shape.name());
+            }
+            let description = format!("Server-sent events; the data of each is {}.", names.join(" or "));
+            let mut content = json_content(page.schema(types));
+            content["text/event-stream"] = event_stream(&description);
+            content
+        }
+        Answer::Log => json!({
+            "text/plain": {},
+            "text/event-stream":
+                event_stream("With `follow`: server-sent events; the data of each is the next chunk, in base64."),
+        }),
+        Answer::Text(media_type) => json!({ (media_type): {} }),
+    };
+    json!({ "200": { "description": "Done.", "content": content } })
+}
+
+fn json_content(schema: Value) -> Value {
+    json!({ "application/json": { "schema": schema } })
+}
+
+fn event_stream(description: &str) -> Value {
+    json!({ "schema": { "type": "string", "description": description } })
 }
 
 #[cfg(test)]
@@ -242,8 +168,8 @@ mod tests {
 
     #[test]
     fn spec_lists_exactly_the_served_paths() {
-        let contract = declared();
-        let described: BTreeSet<&str> = contract.paths.paths.keys().map(String::as_str).collect();
+        let document = openapi();
+        let described: BTreeSet<&str> = document["paths"].as_object().expect("paths").keys().map(String::as_str).collect();
         let mounted: BTreeSet<&str> = routes::ALL.iter().map(|each| each.path).collect();
         assert_eq!(described, mounted);
     }

@@ -4,6 +4,7 @@ use crate::named_enum;
 
 named_enum! {
     /// What keeps a log restorable, each part on its own schedule.
+    #[derive(schemars::JsonSchema)]
     pub enum BackupStep {
         /// Making a whole backup and reading it back.
         Backup = "backup",

@@ -1,6 +1,7 @@
 //! What is stored about certificates and their renewal. Nothing here is secret; all of it fits postcard and JSON.
 
 use crate::{Digest, DurationMs, HostPattern, Timestamp};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt};
 
@@ -86,7 +87,8 @@ pub struct Try {
     pub failure: Option<Failure>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "CertificateFailure")]
 pub struct Failure {
     /// The cause tells the user where to look.
     pub cause: Cause,
@@ -95,7 +97,7 @@ pub struct Failure {
 }
 
 /// The kinds of [`Failure`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Cause {
     /// The server's flags or the edges do not allow this name to be ordered. The CA was not asked.

@@ -4,6 +4,7 @@ use crate::named_enum;
 
 named_enum! {
     /// What has happened to a configuration change.
+    #[derive(schemars::JsonSchema)]
     pub enum ChangeStepKind {
         Drafted = "drafted",
         Edited = "edited",

@@ -1,9 +1,10 @@
 //! The five words for how an environment is doing.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// How an environment is doing, from best to worst. Only the server's verdict chooses one.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum EnvHealth {
     /// What is declared runs, and no fault is known.

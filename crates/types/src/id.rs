@@ -79,6 +79,8 @@ macro_rules! id {
             }
         }
 
+        crate::text_values::plain_schema!($name, "id", "string");
+
         impl Serialize for $name {
             fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
                 if to.is_human_readable() { to.collect_str(self) } else { self.0.to_be_bytes().serialize(to) }
@@ -123,6 +125,8 @@ id!(
 /// The id of a request. Parses a ULID or a UUIDv7; always prints the ULID form of the same bits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(RawRequestId);
+
+crate::text_values::plain_schema!(RequestId, "request id", "string");
 
 impl RequestId {
     /// A request id created at `time`; see [`AppId::from_parts`].

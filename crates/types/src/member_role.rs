@@ -5,6 +5,7 @@ use crate::named_enum;
 named_enum! {
     /// The role of a server in consensus.
     #[derive(Default)]
+    #[derive(schemars::JsonSchema)]
     pub enum MemberRole {
         /// It orders all writes. A standalone server is always the leader.
         Leader = "leader",

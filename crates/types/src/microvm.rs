@@ -1,6 +1,7 @@
 //! What servers and agents share about microVMs: what one costs, and which nodes can run one.
 
 use crate::ByteSize;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// What a guest's kernel and init need at any size. Measured with Linux 6.1: 65 MiB, and 2.7 % of the guest.
@@ -16,7 +17,7 @@ pub struct MicroVm {
 }
 
 /// Whether a node can run microVMs.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Support {
     /// A guest has booted with KVM.

@@ -17,6 +17,8 @@ pub struct IpPrefix {
     length: u8,
 }
 
+crate::text_values::plain_schema!(IpPrefix, "address range", "string");
+
 impl IpPrefix {
     /// The IPv4 network of this length, at most 32, that contains an address.
     pub const fn v4(address: Ipv4Addr, length: u8) -> Self {

@@ -1,6 +1,7 @@
 //! The overlay network: what a node announces about its WireGuard interface, and the plan of its peers.
 
 use crate::{Generation, Name, NodeId, plan::NodeRole};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
@@ -12,6 +13,8 @@ use std::{
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String")]
 pub struct PublicKey(String);
+
+crate::text_values::plain_schema!(PublicKey, "WireGuard public key", "string");
 
 impl TryFrom<String> for PublicKey {
     type Error = &'static str;
@@ -39,7 +42,7 @@ impl fmt::Display for PublicKey {
 }
 
 /// How other nodes reach a node. Stored in events: its shape must not change.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Announcement {
     pub key: PublicKey,
     /// Its UDP address. Behind NAT this is a private address, and peers learn the real one from its packets.

@@ -17,6 +17,7 @@ use crate::{
 };
 pub use crate::{image::PinnedImage, manifest::RouteMatch};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -252,7 +253,7 @@ pub struct Challenge {
 }
 
 /// A certificate with its private key, as an edge gets it.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CertifiedKey {
     /// SHA-256 of the first certificate of the chain, in DER.
     pub fingerprint: Digest,
@@ -320,7 +321,7 @@ impl Backend {
 }
 
 /// A change of an instance that an agent saw. Reported once each, in order, until acknowledged.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Transition {
     pub instance: InstanceId,
     /// Counted by the agent per instance from 1, so that a report sent twice is applied once.
@@ -332,7 +333,7 @@ pub struct Transition {
 }
 
 /// What happened to an instance.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Change {
     /// The image is being fetched or the root is being made.
@@ -376,7 +377,7 @@ pub enum Change {
 }
 
 /// The closed set of reasons why an instance is not running.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Reason {
     /// The registry or layout could not be reached.
@@ -459,7 +460,7 @@ impl std::fmt::Display for Reason {
 }
 
 /// What a node can give, as it says itself.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Capacity {
     /// Memory for instances.
     pub memory: ByteSize,
@@ -468,7 +469,7 @@ pub struct Capacity {
 }
 
 /// The parts a node plays.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeRole {
     /// Runs instances.

@@ -5,6 +5,7 @@
 //! generations are above theirs, so a node's generation never decreases, whichever log assigns it.
 
 use crate::{Epoch, EventId, Generation, limits};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt};
 
@@ -12,7 +13,7 @@ use std::{collections::BTreeMap, fmt};
 const GENERATION_MAX: Generation = Generation::new(1 << 52);
 
 /// Identifies the plan that a node has. Nodes send it in their first message.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct Held {
     /// The identity of the log that made it; without a plan, the log that enrolled the node.
     #[serde(default, skip_serializing_if = "String::is_empty")]

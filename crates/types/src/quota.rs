@@ -1,6 +1,7 @@
 //! What quotas limit, and the rule by which tenants share a pool without one.
 
 use crate::{ByteSize, MilliCpu};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt};
 
@@ -14,7 +15,7 @@ pub const fn share(held: u64, free: u64) -> u64 {
 }
 
 /// What an operator can limit for an org or an app. Stored in events: append only.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Resource {
     /// The memory of all instances, in bytes.

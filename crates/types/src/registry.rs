@@ -1,6 +1,7 @@
 //! Registry names and credentials.
 
 use crate::{Digest, Name, RoleScope};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -77,7 +78,7 @@ pub fn registry_name(written: &str) -> String {
 }
 
 /// The login at a registry. Its debug form hides the secret.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct Credential {
     /// The user, or a word that the registry wants in its place (`AWS`, `oauth2accesstoken`, `_json_key`).
     pub username: String,

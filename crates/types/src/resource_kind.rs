@@ -5,6 +5,7 @@ use crate::named_enum;
 named_enum! {
     /// The type of a resource. Only searches and the activity feed use the last four.
     #[derive(Default)]
+    #[derive(schemars::JsonSchema)]
     pub enum ResourceKind {
         #[default]
         Cluster = "cluster",

@@ -27,6 +27,8 @@ pub enum RoleScope {
     Preview(Name, Name, Name),
 }
 
+crate::text_values::plain_schema!(RoleScope, "scope of a role", "string");
+
 impl RoleScope {
     /// The org that it is in; none for the cluster.
     pub const fn org(&self) -> Option<&Name> {

@@ -31,6 +31,8 @@ pub struct RolloutStage {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Stages(Arc<[RolloutStage]>);
 
+crate::text_values::plain_schema!(Stages, "stages of a rollout", "string");
+
 impl Stages {
     pub fn as_slice(&self) -> &[RolloutStage] {
         &self.0

@@ -1,6 +1,7 @@
 //! Runs: instances whose exit is their result.
 
 use crate::DurationMs;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// What makes an instance a run. Its agent starts it at most once, and never again when it has ended.
@@ -25,8 +26,9 @@ pub enum Attached {
 }
 
 /// The verdict on a run. Stored: a new one is added at the end.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[schemars(rename = "RunOutcome")]
 pub enum Outcome {
     /// The program exited with 0 by itself.
     Succeeded,
@@ -39,7 +41,7 @@ pub enum Outcome {
 }
 
 /// How a run ended. Stored in events: its shape must not change.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RunEnd {
     pub outcome: Outcome,
     /// The exit status of its program, if that is known; 128 plus the signal if it was killed.

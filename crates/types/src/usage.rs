@@ -1,9 +1,10 @@
 //! What running instances use, as their agents measure it.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// What one instance uses. Counters begin at zero with each start of its process.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct InstanceUsage {
     /// Without cached files that the kernel drops first, as `docker stats` counts.

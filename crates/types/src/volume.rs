@@ -9,6 +9,7 @@ use crate::{
     manifest::{BackupPolicy, SnapshotPolicy},
     microvm::MicroVm,
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt};
 
@@ -117,8 +118,9 @@ pub enum Origin {
 }
 
 /// An action that a user asked for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[schemars(rename = "VolumeTask")]
 pub enum Task {
     Snapshot,
     /// Delete the snapshot with this number.
@@ -129,7 +131,7 @@ pub enum Task {
 }
 
 /// All that an agent knows of a volume, but for its usage. It is whole, so sending it again changes nothing.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VolumeReport {
     /// Rises with each change. A server ignores a report that is not newer than the last.
     pub sequence: u64,
@@ -156,7 +158,7 @@ pub struct VolumeReport {
 }
 
 /// The condition of a volume on its node.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Condition {
     /// The volume is being created or restored.
@@ -173,7 +175,7 @@ pub enum Condition {
 }
 
 /// A snapshot on the volume's node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Snapshot {
     /// Rises from 1 within the volume.
     pub number: u32,
@@ -188,7 +190,7 @@ pub struct Snapshot {
 }
 
 /// A backup: a snapshot in a restic repository.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Backup {
     /// restic's snapshot id, 64 hex digits.
     pub id: String,
@@ -208,7 +210,7 @@ pub struct Backup {
 }
 
 /// A restore aside, whose hash and file system were checked.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Proof {
     /// The time at which the verification ended.
     pub at: Timestamp,
@@ -218,7 +220,8 @@ pub struct Proof {
     pub with_command: bool,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "VolumeFailure")]
 pub struct Failure {
     pub at: Timestamp,
     /// The reason for the failure, for users.
@@ -226,7 +229,7 @@ pub struct Failure {
 }
 
 /// A volume passed from one instance to the next.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Handover {
     /// The instance that got it.
     pub to: InstanceId,
@@ -236,7 +239,7 @@ pub struct Handover {
     pub gap: DurationMs,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum TaskResult {
     /// This snapshot was taken or deleted.
@@ -361,7 +364,7 @@ impl fmt::Display for RepositoryName {
 }
 
 /// What a node is given for the backups of one volume. Sent and kept as JSON.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RepositoryAccess {
     /// The URL of the repository that new backups go to.
     pub repository: String,
@@ -380,7 +383,7 @@ pub struct RepositoryAccess {
 }
 
 /// A repository that gets no new backups.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EarlierRepository {
     pub url: String,
     /// The passwords that it may have.

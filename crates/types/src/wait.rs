@@ -4,11 +4,12 @@
 //! called `detail` is only ever shown.
 
 use crate::{HostPattern, InstanceId, Name, SecretKey, Timestamp};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// One thing that keeps a deploy from its next state.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "for", rename_all = "snake_case")]
 pub enum DeployWait {
     /// The release requires secrets that are not set.
@@ -32,7 +33,7 @@ pub enum DeployWait {
 }
 
 /// How far a task of a deploy has come.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "state", rename_all = "snake_case")]
 pub enum TaskWait {
     /// The run of the task is about to be created.
@@ -64,7 +65,7 @@ pub enum TaskWait {
 }
 
 /// One thing that keeps a process from running as declared.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "for", rename_all = "snake_case")]
 pub enum ProcessWait {
     /// An instance is not stable yet, or has not stopped yet.

@@ -6,10 +6,10 @@ use holdfast_types::{
     ChangeId, ChangeStepKind, ConfigKey, EventId, Name, NamespacePath, Timestamp, named_enum,
 };
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// Create a draft change.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DraftRequest {
     /// The title under which reviewers see the change.
@@ -19,7 +19,7 @@ pub struct DraftRequest {
 }
 
 /// Edit a change. It returns to draft.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ChangeEdit {
     /// The new title of the change; unchanged if absent.
@@ -37,7 +37,7 @@ pub struct ChangeEdit {
 }
 
 /// Comment on a change.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CommentRequest {
     /// The text of the comment, which is added to the history of the change.
@@ -45,7 +45,7 @@ pub struct CommentRequest {
 }
 
 /// Approve exactly the revision that was reviewed.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ApproveRequest {
     /// The revision of the change that the reviewer saw and approves.
@@ -55,7 +55,7 @@ pub struct ApproveRequest {
 }
 
 /// The request to reject a revision of a change.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RejectRequest {
     /// The revision of the change that the reviewer saw and rejects.
@@ -65,7 +65,7 @@ pub struct RejectRequest {
 }
 
 /// The request to withdraw a change that is still open.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct WithdrawRequest {
     /// The reason for the withdrawal, for the history of the change.
@@ -74,7 +74,7 @@ pub struct WithdrawRequest {
 }
 
 /// Schedule the publication of an approved change.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ScheduleRequest {
     /// The time, in milliseconds since 1970. Omit it to cancel the schedule.
@@ -106,7 +106,7 @@ pub struct ChangesQuery {
 }
 
 /// The lifecycle stage of a change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[allow(missing_docs, reason = "the words of the life cycle, each told in the domain")]
 pub enum ChangeStage {
@@ -145,7 +145,7 @@ impl ChangeStage {
 }
 
 /// A configuration change: edits that are reviewed and published together.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ChangeRow {
     /// The id of the change, as in `chg_…`.
     pub id: ChangeId,
@@ -197,7 +197,7 @@ impl ChangeRow {
 }
 
 /// One key of a change, with its base, current and proposed values.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ThreeWayRow {
     /// The key that the change edits.
     pub key: ConfigKey,
@@ -219,7 +219,7 @@ pub struct ThreeWayRow {
 }
 
 /// An entry in the history of a change.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ChangeStepRow {
     /// The step.
     pub what: ChangeStepKind,
@@ -244,7 +244,7 @@ impl ChangeStepRow {
 
 named_enum! {
     /// A step that a user can take on a change, named as in the last segment of its path.
-    #[derive(ToSchema)]
+    #[derive(JsonSchema)]
     pub enum ChangeAction {
         /// Ask for a review.
         Submit = "submit",
@@ -262,7 +262,7 @@ named_enum! {
 }
 
 /// A possible next step of a change, and whether the caller may take it now.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct OpenStepRow {
     /// The step.
     pub step: ChangeAction,
@@ -283,7 +283,7 @@ pub struct ChangeQuery {
 }
 
 /// A change with everything needed to review it.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ChangeView {
     /// The change, as lists show it.
     pub change: ChangeRow,
@@ -304,7 +304,7 @@ pub struct ChangeView {
 }
 
 /// An environment whose current or next release reads a key of a change.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct AffectedRow {
     /// The name of the app that the affected instances belong to.
     pub app: Name,

@@ -3,10 +3,10 @@
 use crate::TokenRole;
 use holdfast_types::{ByteSize, EventId, Name, NamespaceId, NamespacePath};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// The reviewers or writers of a namespace: users with one of the roles, and the named users.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReviewersBody {
     /// The roles whose holders may review changes.
@@ -18,7 +18,7 @@ pub struct ReviewersBody {
 }
 
 /// The settings of a namespace. Absent settings are inherited.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NamespaceSettings {
     /// Whether values may be written without a reviewed change.
@@ -59,7 +59,7 @@ impl NamespaceSettings {
 }
 
 /// One of the settings, by name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[allow(missing_docs, reason = "each is named after its setting")]
 pub enum SettingName {
@@ -74,7 +74,7 @@ pub enum SettingName {
 }
 
 /// The request to create a configuration namespace.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NamespaceRequest {
     /// The namespace's path, such as `shop/prod/eu`. The parent must exist.
@@ -91,7 +91,7 @@ pub struct NamespaceRequest {
 }
 
 /// Update a namespace. Absent fields are unchanged.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NamespaceChange {
     /// The namespace to inherit from.
@@ -109,7 +109,7 @@ pub struct NamespaceChange {
 }
 
 /// A configuration namespace, with its settings and its size.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NamespaceRow {
     /// The id of the namespace, as in `ns_…`.
     pub id: NamespaceId,

@@ -3,10 +3,10 @@
 use crate::{ByWhom, ValueRow};
 use holdfast_types::{ChangeId, ConfigKey, EventId, Stages, Timestamp};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// A release of a namespace: a consistent set of values.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PublicationRow {
     /// 1, 2, 3, …
     pub release: u32,
@@ -43,7 +43,7 @@ pub struct CompareQuery {
 }
 
 /// A key that differs between two releases of a namespace.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ComparedRow {
     /// The key that differs between the releases.
     pub key: ConfigKey,
@@ -56,7 +56,7 @@ pub struct ComparedRow {
 }
 
 /// Roll a namespace back to an earlier release. This creates a new release, or a draft if changes need review.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ConfigRollbackRequest {
     /// The release to restore.

@@ -7,10 +7,10 @@ use crate::{ByWhom, ConditionBody, EditBody};
 use holdfast_types::{ClientId, ConfigKey, DurationMs, EventId, NamespacePath, Stages, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// Set the default rollout stages of a namespace.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct StagesRequest {
     /// The stages. An empty string releases to all clients at once; `null` inherits the stages.
@@ -18,7 +18,7 @@ pub struct StagesRequest {
 }
 
 /// Publish a change in stages.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct StagedPublishRequest {
     /// The stages. An empty string releases to all clients at once.
@@ -26,7 +26,7 @@ pub struct StagedPublishRequest {
 }
 
 /// Write values atomically without review, and roll them out in stages.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct StagedWriteRequest {
     /// The edits that are rolled out in stages.
@@ -42,7 +42,7 @@ pub struct StagedWriteRequest {
 }
 
 /// An action on a rollout.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum RolloutAct {
     /// Advance one stage; after the last stage, release to all clients.
@@ -58,7 +58,7 @@ pub enum RolloutAct {
 }
 
 /// Advance, pause or end a rollout.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RolloutRequest {
     /// The action to take on the rollout.
@@ -74,7 +74,7 @@ pub struct RolloutRequest {
 }
 
 /// One stage of a rollout, which gives the release to more clients.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StageRow {
     /// Named clients that get the release.
     pub clients: Vec<ClientId>,
@@ -86,7 +86,7 @@ pub struct StageRow {
 }
 
 /// A staged rollout of a release.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RolloutRow {
     /// The release being rolled out.
     pub release: u32,
@@ -113,7 +113,7 @@ pub struct RolloutRow {
 }
 
 /// The default stages of a namespace, and its current rollout.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RolloutAnswer {
     /// The default stages, own or inherited. If empty, all clients get releases at once.
     pub stages: Stages,
@@ -123,7 +123,7 @@ pub struct RolloutAnswer {
 }
 
 /// A client's heartbeat, sent on every status change and every 30 seconds.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ClientHeartbeat {
     /// The client id: unique in the namespace and stable across restarts.
@@ -141,14 +141,14 @@ pub struct ClientHeartbeat {
 }
 
 /// The response to a heartbeat.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClientHeard {
     /// The release that this client should have now.
     pub release: u32,
 }
 
 /// A client with a recent heartbeat.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClientRow {
     /// The id under which the client reports.
     pub client: ClientId,

@@ -2,14 +2,13 @@
 
 use holdfast_types::NamespacePath;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// Set or remove the JSON Schema (2020-12) of a namespace.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SchemaRequest {
     /// The JSON Schema for the values; with `null`, the namespace inherits its schema.
-    #[schema(value_type = Object)]
     pub schema: serde_json::Value,
     /// The reason, recorded in the log if confirmation is required.
     #[serde(default)]
@@ -20,12 +19,11 @@ pub struct SchemaRequest {
 }
 
 /// The effective schema of a namespace.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct SchemaAnswer {
     /// The namespace that defines it; absent if there is no schema.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub of: Option<NamespacePath>,
     /// The schema, or `null`.
-    #[schema(value_type = Object)]
     pub schema: serde_json::Value,
 }

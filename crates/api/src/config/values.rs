@@ -2,10 +2,10 @@
 
 use holdfast_types::{ClientId, ConfigKey, EventId, Name, NamespacePath, Timestamp, ValueKind, named_enum};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// A value to write.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, expecting = "an object with the value in it, as in {\"value\": 5}")]
 pub struct ValueBody {
     /// Its type. By default JSON strings, numbers and booleans keep their type, strings with line breaks are text, and
@@ -13,7 +13,6 @@ pub struct ValueBody {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kind: Option<ValueKind>,
     /// The value to store, as JSON.
-    #[schema(value_type = Object)]
     pub value: serde_json::Value,
     /// The value's description; unchanged if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -24,7 +23,7 @@ pub struct ValueBody {
 }
 
 /// An operation on a key.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum PutBody {
     /// The edit sets the key to this value.
@@ -36,7 +35,7 @@ pub enum PutBody {
 }
 
 /// The edit of one key in a write or a change.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct EditBody {
     /// The key that the edit changes.
@@ -49,7 +48,7 @@ pub struct EditBody {
 }
 
 /// A precondition on another key.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ConditionBody {
     /// The key that the condition is about.
@@ -59,7 +58,7 @@ pub struct ConditionBody {
 }
 
 /// Write values atomically without review.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct WriteRequest {
     /// The edits of the write; all of them take effect, or none.
@@ -73,14 +72,13 @@ pub struct WriteRequest {
 }
 
 /// The effective value of a key in a namespace, own or inherited.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ValueRow {
     /// The key under which the value is stored.
     pub key: ConfigKey,
     /// The value's type.
     pub kind: ValueKind,
     /// The value itself, as JSON.
-    #[schema(value_type = Object)]
     pub value: serde_json::Value,
     /// The value's description.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -202,7 +200,7 @@ pub struct ValueWriteQuery {
 }
 
 /// The state of a key in one namespace of the inheritance chain.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct LayerRow {
     /// The namespace that this layer stands for.
     pub namespace: NamespacePath,
@@ -214,7 +212,7 @@ pub struct LayerRow {
 }
 
 /// The effect of a namespace on a key in an inheritance chain.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum LayerSays {
     /// The value of this namespace is the effective one.
@@ -243,7 +241,7 @@ impl LayerSays {
 }
 
 /// The user or program that performed an action.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ByWhom {
     /// The id of the author, as events name it.
     pub id: String,
@@ -253,7 +251,7 @@ pub struct ByWhom {
 
 named_enum! {
     /// What a version did to its key.
-    #[derive(ToSchema)]
+    #[derive(JsonSchema)]
     pub enum VersionKind {
         /// The version gave the key a value.
         Set = "set",
@@ -265,7 +263,7 @@ named_enum! {
 }
 
 /// One version of a key of a namespace.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct VersionRow {
     /// 1, 2, 3, …
     pub version: u32,

@@ -3,7 +3,7 @@
 use crate::ValueRow;
 use holdfast_types::{ClientId, ConfigKey, DurationMs, Epoch, EventId};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 /// The position that a watch resumes from.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,7 +30,7 @@ pub struct WatchQuery {
 
 /// An update of a namespace's own or inherited values. Updates arrive once each and in order; applying them yields the
 /// effective values.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ConfigNews {
     /// The event that the update reflects. Resume from it.
     pub event: EventId,
@@ -63,7 +63,7 @@ pub struct ConfigNews {
 pub const AGE_UNKNOWN: DurationMs = DurationMs::from_ms((1 << 53) - 1);
 
 /// A page of updates.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ConfigNewsPage {
     /// Updates in order; empty if nothing has changed.
     pub news: Vec<ConfigNews>,

@@ -7,10 +7,7 @@ pub mod declarations;
 
 use crate::{ActDone, ActRequest, Explained, Page, Receipt, routes::fill};
 use std::{borrow::Cow, fmt::Display, marker::PhantomData};
-use utoipa::{
-    ToSchema,
-    openapi::{RefOr, Schema},
-};
+use schemars::{JsonSchema, Schema, SchemaGenerator};
 
 /// The parameters of a path, in order.
 pub type PathParams<'a> = &'a [&'a (dyn Display + Sync)];
@@ -174,38 +171,30 @@ pub enum Answer {
 #[derive(Clone, Copy, Debug)]
 pub struct Shape {
     name: fn() -> Cow<'static, str>,
-    describe: fn(&mut Vec<(String, RefOr<Schema>)>),
+    schema: fn(&mut SchemaGenerator) -> Schema,
 }
 
 impl Shape {
-    /// The shape of a type.
-    pub const fn of<T: ToSchema>() -> Self {
-        Self { name: T::name, describe: describe::<T> }
+    /// The shape of the type `T`.
+    pub const fn of<T: JsonSchema>() -> Self {
+        Self { name: T::schema_name, schema: SchemaGenerator::subschema_for::<T> }
     }
 
-    /// Its schema name.
+    /// The name under which the document defines the type.
     pub fn name(&self) -> Cow<'static, str> {
         (self.name)()
     }
 
-    /// Adds the schemas of the type and of its fields.
-    pub fn describe(&self, schemas: &mut Vec<(String, RefOr<Schema>)>) {
-        (self.describe)(schemas);
+    /// A reference to the type's schema. The generator collects the schemas of the type and of its fields.
+    pub fn schema(&self, generator: &mut SchemaGenerator) -> serde_json::Value {
+        (self.schema)(generator).to_value()
     }
-}
-
-fn describe<T: ToSchema>(schemas: &mut Vec<(String, RefOr<Schema>)>) {
-    schemas.push((T::name().into_owned(), T::schema()));
-    T::schemas(schemas);
 }
 
 /// Shapes of the data plane, which the crate `types` defines.
 pub mod data_plane {
+    use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
     use std::borrow::Cow;
-    use utoipa::{
-        PartialSchema, ToSchema,
-        openapi::{ObjectBuilder, RefOr, Schema, Type},
-    };
 
     macro_rules! shapes {
         ($(#[doc = $what:literal] $name:ident)*) => {
@@ -214,16 +203,13 @@ pub mod data_plane {
                 #[derive(Debug)]
                 pub enum $name {}
 
-                impl PartialSchema for $name {
-                    fn schema() -> RefOr<Schema> {
-                        let object = ObjectBuilder::new().schema_type(Type::Object);
-                        RefOr::T(Schema::Object(object.description(Some($what.trim())).build()))
+                impl JsonSchema for $name {
+                    fn schema_name() -> Cow<'static, str> {
+                        stringify!($name).into()
                     }
-                }
 
-                impl ToSchema for $name {
-                    fn name() -> Cow<'static, str> {
-                        Cow::Borrowed(stringify!($name))
+                    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+                        json_schema!({ "description": $what.trim(), "type": "object" })
                     }
                 }
             )*
@@ -257,23 +243,23 @@ pub type Order = Operation<(), Receipt>;
 /// A guarded act.
 pub type Act<T = ActRequest> = Operation<T, ActDone>;
 
-pub(crate) const fn get<T: ToSchema>(path: &'static str, access: Access) -> One<T> {
+pub(crate) const fn get<T: JsonSchema>(path: &'static str, access: Access) -> One<T> {
     Operation::new("GET", path, access, Answer::Json(Shape::of::<T>()))
 }
 
 /// A read of one object, which can wait for an event.
-pub(crate) const fn one<T: ToSchema>(path: &'static str) -> One<T> {
+pub(crate) const fn one<T: JsonSchema>(path: &'static str) -> One<T> {
     get(path, Access::May(Permission::Read)).query(&["at_least"])
 }
 
 /// A read of a list, which can wait for an event.
-pub(crate) const fn list<T: ToSchema>(path: &'static str, may: Permission) -> List<T> {
+pub(crate) const fn list<T: JsonSchema>(path: &'static str, may: Permission) -> List<T> {
     Operation::new("GET", path, Access::May(may), Answer::Page(Shape::of::<T>()))
         .query(&["cursor", "limit", "at_least"])
 }
 
 /// A page of type `T`, or a stream of messages of type `M`.
-pub(crate) const fn stream<T: ToSchema, M: ToSchema>(path: &'static str, access: Access) -> Stream<T> {
+pub(crate) const fn stream<T: JsonSchema, M: JsonSchema>(path: &'static str, access: Access) -> Stream<T> {
     let answer = Answer::Stream(Shape::of::<T>(), Shape::of::<M>(), None);
     Operation::new("GET", path, access, answer).by_local()
 }
@@ -295,7 +281,7 @@ pub(crate) const fn session(path: &'static str, access: Access) -> Operation {
     Operation::new("GET", path, access, Answer::Session).by_local()
 }
 
-pub(crate) const fn write<T: ToSchema>(path: &'static str, may: Permission) -> Write<T> {
+pub(crate) const fn write<T: JsonSchema>(path: &'static str, may: Permission) -> Write<T> {
     Operation::new("POST", path, Access::May(may), Answer::Json(Shape::of::<Receipt>()))
         .body::<T>()
         .with_verdict()
@@ -305,7 +291,7 @@ pub(crate) const fn order(path: &'static str, may: Permission) -> Order {
     Operation::new("POST", path, Access::May(may), Answer::Json(Shape::of::<Receipt>())).with_verdict()
 }
 
-pub(crate) const fn guarded<T: ToSchema>(path: &'static str) -> Act<T> {
+pub(crate) const fn guarded<T: JsonSchema>(path: &'static str) -> Act<T> {
     let answer = Answer::Either(Shape::of::<ActDone>(), Shape::of::<Explained>());
     Operation::new("POST", path, Access::May(Permission::Guarded), answer)
         .body::<T>()
@@ -314,12 +300,12 @@ pub(crate) const fn guarded<T: ToSchema>(path: &'static str) -> Act<T> {
 }
 
 /// A POST whose outcome is not recorded in the log.
-pub(crate) const fn post<I: ToSchema, O: ToSchema>(path: &'static str, access: Access) -> Operation<I, O> {
+pub(crate) const fn post<I: JsonSchema, O: JsonSchema>(path: &'static str, access: Access) -> Operation<I, O> {
     Operation::new("POST", path, access, Answer::Json(Shape::of::<O>())).body::<I>()
 }
 
 /// The same without a body.
-pub(crate) const fn start<O: ToSchema>(path: &'static str, access: Access) -> Operation<(), O> {
+pub(crate) const fn start<O: JsonSchema>(path: &'static str, access: Access) -> Operation<(), O> {
     Operation::new("POST", path, access, Answer::Json(Shape::of::<O>()))
 }
 
@@ -407,7 +393,7 @@ impl<I, O> Operation<I, O> {
         self
     }
 
-    pub(crate) const fn body<T: ToSchema>(mut self) -> Self {
+    pub(crate) const fn body<T: JsonSchema>(mut self) -> Self {
         self.declared.body = Some(Body::Json(Shape::of::<T>()));
         self
     }
@@ -428,7 +414,7 @@ impl<I, O> Operation<I, O> {
     }
 
     /// Adds the answer of a dry run, or another type of stream messages.
-    pub(crate) const fn or<T: ToSchema>(mut self) -> Self {
+    pub(crate) const fn or<T: JsonSchema>(mut self) -> Self {
         let other = Shape::of::<T>();
         self.declared.answer = match self.declared.answer {
             Answer::Json(done) => Answer::Either(done, other),

@@ -17,12 +17,12 @@ use holdfast_types::{
     run::Outcome,
 };
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use schemars::JsonSchema;
 
 pub use text::{FaultText, loss_text};
 
 /// The problems that the caller may see, and the checks that found none.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ProblemList {
     /// The worst first. Within one severity, causes come before their effects: servers, hosts, then apps.
     pub problems: Vec<ProblemRow>,
@@ -35,7 +35,7 @@ pub struct ProblemList {
 }
 
 /// One problem.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ProblemRow {
     /// How urgent it is.
     pub severity: Severity,
@@ -43,12 +43,11 @@ pub struct ProblemRow {
     pub fault: Fault,
     /// The environments, as `app/env`, that suffer from this fault of a host, link, edge or certificate.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schema(value_type = Vec<String>)]
     pub affects: Vec<EnvLabel>,
 }
 
 /// How urgent a problem is, from least to most.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Severity {
     /// Nothing is broken, and an operator may have chosen this setup. The overview leaves it out.
@@ -62,7 +61,7 @@ pub enum Severity {
 }
 
 /// The part of a cluster that a problem belongs to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Check {
     /// Whether the server that a client talks to accepts writes.
@@ -96,7 +95,7 @@ pub enum Check {
 }
 
 /// What is wrong. A `detail` is an explanation for users, which programs should not parse.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum Fault {
     /// A check could not be made.
@@ -192,7 +191,6 @@ pub enum Fault {
         /// The route's host.
         host: HostPattern,
         /// The route's environment, as `app/env`.
-        #[schema(value_type = String)]
         env: EnvLabel,
         /// What it covers.
         detail: String,
@@ -209,24 +207,21 @@ pub enum Fault {
     /// A host or link is not well, as the verdicts on environments know it.
     Infrastructure {
         /// The reason of those verdicts.
-        #[schema(value_type = Object)]
         fault: EnvFault,
     },
     /// An environment is not well.
     Environment {
         /// The environment, as `app/env`.
-        #[schema(value_type = String)]
         env: EnvLabel,
         /// The verdict that this fault alone would lead to.
         health: EnvHealth,
         /// A reason of its verdict, or a task that was started by hand and has failed lately.
-        #[schema(value_type = Object)]
         fault: EnvFault,
     },
 }
 
 /// What is wrong with a server.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum MemberFault {
     /// It cannot be reached, or reports this trouble.
@@ -244,7 +239,7 @@ pub enum MemberFault {
 }
 
 /// What is wrong with the backups of the log.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum BackupFault {
     /// They are not enabled.
@@ -273,7 +268,7 @@ pub enum BackupFault {
 }
 
 /// What is wrong with a host.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeFault {
     /// Its credential is revoked.
@@ -327,7 +322,7 @@ pub enum NodeFault {
 }
 
 /// What is wrong with a certificate.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum CertificateFault {
     /// There is none, and none could be ordered.
@@ -341,7 +336,7 @@ pub enum CertificateFault {
 }
 
 /// A check that found no problem, with what it saw.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "check", rename_all = "snake_case")]
 pub enum Passed {
     /// All servers are well.
@@ -391,7 +386,6 @@ pub enum Passed {
         /// The number of the others.
         others: u32,
         /// `"kvm"` or `{"unavailable": WHY}`.
-        #[schema(value_type = serde_json::Value)]
         support: Support,
     },
     /// No view is quarantined.

@@ -9,12 +9,13 @@ use crate::{
     plan::{Reason, RouteMatch},
     run::Outcome,
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use text::NO_LEASES;
 
 /// One way in which an environment is not as declared, or does not work although it is.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum EnvFault {
     /// The last deploy has not succeeded.
@@ -98,7 +99,7 @@ pub enum EnvFault {
     NotLeader,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum DeployFault {
     NeedsSecrets,
@@ -109,13 +110,13 @@ pub enum DeployFault {
 }
 
 /// How many instances run with one version of the secrets, or with none.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SecretsInUse {
     pub version: Option<u32>,
     pub instances: u32,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum SecretsRollout {
     Rolling,
@@ -124,7 +125,7 @@ pub enum SecretsRollout {
     Stopped,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Symptom {
     WorkersKilled,
@@ -136,7 +137,7 @@ pub enum Symptom {
     NoSpareHost,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum VolumeFault {
     BeingCreated,
@@ -151,7 +152,7 @@ pub enum VolumeFault {
     Unproven,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum RoutePhase {
     Requested,
@@ -160,13 +161,13 @@ pub enum RoutePhase {
 }
 
 /// One reason why edges do not serve a route.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RouteClosure {
     pub cause: ClosureCause,
     pub detail: String,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ClosureCause {
     /// The host is the name of a Holdfast server.
@@ -179,7 +180,7 @@ pub enum ClosureCause {
     Edge,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Unreachable {
     NoEdge,
@@ -200,7 +201,7 @@ pub enum Unreachable {
 }
 
 /// The state of a host as it matters to one environment. It `is_needed` if it has live instances or volumes of that.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum HostFault {
     Revoked {

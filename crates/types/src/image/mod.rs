@@ -6,6 +6,7 @@ use crate::{
     Digest, Name,
     manifest::{Health, Manifest},
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,7 +14,7 @@ use std::{
 };
 
 /// An image by its digest, and where to get it.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct PinnedImage {
     /// What was asked for, as written: `registry/name:tag` or `oci:/absolute/path[:tag]`.
     pub reference: String,

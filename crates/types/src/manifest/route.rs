@@ -213,7 +213,7 @@ impl Default for HttpOptions {
 }
 
 /// The host name, path or port by which a connection finds its route.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum RouteMatch {
     /// By the server name in the ClientHello, on the edge's TLS listener; passed through untouched.
