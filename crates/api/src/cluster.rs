@@ -27,9 +27,9 @@ pub struct ClusterStatus {
     /// The fingerprint of the cluster's certificate authority. It follows `#` in the URL of a member that serves TLS.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fingerprint: Option<String>,
-    /// The responding member.
+    /// The member that wrote this response.
     pub own: NodeId,
-    /// The failover mode.
+    /// The way in which the cluster gets a new leader when the old one fails.
     pub failover: Failover,
     /// The leader, if known.
     pub leader: Option<NodeId>,
@@ -61,7 +61,7 @@ pub struct ClusterStatus {
 /// The PostgreSQL database of the log, as the responding member sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DatabaseRow {
-    /// Its URL, without password and parameters.
+    /// The URL of the database, without password and parameters.
     pub url: String,
     /// Whether an acknowledged write would survive its failover.
     pub durability: Durability,
@@ -87,7 +87,7 @@ pub enum Durability {
 }
 
 impl Durability {
-    /// What it means, for people.
+    /// Explains this level of durability to a user.
     pub const fn describe(self) -> &'static str {
         match self {
             Self::Synchronous => "acknowledged writes survive a failover to its synchronous standby",
@@ -108,13 +108,13 @@ impl Durability {
 /// A node that holds a plan which this log did not produce, and the effect of adopting it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ApartRow {
-    /// The node.
+    /// The node that holds a plan of another log.
     pub node: NodeId,
-    /// Its name.
+    /// The name of that node.
     pub name: Name,
     /// The role that holds the plan: agent or edge.
     pub role: NodeRole,
-    /// The plan that it holds.
+    /// The plan that the node holds.
     pub holds: Held,
     /// The newest plan that this log has for it.
     pub here: Held,
@@ -132,17 +132,17 @@ pub struct ApartRow {
 /// A member, as last seen by the responding member. Unknown fields are absent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MemberRow {
-    /// Its id, never reused.
+    /// The id of the member, which is never reused.
     pub node: NodeId,
-    /// Its name.
+    /// The name by which users and commands refer to the member.
     pub name: Name,
     /// Where other members reach it: `host:port`.
     pub peer: String,
-    /// The URL of its API; empty if clients cannot reach it.
+    /// The URL of the member's API; empty if clients cannot reach it.
     pub api: String,
-    /// Whether it is a voter rather than a learner.
+    /// Whether the member is a voter rather than a learner.
     pub votes: bool,
-    /// Whether it is the leader.
+    /// Whether the member is the leader of the cluster.
     pub leads: bool,
     /// The last epoch committed there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -162,19 +162,19 @@ pub struct MemberRow {
     /// Free bytes on the disk of its log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk_free: Option<ByteSize>,
-    /// The event of its newest snapshot.
+    /// The event of the member's newest snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_event: Option<EventId>,
-    /// The age of its newest snapshot in milliseconds.
+    /// The age of the member's newest snapshot in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_age_ms: Option<u64>,
-    /// The offset of its clock from that of the majority, in milliseconds; negative if it is behind.
+    /// The offset of the member's clock from that of the majority, in milliseconds; negative if it is behind.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock_ahead_ms: Option<i64>,
-    /// Whether it is fenced: it sequences no writes until it learns of a higher epoch.
+    /// Whether the member is fenced: it sequences no writes until it learns of a higher epoch.
     #[serde(default)]
     pub fenced: bool,
-    /// Whether it refuses writes for lack of space.
+    /// Whether the member refuses writes for lack of space.
     #[serde(default)]
     pub short_of_space: bool,
     /// Files with its truncated entries, which were never committed.
@@ -183,7 +183,7 @@ pub struct MemberRow {
     /// A description of its problem, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,
-    /// Whether it is a learner that votes when another server has joined.
+    /// Whether the member is a learner that votes when another server has joined.
     #[serde(default)]
     pub standby: bool,
 }
@@ -196,9 +196,9 @@ impl MemberRow {
 /// A refused peer connection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PeerRefused {
-    /// Its source address and claimed identity.
+    /// The source address of the peer, and the identity that it claimed.
     pub from: String,
-    /// Why it was refused.
+    /// The reason why the peer was refused.
     pub why: String,
     /// The time, by the clock of the refusing member.
     pub at: Timestamp,
@@ -208,18 +208,18 @@ pub struct PeerRefused {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct MemberJoinRequest {
-    /// How long it is valid.
+    /// The time for which the join token stays valid.
     pub expires_in: DurationMs,
 }
 
 /// A single-use join token for a cluster member. It is returned only once.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MemberJoinSecret {
-    /// Always *executed*.
+    /// The outcome is always *executed*; a failure is answered with a problem.
     pub outcome: Outcome,
     /// The secret to pass to the joining server.
     pub secret: String,
-    /// When it expires.
+    /// The time at which the join token expires.
     pub expires: Timestamp,
 }
 
@@ -248,14 +248,14 @@ pub struct ClusterActRequest {
 /// The result of a guarded act.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ActDone {
-    /// Always *executed*.
+    /// The outcome is always *executed*; a failure is answered with a problem.
     pub outcome: Outcome,
     /// A description of what was done.
     pub done: String,
-    /// The epoch that it started.
+    /// The epoch that the action started, if it changed the leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub epoch: Option<Epoch>,
-    /// The event that records it.
+    /// The event that records the action in the log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub event: Option<EventId>,
     /// How long writes were unavailable, in milliseconds.
@@ -273,8 +273,8 @@ impl ActDone {
 /// A snapshot taken on demand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SnapshotDone {
-    /// Always *executed*.
+    /// The outcome is always *executed*; a failure is answered with a problem.
     pub outcome: Outcome,
-    /// The event it reflects.
+    /// The last event that the snapshot includes.
     pub event: EventId,
 }

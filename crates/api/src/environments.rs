@@ -14,11 +14,11 @@ use schemars::JsonSchema;
 /// An environment in a list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EnvRow {
-    /// Its id.
+    /// The id of the environment, as in `env_…`.
     pub id: EnvId,
-    /// The app's name.
+    /// The name of the app that the environment belongs to.
     pub app: Name,
-    /// Its name.
+    /// The name of the environment, which is unique in its app.
     pub name: Name,
     /// The number of the release that it runs or is deploying.
     pub release: Option<u64>,
@@ -26,9 +26,9 @@ pub struct EnvRow {
     pub deploy: Option<DeployState>,
     /// Desired instances of all processes.
     pub desired: u32,
-    /// Instances ready.
+    /// The number of the environment's instances that are ready.
     pub ready: u32,
-    /// When it is deleted, if it is a preview.
+    /// The time at which the environment is deleted, if it is a preview.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires: Option<Timestamp>,
 }
@@ -36,20 +36,20 @@ pub struct EnvRow {
 /// What is declared for an environment, what runs, what is routed, and why they differ.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EnvStatus {
-    /// The environment's id.
+    /// The id of the environment, as in `env_…`.
     pub id: EnvId,
-    /// The org's name.
+    /// The name of the org that the environment belongs to.
     pub org: Name,
-    /// The app's name.
+    /// The name of the app that the environment belongs to.
     pub app: Name,
-    /// The environment's name.
+    /// The name of the environment.
     pub env: Name,
-    /// When it is deleted, if it is a preview.
+    /// The time at which the environment is deleted, if it is a preview.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires: Option<Timestamp>,
     /// The release that it runs or is deploying.
     pub release: Option<ReleaseRow>,
-    /// The last deploy.
+    /// The newest deploy of the environment, whether or not it has ended.
     pub deploy: Option<DeployRow>,
     /// The release that serves, and who deployed it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -57,9 +57,9 @@ pub struct EnvStatus {
     /// The `depends_on` of each process and task that has any.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub depends_on: BTreeMap<Name, Vec<Name>>,
-    /// Each process.
+    /// The status of each process of the environment.
     pub processes: Vec<ProcessStatus>,
-    /// Each route.
+    /// The routes that lead to the environment.
     pub routes: Vec<RouteRow>,
     /// Each volume that is not deleted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -81,13 +81,13 @@ pub struct EnvStatus {
 /// One process of an environment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ProcessStatus {
-    /// Its name.
+    /// The name of the process in the manifest.
     pub process: Name,
-    /// Desired instances.
+    /// The number of instances that the process should have.
     pub desired: u32,
     /// Instances that exist, in any state but stopped, without those that were given up on offline nodes.
     pub placed: u32,
-    /// Instances ready.
+    /// The number of its instances that are ready.
     pub ready: u32,
     /// Ready instances that match the declared release.
     pub current: u32,
@@ -102,7 +102,7 @@ pub struct ProcessStatus {
     /// What a new instance takes of its node besides its `memory`. Absent if that is a container.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub microvm_overhead: Option<ByteSize>,
-    /// Why it is not as declared.
+    /// The reason why the process is not as declared.
     pub why: Option<String>,
     /// What it waits for.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -115,7 +115,7 @@ pub struct Explanation {
     /// `healthy`, `deploying`, `degraded`, `down` or `unknown`.
     #[serde(default)]
     pub health: EnvHealth,
-    /// A one-sentence summary.
+    /// One sentence that sums up the explanation.
     pub summary: String,
     /// The reasons, the worst first.
     pub lines: Vec<ExplanationLine>,
@@ -135,9 +135,9 @@ impl Default for Explanation {
 /// One node as a place for one process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PlacementRow {
-    /// The process.
+    /// The process whose placement is explained.
     pub process: Name,
-    /// The node.
+    /// The node that is considered for the process.
     pub node: Name,
     /// The instances of the process on the node.
     pub instances: Vec<holdfast_types::InstanceId>,
@@ -157,17 +157,17 @@ pub struct ExplanationLine {
     /// The fault as data, with its `kind`. The texts below are made from it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fault: Option<EnvFault>,
-    /// The subject.
+    /// The process, instance or route that the line is about.
     pub subject: String,
-    /// The desired state.
+    /// The state that the subject should have.
     pub desired: String,
-    /// The actual state.
+    /// The state that the subject has.
     pub actual: String,
     /// Why they differ; empty if they do not.
     pub why: String,
     /// The event that caused the actual state.
     pub since_event: Option<EventId>,
-    /// What to do about it.
+    /// The next step for the user, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
 }

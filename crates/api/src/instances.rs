@@ -11,37 +11,37 @@ use serde::{Deserialize, Serialize};
 use std::net::Ipv6Addr;
 use schemars::JsonSchema;
 
-/// An instance.
+/// An instance: one running copy of a process on a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct InstanceRow {
-    /// Its id.
+    /// The id of the instance, as in `ins_…`.
     pub id: InstanceId,
-    /// The app's name.
+    /// The name of the app that the instance belongs to.
     pub app: Name,
-    /// The environment's name.
+    /// The name of the environment that the instance belongs to.
     pub env: Name,
-    /// The process's name.
+    /// The name of the process that the instance runs.
     pub process: Name,
-    /// The number of its release.
+    /// The number of the instance's release.
     pub release: u64,
     /// The name of the node it is on.
     pub node: Name,
-    /// Whether it runs in a microVM.
+    /// Whether the instance runs in a microVM.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_microvm: bool,
-    /// Its lifecycle state.
+    /// The point that the instance has reached in its lifecycle.
     pub state: InstanceState,
-    /// Why it does not run, if it does not.
+    /// The reason why the instance does not run, if it does not.
     pub reason: Option<Reason>,
     /// More about the reason.
     pub detail: Option<String>,
     /// How often its process was restarted.
     pub restarts: u32,
-    /// Its address.
+    /// The IPv6 address of the instance in the cluster's network.
     pub address: Ipv6Addr,
-    /// When it entered that state.
+    /// The time at which the instance entered its state.
     pub since: Timestamp,
-    /// The version of its environment's secrets that it has.
+    /// The version of its environment's secrets that the instance has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secrets: Option<u32>,
     /// Notes on the running instance.
@@ -59,29 +59,29 @@ named_enum! {
     /// The lifecycle state of an instance. The live instance of a run has the state of that run.
     #[derive(JsonSchema)]
     pub enum InstanceState {
-        /// It is placed on a node.
+        /// The instance is placed on a node.
         Allocated = "allocated",
-        /// Its node fetches the image.
+        /// The instance's node fetches the image.
         Preparing = "preparing",
-        /// Its program runs, or is started again, and is not ready.
+        /// The instance's program runs, or is started again, and is not ready.
         Booting = "booting",
-        /// It answers its probe.
+        /// The instance answers its probe.
         Ready = "ready",
-        /// It takes no new connections, and is then stopped.
+        /// The instance takes no new connections, and is then stopped.
         Draining = "draining",
-        /// Its program is gone.
+        /// The instance's program is gone.
         Stopped = "stopped",
-        /// It can never run, or its run has failed.
+        /// The instance can never run, or its run has failed.
         Failed = "failed",
-        /// Its run waits for a node.
+        /// The instance's run waits for a node.
         Pending = "pending",
-        /// Its node prepares its run.
+        /// The instance's node prepares its run.
         Starting = "starting",
-        /// The program of its run runs.
+        /// The program of the instance's run runs.
         Running = "running",
-        /// Its run has succeeded.
+        /// The instance's run has succeeded.
         Succeeded = "succeeded",
-        /// The outcome of its run is not known.
+        /// The outcome of the instance's run is not known.
         Unknown = "unknown",
         /// The scheduled instant of its run has passed.
         Missed = "missed",
@@ -124,20 +124,20 @@ impl From<InstanceState> for StateLabel {
 /// The instances of a node that hold memory, as far as the caller may read their environments.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeInstances {
-    /// The node's name.
+    /// The name of the node that has the instances.
     pub node: Name,
-    /// Its instances, oldest first.
+    /// The instances on the node, oldest first.
     pub instances: Vec<PlacedInstance>,
 }
 
 /// An instance on a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PlacedInstance {
-    /// The org of its app.
+    /// The org that owns the app of the instance.
     pub org: Name,
     /// The memory that it holds on the node, with the overhead of a microVM.
     pub memory: ByteSize,
-    /// The instance.
+    /// The instance, as lists show it.
     pub instance: InstanceRow,
 }
 

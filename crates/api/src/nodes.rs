@@ -22,18 +22,18 @@ use std::{
 };
 use schemars::JsonSchema;
 
-/// A node.
+/// A node: a host that runs an agent, an edge or both.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeRow {
-    /// Its id.
+    /// The id of the node, as in `nod_…`.
     pub id: NodeId,
-    /// Its name.
+    /// The name by which users and commands refer to the node.
     pub name: Name,
-    /// Its lifecycle state.
+    /// The point that the node has reached in its lifecycle.
     pub state: NodeState,
-    /// Its roles.
+    /// The roles that the node runs: agent, edge or both.
     pub roles: Vec<NodeRole>,
-    /// Its capacity.
+    /// The resources that the node offers to instances.
     pub capacity: Capacity,
     /// The capacity allocated to instances.
     pub used: Capacity,
@@ -45,15 +45,16 @@ pub struct NodeRow {
     pub acknowledged: Option<Generation>,
     /// The generation acknowledged by its edge.
     pub edge_acknowledged: Option<Generation>,
-    /// Its roles that do not renew their leases.
+    /// The node's roles that do not renew their leases.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub silent: Vec<NodeRole>,
     /// The resource pressure that keeps it from taking new instances, if any.
     pub pressure: Option<Reason>,
-    /// Whether it can run microVMs: `"kvm"`, `"emulated"` or `{"unavailable": WHY}`. Absent until its agent has said so.
+    /// Whether the node can run microVMs: `"kvm"`, `"emulated"` or `{"unavailable": WHY}`. Absent until its agent has
+    /// said so.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub microvms: Option<Support>,
-    /// Why it gets no plans: it holds a plan that this log did not produce.
+    /// The reason why the node gets no plans: it holds a plan that this log did not produce.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub apart: Option<String>,
     /// Why its last contact, acknowledgements, pressure and links are unknown: the server that answers does not lead.
@@ -68,28 +69,28 @@ pub struct NodeRow {
     /// The UDP address of its WireGuard interface. Absent without an overlay network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<std::net::SocketAddr>,
-    /// Its WireGuard public key.
+    /// The node's WireGuard public key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub public_key: Option<String>,
     /// Why its tunnel could not be set up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overlay_error: Option<String>,
-    /// Whether it has no tunnel because its agent keeps its own routing.
+    /// Whether the node has no tunnel because its agent keeps its own routing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub outside_overlay: bool,
     /// Names volumes on it that this log does not know, as after a restore of the log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unknown_volumes: Option<String>,
-    /// Its links to other hosts, the worst first. With many hosts only the first ones.
+    /// The node's links to other hosts, the worst first. With many hosts only the first ones.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub links: Vec<crate::Link>,
-    /// Its labels. The label `zone` names its zone.
+    /// The node's labels. The label `zone` names its zone.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: Labels,
     /// How many instances it has of each process, as `app/env/process`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub instances: BTreeMap<String, u32>,
-    /// The progress of its drain, while it is draining.
+    /// The progress of the node's drain, while it is draining.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain: Option<DrainStatus>,
 }
@@ -98,21 +99,21 @@ named_enum! {
     /// The lifecycle state of a node. Missing heartbeats hide the first four.
     #[derive(JsonSchema)]
     pub enum NodeState {
-        /// It has joined and takes no instances yet.
+        /// The node has joined and takes no instances yet.
         Enrolled = "enrolled",
-        /// It takes instances.
+        /// The node takes instances.
         Active = "active",
-        /// Its instances move to other nodes.
+        /// The node's instances move to other nodes.
         Draining = "draining",
         /// An operator has taken it out of service.
         Disabled = "disabled",
-        /// Its heartbeat is overdue.
+        /// The node's heartbeat is overdue.
         Suspected = "suspected",
-        /// Its lease is over.
+        /// The node's lease is over.
         Offline = "offline",
         /// An operator has confirmed that it is off.
         Lost = "lost",
-        /// Its credential is no longer accepted.
+        /// The node's credential is no longer accepted.
         Revoked = "revoked",
     }
 }
@@ -155,10 +156,10 @@ impl std::fmt::Display for DrainStatus {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NodeSettings {
-    /// Labels to set.
+    /// The labels to add to the node or to change.
     #[serde(default)]
     pub labels: Labels,
-    /// Labels to remove.
+    /// The names of the labels to remove from the node.
     #[serde(default)]
     pub remove_labels: Vec<Name>,
     /// How many instances move at a time when the node is drained.
@@ -170,7 +171,7 @@ pub struct NodeSettings {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct JoinTokenRequest {
-    /// How long it is valid.
+    /// The time for which the join token stays valid.
     pub expires_in: DurationMs,
     /// The roles that the node may have. By default both.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -181,7 +182,7 @@ pub struct JoinTokenRequest {
 }
 
 impl JoinTokenRequest {
-    /// For a node that chooses its roles and labels.
+    /// Makes the request for a node that chooses its own roles and labels.
     pub const fn new(expires_in: DurationMs) -> Self {
         Self { expires_in, roles: Vec::new(), labels: None }
     }
@@ -209,19 +210,19 @@ pub struct MachineTokenRequest {
     pub advertise: Option<std::net::IpAddr>,
 }
 
-/// Enrol a node.
+/// The request with which a host enrols as a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct EnrolRequest {
-    /// The single-use secret.
+    /// The secret of the join token, which works once.
     pub join_token: String,
-    /// The node's name.
+    /// The name that the node wants to have.
     pub name: Name,
-    /// Its roles.
+    /// The roles that the node will run.
     pub roles: Vec<NodeRole>,
-    /// Its capacity for instances.
+    /// The resources that the node offers to instances.
     pub capacity: Capacity,
-    /// Its labels. The label `zone` names its zone.
+    /// The labels of the node. The label `zone` names its zone.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: Labels,
     /// The networks that the host uses, each with its interface. The cluster's ranges must not overlap with them.
@@ -236,7 +237,7 @@ pub struct EnrolRequest {
 /// A node's identity. The credential is returned only once; the node stores it on disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Enrolled {
-    /// The node's id.
+    /// The id that the server gave to the node.
     pub node: NodeId,
     /// The bearer secret of the node.
     pub credential: String,
@@ -283,7 +284,7 @@ impl NodeStreamQuery {
 /// A message of an agent's stream. As server-sent events: `plan`, `logs`, `remote-logs`, `copy` and `exec`, with JSON data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodeMessage {
-    /// The whole plan.
+    /// The complete plan of the node, which replaces the one that it holds.
     Plan(Box<NodePlan>),
     /// A request for a log.
     Logs(LogsAsk),
@@ -300,7 +301,7 @@ pub enum NodeMessage {
 pub struct LeaseAnswer {
     /// The newest plan generation for this role. A node with an older one reopens its stream.
     pub generation: Generation,
-    /// The server's clock.
+    /// The time by the server's clock when it answered.
     pub server_time: Timestamp,
     /// The identity of the log that answers.
     pub cluster: String,
@@ -351,7 +352,7 @@ pub struct ReportAnswer {
 }
 
 impl NodeRow {
-    /// Its roles that have sent no heartbeat to this server yet, or none lately.
+    /// The node's roles that have sent no heartbeat to this server yet, or none lately.
     pub fn silent_roles(&self) -> impl Iterator<Item = NodeRole> {
         self.roles.iter().copied().filter(|role| {
             let acknowledged = match role {
@@ -362,12 +363,12 @@ impl NodeRow {
         })
     }
 
-    /// Whether its lease is over, so that what it has reported is outdated.
+    /// Whether the node's lease is over, so that what it has reported is outdated.
     pub fn is_offline(&self) -> bool {
         matches!(self.state, NodeState::Offline | NodeState::Lost | NodeState::Revoked)
     }
 
-    /// Whether it can run microVMs, for people.
+    /// Whether the node can run microVMs, for people.
     pub fn microvms_text(&self) -> Option<String> {
         Some(match self.microvms.as_ref()? {
             Support::Kvm => "kvm".to_owned(),
@@ -376,7 +377,7 @@ impl NodeRow {
         })
     }
 
-    /// Whether it is active, and all its roles run.
+    /// Whether the node is active, and all its roles run.
     pub fn is_ready(&self) -> bool {
         self.state == NodeState::Active && self.apart.is_none() && self.silent_roles().next().is_none()
     }

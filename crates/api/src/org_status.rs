@@ -8,11 +8,11 @@ use schemars::JsonSchema;
 /// The status of an environment in short. What comes from heartbeats may be two seconds old.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EnvSummary {
-    /// The app's name.
+    /// The name of the app that the environment belongs to.
     pub app: Name,
-    /// The environment's name.
+    /// The name of the environment.
     pub env: Name,
-    /// Its verdict.
+    /// The verdict on the environment, as in healthy or degraded.
     pub health: EnvHealth,
     /// Ready instances of all processes.
     pub ready: u32,
@@ -24,7 +24,7 @@ pub struct EnvSummary {
     /// What its instances use together; absent if none is measured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub usage: Option<EnvUsage>,
-    /// Its first URL or, without one, the host name or port of its first route.
+    /// The environment's first URL or, without one, the host name or port of its first route.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
 }
@@ -32,7 +32,7 @@ pub struct EnvSummary {
 /// What the instances of an environment use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EnvUsage {
-    /// Memory in use.
+    /// The memory that the environment's instances use, in bytes.
     pub memory_bytes: u64,
     /// The sum of their memory limits.
     pub memory_limit_bytes: u64,

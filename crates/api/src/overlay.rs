@@ -11,7 +11,7 @@ const OVERLAY_REPORT_PER_PEER: DurationMs = DurationMs::from_ms(50);
 /// The tunnel from a node to one peer, as that node measures it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Link {
-    /// The other node.
+    /// The name of the node at the other end of the link.
     pub peer: Name,
     /// The median round-trip time in microseconds. Absent while the link is down.
     pub round_trip_us: Option<u64>,
@@ -40,7 +40,7 @@ pub struct OverlayReport {
     /// Whether the error is that its agent keeps its own routing. That raises no alert, which would never end and hide others.
     #[serde(default)]
     pub is_outside: bool,
-    /// Its links, the worst first. With many peers only the first ones.
+    /// The node's links, the worst first. A node with many peers sends only the first ones.
     pub links: Vec<Link>,
     /// How many of all its links are not up.
     pub links_down: u32,

@@ -43,7 +43,7 @@ struct ServerState {
 /// How changes are received from a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Transport {
-    /// As an event stream.
+    /// Changes arrive as a stream of server-sent events.
     Stream,
     /// By long polls, where a proxy blocks streams.
     Poll,

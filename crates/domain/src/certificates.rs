@@ -44,7 +44,6 @@ pub const CHALLENGE_TTL: DurationMs = DurationMs::from_secs(15 * 60);
 /// A certificate with its sealed key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Certificate {
-    /// What it says.
     #[serde(with = "as_text")]
     pub facts: Facts,
     /// The certificate, then its issuers, in PEM.
@@ -57,11 +56,10 @@ pub struct Certificate {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Age {
-    /// It has time left.
+    /// The certificate has time left.
     Valid,
-    /// It should have been renewed by now: see [`CERTIFICATE_WARNING`].
+    /// The certificate should have been renewed by now: see [`CERTIFICATE_WARNING`].
     Expiring,
-    /// Its time is over.
     Expired,
 }
 
@@ -159,18 +157,16 @@ impl CertificateEvent {
     }
 }
 
-/// Commands about certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CertificateCommand {
     /// Stores a certificate of a user, which the server has checked against its key.
     Upload { org: OrgId, certificate: Arc<Certificate> },
     /// Has a certificate ordered now.
     Renew { org: OrgId, host: HostPattern },
-    /// Deletes a certificate.
     Delete { org: OrgId, fingerprint: Digest, confirmed: Confirmed },
     /// From the ACME worker: stores a step of an order, unless the org has no route for its host any more.
     Record(CertificateEvent),
-    /// From the platform: see [`needs_cleanup`].
+    /// The platform sends this command; see [`needs_cleanup`].
     Tidy,
 }
 
@@ -383,7 +379,7 @@ fn cleanup_events(state: &State, now: Timestamp) -> Vec<CertificateEvent> {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stored {
     pub certificate: Arc<Certificate>,
-    /// Its age, as of the last event about it.
+    /// The age of the certificate, as of the last event about it.
     pub age: Age,
     /// A user uploaded it.
     pub is_uploaded: bool,
@@ -394,7 +390,6 @@ pub struct Stored {
 }
 
 impl Stored {
-    /// What it says.
     pub fn facts(&self) -> &Facts {
         &self.certificate.facts
     }
@@ -406,13 +401,13 @@ pub type ByName<T> = OrdMap<(OrgId, HostPattern), T>;
 /// All certificates, and the state of ACME.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Certificates {
-    /// For each name, the last upload that has it.
+    /// The last upload for each name.
     pub uploaded: ByName<Stored>,
     /// The last certificate from ACME.
     pub issued: ByName<Stored>,
     /// How ordering goes. Every name in `issued` is here.
     pub renewals: ByName<Arc<Renewal>>,
-    /// Orders in progress.
+    /// The orders that are in progress.
     pub orders: ByName<Sealed>,
     /// Key authorizations that edges answer with, and since when.
     pub challenges: ByName<(String, Timestamp)>,

@@ -39,14 +39,13 @@ const MINUTE_MS: u64 = 60_000;
 pub enum SchedulerEvent {
     /// An operator confirmed that an offline node runs nothing. It holds until the node renews its lease.
     LossConfirmed { node: NodeId, confirmed: Confirmed },
-    /// A condition began.
     AlertRaised { alert: Alert, text: String },
-    /// It ended.
+    /// The condition of the alert ended.
     AlertCleared { alert: Alert },
 }
 
 impl SchedulerEvent {
-    /// Its stable name, and its aggregate.
+    /// The stable name of the event, and its aggregate.
     pub(crate) const fn describe(&self) -> (&'static str, Subject) {
         match self {
             Self::LossConfirmed { node, .. } => ("node.loss_confirmed", Subject::Node(*node)),
@@ -63,7 +62,7 @@ pub enum SchedulerCommand {
     ConfirmLost { node: NodeId, shown: Content, confirmed: Confirmed },
     /// From a reconciler: raises an alert, unless it is raised.
     Raise { alert: Alert, text: String },
-    /// From a reconciler: clears an alert.
+    /// A reconciler clears an alert.
     Clear { alert: Alert },
 }
 
@@ -72,7 +71,7 @@ pub enum SchedulerCommand {
 struct LastLoss {
     /// The event by which the node went offline.
     offline: EventId,
-    /// When the first replacement was placed.
+    /// The time at which the first replacement was placed.
     at: Timestamp,
     /// Losses with less than [`MOVE_WINDOW`] between them.
     in_a_row: u32,
@@ -83,13 +82,12 @@ struct LastLoss {
 pub struct Scheduler {
     /// Offline nodes, with the event by which each went offline.
     offline: OrdMap<NodeId, EventId>,
-    /// Those of them that an operator confirmed as lost.
+    /// The ones among them that an operator confirmed as lost.
     lost: OrdSet<NodeId>,
     /// Moves by the minute since 1970, for the last hour.
     moves: OrdMap<u64, usize>,
     last_losses: OrdMap<EnvId, LastLoss>,
     pub alerts: OrdMap<Alert, RaisedAlert>,
-    /// When the last suspicion ended.
     pub(crate) suspicion_ended: Option<Timestamp>,
 }
 

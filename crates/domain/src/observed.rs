@@ -18,7 +18,7 @@ pub(crate) const LEASE_FAILOVER: DurationMs = DurationMs::from_secs(20);
 /// State outside the log: leases and acknowledgements. Not events.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Observed {
-    /// When this server began to observe.
+    /// The time at which this server began to observe.
     pub since: Timestamp,
     /// When it last went on after it could not receive renewals. No lease ends sooner than a lease after that.
     pub resumed: Timestamp,
@@ -41,9 +41,9 @@ pub struct Observed {
 /// The last known status of one node, by role.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeStatus {
-    /// From its agent.
+    /// The last lease of the node's agent.
     pub agent: Option<RoleStatus>,
-    /// From its edge.
+    /// The last lease of the node's edge.
     pub edge: Option<RoleStatus>,
     /// Why nothing is pushed to it: it holds a plan that this log never made.
     pub apart: Option<String>,
@@ -52,13 +52,13 @@ pub struct NodeStatus {
 /// The newest lease of one role of a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RoleStatus {
-    /// When it came.
+    /// The time at which the last lease arrived.
     pub last: Timestamp,
     /// The plan it has stored and acts on.
     pub generation: Generation,
-    /// What is short, if anything is.
+    /// The resource that the node is short of, if any.
     pub pressure: Option<Reason>,
-    /// What runs there.
+    /// The instances that run on the node.
     pub running: BTreeSet<InstanceId>,
     /// Notes on its running instances, for users. Planners ignore them.
     pub notes: Arc<BTreeMap<InstanceId, Vec<holdfast_types::InstanceNote>>>,
@@ -77,11 +77,11 @@ pub struct RoleStatus {
 /// Whether the leader hears from a role of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Contact {
-    /// It renews its lease.
+    /// The role renews its lease.
     Live,
     /// It has not had the time to: the leader or the node is new, or the leader was paused.
     Expected,
-    /// It is dead, or cut off.
+    /// The role is dead, or cut off.
     Silent,
 }
 

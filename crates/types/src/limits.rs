@@ -134,7 +134,7 @@ pub const CONFIG_CACHE_BYTES: u64 = 256 << 20;
 pub const CONFIG_INHERITANCE_DEPTH_MAX: usize = 16;
 /// The longest key of a value.
 pub const CONFIG_KEY_BYTES: usize = 256;
-/// The largest value.
+/// The maximum size of one configuration value.
 pub const CONFIG_VALUE_BYTES: usize = 1 << 20;
 /// The longest description of a value, a namespace or a release, in bytes.
 pub const CONFIG_DESCRIPTION_BYTES: usize = 1024;
@@ -164,7 +164,7 @@ pub const CONFIG_HEARTBEAT_INTERVAL: DurationMs = DurationMs::from_secs(30);
 pub const CONFIG_CLIENT_ERROR_BYTES: usize = 256;
 /// Secrets of one environment.
 pub const SECRETS: usize = 256;
-/// One secret value.
+/// The maximum size of one secret.
 pub const SECRET_VALUE_BYTES: usize = 64 << 10;
 /// All secret values of one environment.
 pub const SECRETS_BYTES: usize = 1 << 20;
@@ -220,7 +220,7 @@ pub const LEASE_SUSPECT: DurationMs = DurationMs::from_secs(10);
 pub const LEASE_OFFLINE: DurationMs = DurationMs::from_secs(30);
 /// The manifest and the configuration of an image, each.
 pub const IMAGE_METADATA_BYTES: ByteSize = ByteSize::from_mib(4);
-/// An image unpacked.
+/// The maximum size of an unpacked image.
 pub const IMAGE_UNPACKED: ByteSize = ByteSize::from_mib(16 << 10);
 /// Images that a host reports to the control plane.
 pub const IMAGES_REPORTED_MAX: usize = 200;
@@ -252,9 +252,7 @@ pub const NODE_LABELS: usize = 32;
 pub const EXPLAINED_NODES: usize = 50;
 /// The default lease: a node that is silent for this long is offline, and its instances are replaced.
 pub const NODE_LEASE: DurationMs = DurationMs::from_secs(10);
-/// The smallest volume.
 pub const VOLUME_MIN: ByteSize = ByteSize::from_mib(16);
-/// The largest volume.
 pub const VOLUME_MAX: ByteSize = ByteSize::from_mib(8 << 20);
 /// Volumes of one process.
 pub const PROCESS_VOLUMES: usize = 8;

@@ -41,7 +41,7 @@ impl IpPrefix {
         }
     }
 
-    /// Its first address.
+    /// The first address of the prefix.
     pub const fn address(self) -> IpAddr {
         self.address
     }
@@ -127,9 +127,9 @@ pub const IPV4_RANGES: [IpPrefix; 3] = [
 /// The ranges that prefixes of nodes come from; `None`: not set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ranges {
-    /// Checked by [`Ranges::parse_ipv4`].
+    /// [`Ranges::parse_ipv4`] checks this range.
     pub ipv4: Option<IpPrefix>,
-    /// Checked by [`Ranges::parse_ipv6`].
+    /// [`Ranges::parse_ipv6`] checks this range.
     pub ipv6: Option<IpPrefix>,
 }
 
@@ -209,7 +209,6 @@ impl Remote {
 pub struct RemoteEnv {
     pub org: Name,
     pub app: Name,
-    /// The environment's name.
     pub env: Name,
     /// All of them, from their placement until they are removed.
     pub instances: Vec<RemoteInstance>,
@@ -228,7 +227,7 @@ pub struct RemoteInstance {
 }
 
 impl RemoteInstance {
-    /// Its addresses, IPv6 first.
+    /// The addresses of the instance, IPv6 first.
     pub fn addresses(&self) -> impl Iterator<Item = IpAddr> + use<> {
         [IpAddr::V6(self.address)].into_iter().chain(self.ipv4.map(IpAddr::V4))
     }
@@ -250,7 +249,6 @@ pub struct Services {
 pub struct EnvServices {
     pub org: Name,
     pub app: Name,
-    /// The environment's name.
     pub env: Name,
     /// The process that each name or alias leads to, also if it has no instances. Tasks have no names.
     pub names: BTreeMap<String, Name>,

@@ -34,9 +34,8 @@ pub struct NodePlan {
     pub cluster: String,
     /// The epoch of the event that it reflects.
     pub epoch: Epoch,
-    /// How new it is.
     pub generation: Generation,
-    /// What its log has adopted of others.
+    /// The plans of other logs that this plan's log has adopted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adoption: Option<Adoption>,
     /// Every instance the node should have. One that it has and that is not here is to be removed.
@@ -59,14 +58,14 @@ pub struct NodePlan {
 }
 
 impl NodePlan {
-    /// What it is called.
+    /// Identifies this plan by its log and generation.
     pub fn name(&self) -> Held {
         named(&self.cluster, self.epoch, self.generation, self.adoption.as_ref())
     }
 }
 
 impl EdgePlan {
-    /// What it is called.
+    /// Identifies this plan by its log and generation.
     pub fn name(&self) -> Held {
         named(&self.cluster, self.epoch, self.generation, self.adoption.as_ref())
     }
@@ -84,11 +83,10 @@ fn named(cluster: &str, epoch: Epoch, generation: Generation, adoption: Option<&
 pub struct InstancePlan {
     /// Run it, or stop it.
     pub desired: Desired,
-    /// What to run.
     pub spec: InstanceSpec,
 }
 
-/// What is wanted of an instance.
+/// The state that the control plane wants an instance to have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Desired {
@@ -104,12 +102,10 @@ pub struct InstanceSpec {
     /// The org, app, environment and process, for people and log lines.
     pub org: Name,
     pub app: Name,
-    /// The environment's name.
     pub env: Name,
     pub process: Name,
     /// The environment's id, which is the unit of isolation.
     pub env_id: EnvId,
-    /// Where the image comes from.
     pub image: PinnedImage,
     /// What to run; empty means the image's own entry point.
     pub command: Vec<String>,
@@ -161,7 +157,7 @@ pub struct InstanceSpec {
     /// The directory that it starts in, instead of the image's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub working_dir: Option<String>,
-    /// Its host name, if declared.
+    /// The host name of the instance, if the manifest declares one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hostname: Option<String>,
     /// Directories in memory, with their sizes.
@@ -203,7 +199,7 @@ pub struct RoutedPort {
     /// The name that clients ask for, over TLS. None for a route with a port of its own: that carries any bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host: Option<HostName>,
-    /// What each connection begins with.
+    /// The PROXY header that each connection begins with.
     #[serde(default)]
     pub proxy_protocol: ProxyProtocol,
     /// For an HTTP route: its host, and the version that edges speak.
@@ -228,9 +224,8 @@ pub struct EdgePlan {
     pub cluster: String,
     /// The epoch of the event that it reflects.
     pub epoch: Epoch,
-    /// How new it is.
     pub generation: Generation,
-    /// What its log has adopted of others.
+    /// The plans of other logs that this plan's log has adopted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adoption: Option<Adoption>,
     /// Every route, by id.
@@ -274,13 +269,13 @@ impl std::fmt::Debug for CertifiedKey {
 pub struct EdgeRoute {
     /// The environment that owns the name; a backend of another is never in this route.
     pub env: EnvId,
-    /// What the edge listens for.
+    /// The host name or port that the edge listens for.
     pub matches: RouteMatch,
     /// Whether backends get the client's address, unless a backend overrides it.
     pub proxy_protocol: ProxyProtocol,
     /// Instances that were ready when the plan was made. A draining one is not here.
     pub backends: Vec<Backend>,
-    /// For an HTTP route: its limits and options.
+    /// The limits and options of an HTTP route.
     #[serde(default, skip_serializing_if = "is_default")]
     pub http: HttpOptions,
     /// Which clients it serves, and where it redirects them.
@@ -303,12 +298,11 @@ pub struct Backend {
     pub instance: InstanceId,
     /// The environment it belongs to; checked against the route's before it is used.
     pub env: EnvId,
-    /// Where it listens.
     pub address: SocketAddr,
     /// Whether it gets the client's address, if its release differs from the route. Absent when they agree.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy_protocol: Option<ProxyProtocol>,
-    /// For an HTTP route: the version that it speaks.
+    /// The version of HTTP that the instance speaks, if the route is an HTTP route.
     #[serde(default, skip_serializing_if = "is_default")]
     pub version: HttpVersion,
 }
@@ -326,13 +320,12 @@ pub struct Transition {
     pub instance: InstanceId,
     /// Counted by the agent per instance from 1, so that a report sent twice is applied once.
     pub sequence: u64,
-    /// When the agent saw it.
+    /// The time at which the agent saw the change.
     pub at: Timestamp,
-    /// What it saw.
     pub change: Change,
 }
 
-/// What happened to an instance.
+/// A change of an instance that its agent reports.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Change {
@@ -346,29 +339,25 @@ pub enum Change {
     },
     /// The process was started.
     Booting,
-    /// It answers its probe.
+    /// The instance answers its probe.
     Ready,
-    /// It ran and no longer answers its probe.
+    /// The instance ran and no longer answers its probe.
     Unready {
-        /// Details for users.
         detail: String,
     },
     /// The process ended by itself; the agent starts it again after a wait.
     Crashed {
-        /// Why it ended.
         reason: Reason,
-        /// Details for users.
         detail: String,
-        /// How often it has ended by now.
+        /// The number of times that the process has ended so far.
         restarts: u32,
     },
     /// It can never run as declared; the agent gives up.
     Failed {
         reason: Reason,
-        /// Details for users.
         detail: String,
     },
-    /// It was stopped because the plan says so.
+    /// The instance was stopped because the plan says so.
     Stopped,
     /// Nothing of it is left on the node.
     Collected,
@@ -401,16 +390,16 @@ pub enum Reason {
     Interrupted,
     /// The process was killed at its memory cap.
     OomKilled,
-    /// It never answered its probe within the grace.
+    /// The instance never answered its probe within the grace.
     HealthTimeout,
-    /// It stopped answering its probe and was ended.
+    /// The instance stopped answering its probe and was ended.
     HealthLost,
     /// The host has no space.
     DiskFull,
     /// Secrets could not be delivered.
     SecretsInjectionFailed,
     NodeLost,
-    /// Its configuration has not been delivered yet.
+    /// The configuration of the instance has not been delivered yet.
     ConfigMissing,
     /// It is prepared, and starts when the previous instance has released its volume.
     VolumeInUse,
@@ -462,7 +451,7 @@ impl std::fmt::Display for Reason {
 /// What a node can give, as it says itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Capacity {
-    /// Memory for instances.
+    /// The memory that the node offers to instances.
     pub memory: ByteSize,
     /// Processor time for instances.
     pub cpu: MilliCpu,
@@ -472,9 +461,9 @@ pub struct Capacity {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeRole {
-    /// Runs instances.
+    /// An agent runs instances.
     Agent,
-    /// Routes connections.
+    /// An edge routes connections.
     Edge,
 }
 
@@ -498,7 +487,7 @@ pub struct Lease {
     /// signal. At most [`crate::limits::INSTANCE_NOTES`] lines for each. Agents only.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub notes: BTreeMap<InstanceId, Vec<crate::InstanceNote>>,
-    /// What running instances use. Agents only.
+    /// The usage of running instances; only agents send it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub usage: BTreeMap<InstanceId, crate::InstanceUsage>,
     /// Instances no longer in the plan that connections are still open to: by an edge, or through a service address.
@@ -533,7 +522,7 @@ pub struct StoredImages {
 /// An image on a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredImage {
-    /// What it was first fetched by.
+    /// The reference by which the image was first fetched.
     pub reference: String,
     /// The digest of its manifest.
     pub digest: Digest,
@@ -551,7 +540,7 @@ pub struct Listening {
     /// By Holdfast: this role, and the servers that it knows.
     #[serde(default)]
     pub own: BTreeSet<u16>,
-    /// By other programs. Edges only.
+    /// The ports that other programs use; only edges send them.
     #[serde(default)]
     pub others: BTreeSet<u16>,
     /// The same for UDP.
@@ -560,7 +549,7 @@ pub struct Listening {
     /// Other hosts that the certificates of instances behind TLS routes are for. Agents only.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub certified: BTreeSet<(InstanceId, HostPattern)>,
-    /// Where it serves HTTP routes. Edges only.
+    /// The listeners for HTTP routes; only edges send them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http: Option<HttpListeners>,
     /// The addresses of the machine's interfaces.
@@ -617,7 +606,6 @@ pub struct HttpListeners {
 pub struct Seen {
     /// The event the statement reflects.
     pub event: EventId,
-    /// When that event was written.
     pub at: Timestamp,
 }
 

@@ -65,7 +65,7 @@ impl Client {
 }
 
 impl Wire {
-    /// See [`Client::with_failover`].
+    /// Adds the addresses to try next, as [`Client::with_failover`] does.
     pub(crate) fn with_failover(self, others: &[String], learned: Option<Vec<String>>) -> Self {
         let failover = Failover {
             is_learning: learned.is_some(),

@@ -47,25 +47,25 @@ const NODE_CONNECTION_IDLE: DurationMs = DurationMs::from_secs(20);
 /// Smaller clock differences are ignored: an answer has the time in whole seconds, and takes a while.
 const CLOCK_SKEW_THRESHOLD: DurationMs = DurationMs::from_secs(30);
 
-/// Why a call failed.
+/// The ways in which a call can fail; they differ in whether the request may have been executed.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     /// The connection failed: the request was not executed, and can be repeated.
     #[error("cannot reach {server}: {why}")]
     NotSent {
-        /// The server.
+        /// The address of the server that could not be reached.
         server: String,
-        /// The innermost cause.
+        /// The innermost cause of the failure, as text.
         why: String,
-        /// That cause for programs.
+        /// The same cause as data, for programs.
         obstacle: ConnectObstacle,
     },
     /// The request was sent at least in part, and the answer is incomplete: it may have been executed.
     #[error("the connection to {server} was lost before the response was complete: {why}")]
     Unknown {
-        /// The server.
+        /// The address of the server that may have executed the request.
         server: String,
-        /// The innermost cause.
+        /// The innermost cause of the lost connection, as text.
         why: String,
     },
     /// The server answered with a problem.
@@ -74,11 +74,11 @@ pub enum ClientError {
     /// The answer does not conform to this API.
     #[error("{server} did not return a Holdfast response: {why}")]
     BadAnswer {
-        /// The server.
+        /// The address of the server that answered.
         server: String,
         /// The status of the answer.
         status: u16,
-        /// What is wrong with it.
+        /// The reason why the response cannot be read.
         why: String,
     },
 }
@@ -137,7 +137,7 @@ impl Client {
         Ok(Self { wire: Wire::new(server, token, limits::CLIENT_RESPONSE_TIMEOUT.into())?, at_least: None })
     }
 
-    /// Sets the timeout.
+    /// Sets how long each call of this client may take.
     #[must_use]
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.wire.timeout = timeout;
@@ -151,7 +151,7 @@ impl Client {
         self
     }
 
-    /// Allows stale reads.
+    /// Allows reads from a server that may be behind the leader.
     #[must_use]
     pub fn stale(mut self) -> Self {
         self.wire.aged = Some(Arc::default());
@@ -173,7 +173,7 @@ impl Client {
         self.wire.current().is_loopback()
     }
 
-    /// Whether it has a token.
+    /// Whether the client sends a bearer token.
     pub fn has_token(&self) -> bool {
         self.wire.secret.is_some()
     }
@@ -198,7 +198,7 @@ pub(crate) struct Wire {
     /// How far the server's clock is ahead of this machine's, in milliseconds.
     ahead: Arc<AtomicI64>,
     http: reqwest::Client,
-    /// For event streams, with a read timeout.
+    /// This client has a read timeout, for event streams.
     streams: reqwest::Client,
     /// Keeps its connections open; see [`Self::with_keep_alive`].
     keep_alive: Option<reqwest::Client>,
@@ -375,7 +375,7 @@ impl Wire {
         ClientError::NotSent { server: self.server.clone(), why, obstacle }
     }
 
-    /// Removes the secret.
+    /// Returns a connection that sends no secret.
     pub(crate) fn without_secret(self) -> Self {
         Self { secret: None, ..self }
     }
@@ -386,7 +386,7 @@ impl Wire {
         self.answer(response).await
     }
 
-    /// Reads one JSON answer.
+    /// Reads the body of a response as JSON.
     pub(crate) async fn answer<T: DeserializeOwned>(&self, response: Response) -> Result<T, ClientError> {
         let status = response.status();
         let body = self.body(response).await?;
@@ -502,7 +502,7 @@ fn builder(pin: Option<Fingerprint>, socket: Option<&PathBuf>) -> Result<reqwest
     })
 }
 
-/// This machine's time.
+/// The time by the clock of this machine.
 fn now() -> Timestamp {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Timestamp::from_ms(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))

@@ -19,16 +19,16 @@ pub struct Operation<I = (), O = ()> {
     types: PhantomData<fn(I) -> O>,
 }
 
-/// A declaration without its types.
+/// The declaration of an operation, without the Rust types of its request and response.
 #[derive(Clone, Copy, Debug)]
 pub struct Declared {
     /// `GET`, `POST`, `PUT`, `PATCH` or `DELETE`.
     pub method: &'static str,
-    /// Its path, with parameters as in `{org}`.
+    /// The path of the operation, with parameters as in `{org}`.
     pub path: &'static str,
-    /// A short summary.
+    /// The one-line summary of the operation in the OpenAPI document.
     pub summary: &'static str,
-    /// Who may use it.
+    /// The callers that may use the operation.
     pub access: Access,
     /// Where the caller needs the permission.
     pub reach: Reach,
@@ -36,20 +36,20 @@ pub struct Declared {
     pub needs_reauthentication: bool,
     /// Which server of a cluster answers.
     pub served_by: ServedBy,
-    /// Names of its query parameters.
+    /// The names of the operation's query parameters.
     pub query: &'static [&'static str],
-    /// Its request body.
+    /// The request body of the operation, if it takes one.
     pub body: Option<Body>,
     /// Whether it takes an `Idempotency-Key`, and its outcome is recorded in the log.
     pub has_verdict: bool,
-    /// Its successful answer.
+    /// The response of the operation when it succeeds.
     pub answer: Answer,
 }
 
-/// Who may use an operation.
+/// The callers that may use an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Access {
-    /// Everyone, without authentication.
+    /// Anyone may call the operation, without authentication.
     Open,
     /// Users and programs with a role that has the permission, where [`Declared::reach`] says.
     May(Permission),
@@ -83,7 +83,7 @@ pub enum Permission {
     Deploy,
     /// Operate nodes, snapshots, backups and views.
     Operate,
-    /// Run guarded acts.
+    /// The permission to run guarded actions.
     Guarded,
     /// Manage tokens and users.
     Govern,
@@ -103,7 +103,7 @@ pub enum Permission {
 }
 
 impl Permission {
-    /// All of them.
+    /// Every permission that a role can have.
     pub const ALL: [Self; 14] = [
         Self::Read,
         Self::ReadLogs,
@@ -131,20 +131,20 @@ pub enum ServedBy {
     Any,
     /// The leader, because only it has the leases of nodes. If it does not answer, as [`Self::Any`].
     LeaderFirst,
-    /// The leader.
+    /// Only the leader serves the operation.
     Leader,
 }
 
-/// A request body.
+/// The form of an operation's request body.
 #[derive(Clone, Copy, Debug)]
 pub enum Body {
     /// JSON of this type.
     Json(Shape),
-    /// Any bytes.
+    /// The body is arbitrary bytes.
     Bytes,
 }
 
-/// A successful answer.
+/// The form of an operation's response when it succeeds.
 #[derive(Clone, Copy, Debug)]
 pub enum Answer {
     /// JSON of this type.
@@ -163,7 +163,7 @@ pub enum Answer {
     Session,
     /// What the OCI distribution specification says.
     Distribution,
-    /// Nothing.
+    /// The response has no body.
     Nothing,
 }
 
@@ -240,7 +240,7 @@ pub type Text = Operation<(), String>;
 pub type Write<T> = Operation<T, Receipt>;
 /// A write without a body.
 pub type Order = Operation<(), Receipt>;
-/// A guarded act.
+/// A guarded action, which is explained and confirmed before it runs.
 pub type Act<T = ActRequest> = Operation<T, ActDone>;
 
 pub(crate) const fn get<T: JsonSchema>(path: &'static str, access: Access) -> One<T> {
@@ -339,12 +339,12 @@ impl<I, O> Operation<I, O> {
         Self { declared, types: PhantomData }
     }
 
-    /// Its declaration.
+    /// The declaration of the operation, without its types.
     pub const fn declared(&self) -> Declared {
         self.declared
     }
 
-    /// Its path, with parameters as in `{org}`.
+    /// The path of the operation, with parameters as in `{org}`.
     pub const fn path(&self) -> &'static str {
         self.declared.path
     }

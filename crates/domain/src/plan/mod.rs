@@ -70,11 +70,10 @@ pub const PLACEMENT_RETRY: DurationMs = DurationMs::from_secs(2);
 /// A planner's command, the event that caused it, and the reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
-    /// What to do.
     pub command: Command,
     /// The event that caused it.
     pub cause: EventId,
-    /// Why, for the log and for people.
+    /// The reason for the step, for the log and for users.
     pub why: String,
 }
 

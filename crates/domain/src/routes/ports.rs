@@ -27,30 +27,30 @@ use std::{
 /// What a server knows of ports and edges when a command is decided.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ports {
-    /// Those that developers choose from.
+    /// The ports that developers choose from.
     pub range: PortRange,
-    /// Those that Holdfast itself uses, besides its usual ones.
+    /// The ports that Holdfast itself uses, besides its usual ones.
     pub reserved: BTreeSet<u16>,
     /// Those that other programs listen on, each with a node where one does.
     pub in_use: BTreeMap<RouteMatch, Name>,
     /// Those of them that the request takes all the same.
     pub confirmed: BTreeSet<u16>,
     pub server_names: BTreeSet<HostName>,
-    /// Where edges serve HTTP routes.
+    /// The ports on which edges serve HTTP routes.
     pub edges: EdgePorts,
 }
 
 /// The ports of HTTP routes, unless they are the usual ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EdgePorts {
-    /// Instead of 80.
+    /// The port for plain HTTP, if it is not 80.
     pub plain: Option<u16>,
-    /// Instead of 443.
+    /// The port for HTTPS, if it is not 443.
     pub tls: Option<u16>,
 }
 
 impl EdgePorts {
-    /// Those of the oldest edge that has reported.
+    /// The ports of the oldest edge that has reported.
     pub fn known(state: &State, observed: &Observed) -> Self {
         let port =
             |address: Option<SocketAddr>, usual: u16| Some(address?.port()).filter(|port| *port != usual);
@@ -75,7 +75,6 @@ pub(crate) fn listeners<'a>(
     nodes.filter_map(|(_, seen)| seen.edge.as_ref()?.ports.http.as_ref())
 }
 
-/// Why a route cannot have a port.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PortRefusal {
     #[error(
