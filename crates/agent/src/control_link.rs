@@ -11,7 +11,7 @@ use holdfast_oci::{Chunks, ClusterImages, FetchError};
 use holdfast_types::{
     Digest, DurationMs, EnvId, InstanceId, Name, NamespacePath, VolumeId,
     plan::{Lease, Transition},
-    plan_lineage::Held,
+    plan_lineage::PlanVersion,
     registry::Repository,
     volume::{RepositoryAccess, VolumeReport},
 };
@@ -26,7 +26,7 @@ pub trait ControlLink: Send + Sync + 'static {
     /// Streams plans newer than the one held, and requests for logs.
     async fn stream(
         &self,
-        held: Held,
+        held: PlanVersion,
     ) -> Result<BoxStream<'static, Result<NodeMessage, ClientError>>, ClientError>;
 
     /// Reports that the node is alive, and its state.
@@ -66,7 +66,7 @@ pub trait ControlLink: Send + Sync + 'static {
 impl ControlLink for holdfast_api::NodeClient {
     async fn stream(
         &self,
-        held: Held,
+        held: PlanVersion,
     ) -> Result<BoxStream<'static, Result<NodeMessage, ClientError>>, ClientError> {
         Ok(self.agent_stream(held).await?.boxed())
     }

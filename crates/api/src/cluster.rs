@@ -3,10 +3,10 @@
 use crate::{BackupStatus, Outcome};
 use holdfast_types::{
     ByteSize, DurationMs, Epoch, EventId, Index, InstanceId, Name, NodeId, Term, Timestamp, plan::NodeRole,
-    plan_lineage::Held,
+    plan_lineage::PlanVersion,
 };
-use serde::{Deserialize, Serialize};
 use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 /// The failover mode: which members may become leader without an operator.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
@@ -115,9 +115,9 @@ pub struct ApartRow {
     /// The role that holds the plan: agent or edge.
     pub role: NodeRole,
     /// The plan that the node holds.
-    pub holds: Held,
+    pub holds: PlanVersion,
     /// The newest plan that this log has for it.
-    pub here: Held,
+    pub here: PlanVersion,
     /// Why the node's plan does not belong to this log.
     pub why: String,
     /// Running instances that this log does not know or wants stopped; adoption stops them. Only for agents that have

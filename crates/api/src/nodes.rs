@@ -13,14 +13,14 @@ use holdfast_types::{
     microvm::Support,
     named_enum,
     plan::{Capacity, NodePlan, NodeRole, Reason, Transition},
-    plan_lineage::Held,
+    plan_lineage::PlanVersion,
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::Ipv6Addr,
 };
-use schemars::JsonSchema;
 
 /// A node: a host that runs an agent, an edge or both.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -269,15 +269,15 @@ pub struct NodeStreamQuery {
 
 impl NodeStreamQuery {
     /// Asks for what follows this plan.
-    pub fn of(held: Held, poll: bool) -> Self {
-        let Held { cluster, epoch, event, generation } = held;
+    pub fn of(held: PlanVersion, poll: bool) -> Self {
+        let PlanVersion { cluster, epoch, event, generation } = held;
         Self { after: generation, cluster, epoch, event, poll }
     }
 
     /// The plan that the node holds.
-    pub fn held(&self) -> Held {
+    pub fn held(&self) -> PlanVersion {
         let Self { after, cluster, epoch, event, .. } = self.clone();
-        Held { cluster, epoch, event, generation: after }
+        PlanVersion { cluster, epoch, event, generation: after }
     }
 }
 

@@ -7,7 +7,7 @@ use holdfast_types::{
     ResourceKind, RouteId, Term, Timestamp, TokenId,
     manifest::{Manifest, RouteMode},
     plan::{Capacity, Change, NodeRole, PinnedImage, Reason, Transition},
-    plan_lineage::Held,
+    plan_lineage::PlanVersion,
     wait::{DeployWait, ProcessWait, TaskWait},
 };
 use proptest::prelude::*;
@@ -43,10 +43,10 @@ impl Seed {
     fn capacity(&self) -> Capacity {
         Capacity { memory: ByteSize::from_bytes(self.n), cpu: MilliCpu::new((self.n % 1_000_000) as u32) }
     }
-    fn held(&self) -> Held {
+    fn held(&self) -> PlanVersion {
         let epoch = Epoch::new(self.n);
         let event = EventId::new(self.n);
-        Held { cluster: self.text.clone(), epoch, event, generation: Generation::new(self.n) }
+        PlanVersion { cluster: self.text.clone(), epoch, event, generation: Generation::new(self.n) }
     }
     fn small(&self) -> u32 {
         self.n as u32

@@ -14,7 +14,7 @@ use crate::{
     registries::RegistryEvent,
     requests::Verdict,
     secret_bundles::SecretEvent,
-    state::{Holder, Identity, Taken},
+    state::{AdoptedLog, Holder, Identity},
     volumes::VolumeEvent,
     webhooks::WebhookEvent,
 };
@@ -396,7 +396,7 @@ pub enum Event {
     /// this event on. `absent` are instances that were ready in this log and did not run.
     ClusterAdopted {
         cluster: String,
-        taken: Vec<Taken>,
+        taken: Vec<AdoptedLog>,
         absent: Vec<InstanceId>,
         confirmed: Confirmed,
     },

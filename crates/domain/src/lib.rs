@@ -72,7 +72,7 @@ pub mod webhooks;
 pub use access::{AccessCommand, Roles};
 pub use alert_kinds::Alert;
 pub use apps::{AppCommand, decide::deletion_events};
-pub use cluster::{ClusterCommand, NewMember, Spent};
+pub use cluster::{ClusterCommand, NewMember, SpentRequests};
 pub use config::decide::{approvals, author_of, can_approve};
 pub use confirmation::{Confirmation, Confirmed, Content};
 pub use decide::{Command, Context, Decision, Handled, Rejection, decide, handle};

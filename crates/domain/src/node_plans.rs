@@ -9,7 +9,7 @@ use holdfast_types::{
     Digest, EnvId, Generation, Name, NamespacePath, NodeId, OrgId, ReleaseId, limits,
     manifest::{EnvLabel, Process},
     plan::{Backend, Desired, EdgePlan, EdgeRoute, InstancePlan, InstanceSpec, NodePlan, RouteMatch},
-    plan_lineage::Held,
+    plan_lineage::PlanVersion,
     volume::Mount,
 };
 use std::{
@@ -39,7 +39,7 @@ pub fn node_plan(state: &State, identity: &str, id: NodeId) -> Option<NodePlan> 
         let desired = if gone { Desired::Stopped } else { Desired::Running };
         instances.insert(instance_id, InstancePlan { desired, spec });
     }
-    let Held { cluster, epoch, generation, .. } = name(state, identity, generation);
+    let PlanVersion { cluster, epoch, generation, .. } = name(state, identity, generation);
     let mut allowed = allowed(state, id);
     let remote = crate::network::remote_instances::remote(state, id, &mut allowed);
     let services = crate::network::service_names::services(state, id, &mut allowed);
@@ -169,9 +169,9 @@ pub(crate) fn reads_config(state: &State, instance: &Instance, org: OrgId, path:
 }
 
 /// What a plan of this generation is called, by the log of this identity.
-pub fn name(state: &State, identity: &str, generation: Generation) -> Held {
+pub fn name(state: &State, identity: &str, generation: Generation) -> PlanVersion {
     let event = state.event_of(generation).unwrap_or_default();
-    Held { cluster: identity.to_owned(), epoch: state.epoch_of(event), event, generation }
+    PlanVersion { cluster: identity.to_owned(), epoch: state.epoch_of(event), event, generation }
 }
 
 /// What the edge of one node is to route: that of a disabled one nothing.
@@ -179,7 +179,7 @@ pub fn edge_plan_of(state: &State, identity: &str, id: NodeId) -> EdgePlan {
     if !state.is_disabled(id) {
         return edge_plan(state, identity);
     }
-    let Held { cluster, epoch, generation, .. } = name(state, identity, state.edge_generation);
+    let PlanVersion { cluster, epoch, generation, .. } = name(state, identity, state.edge_generation);
     EdgePlan { cluster, epoch, generation, adoption: state.adoption(), ..EdgePlan::default() }
 }
 
@@ -241,7 +241,7 @@ pub fn edge_plan(state: &State, identity: &str) -> EdgePlan {
             },
         );
     }
-    let Held { cluster, epoch, generation, .. } = name(state, identity, state.edge_generation);
+    let PlanVersion { cluster, epoch, generation, .. } = name(state, identity, state.edge_generation);
     let served = state.served().map(|(_, host, found)| (host.clone(), found.facts().fingerprint.clone()));
     let certificates = served.collect();
     let challenges = state.certificates.offered();

@@ -14,11 +14,11 @@
 pub use crate::access::Granted;
 pub use crate::apps::state::App;
 pub use crate::certificates::Certificates;
-pub use crate::cluster::adoption::{ForeignReason, PlanHistory, PlanOrigin, Taken};
+pub use crate::cluster::adoption::{AdoptedLog, ForeignReason, PlanHistory, PlanOrigin};
 pub use crate::cluster::state::MemberState;
 pub use crate::config::state::{
-    Approval, Change, Config, Entry, Held, Layer, Namespace, Policy, ProposedEdit, Reader, Rollout, Schedule,
-    Seen, WRITERS, bucket, reached_in,
+    Approval, Change, Config, Entry, EntryContent, Layer, Namespace, Policy, ProposedEdit, Reader,
+    ReaderView, Rollout, Schedule, WRITERS, bucket, reached_in,
 };
 pub use crate::deploys::releases::{Release, ReleaseState};
 pub use crate::deploys::state::{Deploy, DeployState, Environment, Failure};

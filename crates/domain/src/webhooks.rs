@@ -11,7 +11,7 @@
 use crate::{
     alert_kinds::Alert,
     certificates::{Age, CertificateEvent, NO_ORG},
-    config::{ConfigEvent, Who, decide::author_of},
+    config::{Author, ConfigEvent, decide::author_of},
     confirmation::{Confirmed, confirm},
     decide::{Context, Decision, Rejection, at_most, done, missing},
     deploys::DeployFailure,
@@ -103,29 +103,29 @@ pub enum WebhookEvent {
     Created {
         webhook: WebhookId,
         org: OrgId,
-        by: Who,
+        by: Author,
         name: Name,
         url: Arc<str>,
         kinds: Vec<Arc<str>>,
         below: Option<NamespacePath>,
     },
     /// Its messages are signed with another key from now on.
-    KeyChanged { webhook: WebhookId, by: Who, key: u32 },
+    KeyChanged { webhook: WebhookId, by: Author, key: u32 },
     /// A test: this event itself is sent.
-    Tested { webhook: WebhookId, by: Who },
+    Tested { webhook: WebhookId, by: Author },
     /// Sent, or given up; neither waits any more.
     Served { webhook: WebhookId, delivered: Vec<EventId>, given_up: Vec<GivenUp> },
     /// Only the oldest missed event is sent, now and then, until it arrives or a user retries.
     Suspended { webhook: WebhookId, why: Arc<str> },
     /// Failed events are queued again, and the suspension ends. An automatic retry queues only the missed ones.
-    Retried { webhook: WebhookId, by: Who },
+    Retried { webhook: WebhookId, by: Author },
     /// The webhook gets no more messages.
-    Deleted { webhook: WebhookId, by: Who },
+    Deleted { webhook: WebhookId, by: Author },
     /// `url` is what users see of the target.
     ChannelCreated {
         webhook: WebhookId,
         org: OrgId,
-        by: Who,
+        by: Author,
         name: Name,
         url: Arc<str>,
         alerts: Vec<Arc<str>>,
@@ -272,10 +272,10 @@ impl Webhook {
 
     /// The events that a retry sends again. The platform's own retry sends only what was missed since the
     /// last delivery: receivers drop older events unless a user asked for them.
-    pub fn again(&self, by: Who) -> Vec<EventId> {
+    pub fn again(&self, by: Author) -> Vec<EventId> {
         match by {
-            Who::Platform => self.missed().map(|dead_letter| dead_letter.event).collect(),
-            Who::Person(_) | Who::Token(_) => self.given_up.keys().copied().collect(),
+            Author::Platform => self.missed().map(|dead_letter| dead_letter.event).collect(),
+            Author::Person(_) | Author::Token(_) => self.given_up.keys().copied().collect(),
         }
     }
 

@@ -8,7 +8,7 @@ use holdfast_api::{
 use holdfast_types::{
     Digest,
     plan::{CertifiedKey, EdgePlan, Lease},
-    plan_lineage::Held,
+    plan_lineage::PlanVersion,
 };
 
 /// Plans as they arrive.
@@ -17,7 +17,7 @@ pub type Plans = BoxStream<'static, Result<EdgePlan, ClientError>>;
 /// The requests of an edge to its control plane. Each may fail at any time and is repeated.
 pub trait ControlLink: Send + Sync + 'static {
     /// Streams all plans newer than the one held.
-    fn plans(&self, held: Held) -> BoxFuture<'_, Result<Plans, ClientError>>;
+    fn plans(&self, held: PlanVersion) -> BoxFuture<'_, Result<Plans, ClientError>>;
 
     /// Reports the state of the edge. The answer has the newest generation and the reserved ports.
     fn renew(
@@ -39,7 +39,7 @@ pub trait ControlLink: Send + Sync + 'static {
 }
 
 impl ControlLink for holdfast_api::NodeClient {
-    fn plans(&self, held: Held) -> BoxFuture<'_, Result<Plans, ClientError>> {
+    fn plans(&self, held: PlanVersion) -> BoxFuture<'_, Result<Plans, ClientError>> {
         self.edge_stream(held).map_ok(StreamExt::boxed).boxed()
     }
 

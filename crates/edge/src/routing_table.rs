@@ -15,7 +15,7 @@ use holdfast_types::{
     limits::HOLDFAST_UDP_PORTS,
     manifest::{HttpOptions, HttpVersion, ProxyProtocol, RouteMode, RouteRules},
     plan::{Backend, EdgePlan, RouteMatch},
-    plan_lineage::Held,
+    plan_lineage::PlanVersion,
 };
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -30,7 +30,7 @@ pub struct Table {
     /// The generation of the plan.
     pub generation: Generation,
     /// The name of the plan.
-    pub name: Held,
+    pub name: PlanVersion,
     /// Parts of the plan that are not used.
     pub left_out: Vec<LeftOut>,
     routes: BTreeMap<RouteId, Arc<Route>>,
@@ -171,7 +171,7 @@ impl Table {
     pub fn empty(released: Arc<Notify>) -> Self {
         Self {
             generation: Generation::ZERO,
-            name: Held::default(),
+            name: PlanVersion::default(),
             left_out: Vec::new(),
             routes: BTreeMap::new(),
             http: HashMap::new(),

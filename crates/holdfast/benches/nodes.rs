@@ -11,7 +11,7 @@ use holdfast_types::{
     ByteSize, MilliCpu, RequestId, limits,
     overlay::Announcement,
     plan::{Capacity, Change, Lease, NodePlan, NodeRole, Transition},
-    plan_lineage::Held,
+    plan_lineage::PlanVersion,
 };
 use serde_json::{Value, json};
 use std::{
@@ -59,7 +59,7 @@ impl Simulated {
     }
 
     /// Renews the lease at the interval that the server returns, and immediately after a new plan.
-    async fn renew(self, role: NodeRole, mut held: watch::Receiver<Held>) {
+    async fn renew(self, role: NodeRole, mut held: watch::Receiver<PlanVersion>) {
         let http = json!({ "tls": "0.0.0.0:443", "plain": "0.0.0.0:80", "public": ["192.0.2.1"] });
         let (ports, volumes) = match role {
             NodeRole::Agent => (json!({ "own": [9101] }), json!({ "room": "100Gi", "usage": {} })),
@@ -81,11 +81,12 @@ impl Simulated {
     }
 
     async fn agent(mut self) {
-        let held = watch::Sender::new(Held::default());
+        let held = watch::Sender::new(PlanVersion::default());
         let mut started = BTreeSet::new();
         tokio::spawn(self.clone().renew(NodeRole::Agent, held.subscribe()));
         self.all_joined.wait_for(|all| *all).await.expect("they join");
-        let mut messages = Box::pin(self.client.agent_stream(Held::default()).await.expect("a stream"));
+        let mut messages =
+            Box::pin(self.client.agent_stream(PlanVersion::default()).await.expect("a stream"));
         while let Some(Ok(NodeMessage::Plan(plan))) = messages.next().await {
             self.count(|all| &all.agent_plans);
             held.send_replace(NodePlan::name(&plan));
@@ -99,10 +100,10 @@ impl Simulated {
     }
 
     async fn edge(mut self) {
-        let held = watch::Sender::new(Held::default());
+        let held = watch::Sender::new(PlanVersion::default());
         tokio::spawn(self.clone().renew(NodeRole::Edge, held.subscribe()));
         self.all_joined.wait_for(|all| *all).await.expect("they join");
-        let mut plans = Box::pin(self.client.edge_stream(Held::default()).await.expect("a stream"));
+        let mut plans = Box::pin(self.client.edge_stream(PlanVersion::default()).await.expect("a stream"));
         while let Some(Ok(plan)) = plans.next().await {
             self.count(|all| &all.edge_plans);
             held.send_replace(plan.name());

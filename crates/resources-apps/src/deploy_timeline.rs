@@ -5,7 +5,7 @@ use holdfast_api::{DeployTimeline, PhaseKind, TimelineBar, TimelinePhase};
 use holdfast_domain::{
     DeployFailure, State,
     state::DeployState,
-    view::{Bar, Phase, Placed},
+    view::{Bar, InstancePlacement, Phase},
 };
 use holdfast_server_http::{Read, Result, lookup::EnvironmentRef, missing, read::fresh};
 use holdfast_types::{DeployId, Timestamp};
@@ -46,7 +46,7 @@ pub(crate) async fn show(read: Read, env: EnvironmentRef) -> Result<DeployTimeli
 }
 
 fn to_api(state: &State, bar: &Bar, end: Timestamp) -> TimelineBar {
-    let Placed { process, release, node, .. } = bar.placed.as_ref();
+    let InstancePlacement { process, release, node, .. } = bar.placed.as_ref();
     let release = state.releases.get(release);
     let is_task = release.is_some_and(|release| release.manifest.tasks.contains_key(process));
     let settling = release.map(|release| release.settling(process)).unwrap_or_default();

@@ -7,8 +7,8 @@ use holdfast_api::{ChangeRow, ChangeStage, ChangeStepRow, PutBody, ThreeWayRow};
 use holdfast_domain::{
     State,
     config::{Put, Stage, Value},
-    state::{Entry, Held, Reader},
-    view::{self, Became, Configs, ProposedRow, VersionRow},
+    state::{Entry, EntryContent, Reader},
+    view::{self, Configs, ProposedRow, VersionEffect, VersionRow},
 };
 use holdfast_server_core::Core;
 use holdfast_server_services::{
@@ -113,7 +113,7 @@ pub(crate) fn difference(
     for Touched { key, proposed, base } in &touched {
         let holders = [(proposed.became, proposed.held)].into_iter();
         let holders = holders.chain(base.map(|base| (base.became, base.held)));
-        for (_, event) in holders.filter(|(became, _)| matches!(became, Became::Set { .. })) {
+        for (_, event) in holders.filter(|(became, _)| matches!(became, VersionEffect::Set { .. })) {
             if !values.contains_key(&(event, (*key).clone())) {
                 wanted.insert((event, *key));
             }
@@ -134,7 +134,9 @@ fn page<'p>(
     after: Option<&ConfigKey>,
 ) -> (Vec<Touched<'p>>, Option<ConfigKey>) {
     let versions = |key| past.namespaces.get(&stored.namespace).and_then(|own| own.keys.get(key));
-    let size = |became: Became| if let Became::Set { bytes, .. } = became { u64::from(bytes) } else { 0 };
+    let size = |became: VersionEffect| {
+        if let VersionEffect::Set { bytes, .. } = became { u64::from(bytes) } else { 0 }
+    };
     let from = after.map_or(Bound::Unbounded, Bound::Excluded);
     let mut touched: Vec<Touched<'p>> = Vec::new();
     let mut bytes: u64 = 0;
@@ -174,7 +176,7 @@ fn above<'s>(
     proposed: &ProposedRow,
 ) -> Option<(NamespaceId, &'s Entry)> {
     let parent = state.config.namespaces.get(&namespace)?.parent;
-    present(state, parent.filter(|_| proposed.became == Became::Inherited)?, key)
+    present(state, parent.filter(|_| proposed.became == VersionEffect::Inherited)?, key)
 }
 
 /// Values that need not be read from the log: those of open changes and the current ones.
@@ -211,12 +213,12 @@ fn three_way(
     };
     let own = state.config.namespaces.get(&namespace).and_then(|own| own.entries.get(*key));
     let now = present(state, namespace, key);
-    let before = match base.filter(|base| matches!(base.became, Became::Set { .. })) {
+    let before = match base.filter(|base| matches!(base.became, VersionEffect::Set { .. })) {
         Some(base) => {
             let version = base.version;
             let release = base.release;
             let event = base.published.event;
-            let entry = Entry { version, release, event, held: Held::Value(value(base.held)?) };
+            let entry = Entry { version, release, event, held: EntryContent::Value(value(base.held)?) };
             row(state, namespace, key, &entry)
         }
         None => None,
@@ -228,9 +230,9 @@ fn three_way(
         now_version: own.map_or(0, |entry| entry.version),
         now: now.and_then(|(from, entry)| row(state, from, key, entry)),
         proposed: match proposed.became {
-            Became::Set { .. } => put(&Put::Set(value(proposed.held)?)),
-            Became::Deleted => PutBody::Delete,
-            Became::Inherited => PutBody::Inherit,
+            VersionEffect::Set { .. } => put(&Put::Set(value(proposed.held)?)),
+            VersionEffect::Deleted => PutBody::Delete,
+            VersionEffect::Inherited => PutBody::Inherit,
         },
         inherited: above(state, namespace, key, proposed)
             .and_then(|(from, entry)| row(state, from, key, entry)),

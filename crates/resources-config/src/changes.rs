@@ -367,7 +367,7 @@ fn explain_break_glass(
 }
 
 /// A shortened edit for the explanation.
-fn fact(edit: &holdfast_domain::config::Based) -> Value {
+fn fact(edit: &holdfast_domain::config::VersionedEdit) -> Value {
     let becomes = match &edit.put {
         Put::Set(value) => {
             let text = match config_to_api::json(value) {

@@ -16,8 +16,8 @@ use holdfast_api::{
 };
 use holdfast_domain::{
     config::{ConfigCommand, Edit, Expect, Put, Value},
-    state::{Entry, Held, Namespace},
-    view::{self, Became},
+    state::{Entry, EntryContent, Namespace},
+    view::{self, VersionEffect},
 };
 use holdfast_formats::Format;
 use holdfast_server_http::{ApiError, Http, Read, Result, Write, missing, refused};
@@ -293,8 +293,8 @@ fn compared(past: &History, id: NamespaceId, found: Vec<KeyVersions>) -> Result<
 
 fn size(version: &view::VersionRow) -> u64 {
     match version.became {
-        Became::Set { bytes, .. } => bytes.into(),
-        Became::Deleted | Became::Inherited => 0,
+        VersionEffect::Set { bytes, .. } => bytes.into(),
+        VersionEffect::Deleted | VersionEffect::Inherited => 0,
     }
 }
 
@@ -362,7 +362,8 @@ fn rollback_edits(
     let then = |key: &ConfigKey| own.version_at(key, release).copied();
     let moved = now.entries.iter().filter_map(|(key, entry)| {
         let then = then(key);
-        let is_moved = then.map_or(entry.held != Held::Inherited, |then| then.version != entry.version);
+        let is_moved =
+            then.map_or(entry.held != EntryContent::Inherited, |then| then.version != entry.version);
         is_moved.then_some((key, entry, then))
     });
     let mut moved = moved.peekable();
@@ -383,14 +384,15 @@ fn rollback_edits(
             .filter_map(|(key, _, then)| Some(Version { key: (*key).clone(), from: id, row: (*then)? }));
         let mut older = past.read(versions.collect()).map_err(unreadable)?.into_iter();
         for (key, entry, then) in some {
-            let old_value = then.and_then(|_| older.next()).map_or(Held::Inherited, |found| found.entry.held);
+            let old_value =
+                then.and_then(|_| older.next()).map_or(EntryContent::Inherited, |found| found.entry.held);
             if old_value == entry.held {
                 continue;
             }
             let put = match old_value {
-                Held::Value(value) => Put::Set(value),
-                Held::Deleted => Put::Delete,
-                Held::Inherited => Put::Inherit,
+                EntryContent::Value(value) => Put::Set(value),
+                EntryContent::Deleted => Put::Delete,
+                EntryContent::Inherited => Put::Inherit,
             };
             let expect = Some(Expect::Version(entry.version));
             bytes += if let Put::Set(value) = &put { value.size() } else { 0 };

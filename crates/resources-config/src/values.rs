@@ -20,7 +20,7 @@ use holdfast_api::{
 use holdfast_domain::{
     State as Decided,
     config::{ConfigCommand, Edit, Put, Value, control_character},
-    state::{Entry, Layer, Reader, Seen},
+    state::{Entry, Layer, Reader, ReaderView},
 };
 use holdfast_formats::{Format, without_line_end};
 use holdfast_server_http::{
@@ -103,7 +103,7 @@ pub(crate) async fn list(
 
 /// The ETag of the values that a client sees: a hash over the releases and settings of all layers. Each
 /// representation has its own.
-fn tag_of(seen: &Seen<'_>, media: &str) -> String {
+fn tag_of(seen: &ReaderView<'_>, media: &str) -> String {
     let mut hash = Sha256::new_with_prefix(media);
     for (released, changed) in seen.made() {
         hash.update(released.get().to_be_bytes());
@@ -173,7 +173,7 @@ impl PageBuilder {
 }
 
 /// A page of rows.
-fn page(state: &Decided, seen: &Seen<'_>, query: &ValuesQuery) -> Result<Page<ValueRow>> {
+fn page(state: &Decided, seen: &ReaderView<'_>, query: &ValuesQuery) -> Result<Page<ValueRow>> {
     let filter = ValueFilter::of(query)?;
     let mut page = PageBuilder::up_to(query.limit);
     let mut last = None;
@@ -196,7 +196,7 @@ fn page(state: &Decided, seen: &Seen<'_>, query: &ValuesQuery) -> Result<Page<Va
 }
 
 /// All matching values as one document.
-fn document(seen: &Seen<'_>, query: &ValuesQuery, format: Format) -> Result<String> {
+fn document(seen: &ReaderView<'_>, query: &ValuesQuery, format: Format) -> Result<String> {
     let filter = ValueFilter::of(query)?;
     let mut values = Vec::new();
     let mut bytes = 0;

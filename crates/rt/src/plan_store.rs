@@ -10,7 +10,7 @@ use crate::{Slot, SlotError};
 use holdfast_types::{
     Epoch, Generation,
     plan::{EdgePlan, NodePlan},
-    plan_lineage::{Adoption, Held, Misfit, follows},
+    plan_lineage::{Adoption, Misfit, PlanVersion, follows},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ const FORMAT: u32 = 1;
 /// A plan that can be stored.
 pub trait Plan: PartialEq + Serialize + DeserializeOwned {
     /// The log, epoch and generation that identify the plan.
-    fn name(&self) -> Held;
+    fn name(&self) -> PlanVersion;
 
     /// The plans of other logs that this one may follow.
     fn adoption(&self) -> Option<&Adoption>;
@@ -103,8 +103,8 @@ impl<P: Plan, E: Default + Serialize + DeserializeOwned> PlanStore<P, E> {
     }
 
     /// The name of the stored plan, or the default if there is none.
-    pub fn name(&self) -> Held {
-        self.current.as_deref().map_or_else(Held::default, P::name)
+    pub fn name(&self) -> PlanVersion {
+        self.current.as_deref().map_or_else(PlanVersion::default, P::name)
     }
 
     /// Checks and stores a plan. Returns `None` if it is the stored one. Blocks on the disk.
@@ -141,7 +141,7 @@ impl<P: Plan, E: Default + Serialize + DeserializeOwned> PlanStore<P, E> {
 }
 
 impl Plan for NodePlan {
-    fn name(&self) -> Held {
+    fn name(&self) -> PlanVersion {
         Self::name(self)
     }
 
@@ -155,7 +155,7 @@ impl Plan for NodePlan {
 }
 
 impl Plan for EdgePlan {
-    fn name(&self) -> Held {
+    fn name(&self) -> PlanVersion {
         Self::name(self)
     }
 

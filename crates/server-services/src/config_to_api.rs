@@ -8,9 +8,9 @@ use holdfast_api::{
 };
 use holdfast_domain::{
     State,
-    config::{Put, Reviewers, Value, Who},
+    config::{Author, Put, Reviewers, Value},
     state::{Entry, Namespace, Policy},
-    view::{self, Became},
+    view::{self, VersionEffect},
 };
 use holdfast_types::{ByteSize, ConfigKey, NamespaceId, NamespacePath, ValueKind, hex};
 use serde_json::Value as Json;
@@ -74,11 +74,11 @@ fn reviewers(state: &State, own: &Reviewers) -> ReviewersBody {
 }
 
 /// The user or program that did something, with its name.
-pub fn by_whom(state: &State, who: Who) -> ByWhom {
+pub fn by_whom(state: &State, who: Author) -> ByWhom {
     let name = match who {
-        Who::Person(id) => state.people.get(&id).map(|person| person.name.to_string()),
-        Who::Token(id) => state.tokens.get(&id).map(|token| token.name.to_string()),
-        Who::Platform => Some("the platform".to_owned()),
+        Author::Person(id) => state.people.get(&id).map(|person| person.name.to_string()),
+        Author::Token(id) => state.tokens.get(&id).map(|token| token.name.to_string()),
+        Author::Platform => Some("the platform".to_owned()),
     };
     let id = who.to_string();
     ByWhom { name: name.unwrap_or_else(|| id.clone()), id }
@@ -87,9 +87,11 @@ pub fn by_whom(state: &State, who: Who) -> ByWhom {
 /// A version of a key.
 pub fn version(state: &State, row: &view::VersionRow) -> VersionRow {
     let (became, kind, bytes, sha256) = match row.became {
-        Became::Set { kind, bytes, hash } => (VersionKind::Set, Some(kind), bytes, Some(hex::encode(hash))),
-        Became::Deleted => (VersionKind::Deleted, None, 0, None),
-        Became::Inherited => (VersionKind::Inherited, None, 0, None),
+        VersionEffect::Set { kind, bytes, hash } => {
+            (VersionKind::Set, Some(kind), bytes, Some(hex::encode(hash)))
+        }
+        VersionEffect::Deleted => (VersionKind::Deleted, None, 0, None),
+        VersionEffect::Inherited => (VersionKind::Inherited, None, 0, None),
     };
     VersionRow {
         version: row.version,

@@ -10,7 +10,7 @@ use crate::{
     manifest::{File, Health, HttpOptions, HttpVersion, ProxyProtocol, RouteMode, RouteRules, is_default},
     microvm::{MicroVm, Support},
     network::{Remote, Services},
-    plan_lineage::{Adoption, Held},
+    plan_lineage::{Adoption, PlanVersion},
     registry::split_registry,
     run::{Attached, RunEnd, RunSpec},
     volume::{Mount, NodeVolumes, VolumePlan},
@@ -59,23 +59,23 @@ pub struct NodePlan {
 
 impl NodePlan {
     /// Identifies this plan by its log and generation.
-    pub fn name(&self) -> Held {
+    pub fn name(&self) -> PlanVersion {
         named(&self.cluster, self.epoch, self.generation, self.adoption.as_ref())
     }
 }
 
 impl EdgePlan {
     /// Identifies this plan by its log and generation.
-    pub fn name(&self) -> Held {
+    pub fn name(&self) -> PlanVersion {
         named(&self.cluster, self.epoch, self.generation, self.adoption.as_ref())
     }
 }
 
-fn named(cluster: &str, epoch: Epoch, generation: Generation, adoption: Option<&Adoption>) -> Held {
+fn named(cluster: &str, epoch: Epoch, generation: Generation, adoption: Option<&Adoption>) -> PlanVersion {
     // Since an adoption, generations are as far ahead of the events as that one is.
     let lift = adoption.map_or(0, |last| last.since.get().saturating_sub(last.event.get()));
     let event = EventId::new(generation.get().saturating_sub(lift));
-    Held { cluster: cluster.to_owned(), epoch, event, generation }
+    PlanVersion { cluster: cluster.to_owned(), epoch, event, generation }
 }
 
 /// One instance on a node.
@@ -342,9 +342,7 @@ pub enum Change {
     /// The instance answers its probe.
     Ready,
     /// The instance ran and no longer answers its probe.
-    Unready {
-        detail: String,
-    },
+    Unready { detail: String },
     /// The process ended by itself; the agent starts it again after a wait.
     Crashed {
         reason: Reason,
@@ -353,10 +351,7 @@ pub enum Change {
         restarts: u32,
     },
     /// It can never run as declared; the agent gives up.
-    Failed {
-        reason: Reason,
-        detail: String,
-    },
+    Failed { reason: Reason, detail: String },
     /// The instance was stopped because the plan says so.
     Stopped,
     /// Nothing of it is left on the node.
@@ -476,7 +471,7 @@ pub struct Lease {
     pub generation: Generation,
     /// The plan that it has stored. If absent, it is the plan that it acknowledges.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub held: Option<Held>,
+    pub held: Option<PlanVersion>,
     /// Whether new instances may be placed here; `Some` names what is short.
     pub pressure: Option<Reason>,
     /// Instances whose process runs here now, in an agent's word. What an agent has taken hold of or

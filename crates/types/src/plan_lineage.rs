@@ -14,7 +14,7 @@ const GENERATION_MAX: Generation = Generation::new(1 << 52);
 
 /// Identifies the plan that a node has. Nodes send it in their first message.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
-pub struct Held {
+pub struct PlanVersion {
     /// The identity of the log that made it; without a plan, the log that enrolled the node.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub cluster: String,
@@ -28,7 +28,7 @@ pub struct Held {
     pub generation: Generation,
 }
 
-impl Held {
+impl PlanVersion {
     /// Whether it is a valid plan identity: the log's identity is one line of bounded length, and the generation has
     /// room to grow.
     pub fn is_valid(&self) -> bool {
@@ -39,13 +39,13 @@ impl Held {
 }
 
 /// A plan of which only the generation is known.
-impl From<Generation> for Held {
+impl From<Generation> for PlanVersion {
     fn from(generation: Generation) -> Self {
         Self { generation, ..Self::default() }
     }
 }
 
-impl fmt::Display for Held {
+impl fmt::Display for PlanVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { cluster, epoch, event, generation } = self;
         match *generation {
@@ -75,7 +75,7 @@ pub struct Adoption {
 
 impl Adoption {
     /// Whether plans with this adoption may follow a plan.
-    pub fn covers(&self, held: &Held) -> bool {
+    pub fn covers(&self, held: &PlanVersion) -> bool {
         self.of.get(&held.cluster).is_some_and(|upto| held.generation <= *upto)
     }
 }
@@ -88,7 +88,7 @@ pub enum Misfit {
         /// The log of the plan that is offered.
         offered: String,
         /// The plan that is held.
-        held: Held,
+        held: PlanVersion,
     },
     #[error("its generation {offered} is older than the current generation {held}")]
     Older { offered: Generation, held: Generation },
@@ -102,7 +102,7 @@ pub enum Misfit {
 ///
 /// # Errors
 /// Why it may not.
-pub fn follows(held: &Held, offered: &Held, adoption: Option<&Adoption>) -> Result<(), Misfit> {
+pub fn follows(held: &PlanVersion, offered: &PlanVersion, adoption: Option<&Adoption>) -> Result<(), Misfit> {
     let adopts =
         adoption.is_some_and(|adoption| adoption.covers(held) && offered.generation >= adoption.since);
     if offered.cluster != held.cluster && !adopts {
@@ -123,8 +123,8 @@ pub fn follows(held: &Held, offered: &Held, adoption: Option<&Adoption>) -> Resu
 mod tests {
     use super::*;
 
-    fn held(cluster: &str, epoch: u64, generation: u64) -> Held {
-        Held {
+    fn held(cluster: &str, epoch: u64, generation: u64) -> PlanVersion {
+        PlanVersion {
             cluster: cluster.into(),
             epoch: Epoch::new(epoch),
             event: EventId::new(generation),
@@ -178,7 +178,7 @@ mod tests {
 
     #[test]
     fn node_without_plan_accepts_own_or_adopting_log() {
-        let none = Held { cluster: "a".into(), ..Held::default() };
+        let none = PlanVersion { cluster: "a".into(), ..PlanVersion::default() };
         assert_eq!(follows(&none, &held("a", 1, 4), None), Ok(()));
         assert!(follows(&none, &held("b", 1, 4), None).is_err());
         assert_eq!(follows(&none, &held("b", 1, 4), Some(&adoption(4, &[("a", 0)]))), Ok(()));

@@ -46,7 +46,7 @@ use holdfast_rt::{Clock, Disk, DiskError, DiskLock, SystemClock};
 use holdfast_types::{
     Backoff, Generation, HostPattern, InstanceId, InstanceNote, InstanceUsage, limits,
     plan::{Change, NodePlan, Reason},
-    plan_lineage::Held,
+    plan_lineage::PlanVersion,
 };
 use parking_lot::Mutex;
 use std::{
@@ -439,8 +439,8 @@ impl AgentState {
     }
 
     /// The name of the stored plan.
-    fn held(&self) -> Held {
-        let none = || Held { cluster: self.config.cluster.clone(), ..Held::default() };
+    fn held(&self) -> PlanVersion {
+        let none = || PlanVersion { cluster: self.config.cluster.clone(), ..PlanVersion::default() };
         self.plan.borrow().as_ref().map_or_else(none, |plan| plan.name())
     }
 

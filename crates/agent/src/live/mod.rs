@@ -174,7 +174,7 @@ impl Control {
 impl ControlLink for Arc<Control> {
     async fn stream(
         &self,
-        held: holdfast_types::plan_lineage::Held,
+        held: holdfast_types::plan_lineage::PlanVersion,
     ) -> Result<BoxStream<'static, Result<NodeMessage, ClientError>>, ClientError> {
         self.check()?;
         let plans = tokio_stream(self.plan.subscribe()).filter_map(move |plan| async move {

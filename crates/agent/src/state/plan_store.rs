@@ -8,7 +8,7 @@ use holdfast_rt::{
 use holdfast_types::{
     InstanceId, NodeId, limits,
     plan::{InstanceSpec, NodePlan},
-    plan_lineage::{Held, follows},
+    plan_lineage::{PlanVersion, follows},
 };
 use std::{collections::BTreeSet, net::Ipv6Addr, path::Path, sync::Arc};
 
@@ -69,8 +69,8 @@ impl PlanStore {
     }
 
     /// The name of the stored plan. Without one it has only the cluster that enrolled the node.
-    pub(crate) fn held(&self) -> Held {
-        let none = || Held { cluster: self.cluster.clone(), ..Held::default() };
+    pub(crate) fn held(&self) -> PlanVersion {
+        let none = || PlanVersion { cluster: self.cluster.clone(), ..PlanVersion::default() };
         self.current().map_or_else(none, |plan| plan.name())
     }
 

@@ -20,7 +20,7 @@ use futures_util::{Stream, StreamExt};
 use holdfast_types::{
     EnvId, RequestId, limits,
     plan::{EdgePlan, Lease, NodePlan, Transition},
-    plan_lineage::Held,
+    plan_lineage::PlanVersion,
 };
 use reqwest::{Method, RequestBuilder};
 use std::sync::Arc;
@@ -101,7 +101,7 @@ impl NodeClient {
     ///
     /// # Errors
     /// As any call; *unknown* harms nothing here.
-    pub async fn agent_stream<H: Into<Held>>(
+    pub async fn agent_stream<H: Into<PlanVersion>>(
         &self,
         held: H,
     ) -> Result<impl Stream<Item = Result<NodeMessage, ClientError>> + Send + use<H>, ClientError> {
@@ -131,7 +131,7 @@ impl NodeClient {
     ///
     /// # Errors
     /// As any call; *unknown* harms nothing here.
-    pub async fn edge_stream<H: Into<Held>>(
+    pub async fn edge_stream<H: Into<PlanVersion>>(
         &self,
         held: H,
     ) -> Result<impl Stream<Item = Result<EdgePlan, ClientError>> + Send + use<H>, ClientError> {
@@ -152,7 +152,7 @@ impl NodeClient {
     ///
     /// # Errors
     /// As any call.
-    pub async fn agent_poll(&self, held: impl Into<Held>) -> Result<Option<NodePlan>, ClientError> {
+    pub async fn agent_poll(&self, held: impl Into<PlanVersion>) -> Result<Option<NodePlan>, ClientError> {
         self.poll(routes::AGENT_STREAM.path(), held.into()).await
     }
 
@@ -160,14 +160,14 @@ impl NodeClient {
     ///
     /// # Errors
     /// As any call.
-    pub async fn edge_poll(&self, held: impl Into<Held>) -> Result<Option<EdgePlan>, ClientError> {
+    pub async fn edge_poll(&self, held: impl Into<PlanVersion>) -> Result<Option<EdgePlan>, ClientError> {
         self.poll(routes::EDGE_STREAM.path(), held.into()).await
     }
 
     async fn poll<T: serde::de::DeserializeOwned>(
         &self,
         path: &str,
-        held: Held,
+        held: PlanVersion,
     ) -> Result<Option<T>, ClientError> {
         let wire = self.wire();
         let query = NodeStreamQuery::of(held, true);

@@ -13,7 +13,7 @@ use crate::{
 };
 use holdfast_types::{
     Epoch, EventId, Generation, InstanceId,
-    plan_lineage::{Adoption, Held},
+    plan_lineage::{Adoption, PlanVersion},
 };
 use imbl::{OrdMap, Vector};
 use serde::{Deserialize, Serialize};
@@ -26,7 +26,7 @@ const ADOPT_ABSENT_INSTANCES_MAX: usize = 16_384;
 
 /// An adopted log, and how far its plans were adopted.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Taken {
+pub struct AdoptedLog {
     /// The identity of its log.
     pub cluster: String,
     /// The furthest plan of it that any node held.
@@ -43,7 +43,7 @@ pub struct PlanHistory {
     /// Every adoption, with its generation.
     adoptions: OrdMap<EventId, Generation>,
     /// The furthest of each log that was adopted, the last adopted last.
-    taken: Vector<Taken>,
+    taken: Vector<AdoptedLog>,
 }
 
 /// Which log a plan on a node comes from.
@@ -75,7 +75,7 @@ impl PlanHistory {
     }
 
     /// Notes an adoption and gives its generation.
-    fn adopt(&mut self, event: EventId, taken: &[Taken]) -> Generation {
+    fn adopt(&mut self, event: EventId, taken: &[AdoptedLog]) -> Generation {
         let highest = taken.iter().map(|each| each.generation.next()).max().unwrap_or_default();
         let since = self.generation_of(event).max(highest);
         self.adoptions.insert(event, since);
@@ -83,7 +83,7 @@ impl PlanHistory {
             let before = self.taken.iter().position(|old| old.cluster == each.cluster);
             let before = before.map(|at| self.taken.remove(at));
             let upto = before.map_or(each.generation, |old| old.generation.max(each.generation));
-            self.taken.push_back(Taken { generation: upto, ..each.clone() });
+            self.taken.push_back(AdoptedLog { generation: upto, ..each.clone() });
         }
         while self.taken.len() > ADOPTED_LOGS {
             self.taken.pop_front();
@@ -140,14 +140,14 @@ impl State {
     }
 
     /// Whether a plan that the log of this identity never made was taken over by it.
-    pub fn has_adopted(&self, identity: &str, held: &Held) -> bool {
+    pub fn has_adopted(&self, identity: &str, held: &PlanVersion) -> bool {
         let of = if held.cluster.is_empty() { identity } else { &held.cluster };
         let found = self.plan_history.taken.iter().find(|each| each.cluster == of);
         found.is_some_and(|each| held.generation <= each.generation)
     }
 
     /// Which log a plan comes from; `identity` is that of this log.
-    pub fn plan_origin(&self, identity: &str, held: &Held) -> PlanOrigin {
+    pub fn plan_origin(&self, identity: &str, held: &PlanVersion) -> PlanOrigin {
         let is_own = held.cluster.is_empty() || held.cluster == identity;
         if is_own {
             let event = self.event_of(held.generation).filter(|event| *event <= self.head);
@@ -168,7 +168,7 @@ impl State {
 
     /// Applies an adoption: all plans get a generation above those that nodes have, and agents report their
     /// instances again. `absent` instances were ready here and do not run.
-    pub(crate) fn apply_adopted(&mut self, envelope: &Envelope, taken: &[Taken], absent: &[InstanceId]) {
+    pub(crate) fn apply_adopted(&mut self, envelope: &Envelope, taken: &[AdoptedLog], absent: &[InstanceId]) {
         let since = self.plan_history.adopt(envelope.id, taken);
         self.cluster_sequence = envelope.sequence;
         let nodes: Vec<_> = self.nodes.keys().copied().collect();
@@ -200,16 +200,19 @@ impl State {
 pub(super) fn adopt(
     state: &State,
     cluster: &str,
-    taken: &[Taken],
+    taken: &[AdoptedLog],
     absent: &[InstanceId],
     confirmed: &Confirmed,
 ) -> Result<Decision, Rejection> {
     confirmed.check()?;
     at_most("logs to adopt", taken.len(), ADOPTED_LOGS)?;
     at_most("instances that do not run", absent.len(), ADOPT_ABSENT_INSTANCES_MAX)?;
-    let held = |each: &Taken| Held { cluster: each.cluster.clone(), ..Held::from(each.generation) };
-    let is_log = |held: &Held| held.is_valid() && !held.cluster.is_empty();
-    let own = Held { cluster: cluster.to_owned(), ..Held::default() };
+    let held = |each: &AdoptedLog| PlanVersion {
+        cluster: each.cluster.clone(),
+        ..PlanVersion::from(each.generation)
+    };
+    let is_log = |held: &PlanVersion| held.is_valid() && !held.cluster.is_empty();
+    let own = PlanVersion { cluster: cluster.to_owned(), ..PlanVersion::default() };
     if !is_log(&own) || !taken.iter().all(|each| is_log(&held(each))) {
         let what = "the name of a plan".to_owned();
         return Err(Rejection::Invalid { what, why: "must have a log identity and a valid generation" });

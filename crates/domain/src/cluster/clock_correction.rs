@@ -4,7 +4,7 @@
 //! measured from a moment after the correction is measured from the correction. Times that users chose
 //! (when a change is published) stay, and so does history.
 
-use super::Spent;
+use super::SpentRequests;
 use crate::{
     decide::{Context, Decision, Rejection, conflict, done},
     event::{Actor, Envelope, Event},
@@ -20,7 +20,7 @@ use std::sync::Arc;
 pub(super) fn correct(
     state: &State,
     to: Timestamp,
-    spent: &Spent,
+    spent: &SpentRequests,
     context: &Context,
 ) -> Result<Decision, Rejection> {
     let from = state.at;

@@ -5,7 +5,7 @@ mod clock_correction;
 pub(crate) mod decide;
 pub(crate) mod state;
 
-use crate::{confirmation::Confirmed, state::Taken, tokens::NewToken};
+use crate::{confirmation::Confirmed, state::AdoptedLog, tokens::NewToken};
 use holdfast_types::{InstanceId, Name, NodeId, RequestId, Timestamp};
 
 /// A member to be.
@@ -22,7 +22,7 @@ pub struct NewMember {
 
 /// Request ids whose verdicts were forgotten, although they are newer than the corrected time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Spent {
+pub struct SpentRequests {
     /// All that were born at `since` or later.
     pub ids: Vec<RequestId>,
     /// The earliest time of birth that `ids` covers.
@@ -48,11 +48,11 @@ pub enum ClusterCommand {
     ConfirmAct { act: String, target: String, confirmed: Confirmed },
     /// The log of this identity continues the plans that nodes have of other logs. `absent` are instances that
     /// are ready in this log and do not run.
-    Adopt { cluster: String, taken: Vec<Taken>, absent: Vec<InstanceId>, confirmed: Confirmed },
+    Adopt { cluster: String, taken: Vec<AdoptedLog>, absent: Vec<InstanceId>, confirmed: Confirmed },
     /// From the leader: records the addresses of nodes and servers.
     RecordAddresses { hosts: Vec<(NodeId, Option<crate::hosts::Host>)> },
     /// Every member reads events of this format.
     RaiseFormat { format: u32 },
     /// Sets the log's time back to `to`, because it is ahead of the clocks.
-    CorrectClock { to: Timestamp, spent: Spent },
+    CorrectClock { to: Timestamp, spent: SpentRequests },
 }

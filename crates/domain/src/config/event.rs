@@ -14,7 +14,7 @@ use std::{collections::BTreeSet, fmt, sync::Arc};
 /// An author, as reviews see it: a user's token is the user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Who {
+pub enum Author {
     /// A user, by session or token.
     Person(PersonId),
     /// A program, or a token without a user.
@@ -22,7 +22,7 @@ pub enum Who {
     Platform,
 }
 
-impl fmt::Display for Who {
+impl fmt::Display for Author {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Person(id) => id.fmt(f),
@@ -46,7 +46,7 @@ pub enum Put {
 /// One key's part of a write or a change, with the version that it comes after: zero if the key was
 /// never there.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Based {
+pub struct VersionedEdit {
     pub key: ConfigKey,
     /// The version it was looked at in.
     pub base: u32,
@@ -171,25 +171,25 @@ pub enum ConfigEvent {
     /// The next release of a namespace, written directly.
     Written {
         namespace: NamespaceId,
-        by: Who,
+        by: Author,
         release: u32,
-        edits: Vec<Based>,
+        edits: Vec<VersionedEdit>,
         note: Arc<str>,
     },
     Drafted {
         change: ChangeId,
         namespace: NamespaceId,
-        by: Who,
+        by: Author,
         title: Arc<str>,
-        edits: Vec<Based>,
+        edits: Vec<VersionedEdit>,
     },
     /// It is a draft again, with these edits in the place of those of the same keys.
     Edited {
         change: ChangeId,
         namespace: NamespaceId,
-        by: Who,
+        by: Author,
         title: Option<Arc<str>>,
-        edits: Vec<Based>,
+        edits: Vec<VersionedEdit>,
         dropped: Vec<ConfigKey>,
         /// Keys whose edit stays, on the version that is there now.
         rebased: Vec<(ConfigKey, u32)>,
@@ -198,7 +198,7 @@ pub enum ConfigEvent {
     Submitted {
         change: ChangeId,
         namespace: NamespaceId,
-        by: Who,
+        by: Author,
         revision: u32,
         hash: [u8; 32],
         stage: Stage,
@@ -206,14 +206,14 @@ pub enum ConfigEvent {
     Commented {
         change: ChangeId,
         namespace: NamespaceId,
-        by: Who,
+        by: Author,
         text: Arc<str>,
     },
     /// A reviewer approved this revision. `stage` is where that brings the change.
     Approved {
         change: ChangeId,
         namespace: NamespaceId,
-        by: Who,
+        by: Author,
         revision: u32,
         hash: [u8; 32],
         stage: Stage,
@@ -222,7 +222,7 @@ pub enum ConfigEvent {
     Rejected {
         change: ChangeId,
         namespace: NamespaceId,
-        by: Who,
+        by: Author,
         revision: u32,
         reason: Arc<str>,
     },
@@ -237,14 +237,14 @@ pub enum ConfigEvent {
     Withdrawn {
         change: ChangeId,
         namespace: NamespaceId,
-        by: Who,
+        by: Author,
         reason: Arc<str>,
     },
     /// Sets the publication time, or cancels it.
     Scheduled {
         change: ChangeId,
         namespace: NamespaceId,
-        by: Who,
+        by: Author,
         at: Option<Timestamp>,
     },
     /// The scheduled time came, and the change could not be published.
@@ -257,7 +257,7 @@ pub enum ConfigEvent {
     Published {
         change: ChangeId,
         namespace: NamespaceId,
-        by: Who,
+        by: Author,
         release: u32,
         break_glass: Option<Confirmed>,
     },
@@ -269,34 +269,34 @@ pub enum ConfigEvent {
     /// The release that follows in the same batch is rolled out in stages.
     RolloutStarted {
         namespace: NamespaceId,
-        by: Who,
+        by: Author,
         release: u32,
         stages: Stages,
     },
     /// The rollout is in this stage, counted from zero, and not paused.
     RolloutAdvanced {
         namespace: NamespaceId,
-        by: Who,
+        by: Author,
         release: u32,
         stage: u8,
     },
     /// Paused for this reason, or resumed if there is none.
     RolloutPaused {
         namespace: NamespaceId,
-        by: Who,
+        by: Author,
         release: u32,
         why: Option<Arc<str>>,
     },
     /// All clients have it.
     RolloutFinished {
         namespace: NamespaceId,
-        by: Who,
+        by: Author,
         release: u32,
     },
     /// The next release of a namespace. It restores the values that these keys had before the rollout.
     RolloutAborted {
         namespace: NamespaceId,
-        by: Who,
+        by: Author,
         release: u32,
         keys: Vec<ConfigKey>,
         why: Arc<str>,
@@ -304,7 +304,7 @@ pub enum ConfigEvent {
     /// A secret was shown to a user.
     Revealed {
         namespace: NamespaceId,
-        by: Who,
+        by: Author,
         key: ConfigKey,
         version: u32,
     },
@@ -362,7 +362,7 @@ impl ConfigEvent {
     }
 
     /// The actor; none for automatic events, or if only the envelope records it.
-    pub fn by(&self) -> Option<Who> {
+    pub fn by(&self) -> Option<Author> {
         self.describe().3.copied()
     }
 
@@ -382,7 +382,7 @@ impl ConfigEvent {
     }
 
     /// Its name, its namespace, its change, and who did it.
-    fn describe(&self) -> (&'static str, &NamespaceId, Option<&ChangeId>, Option<&Who>) {
+    fn describe(&self) -> (&'static str, &NamespaceId, Option<&ChangeId>, Option<&Author>) {
         match self {
             Self::NamespaceCreated { namespace: at, .. } => ("namespace.created", at, None, None),
             Self::NamespaceSet { namespace: at, .. } => ("namespace.set", at, None, None),

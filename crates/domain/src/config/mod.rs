@@ -25,7 +25,7 @@ pub(crate) mod state;
 mod value;
 
 pub use command::{ChangeStep, ConfigCommand, Edit, Expect, Inherits, NamespaceChange, RolloutStep};
-pub use event::{Based, ConfigEvent, Put, Reviewers, Setting, Settings, Stage, Who};
+pub use event::{Author, ConfigEvent, Put, Reviewers, Setting, Settings, Stage, VersionedEdit};
 pub use rejection::{ConfigRefusal, Mismatch};
 pub(crate) use review_rules::Rules;
 pub use schema::{Schema, SchemaError, Violation};

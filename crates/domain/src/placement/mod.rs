@@ -73,7 +73,7 @@ impl Ask {
 
 /// The nodes that the instances of one [`Ask`] go to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Placed {
+pub struct Assignment {
     /// A node for each instance that has found one.
     pub nodes: Vec<NodeId>,
     /// The reason why the other instances have no node.
@@ -306,10 +306,10 @@ impl Fleet {
     }
 
     /// Places what is asked for beside what the environment has already.
-    pub fn place(&mut self, state: &State, ask: &Ask) -> Placed {
+    pub fn place(&mut self, state: &State, ask: &Ask) -> Assignment {
         let mut nodes = Vec::with_capacity(ask.count as usize);
         if ask.count == 0 {
-            return Placed { nodes, unplaced: None };
+            return Assignment { nodes, unplaced: None };
         }
         let mut tallies = self.tallies(state, ask);
         let mut zones = self.candidates(state, ask, &tallies);
@@ -327,7 +327,10 @@ impl Fleet {
             zone.nodes.extend(self.rank(index, ask, tallies[index]));
             offers.extend(zone.offer());
         }
-        Placed { unplaced: (nodes.len() < ask.count as usize).then(|| self.unplaced(ask, &tallies)), nodes }
+        Assignment {
+            unplaced: (nodes.len() < ask.count as usize).then(|| self.unplaced(ask, &tallies)),
+            nodes,
+        }
     }
 
     /// Places instances that can run on one node only, whatever their rules say, also if it drains or is under pressure.

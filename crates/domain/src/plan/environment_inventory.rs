@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     nodes::NodeHealth,
-    placement::{Ask, Fleet, Placed, Unplaced},
+    placement::{Ask, Assignment, Fleet, Unplaced},
     routes::backends::served_routes,
     state::{Deploy, DeployState, Environment, Instance, InstanceState, NodeState, Release, State},
     volumes::mounts::mounted,
@@ -353,7 +353,7 @@ impl<'a> Inventory<'a> {
     }
 
     /// Places instances of a process of the target that has no volumes of its own.
-    pub(super) fn place(&self, fleet: &mut Fleet, ask: &Ask) -> Placed {
+    pub(super) fn place(&self, fleet: &mut Fleet, ask: &Ask) -> Assignment {
         fleet.place_workload(
             self.state,
             &self.release.expect("the target declares the process").manifest,

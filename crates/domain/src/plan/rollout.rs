@@ -23,7 +23,7 @@ use crate::{
     DeployCommand, InstanceCommand,
     decide::Command,
     deploys::DeployFailure,
-    placement::{Ask, Fleet, Placed},
+    placement::{Ask, Assignment, Fleet},
     state::{Deploy, DeployState, RouteState, State},
 };
 use holdfast_types::{
@@ -300,7 +300,7 @@ impl Pass<'_, '_> {
         let kept = group.keep.iter().chain(&group.old).map(|replica| replica.instance.node).collect();
         let ask = Ask { kept, ..Ask::new(state, env, name, &manifest.processes[name], count) };
         let fleet = self.round.fleet.get_or_insert_with(|| Fleet::new(state, observed, now));
-        let Placed { nodes, .. } = fleet.place(state, &ask);
+        let Assignment { nodes, .. } = fleet.place(state, &ask);
         for node in nodes {
             let allocate = InstanceCommand::Allocate { env, process: name.clone(), deploy, node };
             let why = format!("{wanted} of {name} serve until the tasks of the deploy have succeeded");
@@ -381,7 +381,7 @@ impl Pass<'_, '_> {
             .round
             .fleet
             .get_or_insert_with(|| Fleet::new(inventory.state, inventory.observed, inventory.now));
-        let Placed { nodes, .. } = inventory.place(fleet, &ask);
+        let Assignment { nodes, .. } = inventory.place(fleet, &ask);
         if nodes.len() > missing as usize {
             self.round.moves.begin(inventory, group);
         }

@@ -11,7 +11,7 @@ use crate::{
         shared_volumes::Sharer,
         volume_handover::{VolumeAffinity, common_node, obstacle},
     },
-    placement::{Ask, Fleet, Placed, Unplaced},
+    placement::{Ask, Assignment, Fleet, Unplaced},
     state::State,
     volumes::{Rooms, VolumeCommand, decide::may_create},
 };
@@ -157,7 +157,7 @@ impl<'a> Inventory<'a> {
 impl Fleet {
     /// Places instances of a process or a task of this manifest: with shared volumes on their node, else as
     /// [`Fleet::place`] does.
-    pub(crate) fn place_workload(&mut self, state: &State, manifest: &Manifest, ask: &Ask) -> Placed {
+    pub(crate) fn place_workload(&mut self, state: &State, manifest: &Manifest, ask: &Ask) -> Assignment {
         let sharer = Sharer { env: ask.env, manifest, name: &ask.process };
         if ask.count == 0 || manifest.shared_volumes_of(&ask.process).next().is_none() {
             return self.place(state, ask);
@@ -170,7 +170,7 @@ impl Fleet {
             }
             Err(rejection) => (Vec::new(), Some(rejection.to_string())),
         };
-        Placed { nodes, unplaced: why.map(|why| Unplaced::of(vec![why])) }
+        Assignment { nodes, unplaced: why.map(|why| Unplaced::of(vec![why])) }
     }
 }
 

@@ -3,7 +3,7 @@
 //! No value is here: a version says which event of the log holds it.
 
 use crate::{
-    config::{Based, ConfigEvent, Put, Rules, Settings, Stage, Who},
+    config::{Author, ConfigEvent, Put, Rules, Settings, Stage, VersionedEdit},
     event::{Envelope, Event},
     view::{Fault, Mark, View, missing},
 };
@@ -19,7 +19,7 @@ use std::sync::Arc;
 /// The effect of a version on its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Became {
+pub enum VersionEffect {
     /// The key got a value.
     Set {
         kind: ValueKind,
@@ -33,7 +33,7 @@ pub enum Became {
     Inherited,
 }
 
-impl Became {
+impl VersionEffect {
     fn of(put: &Put) -> Self {
         match put {
             Put::Set(value) => {
@@ -54,13 +54,13 @@ pub struct VersionRow {
     pub version: u32,
     /// The release of the namespace that it came with.
     pub release: u32,
-    pub became: Became,
+    pub became: VersionEffect,
     /// The event that holds its value.
     pub held: EventId,
     /// When it was published, and by which event.
     pub published: Mark,
     /// Who wrote it, or published the change that did.
-    pub by: Who,
+    pub by: Author,
 }
 
 /// A release of a namespace.
@@ -69,7 +69,7 @@ pub struct Publication {
     /// 1, 2, 3, …
     pub release: u32,
     pub published: Mark,
-    pub by: Who,
+    pub by: Author,
     /// The change that it is; none for a direct write.
     pub change: Option<ChangeId>,
     /// The note that the author gave the release.
@@ -83,7 +83,7 @@ pub struct Publication {
 }
 
 impl Publication {
-    fn new(release: u32, by: Who, note: Arc<str>, envelope: &Envelope) -> Self {
+    fn new(release: u32, by: Author, note: Arc<str>, envelope: &Envelope) -> Self {
         let published = Mark::of(envelope);
         let touched = Arc::default();
         Self { release, published, by, change: None, note, keys: 0, touched, break_glass: None }
@@ -192,7 +192,7 @@ pub struct ProposedRow {
     /// The version that it was made on.
     pub base: u32,
     /// The effect that the edit would have on the key.
-    pub became: Became,
+    pub became: VersionEffect,
     /// The event that holds its value.
     pub held: EventId,
 }
@@ -203,7 +203,7 @@ pub struct StepRow {
     pub what: ChangeStepKind,
     pub mark: Mark,
     /// The actor; none for automatic steps.
-    pub by: Option<Who>,
+    pub by: Option<Author>,
     /// A comment, a reason, a time.
     pub text: Arc<str>,
 }
@@ -213,7 +213,7 @@ pub struct StepRow {
 pub struct ChangeRow {
     pub namespace: NamespaceId,
     pub title: Arc<str>,
-    pub author: Who,
+    pub author: Author,
     pub stage: Stage,
     /// The number of times that the change was submitted.
     pub revision: u32,
@@ -381,7 +381,7 @@ impl Configs {
             let base = versions.map_or(0, |versions| versions.len());
             let before = versions.and_then(|versions| versions.get(base.checked_sub(2)?));
             let (became, held) =
-                before.map_or((Became::Inherited, envelope.id), |row| (row.became, row.held));
+                before.map_or((VersionEffect::Inherited, envelope.id), |row| (row.became, row.held));
             (key.clone(), ProposedRow { base: base as u32, became, held })
         });
         let restored: Vec<_> = restored.collect();
@@ -402,7 +402,7 @@ impl Configs {
         id: ChangeId,
         what: ChangeStepKind,
         envelope: &Envelope,
-        by: Option<Who>,
+        by: Option<Author>,
         text: &str,
     ) -> Result<&mut ChangeRow, Fault> {
         let row = Arc::make_mut(self.changes.get_mut(&id).ok_or_else(|| missing(envelope, id))?);
@@ -559,8 +559,8 @@ impl Configs {
     }
 }
 
-fn proposed(edit: &Based, envelope: &Envelope) -> ProposedRow {
-    ProposedRow { base: edit.base, became: Became::of(&edit.put), held: envelope.id }
+fn proposed(edit: &VersionedEdit, envelope: &Envelope) -> ProposedRow {
+    ProposedRow { base: edit.base, became: VersionEffect::of(&edit.put), held: envelope.id }
 }
 
 impl View for Configs {

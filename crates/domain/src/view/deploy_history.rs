@@ -6,7 +6,7 @@ use crate::{
     state::DeployState,
     view::{
         ActivityIndex, Fault, Mark, SubjectScopes, View,
-        deploy_timeline::{Placed, Timeline},
+        deploy_timeline::{InstancePlacement, Timeline},
         missing,
     },
 };
@@ -53,7 +53,7 @@ pub struct DeployHistory {
     /// Where apps and their parts are or were.
     pub scopes: SubjectScopes,
     /// The instances that are not collected yet, for the deploy that drains them.
-    pub(super) placed: OrdMap<InstanceId, Arc<Placed>>,
+    pub(super) placed: OrdMap<InstanceId, Arc<InstancePlacement>>,
     /// The index of what users and Holdfast did in all apps.
     pub activity: ActivityIndex,
 }

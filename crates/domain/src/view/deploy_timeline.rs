@@ -40,7 +40,7 @@ pub enum Phase {
 
 /// What an instance runs, and where. Only the event that places it tells.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Placed {
+pub struct InstancePlacement {
     pub env: EnvId,
     /// The process or task of the instance.
     pub process: Name,
@@ -52,7 +52,7 @@ pub struct Placed {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bar {
     pub instance: InstanceId,
-    pub placed: Arc<Placed>,
+    pub placed: Arc<InstancePlacement>,
     /// Whether it is of an earlier deploy. Its bar begins when it drains.
     pub is_old: bool,
     /// Each phase with its beginning.
@@ -103,8 +103,12 @@ impl DeployHistory {
     pub(super) fn follow_instance(&mut self, envelope: &Envelope, instance: InstanceId) -> Option<()> {
         let (placed, placed_by) = match &envelope.event {
             Event::InstanceAllocated { env, process, release, deploy, node, .. } => {
-                let placed =
-                    Arc::new(Placed { env: *env, process: process.clone(), release: *release, node: *node });
+                let placed = Arc::new(InstancePlacement {
+                    env: *env,
+                    process: process.clone(),
+                    release: *release,
+                    node: *node,
+                });
                 self.placed.insert(instance, Arc::clone(&placed));
                 (placed, Some(*deploy))
             }

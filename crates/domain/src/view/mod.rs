@@ -15,11 +15,11 @@ mod scopes;
 
 pub use activity::{ActivityIndex, Topic};
 pub use config_history::{
-    Became, ChangeRow, Configs, NamespaceRow, ProposedRow, Publication, ReviewBypasses, RolloutHistory,
-    StepRow, VersionRow,
+    ChangeRow, Configs, NamespaceRow, ProposedRow, Publication, ReviewBypasses, RolloutHistory, StepRow,
+    VersionEffect, VersionRow,
 };
 pub use deploy_history::{DeployHistory, DeployRow, DeployStep};
-pub use deploy_timeline::{Bar, Phase, Placed, Timeline};
+pub use deploy_timeline::{Bar, InstancePlacement, Phase, Timeline};
 pub use scopes::{SCHEDULED_SCOPES_KEPT, SubjectScopes};
 
 use crate::event::Envelope;

@@ -3,34 +3,34 @@
 use crate::sim_cluster::{SimCluster, confirmed, manifest};
 use holdfast_domain::{
     ClusterCommand, Command, Event, InstanceCommand, NodeCommand, Rejection, State, node_plans,
-    state::{ForeignReason, InstanceState, PlanOrigin, Taken},
+    state::{AdoptedLog, ForeignReason, InstanceState, PlanOrigin},
 };
 use holdfast_types::{
     Epoch, EventId, Generation, InstanceId, NodeId,
     plan::{Change, Transition},
-    plan_lineage::{Held, follows},
+    plan_lineage::{PlanVersion, follows},
 };
 
 const OLD: &str = "old";
 const NEW: &str = "new";
 
-fn held(cluster: &str, epoch: u64, generation: u64) -> Held {
+fn held(cluster: &str, epoch: u64, generation: u64) -> PlanVersion {
     let epoch = Epoch::new(epoch);
     let generation = Generation::new(generation);
-    Held { cluster: cluster.into(), epoch, event: EventId::new(generation.get()), generation }
+    PlanVersion { cluster: cluster.into(), epoch, event: EventId::new(generation.get()), generation }
 }
 
-fn taken(cluster: &str, generation: Generation) -> Taken {
-    Taken { cluster: cluster.into(), generation, epoch: Epoch::new(1) }
+fn taken(cluster: &str, generation: Generation) -> AdoptedLog {
+    AdoptedLog { cluster: cluster.into(), generation, epoch: Epoch::new(1) }
 }
 
-fn adopt(taken: Vec<Taken>, absent: Vec<InstanceId>) -> Command {
+fn adopt(taken: Vec<AdoptedLog>, absent: Vec<InstanceId>) -> Command {
     let confirmed = confirmed("restored");
     Command::Cluster(ClusterCommand::Adopt { cluster: NEW.into(), taken, absent, confirmed })
 }
 
 /// A cluster with two serving instances on one node, and the node's plan from a later history that is lost.
-fn restored() -> (SimCluster, NodeId, Held) {
+fn restored() -> (SimCluster, NodeId, PlanVersion) {
     let mut sim = SimCluster::new();
     let node = sim.add_host("one", 1024);
     sim.ok(Command::Node(NodeCommand::Activate { node }));
@@ -44,7 +44,7 @@ fn restored() -> (SimCluster, NodeId, Held) {
     (sim, node, plan.name())
 }
 
-fn name_of(state: &State, node: NodeId) -> Held {
+fn name_of(state: &State, node: NodeId) -> PlanVersion {
     node_plans::node_plan(state, NEW, node).expect("a plan").name()
 }
 
@@ -58,15 +58,15 @@ fn distinguishes_own_plans_from_foreign_plans() {
         (NEW, Epoch::new(1), own.generation.get())
     );
     assert_eq!(state.plan_origin(NEW, &own), PlanOrigin::Own);
-    assert_eq!(state.plan_origin(NEW, &Held::default()), PlanOrigin::Own, "no plan");
+    assert_eq!(state.plan_origin(NEW, &PlanVersion::default()), PlanOrigin::Own, "no plan");
     assert_eq!(
-        state.plan_origin(NEW, &Held::from(own.generation)),
+        state.plan_origin(NEW, &PlanVersion::from(own.generation)),
         PlanOrigin::Own,
         "a plan that names no log"
     );
-    let enrolled_elsewhere = Held { cluster: OLD.into(), ..Held::default() };
-    let ahead = Held { cluster: NEW.into(), ..later.clone() };
-    let other_epoch = Held { epoch: Epoch::new(5), ..own };
+    let enrolled_elsewhere = PlanVersion { cluster: OLD.into(), ..PlanVersion::default() };
+    let ahead = PlanVersion { cluster: NEW.into(), ..later.clone() };
+    let other_epoch = PlanVersion { epoch: Epoch::new(5), ..own };
     assert_eq!(state.plan_origin(NEW, &later), PlanOrigin::Foreign(ForeignReason::OtherLog));
     assert_eq!(state.plan_origin(NEW, &enrolled_elsewhere), PlanOrigin::Foreign(ForeignReason::OtherLog));
     assert_eq!(state.plan_origin(NEW, &ahead), PlanOrigin::Foreign(ForeignReason::Ahead));
@@ -96,7 +96,7 @@ fn adoption_raises_plan_generations_above_nodes() {
     let beyond_adopted = held(OLD, 1, later.generation.get() + 1);
     assert_eq!(state.plan_origin(NEW, &beyond_adopted), PlanOrigin::Foreign(ForeignReason::OtherLog));
     // Generations skipped by the adoption map to no event.
-    let between = Held::from(Generation::new(since.get() - 1));
+    let between = PlanVersion::from(Generation::new(since.get() - 1));
     assert_eq!(state.event_of(between.generation), None);
     // Generations continue from there, and still map back to their events.
     sim.ok(Command::Node(NodeCommand::Drain { node }));
@@ -129,7 +129,7 @@ fn second_adoption_raises_again_and_repeat_is_noop() {
 #[test]
 fn truncated_log_adopts_its_lost_tail() {
     let (mut sim, node, later) = restored();
-    let lost = Held { cluster: NEW.into(), epoch: Epoch::new(9), ..later };
+    let lost = PlanVersion { cluster: NEW.into(), epoch: Epoch::new(9), ..later };
     sim.ok(adopt(vec![taken(NEW, lost.generation)], Vec::new()));
     assert_eq!(sim.state.plan_origin(NEW, &lost), PlanOrigin::Adopted);
     let offered = name_of(&sim.state, node);
@@ -162,7 +162,7 @@ fn instance_state_is_reported_again_after_adoption() {
 #[test]
 fn an_adoption_is_bounded() {
     let (mut sim, _, _) = restored();
-    let many: Vec<Taken> =
+    let many: Vec<AdoptedLog> =
         (0..=holdfast_domain::ADOPTED_LOGS).map(|nth| taken(&nth.to_string(), Generation::new(1))).collect();
     let refused = sim.submit(adopt(many, Vec::new())).expect_err("too many");
     assert!(matches!(refused, Rejection::TooMany { .. }), "{refused}");

@@ -3,7 +3,7 @@
 use crate::sim_cluster::{SimCluster, manifest, name};
 use holdfast_domain::{
     BackupNote, Command, DeployCommand, DeployFailure, Event, NodeCommand, NodeHealth, Rejection,
-    config::Who,
+    config::Author,
     webhooks::{Channel, ChannelKind, WebhookCommand, WebhookEvent},
 };
 use holdfast_types::{BackupStep, DeployId, OrgId, WebhookId};
@@ -82,7 +82,7 @@ pub fn events() -> Vec<Event> {
     let created = WebhookEvent::ChannelCreated {
         webhook: WebhookId::from_u128(30),
         org: OrgId::from_u128(2),
-        by: Who::Platform,
+        by: Author::Platform,
         name: name("ops"),
         url: "https://hooks.slack.example/…".into(),
         alerts: vec!["node.offline".into()],

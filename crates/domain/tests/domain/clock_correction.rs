@@ -3,7 +3,7 @@
 
 use crate::sim_cluster::{SimCluster, manifest};
 use holdfast_domain::{
-    Actor, ClusterCommand, Command, Event, Handled, RequestCommand, Role, Spent, plan::garbage,
+    Actor, ClusterCommand, Command, Event, Handled, RequestCommand, Role, SpentRequests, plan::garbage,
     state::DeployState,
 };
 use holdfast_types::{DurationMs, RequestId, Timestamp, TokenId, limits};
@@ -32,7 +32,7 @@ fn clock_correction_resets_deadlines_from_wrong_clock() {
     let env = sim.env("shop", "prod");
     assert!(sim.state.instances_of(env).count() > 0 && sim.state.at > right.plus(DAY));
 
-    let correct = |to| Command::Cluster(ClusterCommand::CorrectClock { to, spent: Spent::default() });
+    let correct = |to| Command::Cluster(ClusterCommand::CorrectClock { to, spent: SpentRequests::default() });
     assert_eq!(sim.ok(correct(sim.state.at)), []);
     let handled = sim.submit_as(Actor::Token(before), &correct(right), None, None);
     assert!(
@@ -80,7 +80,7 @@ fn horizon_planned_before_clock_correction_is_ignored() {
     write(&mut sim, 1);
     let planned = garbage(&sim.state, sim.now).pop().expect("the horizon lags");
     sim.now = right;
-    sim.ok(Command::Cluster(ClusterCommand::CorrectClock { to: right, spent: Spent::default() }));
+    sim.ok(Command::Cluster(ClusterCommand::CorrectClock { to: right, spent: SpentRequests::default() }));
 
     assert_eq!(sim.ok(planned.command), []);
     let written = write(&mut sim, 2);
@@ -138,7 +138,7 @@ proptest! {
                     let forgotten = |id: &&RequestId| id.time() >= right && requests.get(**id).is_none();
                     let ids = over.iter().filter(forgotten).copied().collect();
                     let horizon = if is_looked_for { requests.horizon() } else { Timestamp::from_ms(1) };
-                    let spent = Spent { ids, since: right, horizon };
+                    let spent = SpentRequests { ids, since: right, horizon };
                     let is_ahead = sim.state.at > right.plus(limits::CLOCK_SKEW_MAX);
                     sim.now = right;
                     let correct = Command::Cluster(ClusterCommand::CorrectClock { to: right, spent });

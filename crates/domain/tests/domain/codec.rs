@@ -8,10 +8,10 @@ use crate::{
 use holdfast_domain::{
     Actor, BackupNote, Confirmation, Confirmed, DeployFailure, DeployKind, Done, Envelope, Event, NodeHealth,
     Role, Verdict, codec,
-    config::{Based, ConfigEvent as Config, Put, Reviewers, Settings, Stage, Value, Who},
+    config::{Author, ConfigEvent as Config, Put, Reviewers, Settings, Stage, Value, VersionedEdit},
     registries::RegistryEvent,
     secrets::{KeyName, SecretEvent, Wrapped},
-    state::{Holder, Identity, Taken},
+    state::{AdoptedLog, Holder, Identity},
     webhooks::{GivenUp, WebhookEvent},
 };
 use holdfast_types::{
@@ -105,7 +105,7 @@ fn of_backups() -> Vec<Event> {
 }
 
 fn adoption() -> Event {
-    let taken = ["0f0e", "a1a2"].map(|cluster| Taken {
+    let taken = ["0f0e", "a1a2"].map(|cluster| AdoptedLog {
         cluster: cluster.into(),
         generation: Generation::new(4711),
         epoch: Epoch::new(9),
@@ -137,7 +137,7 @@ fn of_secrets() -> Vec<Event> {
     ];
     let revealed = Config::Revealed {
         namespace: NamespaceId::from_u128(14),
-        by: Who::Token(TokenId::from_u128(10)),
+        by: Author::Token(TokenId::from_u128(10)),
         key: "db/password".parse().expect("a key"),
         version,
     };
@@ -194,7 +194,7 @@ fn of_config() -> Vec<Event> {
     let stages =
         [Stage::Draft, Stage::InReview, Stage::Approved, Stage::Rejected, Stage::Published, Stage::Withdrawn];
     let submitted = stages.into_iter().map(|stage| {
-        let by = Who::Person(PersonId::from_u128(12));
+        let by = Author::Person(PersonId::from_u128(12));
         Config::Submitted { change: CHANGE, namespace: NAMESPACE, by, revision: 1, hash: [4; 32], stage }
     });
     let events = of_namespaces().into_iter().chain(of_changes()).chain(submitted);
@@ -213,14 +213,14 @@ fn forced() -> Confirmed {
 }
 
 /// An edit for each kind of value, plus delete and inherit.
-fn edits() -> Vec<Based> {
+fn edits() -> Vec<VersionedEdit> {
     let set = |kind, bytes: &[u8]| {
         Put::Set(Value::new(kind, bytes, "größer", &[name("b"), name("a")]).expect("a value").into())
     };
     let samples: [&[u8]; 7] = [b"text", b"1.5", b"true", b"{}", b"two\nlines", &[0, 255], b"db/password"];
     let values = ValueKind::ALL.into_iter().zip(samples).map(|(kind, bytes)| set(kind, bytes));
     let puts = values.chain([Put::Delete, Put::Inherit]).zip(0..);
-    puts.map(|(put, nth)| Based { key: key(&format!("k/{nth}")), base: nth, put }).collect()
+    puts.map(|(put, nth)| VersionedEdit { key: key(&format!("k/{nth}")), base: nth, put }).collect()
 }
 
 fn of_namespaces() -> Vec<Config> {
@@ -251,7 +251,7 @@ fn of_namespaces() -> Vec<Config> {
         Config::NamespaceDeleted { namespace, confirmed: Some(forced()) },
         Config::Written {
             namespace,
-            by: Who::Token(TokenId::from_u128(10)),
+            by: Author::Token(TokenId::from_u128(10)),
             release: 1,
             edits: edits(),
             note: text("n"),
@@ -262,9 +262,9 @@ fn of_namespaces() -> Vec<Config> {
 fn of_changes() -> Vec<Config> {
     let change = CHANGE;
     let namespace = NAMESPACE;
-    let by = Who::Person(PersonId::from_u128(12));
+    let by = Author::Person(PersonId::from_u128(12));
     vec![
-        Config::Drafted { change, namespace, by: Who::Platform, title: text("t"), edits: edits() },
+        Config::Drafted { change, namespace, by: Author::Platform, title: text("t"), edits: edits() },
         Config::Edited {
             change,
             namespace,
@@ -290,14 +290,14 @@ fn of_changes() -> Vec<Config> {
 /// The events of staged rollouts.
 fn of_stages() -> Vec<Event> {
     let namespace = NAMESPACE;
-    let by = Who::Person(PersonId::from_u128(12));
+    let by = Author::Person(PersonId::from_u128(12));
     let why = text("größer");
     let stages: Stages = "canary-1;10%:10m".parse().expect("stages");
     let events = [
         Config::StagesSet { namespace, stages: Some(stages.clone()) },
         Config::StagesSet { namespace, stages: None },
         Config::RolloutStarted { namespace, by, release: 2, stages },
-        Config::RolloutAdvanced { namespace, by: Who::Platform, release: 2, stage: 1 },
+        Config::RolloutAdvanced { namespace, by: Author::Platform, release: 2, stage: 1 },
         Config::RolloutPaused { namespace, by, release: 2, why: Some(why.clone()) },
         Config::RolloutPaused { namespace, by, release: 2, why: None },
         Config::RolloutFinished { namespace, by, release: 2 },
@@ -317,7 +317,7 @@ fn of_writers() -> Vec<Event> {
 /// The events of webhooks.
 fn of_webhooks() -> Vec<Event> {
     let webhook = WebhookId::from_u128(30);
-    let by = Who::Person(PersonId::from_u128(12));
+    let by = Author::Person(PersonId::from_u128(12));
     let given_up = GivenUp { event: EventId::new(8), tries: 8, why: text("größer") };
     let events = [
         WebhookEvent::Created {

@@ -3,7 +3,7 @@
 use crate::sim_cluster::{SimCluster, assert_refused, crashed, decision, image, manifest, name, scale};
 use holdfast_domain::{
     Command, DeployFailure, Event, InstanceCommand, NodeCommand, NodeHealth, Rejection, node_plans,
-    placement::{Ask, Fleet, Placed},
+    placement::{Ask, Assignment, Fleet},
     plan,
     state::InstanceState,
 };
@@ -286,7 +286,7 @@ fn removed_process_serves_until_new_release_is_ready() {
     );
 }
 
-fn place(sim: &SimCluster, asks: &[Ask]) -> Vec<Placed> {
+fn place(sim: &SimCluster, asks: &[Ask]) -> Vec<Assignment> {
     let mut fleet = Fleet::new(&sim.state, &sim.observed, sim.now);
     asks.iter().map(|ask| fleet.place(&sim.state, ask)).collect()
 }

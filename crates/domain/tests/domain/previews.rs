@@ -6,7 +6,7 @@ use crate::{
 };
 use holdfast_domain::{
     AccessCommand, Actor, AppCommand, ClusterCommand, Command, Content, DeployCommand, Event, Ports,
-    Rejection, Role, Spent, TokenCommand,
+    Rejection, Role, SpentRequests, TokenCommand,
     previews::PreviewRefusal,
     previews::{Countdown, PREVIEWS_MAX, PreviewCommand},
     quotas::QuotaRefusal,
@@ -139,7 +139,7 @@ fn no_preview_expires_early() {
     assert!(fixture.survives(60));
     let to = fixture.sim.now.minus(YEAR);
     fixture.sim.now = to;
-    fixture.sim.ok(Command::Cluster(ClusterCommand::CorrectClock { to, spent: Spent::default() }));
+    fixture.sim.ok(Command::Cluster(ClusterCommand::CorrectClock { to, spent: SpentRequests::default() }));
     assert!(fixture.survives(119) && !fixture.survives(1));
 
     // Only the leader's steady clock jumps.

@@ -6,7 +6,7 @@ use crate::{
 };
 use holdfast_domain::{
     Actor, Command, Event, Rejection,
-    config::{Settings, Who},
+    config::{Author, Settings},
     state::Webhook,
     webhooks::{GivenUp, WebhookCommand, WebhookEvent},
 };
@@ -73,7 +73,7 @@ fn write_triggers_own_org_webhooks_regardless_of_others() {
         ["0", "chat", "zz"].into_iter().zip(1..).map(move |(hook_name, index)| WebhookEvent::Created {
             webhook: WebhookId::from_u128(10 * nth + index),
             org: *org,
-            by: Who::Platform,
+            by: Author::Platform,
             name: name(hook_name),
             url: "https://chat.example/hook".into(),
             kinds: vec![],

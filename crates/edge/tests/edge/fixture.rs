@@ -103,7 +103,10 @@ fn unreachable(why: &str) -> ClientError {
 pub struct ToControl(pub Arc<Control>);
 
 impl ControlLink for ToControl {
-    fn plans(&self, held: holdfast_types::plan_lineage::Held) -> BoxFuture<'_, Result<Plans, ClientError>> {
+    fn plans(
+        &self,
+        held: holdfast_types::plan_lineage::PlanVersion,
+    ) -> BoxFuture<'_, Result<Plans, ClientError>> {
         async move {
             if self.0.hangs.swap(false, SeqCst) {
                 return std::future::pending().await;

@@ -16,7 +16,7 @@ use holdfast_testkit::{
 use holdfast_types::{
     ByteSize, DurationMs, EnvHealth, InstanceUsage, MilliCpu, RequestId,
     plan::{Capacity, Change, Lease, NodeRole, Transition},
-    plan_lineage::Held,
+    plan_lineage::PlanVersion,
 };
 use serde_json::json;
 use std::{collections::BTreeSet, ops::Range, time::Duration};
@@ -144,7 +144,7 @@ async fn agent(client: NodeClient) {
     let mut lease = lease(NodeRole::Agent);
     let mut ready = BTreeSet::new();
     renew(&client, &lease).await;
-    let mut messages = Box::pin(client.agent_stream(Held::default()).await.expect("a stream"));
+    let mut messages = Box::pin(client.agent_stream(PlanVersion::default()).await.expect("a stream"));
     loop {
         let pause = renew(&client, &lease).await;
         for instance in lease.running.clone() {
@@ -177,7 +177,7 @@ async fn agent(client: NodeClient) {
 async fn edge(client: NodeClient) {
     let mut lease = lease(NodeRole::Edge);
     renew(&client, &lease).await;
-    let mut plans = Box::pin(client.edge_stream(Held::default()).await.expect("a stream"));
+    let mut plans = Box::pin(client.edge_stream(PlanVersion::default()).await.expect("a stream"));
     loop {
         let pause = renew(&client, &lease).await;
         match timeout(pause, plans.next()).await {

@@ -6,7 +6,7 @@ use holdfast_testkit::{Authority, Platform, Process, Role, Stamp, Target, free_p
 use holdfast_types::{
     Digest, EnvId, Generation, InstanceId, RouteId,
     plan::{self, CertifiedKey, EdgePlan, EdgeRoute, Lease, RouteMatch},
-    plan_lineage::Held,
+    plan_lineage::PlanVersion,
 };
 use std::{
     fs,
@@ -284,7 +284,7 @@ fn store(data: &Path, link: Fixed) {
 struct Fixed(EdgePlan, CertifiedKey);
 
 impl holdfast_edge::ControlLink for Fixed {
-    fn plans(&self, _: Held) -> BoxFuture<'_, Result<holdfast_edge::Plans, ClientError>> {
+    fn plans(&self, _: PlanVersion) -> BoxFuture<'_, Result<holdfast_edge::Plans, ClientError>> {
         async { Ok(stream::iter([Ok(self.0.clone())]).chain(stream::pending()).boxed()) }.boxed()
     }
 

@@ -8,14 +8,14 @@ use holdfast_api::{
     copy::{self, CopyQuery, Direction, Frame},
 };
 use holdfast_testkit::cluster::wait_some;
-use holdfast_types::{ByteSize, plan_lineage::Held, volume::NodeVolumes};
+use holdfast_types::{ByteSize, plan_lineage::PlanVersion, volume::NodeVolumes};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// Serves a fake volume in which a file's content must equal its path. For `broken`, omits the final frame.
 async fn copies(agent: NodeClient) {
     loop {
-        let mut messages = Box::pin(stream::iter(agent.agent_stream(Held::default()).await).flatten());
+        let mut messages = Box::pin(stream::iter(agent.agent_stream(PlanVersion::default()).await).flatten());
         while let Some(Ok(message)) = messages.next().await {
             let NodeMessage::Copy(request) = message else { continue };
             let path = request.path.clone();

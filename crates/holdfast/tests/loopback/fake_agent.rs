@@ -7,7 +7,7 @@ use holdfast_testkit::cluster::ledger::new_request_id;
 use holdfast_types::{
     ByteSize, DurationMs, Generation, MilliCpu,
     plan::{Capacity, Lease, NodeRole},
-    plan_lineage::Held,
+    plan_lineage::PlanVersion,
     volume::NodeVolumes,
 };
 use std::time::Duration;
@@ -82,7 +82,7 @@ async fn renew_lease(agent: NodeClient, volumes: Option<NodeVolumes>) {
 
 async fn serve_logs(agent: NodeClient, chunks: &'static [&'static [u8]]) {
     loop {
-        if let Ok(messages) = agent.agent_stream(Held::default()).await {
+        if let Ok(messages) = agent.agent_stream(PlanVersion::default()).await {
             let mut messages = Box::pin(messages);
             while let Some(Ok(message)) = messages.next().await {
                 let (request, server) = match message {

@@ -12,7 +12,7 @@ use axum::{extract::State, response::Response};
 use holdfast_api::{ActDone, ApartRow, ClusterActRequest, Code};
 use holdfast_domain::{
     ClusterCommand, Command, State as Decided,
-    state::{InstanceState, Taken},
+    state::{AdoptedLog, InstanceState},
 };
 use holdfast_server_core::LISTED_NAMES_MAX;
 use holdfast_server_http::{
@@ -69,7 +69,7 @@ fn nothing_to_adopt() -> ApiError {
 /// What an adoption would write, and the nodes that it is explained with.
 pub struct Plan {
     identity: String,
-    taken: Vec<Taken>,
+    taken: Vec<AdoptedLog>,
     /// Ready according to this log, but not running.
     absent: Vec<InstanceId>,
     pub apart: Apart,
@@ -80,14 +80,14 @@ impl Plan {
         // The first nodes are listed one by one, so those that stop instances, or have not reported them, come first.
         let is_harmless = |row: &ApartRow| row.stops.is_empty() && !apart.silent.contains(&row.node);
         apart.rows.sort_by_key(is_harmless);
-        let mut taken: BTreeMap<String, Taken> = BTreeMap::new();
+        let mut taken: BTreeMap<String, AdoptedLog> = BTreeMap::new();
         for row in &apart.rows {
             // A plan without the name of a log was made by this log or an older copy of it.
             let cluster = Some(row.holds.cluster.clone()).filter(|name| !name.is_empty());
             let cluster = cluster.unwrap_or_else(|| identity.clone());
             let generation = row.holds.generation;
             let epoch = row.holds.epoch;
-            let each = taken.entry(cluster.clone()).or_insert(Taken { cluster, generation, epoch });
+            let each = taken.entry(cluster.clone()).or_insert(AdoptedLog { cluster, generation, epoch });
             if generation > each.generation {
                 (each.generation, each.epoch) = (generation, epoch);
             }

@@ -20,7 +20,7 @@ use holdfast_server_http::{
 use holdfast_types::{
     DurationMs, Generation, NodeId, limits,
     plan::{EdgePlan, NodePlan, NodeRole},
-    plan_lineage::Held,
+    plan_lineage::PlanVersion,
 };
 use std::time::Duration;
 use tokio::{sync::watch, time::Instant};
@@ -102,7 +102,7 @@ async fn answer(
 }
 
 /// Checks the name of a plan.
-pub(crate) fn validate_plan_id(plan: Held) -> Result<Held> {
+pub(crate) fn validate_plan_id(plan: PlanVersion) -> Result<PlanVersion> {
     if plan.is_valid() { Ok(plan) } else { Err(refused(Code::InvalidRequest, "invalid plan identifier")) }
 }
 

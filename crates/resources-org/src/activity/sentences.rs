@@ -8,7 +8,7 @@ use holdfast_domain::{
     config::ConfigEvent,
     runs::RunEvent,
     secrets::SecretEvent,
-    view::{Became, VersionRow},
+    view::{VersionEffect, VersionRow},
     volumes::VolumeEvent,
 };
 use holdfast_server_core::{Core, truncated};
@@ -224,10 +224,12 @@ fn published(
     let before = release.saturating_sub(1);
     let found = namespace.and_then(|namespace| Some((namespace, namespace.releases.get(before as usize)?)));
     let Some((namespace, publication)) = found else { return Ok(format!("{verb} release {release}")) };
-    let is_secret = |row: &VersionRow| matches!(row.became, Became::Set { kind: ValueKind::Secret, .. });
+    let is_secret =
+        |row: &VersionRow| matches!(row.became, VersionEffect::Set { kind: ValueKind::Secret, .. });
     let mut keys = Vec::new();
     for key in publication.touched.iter().take(NAMED_MAX) {
-        let old = namespace.version_at(key, before).filter(|row| matches!(row.became, Became::Set { .. }));
+        let old =
+            namespace.version_at(key, before).filter(|row| matches!(row.became, VersionEffect::Set { .. }));
         let new = namespace.version_at(key, release);
         keys.push(match (old, new) {
             _ if old.is_some_and(is_secret) || new.is_some_and(is_secret) => format!("{key} (secret)"),
@@ -244,10 +246,12 @@ fn published(
 /// A version of a key on one line. Blocks.
 fn value(core: &Core, key: &ConfigKey, version: &VersionRow) -> Result<String, HistoryError> {
     Ok(match version.became {
-        Became::Deleted => "(deleted)".to_owned(),
-        Became::Inherited => "(inherited)".to_owned(),
-        Became::Set { bytes, .. } if bytes == 0 || bytes > VALUE_BYTES_MAX => format!("({bytes} bytes)"),
-        Became::Set { kind, .. } => {
+        VersionEffect::Deleted => "(deleted)".to_owned(),
+        VersionEffect::Inherited => "(inherited)".to_owned(),
+        VersionEffect::Set { bytes, .. } if bytes == 0 || bytes > VALUE_BYTES_MAX => {
+            format!("({bytes} bytes)")
+        }
+        VersionEffect::Set { kind, .. } => {
             let value = config_to_api::json(&read_values(core, &[(version.held, key)])?[0]);
             Side { kind, value: &value, description: None, tags: None }.short()
         }

@@ -23,7 +23,7 @@ use holdfast_types::{
     PortRange, Timestamp, limits,
     microvm::Support,
     plan::{HttpListeners, Lease, Listening, NodeRole, StoredImages},
-    plan_lineage::Held,
+    plan_lineage::PlanVersion,
     volume::{NodeVolumes, Usage},
 };
 use parking_lot::Mutex;
@@ -124,7 +124,7 @@ pub struct LogRef<'a> {
 /// A plan that this log never made.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ForeignPlan {
-    pub held: Held,
+    pub held: PlanVersion,
     /// Why it is not of this log.
     pub why: ForeignReason,
     /// The head of the log when the node reported it.
@@ -148,7 +148,7 @@ impl fmt::Display for ForeignPlan {
 
 impl Known {
     /// Records the plan that a role of a node holds.
-    fn record_plan(&mut self, node: NodeId, role: NodeRole, held: &Held, log_ref: LogRef<'_>) {
+    fn record_plan(&mut self, node: NodeId, role: NodeRole, held: &PlanVersion, log_ref: LogRef<'_>) {
         self.reported.insert((node, role));
         let LogRef { state, identity } = log_ref;
         let was = self.foreign.get(&(node, role)).cloned();
@@ -307,7 +307,7 @@ impl Heartbeats {
     }
 
     /// Records the plan that a role of a node holds.
-    pub fn record_plan(&self, node: NodeId, role: NodeRole, held: &Held, log_ref: LogRef<'_>) {
+    pub fn record_plan(&self, node: NodeId, role: NodeRole, held: &PlanVersion, log_ref: LogRef<'_>) {
         self.known.lock().record_plan(node, role, held, log_ref);
     }
 
@@ -315,7 +315,7 @@ impl Heartbeats {
     pub fn record_lease(&self, node: NodeId, lease: &Lease, now: Timestamp, log_ref: LogRef<'_>) {
         let changed = {
             let mut known = self.known.lock();
-            let unnamed = || Held::from(lease.generation);
+            let unnamed = || PlanVersion::from(lease.generation);
             if let Some(images) = &lease.images {
                 let mut images = images.clone();
                 images.images.truncate(limits::IMAGES_REPORTED_MAX);

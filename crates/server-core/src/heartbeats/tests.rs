@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::fixtures::{START, clock, empty_lease, envelope, log_with, open_core};
-use holdfast_domain::{Actor, Confirmation, Confirmed, Event, state::Taken};
+use holdfast_domain::{Actor, Confirmation, Confirmed, Event, state::AdoptedLog};
 use holdfast_rt::{Clock, SimClock};
 use holdfast_types::{Epoch, TokenId};
 
@@ -19,16 +19,16 @@ fn adopted(upto: u64) -> Event {
         reason: "restored".into(),
         at: START,
     };
-    let taken = vec![Taken { cluster: "old".into(), generation, epoch }];
+    let taken = vec![AdoptedLog { cluster: "old".into(), generation, epoch }];
     Event::ClusterAdopted { cluster: IDENTITY.into(), taken, absent: Vec::new(), confirmed }
 }
 
-fn old(generation: u64) -> Held {
-    Held { cluster: "old".into(), ..Held::from(Generation::new(generation)) }
+fn old(generation: u64) -> PlanVersion {
+    PlanVersion { cluster: "old".into(), ..PlanVersion::from(Generation::new(generation)) }
 }
 
 /// The newest plan of a log.
-fn derived(LogRef { state, identity }: LogRef<'_>) -> Held {
+fn derived(LogRef { state, identity }: LogRef<'_>) -> PlanVersion {
     holdfast_domain::node_plans::name(state, identity, state.generation_of(state.head))
 }
 

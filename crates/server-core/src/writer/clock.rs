@@ -9,7 +9,7 @@
 //! the leader corrects the log's time once the clocks agree and run steadily.
 
 use super::{Core, StartError, replay};
-use holdfast_domain::{Actor, ClusterCommand, Command, Event, Spent};
+use holdfast_domain::{Actor, ClusterCommand, Command, Event, SpentRequests};
 use holdfast_types::{DurationMs, EventId, RequestId, Timestamp, limits};
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::Instant;
@@ -207,11 +207,11 @@ async fn correct_log_time(core: &Core) {
 
 /// The newest forgotten requests that were created after `since`. There are none unless a clock was wrong for more
 /// than a day; only then the whole log is read.
-fn forgotten_requests(core: &Core, mut since: Timestamp) -> Result<Spent, StartError> {
+fn forgotten_requests(core: &Core, mut since: Timestamp) -> Result<SpentRequests, StartError> {
     let state = core.state();
     let mut ids = BTreeSet::new();
     if state.requests.forgotten() < since {
-        return Ok(Spent::default());
+        return Ok(SpentRequests::default());
     }
     replay(core.0.log.as_ref(), EventId::ZERO, state.head, |page| {
         page.iter().for_each(|envelope| {
@@ -227,7 +227,7 @@ fn forgotten_requests(core: &Core, mut since: Timestamp) -> Result<Spent, StartE
             }
         })
     })?;
-    Ok(Spent { ids: ids.into_iter().collect(), since, horizon: state.requests.horizon() })
+    Ok(SpentRequests { ids: ids.into_iter().collect(), since, horizon: state.requests.horizon() })
 }
 
 #[cfg(test)]

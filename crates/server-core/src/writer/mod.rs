@@ -34,7 +34,7 @@ use holdfast_domain::{
 };
 use holdfast_log::{AppendError, Authority, Log};
 use holdfast_rt::Failpoint;
-use holdfast_types::{DurationMs, EventId, NodeId, RequestId, Timestamp, limits, plan_lineage::Held};
+use holdfast_types::{DurationMs, EventId, NodeId, RequestId, Timestamp, limits, plan_lineage::PlanVersion};
 use parking_lot::{Mutex, RwLock};
 use std::sync::{
     Arc, OnceLock,
@@ -328,7 +328,7 @@ impl Core {
     }
 
     /// Whether a plan is newer than `state` only because `state` is behind the log.
-    pub fn is_state_behind(&self, state: &State, held: &Held) -> bool {
+    pub fn is_state_behind(&self, state: &State, held: &PlanVersion) -> bool {
         let made = state.generation_of(self.head().event);
         state.plan_origin(&self.cluster_id(), held) == PlanOrigin::Foreign(ForeignReason::Ahead)
             && held.generation <= made

@@ -10,8 +10,8 @@ use holdfast_api::ValueRow;
 use holdfast_domain::{
     Event, State,
     config::{ConfigEvent, Put, Value},
-    state::{Entry, Held, reached_in},
-    view::{Became, Configs, NamespaceRow, VersionRow, View as _},
+    state::{Entry, EntryContent, reached_in},
+    view::{Configs, NamespaceRow, VersionEffect, VersionRow, View as _},
 };
 use holdfast_server_core::{Core, StartError};
 use holdfast_types::{ConfigKey, EventId, NamespaceId, limits};
@@ -194,7 +194,7 @@ impl History {
     /// One of them cannot be read.
     pub fn read(&self, wanted: Vec<Version>) -> Result<Vec<VersionedValue>, HistoryError> {
         let is_older = |version: &&Version| {
-            matches!(version.row.became, Became::Set { .. }) && self.current_value(version).is_none()
+            matches!(version.row.became, VersionEffect::Set { .. }) && self.current_value(version).is_none()
         };
         let older = wanted.iter().filter(is_older).map(|version| (version.row.held, &version.key));
         let mut older = read_values(&self.core, &older.collect::<Vec<_>>())?.into_iter();
@@ -204,9 +204,9 @@ impl History {
         };
         let versioned = |version: Version| {
             let held = match version.row.became {
-                Became::Inherited => Held::Inherited,
-                Became::Deleted => Held::Deleted,
-                Became::Set { .. } => Held::Value(value(&version)),
+                VersionEffect::Inherited => EntryContent::Inherited,
+                VersionEffect::Deleted => EntryContent::Deleted,
+                VersionEffect::Set { .. } => EntryContent::Value(value(&version)),
             };
             let Version { key, from, row } = version;
             let entry =
@@ -308,19 +308,19 @@ impl HistoricView<'_> {
         let rows = self.layers.iter().filter_map(move |(from, namespace)| {
             Some((*from, *namespace.version_at(key, self.release_in(*from, namespace))?))
         });
-        rows.filter(|(_, row)| row.became != Became::Inherited)
+        rows.filter(|(_, row)| row.became != VersionEffect::Inherited)
     }
 
     /// The effective version of a key, if it had a value.
     pub fn version(&self, key: &ConfigKey) -> Option<Version> {
         let (from, row) = self.versions_of(key).next()?;
-        matches!(row.became, Became::Set { .. }).then(|| Version { key: key.clone(), from, row })
+        matches!(row.became, VersionEffect::Set { .. }).then(|| Version { key: key.clone(), from, row })
     }
 
     /// The namespace whose value was hidden by the effective one.
     pub fn shadowed(&self, key: &ConfigKey) -> Option<NamespaceId> {
         let (from, row) = self.versions_of(key).nth(1)?;
-        matches!(row.became, Became::Set { .. }).then_some(from)
+        matches!(row.became, VersionEffect::Set { .. }).then_some(from)
     }
 
     /// The value of a key. Blocks.
@@ -390,8 +390,8 @@ impl Version {
     /// The size of its value in bytes.
     pub fn bytes(&self) -> u64 {
         match self.row.became {
-            Became::Set { bytes, .. } => u64::from(bytes),
-            Became::Deleted | Became::Inherited => 0,
+            VersionEffect::Set { bytes, .. } => u64::from(bytes),
+            VersionEffect::Deleted | VersionEffect::Inherited => 0,
         }
     }
 }

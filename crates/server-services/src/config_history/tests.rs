@@ -1,7 +1,7 @@
 //! The past over a log in memory that was written event by event.
 
 use super::*;
-use holdfast_domain::config::{Based, Stage, Who};
+use holdfast_domain::config::{Author, Stage, VersionedEdit};
 use holdfast_server_core::fixtures::{ORG, clock, log_with, open_core, put};
 use holdfast_types::ChangeId;
 
@@ -12,8 +12,8 @@ fn key(text: &str) -> ConfigKey {
     text.parse().expect("a key")
 }
 
-fn based(name: &str, base: u32, put: Put) -> Based {
-    Based { key: key(name), base, put }
+fn based(name: &str, base: u32, put: Put) -> VersionedEdit {
+    VersionedEdit { key: key(name), base, put }
 }
 
 fn created(namespace: NamespaceId, path: &str, parent: Option<NamespaceId>) -> ConfigEvent {
@@ -27,8 +27,8 @@ fn set(namespace: NamespaceId, parent: Option<NamespaceId>) -> ConfigEvent {
     ConfigEvent::NamespaceSet { namespace, parent, description: "".into(), settings: Arc::default() }
 }
 
-fn written(namespace: NamespaceId, release: u32, edits: Vec<Based>) -> ConfigEvent {
-    ConfigEvent::Written { namespace, by: Who::Platform, release, edits, note: "".into() }
+fn written(namespace: NamespaceId, release: u32, edits: Vec<VersionedEdit>) -> ConfigEvent {
+    ConfigEvent::Written { namespace, by: Author::Platform, release, edits, note: "".into() }
 }
 
 async fn core(events: Vec<ConfigEvent>) -> Core {
@@ -73,7 +73,7 @@ async fn historical_read_includes_values_inherited_at_the_time() {
 #[tokio::test]
 async fn published_values_are_read_from_change_draft_events() {
     let change = ChangeId::from_u128(7);
-    let by = Who::Platform;
+    let by = Author::Platform;
     let edits = vec![based("a", 0, put("drafted")), based("b", 0, put("kept"))];
     let core = core(vec![
         created(SHOP, "shop", None),

@@ -6,7 +6,7 @@ use holdfast_api::{ChannelMessage, WebhookMessage, routes};
 use holdfast_domain::{
     BackupNote, Envelope, Event, SchedulerEvent, State, author_of,
     certificates::{Age, CertificateEvent},
-    config::{ConfigEvent, Stage, Who},
+    config::{Author, ConfigEvent, Stage},
     state::Webhook,
     webhooks::{self, Channel},
 };
@@ -91,7 +91,7 @@ fn of_config(core: &Core, event: &ConfigEvent, message: WebhookMessage) -> Optio
 
 /// Who caused the event: its own field, or the envelope's actor. Changes that were reopened or suspended
 /// automatically have none.
-fn by(state: &State, envelope: &Envelope) -> Option<Who> {
+fn by(state: &State, envelope: &Envelope) -> Option<Author> {
     match &envelope.event {
         Event::Config(event) if event.by().is_some() || event.change().is_some() => event.by(),
         _ => Some(author_of(state, envelope.actor)),

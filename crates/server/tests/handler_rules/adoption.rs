@@ -14,7 +14,7 @@ use holdfast_server_http::confirmation;
 use holdfast_types::{
     ByteSize, Epoch, EventId, Generation, InstanceId, MilliCpu, NodeId, OrgId, TokenId, VolumeId,
     plan::{Capacity, Lease, NodeRole},
-    plan_lineage::Held,
+    plan_lineage::PlanVersion,
     volume::{NodeVolumes, Usage},
 };
 use serde_json::Value;
@@ -42,7 +42,7 @@ fn node(index: u64) -> NodeId {
 fn lease(index: u64, role: NodeRole, running: u128) -> Lease {
     let generation = Generation::new(5_000 + index);
     let epoch = Epoch::new(7);
-    let held = Held {
+    let held = PlanVersion {
         cluster: "o".repeat(holdfast_types::limits::IDENTITY_BYTES),
         epoch,
         event: EventId::ZERO,

@@ -3,7 +3,7 @@
 use holdfast_api::ValueBody;
 use holdfast_domain::{
     config::{Expect, InvalidValue, Put, Value},
-    state::{Entry, Held},
+    state::{Entry, EntryContent},
 };
 use holdfast_resources_config::from_api::expect_unchanged;
 use holdfast_types::{EventId, ValueKind};
@@ -33,7 +33,7 @@ fn infers_value_kind_from_json() {
 fn unchanged_secret_does_not_overwrite_newer_version() {
     let secret = Value::new(ValueKind::Secret, b"a", "", &[]).expect("a secret");
     let sealed = Arc::new(secret.sealed(&vec![1].into()));
-    let held = Held::Value(sealed.clone());
+    let held = EntryContent::Value(sealed.clone());
     let entry = Entry { version: 7, release: 1, event: EventId::new(1), held };
     assert_eq!(expect_unchanged(Some(&entry), &Put::Set(sealed)), Some(Expect::Version(7)));
     assert_eq!(expect_unchanged(Some(&entry), &Put::Set(secret.into())), None, "a new value");

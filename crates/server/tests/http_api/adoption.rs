@@ -5,24 +5,24 @@ use futures_util::StreamExt;
 use holdfast_api::{ClusterActRequest, Code, Explained, Problem, routes};
 use holdfast_domain::{
     Actor, ClusterCommand, Command, Confirmation, Confirmed,
-    state::{InstanceState, Taken},
+    state::{AdoptedLog, InstanceState},
 };
 use holdfast_types::{
     Epoch, EventId, Generation, InstanceId, Timestamp, TokenId,
     plan::{Change, Lease, NodeRole, Transition},
-    plan_lineage::{Held, follows},
+    plan_lineage::{PlanVersion, follows},
 };
 use std::time::Duration;
 
 const STRANGER: InstanceId = InstanceId::from_u128(4711);
 
-fn old(generation: u64) -> Held {
+fn old(generation: u64) -> PlanVersion {
     let epoch = Epoch::new(7);
     let generation = Generation::new(generation);
-    Held { cluster: "old".into(), epoch, event: EventId::new(generation.get()), generation }
+    PlanVersion { cluster: "old".into(), epoch, event: EventId::new(generation.get()), generation }
 }
 
-fn lease_holding(role: NodeRole, held: &Held, running: &[InstanceId]) -> Lease {
+fn lease_holding(role: NodeRole, held: &PlanVersion, running: &[InstanceId]) -> Lease {
     Lease { held: Some(held.clone()), running: running.to_vec(), ..lease(role, held.generation) }
 }
 
@@ -34,7 +34,7 @@ async fn explain(api: &TestServer, reason: &str) -> Result<Explained, Problem> {
 /// Executes the command of a confirmed adoption.
 async fn adopt(api: &TestServer, upto: u64, absent: Vec<InstanceId>) {
     let taken =
-        vec![Taken { cluster: "old".into(), generation: Generation::new(upto), epoch: Epoch::new(7) }];
+        vec![AdoptedLog { cluster: "old".into(), generation: Generation::new(upto), epoch: Epoch::new(7) }];
     let confirmed = Confirmed {
         actor: Actor::Token(TokenId::from_u128(21)),
         kind: Confirmation::Person,
@@ -146,9 +146,9 @@ async fn adopted_node_gets_newer_plans_and_agent_waits_for_edge() {
 async fn plan_from_abandoned_branch_is_detected_by_epoch() {
     let api = TestServer::start().await;
     let one = api.node(NODE_ONE);
-    let own = one.agent_poll(Held::default()).await.expect("an answer").expect("a plan").name();
+    let own = one.agent_poll(PlanVersion::default()).await.expect("an answer").expect("a plan").name();
     drop(Box::pin(one.agent_stream(own.clone()).await.expect("it is this log's")));
-    let branch = Held { epoch: own.epoch.plus(3), ..own };
+    let branch = PlanVersion { epoch: own.epoch.plus(3), ..own };
     let error = one.agent_stream(branch).await.map(drop).expect_err("of another authority");
     assert_eq!(error.code(), Some(Code::Conflict));
 }

@@ -7,7 +7,7 @@ use holdfast_server::{Options, router, serve};
 use holdfast_types::{
     DurationMs, EventId, Generation, RequestId, Timestamp, limits,
     plan::{Change, Lease, NodeRole, Transition},
-    plan_lineage::Held,
+    plan_lineage::PlanVersion,
 };
 use tokio::net::TcpListener;
 
@@ -208,7 +208,7 @@ async fn node_is_disabled_immediately_and_removed_when_empty() {
         rows.iter().find(|row| row.id == ONE).expect("listed").state,
         holdfast_api::NodeState::Disabled
     );
-    let plan = api.node(NODE_ONE).edge_poll(Held::default()).await.expect("answered").expect("a plan");
+    let plan = api.node(NODE_ONE).edge_poll(PlanVersion::default()).await.expect("answered").expect("a plan");
     assert!(plan.routes.is_empty(), "its edge routes nothing");
 
     let denied = explain(&api, &path("remove")).await.expect_err("it still has instances");

@@ -4,7 +4,7 @@ use crate::http_api::{config, test_server::*};
 use holdfast_api::{Code, routes};
 use holdfast_domain::{
     Event,
-    config::{Based, ConfigEvent, Put, Who},
+    config::{Author, ConfigEvent, Put, VersionedEdit},
 };
 use holdfast_server::Core;
 use std::{fs, path::Path, sync::Arc};
@@ -31,10 +31,11 @@ async fn panic_config_view(api: &TestServer) {
     config::create_namespace(api, "gone").await;
     let gone = api.owner().read(routes::NAMESPACE, &[&"main", &"gone"]).await;
     let namespace = gone.expect("created").id;
-    let edit = |key: &str, base: u32| Based { key: config::key(key), base, put: Put::Delete };
+    let edit = |key: &str, base: u32| VersionedEdit { key: config::key(key), base, put: Put::Delete };
     let edits = vec![edit("a", 0), edit("b", u32::MAX)];
     let deleted = ConfigEvent::NamespaceDeleted { namespace, confirmed: None };
-    let written = ConfigEvent::Written { namespace, by: Who::Platform, release: 1, edits, note: "".into() };
+    let written =
+        ConfigEvent::Written { namespace, by: Author::Platform, release: 1, edits, note: "".into() };
     api.inject(vec![Event::Config(deleted), Event::Config(written)]).await;
     let row = api.core.with_views(|views| views.config().namespaces[&namespace].clone());
     assert!(row.deleted.is_some() && row.keys.is_empty(), "only whole events: {row:?}");

@@ -9,7 +9,7 @@ use holdfast_api::{
 };
 use holdfast_domain::{
     Actor, Command, Envelope, Event, InstanceCommand, NodeCommand, NodeHealth, Role, codec,
-    config::{ConfigEvent, Who},
+    config::{Author, ConfigEvent},
 };
 use holdfast_log::{Batch, Log, MemoryLog};
 use holdfast_oci::Trust;
@@ -248,7 +248,7 @@ impl TestServer {
     /// A server whose configuration history view is stuck on a write to a namespace that does not exist.
     pub async fn without_history() -> Self {
         let namespace = NamespaceId::from_u128(1);
-        let by = Who::Platform;
+        let by = Author::Platform;
         let written = ConfigEvent::Written { namespace, by, release: 1, edits: Vec::new(), note: "".into() };
         let mut events = beginning();
         events.push(Event::Config(written));

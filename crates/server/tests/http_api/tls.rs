@@ -8,7 +8,7 @@ use holdfast_server::{
     peer::{ApiCertificates, Authority, Identity},
     router, serve_with,
 };
-use holdfast_types::{DurationMs, NodeId, Timestamp, plan_lineage::Held};
+use holdfast_types::{DurationMs, NodeId, Timestamp, plan_lineage::PlanVersion};
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -73,7 +73,7 @@ async fn pinned_fingerprint_connects_and_is_in_join_secret() {
     assert!(secret.starts_with("hf") && secret.ends_with(&format!(".{pin}")), "{secret}");
 
     let node = NodeClient::new(&at(address, &shown), NODE_ONE).expect("a client");
-    let mut plans = Box::pin(node.agent_stream(Held::default()).await.expect("a stream"));
+    let mut plans = Box::pin(node.agent_stream(PlanVersion::default()).await.expect("a stream"));
     plans.next().await.expect("an open stream").expect("a plan");
 }
 

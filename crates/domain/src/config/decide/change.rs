@@ -11,7 +11,7 @@ use super::{
     schema,
 };
 use crate::{
-    config::{Based, ChangeStep, ConfigEvent, ConfigRefusal, Edit, Stage, Who},
+    config::{Author, ChangeStep, ConfigEvent, ConfigRefusal, Edit, Stage, VersionedEdit},
     confirmation::{Confirmed, Content},
     decide::{Context, Decision, Rejection, at_most, conflict, done},
     event::{Actor, Event},
@@ -45,7 +45,7 @@ pub(super) fn draft(
     at_most(format!("open changes of {}", found.path), count + 1, CONFIG_OPEN_CHANGES as u64)?;
     let edits = prepare_edits(state, namespace, found, edits)?;
     // Proposed values count towards the limits like published ones.
-    has_room(state, found, edits.iter().map(Based::size).sum())?;
+    has_room(state, found, edits.iter().map(VersionedEdit::size).sum())?;
     let change = ChangeId::from_parts(context.now, context.random_bits(0));
     let summary = format!("drafted {change} for {}", found.path);
     let by = author_of(state, context.actor);
@@ -60,7 +60,7 @@ struct ChangeContext<'s> {
     namespace: &'s Namespace,
     policy: Policy,
     context: &'s Context,
-    by: Who,
+    by: Author,
 }
 
 /// Takes a step of a change.
@@ -123,7 +123,7 @@ impl ChangeContext<'_> {
         Err(conflict(what, self.change.stage.as_str(), cannot))
     }
 
-    fn edits(&self) -> Vec<&Based> {
+    fn edits(&self) -> Vec<&VersionedEdit> {
         self.change.edits.values().map(|proposed| &proposed.edit).collect()
     }
 
@@ -163,7 +163,7 @@ impl ChangeContext<'_> {
             (kept().count() + edits.len()) as u64,
             limits::CONFIG_KEYS_PER_WRITE_MAX as u64,
         )?;
-        let bytes: u64 = kept().chain(&edits).map(Based::size).sum();
+        let bytes: u64 = kept().chain(&edits).map(VersionedEdit::size).sum();
         at_most("bytes of the values of one change", bytes, limits::CONFIG_CHANGE_BYTES as u64)?;
         has_room(self.state, self.namespace, bytes.saturating_sub(self.change.bytes))?;
         let version = |key: &ConfigKey| self.namespace.entries.get(key).map_or(0, |entry| entry.version);
@@ -241,7 +241,7 @@ impl ChangeContext<'_> {
         let path = self.namespace.path.clone();
         match may_approve(&self.policy, self.change, self.by) {
             true => {}
-            false if matches!(self.by, Who::Person(_)) => {
+            false if matches!(self.by, Author::Person(_)) => {
                 return Err(ConfigRefusal::OwnChange { path }.into());
             }
             false => return Err(ConfigRefusal::NoMember { path }.into()),
@@ -311,7 +311,7 @@ impl ChangeContext<'_> {
     }
 
     /// Checks that `by` may publish here: reviewers may, and writers where direct writes are allowed.
-    fn publishes(&self, by: Who) -> Result<(), Rejection> {
+    fn publishes(&self, by: Author) -> Result<(), Rejection> {
         let state = self.state;
         let now = self.context.now;
         // A scheduled change is published by the platform in the name of the user who scheduled it.
@@ -327,7 +327,7 @@ impl ChangeContext<'_> {
     }
 
     /// Checks that the change may be published now by `by`.
-    fn may_publish(&self, by: Who) -> Result<(), Rejection> {
+    fn may_publish(&self, by: Author) -> Result<(), Rejection> {
         self.publishes(by)?;
         self.is_reviewed("be published")?;
         // Settings and reviewers may have changed since the approvals were given.
@@ -360,7 +360,7 @@ impl ChangeContext<'_> {
 
     fn released(
         &self,
-        by: Who,
+        by: Author,
         break_glass: Option<Confirmed>,
         stages: &Stages,
     ) -> Result<Decision, Rejection> {

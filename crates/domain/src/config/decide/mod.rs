@@ -12,7 +12,7 @@ mod schema;
 
 pub use review::{approvals, can_approve};
 
-use super::{ConfigCommand, ConfigEvent, ConfigRefusal, Who};
+use super::{Author, ConfigCommand, ConfigEvent, ConfigRefusal};
 use crate::{
     decide::{Context, Decision, Rejection, at_most, done, missing, user_of},
     event::{Actor, Event},
@@ -110,11 +110,11 @@ fn reveal(
 }
 
 /// The author behind an actor, as reviews see it: a user's token is the user.
-pub fn author_of(state: &State, actor: Actor) -> Who {
+pub fn author_of(state: &State, actor: Actor) -> Author {
     match (actor, actor_person(state, actor)) {
-        (_, Some(person)) => Who::Person(person),
-        (Actor::Token(token), None) => Who::Token(token),
-        (Actor::Person(_) | Actor::System | Actor::Node(_), None) => Who::Platform,
+        (_, Some(person)) => Author::Person(person),
+        (Actor::Token(token), None) => Author::Token(token),
+        (Actor::Person(_) | Actor::System | Actor::Node(_), None) => Author::Platform,
     }
 }
 

@@ -4,10 +4,10 @@ use super::{
     author_of, check_length, event, find_namespace, review::require_writer, rollouts::rollout_event, schema,
 };
 use crate::{
-    config::{Based, ConfigEvent, ConfigRefusal, Edit, Expect, Mismatch, Put},
+    config::{ConfigEvent, ConfigRefusal, Edit, Expect, Mismatch, Put, VersionedEdit},
     decide::{Context, Decision, Rejection, at_most, done, missing},
     event::Event,
-    state::{Entry, Held, Namespace, State},
+    state::{Entry, EntryContent, Namespace, State},
 };
 use holdfast_types::{
     ByteSize, ChangeId, ConfigKey, NamespaceId, NamespacePath, OrgId, Stages, limits, quota::share,
@@ -46,16 +46,16 @@ pub(super) fn write(
     }
     let by = author_of(state, context.actor);
     let release = found.release + 1;
-    let borrowed: Vec<&Based> = edits.iter().collect();
+    let borrowed: Vec<&VersionedEdit> = edits.iter().collect();
     let others = may_release(state, namespace, &borrowed, None)?;
     let begun = rollout_event(found, namespace, by, stages.unwrap_or(&policy.stages));
     if begun.is_some() {
         // The older values are kept until all clients have the new ones.
-        has_room(state, found, edits.iter().map(Based::size).sum())?;
+        has_room(state, found, edits.iter().map(VersionedEdit::size).sum())?;
     }
     let summary = match &edits[..] {
-        [Based { key, base, put: Put::Set(_) }] => format!("set {key} to version {}", base + 1),
-        [Based { key, .. }] => format!("deleted {key}"),
+        [VersionedEdit { key, base, put: Put::Set(_) }] => format!("set {key} to version {}", base + 1),
+        [VersionedEdit { key, .. }] => format!("deleted {key}"),
         several => format!("wrote {} keys", several.len()),
     };
     let summary = format!("{summary}: release {release} of {}", found.path);
@@ -69,7 +69,7 @@ pub(super) fn prepare_edits(
     namespace: NamespaceId,
     found: &Namespace,
     edits: &[Edit],
-) -> Result<Vec<Based>, Rejection> {
+) -> Result<Vec<VersionedEdit>, Rejection> {
     at_most("keys of one change", edits.len() as u64, limits::CONFIG_KEYS_PER_WRITE_MAX as u64)?;
     let mut seen = BTreeSet::new();
     let mut mismatches = Vec::new();
@@ -91,7 +91,7 @@ pub(super) fn prepare_edits(
             }
             Put::Delete | Put::Inherit => check_exists(state, found, key)?,
         }
-        let edit = Based { key: key.clone(), base, put: put.clone() };
+        let edit = VersionedEdit { key: key.clone(), base, put: put.clone() };
         bytes += edit.size();
         based.push(edit);
     }
@@ -149,14 +149,19 @@ fn check_exists(state: &State, found: &Namespace, key: &ConfigKey) -> Result<(),
 
 fn changes_something(entry: Option<&Entry>, put: &Put) -> bool {
     match (entry.map(|entry| &entry.held), put) {
-        (Some(Held::Value(old)), Put::Set(new)) => old != new,
-        (Some(Held::Deleted), Put::Delete) | (Some(Held::Inherited) | None, Put::Inherit) => false,
+        (Some(EntryContent::Value(old)), Put::Set(new)) => old != new,
+        (Some(EntryContent::Deleted), Put::Delete) | (Some(EntryContent::Inherited) | None, Put::Inherit) => {
+            false
+        }
         _ => true,
     }
 }
 
 /// The edits whose base version is no longer current.
-pub(super) fn outdated<'e>(found: &Namespace, edits: impl Iterator<Item = &'e Based>) -> Vec<Mismatch> {
+pub(super) fn outdated<'e>(
+    found: &Namespace,
+    edits: impl Iterator<Item = &'e VersionedEdit>,
+) -> Vec<Mismatch> {
     let version = |key| found.entries.get(key).map_or(0, |entry: &Entry| entry.version);
     let stale = edits.filter(|edit| version(&edit.key) != edit.base);
     stale
@@ -168,7 +173,7 @@ pub(super) fn outdated<'e>(found: &Namespace, edits: impl Iterator<Item = &'e Ba
 pub(super) fn may_release(
     state: &State,
     namespace: NamespaceId,
-    edits: &[&Based],
+    edits: &[&VersionedEdit],
     own: Option<ChangeId>,
 ) -> Result<Vec<Event>, Rejection> {
     let found = find_namespace(state, namespace)?;
@@ -214,7 +219,7 @@ fn fits(
     state: &State,
     namespace: NamespaceId,
     found: &Namespace,
-    edits: &[&Based],
+    edits: &[&VersionedEdit],
     own: Option<ChangeId>,
 ) -> Result<(), Rejection> {
     let policy = state.config.policy(namespace);
@@ -255,7 +260,7 @@ pub(super) fn reopened(
     state: &State,
     namespace: NamespaceId,
     release: u32,
-    edits: &[&Based],
+    edits: &[&VersionedEdit],
     own: Option<ChangeId>,
 ) -> Vec<Event> {
     let touching = |key| state.config.touching(namespace, key).filter(|id| Some(*id) != own);

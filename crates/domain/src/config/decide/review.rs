@@ -2,7 +2,7 @@
 
 use super::{actor_person, author_of, find_namespace};
 use crate::{
-    config::{ConfigRefusal, Reviewers, Who, decide::change::CONFIG_APPROVALS},
+    config::{Author, ConfigRefusal, Reviewers, decide::change::CONFIG_APPROVALS},
     decide::{Context, Rejection},
     event::{Actor, Role},
     state::{Change, Person, Policy, State, WRITERS},
@@ -15,7 +15,7 @@ pub(super) fn needed(policy: &Policy, change: &Change) -> u8 {
     if !policy.four_eyes {
         return policy.approvals;
     }
-    let has_non_user_author = change.writers.iter().any(|by| !matches!(by, Who::Person(_)));
+    let has_non_user_author = change.writers.iter().any(|by| !matches!(by, Author::Person(_)));
     (policy.approvals.max(1) + u8::from(has_non_user_author)).min(CONFIG_APPROVALS)
 }
 
@@ -38,23 +38,23 @@ pub fn can_approve(state: &State, change: &Change, actor: Actor, now: Timestamp)
 
 /// How many approvals of a change count now: those of users who could still give one.
 pub(super) fn approved(state: &State, policy: &Policy, change: &Change, now: Timestamp) -> u8 {
-    let counts = |by: Who| is_reviewer(state, policy, by, now) && may_approve(policy, change, by);
+    let counts = |by: Author| is_reviewer(state, policy, by, now) && may_approve(policy, change, by);
     change.approvals.iter().filter(|approval| counts(approval.by)).count() as u8
 }
 
 /// Whether an approval by `by` counts, provided that it is a reviewer.
-pub(super) fn may_approve(policy: &Policy, change: &Change, by: Who) -> bool {
-    !policy.four_eyes || matches!(by, Who::Person(_)) && !change.writers.contains(&by)
+pub(super) fn may_approve(policy: &Policy, change: &Change, by: Author) -> bool {
+    !policy.four_eyes || matches!(by, Author::Person(_)) && !change.writers.contains(&by)
 }
 
 /// Whether `by` is a reviewer.
-pub(super) fn is_reviewer(state: &State, policy: &Policy, by: Who, now: Timestamp) -> bool {
+pub(super) fn is_reviewer(state: &State, policy: &Policy, by: Author, now: Timestamp) -> bool {
     is_one_of(state, policy, &policy.reviewers, &Role::PEOPLE, by, now)
 }
 
 /// Whether `by` is a writer. Users with a read-only role are not, even if they are named.
-pub(super) fn is_writer(state: &State, policy: &Policy, by: Who, now: Timestamp) -> bool {
-    by == Who::Platform || is_one_of(state, policy, &policy.writers, &WRITERS, by, now)
+pub(super) fn is_writer(state: &State, policy: &Policy, by: Author, now: Timestamp) -> bool {
+    by == Author::Platform || is_one_of(state, policy, &policy.writers, &WRITERS, by, now)
 }
 
 /// Whether `by` has one of the group's roles on the namespace, or is named in it and has one of the roles `named` there.
@@ -63,19 +63,19 @@ fn is_one_of(
     policy: &Policy,
     group: &Reviewers,
     named: &[Role],
-    by: Who,
+    by: Author,
     now: Timestamp,
 ) -> bool {
     let (actor, is_valid, is_named) = match by {
-        Who::Person(id) => (
+        Author::Person(id) => (
             Actor::Person(id),
             state.people.get(&id).is_some_and(Person::is_present),
             group.people.contains(&id),
         ),
-        Who::Token(id) => {
+        Author::Token(id) => {
             (Actor::Token(id), state.tokens.get(&id).is_some_and(|token| token.lives(now)), false)
         }
-        Who::Platform => return false,
+        Author::Platform => return false,
     };
     is_valid && has_role(state, policy, actor, |role| group.has(role) || is_named && named.contains(&role))
 }

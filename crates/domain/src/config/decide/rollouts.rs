@@ -6,7 +6,7 @@ use super::{
     review::{caller_is_operator, caller_is_writer, require_reviewer},
 };
 use crate::{
-    config::{Based, ConfigEvent, ConfigRefusal, Put, RolloutStep, Who},
+    config::{Author, ConfigEvent, ConfigRefusal, Put, RolloutStep, VersionedEdit},
     decide::{Context, Decision, Rejection, conflict, done},
     event::{Actor, Event},
     state::{Change, Namespace, Rollout, State},
@@ -18,7 +18,7 @@ use std::sync::Arc;
 pub(super) fn rollout_event(
     found: &Namespace,
     namespace: NamespaceId,
-    by: Who,
+    by: Author,
     stages: &Stages,
 ) -> Option<Event> {
     let release = found.release + 1;
@@ -109,7 +109,7 @@ struct ActiveRollout<'a> {
     rollout: &'a Rollout,
 }
 
-fn promote(active: ActiveRollout<'_>, seen: u8, by: Who) -> Result<Decision, Rejection> {
+fn promote(active: ActiveRollout<'_>, seen: u8, by: Author) -> Result<Decision, Rejection> {
     let ActiveRollout { namespace, found, rollout } = active;
     let release = rollout.release;
     let path = &found.path;
@@ -118,7 +118,7 @@ fn promote(active: ActiveRollout<'_>, seen: u8, by: Who) -> Result<Decision, Rej
         return Err(stage_mismatch(found, rollout, seen));
     }
     // The platform never overrides a pause.
-    if by == Who::Platform && rollout.paused.is_some() {
+    if by == Author::Platform && rollout.paused.is_some() {
         let what = format!("release {release} of {path}");
         return Err(conflict(what, "paused", "be promoted by the platform"));
     }
@@ -132,11 +132,12 @@ fn promote(active: ActiveRollout<'_>, seen: u8, by: Who) -> Result<Decision, Rej
 }
 
 /// An abort skips limits and schemas: the previous values satisfied them.
-fn abort(state: &State, active: ActiveRollout<'_>, why: &Arc<str>, by: Who, now: Timestamp) -> Decision {
+fn abort(state: &State, active: ActiveRollout<'_>, why: &Arc<str>, by: Author, now: Timestamp) -> Decision {
     let ActiveRollout { namespace, found, rollout } = active;
     let release = found.release + 1;
-    let edits: Vec<Based> =
-        (rollout.before.keys()).map(|key| Based { key: key.clone(), base: 0, put: Put::Inherit }).collect();
+    let edits: Vec<VersionedEdit> = (rollout.before.keys())
+        .map(|key| VersionedEdit { key: key.clone(), base: 0, put: Put::Inherit })
+        .collect();
     let others = reopened(state, namespace, release, &edits.iter().collect::<Vec<_>>(), None);
     let keys = rollout.before.keys().cloned().collect();
     let aborted = ConfigEvent::RolloutAborted { namespace, by, release, keys, why: why.clone() };

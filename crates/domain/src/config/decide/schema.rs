@@ -5,10 +5,10 @@ use super::{
     one_event, release::has_room,
 };
 use crate::{
-    config::{Based, ConfigEvent, ConfigRefusal, Put, Schema, Value},
+    config::{ConfigEvent, ConfigRefusal, Put, Schema, Value, VersionedEdit},
     confirmation::{Confirmed, Content},
     decide::{Decision, Rejection, at_most, done},
-    state::{Config, Entry, Held, State},
+    state::{Config, Entry, EntryContent, State},
 };
 use holdfast_types::{ConfigKey, EventId, NamespaceId, NamespacePath};
 use std::sync::Arc;
@@ -176,7 +176,11 @@ fn check_new_schema(state: &State, after: &Config, namespace: NamespaceId) -> Re
 
 /// Checks edits against the schema of the namespace and those of namespaces that inherit from it. Only values
 /// that become effective are checked, not those that were there before.
-pub(super) fn check(state: &State, namespace: NamespaceId, edits: &[&Based]) -> Result<(), Rejection> {
+pub(super) fn check(
+    state: &State,
+    namespace: NamespaceId,
+    edits: &[&VersionedEdit],
+) -> Result<(), Rejection> {
     // Most writes end here, however many namespaces inherit them.
     if affected_schemas(&state.config, namespace).next().is_none() {
         return Ok(());
@@ -190,11 +194,11 @@ pub(super) fn check(state: &State, namespace: NamespaceId, edits: &[&Based]) -> 
     }
     let mut after = state.config.clone();
     if let Some(found) = after.namespaces.get_mut(&namespace).map(Arc::make_mut) {
-        for Based { key, base, put } in edits {
+        for VersionedEdit { key, base, put } in edits {
             let held = match put {
                 Put::Set(_) => continue,
-                Put::Delete => Held::Deleted,
-                Put::Inherit => Held::Inherited,
+                Put::Delete => EntryContent::Deleted,
+                Put::Inherit => EntryContent::Inherited,
             };
             let entry = Entry { version: base + 1, release: found.release + 1, event: EventId::ZERO, held };
             found.entries.insert(key.clone(), entry);
@@ -207,9 +211,9 @@ pub(super) fn check(state: &State, namespace: NamespaceId, edits: &[&Based]) -> 
 fn shown_by<'c>(
     config: &'c Config,
     namespace: NamespaceId,
-    edit: &'c Based,
+    edit: &'c VersionedEdit,
 ) -> Vec<(&'c ConfigKey, &'c Arc<Value>)> {
-    let Based { key, put, .. } = edit;
+    let VersionedEdit { key, put, .. } = edit;
     let mut values: Vec<&Arc<Value>> = match put {
         Put::Set(value) => vec![value],
         Put::Delete => Vec::new(),

@@ -12,7 +12,7 @@
 //!   changes an edit, or moves such a version, takes the approvals away in the same batch.
 //! - exactly the approved content is published, except by a recorded break-glass.
 
-use crate::config::{Based, Stage, Who};
+use crate::config::{Author, Stage, VersionedEdit};
 use holdfast_types::{ConfigKey, EventId, NamespaceId, Timestamp};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
@@ -60,14 +60,14 @@ impl Stage {
 /// One edit of a change, and the event that holds its value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProposedEdit {
-    pub edit: Based,
+    pub edit: VersionedEdit,
     pub event: EventId,
 }
 
 /// A reviewer's approval of the last submitted content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Approval {
-    pub by: Who,
+    pub by: Author,
     pub event: EventId,
 }
 
@@ -77,7 +77,7 @@ pub struct Schedule {
     /// The time at which the change is published.
     pub at: Timestamp,
     /// Who scheduled it, and counts as its publisher.
-    pub by: Who,
+    pub by: Author,
 }
 
 /// A change that is neither published nor withdrawn.
@@ -86,9 +86,9 @@ pub struct Change {
     pub namespace: NamespaceId,
     pub title: Arc<str>,
     /// The author is who drafted the change.
-    pub author: Who,
+    pub author: Author,
     /// Everyone who has edited the change.
-    pub writers: Arc<BTreeSet<Who>>,
+    pub writers: Arc<BTreeSet<Author>>,
     pub stage: Stage,
     /// The number of times that the change was submitted.
     pub revision: u32,
@@ -126,7 +126,7 @@ impl Change {
     }
 
     /// Puts edits in the place of those of the same keys.
-    pub(super) fn take(&mut self, edits: &[Based], event: EventId) {
+    pub(super) fn take(&mut self, edits: &[VersionedEdit], event: EventId) {
         for edit in edits {
             self.drop_key(&edit.key);
             self.bytes += edit.size();
@@ -144,13 +144,13 @@ impl Change {
     pub fn content_hash(&self) -> [u8; 32] {
         let mut hash = Sha256::new();
         hash.update(self.namespace.as_u128().to_be_bytes());
-        let edits: Vec<&Based> = self.edits.values().map(|proposed| &proposed.edit).collect();
+        let edits: Vec<&VersionedEdit> = self.edits.values().map(|proposed| &proposed.edit).collect();
         hash.update(postcard::to_allocvec(&edits).expect("an edit has no type that postcard refuses"));
         hash.finalize().into()
     }
 }
 
-impl Based {
+impl VersionedEdit {
     /// Bytes of the value that it brings.
     pub fn size(&self) -> u64 {
         match &self.put {

@@ -12,10 +12,10 @@ mod reads;
 mod rollouts;
 
 pub use change::{Approval, Change, ProposedEdit, Schedule};
-pub use reads::{Layer, Reader, Seen};
+pub use reads::{Layer, Reader, ReaderView};
 pub use rollouts::{Rollout, bucket, reached_in};
 
-use super::{Based, ConfigEvent, Put, Reviewers, Rules, Schema, Settings, Stage, Value, Who};
+use super::{Author, ConfigEvent, Put, Reviewers, Rules, Schema, Settings, Stage, Value, VersionedEdit};
 use crate::event::{Envelope, Role};
 use holdfast_types::{
     ChangeId, ConfigKey, EventId, NamespaceId, NamespacePath, OrgId, Stages, Timestamp, ValueKind, limits,
@@ -29,7 +29,7 @@ pub const WRITERS: [Role; 4] = [Role::Owner, Role::Admin, Role::Operator, Role::
 
 /// The current entry of a key in a namespace.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Held {
+pub enum EntryContent {
     Value(Arc<Value>),
     /// The key has no value here, and hides the one that it would inherit.
     Deleted,
@@ -46,14 +46,14 @@ pub struct Entry {
     pub release: u32,
     /// The event that published that.
     pub event: EventId,
-    pub held: Held,
+    pub held: EntryContent,
 }
 
 impl Entry {
     pub const fn value(&self) -> Option<&Arc<Value>> {
         match &self.held {
-            Held::Value(value) => Some(value),
-            Held::Deleted | Held::Inherited => None,
+            EntryContent::Value(value) => Some(value),
+            EntryContent::Deleted | EntryContent::Inherited => None,
         }
     }
 }
@@ -386,7 +386,7 @@ impl Config {
         &mut self,
         id: NamespaceId,
         release: u32,
-        edits: impl Iterator<Item = &'e Based>,
+        edits: impl Iterator<Item = &'e VersionedEdit>,
         envelope: &Envelope,
     ) {
         let Some(namespace) = self.namespaces.get_mut(&id).map(Arc::make_mut) else { return };
@@ -394,13 +394,13 @@ impl Config {
         let mut kept = 0;
         (namespace.release, namespace.released) = (release, envelope.id);
         let mut rollout = namespace.rollout.take();
-        for Based { key, base, put } in edits {
+        for VersionedEdit { key, base, put } in edits {
             let held = match put {
-                Put::Set(value) => Held::Value(value.clone()),
-                Put::Delete => Held::Deleted,
-                Put::Inherit => Held::Inherited,
+                Put::Set(value) => EntryContent::Value(value.clone()),
+                Put::Delete => EntryContent::Deleted,
+                Put::Inherit => EntryContent::Inherited,
             };
-            if let Held::Value(value) = &held {
+            if let EntryContent::Value(value) = &held {
                 namespace.values += 1;
                 namespace.bytes += value.size();
                 namespace.remember(key, value.kind);
@@ -430,9 +430,9 @@ impl Config {
         &mut self,
         id: ChangeId,
         namespace: NamespaceId,
-        by: Who,
+        by: Author,
         title: &Arc<str>,
-        edits: &[Based],
+        edits: &[VersionedEdit],
         envelope: &Envelope,
     ) {
         let mut change = Change {

@@ -1,6 +1,6 @@
 //! Reads of effective values: per client, in pages, and with their origin.
 
-use super::{Config, Entry, Held, Namespace, Rollout};
+use super::{Config, Entry, EntryContent, Namespace, Rollout};
 use crate::config::Value;
 use holdfast_types::{ConfigKey, EventId, NamespaceId, NamespacePath, ValueKind};
 use std::{ops::Bound, sync::Arc};
@@ -57,15 +57,15 @@ impl<'c> Level<'c> {
 
     /// Whether it has a value for a key, or hides one.
     fn overrides(&self, key: &ConfigKey) -> bool {
-        self.entry(key).is_some_and(|entry| !matches!(entry.held, Held::Inherited))
+        self.entry(key).is_some_and(|entry| !matches!(entry.held, EntryContent::Inherited))
     }
 }
 
 /// A namespace and what it inherits as one reader sees them: of each namespace one whole release.
 #[derive(Clone, Debug)]
-pub struct Seen<'c>(Vec<Level<'c>>);
+pub struct ReaderView<'c>(Vec<Level<'c>>);
 
-impl<'c> Seen<'c> {
+impl<'c> ReaderView<'c> {
     /// The release of the namespace that is read, and the event that made it.
     pub fn release(&self) -> (u32, EventId) {
         let Some(level) = self.0.first() else { return (0, EventId::ZERO) };
@@ -88,9 +88,9 @@ impl<'c> Seen<'c> {
     pub fn effective(&self, key: &ConfigKey) -> Option<(NamespaceId, &'c Entry)> {
         for level in &self.0 {
             match level.entry(key).map(|entry| (entry, &entry.held)) {
-                Some((entry, Held::Value(_))) => return Some((level.id, entry)),
-                Some((_, Held::Deleted)) => return None,
-                Some((_, Held::Inherited)) | None => {}
+                Some((entry, EntryContent::Value(_))) => return Some((level.id, entry)),
+                Some((_, EntryContent::Deleted)) => return None,
+                Some((_, EntryContent::Inherited)) | None => {}
             }
         }
         None
@@ -144,10 +144,10 @@ impl<'c> Seen<'c> {
             let layer = match level.entry(key) {
                 None => Layer::Silent,
                 Some(entry) => match &entry.held {
-                    Held::Inherited => Layer::Inherits(entry),
-                    Held::Deleted | Held::Value(_) if decided => Layer::Shadowed(entry),
-                    Held::Deleted => Layer::Deletes(entry),
-                    Held::Value(_) => Layer::Holds(entry),
+                    EntryContent::Inherited => Layer::Inherits(entry),
+                    EntryContent::Deleted | EntryContent::Value(_) if decided => Layer::Shadowed(entry),
+                    EntryContent::Deleted => Layer::Deletes(entry),
+                    EntryContent::Value(_) => Layer::Holds(entry),
                 },
             };
             decided |= matches!(layer, Layer::Holds(_) | Layer::Deletes(_));
@@ -172,16 +172,16 @@ impl Config {
     }
 
     /// A namespace and what it inherits, as a reader sees them.
-    pub fn seen(&self, id: NamespaceId, reader: Reader<'_>) -> Seen<'_> {
+    pub fn seen(&self, id: NamespaceId, reader: Reader<'_>) -> ReaderView<'_> {
         let levels = self.chain(id).map(|(id, namespace)| {
             let unreached = namespace.rollout.as_deref().filter(|rollout| !rollout.reaches(id, reader));
             Level { id, namespace, unreached }
         });
-        Seen(levels.collect())
+        ReaderView(levels.collect())
     }
 
     /// The same for readers without any current rollout, and for readers with all of them.
-    pub fn seen_by_all(&self, id: NamespaceId) -> [Seen<'_>; 2] {
+    pub fn seen_by_all(&self, id: NamespaceId) -> [ReaderView<'_>; 2] {
         [Reader::Anonymous, Reader::Newest].map(|reader| self.seen(id, reader))
     }
 
@@ -213,7 +213,7 @@ impl Config {
         self.seen_by_all(id).iter().all(|seen| seen.effective(key).is_some())
     }
 
-    /// [`Seen::effective_after`] for all clients.
+    /// [`ReaderView::effective_after`] for all clients.
     pub fn effective_after<'c>(
         &'c self,
         id: NamespaceId,

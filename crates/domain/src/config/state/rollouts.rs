@@ -6,9 +6,9 @@
 //! - a namespace has one at the most, and no other release while it has one; an abort ends it with a release
 //!   that is what was there before.
 
-use super::{Change, Config, Entry, Held, Reader};
+use super::{Change, Config, Entry, EntryContent, Reader};
 use crate::{
-    config::{ConfigEvent, Who},
+    config::{Author, ConfigEvent},
     event::Envelope,
 };
 use holdfast_types::{ConfigKey, EventId, NamespaceId, RolloutStage, Stages, Timestamp};
@@ -31,7 +31,7 @@ pub struct Rollout {
     /// When it entered each stage, up to the one where it is.
     pub entered: Vec<Timestamp>,
     /// The author who published the release.
-    pub by: Who,
+    pub by: Author,
     /// The reason why the rollout does not advance by itself.
     pub paused: Option<Arc<str>>,
     /// What each key that it touches was before, if it was anything.
@@ -155,7 +155,7 @@ impl Config {
                 found.values -= 1;
                 found.bytes -= value.size();
             }
-            let held = before.as_ref().map_or(Held::Inherited, |entry| entry.held.clone());
+            let held = before.as_ref().map_or(EntryContent::Inherited, |entry| entry.held.clone());
             let entry = Entry { version: now.version + 1, release, event: envelope.id, held };
             if let Some(value) = entry.value() {
                 found.values += 1;

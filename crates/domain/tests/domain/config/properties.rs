@@ -6,8 +6,8 @@ use crate::sim_cluster::{confirmed, set_role};
 use holdfast_domain::{
     Command, Content as Shown, Event, Role, State, UserCommand,
     config::{
-        Based, ChangeStep, ConfigCommand, ConfigEvent, Edit, NamespaceChange, Put, Reviewers, Setting,
-        Settings, Stage, Who,
+        Author, ChangeStep, ConfigCommand, ConfigEvent, Edit, NamespaceChange, Put, Reviewers, Setting,
+        Settings, Stage, VersionedEdit,
     },
     plan,
 };
@@ -79,7 +79,7 @@ fn act() -> impl Strategy<Value = Act> {
     ]
 }
 
-type Content = BTreeMap<ConfigKey, Based>;
+type Content = BTreeMap<ConfigKey, VersionedEdit>;
 
 /// A model of each change, derived from events independently of the state.
 #[derive(Default)]
@@ -122,8 +122,8 @@ impl Rules {
 #[derive(Default)]
 struct ChangeModel {
     content: Content,
-    writers: BTreeSet<Who>,
-    approvals: Vec<(Who, Content)>,
+    writers: BTreeSet<Author>,
+    approvals: Vec<(Author, Content)>,
 }
 
 impl Oracle {
@@ -147,7 +147,7 @@ impl Oracle {
             ConfigEvent::Approved { change, by, .. } => {
                 let record = self.changes.get_mut(change).expect("drafted before");
                 assert!(!self.rules.four_eyes || !record.writers.contains(by), "four eyes");
-                assert!(matches!(by, Who::Person(id) if reviewers.contains(id)), "only reviewers");
+                assert!(matches!(by, Author::Person(id) if reviewers.contains(id)), "only reviewers");
                 let content = record.content.clone();
                 record.approvals.push((*by, content));
             }
@@ -162,12 +162,12 @@ impl Oracle {
                 record.content.values().for_each(|edit| self.publish(edit));
             }
             ConfigEvent::Published { change, by, break_glass: None, .. } => {
-                let is_reviewer = |by: &Who| matches!(by, Who::Person(id) if reviewers.contains(id));
+                let is_reviewer = |by: &Author| matches!(by, Author::Person(id) if reviewers.contains(id));
                 assert!(is_reviewer(by), "only reviewers publish, also when it was scheduled");
                 let record = self.changes.remove(change).expect("drafted before");
                 let counts =
-                    |by: &Who| is_reviewer(by) && (!self.rules.four_eyes || !record.writers.contains(by));
-                let yes: BTreeSet<Who> = (record.approvals.iter())
+                    |by: &Author| is_reviewer(by) && (!self.rules.four_eyes || !record.writers.contains(by));
+                let yes: BTreeSet<Author> = (record.approvals.iter())
                     .filter(|(by, content)| *content == record.content && counts(by))
                     .map(|(by, _)| *by)
                     .collect();
@@ -180,7 +180,7 @@ impl Oracle {
         }
     }
 
-    fn publish(&mut self, edit: &Based) {
+    fn publish(&mut self, edit: &VersionedEdit) {
         let version = self.versions.entry(edit.key.clone()).or_default();
         assert_eq!(edit.base, *version, "it rests on what was there");
         *version += 1;

@@ -219,7 +219,7 @@ fn scheduled_change_is_published_or_reports_reason() {
     assert!(fixture.step(bob, one, ChangeStep::PublishDue).expect("not by people").is_empty());
     let events = fixture.sim.ok(due(one));
     assert!(
-        matches!(&events[0], Event::Config(ConfigEvent::Published { by, .. }) if *by == holdfast_domain::config::Who::Person(bob))
+        matches!(&events[0], Event::Config(ConfigEvent::Published { by, .. }) if *by == holdfast_domain::config::Author::Person(bob))
     );
     fixture.sim.ok(Command::User(UserCommand::Remove { person: bob }));
     assert_eq!(kinds(&fixture.sim.ok(due(two))), ["change.suspended"]);

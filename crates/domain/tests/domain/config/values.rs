@@ -9,7 +9,7 @@ use holdfast_domain::{
         NamespaceChange, Put, Schema, Setting, Settings, Value,
     },
     secrets::Sealed,
-    view::Became,
+    view::VersionEffect,
 };
 use holdfast_types::{ByteSize, EventId, PersonId, ValueKind, limits};
 use std::sync::Arc;
@@ -32,7 +32,7 @@ fn write_creates_key_version_and_namespace_release() {
     let view = fixture.sim.views.config().namespaces[&shop].clone();
     assert_eq!(view.releases.len(), 4);
     assert_eq!(view.version_at(&key("a"), 2).map(|row| row.version), Some(2));
-    assert_eq!(view.version_at(&key("a"), 3).map(|row| row.became), Some(Became::Deleted));
+    assert_eq!(view.version_at(&key("a"), 3).map(|row| row.became), Some(VersionEffect::Deleted));
     assert_eq!(view.version_at(&key("b"), 4).map(|row| row.version), Some(1));
     assert_eq!(view.version_at(&key("b"), 0), None);
     let third = view.releases[2].published.event;

@@ -154,7 +154,9 @@ fn notes(status: &ClusterStatus) -> Vec<String> {
 mod tests {
     use super::*;
     use holdfast_api::PeerRefused;
-    use holdfast_types::{ByteSize, Epoch, EventId, Generation, NodeId, Term, Timestamp, plan_lineage::Held};
+    use holdfast_types::{
+        ByteSize, Epoch, EventId, Generation, NodeId, Term, Timestamp, plan_lineage::PlanVersion,
+    };
 
     fn row(id: u128, name: &str) -> MemberRow {
         MemberRow {
@@ -181,10 +183,10 @@ mod tests {
         }
     }
 
-    fn held(cluster: &str, epoch: u64, event: u64) -> Held {
+    fn held(cluster: &str, epoch: u64, event: u64) -> PlanVersion {
         let epoch = Epoch::new(epoch);
         let generation = Generation::new(event);
-        Held { cluster: cluster.into(), epoch, event: EventId::new(event), generation }
+        PlanVersion { cluster: cluster.into(), epoch, event: EventId::new(event), generation }
     }
 
     #[test]
