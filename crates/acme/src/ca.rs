@@ -152,7 +152,8 @@ impl Ca {
             body.extend_from_slice(&chunk);
         }
         let (mut head, ()) = Response::new(()).into_parts();
-        (head.status, head.headers) = (answer.status(), std::mem::take(answer.headers_mut()));
+        head.status = answer.status();
+        head.headers = std::mem::take(answer.headers_mut());
         match refusal(&head, &body) {
             // The library signs again with the nonce of this answer.
             Some(error) if !error.is("badNonce") => Err(error),

@@ -191,7 +191,8 @@ async fn fetch(
     end.seek(SeekFrom::End(0))?;
     {
         let mut state = content.state.lock();
-        (state.file, state.bytes) = (Some(Arc::new(file)), before);
+        state.file = Some(Arc::new(file));
+        state.bytes = before;
     }
     let into = ContentWriter { file: tokio::fs::File::from_std(end), content: content.clone(), written: 0 };
     let mut into = BufWriter::with_capacity(BUFFER, into);

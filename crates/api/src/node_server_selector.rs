@@ -154,8 +154,9 @@ impl Servers {
                 .ok()
         };
         let Some(next) = others.find_map(wire) else { return false };
-        (selection.wire, selection.failback_at, selection.switches) =
-            (next, Instant::now() + self.failback_delay(), selection.switches + 1);
+        selection.wire = next;
+        selection.failback_at = Instant::now() + self.failback_delay();
+        selection.switches = selection.switches + 1;
         true
     }
 
@@ -205,7 +206,8 @@ impl Servers {
         self.selection.send_if_modified(|selection| {
             selection.failback_at = Instant::now() + self.failback_delay();
             if is_ready {
-                (selection.wire, selection.refused) = (self.home.clone(), 0);
+                selection.wire = self.home.clone();
+                selection.refused = 0;
             }
             is_ready
         });

@@ -140,7 +140,8 @@ impl Archiver {
             let Some(((name, bytes), end)) = part else { break };
             sent.add(bytes.len() as u64);
             self.store.put_verified(&name, bytes).await?;
-            (self.archived, self.entries) = (end, Some(entries));
+            self.archived = end;
+            self.entries = Some(entries);
         }
         if sent.objects > 0 {
             // If the disk of the directory was unmounted meanwhile, the parts were written to the empty mount
@@ -259,7 +260,8 @@ impl ArchiveCursor {
         let mut index = self.head.index;
         let mut newest = None;
         while let Some((_, last, name)) = self.after(index).first() {
-            (index, newest) = (*last, Some(name));
+            index = *last;
+            newest = Some(name);
         }
         let Some(name) = newest else { return Ok(self.head) };
         match fetch(store, key, cluster, name).await {

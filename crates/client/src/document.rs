@@ -65,7 +65,9 @@ impl Document {
         if is_other {
             self.log = news.log.as_str().into();
         }
-        (self.epoch, self.event, self.release) = (news.epoch, news.event, news.release);
+        self.epoch = news.epoch;
+        self.event = news.event;
+        self.release = news.release;
         let received: BTreeMap<ConfigKey, Arc<ValueRow>> =
             news.values.into_iter().map(|row| (row.key.clone(), Arc::new(row))).collect();
         let mut gone = news.gone;
@@ -114,7 +116,8 @@ impl Document {
 
     /// Applies a later change.
     pub(crate) fn follow(&mut self, change: &Change) {
-        (self.event, self.release) = (change.event, change.release);
+        self.event = change.event;
+        self.release = change.release;
         for KeyChange { key, after, .. } in &change.keys {
             match after {
                 Some(row) => drop(self.values.insert(key.clone(), row.clone())),

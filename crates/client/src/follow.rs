@@ -169,8 +169,10 @@ impl Publisher {
         let now = self.clock.now();
         self.snapshot.send_modify(|snapshot| match age {
             None => {
-                (snapshot.source, snapshot.freshness) = (Source::Live, Freshness::Fresh);
-                (snapshot.confirmed, snapshot.trouble) = (now, None);
+                snapshot.source = Source::Live;
+                snapshot.freshness = Freshness::Fresh;
+                snapshot.confirmed = now;
+                snapshot.trouble = None;
             }
             Some(age) => {
                 let since = match snapshot.source {
@@ -178,7 +180,8 @@ impl Publisher {
                     Source::Live | Source::Cached { .. } => snapshot.confirmed.max(now.minus(age)).min(now),
                     Source::Bootstrap | Source::Nothing => now.minus(age),
                 };
-                (snapshot.source, snapshot.confirmed) = (Source::Cached { since }, since);
+                snapshot.source = Source::Cached { since };
+                snapshot.confirmed = since;
             }
         });
     }

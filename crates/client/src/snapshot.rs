@@ -203,7 +203,8 @@ impl Changes {
                     // The current values include all missed changes, and some that are still queued.
                     let snapshot = self.snapshot.borrow().clone();
                     let change = snapshot.document.since(&self.document);
-                    (self.step, self.document) = (snapshot.step, (*snapshot.document).clone());
+                    self.step = snapshot.step;
+                    self.document = (*snapshot.document).clone();
                     return Some(Arc::new(change));
                 }
                 Err(RecvError::Closed) => return None,

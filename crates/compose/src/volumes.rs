@@ -130,7 +130,8 @@ fn share_folders(mounts: &mut [(usize, Mount)]) {
         let Some(path) = folder(user) else { continue };
         let outermost = folders.iter().find_map(|outer| Some((outer, below(&path, outer)?)));
         if let Some((outer, rest)) = outermost.filter(|(_, rest)| !rest.is_empty()) {
-            (user.1.source, user.1.subdir) = (Source::Folder(outer.clone()), Some(rest.to_owned()));
+            user.1.source = Source::Folder(outer.clone());
+            user.1.subdir = Some(rest.to_owned());
         }
     }
 }

@@ -593,7 +593,8 @@ impl State {
         for name in &facts.names {
             let env = self.host_names.owner(name).filter(|_| !is_org_wide);
             if let Some(found) = self.certificates.uploaded.get_mut(&(org, name.clone())) {
-                (found.by, found.env) = (by, env);
+                found.by = by;
+                found.env = env;
             }
         }
     }

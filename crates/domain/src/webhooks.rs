@@ -375,7 +375,8 @@ impl Webhooks {
             return;
         }
         let Some(found) = self.all.get_mut(&event.webhook()).map(Arc::make_mut) else { return };
-        (found.changed, found.sequence) = (envelope.id, envelope.sequence);
+        found.changed = envelope.id;
+        found.sequence = envelope.sequence;
         match event {
             WebhookEvent::KeyChanged { key, .. } => found.key = *key,
             WebhookEvent::Tested { .. } => found.wait(envelope.id),
@@ -386,7 +387,8 @@ impl Webhooks {
                     found.given_up.remove(&event);
                     found.wait(event);
                 }
-                (found.suspended, found.in_a_row) = (None, 0);
+                found.suspended = None;
+                found.in_a_row = 0;
             }
             WebhookEvent::Deleted { webhook, .. } => {
                 let name = (found.org, found.name.clone());

@@ -320,7 +320,8 @@ pub async fn renew_lease(shared: Arc<EdgeState>, link: Arc<dyn ControlLink>, reo
                 if backoff.is_new() {
                     tracing::warn!(error, "the lease cannot be renewed; traffic is not affected");
                 }
-                (confirmed, regular) = (None, Instant::now());
+                confirmed = None;
+                regular = Instant::now();
                 jittered(backoff.next_wait().min(limits::LEASE_RENEW.into()))
             }
         };

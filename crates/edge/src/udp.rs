@@ -258,9 +258,12 @@ fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(Flow, usize)> {
     let (mut from, mut message): (libc::sockaddr_in6, libc::msghdr) = unsafe { std::mem::zeroed() };
     let mut local: PacketInfo = [0; INTERFACE_AT + 4];
     let mut part = libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.len() };
-    (message.msg_name, message.msg_namelen) = ((&raw mut from).cast(), size_of::<libc::sockaddr_in6>() as _);
-    (message.msg_iov, message.msg_iovlen) = (&raw mut part, 1);
-    (message.msg_control, message.msg_controllen) = ((&raw mut local).cast(), size_of::<PacketInfo>() as _);
+    message.msg_name = (&raw mut from).cast();
+    message.msg_namelen = size_of::<libc::sockaddr_in6>() as _;
+    message.msg_iov = &raw mut part;
+    message.msg_iovlen = 1;
+    message.msg_control = (&raw mut local).cast();
+    message.msg_controllen = size_of::<PacketInfo>() as _;
     // SAFETY: each pointer in `message` is valid for the length beside it.
     let length = unsafe { libc::recvmsg(socket.as_raw_fd(), &raw mut message, 0) };
     let length = usize::try_from(length).map_err(|_| io::Error::last_os_error())?;

@@ -49,7 +49,8 @@ fn gap(port: u16, redeploy: impl FnOnce() + Send) -> f64 {
             assert!(last.elapsed() < TIMEOUT, "PostgreSQL does not come back");
             let is_last = is_done.load(SeqCst);
             if logs_in(port).is_some() {
-                (longest, last) = (longest.max(last.elapsed()), Instant::now());
+                longest = longest.max(last.elapsed());
+                last = Instant::now();
                 if is_last {
                     return longest.as_secs_f64() * 1000.0;
                 }

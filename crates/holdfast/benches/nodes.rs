@@ -70,7 +70,8 @@ impl Simulated {
         let mut lease: Lease = serde_json::from_value(lease).expect("a lease");
         loop {
             let plan = held.borrow_and_update().clone();
-            (lease.generation, lease.held) = (plan.generation, Some(plan));
+            lease.generation = plan.generation;
+            lease.held = Some(plan);
             let answer = self.client.renew(&lease).await;
             self.count(if answer.is_ok() { |all| &all.renewals } else { |all| &all.failures });
             let pause = answer.map_or(holdfast_types::limits::LINK_RETRY_MIN.into(), |answer| answer.pause());

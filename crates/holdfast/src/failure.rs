@@ -37,7 +37,8 @@ impl From<ManifestErrors> for Failure {
         });
         let mut problem = Problem::new(Code::InvalidManifest, lines.collect::<Vec<_>>().join("\n"));
         if let Some(first) = errors.0.first() {
-            (problem.path, problem.hint) = (first.path.clone(), first.next.clone());
+            problem.path = first.path.clone();
+            problem.hint = first.next.clone();
         }
         Self { text: Some(errors.to_string()), ..Self::from(problem) }
     }

@@ -14,7 +14,8 @@ pub(crate) struct Ledger {
 
 impl Ledger {
     pub(crate) fn forget(&mut self) {
-        (self.measured, self.is_shrunk) = (None, false);
+        self.measured = None;
+        self.is_shrunk = false;
     }
 
     pub(crate) fn has_reservations(&self) -> bool {

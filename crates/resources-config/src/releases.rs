@@ -186,7 +186,8 @@ impl PastValues {
             while more {
                 let read = seen.values(wanted.prefix, after.as_ref(), limits::PAGE_ROWS);
                 let (values, has_more) = read.map_err(unreadable)?;
-                (more, after) = (has_more, values.last().map(|last| last.key.clone()));
+                more = has_more;
+                after = values.last().map(|last| last.key.clone());
                 for one in values.into_iter().filter(|one| is_wanted(&wanted, one)) {
                     bytes += one.entry.value().map_or(0, |value| value.size());
                     found.push(one);

@@ -236,7 +236,8 @@ impl AuditReader {
             Ok(JournalResponse::Piece(mut page)) => {
                 // Lines of the first version do not have the node.
                 page.rows.iter_mut().for_each(|row| row.node = row.node.or(node));
-                (state.as_of, state.last_line) = (Some(now), Some(page.end));
+                state.as_of = Some(now);
+                state.last_line = Some(page.end);
                 if let Some(node) = node.filter(|_| self.filter == Filter::default()) {
                     let first = page.rows.first().map_or(page.reached, |row| row.seq - 1);
                     self.http.mirrors.note(node, seq.unwrap_or(first), &page, now);
@@ -250,7 +251,8 @@ impl AuditReader {
         state.unread = Some(why);
         let known = node.and_then(|node| self.http.mirrors.after(node, seq, &self.filter));
         let page = known.map(|(page, to, read)| {
-            (state.as_of, state.last_line) = (Some(read), Some(to));
+            state.as_of = Some(read);
+            state.last_line = Some(to);
             page
         });
         (state, page)

@@ -164,7 +164,8 @@ impl Failures {
             }
             let (since, count) = self.0.entry(by.clone()).or_insert((now, 0));
             if left(*since).is_zero() {
-                (*since, *count) = (now, 0);
+                *since = now;
+                *count = 0;
             }
             *count += 1;
         }

@@ -361,7 +361,8 @@ mod tests {
         let mut written = 0;
         for new in (1..=100_000).map(|nth| failed(nth, Cause::Dns, "no address")) {
             if !is_repetition(&stored, &new) {
-                (stored, written) = (new, written + 1);
+                stored = new;
+                written = written + 1;
             }
         }
         assert_eq!(written, 17);

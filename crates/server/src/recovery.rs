@@ -227,7 +227,8 @@ impl Recovery {
         // The store may be mounted elsewhere now, or have a new access key.
         let mut setting =
             store_setting::decrypt(core, &state, None).await?.unwrap_or_else(|| self.store.clone());
-        (setting.url, setting.variables) = (self.store.url.clone(), self.store.variables.clone());
+        setting.url = self.store.url.clone();
+        setting.variables = self.store.variables.clone();
         submit(core, backup_store::command(core, None, &setting).await?).await?;
         let volumes = match &host {
             Some(host) => find_backups(core, host, &mut recovered.warnings).await?,
@@ -252,7 +253,8 @@ impl Recovery {
             let after = core.state();
             let volumes =
                 after.volumes.on_node(node.node).map(|(_, it)| (it.label.clone(), it.source.clone()));
-            (recovered.volumes, recovered.node) = (volumes.collect(), Some(node));
+            recovered.volumes = volumes.collect();
+            recovered.node = Some(node);
         }
         let (secret, token) = new_token(core, "recovered-owner");
         let org = state.first_org.ok_or_else(|| failed("the log has no org".to_owned()))?;

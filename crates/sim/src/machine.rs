@@ -242,7 +242,8 @@ impl Machine {
             let Some(disk) = self.disks.get_mut(id) else { continue };
             disk.is_fenced |= wanted.desired != DesiredVolume::Active;
             if disk.report.size < wanted.size {
-                (disk.report.size, disk.is_reported) = (wanted.size, false);
+                disk.report.size = wanted.size;
+                disk.is_reported = false;
                 disk.report.sequence += 1;
             }
         }

@@ -67,7 +67,8 @@ impl Renewal {
 
     /// Makes a try due at once. The CA's rate limits still apply.
     pub const fn request(&mut self) {
-        (self.requested, self.retry_at) = (true, Timestamp::ZERO);
+        self.requested = true;
+        self.retry_at = Timestamp::ZERO;
     }
 
     /// Why the last try failed, if it did.

@@ -219,7 +219,8 @@ impl FaultProxy {
         headers.remove(header::CONTENT_LENGTH);
         headers.remove(header::TRANSFER_ENCODING);
         let mut answer = Response::new(Full::new(body));
-        (*answer.status_mut(), *answer.headers_mut()) = (status, headers);
+        *answer.status_mut() = status;
+        *answer.headers_mut() = headers;
         Ok(answer)
     }
 

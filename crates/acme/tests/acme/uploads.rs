@@ -22,7 +22,8 @@ fn made(change: impl FnOnce(&mut CertificateParams)) -> (rcgen::Certificate, Str
     let names = ["Shop.example", "*.shop.example", "10.0.0.1"].map(String::from);
     let mut params = CertificateParams::new(names).unwrap();
     let key = KeyPair::generate().unwrap();
-    (params.not_before, params.not_after) = (date_time_ymd(2026, 1, 1), date_time_ymd(2027, 1, 1));
+    params.not_before = date_time_ymd(2026, 1, 1);
+    params.not_after = date_time_ymd(2027, 1, 1);
     change(&mut params);
     let issuer = root.self_signed(&root_key).unwrap().pem();
     (params.signed_by(&key, &Issuer::new(root, root_key)).unwrap(), issuer, key.serialize_pem())

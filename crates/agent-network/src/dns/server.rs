@@ -107,7 +107,8 @@ impl<T> WatchedFile<T> {
             && let Ok(bytes) = std::fs::read(&self.path)
             && let Some(new) = (self.parse)(&String::from_utf8_lossy(&bytes))
         {
-            (self.content, self.version) = (Arc::new(new), version);
+            self.content = Arc::new(new);
+            self.version = version;
         }
         Arc::clone(&self.content)
     }

@@ -61,13 +61,16 @@ impl LinkState {
     /// Records the endpoint that WireGuard uses.
     pub(super) fn record_endpoint(&mut self, endpoint: Option<SocketAddr>) {
         if self.probes.front().is_some_and(Option::is_some) {
-            (self.working, self.attempts) = (endpoint.or(self.working), 0);
+            self.working = endpoint.or(self.working);
+            self.attempts = 0;
         }
     }
 
     /// Begins again with the announced endpoint, which is new.
     pub(super) fn forget_endpoint(&mut self) {
-        (self.working, self.attempts, self.has_failed) = (None, 0, false);
+        self.working = None;
+        self.attempts = 0;
+        self.has_failed = false;
     }
 
     /// Whether no endpoint has worked yet, and the last one was tried in vain.

@@ -172,7 +172,8 @@ impl Supervisor {
 
     fn running(&self, notes: Vec<String>) {
         let mut status = self.status.lock();
-        (status.is_running, status.notes) = (true, notes);
+        status.is_running = true;
+        status.notes = notes;
     }
 
     fn ended(&self) {

@@ -85,7 +85,8 @@ async fn greedy_instance_fills_only_its_share_and_is_named() {
         "busybox fallocate -l 4194304 /tmp/allocated; \
          while :; do head -c 1048576 /dev/zero >> /tmp/written 2>/dev/null || sleep 0.05; done",
     );
-    (greedy.spec.memory, greedy.spec.stop_grace) = (ByteSize::from_mib(64), DurationMs::from_ms(100));
+    greedy.spec.memory = ByteSize::from_mib(64);
+    greedy.spec.stop_grace = DurationMs::from_ms(100);
     greedy.spec.pids_limit = Some(4_194_304);
     host.start_instances(&[&greedy]).await;
     // The next agent takes over the limits.

@@ -137,7 +137,8 @@ async fn guest_has_the_hosts_time_its_scratch_limit_and_each_configuration_whole
 async fn only_frames_from_the_guests_own_addresses_reach_the_host() {
     let mut host = Host::new();
     let mut app = web();
-    (app.spec.microvm, app.spec.health) = (MICROVM, None);
+    app.spec.microvm = MICROVM;
+    app.spec.health = None;
     host.start_instances(&[&app]).await;
     eventually!("it answers", fetch(&app, "/").await.is_ok_and(|text| text.ends_with("hello\n")));
     // The same rules for another address: the guest's own is then a foreign one.

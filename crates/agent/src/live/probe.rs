@@ -31,7 +31,8 @@ async fn readiness_comes_from_listening_or_from_the_probe() {
     let mut host = Host::new();
     let serve = "while [ ! -e /go ]; do sleep 0.1; done; mkdir /www; httpd -p 8080 -h /www; exec sleep 1000";
     let mut worker = unprobed("exec sleep 1000");
-    (worker.spec.stable, worker.spec.ports) = (Some(DurationMs::from_secs(1)), [].into());
+    worker.spec.stable = Some(DurationMs::from_secs(1));
+    worker.spec.ports = [].into();
     let all = [
         unprobed(serve),
         unprobed("exec httpd -f -p 127.0.0.1:8080 -h /bin"),

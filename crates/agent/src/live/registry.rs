@@ -37,7 +37,8 @@ async fn fm_k_running_and_cached_images_survive_registry_outage() {
     let mut host = Host::new();
     let [first, second, third] = [&cached, &cached, &missing].map(|image| {
         let mut app = web();
-        (app.spec.image, app.spec.command) = (image.clone(), Vec::new());
+        app.spec.image = image.clone();
+        app.spec.command = Vec::new();
         app
     });
     host.start_instances(&[&first]).await;

@@ -98,7 +98,8 @@ fn referring() -> Instance {
         grace: DurationMs::from_secs(60),
         ..Health::new(HealthKind::Exec, None)
     });
-    (app.spec.secrets, app.spec.secret_names) = (Some(3), ["API_KEY".parse().expect("a name")].into());
+    app.spec.secrets = Some(3);
+    app.spec.secret_names = ["API_KEY".parse().expect("a name")].into();
     app.spec.init = true;
     app.spec.user = Some("1000:1000".into());
     app

@@ -17,7 +17,8 @@ const WAIT: Duration = Duration::from_secs(2);
 fn instance(env: u128, app: &str, process: &str) -> Instance {
     let mut made = web_in(env);
     let name = |text: &str| text.parse().expect("a name");
-    (made.spec.app, made.spec.process) = (name(app), name(process));
+    made.spec.app = name(app);
+    made.spec.process = name(process);
     made.spec.ports.insert(name("test"), PORT);
     made
 }
@@ -80,7 +81,8 @@ async fn service_address_leads_to_ready_instances_and_drains() {
     let mut idle = instance(1, "shop", "idle");
     for never_ready in [&mut late, &mut idle] {
         let health = never_ready.spec.health.as_mut().expect("a probe");
-        (health.path, health.grace) = (Some("/missing".into()), DurationMs::from_secs(600));
+        health.path = Some("/missing".into());
+        health.grace = DurationMs::from_secs(600);
     }
     host.start_instances(&[&a, &b, &client]).await;
     host.control.declare(&[&a, &b, &client, &late, &idle]);
@@ -124,7 +126,8 @@ async fn service_address_leads_to_ready_instances_and_drains() {
     let control = host.control.clone();
     host.control.plan.send_modify(|plan| {
         let plan = plan.as_mut().expect("a plan");
-        (plan.generation, plan.services.draining) = (generation, [a.id].into());
+        plan.generation = generation;
+        plan.services.draining = [a.id].into();
     });
     let acknowledged = || control.leases.lock().iter().find(|it| it.generation == generation).cloned();
     wait_until("the plan is acknowledged", || acknowledged().is_some()).await;

@@ -200,7 +200,8 @@ async fn only_the_last_snapshots_of_handovers_are_kept() {
 async fn a_backup_is_verified_in_a_container_of_the_app_and_restored() {
     let mut host = Host::new();
     let mut a = writer("a", 1);
-    (a.spec.secrets, a.spec.variables) = (Some(1), [("MODE".into(), "fast".into())].into());
+    a.spec.secrets = Some(1);
+    a.spec.variables = [("MODE".into(), "fast".into())].into();
     host.control.set_secret(1, "secret");
     host.start_agent().await;
     host.plan_volume(&[&a], |plan| (plan.writer, plan.size) = (Some(a.id), ByteSize::from_mib(24)));

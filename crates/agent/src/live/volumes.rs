@@ -17,7 +17,8 @@ pub(super) fn writer(name: &str, release: u32) -> Instance {
     );
     let mut app = script(&format!("trap '{stop}; exit' TERM; {run}"));
     app.spec.volumes = vec![Mount::new(VOLUME, "/data")];
-    (app.spec.release, app.spec.stop_grace) = (Some(release), DurationMs::from_secs(60));
+    app.spec.release = Some(release);
+    app.spec.stop_grace = DurationMs::from_secs(60);
     app
 }
 

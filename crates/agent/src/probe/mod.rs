@@ -154,7 +154,8 @@ impl HealthTracker {
                 if waited < *report_after || *reported == detail {
                     return Verdict::Same;
                 }
-                (*report_after, *reported) = (waited * 2, detail.clone());
+                *report_after = waited * 2;
+                *reported = detail.clone();
                 Verdict::Report(Change::Waiting { reason: Reason::HealthTimeout, detail })
             }
             (State::Unready { since }, Err(detail)) => match self.grace {

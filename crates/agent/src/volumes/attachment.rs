@@ -249,7 +249,8 @@ impl Attachment {
         for Claim { volume, .. } in self.claims.iter().filter(|claim| claim.is_exclusive()) {
             let mut since = None;
             volume.state.send_if_modified(|state| {
-                (state.holder, since) = (Some(Holder::Ready), state.handed_over.take());
+                state.holder = Some(Holder::Ready);
+                since = state.handed_over.take();
                 false
             });
             let Some(since) = since else { continue };

@@ -184,7 +184,8 @@ impl Lifecycle<'_> {
             Err(holdfast_pool::Error::Damaged(why)) => self.damaged(&why)?,
             Err(error) => return Err(error.into()),
             Ok(Some(size)) => self.record.update(|record| {
-                (record.report.condition, record.report.size) = (Condition::Ready, size);
+                record.report.condition = Condition::Ready;
+                record.report.size = size;
                 if self.plan.origin != Some(Origin::Empty) {
                     record.jobs.mark_used(self.now);
                 }
@@ -229,7 +230,8 @@ impl Lifecycle<'_> {
     fn delete(&self) -> Result<Next, StepError> {
         self.storage.delete(self.id)?;
         self.record.update(|record| {
-            (record.report.condition, record.report.grow_error) = (Condition::Deleted, None);
+            record.report.condition = Condition::Deleted;
+            record.report.grow_error = None;
             record.report.snapshots.clear();
             record.writer = None;
         })?;

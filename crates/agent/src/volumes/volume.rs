@@ -445,10 +445,12 @@ impl Claim {
                 return false;
             }
             if let (true, Some(Holder::Shared { claims, .. })) = (self.is_shared, &mut state.holder) {
-                (*claims, is_held) = (*claims + 1, true);
+                *claims = *claims + 1;
+                is_held = true;
             } else if state.holder.is_none() && is_free(self) {
                 let shared = Holder::Shared { claims: 1, is_ready: false };
-                (state.holder, is_held) = (Some(if self.is_shared { shared } else { exclusive }), true);
+                state.holder = Some(if self.is_shared { shared } else { exclusive });
+                is_held = true;
             }
             false
         });

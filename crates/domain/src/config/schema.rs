@@ -482,7 +482,8 @@ fn pattern_size(pattern: &str) -> Option<usize> {
         match character {
             '(' => {
                 outer.push(front.saturating_add(last));
-                (front, last) = (0, 0);
+                front = 0;
+                last = 0;
                 let is_flag = |next: &char| next.is_ascii_alphabetic() || *next == '-';
                 if chars.next_if_eq(&'?').is_some() {
                     while let Some(flag) = chars.next_if(is_flag) {
@@ -517,7 +518,8 @@ fn pattern_size(pattern: &str) -> Option<usize> {
             }
             _ => {}
         }
-        (front, last) = (front.saturating_add(last), 1);
+        front = front.saturating_add(last);
+        last = 1;
     }
     Some(front.saturating_add(last))
 }

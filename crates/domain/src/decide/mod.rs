@@ -56,7 +56,8 @@ impl Decision {
 
     /// Names the environment in the answer.
     pub(crate) fn with_env(mut self, app: AppId, env: EnvId) -> Self {
-        (self.done.app, self.done.env) = (Some(app), Some(env));
+        self.done.app = Some(app);
+        self.done.env = Some(env);
         self
     }
 }

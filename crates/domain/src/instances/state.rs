@@ -190,7 +190,8 @@ impl State {
             Event::InstanceReleased { .. } => {
                 self.extend_deadline(envelope, id);
                 if let Some(found) = self.instances.get_mut(&id).map(Arc::make_mut) {
-                    (found.released, found.changed) = (true, envelope.id);
+                    found.released = true;
+                    found.changed = envelope.id;
                     let node = found.node;
                     let env = found.env;
                     self.touch_node(envelope, node);

@@ -147,7 +147,8 @@ fn of_node(state: &State, observed: &Observed, id: NodeId, node: &Node, mut host
         host.http = listeners.plain.filter(|_| listeners.plain_error.is_none()).map(plain);
     }
     if node.state == NodeState::Disabled {
-        (host.tls, host.http) = (None, None);
+        host.tls = None;
+        host.http = None;
     }
     host
 }

@@ -156,7 +156,9 @@ impl State {
         match event {
             NodeEvent::Revoked { node: id, .. } => {
                 if let Some(node) = self.nodes.get_mut(id).map(Arc::make_mut) {
-                    (node.is_revoked, node.changed, node.sequence) = (true, envelope.id, envelope.sequence);
+                    node.is_revoked = true;
+                    node.changed = envelope.id;
+                    node.sequence = envelope.sequence;
                 }
                 self.kill_credentials(*id);
             }
@@ -193,7 +195,8 @@ impl State {
             release: instance.release,
         };
         let mut exposure = known.map_or_else(first, |known| Exposure::clone(known));
-        (exposure.release, exposure.secrets) = (instance.release, exposure.secrets.max(instance.secrets));
+        exposure.release = instance.release;
+        exposure.secrets = exposure.secrets.max(instance.secrets);
         exposure.namespaces.extend(release.manifest.config.namespaces.iter().cloned());
         exposure.registries.extend(registry);
         self.node_access.exposures.insert(key, Arc::new(exposure));

@@ -122,12 +122,14 @@ impl State {
         }
         let Some(node) = self.nodes.get_mut(&id).map(Arc::make_mut) else { return };
         let was_disabled = node.state == NodeState::Disabled;
-        (node.changed, node.sequence) = (envelope.id, envelope.sequence);
+        node.changed = envelope.id;
+        node.sequence = envelope.sequence;
         match envelope.event {
             Event::NodeActivated { .. } => node.go(NodeState::Active),
             Event::NodeDraining { .. } => node.go(NodeState::Draining),
             Event::NodeConfigured { ref labels, drain_parallel, .. } => {
-                (node.labels, node.drain_parallel) = (labels.clone(), drain_parallel);
+                node.labels = labels.clone();
+                node.drain_parallel = drain_parallel;
             }
             Event::NodeDisabled { .. } => node.go(NodeState::Disabled),
             Event::NodeHealthChanged { health, .. } => node.health = health,

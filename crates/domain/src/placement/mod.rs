@@ -139,8 +139,9 @@ impl Slot {
 
     fn set(&mut self, free: u64, cpu_used: u64) {
         let cpu = i64::from(self.node.capacity.cpu.get());
-        (self.free, self.cpu_used, self.share) =
-            (free, cpu_used, (cpu - cpu_used as i64) * 1000 / cpu.max(1));
+        self.free = free;
+        self.cpu_used = cpu_used;
+        self.share = (cpu - cpu_used as i64) * 1000 / cpu.max(1);
     }
 
     /// Takes what one instance needs.

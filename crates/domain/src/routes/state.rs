@@ -87,8 +87,9 @@ impl State {
             Event::RouteActivated { .. } => self.step_route(envelope, id, Active),
             Event::RouteTargetChanged { process, port, proxy_protocol, .. } => {
                 if let Some(found) = self.routes.get_mut(&id) {
-                    (found.process, found.port, found.proxy_protocol) =
-                        (Some(process), Some(port), proxy_protocol);
+                    found.process = Some(process);
+                    found.port = Some(port);
+                    found.proxy_protocol = proxy_protocol;
                     let env = found.env;
                     self.touch_routed_ports(envelope, env);
                 }
@@ -104,7 +105,8 @@ impl State {
                 if let Some(found) = self.routes.get_mut(&id) {
                     found.rules = rules;
                     if found.rules.redirect_to.is_some() {
-                        (found.process, found.port) = (None, None);
+                        found.process = None;
+                        found.port = None;
                         let env = found.env;
                         self.touch_routed_ports(envelope, env);
                     }

@@ -122,7 +122,8 @@ impl State {
             let mut cursor = old.and_then(|old| old.get(name)).cloned().unwrap_or_default();
             let declared = (task.schedule.clone(), task.timezone.clone());
             if cursor.declared != declared {
-                (cursor.declared, cursor.through) = (declared, cursor.through.max(at));
+                cursor.declared = declared;
+                cursor.through = cursor.through.max(at);
             }
             (name.clone(), cursor)
         };

@@ -219,7 +219,8 @@ impl State {
         {
             run.sequence = envelope.sequence;
             if let Event::InstanceAllocated { node, release, .. } = envelope.event {
-                (run.node, run.of.release) = (Some(node), release);
+                run.node = Some(node);
+                run.of.release = release;
             }
         }
         match envelope.event {
@@ -330,7 +331,8 @@ impl State {
             deploy.deadline = deploy.deadline.plus(envelope.at.since(counted));
         }
         let run = self.runs.edit(id).expect("it was just found");
-        (run.end, run.ended) = (Some(end), Some((envelope.at, envelope.id)));
+        run.end = Some(end);
+        run.ended = Some((envelope.at, envelope.id));
         self.touch_run(envelope, id);
     }
 
@@ -347,7 +349,8 @@ impl State {
         let late = self.runs.all.iter().filter(|(_, run)| run.created.max(run.started.unwrap_or(to)) > to);
         for id in late.filter(|(_, run)| run.end.is_none()).map(|(id, _)| *id).collect::<Vec<_>>() {
             let run = self.runs.edit(id).expect("it was just found");
-            (run.created, run.started) = (run.created.min(to), run.started.min(Some(to)));
+            run.created = run.created.min(to);
+            run.started = run.started.min(Some(to));
         }
         self.runs.set_back(to);
     }

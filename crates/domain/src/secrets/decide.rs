@@ -251,7 +251,8 @@ fn reveal(state: &State, env: EnvId, version: u32, name: &SecretKey) -> Result<D
     }
     let shown = secrets_event(SecretEvent::Revealed { env, version, name: name.clone() });
     let mut decision = done(vec![shown], format!("revealed {name} of {}", state.env_label(env)));
-    (decision.done.app, decision.done.env) = (Some(found.app), Some(env));
+    decision.done.app = Some(found.app);
+    decision.done.env = Some(env);
     Ok(decision)
 }
 

@@ -164,7 +164,8 @@ impl State {
             return;
         }
         let Some(person) = self.people.get_mut(&id) else { return };
-        (person.changed, person.sequence) = (envelope.id, envelope.sequence);
+        person.changed = envelope.id;
+        person.sequence = envelope.sequence;
         match envelope.event.clone() {
             Event::UserRoleChanged { role, .. } => {
                 person.granted.set(person.with_role(role), envelope.id);
@@ -174,7 +175,8 @@ impl State {
                 person.role = person.granted.set(roles, envelope.id).unwrap_or(person.role);
             }
             Event::UserPasswordChanged { hash, .. } => {
-                (person.hash, person.password) = (hash, envelope.id);
+                person.hash = hash;
+                person.password = envelope.id;
             }
             Event::UserLinked { identity, .. } => {
                 let link = Link { identity: identity.clone(), event: envelope.id };

@@ -233,7 +233,8 @@ pub struct ChangeRow {
 impl ChangeRow {
     /// Moves it to a stage and drops its approvals.
     fn returns_to(&mut self, stage: Stage) {
-        (self.stage, self.approvals) = (stage, 0);
+        self.stage = stage;
+        self.approvals = 0;
     }
 }
 
@@ -330,7 +331,8 @@ impl Configs {
         let why = break_glass.as_ref().map_or("", |confirmed| confirmed.reason.as_str());
         let what = if break_glass.is_some() { ChangeStepKind::BreakGlass } else { ChangeStepKind::Published };
         let row = self.step(*change, what, envelope, Some(*by), why)?;
-        (row.stage, row.release) = (Stage::Published, Some(*release));
+        row.stage = Stage::Published;
+        row.release = Some(*release);
         let edits = row.edits.clone();
         let note = row.title.clone();
         let publication = Publication {
@@ -517,7 +519,8 @@ impl Configs {
                     &format!("revision {revision}"),
                 )?;
                 row.returns_to(*stage);
-                (row.revision, row.hash) = (*revision, *hash);
+                row.revision = *revision;
+                row.hash = *hash;
             }
             ConfigEvent::Approved { change, by, revision, stage, .. } => {
                 let row = self.step(

@@ -181,7 +181,8 @@ impl Volume {
         match change {
             VolumeChange::Condition(condition) => {
                 if condition == Condition::Ready && self.ready.is_none() {
-                    (self.ready, report.size) = (Some(at), self.size);
+                    self.ready = Some(at);
+                    report.size = self.size;
                 }
                 if condition == Condition::Deleted {
                     report.snapshots.clear();
@@ -189,7 +190,8 @@ impl Volume {
                 report.condition = condition;
             }
             VolumeChange::Size(size, error) => {
-                (report.size, report.grow_error) = (size, error);
+                report.size = size;
+                report.grow_error = error;
                 self.size = self.size.max(size);
             }
             VolumeChange::SnapshotsTaken(taken) => {

@@ -49,7 +49,8 @@ impl State {
     }
 
     pub(super) fn start_rehearsal(&mut self, envelope: &Envelope) {
-        (self.cluster_sequence, self.volumes.is_rehearsal) = (envelope.sequence, true);
+        self.cluster_sequence = envelope.sequence;
+        self.volumes.is_rehearsal = true;
         let all = self.volumes.all.clone();
         for volume in all.values().filter(|it| it.desired == DesiredVolume::Active && it.backup.is_some()) {
             self.touch_node(envelope, volume.node);
@@ -67,7 +68,8 @@ impl State {
             if let (Some(policy), Some(volume)) =
                 (self.default_backup(old.env, &old.name), self.volumes.edit(*id))
             {
-                (volume.backup, volume.scheduled) = (Some(policy), envelope.at);
+                volume.backup = Some(policy);
+                volume.scheduled = envelope.at;
                 self.touch_node(envelope, old.node);
             }
         }

@@ -94,7 +94,8 @@ pub(super) fn find(state: &State, id: VolumeId) -> Result<&Arc<Volume>, Rejectio
 /// A decision that names the environment, so that its org sees the answer.
 pub(super) fn decided(state: &State, env: EnvId, events: Vec<VolumeEvent>, summary: String) -> Decision {
     let mut decision = done(events.into_iter().map(Event::Volume).collect(), summary);
-    (decision.done.app, decision.done.env) = (state.envs.get(&env).map(|env| env.app), Some(env));
+    decision.done.app = state.envs.get(&env).map(|env| env.app);
+    decision.done.env = Some(env);
     decision
 }
 

@@ -428,7 +428,8 @@ impl State {
     fn end_volume(&mut self, envelope: &Envelope, id: VolumeId, desired: DesiredVolume) {
         let Some(volume) = self.volumes.edit(id) else { return };
         let name_key = volume.is_current().then(|| (volume.env, volume.name.clone(), volume.replica));
-        (volume.desired, volume.is_pending) = (desired, false);
+        volume.desired = desired;
+        volume.is_pending = false;
         volume.ended.get_or_insert(envelope.at);
         volume.tasks.clear();
         if let Some(key) = name_key {
@@ -470,7 +471,8 @@ impl State {
         let is_guest = writer.as_ref().and_then(instance).is_some_and(|it| it.microvm.is_some());
         if is_changed && let Some(volume) = self.volumes.edit(id) {
             volume.is_trusted &= !is_guest;
-            (volume.writer, volume.sharers) = (writer, sharers);
+            volume.writer = writer;
+            volume.sharers = sharers;
         }
         is_changed
     }
@@ -510,7 +512,8 @@ impl State {
                     self.end_volume(envelope, id, DesiredVolume::Deleted);
                     self.volumes.by_node.remove(&(*node, id));
                     let Some(volume) = self.volumes.edit(id) else { continue };
-                    (volume.report.condition, volume.report.snapshots) = (Condition::Deleted, Vec::new());
+                    volume.report.condition = Condition::Deleted;
+                    volume.report.snapshots = Vec::new();
                 }
             }
             _ => {}
@@ -549,7 +552,8 @@ impl State {
                 if volume.backup.is_none() {
                     volume.scheduled = envelope.at;
                 }
-                (volume.snapshot, volume.backup) = (declared.snapshot, declared.backup);
+                volume.snapshot = declared.snapshot;
+                volume.backup = declared.backup;
                 let node = volume.node;
                 self.touch_node(envelope, node);
             }

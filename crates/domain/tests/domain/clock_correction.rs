@@ -119,7 +119,8 @@ proptest! {
         let mut over = BTreeSet::new();
         let id = |nth: u8| RequestId::from_parts(first.plus(DurationMs::from_secs(u64::from(nth))), 1);
         for step in all {
-            (sim.now, right) = (sim.now.plus(second), right.plus(second));
+            sim.now = sim.now.plus(second);
+            right = right.plus(second);
             match step {
                 Step::Request(nth) => {
                     let void = Command::Request(RequestCommand::Void { request: RequestId::from_parts(sim.now, 1 << 40) });

@@ -79,7 +79,9 @@ fn failing_dependency_leaves_dependents_and_is_named() {
     let release = |tag| {
         let mut app = stack(tag);
         let web = app.processes.get_mut(&name("web")).expect("declared");
-        (web.unique, web.replicas, app.deploy.attempts) = (true, 1, 100);
+        web.unique = true;
+        web.replicas = 1;
+        app.deploy.attempts = 100;
         app
     };
     let mut sim = cluster();

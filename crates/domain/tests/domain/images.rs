@@ -199,6 +199,7 @@ fn route_is_http_by_default() {
 
     shop.routes[0].proxy_protocol = ProxyProtocol::V2;
     assert_eq!(drafted(&sim, "staging", &shop), (RouteMode::Tls, 0));
-    (shop.routes[0].host, shop.routes[0].listen) = (None, Some(20_000));
+    shop.routes[0].host = None;
+    shop.routes[0].listen = Some(20_000);
     assert_eq!(drafted(&sim, "prod", &shop), (RouteMode::Tcp, 0));
 }

@@ -132,7 +132,8 @@ fn instance_without_alternative_node_is_not_restarted() {
 fn new_or_paused_leader_gives_nodes_grace_period() {
     let (mut sim, [a, ..]) = hosts(["a", "b", "c"], 512, web(3));
     sim.machine(a).up = false;
-    (sim.observed.since, sim.observed.nodes) = (sim.now, Default::default());
+    sim.observed.since = sim.now;
+    sim.observed.nodes = Default::default();
     seconds(&mut sim, 19);
     sim.observed.resumed = sim.now;
     seconds(&mut sim, 9);
@@ -154,7 +155,8 @@ fn only_the_node_beside_a_lost_server_gets_no_grace_period() {
     sim.submit(Command::Cluster(ClusterCommand::RecordAddresses { hosts: addresses })).expect("recorded");
     sim.machine(a).up = false;
     sim.machine(b).up = false;
-    (sim.observed.since, sim.observed.nodes) = (sim.now, Default::default());
+    sim.observed.since = sim.now;
+    sim.observed.nodes = Default::default();
     sim.observed.lost_servers = [server].into();
     seconds(&mut sim, 9);
     assert_eq!(placed(&sim), 5, "it gets a whole lease");

@@ -82,7 +82,8 @@ impl Fixture {
 
     /// A steady clock starts at what the wall clock shows.
     fn restart(&mut self) {
-        (self.countdown, self.steady) = (Countdown::default(), self.sim.now);
+        self.countdown = Countdown::default();
+        self.steady = self.sim.now;
     }
 }
 

@@ -113,7 +113,8 @@ fn shaped(declared: Manifest, shape: u8) -> Manifest {
         declared.deploy.strategy = DeployStrategy::Recreate;
     }
     if let Some(worker) = declared.processes.get_mut(&name("worker")).filter(|_| shape & 64 != 0) {
-        (worker.unique, worker.replicas) = (true, 1);
+        worker.unique = true;
+        worker.replicas = 1;
     }
     if shape & 4 != 0 && declared.processes.contains_key(&name("worker")) {
         declared.routes[0].process = Some(name("worker"));
@@ -232,7 +233,8 @@ fn sim(acts: &[Act]) -> SimCluster {
 fn calm(sim: &mut SimCluster) -> u32 {
     for id in sim.machines.keys().copied().collect::<Vec<_>>() {
         let machine = sim.machine(id);
-        (machine.up, machine.lag) = (true, 0);
+        machine.up = true;
+        machine.lag = 0;
         drop(sim.submit(Command::Node(NodeCommand::Activate { node: id })));
     }
     let mut quiet = 0;

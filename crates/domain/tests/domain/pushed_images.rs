@@ -43,7 +43,8 @@ fn apply(sim: &SimCluster, (app, env): (&str, &str), number: u8, tag: Option<&st
     let by_tag = |tag| format!("holdfast.internal/acme/shop:{tag}");
     let reference = tag.map_or_else(|| shop().reference(&digest(number)), by_tag);
     let mut manifest = Box::new(manifest(app, "", &[("web", 1, 64)], None));
-    (manifest.image.reference, manifest.deploy.keep_images) = (reference.clone(), 2);
+    manifest.image.reference = reference.clone();
+    manifest.deploy.keep_images = 2;
     let images = PinnedImage { reference, digest: digest(number) }.into();
     Command::Deploy(DeployCommand::Apply {
         org: sim.org,

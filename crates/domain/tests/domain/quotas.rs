@@ -185,7 +185,8 @@ fn ceilings_refuse_more_and_lower_the_defaults() {
     for (cpu, pids_limit, message) in [(51, 100, "cpu is 0.051"), (50, 101, "pids_limit is 101")] {
         let mut next = web("blog", "2", 1, 64);
         let process = next.processes.get_mut(&name("web")).expect("declared");
-        (process.cpu, process.pids_limit) = (MilliCpu::new(cpu), pids_limit);
+        process.cpu = MilliCpu::new(cpu);
+        process.pids_limit = pids_limit;
         assert_refused(sim.apply(next), message);
     }
     assert_refused(sim.submit(change(&sim, None, PidsLimit, Some(1))), "below the least");

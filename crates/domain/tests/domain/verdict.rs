@@ -184,7 +184,9 @@ fn udp_route_to_closed_port_is_down() {
     let mut it = Fixture::new();
     let mut game = manifest("game", "1", &[("web", 1, 64)], Some("game.example"));
     let route = &mut game.routes[0];
-    (route.mode, route.host, route.listen) = (Some(RouteMode::Udp), None, Some(27_015));
+    route.mode = Some(RouteMode::Udp);
+    route.host = None;
+    route.listen = Some(27_015);
     it.sim.apply(game).expect("accepted");
     it.sim.run(40);
     it.env = it.sim.env("game", "prod");
@@ -225,7 +227,9 @@ fn full_volume_degrades_it() {
     it.sim.ok(Command::Volume(create));
     let (volume, found) = it.sim.state.volumes.named(env, &name("data"), 0).expect("created");
     let mut report = Box::new(found.report.clone());
-    (report.sequence, report.condition, report.size) = (1, Condition::Ready, size);
+    report.sequence = 1;
+    report.condition = Condition::Ready;
+    report.size = size;
     it.sim.ok(Command::Volume(VolumeCommand::Report { node, volume, report }));
     let text = Some("it is 99 % full".to_owned());
     it.sim.ok(Command::Volume(VolumeCommand::Alert { volume, alert: Alert::VolumeFull, text }));
@@ -262,7 +266,8 @@ fn unknown_is_not_healthy() {
     check(&it.with_links(None), Unknown, "nodes");
     announce(&mut it.sim, it.host, 'a', 1).expect("accepted");
     // Another server takes over.
-    (it.sim.observed.since, it.sim.observed.nodes) = (it.sim.now, Default::default());
+    it.sim.observed.since = it.sim.now;
+    it.sim.observed.nodes = Default::default();
     check(&it.verdict(), Unknown, "edge e");
     assert!(!it.verdict().is_converged());
     it.sim.lease_all();

@@ -247,7 +247,8 @@ fn path_change_restarts_process_but_size_or_policy_do_not() {
     let mut fixture = Fixture::new();
     let writer = fixture.sim.state.writer(fixture.data);
     let mut next = database();
-    (next.volumes[0].size, next.volumes[0].backup) = (mib(128), None);
+    next.volumes[0].size = mib(128);
+    next.volumes[0].backup = None;
     fixture.deploy(next.clone());
     let planned = fixture.plan(fixture.home).volumes[&fixture.data].clone();
     assert_eq!((planned.writer, planned.size, planned.backup), (writer, mib(128), None));

@@ -199,7 +199,8 @@ impl Uploading {
     fn poll(&mut self, context: &mut Context<'_>) -> Polled {
         self.is_coming = true;
         let frame = ready!(self.body.poll(context));
-        (self.is_coming, self.is_received) = (matches!(frame, Some(Ok(_))), frame.is_none());
+        self.is_coming = matches!(frame, Some(Ok(_)));
+        self.is_received = frame.is_none();
         Poll::Ready(frame.map(|frame| {
             let frame = frame?;
             let bytes = frame.data_ref().map_or(0, Bytes::len) as u64;

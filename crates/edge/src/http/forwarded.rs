@@ -32,7 +32,8 @@ pub fn visitor(
     let mut hops = 0_usize;
     for hop in from_right("x-forwarded-for").take(HOPS_MAX) {
         let Some(next) = parse_hop(hop).filter(|next| may_name(address, *next)) else { break };
-        (address, hops) = (next, hops + 1);
+        address = next;
+        hops = hops + 1;
         if !trusts(address) {
             break;
         }

@@ -51,7 +51,8 @@ impl Interim {
         }
         fields.remove(CONTENT_LENGTH);
         let mut response = Response::new(());
-        (*response.status_mut(), *response.headers_mut()) = (status, fields);
+        *response.status_mut() = status;
+        *response.headers_mut() = fields;
         queue.responses.push(response);
         if let Some(receiver) = queue.receiver.take() {
             receiver.wake();

@@ -191,7 +191,8 @@ async fn drive<C: Future>(
             is_stopping = is_stopping || stop.as_mut().poll(context).is_ready();
             if is_closing || !(is_stopping && is_http2) {
                 if client.activity() != activity {
-                    (since, activity) = (Instant::now(), client.activity());
+                    since = Instant::now();
+                    activity = client.activity();
                 }
                 let is_busy = client.usage.is_busy();
                 let is_due = is_closing || client.is_due();
@@ -214,7 +215,8 @@ async fn drive<C: Future>(
                     return Poll::Ready(());
                 }
             }
-            (is_closing, since) = (true, Instant::now());
+            is_closing = true;
+            since = Instant::now();
             shut_down(connection.as_mut());
         }
     })

@@ -364,7 +364,8 @@ async fn send(
             Some(Ok(response)) => return Ok((response, connection)),
             Some(Err(error)) => error,
             None if may_repeat => {
-                (choice, may_repeat) = (Choice::Avoid(target), false);
+                choice = Choice::Avoid(target);
+                may_repeat = false;
                 continue;
             }
             None => {
@@ -415,8 +416,10 @@ fn for_http2(options: HttpOptions, request: &Request<Upload>) -> HttpOptions {
 
 fn copy_of(request: &Request<Upload>) -> Request<Upload> {
     let mut copy = Request::new(Upload::default());
-    (*copy.method_mut(), *copy.uri_mut()) = (request.method().clone(), request.uri().clone());
-    (*copy.version_mut(), *copy.headers_mut()) = (request.version(), request.headers().clone());
+    *copy.method_mut() = request.method().clone();
+    *copy.uri_mut() = request.uri().clone();
+    *copy.version_mut() = request.version();
+    *copy.headers_mut() = request.headers().clone();
     copy
 }
 

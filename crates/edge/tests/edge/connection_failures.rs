@@ -286,7 +286,8 @@ async fn silent_connections_of_one_address_make_room_for_others() {
     let chat = Server::plain(1, env(1)).await;
     let shop = Server::tls(2, env(2)).await;
     let edge = TestEdge::start_with(|config| {
-        (config.max_connections, config.hello_wait) = (SLOTS, TIMEOUT);
+        config.max_connections = SLOTS;
+        config.hello_wait = TIMEOUT;
         config.listen_tcp_address = [127, 0, 0, 1].into();
         config.listen_tls = Some(([127, 0, 0, 1], 0).into());
     });

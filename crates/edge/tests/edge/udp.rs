@@ -68,7 +68,8 @@ async fn datagrams_are_answered_from_the_asked_address_and_follow_the_plan() {
 #[tokio::test]
 async fn flood_of_udp_sessions_leaves_other_clients_theirs() {
     let edge = TestEdge::start_with(|config| {
-        (config.listen_tcp_address, config.max_connections) = (Ipv6Addr::UNSPECIFIED.into(), 16);
+        config.listen_tcp_address = Ipv6Addr::UNSPECIFIED.into();
+        config.max_connections = 16;
     });
     let port = free_port();
     let backend = echo(1).await;

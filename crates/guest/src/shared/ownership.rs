@@ -237,7 +237,8 @@ mod tests {
     fn mounts_that_differ_only_in_the_group_pass_nothing() {
         let fixture = Fixture::new();
         let mut other = fixture.of(5, Role::Other);
-        (other.owners.declared, other.wanted) = (Some((5, 0)), (5, 0));
+        other.owners.declared = Some((5, 0));
+        other.wanted = (5, 0);
         assert!(!other.needs_snapshot().expect("read"));
     }
 

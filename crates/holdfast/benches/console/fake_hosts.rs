@@ -160,7 +160,8 @@ async fn agent(client: NodeClient) {
         }
         match timeout(pause, messages.next()).await {
             Ok(Some(Ok(NodeMessage::Plan(plan)))) => {
-                (lease.generation, lease.held) = (plan.generation, Some(plan.name()));
+                lease.generation = plan.generation;
+                lease.held = Some(plan.name());
                 lease.running = plan.instances.keys().copied().collect();
                 lease.usage = plan
                     .instances

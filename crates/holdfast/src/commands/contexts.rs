@@ -107,7 +107,8 @@ fn add(saved: &mut SavedContexts, name: Option<Name>, global: &Global) -> Result
             let name = name.unwrap_or_else(|| saved.name_for(server));
             free(saved, &name)?;
             saved.begin(name);
-            (saved.server, saved.token) = (Some(server.clone()), token.clone());
+            saved.server = Some(server.clone());
+            saved.token = token.clone();
         }
     }
     Ok(())

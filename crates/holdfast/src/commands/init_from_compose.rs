@@ -153,7 +153,8 @@ fn input_of<'a>(project: &'a Project, args: &ComposeArgs, global: &Global) -> Re
     let mut input = project.input();
     let env_files: Result<_, String> = args.env_file.iter().map(|path| compose::named_file(path)).collect();
     input.env_files = env_files.map_err(|what| Failure::usage(what, "check --env-file"))?;
-    (input.app, input.profiles) = (global.app.clone(), args.profile.clone());
+    input.app = global.app.clone();
+    input.profiles = args.profile.clone();
     input.publish.extend(&args.publish);
     Ok(input)
 }

@@ -149,7 +149,8 @@ impl SavedContexts {
                 None => self.begin(self.name_for(server)),
             }
         }
-        (self.server, self.token) = (Some(server.to_owned()), Some(token.to_owned()));
+        self.server = Some(server.to_owned());
+        self.token = Some(token.to_owned());
     }
 
     /// An unused context name, derived from the host of a server.
@@ -236,7 +237,8 @@ mod tests {
     fn selects_context_by_name_or_server() {
         let mut saved = one();
         saved.begin("far".parse().expect("valid"));
-        (saved.server, saved.token) = (Some("https://far:7070".into()), Some("hf_far".into()));
+        saved.server = Some("https://far:7070".into());
+        saved.token = Some("hf_far".into());
         let chosen = |context: Option<&str>, server: Option<&str>| {
             let context = context.map(|name| name.parse().expect("valid"));
             let global = Global { context, server: server.map(str::to_owned), ..Global::default() };

@@ -107,7 +107,8 @@ impl Target<'_> {
             let error = match client.start_upload(&self.repository, digest, *size).await {
                 Ok((path, offset)) => {
                     if offset > furthest {
-                        (failures, furthest) = (0, offset);
+                        failures = 0;
+                        furthest = offset;
                     }
                     let mut file = tokio::fs::File::open(&blob.path).await.map_err(unreadable)?;
                     file.seek(SeekFrom::Start(offset)).await.map_err(unreadable)?;

@@ -176,13 +176,16 @@ fn executed() -> Value {
 
 fn voided(event: u64) -> Value {
     let mut state = state("voided", "not_executed");
-    (state["event"], state["reason"]) = (json!(event), json!("by its owner"));
+    state["event"] = json!(event);
+    state["reason"] = json!("by its owner");
     state
 }
 
 fn refused(code: &str, reason: &str) -> Value {
     let mut state = state("refused", "not_executed");
-    (state["event"], state["code"], state["reason"]) = (json!(9), json!(code), json!(reason));
+    state["event"] = json!(9);
+    state["code"] = json!(code);
+    state["reason"] = json!(reason);
     state
 }
 

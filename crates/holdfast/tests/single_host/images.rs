@@ -11,7 +11,8 @@ fn configure(layout: &Path, tag: &str, config: Value) {
         |entry: &Value| layout.join("blobs").join(entry["digest"].as_str().expect("one").replace(':', "/"));
     let write = |entry: &mut Value, content: &Value| {
         let text = content.to_string();
-        (entry["digest"], entry["size"]) = (json!(digest(text.as_bytes())), json!(text.len()));
+        entry["digest"] = json!(digest(text.as_bytes()));
+        entry["size"] = json!(text.len());
         fs::write(blob(entry), text).expect("written");
     };
     let mut index = read(&layout.join("index.json"));

@@ -180,7 +180,8 @@ impl Incarnations {
         let own = Incarnation { count: self.own.count + 1, nonce };
         let others = self.others().clone();
         self.file().store(&*self.disk, &encode(&own, &others))?;
-        (self.own, self.began) = (own, has);
+        self.own = own;
+        self.began = has;
         Ok(())
     }
 

@@ -208,7 +208,8 @@ impl CheckedFile {
     fn read(&mut self, source: Source) -> Result<(u64, Stop), DiskError> {
         let mut used = SEGMENT_HEADER as u64;
         let stop = segment_reader::walk(source, self.end, Check::Full, |_, frame, next| {
-            (self.end, used) = (frame.head(), next);
+            self.end = frame.head();
+            used = next;
             self.entries += 1;
             self.events += u64::from(frame.header.count);
             if frame.header.kind == Kind::Membership {

@@ -129,7 +129,8 @@ impl Entries {
     /// # Errors
     /// [`EntriesError::Diverged`] if it has not; or it cannot be read.
     pub fn seek(&mut self, to: &Head) -> Result<(), EntriesError> {
-        (self.head, self.open) = (NOTHING, None);
+        self.head = NOTHING;
+        self.open = None;
         if to.index == Index::ZERO {
             return Ok(());
         }

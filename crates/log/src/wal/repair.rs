@@ -220,7 +220,8 @@ impl Repair {
         }
         self.stretch.files.append(&mut self.stretch.behind);
         self.stretch.begins.clear();
-        (self.stretch.is_end, self.stretch.target) = (true, None);
+        self.stretch.is_end = true;
+        self.stretch.target = None;
         self.start_over()?;
         Ok(true)
     }
@@ -237,7 +238,8 @@ impl Repair {
         }
         let (part, base) = self.stretch.before.remove(0);
         self.stretch.files.insert(0, part);
-        (self.stretch.base, self.stretch.target) = (base, None);
+        self.stretch.base = base;
+        self.stretch.target = None;
         self.start_over()
     }
 
@@ -347,7 +349,8 @@ impl Repair {
                 self.head,
                 Check::Full,
                 |_, frame, next| {
-                    (end, used) = (frame.head(), next);
+                    end = frame.head();
+                    used = next;
                 },
             )?;
             let is_last = at + 1 == found.len();
@@ -378,7 +381,9 @@ impl Repair {
         }
         let (part, base) = self.stretch.before.remove(0);
         self.stretch.files.insert(0, part);
-        (self.stretch.base, self.stretch.target, self.head) = (base, None, base);
+        self.stretch.base = base;
+        self.stretch.target = None;
+        self.head = base;
         Some(())
     }
 

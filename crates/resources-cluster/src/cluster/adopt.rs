@@ -89,7 +89,8 @@ impl Plan {
             let epoch = row.holds.epoch;
             let each = taken.entry(cluster.clone()).or_insert(AdoptedLog { cluster, generation, epoch });
             if generation > each.generation {
-                (each.generation, each.epoch) = (generation, epoch);
+                each.generation = generation;
+                each.epoch = epoch;
             }
         }
         let is_ready = |id: &InstanceId| {

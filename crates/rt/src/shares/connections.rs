@@ -206,7 +206,8 @@ impl Open {
                 self.ranking.candidates.pop();
             }
         }
-        (self.ranking, self.changes) = (rank(&self.all, count), 0);
+        self.ranking = rank(&self.all, count);
+        self.changes = 0;
         self.ranking.candidates.last().copied()
     }
 

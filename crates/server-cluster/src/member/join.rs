@@ -296,7 +296,8 @@ pub async fn join(
         Authority::from_parts(cluster, parts)?.save(data_dir)?;
     }
     Identity::from_parts(cluster.clone(), *node, admission.identity.clone())?.save(data_dir)?;
-    (settings.failover, settings.election_ms) = (admission.failover, admission.election_ms);
+    settings.failover = admission.failover;
+    settings.election_ms = admission.election_ms;
     settings.save(data_dir)?;
     // Last: from here on the directory belongs to a member.
     Wal::create_member(&disk, &log, cluster, *node)?;

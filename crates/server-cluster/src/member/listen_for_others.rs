@@ -207,7 +207,8 @@ fn opened(
             if ip.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
         let peers = before.listen.unwrap_or(SocketAddr::new(any, peer_port(listen)));
         check("`listen` in member.toml", peers)?;
-        (after.listen, after.peer) = (Some(peers), SocketAddr::new(ip, peers.port()).to_string());
+        after.listen = Some(peers);
+        after.peer = SocketAddr::new(ip, peers.port()).to_string();
     }
     if is_loopback {
         after.api_listen = Some(SocketAddr::new(bound, listen.port()));

@@ -212,7 +212,9 @@ impl Heartbeats {
     /// grown past their numbers.
     pub fn reset(&self, now: Timestamp) {
         let mut known = self.known.lock();
-        (known.observed.since, known.observed.nodes, known.last_clock) = (now, BTreeMap::new(), None);
+        known.observed.since = now;
+        known.observed.nodes = BTreeMap::new();
+        known.last_clock = None;
         known.observed.resumed = now;
         known.observed.lost_servers.clear();
         known.images.clear();
@@ -258,7 +260,8 @@ impl Heartbeats {
     /// Sets the ports that this server listens on, and the port range for routes.
     pub fn set_ports(&self, listens: BTreeSet<u16>, route_ports: PortRange) {
         let observed = &mut self.known.lock().observed;
-        (observed.listens, observed.route_ports) = (listens, route_ports);
+        observed.listens = listens;
+        observed.route_ports = route_ports;
     }
 
     /// Adds a port that this server listens on.

@@ -49,7 +49,8 @@ impl Watchdog {
         }
         let why = match self.attempt(planner).await {
             Ok(planned) => {
-                (self.failures, self.retry) = (0, None);
+                self.failures = 0;
+                self.retry = None;
                 return Some(planned);
             }
             Err(why) => why,

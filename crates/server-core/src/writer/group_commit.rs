@@ -25,7 +25,8 @@ impl GroupCommit {
 
     /// Records how many commands were just answered.
     pub(super) fn answered(&mut self, answered: usize) {
-        (self.expected, self.since) = (answered, Instant::now());
+        self.expected = answered;
+        self.since = Instant::now();
     }
 
     /// Whether the batch is ready. On shutdown it does not wait.

@@ -61,7 +61,8 @@ pub(crate) async fn watch(http: &Http, call: &Call, request: Request, next: Next
 /// The parts of a request that the journal needs.
 fn head(parts: &Parts) -> Parts {
     let (mut head, ()) = Request::new(()).into_parts();
-    (head.method, head.uri) = (parts.method.clone(), parts.uri.clone());
+    head.method = parts.method.clone();
+    head.uri = parts.uri.clone();
     head.headers = parts.headers.clone();
     parts.extensions.get::<Peer>().map(|peer| head.extensions.insert(*peer));
     parts.extensions.get::<Forwarded>().map(|by| head.extensions.insert(*by));

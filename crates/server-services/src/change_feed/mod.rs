@@ -149,7 +149,8 @@ impl ChangeFeed {
         let mut topics = self.0.topics.lock();
         if topics.state.is_none() {
             let history = History::of(&self.0.core);
-            (topics.at, topics.state) = (history.last_event(), Some(history.state().clone()));
+            topics.at = history.last_event();
+            topics.state = Some(history.state().clone());
             drop(holdfast_rt::spawn(follow(Arc::downgrade(&self.0))));
         }
         let at = topics.at;

@@ -215,7 +215,8 @@ impl ChainReader {
     pub(super) fn finish(&mut self, head: Option<&Head>) {
         let Some(head) = head.filter(|head| head.entries > self.verified.entries) else { return };
         self.verified.missing.push(self.verified.entries + 1..=head.entries);
-        (self.verified.entries, self.verified.chain) = (head.entries, head.chain);
+        self.verified.entries = head.entries;
+        self.verified.chain = head.chain;
     }
 
     /// Reads the lines of one segment up to `until`. Only the last segment has no bound and may have a torn end.
@@ -248,7 +249,8 @@ impl ChainReader {
             if self.verified.first == 0 && self.before.is_some() {
                 self.verified.first = seq;
             }
-            (self.before, self.verified.chain) = (Some(chain), chain);
+            self.before = Some(chain);
+            self.verified.chain = chain;
             self.verified.entries = seq;
             self.verified.length += line.len() as u64;
             each(entry);

@@ -136,7 +136,8 @@ impl Worker {
         };
         let reset = || {
             let mut now = self.backups.0.now.lock();
-            (now.archived, now.busy) = (None, None);
+            now.archived = None;
+            now.busy = None;
             now.failing.clear();
         };
         self.core.while_leading(work, reset).await;

@@ -260,7 +260,8 @@ impl PushedImages {
                 if (has_shrunk || Instant::now() >= sweep_at) && self.is_current(&core) {
                     self.sweep(&core).await;
                     complete.clear();
-                    (copy_at, sweep_at) = (Instant::now(), Instant::now() + SWEEP_INTERVAL);
+                    copy_at = Instant::now();
+                    sweep_at = Instant::now() + SWEEP_INTERVAL;
                 }
                 let images = core.state().images.clone();
                 if seen.replace(images.clone()).is_some_and(|seen| seen.ptr_eq(&images))

@@ -15,7 +15,8 @@ const SHOP: &str = "shop.example";
 /// A certificate that is valid until the beginning of a year; the server's clock is in November 2025.
 pub fn certificate(host: &str, until: i32) -> CertificateRequest {
     let mut params = CertificateParams::new([host.to_owned()]).expect("a name");
-    (params.not_before, params.not_after) = (date_time_ymd(2024, 1, 1), date_time_ymd(until, 1, 1));
+    params.not_before = date_time_ymd(2024, 1, 1);
+    params.not_after = date_time_ymd(until, 1, 1);
     let key = KeyPair::generate().expect("a key");
     let chain = params.self_signed(&key).expect("signed").pem();
     CertificateRequest { chain: SecretText::new(chain), key: SecretText::new(key.serialize_pem()) }

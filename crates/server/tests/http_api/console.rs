@@ -447,7 +447,8 @@ async fn form_visibility_matches_api_permissions() {
     api.add_user("ann", TokenRole::Viewer).await;
     // A developer may delete only a preview.
     let mut preview = shop(IMAGE);
-    (preview.env, preview.expires) = (name("pr-1"), Some(DurationMs::from_secs(3600)));
+    preview.env = name("pr-1");
+    preview.expires = Some(DurationMs::from_secs(3600));
     preview.manifest.routes.clear();
     api.write(routes::APPLY, MAIN_ORG, &preview).await.expect("a preview");
     api.order(routes::NODE_DRAIN, &[&"two"]).await.expect("it can be activated again");

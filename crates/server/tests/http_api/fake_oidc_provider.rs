@@ -144,7 +144,8 @@ impl Issuer {
     /// Signs with a new key from now on, and publishes that one only.
     pub fn rotate(&self) {
         let mut inner = self.lock();
-        (inner.key, inner.kid) = (key(), "second".into());
+        inner.key = key();
+        inner.kid = "second".into();
     }
 
     pub fn key_requests(&self) -> usize {

@@ -38,7 +38,8 @@ async fn plan_shows_rule_changes_and_warns_if_unsatisfiable() {
     let api = TestServer::with_shop().await;
     let mut request = shop(IMAGE);
     let rules = &mut request.manifest.processes.get_mut("web").expect("declared").placement;
-    (rules.require, rules.one_per_host) = (labels("disk=ssd"), true);
+    rules.require = labels("disk=ssd");
+    rules.one_per_host = true;
     let plan = api.owner().plan(&name("main"), &request).await.expect("a plan");
     let paths: Vec<&str> = plan.changes.iter().map(|change| change.path.as_str()).collect();
     assert_eq!(paths, ["processes.web.placement.require.disk", "processes.web.placement.one_per_host"]);

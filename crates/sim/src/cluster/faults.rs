@@ -311,7 +311,9 @@ fn network(cluster: &Arc<SimCluster>, wait: u64) {
     cluster.log(|| format!("network: up to {delay} ms, {lost} % lost, {doubled} % doubled, for {wait} ms"));
     cluster.count(|tally| tally.storms += 1);
     let mut network = cluster.network();
-    (network.delay_ms, network.lost, network.doubled) = (delay, lost, doubled);
+    network.delay_ms = delay;
+    network.lost = lost;
+    network.doubled = doubled;
     drop(network);
     after(cluster, wait, |cluster| reset_network(cluster));
 }
@@ -319,7 +321,9 @@ fn network(cluster: &Arc<SimCluster>, wait: u64) {
 /// Restores normal network conditions.
 pub(crate) fn reset_network(cluster: &SimCluster) {
     let mut network = cluster.network();
-    (network.delay_ms, network.lost, network.doubled) = (2, 0, 5);
+    network.delay_ms = 2;
+    network.lost = 0;
+    network.doubled = 5;
 }
 
 fn pause(cluster: &Arc<SimCluster>, node: NodeId, wait: u64) {

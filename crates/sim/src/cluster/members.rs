@@ -214,7 +214,8 @@ pub(crate) fn lose_disk(cluster: &Arc<SimCluster>, node: NodeId, wait: u64) {
     cluster.crash(node, Power::Lost);
     let last = cluster.with_machine(node, |machine| {
         machine.disk = SimDisk::new(cluster.random.u64());
-        (machine.gone, machine.founds) = (true, false);
+        machine.gone = true;
+        machine.founds = false;
         machine.copy.take()
     });
     let last = last.flatten().filter(|_| cluster.random.percent(80));

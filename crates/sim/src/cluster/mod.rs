@@ -223,7 +223,8 @@ pub fn shrink(seed: u64, mistake: Option<Mistake>, invariant: &str) -> (Vec<u64>
         let mut fewer = only.clone();
         fewer.remove(&trouble);
         if let Some(found) = run(&fewer) {
-            (only, round) = (fewer, found);
+            only = fewer;
+            round = found;
         }
     }
     (only.into_iter().collect(), round)

@@ -27,11 +27,13 @@ pub(super) fn declare(manifest: &mut Manifest, random: &SimRandom) {
         let size = ByteSize::from_mib(64 * (1 + random.below(2)));
         let mut volume = manifest::Volume::new(name(text), process, path.clone(), size);
         if random.percent(30) {
-            (volume.process, volume.path) = (None, None);
+            volume.process = None;
+            volume.path = None;
             for (name, process) in
                 manifest.processes.iter_mut().filter(|(name, _)| is_db || name.as_str() == "web")
             {
-                (process.placement.one_per_host, process.placement.spare_host) = (false, false);
+                process.placement.one_per_host = false;
+                process.placement.spare_host = false;
                 let process = name.clone();
                 let path = path.clone();
                 volume.mounts.push(manifest::VolumeMount { process, path, read_only: false, subdir: None });

@@ -62,7 +62,8 @@ pub fn check(observed: &Observations, entries: &[Entry]) -> Result<(), Violation
                     entry.leader, entry.epoch
                 ));
             }
-            (epoch, holder) = (entry.epoch, Some((node, entry.term)));
+            epoch = entry.epoch;
+            holder = Some((node, entry.term));
             if let Some(claim) = observed.claims.get(&epoch)
                 && (claim.node, claim.term) != (node, entry.term)
             {

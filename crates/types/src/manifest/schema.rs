@@ -21,7 +21,8 @@ pub fn is_task_key(key: &str) -> bool {
 /// The schema of a manifest in the API. It has no references, so it can be part of another document.
 pub fn json_schema() -> Value {
     let settings = SchemaSettings::draft2020_12().with(|settings| {
-        (settings.inline_subschemas, settings.meta_schema) = (true, None);
+        settings.inline_subschemas = true;
+        settings.meta_schema = None;
     });
     settings.into_generator().into_root_schema_for::<Manifest>().to_value()
 }

@@ -333,7 +333,8 @@ impl Planner {
             None => Next::Wait(POLL * 4),
             Some((Job::Backup, NOW)) if self.waits_for_writer(volume, plan) => Next::Wait(POLL),
             Some((job, NOW)) => {
-                (self.refreshed, self.deferred) = (None, None);
+                self.refreshed = None;
+                self.deferred = None;
                 Next::Run(job, None)
             }
             Some((_, wait)) => Next::Wait(refresh.min(wait.into())),
@@ -358,7 +359,8 @@ impl Planner {
                 tracing::warn!(volume = %volume.id, %error, "cannot reschedule failed backups");
             }
         }
-        (self.store, self.refreshed) = (store, Some(Instant::now()));
+        self.store = store;
+        self.refreshed = Some(Instant::now());
     }
 
     /// An app that is starting cannot run its snapshot commands, and at its first start its files are incomplete.

@@ -115,7 +115,8 @@ pub(super) mod tests {
         let mut all: Vec<Backup> = (1..=6).map(backup).collect();
         assert_eq!(expired_backups(&all, Some(&policy(4, &[])), &[]), ["1-id", "2-id"]);
         assert_eq!(expired_backups(&all, None, &[]), [""; 0]);
-        (all[0].proof, all[2].proof) = (Some(proof(true)), Some(proof(false)));
+        all[0].proof = Some(proof(true));
+        all[2].proof = Some(proof(false));
         assert_eq!(expired_backups(&all, Some(&policy(2, &[])), &[]), ["1-id", "2-id", "4-id"]);
         assert_eq!(expired_backups(&all, Some(&policy(2, &["check"])), &[]), ["2-id", "4-id"]);
         assert_eq!(expired_backups(&all, Some(&policy(0, &["check"])), &["4-".into()]), ["2-id", "5-id"]);

@@ -181,12 +181,14 @@ mod tests {
                 self.now += wait + self.takes;
                 if job == Job::Backup {
                     let mut made = backup(self.report.backups.len() as u64);
-                    (made.at, made.repository) = (started, self.repository.into());
+                    made.at = started;
+                    made.repository = self.repository.into();
                     self.report.backups.push(made);
                     self.schedule.backup.complete(started);
                 } else {
                     let newest = self.report.backups.last_mut().expect("a backup");
-                    (newest.proof, self.report.verify_failure) = (Some(proof(true)), None);
+                    newest.proof = Some(proof(true));
+                    self.report.verify_failure = None;
                     self.schedule.verified = Some(newest.id.clone());
                     self.schedule.verify.complete(started);
                 }

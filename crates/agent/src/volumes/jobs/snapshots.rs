@@ -198,7 +198,8 @@ async fn begin(volume: &Arc<Volume>, purpose: Purpose) -> Result<u32, Failed> {
     }
     let next = volume.update(move |record| {
         let state = &mut record.jobs.snapshots;
-        (state.last, state.unfinished) = (state.last + 1, Some(purpose));
+        state.last = state.last + 1;
+        state.unfinished = Some(purpose);
         state.last
     });
     Ok(next.await?)

@@ -110,7 +110,8 @@ fn conclude(record: &mut Record, started: Timestamp, findings: Findings, failed:
             if !upkeep.was_damaged {
                 schedule.backup.completed = None;
             }
-            (upkeep.needs_repair, upkeep.was_damaged) = (true, true);
+            upkeep.needs_repair = true;
+            upkeep.was_damaged = true;
         }
         Some(Failed::Content(_)) => {}
         None => upkeep.was_damaged = false,

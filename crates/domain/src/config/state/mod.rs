@@ -345,7 +345,8 @@ impl Config {
     /// A namespace, marked as changed by this event.
     fn change_namespace(&mut self, id: NamespaceId, envelope: &Envelope) -> Option<&mut Namespace> {
         let found = self.namespaces.get_mut(&id).map(Arc::make_mut)?;
-        (found.changed, found.sequence) = (envelope.id, envelope.sequence);
+        found.changed = envelope.id;
+        found.sequence = envelope.sequence;
         Some(found)
     }
 
@@ -392,7 +393,8 @@ impl Config {
         let Some(namespace) = self.namespaces.get_mut(&id).map(Arc::make_mut) else { return };
         let before = namespace.bytes;
         let mut kept = 0;
-        (namespace.release, namespace.released) = (release, envelope.id);
+        namespace.release = release;
+        namespace.released = envelope.id;
         let mut rollout = namespace.rollout.take();
         for VersionedEdit { key, base, put } in edits {
             let held = match put {
@@ -466,7 +468,8 @@ impl Config {
         let Some(id) = event.change().filter(|id| self.changes.contains_key(id)) else { return };
         self.unindex(id);
         if let Some(change) = self.changes.get_mut(&id).map(Arc::make_mut) {
-            (change.changed, change.sequence) = (envelope.id, envelope.sequence);
+            change.changed = envelope.id;
+            change.sequence = envelope.sequence;
             change.step(event, envelope);
         }
         self.index(id);
@@ -507,7 +510,8 @@ impl Change {
             ConfigEvent::Edited { by, title, edits, dropped, rebased, .. } => {
                 self.go(Stage::Draft);
                 self.steps += 1;
-                (self.moved, self.suspended) = (None, None);
+                self.moved = None;
+                self.suspended = None;
                 Arc::make_mut(&mut self.writers).insert(*by);
                 self.title = title.clone().unwrap_or_else(|| self.title.clone());
                 dropped.iter().for_each(|key| self.drop_key(key));
@@ -521,7 +525,8 @@ impl Change {
             ConfigEvent::Submitted { revision, hash, stage, .. } => {
                 self.go(*stage);
                 self.approvals.clear();
-                (self.revision, self.hash) = (*revision, *hash);
+                self.revision = *revision;
+                self.hash = *hash;
             }
             ConfigEvent::Approved { by, stage, .. } => {
                 self.go(*stage);

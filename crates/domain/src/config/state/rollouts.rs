@@ -121,11 +121,14 @@ impl Config {
         rollout.changed = envelope.id;
         match event {
             ConfigEvent::RolloutAdvanced { stage, .. } => {
-                (rollout.stage, rollout.since, rollout.paused) = (*stage, envelope.at, None);
+                rollout.stage = *stage;
+                rollout.since = envelope.at;
+                rollout.paused = None;
                 rollout.entered.resize(usize::from(*stage) + 1, envelope.at);
             }
             ConfigEvent::RolloutPaused { why, .. } => {
-                (rollout.since, rollout.paused) = (envelope.at, why.clone());
+                rollout.since = envelope.at;
+                rollout.paused = why.clone();
             }
             ConfigEvent::RolloutFinished { .. } => drop(self.end_rollout(id)),
             ConfigEvent::RolloutAborted { release, .. } => self.restore(id, *release, envelope),
@@ -148,7 +151,8 @@ impl Config {
         let Some(ended) = self.end_rollout(id) else { return };
         let Some(found) = self.namespaces.get_mut(&id).map(Arc::make_mut) else { return };
         let bytes = found.bytes;
-        (found.release, found.released) = (release, envelope.id);
+        found.release = release;
+        found.released = envelope.id;
         for (key, before) in &ended.before {
             let Some(now) = found.entries.get(key) else { continue };
             if let Some(value) = now.value() {

@@ -283,10 +283,12 @@ impl Run {
             match mistake {
                 Mistake::WritersForgotten => change.writers = old.writers.clone(),
                 Mistake::ApprovalsKept if change.steps > old.steps => {
-                    (change.stage, change.approvals) = (old.stage, old.approvals.clone());
+                    change.stage = old.stage;
+                    change.approvals = old.approvals.clone();
                 }
                 Mistake::BasesFollow if was_reopened => {
-                    (change.stage, change.approvals) = (old.stage, old.approvals.clone());
+                    change.stage = old.stage;
+                    change.approvals = old.approvals.clone();
                     for key in old.edits.keys() {
                         let version = shop.entries.get(key).map_or(0, |entry| entry.version);
                         change.edits.get_mut(key).expect("it was there before").edit.base = version;

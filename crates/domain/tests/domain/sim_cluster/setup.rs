@@ -229,7 +229,8 @@ pub fn with_port(mut manifest: Manifest, port: &str, number: u16, proxy_protocol
         process.ports = vec![Port { name: name(port), port: number, protocol: None }];
     }
     for route in &mut manifest.routes {
-        (route.port, route.proxy_protocol) = (Some(name(port)), proxy_protocol);
+        route.port = Some(name(port));
+        route.proxy_protocol = proxy_protocol;
     }
     manifest
 }

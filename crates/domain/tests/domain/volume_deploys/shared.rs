@@ -80,7 +80,8 @@ fn volumes_pull_their_users_to_a_node_with_memory_for_all() {
         (3, 4)
     );
 
-    (other.app, other.volumes) = (name("mail"), vec![shared("data", &["web"])]);
+    other.app = name("mail");
+    other.volumes = vec![shared("data", &["web"])];
     fixture.sim.apply(other).expect("accepted");
     fixture.seconds(5);
     let lines = fixture.sim.explain(fixture.sim.env("mail", "prod"));

@@ -127,12 +127,14 @@ async fn a_response_that_is_cut_off_never_looks_complete() {
 async fn each_limit_of_a_route_has_its_status() {
     let (slow, gate, count) = gated(1).await;
     let [mut limited, mut single] = [route(HOST, &[&slow]), route("b.shop.test", &[&slow])];
-    (limited.http.timeout, limited.http.max_body, single.http.max_connections) =
-        (SHORT, ByteSize::from_bytes(4), 1);
+    limited.http.timeout = SHORT;
+    limited.http.max_body = ByteSize::from_bytes(4);
+    single.http.max_connections = 1;
     let mut impatient = route("c.shop.test", &[&slow]);
     impatient.http.client_timeout = SHORT;
     let mut streamed = route("e.shop.test", &[&slow]);
-    (streamed.http.client_timeout, streamed.http.buffer_requests) = (SHORT, false);
+    streamed.http.client_timeout = SHORT;
+    streamed.http.buffer_requests = false;
     let site = Site::new(vec![limited, single, impatient, route("d.shop.test", &[]), streamed]).await;
     let post = |host: &str| Request::post(format!("https://{host}/"));
     for version in 0..2 {

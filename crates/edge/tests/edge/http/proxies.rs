@@ -14,7 +14,8 @@ fn local(port: u16) -> SocketAddr {
 }
 
 fn trust(config: &mut Config, network: &str) {
-    (config.listen_tls, config.listen_http) = (Some(local(0)), Some(local(0)));
+    config.listen_tls = Some(local(0));
+    config.listen_http = Some(local(0));
     config.listen_tcp_address = local(0).ip();
     config.trusted_proxies = vec![network.parse().expect("a network")];
 }

@@ -235,7 +235,8 @@ async fn rejects_ambiguous_http1_and_http2_requests() {
 async fn redirects_http_by_default_and_sends_hsts_only_on_https() {
     let app = mirror(1).await;
     let mut both = route("b.shop.test", &[&app]);
-    (both.http.redirect, both.http.hsts) = (false, Some(DurationMs::from_secs(300)));
+    both.http.redirect = false;
+    both.http.hsts = Some(DurationMs::from_secs(300));
     let site = Site::new(vec![route(HOST, &[&app]), both]).await;
     let get = |host: &str| format!("GET /a?b HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
     let text = site.plain(&get(HOST)).await;

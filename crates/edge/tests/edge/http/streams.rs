@@ -60,7 +60,8 @@ async fn large_bodies_arrive_whole() {
 #[tokio::test]
 async fn a_silent_response_is_cut_off_after_the_idle_timeout() {
     let mut silent = route(HOST, &[&echo(1).await]);
-    (silent.http.idle_timeout, silent.http.buffer_requests) = (DurationMs::from_ms(200), false);
+    silent.http.idle_timeout = DurationMs::from_ms(200);
+    silent.http.buffer_requests = false;
     let site = Site::new(vec![silent]).await;
     for mut client in site.clients().await {
         let (_sender, body) = channel();

@@ -29,8 +29,10 @@ pub fn verify(data_dir: &Path, form: Form) -> Result<(), Failure> {
     };
     match Journal::verify(&RealDisk, data_dir) {
         Ok(found) => {
-            (verified.first, verified.last) = (Some(found.first), Some(found.entries));
-            (verified.head, verified.differs) = (Some(found.head()), found.lacks());
+            verified.first = Some(found.first);
+            verified.last = Some(found.entries);
+            verified.head = Some(found.head());
+            verified.differs = found.lacks();
             if found.torn > 0 {
                 output::note(&format!(
                     "note: {} bytes at its end are torn, or are being written",

@@ -136,7 +136,8 @@ impl Postgres {
         let found = session.inspect(own.into()).await?;
         found.check_cluster(&self.0.cluster)?;
         let mut seen = lock(&self.0.seen);
-        (seen.standbys, seen.reported) = (Some(found.standbys.clone()), found.address);
+        seen.standbys = Some(found.standbys.clone());
+        seen.reported = found.address;
         found.check_history(own)?;
         let why = "the log is being moved; finish that on every server: holdfast log copy";
         if found.is_open { Ok(found) } else { Err(DatabaseError::Unavailable(why.into())) }
@@ -407,7 +408,8 @@ impl Sequencer<'_> {
         let node = if state == ServerState::Candidate { self.node() } else { leader.unwrap_or(self.node()) };
         let leader_id = Candidate { term: self.tail.term.get(), node };
         self.postgres.report(|it| {
-            (it.state, it.current_leader) = (state, leader);
+            it.state = state;
+            it.current_leader = leader;
             it.vote = openraft::Vote { leader_id, committed: leader.is_some() };
             it.replication = (state == ServerState::Leader).then(BTreeMap::new);
         });
@@ -589,7 +591,8 @@ impl Sequencer<'_> {
         }
         Failpoint::EpochCommitted.reached();
         self.apply(&epoch).await?;
-        (self.progress_at, lock(&self.postgres.0.seen).write_error) = (None, None);
+        self.progress_at = None;
+        lock(&self.postgres.0.seen).write_error = None;
         self.set_role(ServerState::Leader, Some(node));
         self.confirm(sent);
         let leader = Leader { term: term.get(), node };

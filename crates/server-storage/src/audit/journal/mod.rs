@@ -331,8 +331,11 @@ impl Journal {
         if !self.has_line_ends(&self.dir.join(NAME), &[(end.length, end.chain), (length, chain)])? {
             return Ok(false);
         }
-        (end.length, end.is_broken, end.unrecorded) = (length, false, None);
-        (end.entries, end.chain) = (seq, chain);
+        end.length = length;
+        end.is_broken = false;
+        end.unrecorded = None;
+        end.entries = seq;
+        end.chain = chain;
         end.recent.extend(entries);
         while end.recent.len() > JOURNAL_CACHED_LINES_MAX {
             end.recent.pop_front();
@@ -361,7 +364,8 @@ impl Journal {
         self.disk.sync_dir(&self.dir)?;
         end.file = self.disk.open(&path)?;
         end.start = Start { first: end.entries + 1, before: Some(end.chain), lost: None };
-        (end.length, end.is_broken) = (0, false);
+        end.length = 0;
+        end.is_broken = false;
         Ok(end.head().keep(self.disk.as_ref(), &self.dir)?)
     }
 

@@ -103,8 +103,10 @@ impl Audit {
         };
         match result {
             Ok(result) => {
-                (verified.first, verified.last) = (Some(result.first), Some(result.entries));
-                (verified.head, verified.differs) = (Some(result.head()), result.lacks());
+                verified.first = Some(result.first);
+                verified.last = Some(result.entries);
+                verified.head = Some(result.head());
+                verified.differs = result.lacks();
             }
             Err(error @ JournalError::Damaged { .. }) => verified.differs = Some(error.to_string()),
             Err(error) => verified.unread = Some(error.to_string()),
@@ -131,7 +133,8 @@ fn after(
         };
         seq = last.seq;
         for line in &lines {
-            (page.reached, page.reached_event) = (line.seq, line.last_event);
+            page.reached = line.seq;
+            page.reached_event = line.last_event;
             scanned += 1;
             let row = line.row();
             if filter.fits(&row) {
@@ -236,14 +239,16 @@ pub fn of_log(
             {
                 page.rows.push(row);
             }
-            (page.reached, page.reached_event) = (id.get(), id);
+            page.reached = id.get();
+            page.reached_event = id;
             if page.rows.len() >= limit {
                 break;
             }
         }
     }
     if page.rows.len() < limit && scanned < limits::AUDIT_SCAN {
-        (page.reached, page.reached_event) = (at.get(), at);
+        page.reached = at.get();
+        page.reached_event = at;
     }
     page.more = page.reached < head.get();
     Ok(page)

@@ -77,7 +77,9 @@ impl Journal {
         self.disk.rename(&self.dir.join(NEXT), &path)?;
         self.disk.sync_dir(&self.dir)?;
         end.file = self.disk.open(&path)?;
-        (end.start, end.length, end.is_broken) = (rescued.start, rescued.content.len() as u64, false);
+        end.start = rescued.start;
+        end.length = rescued.content.len() as u64;
+        end.is_broken = false;
         if !is_sealed {
             self.record_loss(end, other);
             end.files.missing = segments::missing(self.disk.as_ref(), &self.dir, &end.start)?;
@@ -173,7 +175,8 @@ impl Tail {
                 && entry::check(line.as_bytes(), earlier).is_ok_and(|(_, chain)| chain == before);
             let Some(earlier) = earlier.filter(|_| is_valid) else { break };
             lines.push(line);
-            (first, before) = (entry.seq, earlier);
+            first = entry.seq;
+            before = earlier;
         }
         let text = lines.iter().rev().flat_map(|line| [line.as_bytes(), b"\n"]).collect::<Vec<_>>().concat();
         (first, before, text)

@@ -252,7 +252,8 @@ struct Cursor {
 impl Cursor {
     fn advance(&mut self, at_ns: u64) {
         if at_ns > self.at_ns {
-            (self.at_ns, self.count) = (at_ns, 0);
+            self.at_ns = at_ns;
+            self.count = 0;
         }
         self.count += usize::from(at_ns == self.at_ns);
     }
@@ -429,7 +430,8 @@ impl Reader<'_> {
             Ok(()) => {
                 let mut state = self.state();
                 let cursor = state.cursors.entry(source.id).or_default();
-                (cursor.polled, cursor.is_complete) = (began, !source.is_live);
+                cursor.polled = began;
+                cursor.is_complete = !source.is_live;
             }
             Err(why) => drop(self.state().problems.insert(source.id, why)),
         }
@@ -458,7 +460,8 @@ impl Reader<'_> {
                 _ => {}
             }
             if !known.skips(line.at) {
-                (weight, last_ns) = (weight + 1 + line.text.len() / LINE_BYTES, line.at);
+                weight = weight + 1 + line.text.len() / LINE_BYTES;
+                last_ns = line.at;
                 matched += usize::from(self.add(source, &line));
             }
         }

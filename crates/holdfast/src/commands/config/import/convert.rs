@@ -77,7 +77,8 @@ pub fn keep_secrets(source: &mut Source, rows: &[ValueRow]) {
         let secret = value::body(ValueKind::Secret, &Side::from(&*body).bytes());
         match secret {
             Ok(secret) => {
-                (body.kind, body.value) = (secret.kind, secret.value);
+                body.kind = secret.kind;
+                body.value = secret.value;
                 source.guessed.remove(&row.key);
             }
             Err(error) => {

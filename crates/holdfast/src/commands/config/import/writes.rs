@@ -36,7 +36,8 @@ pub fn batches(steps: &[Step], max_bytes: usize) -> Vec<&[Step]> {
         let size = size(&step.edit).max(step.sent_bytes());
         if nth - from == limits::CONFIG_KEYS_PER_WRITE_MAX || nth > from && bytes + size > max_bytes {
             batches.push(&steps[from..nth]);
-            (from, bytes) = (nth, 0);
+            from = nth;
+            bytes = 0;
         }
         bytes += size;
     }
