@@ -1,4 +1,4 @@
-//! Which peers may name another client, and the PROXY headers in which they do. `http/forwarded.rs` reads what they say
+//! Which peers may name another client, and the PROXY headers in which they do. `http/behind_proxy.rs` reads what they say
 //! in requests.
 //!
 //! No instance is trusted, whatever networks the operator has named. Those on this machine come from its instance range;

@@ -58,6 +58,30 @@ fn libraries_without_a_test_build_contain_no_tests() {
 }
 
 #[test]
+fn one_binding_per_line() {
+    let mut offenders = Vec::new();
+    for source in rust() {
+        for (index, line) in holdfast_tidy::blank_text(&source.text).lines().enumerate() {
+            let values = line.trim_start().strip_prefix("let (").and_then(|rest| rest.split_once(") = ("));
+            if values.is_some_and(|(_, values)| after_closing_parenthesis(values) == Some(";")) {
+                offenders.push(format!("{}:{}", source.path, index + 1));
+            }
+        }
+    }
+    none(&offenders, "these lines pack several bindings into a tuple; write one `let` for each");
+}
+
+/// What follows the parenthesis that closes one which was opened before `text`.
+fn after_closing_parenthesis(text: &str) -> Option<&str> {
+    let mut depth = 1;
+    let end = text.find(|c| {
+        depth += i32::from(c == '(') - i32::from(c == ')');
+        depth == 0
+    })?;
+    Some(&text[end + 1..])
+}
+
+#[test]
 fn module_names_are_not_generic() {
     let mut offenders = Vec::new();
     for source in rust() {

@@ -15,20 +15,13 @@ use crate::{
     state::State,
 };
 use holdfast_types::{
-    DurationMs, EnvId, Name, NodeId, OrgId, VolumeId, limits,
-    manifest::BackupPolicy,
+    NodeId, OrgId, VolumeId, limits,
     volume::{Backup, DesiredVolume, Origin},
 };
 use std::collections::BTreeSet;
 
 /// Bytes of the URL of the cluster's store. Notes of backups add a folder to it.
 const URL_BYTES: usize = limits::BACKUP_TEXT_CHARS - 100;
-
-/// The policy of a volume that declares none, once the cluster has a store. Folded into the state: it must not change.
-fn default_policy() -> BackupPolicy {
-    let every = DurationMs::from_secs(24 * 3600);
-    BackupPolicy { every, keep: 7, keep_weekly: 4, keep_monthly: 6, ..BackupPolicy::default() }
-}
 
 impl Volumes {
     /// The store that an org's volumes are backed up to: its own, else the cluster's.
@@ -38,16 +31,6 @@ impl Volumes {
 }
 
 impl State {
-    /// Whether a volume needs no backup: it is declared so, or is that of a preview.
-    pub fn is_disposable(&self, env: EnvId, name: &Name) -> bool {
-        self.is_preview(env) || self.declared_volume(env, name).is_some_and(|declared| declared.disposable)
-    }
-
-    /// The policy that a volume has if it declares none.
-    pub fn default_backup(&self, env: EnvId, name: &Name) -> Option<BackupPolicy> {
-        (self.volumes.cluster_store.is_some() && !self.is_disposable(env, name)).then(default_policy)
-    }
-
     pub(super) fn start_rehearsal(&mut self, envelope: &Envelope) {
         self.cluster_sequence = envelope.sequence;
         self.volumes.is_rehearsal = true;

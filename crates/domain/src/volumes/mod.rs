@@ -16,6 +16,7 @@ mod backup_history;
 mod capacity;
 mod cluster_recovery;
 pub(crate) mod decide;
+mod default_backup_policy;
 mod microvm_trust;
 pub(crate) mod mounts;
 mod restore;

@@ -2,7 +2,7 @@
 
 use super::{
     HTTP_HEAD_BYTES,
-    forwarded::{self, Scheme},
+    behind_proxy::{self, Scheme},
     headers::Origin,
     upgrade::Tunnel,
 };
@@ -104,7 +104,7 @@ impl Client {
     /// The client that this one, a trusted proxy, names in a request.
     pub fn visitor(&self, headers: &HeaderMap) -> Arc<Self> {
         let trusts = |address| trusted_proxies::trusts(&self.shared, address);
-        let (address, scheme) = forwarded::visitor(self.address, self.scheme, headers, trusts);
+        let (address, scheme) = behind_proxy::visitor(self.address, self.scheme, headers, trusts);
         Arc::new(Self { address, scheme, origin: Mutex::default(), connection: Arc::clone(&self.connection) })
     }
 

@@ -15,7 +15,7 @@ mod body;
 mod client_connection;
 mod error_pages;
 mod exchange;
-mod forwarded;
+mod behind_proxy;
 mod headers;
 mod http2;
 mod interim;

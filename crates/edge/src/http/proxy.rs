@@ -15,7 +15,7 @@ use super::{
     client_connection::{Client, InProgress},
     error_pages::{self, Form, Refusal},
     exchange::Exchange,
-    forwarded::Scheme,
+    behind_proxy::Scheme,
     headers::{self, Origin, REQUEST_ID},
     pool::Borrowed,
     request_validation, route_rules,
