@@ -2,9 +2,9 @@
 
 use crate::error::PullError;
 use holdfast_oci::{Descriptor, FetchError, Source};
+use holdfast_types::{InstanceNote, NoteKind};
 use parking_lot::{Condvar, Mutex};
 use std::{
-    fmt,
     fs::{self, File, TryLockError},
     io::{self, Read, Seek, SeekFrom},
     os::unix::fs::{FileExt, MetadataExt},
@@ -45,13 +45,15 @@ impl PullProgress {
         let (layers, sizes): (_, Vec<u64>) = downloads.map(|(one, size)| (one.content.clone(), size)).unzip();
         Self { layers, total: sizes.iter().sum() }
     }
-}
 
-impl fmt::Display for PullProgress {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    /// How much has arrived so far.
+    pub(crate) fn note(&self) -> InstanceNote {
         let done: u64 = self.layers.iter().map(|layer| layer.state.lock().bytes).sum();
-        let [done, total] = [done, self.total].map(|bytes| bytes as f64 / 1e6);
-        write!(f, "pulling its image: {done:.0} of {total:.0} MB")
+        let [done_mb, total_mb] = [done, self.total].map(|bytes| (bytes as f64 / 1e6).round() as u64);
+        InstanceNote::new(
+            NoteKind::Pulling { done_mb, total_mb },
+            format!("pulling its image: {done_mb} of {total_mb} MB"),
+        )
     }
 }
 

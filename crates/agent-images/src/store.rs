@@ -13,7 +13,7 @@ use futures_util::FutureExt;
 use holdfast_agent_host::tenant::{Slot, Tenant};
 use holdfast_oci::Registries;
 use holdfast_types::{
-    ByteSize, Digest, DurationMs, limits,
+    ByteSize, Digest, DurationMs, InstanceNote, limits,
     plan::{PinnedImage, StoredImages},
     registry::Credential,
 };
@@ -160,9 +160,9 @@ impl ImageStore {
         Pulls { started: read(&self.cache.started), failed: read(&self.cache.failed) }
     }
 
-    /// A message about the progress of the pull of this image, if there is one.
-    pub fn pull_progress(&self, image: &Digest) -> Option<String> {
-        self.cache.state.lock().progress.get(image).map(PullProgress::to_string)
+    /// The progress of the pull of this image, if there is one.
+    pub fn pull_progress(&self, image: &Digest) -> Option<InstanceNote> {
+        self.cache.state.lock().progress.get(image).map(PullProgress::note)
     }
 
     fn start(&self, key: PullKey, slot: Slot, room: Option<Arc<Room>>) -> Pull {

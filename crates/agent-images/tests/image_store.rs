@@ -371,7 +371,7 @@ fn serve_gated(fixture: &Fixture, gated: Digest) -> (Fake, SyncSender<()>) {
 /// Waits until the pull has this progress.
 async fn wait_for_status(store: &ImageStore, image: &Digest, wanted: &str) {
     let reached = async {
-        while store.pull_progress(image).as_deref() != Some(wanted) {
+        while store.pull_progress(image).is_none_or(|note| note.text != wanted) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };

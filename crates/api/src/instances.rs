@@ -7,9 +7,9 @@ use crate::{
     rounded_size,
 };
 use holdfast_types::{ByteSize, InstanceId, InstanceUsage, Name, Timestamp, named_enum, plan::Reason};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::net::Ipv6Addr;
-use schemars::JsonSchema;
 
 /// An instance: one running copy of a process on a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -50,6 +50,9 @@ pub struct InstanceRow {
     /// The note about data outside of its volumes, which a restart would lose.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost_at_restart: Option<String>,
+    /// The download of its image, while that is under way.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pull: Option<ImagePull>,
     /// What it uses, measured within the last seconds. Absent unless it runs on a node that is online.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub usage: Option<InstanceUsage>,
@@ -119,6 +122,15 @@ impl From<InstanceState> for StateLabel {
         };
         Self { word: state.as_str(), class }
     }
+}
+
+/// The progress of the download of an image.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ImagePull {
+    /// The megabytes that have arrived.
+    pub done_mb: u64,
+    /// The megabytes that the node lacked.
+    pub total_mb: u64,
 }
 
 /// The instances of a node that hold memory, as far as the caller may read their environments.

@@ -122,7 +122,7 @@ pub use dns::{DnsEdge, DnsName, DnsQuery, DnsStatus, TestConnection};
 pub use environments::{EnvRow, EnvStatus, Explanation, ExplanationLine, PlacementRow, ProcessStatus};
 pub use events::{EventPage, EventRow, EventsQuery, Subject};
 pub use images::{ImageNeed, ImageRow, NodeImage, NodeImages, whole_mib};
-pub use instances::{InstanceRow, InstanceState, NodeInstances, PlacedInstance, percent};
+pub use instances::{ImagePull, InstanceRow, InstanceState, NodeInstances, PlacedInstance, percent};
 pub use log_merge::{MergedLines, OpenLog, merge_logs};
 pub use logs::{
     LogEnding, LogLine, LogList, LogRow, LogSelect, LogStream, LogsAsk, LogsQuery, RemoteLogsAsk, log_lines,

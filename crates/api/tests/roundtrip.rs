@@ -219,6 +219,7 @@ proptest! {
             address: seed.address(), since: Timestamp::from_ms(seed.n),
             secrets: Some(3), is_microvm: seed.some, notes: vec![seed.text.clone()],
             lost_at_restart: seed.maybe(seed.text.clone()),
+            pull: seed.maybe(holdfast_api::ImagePull { done_mb: 1, total_mb: seed.n }),
         });
     }
 

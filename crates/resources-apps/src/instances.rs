@@ -1,7 +1,7 @@
 //! Instances of an environment, and of each node.
 
 use crate::instance_state::state_to_api;
-use holdfast_api::{InstanceRow, NodeInstances, Page, PlacedInstance, operation::Permission};
+use holdfast_api::{ImagePull, InstanceRow, NodeInstances, Page, PlacedInstance, operation::Permission};
 use holdfast_domain::{
     NodeHealth, State,
     plan::Observed,
@@ -83,6 +83,10 @@ fn row(read: &Read, observed: &Observed, id: InstanceId, instance: &Instance) ->
             .iter()
             .find(|note| note.kind == NoteKind::LostAtRestart)
             .map(ToString::to_string),
+        pull: notes(observed, id, instance).iter().find_map(|note| match note.kind {
+            NoteKind::Pulling { done_mb, total_mb } => Some(ImagePull { done_mb, total_mb }),
+            _ => None,
+        }),
         usage: heartbeats.usage(instance.node, id).filter(|_| node.health != NodeHealth::Offline),
     })
 }

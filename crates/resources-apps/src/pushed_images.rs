@@ -24,7 +24,7 @@ use holdfast_server_http::{
     lookup::parsed,
     permissions::PermissionRoles as _,
     refused,
-    response::HOLDFAST_EVENT,
+    response::{HOLDFAST_EVENT, RegistryContent},
     submission,
 };
 use holdfast_server_storage::images::{
@@ -141,7 +141,7 @@ pub(crate) async fn blob(method: Method, call: RegistryRequest) -> Result<Respon
         let size = images.with_store(repository, &digest, Store::blob).await.map(|(_, size)| size);
         chunks.map_or((None, Body::empty()), |chunks| (size, Body::from_stream(chunks)))
     };
-    let size = size.ok_or_else(|| call.unknown("blob", digest.as_str()))?;
+    let size = size.ok_or_else(|| call.unknown(RegistryContent::Blob, digest.as_str()))?;
     Ok(content("application/octet-stream", &digest, size, body))
 }
 
@@ -150,7 +150,7 @@ pub(crate) async fn manifest(call: RegistryRequest) -> Result<Response> {
     let state = call.http.core.state();
     let reference = &call.path["reference"];
     let digest = state.images.get(&call.repository).and_then(|known| known.find(reference));
-    let digest = digest.ok_or_else(|| call.unknown("manifest", reference))?;
+    let digest = digest.ok_or_else(|| call.unknown(RegistryContent::Manifest, reference))?;
     // Clients push a manifest only if it is not found.
     let found = call.images.manifest(&call.repository, digest).await;
     let (bytes, references) = found.map_err(|error| refused(Code::NotFound, error.to_string()))?;
@@ -200,7 +200,9 @@ pub(crate) async fn upload(
     let id = &call.path["upload"];
     let quota = call.quota();
     let lock = call.images.store.lock(&call.repository, &call.own(id)).await;
-    let upload = blocking(move || lock.resume(quota)).await.ok_or_else(|| call.unknown("upload", id))?;
+    let upload = blocking(move || lock.resume(quota))
+        .await
+        .ok_or_else(|| call.unknown(RegistryContent::Upload, id))?;
     match (method, query.digest) {
         (Method::PATCH, _) => {
             Ok(call.progress(StatusCode::ACCEPTED, id, receive(upload, &headers, body).await?.length))
@@ -356,8 +358,8 @@ impl RegistryRequest {
         digest_of(format!("{} {id}", self.caller.actor()).as_bytes()).hex().to_owned()
     }
 
-    fn unknown(&self, what: &str, name: &str) -> ApiError {
-        refused(Code::NotFound, format!("{what} unknown: {} has no {name:.200}", self.repository))
+    fn unknown(&self, what: RegistryContent, name: &str) -> ApiError {
+        what.unknown(Code::NotFound, &format!("{} has no {name:.200}", self.repository))
     }
 
     fn progress(&self, status: StatusCode, id: &str, length: u64) -> Response {
@@ -389,9 +391,10 @@ impl RegistryRequest {
             // Behind a load balancer, another server may have got it.
             let _missing = images.ensure(repository, &blob.digest).await;
             if images.with_store(repository, &blob.digest, Store::keep).await != Some(blob.size) {
-                let detail =
-                    format!("blob unknown: {repository} has no {} of {} bytes", blob.digest, blob.size);
-                return Err(refused(Code::ImageInvalid, detail).with_hint("push the image again"));
+                let detail = format!("{repository} has no {} of {} bytes", blob.digest, blob.size);
+                return Err(RegistryContent::Blob
+                    .unknown(Code::ImageInvalid, &detail)
+                    .with_hint("push the image again"));
             }
         }
         if images.with_store(repository, digest, Store::keep).await.is_none() {

@@ -107,5 +107,5 @@ fn undecided(http: &Http, request: RequestId, problem: Problem) -> ApiError {
         _ => problem.hint,
     };
     let event = decided.map(|decided| decided.event);
-    ApiError { problem: Box::new(problem), event, settled: true }
+    ApiError { event, settled: true, ..problem.into() }
 }

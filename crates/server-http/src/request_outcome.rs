@@ -12,7 +12,7 @@ use holdfast_types::RequestId;
 /// Sets the request id and outcome of a problem, unless the log refused the request. Must be called after the copy with
 /// the problem has left.
 pub(crate) fn set_outcome(http: &Http, caller: Option<&Caller>, id: RequestId, pending: &mut PendingProblem) {
-    let PendingProblem { problem, settled } = pending;
+    let PendingProblem { problem, settled, .. } = pending;
     if *settled {
         problem.request_id = problem.request_id.or(Some(id));
         return;

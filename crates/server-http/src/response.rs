@@ -21,6 +21,28 @@ pub struct ApiError {
     pub event: Option<EventId>,
     /// The outcome is final for the request. Otherwise [`crate::request_outcome`] checks what else is known about it.
     pub settled: bool,
+    /// What a repository of the registry lacks, if that is the problem.
+    pub missing_content: Option<RegistryContent>,
+}
+
+/// What a repository of the registry holds. Clients expect a separate error code when each is missing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RegistryContent {
+    Blob,
+    Upload,
+    Manifest,
+}
+
+impl RegistryContent {
+    /// The error that a repository lacks this content. `detail` names both.
+    pub fn unknown(self, code: Code, detail: &str) -> ApiError {
+        let what = match self {
+            Self::Blob => "blob",
+            Self::Upload => "upload",
+            Self::Manifest => "manifest",
+        };
+        ApiError { missing_content: Some(self), ..refused(code, format!("{what} unknown: {detail}")) }
+    }
 }
 
 impl From<Problem> for ApiError {
@@ -31,7 +53,7 @@ impl From<Problem> for ApiError {
 
 impl From<Box<Problem>> for ApiError {
     fn from(problem: Box<Problem>) -> Self {
-        Self { problem, event: None, settled: false }
+        Self { problem, event: None, settled: false, missing_content: None }
     }
 }
 
@@ -73,7 +95,11 @@ impl IntoResponse for ApiError {
         if let Some(event) = self.event {
             response.headers_mut().insert(HOLDFAST_EVENT, event.get().into());
         }
-        response.extensions_mut().insert(PendingProblem { problem: self.problem, settled: self.settled });
+        response.extensions_mut().insert(PendingProblem {
+            problem: self.problem,
+            settled: self.settled,
+            missing_content: self.missing_content,
+        });
         response
     }
 }
@@ -83,6 +109,7 @@ impl IntoResponse for ApiError {
 pub(crate) struct PendingProblem {
     pub(crate) problem: Box<Problem>,
     pub(crate) settled: bool,
+    pub(crate) missing_content: Option<RegistryContent>,
 }
 
 /// The event that an answer reflects.

@@ -265,7 +265,7 @@ fn refusal(code: Code, text: String, path: Option<String>, event: Option<EventId
     problem.path = path;
     // These are final for every copy of the request; other refusals without an event may pass.
     let lasting = [Code::RequestIdReused, Code::RequestVoided, Code::RequestExpired, Code::Unauthenticated];
-    ApiError { problem: Box::new(problem), event, settled: event.is_some() || lasting.contains(&code) }
+    ApiError { event, settled: event.is_some() || lasting.contains(&code), ..problem.into() }
 }
 
 /// Says so if a request id is refused for its time because the log's time is wrong.

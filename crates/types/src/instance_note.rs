@@ -16,6 +16,8 @@ pub struct InstanceNote {
 pub enum NoteKind {
     /// No program acts on the note.
     Info,
+    /// The node is downloading the instance's image.
+    Pulling { done_mb: u64, total_mb: u64 },
     /// Processes in the instance were lately killed for memory, and the instance went on.
     WorkersKilled,
     /// The instance cannot write outside of its volumes.

@@ -418,11 +418,9 @@ impl AgentState {
             if !status.lock().is_running {
                 notes.extend(spec.and_then(|spec| {
                     let digest = &spec.image.digest;
-                    shared
-                        .images
-                        .pull_progress(digest)
-                        .or_else(|| shared.images.pull_wait(digest, &Tenant::of(spec)))
-                        .map(InstanceNote::info)
+                    shared.images.pull_progress(digest).or_else(|| {
+                        shared.images.pull_wait(digest, &Tenant::of(spec)).map(InstanceNote::info)
+                    })
                 }));
                 return (!notes.is_empty()).then_some((id, notes));
             }

@@ -144,11 +144,11 @@ impl Table {
         let own =
             self.instances.iter().filter(|row| row.process.as_str() == name && row.release == deploy.release);
         let newest = own.filter(|row| states.contains(&row.state)).max_by_key(|row| row.id)?;
-        Some(match (newest.reason, &newest.detail, newest.notes.last()) {
+        Some(match (newest.reason, &newest.detail, &newest.pull) {
             (Some(reason), Some(detail), _) => format!("{reason}: {detail}"),
             (Some(reason), None, _) => reason.to_string(),
-            (None, _, Some(note)) => note.replacen("pulling its image:", "pulling", 1),
-            (None, _, None) => "starting".to_owned(),
+            (None, _, Some(pull)) => format!("pulling {} of {} MB", pull.done_mb, pull.total_mb),
+            (None, _, None) => newest.notes.last().map_or("starting", String::as_str).to_owned(),
         })
     }
 }
@@ -179,6 +179,7 @@ fn aligned(states: &[(&str, Activity)]) -> Vec<String> {
 #[cfg(test)]
 pub mod tests {
     use super::*;
+    use holdfast_api::ImagePull;
     use holdfast_types::{DeployId, InstanceId, Timestamp, plan::Reason};
     use serde_json::json;
 
@@ -205,10 +206,10 @@ pub mod tests {
         serde_json::from_value(row).expect("a process")
     }
 
-    fn instance(name: &str, state: &str, notes: &[&str]) -> InstanceRow {
+    fn instance(name: &str, state: &str, pull: Option<ImagePull>) -> InstanceRow {
         let row = json!({
             "id": InstanceId::from_u128(1), "app": "shop", "env": "prod", "process": name, "release": 2,
-            "node": "one", "state": state, "restarts": 0, "address": "::1", "since": Timestamp::ZERO, "notes": notes,
+            "node": "one", "state": state, "restarts": 0, "address": "::1", "since": Timestamp::ZERO, "pull": pull,
         });
         serde_json::from_value(row).expect("an instance")
     }
@@ -221,8 +222,8 @@ pub mod tests {
         let no_room = [ProcessWait::Room { detail: "no node has 2Gi free".into() }];
         let unstable =
             [ProcessWait::Instance { instance: InstanceId::from_u128(1), detail: "ready on one".into() }];
-        let pulling = instance("web", "preparing", &["pulling its image: 12 of 80 MB"]);
-        let booting = instance("web", "booting", &[]);
+        let pulling = instance("web", "preparing", Some(ImagePull { done_mb: 12, total_mb: 80 }));
+        let booting = instance("web", "booting", None);
         let crashed =
             InstanceRow { reason: Some(Reason::Exited), detail: Some("code 1".into()), ..booting.clone() };
         let earlier = InstanceRow { release: 1, ..crashed.clone() };
@@ -246,7 +247,7 @@ pub mod tests {
     #[test]
     fn lines_show_tasks_and_put_unfinished_first() {
         let processes = vec![process("db", [1, 1, 1], &[]), process("web", [0, 1, 0], &[])];
-        let instances = vec![instance("seed", "starting", &["pulling its image: 1 of 2 MB"])];
+        let instances = vec![instance("seed", "starting", Some(ImagePull { done_mb: 1, total_mb: 2 }))];
         let table = Table { release: Some(2), processes, instances };
         let step = |task, state| DeployStep::Task { task: name(task), run: InstanceId::from_u128(1), state };
         let steps = vec![

@@ -298,5 +298,5 @@ fn enrolled_before(submission: &Submission, executed: &Executed) -> ApiError {
     let problem =
         Problem::new(Code::Conflict, detail).with_request(submission.id).with_outcome(Outcome::Executed);
     let problem = problem.with_hint("make a new join token and enrol under another name");
-    ApiError { problem: Box::new(problem), event: Some(executed.event), settled: true }
+    ApiError { event: Some(executed.event), settled: true, ..problem.into() }
 }

@@ -6,7 +6,7 @@ use crate::{
     bearer_tokens,
     extract::request_id,
     operation_by_path,
-    response::{ApiError, PendingProblem, refused, write_out},
+    response::{ApiError, PendingProblem, RegistryContent, refused, write_out},
     state::Http,
 };
 use axum::{
@@ -93,7 +93,7 @@ pub(crate) async fn leave(http: &Http, call: &Call, answer: impl Future<Output =
     });
     if let Some(pending) = response.extensions_mut().remove::<PendingProblem>() {
         let problem = *pending.problem;
-        let errors = is_registry.then(|| with_registry_errors(&problem));
+        let errors = is_registry.then(|| with_registry_errors(&problem, pending.missing_content));
         write_out(&mut response, problem);
         if let Some(errors) = errors {
             *response.body_mut() = errors;
@@ -128,11 +128,11 @@ pub(crate) async fn leave(http: &Http, call: &Call, answer: impl Future<Output =
 }
 
 /// A problem that is also an error of the OCI distribution specification, whose message Docker and others print.
-fn with_registry_errors(problem: &Problem) -> Body {
-    let code = match (problem.code, problem.detail.split_once(" unknown: ")) {
-        (_, Some(("blob", _))) => "BLOB_UNKNOWN",
-        (_, Some(("upload", _))) => "BLOB_UPLOAD_UNKNOWN",
-        (_, Some(("manifest", _))) => "MANIFEST_UNKNOWN",
+fn with_registry_errors(problem: &Problem, missing: Option<RegistryContent>) -> Body {
+    let code = match (problem.code, missing) {
+        (_, Some(RegistryContent::Blob)) => "BLOB_UNKNOWN",
+        (_, Some(RegistryContent::Upload)) => "BLOB_UPLOAD_UNKNOWN",
+        (_, Some(RegistryContent::Manifest)) => "MANIFEST_UNKNOWN",
         (Code::NotFound, _) => "NAME_UNKNOWN",
         (Code::Unauthenticated, _) => "UNAUTHORIZED",
         (Code::Forbidden | Code::QuotaExceeded, _) => "DENIED",

@@ -441,13 +441,13 @@ fn lost(leader: &Leader, error: &TransportError, id: Option<RequestId>) -> ApiEr
         }
         _ => Problem::new(Code::Unavailable, detail).with_hint("it was not executed; try again later"),
     };
-    ApiError { problem: Box::new(problem), event: None, settled: true }
+    ApiError { settled: true, ..problem.into() }
 }
 
 fn no_leader(why: &str) -> ApiError {
     let problem = Problem::new(Code::Unavailable, why).with_outcome(Outcome::NotExecuted);
     let problem = problem.with_hint("holdfast cluster status shows which members are reachable");
-    ApiError { problem: Box::new(problem), event: None, settled: true }
+    ApiError { settled: true, ..problem.into() }
 }
 
 fn no_quorum(age: Option<Duration>) -> ApiError {
