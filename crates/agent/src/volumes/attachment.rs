@@ -12,7 +12,7 @@
 
 use super::{
     jobs,
-    lifecycle::{self, Load},
+    lifecycle::Load,
     record::Writer,
     volume::{Claim, Holder, Volume, inode},
 };
@@ -181,7 +181,7 @@ impl Attachment {
     pub(crate) fn is_outdated(&self) -> bool {
         let waits = |volume: &Arc<Volume>| {
             let size = volume.plan.borrow().size;
-            volume.record().report.grow_error == Some(lifecycle::waits_to_grow(size))
+            volume.record().grows_when_idle == Some(size)
         };
         self.volumes().any(waits) || self.bound != self.inodes()
     }

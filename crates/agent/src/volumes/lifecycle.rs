@@ -199,8 +199,7 @@ impl Lifecycle<'_> {
         let id = self.id;
         let size = self.plan.size;
         let record = self.record.get();
-        let waits = waits_to_grow(size);
-        let is_waiting = load == Load::InUse && record.report.grow_error.as_ref() == Some(&waits);
+        let is_waiting = load == Load::InUse && record.grows_when_idle == Some(size);
         let is_writable = record.report.condition == Condition::Ready && !record.is_fenced;
         if record.report.size >= size || is_waiting || !is_writable {
             return Ok(());
@@ -213,14 +212,22 @@ impl Lifecycle<'_> {
         };
         match grown {
             Ok(()) | Err(holdfast_pool::Error::Shrink { .. }) => {
-                self.record.update(|record| (record.report.size, record.report.grow_error) = (size, None))?;
+                self.record.update(|record| {
+                    record.report.size = size;
+                    record.report.grow_error = None;
+                    record.grows_when_idle = None;
+                })?;
             }
-            Err(holdfast_pool::Error::NeedsUnmount) => {
-                self.record.update(|record| record.report.grow_error = Some(waits))?
-            }
+            Err(holdfast_pool::Error::NeedsUnmount) => self.record.update(|record| {
+                record.report.grow_error = Some(waits_to_grow(size));
+                record.grows_when_idle = Some(size);
+            })?,
             Err(holdfast_pool::Error::Damaged(why)) if load == Load::Idle => self.damaged(&why)?,
             Err(error) => {
-                self.record.update(|record| record.report.grow_error = Some(error_text(&error)))?;
+                self.record.update(|record| {
+                    record.report.grow_error = Some(error_text(&error));
+                    record.grows_when_idle = None;
+                })?;
                 return Err(error.into());
             }
         }
@@ -232,6 +239,7 @@ impl Lifecycle<'_> {
         self.record.update(|record| {
             record.report.condition = Condition::Deleted;
             record.report.grow_error = None;
+            record.grows_when_idle = None;
             record.report.snapshots.clear();
             record.writer = None;
         })?;
@@ -240,7 +248,7 @@ impl Lifecycle<'_> {
 }
 
 /// Why a volume is smaller than planned until it is idle.
-pub(super) fn waits_to_grow(size: ByteSize) -> String {
+fn waits_to_grow(size: ByteSize) -> String {
     format!(
         "this node cannot grow a volume that is in use; it grows to {size} at the next deploy or `holdfast restart`, or, \
          if it is shared, when its processes are scaled to 0 for a moment"

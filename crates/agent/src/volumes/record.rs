@@ -6,7 +6,7 @@
 
 use super::{growth::Samples, jobs};
 use holdfast_rt::{Clock, Disk, DiskError, Slot, SlotError, if_exists};
-use holdfast_types::{InstanceId, VolumeId, plan::InstanceSpec, volume::VolumeReport};
+use holdfast_types::{ByteSize, InstanceId, VolumeId, plan::InstanceSpec, volume::VolumeReport};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::{path::Path, sync::Arc};
@@ -20,6 +20,8 @@ const VERSION: u32 = 1;
 pub(crate) struct Record {
     /// What servers are told.
     pub(crate) report: VolumeReport,
+    /// The size that the volume grows to when it is idle, because it cannot grow while it is mounted.
+    pub(crate) grows_when_idle: Option<ByteSize>,
     /// The volume was replaced by a restore. No plan takes that back.
     pub(crate) is_fenced: bool,
     /// The instance that has it, or had it last. Of a shared volume: the last of the process that runs its commands.
