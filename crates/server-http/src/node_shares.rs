@@ -37,7 +37,7 @@ const LOG: &str = "events";
 
 /// What each node has used of this server.
 #[derive(Debug)]
-pub(crate) struct NodeShares {
+pub struct NodeShares {
     usage: Mutex<BTreeMap<NodeId, Usage>>,
     /// Commands of nodes in the sequencer's queue. The other half is for users and reconcilers.
     commands: SharedPool<NodeId>,

@@ -38,7 +38,7 @@ const RATE_LIMIT_CALLERS_MAX: usize = 10_000;
 /// Anyone can fail under any name. So a device from which the user has logged in before has its own counter, which others
 /// cannot fill; the counters of names and addresses are for all other devices.
 #[derive(Debug, Default)]
-pub(crate) struct Logins {
+pub struct Logins {
     failures: Mutex<Failures>,
     opened: AtomicU64,
     failed: AtomicU64,
@@ -71,7 +71,7 @@ impl Counter {
 /// A login attempt, which counts as failed until it is forgiven.
 #[must_use]
 #[derive(Debug)]
-pub(crate) struct Attempt(Vec<Counter>);
+pub struct Attempt(Vec<Counter>);
 
 impl Logins {
     /// The number of logins by outcome.
@@ -81,7 +81,7 @@ impl Logins {
     }
 
     /// Counts an attempt before it is made, so that parallel ones do not exceed the limit.
-    pub(crate) fn begin(&self, name: &str, from: Option<IpAddr>, known: Option<Device>) -> Result<Attempt> {
+    pub fn begin(&self, name: &str, from: Option<IpAddr>, known: Option<Device>) -> Result<Attempt> {
         let mut by = vec![Counter::Name(name.to_owned())];
         if let Some(network) = network(from) {
             by.extend([Counter::NameFrom(name.to_owned(), network), Counter::Address(network)]);
@@ -183,7 +183,7 @@ impl Failures {
 
 /// The requests of each caller: token buckets.
 #[derive(Debug)]
-pub(crate) struct RateLimiter {
+pub struct RateLimiter {
     rate: u32,
     burst: u32,
     buckets: Mutex<BTreeMap<Actor, Bucket>>,
@@ -197,7 +197,7 @@ struct Bucket {
 }
 
 impl RateLimiter {
-    pub(crate) fn new(rate: u32, burst: u32) -> Self {
+    pub fn new(rate: u32, burst: u32) -> Self {
         Self { rate, burst, buckets: Mutex::default(), rejected: AtomicU64::new(0) }
     }
 
@@ -207,7 +207,7 @@ impl RateLimiter {
     }
 
     /// Counts a request. Nodes have limits of their own: [`crate::node_shares`].
-    pub(crate) fn take(&self, caller: Actor) -> Result<()> {
+    pub fn take(&self, caller: Actor) -> Result<()> {
         if matches!(caller, Actor::Node(_) | Actor::System) {
             return Ok(());
         }

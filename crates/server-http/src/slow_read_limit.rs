@@ -15,7 +15,7 @@ const TURNS: usize = 8;
 const TURN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The turns of one kind of read.
-pub(crate) struct Turns(SharedPool<String>);
+pub struct Turns(SharedPool<String>);
 
 impl Default for Turns {
     fn default() -> Self {

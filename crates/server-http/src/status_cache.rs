@@ -50,7 +50,7 @@ struct Cached {
 
 /// At most one status per org. The lock is held while one is made, so that concurrent readers make it once.
 #[derive(Default)]
-pub(crate) struct StatusCache {
+pub struct StatusCache {
     orgs: tokio::sync::Mutex<BTreeMap<OrgId, Cached>>,
     turns: Turns,
 }

@@ -27,7 +27,7 @@ pub const NODE_STREAMS: usize = 8192;
 pub const EVENTS: &str = "text/event-stream";
 
 /// Limits how many streams and long polls are open at a time. Each user or token has a share, and so has each org.
-pub(crate) struct Slots {
+pub struct Slots {
     pool: DualPool<String, String>,
     limit: usize,
 }
@@ -45,7 +45,7 @@ pub struct StreamPermit(
 );
 
 impl Slots {
-    pub(crate) fn new(limit: usize) -> Self {
+    pub fn new(limit: usize) -> Self {
         Self { pool: DualPool::new("open streams", limit), limit }
     }
 
@@ -69,13 +69,13 @@ impl Slots {
 }
 
 /// The streams that nodes may hold open. Each node has a share.
-pub(crate) struct NodeSlots {
+pub struct NodeSlots {
     pool: SharedPool<NodeId>,
     limit: usize,
 }
 
 impl NodeSlots {
-    pub(crate) fn new(name: &'static str, limit: usize) -> Self {
+    pub fn new(name: &'static str, limit: usize) -> Self {
         Self { pool: SharedPool::new(name, limit), limit }
     }
 
