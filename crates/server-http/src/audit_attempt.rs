@@ -65,7 +65,7 @@ impl Attempt {
         Body::new(CapturedBody { body, attempt: self.clone() })
     }
 
-    pub fn body(&self) -> (Bytes, bool) {
+    pub(crate) fn body(&self) -> (Bytes, bool) {
         let captured = self.captured();
         let mut whole = BytesMut::with_capacity(captured.size);
         captured.body.iter().for_each(|chunk| whole.extend_from_slice(chunk));

@@ -22,19 +22,19 @@ const COOKIE: CookieName = CookieName { name: cookie::DEVICE, same_site: "Strict
 
 /// A device in which a user has logged in before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Device {
-    pub member: PersonId,
+pub(crate) struct Device {
+    pub(crate) member: PersonId,
     nonce: u128,
 }
 
 impl Device {
     #[cfg(test)]
-    pub const fn new(member: PersonId, nonce: u128) -> Self {
+    pub(crate) const fn new(member: PersonId, nonce: u128) -> Self {
         Self { member, nonce }
     }
 
     /// The device of a request, if its cookie is valid.
-    pub async fn of(core: &Core, headers: &HeaderMap, connection: &Extensions) -> Option<Self> {
+    pub(crate) async fn of(core: &Core, headers: &HeaderMap, connection: &Extensions) -> Option<Self> {
         let (device, signature) =
             COOKIE.values(headers, cookies::is_encrypted(connection)).next()?.rsplit_once('.')?;
         let (member, nonce) = device.split_once('.')?;
@@ -51,7 +51,7 @@ impl Device {
     }
 
     /// The cookie for the device of a successful login. None while the cluster's key is not available.
-    pub async fn cookie(
+    pub(crate) async fn cookie(
         core: &Core,
         member: PersonId,
         connection: &Extensions,

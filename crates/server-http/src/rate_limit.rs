@@ -81,7 +81,7 @@ impl Logins {
     }
 
     /// Counts an attempt before it is made, so that parallel ones do not exceed the limit.
-    pub fn begin(&self, name: &str, from: Option<IpAddr>, known: Option<Device>) -> Result<Attempt> {
+    pub(crate) fn begin(&self, name: &str, from: Option<IpAddr>, known: Option<Device>) -> Result<Attempt> {
         let mut by = vec![Counter::Name(name.to_owned())];
         if let Some(network) = network(from) {
             by.extend([Counter::NameFrom(name.to_owned(), network), Counter::Address(network)]);
@@ -197,7 +197,7 @@ struct Bucket {
 }
 
 impl RateLimiter {
-    pub fn new(rate: u32, burst: u32) -> Self {
+    pub(crate) fn new(rate: u32, burst: u32) -> Self {
         Self { rate, burst, buckets: Mutex::default(), rejected: AtomicU64::new(0) }
     }
 
@@ -207,7 +207,7 @@ impl RateLimiter {
     }
 
     /// Counts a request. Nodes have limits of their own: [`crate::node_shares`].
-    pub fn take(&self, caller: Actor) -> Result<()> {
+    pub(crate) fn take(&self, caller: Actor) -> Result<()> {
         if matches!(caller, Actor::Node(_) | Actor::System) {
             return Ok(());
         }

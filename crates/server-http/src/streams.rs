@@ -45,7 +45,7 @@ pub struct StreamPermit(
 );
 
 impl Slots {
-    pub fn new(limit: usize) -> Self {
+    pub(crate) fn new(limit: usize) -> Self {
         Self { pool: DualPool::new("open streams", limit), limit }
     }
 
@@ -75,7 +75,7 @@ pub struct NodeSlots {
 }
 
 impl NodeSlots {
-    pub fn new(name: &'static str, limit: usize) -> Self {
+    pub(crate) fn new(name: &'static str, limit: usize) -> Self {
         Self { pool: SharedPool::new(name, limit), limit }
     }
 

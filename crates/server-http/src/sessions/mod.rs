@@ -90,7 +90,7 @@ pub struct Authenticator {
 }
 
 impl Authenticator {
-    pub fn new(core: Core, audit: Audit, providers: oidc::Providers) -> Self {
+    pub(crate) fn new(core: Core, audit: Audit, providers: oidc::Providers) -> Self {
         Self {
             core,
             audit,
