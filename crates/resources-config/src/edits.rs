@@ -1,9 +1,6 @@
 //! Turns the edits in a request, and its preconditions, into those of a command.
 
-use crate::{
-    from_api,
-    namespace_requests::{key, unconditional},
-};
+use crate::{from_api, namespace_requests::unconditional};
 use holdfast_api::{Code, ConditionBody, EditBody, Problem};
 use holdfast_domain::{
     State as Decided,

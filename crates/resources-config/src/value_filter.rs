@@ -1,6 +1,6 @@
 //! Which values a list or a document has, by the query of its request.
 
-use crate::namespace_requests::{key, no_cursor};
+use crate::namespace_requests::no_cursor;
 use holdfast_api::{Code, ValuesQuery};
 use holdfast_domain::config::Value;
 use holdfast_server_http::{Result, refused};
