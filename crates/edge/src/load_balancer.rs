@@ -112,19 +112,3 @@ pub async fn to(
     }
     None
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn assumes_client_first_until_a_backend_sends_first() {
-        let speakers = FirstSpeakers::default();
-        assert!(!speakers.is_client());
-        speakers.note(Side::Client);
-        assert!(speakers.is_client());
-        speakers.note(Side::Backend);
-        speakers.note(Side::Client);
-        assert!(!speakers.is_client());
-    }
-}

@@ -202,7 +202,7 @@ impl Follower {
 
     fn activate(&self, plan: &EdgePlan) {
         self.shared.certificates.follow(plan);
-        let left_out = self.shared.active.change(plan, &self.shared.ports.extra());
+        let left_out = self.shared.active.change(plan, &self.shared.ports.reserved());
         for part in &left_out {
             tracing::error!(generation = %plan.generation, "left out of the plan: {part}");
         }

@@ -46,3 +46,19 @@ impl RouteCounters {
         self.responses[usize::from(status / 100).clamp(1, 5) - 1].fetch_add(1, Relaxed);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn assumes_client_first_until_a_backend_sends_first() {
+        let speakers = FirstSpeakers::default();
+        assert!(!speakers.is_client());
+        speakers.note(Side::Client);
+        assert!(speakers.is_client());
+        speakers.note(Side::Backend);
+        speakers.note(Side::Client);
+        assert!(!speakers.is_client());
+    }
+}

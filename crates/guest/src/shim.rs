@@ -267,7 +267,7 @@ fn attend(
     loop {
         match protocol::relay(&mut from, &mut stdout, &mut stderr)? {
             Reply::Sample(sample) => last = Some(sample),
-            Reply::Exited(code) => return Ok((code, last)),
+            Reply::Exited(code) => return Ok(Exit { code, last }),
             other => other.done()?,
         }
     }
