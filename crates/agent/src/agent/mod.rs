@@ -449,7 +449,7 @@ impl AgentState {
         let named = |(id, usage)| {
             let spec = &plan.as_ref()?.instances.get(&id)?.spec;
             let names = [&spec.org, &spec.app, &spec.env, &spec.process].map(Clone::clone);
-            Some(metrics::RunningInstance { id, names: names, usage })
+            Some(metrics::RunningInstance { id, names, usage })
         };
         let gauges = metrics::Gauges {
             usage: self.usage().into_iter().filter_map(named).collect(),
