@@ -21,7 +21,7 @@ pub(crate) struct Action {
     body: Option<fn(&FormData) -> Value>,
     check: fn(&FormData) -> Option<String>,
     confirm: &'static str,
-    command: &'static str,
+    pub(crate) command: &'static str,
     arguments: fn(&FormData) -> Vec<String>,
 }
 

@@ -119,7 +119,7 @@ fn acked_and_committed_entries_survive_power_cuts() {
         for _life in 0..3 {
             let mut wal = open(&disk);
             check(&wal, &mut model);
-            if random.u128() % 3 > 0 {
+            if !random.u128().is_multiple_of(3) {
                 disk.fail_in(1 + (random.u128() % 60) as u64, Fault::Crash);
             }
             for _ in 0..40 {

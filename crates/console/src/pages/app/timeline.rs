@@ -142,7 +142,7 @@ mod tests {
             let axis = Axis::new(at(7), at(7 + ms));
             assert_eq!((axis.step_ms, axis.steps), (step_ms, steps), "{ms}");
         }
-        let phase = |from, to| TimelinePhase { name: "failed".to_owned(), from: at(from), to: at(to) };
+        let phase = |from, to| TimelinePhase { name: PhaseKind::Failed, from: at(from), to: at(to) };
         let axis = Axis::new(at(0), at(4000));
         assert_eq!(axis.extent(&phase(1000, 3000)), (25.0, 50.0));
         let (left, width) = axis.extent(&phase(4000, 4000));
