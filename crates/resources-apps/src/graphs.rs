@@ -166,7 +166,7 @@ fn quantile(counts: &[u64], part: f64) -> Option<f64> {
         if count > 0.0 && rank <= count {
             return Some(lower + (upper - lower) * rank / count);
         }
-        rank = rank - count;
+        rank -= count;
         lower = upper;
     }
     None

@@ -101,7 +101,7 @@ pub fn expect_unchanged(before: Option<&Entry>, put: &Put) -> Option<Expect> {
 ///
 /// # Errors
 /// The value does not match its type or is too long.
-pub(crate) fn value(
+pub fn value(
     body: &ValueBody,
     before: Option<&Value>,
     was_secret: bool,

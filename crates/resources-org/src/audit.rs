@@ -261,11 +261,11 @@ impl AuditReader {
 
 /// Rows of all sources in one order.
 pub struct Merged {
-    rows: Vec<Sourced>,
+    pub rows: Vec<Sourced>,
     /// There are more after them.
-    more: bool,
+    pub more: bool,
     /// The position before the first of them.
-    start: Cursor,
+    pub start: Cursor,
     /// There may be rows before them.
     earlier: bool,
 }

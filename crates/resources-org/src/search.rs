@@ -248,7 +248,7 @@ pub fn as_url(text: &str) -> Option<(HostName, &str)> {
 }
 
 /// Pages and commands abbreviate ids, as in `ins_…5FAV12`.
-fn as_id(text: &str) -> Option<&str> {
+pub fn as_id(text: &str) -> Option<&str> {
     let part = text.trim_end_matches(['…', '.']).rsplit(['…', '.', '_']).next()?;
     (part.len() >= ID_CHARS_MIN && part.bytes().all(|byte| byte.is_ascii_alphanumeric())).then_some(part)
 }

@@ -362,7 +362,7 @@ mod tests {
         for new in (1..=100_000).map(|nth| failed(nth, Cause::Dns, "no address")) {
             if !is_repetition(&stored, &new) {
                 stored = new;
-                written = written + 1;
+                written += 1;
             }
         }
         assert_eq!(written, 17);

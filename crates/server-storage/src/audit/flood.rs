@@ -45,7 +45,7 @@ impl Floods {
             return Verdict::Written;
         }
         let more = window.more.get_or_insert(AuditMore { count: 0, from: at, until: at });
-        more.count = more.count + 1;
+        more.count += 1;
         more.until = at.max(more.until);
         Verdict::Counted
     }

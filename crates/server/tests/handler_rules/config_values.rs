@@ -5,14 +5,14 @@ use holdfast_domain::{
     config::{Expect, InvalidValue, Put, Value},
     state::{Entry, EntryContent},
 };
-use holdfast_resources_config::from_api::expect_unchanged;
+use holdfast_resources_config::from_api::{self, expect_unchanged};
 use holdfast_types::{EventId, ValueKind};
 use serde_json::{Value as Json, json};
 use std::sync::Arc;
 
 fn made(kind: Option<ValueKind>, value: Json) -> Result<(ValueKind, Vec<u8>), InvalidValue> {
     let body = ValueBody { kind, value, description: None, tags: None };
-    super::value(&body, None, false).map(|value| (value.kind, value.bytes.as_bytes().to_vec()))
+    from_api::value(&body, None, false).map(|value| (value.kind, value.bytes.as_bytes().to_vec()))
 }
 
 #[test]

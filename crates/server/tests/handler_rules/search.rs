@@ -1,6 +1,6 @@
 //! The ranks of matches, and how a query is read.
 
-use holdfast_resources_org::search::{as_url, rank};
+use holdfast_resources_org::search::{as_id, as_url, rank};
 
 #[test]
 fn better_matches_rank_first() {
