@@ -62,8 +62,8 @@ fn traced<'a>(rows: &[Vec<usize>], before: &'a [String], after: &'a [String]) ->
     for edits in (0..rows.len()).rev() {
         let (from, is_inserted) = entered(rows, edits, (old + edits - new) / 2);
         while old > from {
-            old = old - 1;
-            new = new - 1;
+            old -= 1;
+            new -= 1;
             script.push((' ', before[old].as_str()));
         }
         if edits > 0 && is_inserted {

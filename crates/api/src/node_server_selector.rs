@@ -156,7 +156,7 @@ impl Servers {
         let Some(next) = others.find_map(wire) else { return false };
         selection.wire = next;
         selection.failback_at = Instant::now() + self.failback_delay();
-        selection.switches = selection.switches + 1;
+        selection.switches += 1;
         true
     }
 

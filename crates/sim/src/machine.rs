@@ -1,9 +1,6 @@
 //! A simulated host: an agent and an edge that follow their stored plans, with or without a control plane.
 
-use holdfast_domain::{
-    Command,
-    volumes::{VolumeCommand, room},
-};
+use holdfast_domain::{Command, volumes::VolumeCommand};
 use holdfast_rt::SimRandom;
 use holdfast_types::{
     ByteSize, DurationMs, InstanceId, Name, NodeId, Timestamp, VolumeId,

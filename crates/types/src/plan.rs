@@ -7,7 +7,7 @@
 use crate::{
     ByteSize, Digest, DurationMs, EnvId, Epoch, EventId, Generation, HostName, HostPattern, InstanceId,
     MilliCpu, Name, NamespacePath, NodeId, RouteId, SecretKey, StopSignal, Timestamp, VolumeId,
-    manifest::{File, Health, HttpOptions, HttpVersion, ProxyProtocol, RouteMode, RouteRules, is_default},
+    manifest::{File, Health, HttpOptions, HttpVersion, ProxyProtocol, RouteRules, is_default},
     microvm::{MicroVm, Support},
     network::{Remote, Services},
     plan_lineage::{Adoption, PlanVersion},

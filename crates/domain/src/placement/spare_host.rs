@@ -155,7 +155,7 @@ fn worst(fleet: &Fleet, sizes: &[Vec<u64>], ask: &Ask) -> Option<Shortfall> {
         for (price, _) in prices.iter().filter(|(_, index)| *index != lost).take(by_size as usize) {
             let Some(left) = bytes.checked_sub(*price) else { break };
             bytes = left;
-            by_memory = by_memory + 1;
+            by_memory += 1;
         }
         let further = if ask.rules.one_per_host { 0 } else { bytes / memory };
         count.saturating_sub((all - vacancies[lost]).saturating_sub(by_size.min(by_memory + further)))
