@@ -22,7 +22,7 @@ use reqwest::StatusCode;
 /// Why a user cannot take each step of a change.
 async fn steps(fixture: &ReviewFixture, called: &str, change: ChangeId) -> Vec<(String, Option<String>)> {
     let view = fixture.client(called).change(&main_org(), change).await.expect("a change");
-    view.open_steps.into_iter().map(|OpenStepRow { step, why_not }| (step, why_not)).collect()
+    view.open_steps.into_iter().map(|OpenStepRow { step, why_not }| (step.to_string(), why_not)).collect()
 }
 
 fn names(steps: &[(String, Option<String>)]) -> Vec<&str> {
