@@ -246,8 +246,8 @@ fn fm_m2_journal_opens_and_reports_gaps_after_any_kill() {
             assert!(last > lines && verified.entries == last, "{case}, step {step}: {verified:?}");
             let missing: u64 = verified.missing.iter().map(|gone| gone.end() - gone.start() + 1).sum();
             assert_eq!(fixture.lines().len() as u64 + missing, last, "{case}, step {step}: {verified:?}");
-            lost = lost + u32::from(missing > 0);
-            whole = whole + u32::from(missing == 0);
+            lost += u32::from(missing > 0);
+            whole += u32::from(missing == 0);
         }
     }
     assert!(lost > 10 && whole > 10, "{lost} lost some, {whole} none");
