@@ -445,7 +445,7 @@ impl Claim {
                 return false;
             }
             if let (true, Some(Holder::Shared { claims, .. })) = (self.is_shared, &mut state.holder) {
-                *claims = *claims + 1;
+                *claims += 1;
                 is_held = true;
             } else if state.holder.is_none() && is_free(self) {
                 let shared = Holder::Shared { claims: 1, is_ready: false };

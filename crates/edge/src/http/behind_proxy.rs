@@ -33,7 +33,7 @@ pub fn visitor(
     for hop in from_right("x-forwarded-for").take(HOPS_MAX) {
         let Some(next) = parse_hop(hop).filter(|next| may_name(address, *next)) else { break };
         address = next;
-        hops = hops + 1;
+        hops += 1;
         if !trusts(address) {
             break;
         }

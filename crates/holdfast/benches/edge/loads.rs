@@ -61,7 +61,7 @@ pub fn in_turns(loads: impl Iterator<Item = Load>) -> Vec<(f64, Duration)> {
                 holdfast_testkit::kill(child.id(), libc::SIGCONT);
                 std::thread::sleep(TURN);
                 stop(child);
-                *time = *time + began.elapsed();
+                *time += began.elapsed();
                 is_any_running = true;
             }
         }

@@ -198,7 +198,7 @@ async fn begin(volume: &Arc<Volume>, purpose: Purpose) -> Result<u32, Failed> {
     }
     let next = volume.update(move |record| {
         let state = &mut record.jobs.snapshots;
-        state.last = state.last + 1;
+        state.last += 1;
         state.unfinished = Some(purpose);
         state.last
     });

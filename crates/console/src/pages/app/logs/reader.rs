@@ -460,7 +460,7 @@ impl Reader<'_> {
                 _ => {}
             }
             if !known.skips(line.at) {
-                weight = weight + 1 + line.text.len() / LINE_BYTES;
+                weight += 1 + line.text.len() / LINE_BYTES;
                 last_ns = line.at;
                 matched += usize::from(self.add(source, &line));
             }

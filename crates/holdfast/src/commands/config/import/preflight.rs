@@ -88,12 +88,12 @@ pub fn check_limits(
         let before = (values, bytes);
         for step in *batch {
             if let Ok(at) = own.binary_search_by(|(key, _)| key.cmp(&step.edit.key)) {
-                values = values - 1;
-                bytes = bytes - own[at].1;
+                values -= 1;
+                bytes -= own[at].1;
             }
             if let PutBody::Set(body) = &step.edit.put {
-                values = values + 1;
-                bytes = bytes + Side::from(body).bytes().len() as u64;
+                values += 1;
+                bytes += Side::from(body).bytes().len() as u64;
             }
         }
         let too_many = settings.entries.filter(|limit| values > before.0.max(*limit as usize));
