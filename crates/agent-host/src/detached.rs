@@ -5,7 +5,7 @@
 //! inherit open files, ignored signals and environment variables of the agent.
 
 use crate::cgroup;
-use rustix::{fs::Mode, fs::OFlags, process::Pid};
+use rustix::fs::{Mode, OFlags};
 use std::{ffi::OsStr, fs::File, io, io::Write as _, path::PathBuf};
 use tokio::process::Command;
 
@@ -97,9 +97,6 @@ mod tests {
         let mut by_hand = std::process::Command::new("sh");
         let usual = by_hand.args(["-c", script]).output().expect("a shell");
         let own = command("sh").args(["-c", script]).output().await.expect("a shell");
-        let monitor = std::process::Command::new("sleep").arg("60").spawn().expect("started in the service");
-        release(Pid::from_child(&monitor));
-        let released = std::fs::read_to_string(format!("/proc/{}/cgroup", monitor.id())).expect("it runs");
         joined("", std::process::id());
         for root in cgroup::roots() {
             std::fs::remove_dir(root.join(&service)).expect("nothing is left in the service");
@@ -113,11 +110,8 @@ mod tests {
         let leaked = |text: &str| text.lines().any(|line| line == descriptor);
         assert!(usual.contains(&service) && ignored(&usual) && leaked(&usual), "a plain child: {usual}");
         assert!(!own.contains(&service) && !ignored(&own) && !leaked(&own), "{own}");
+        assert!(own.contains(GROUP), "{own}");
         assert!(usual.contains("THP_enabled:\t0") && own.contains("THP_enabled:\t1"), "{own}");
         assert!(own.contains("SigBlk:\t0000000000000000") && !own.contains("CARGO"), "{own}");
-        assert!(!released.contains(&service) && released.contains(GROUP), "{released}");
-        rustix::process::kill_process(Pid::from_child(&monitor), rustix::process::Signal::KILL)
-            .expect("ended");
-        monitor.wait_with_output().expect("ended");
     }
 }

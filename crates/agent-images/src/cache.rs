@@ -7,7 +7,7 @@ use crate::{
     download::{Download, PullProgress},
     error::{ImageError, ok_if_missing},
     layer::{self, Layer},
-    record::{self, Record},
+    record::Record,
     unpacked_image::UnpackedImage,
 };
 use futures_util::future::{BoxFuture, Shared};

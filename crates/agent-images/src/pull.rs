@@ -11,7 +11,7 @@ use crate::{
     disk_share::Room,
     download::{Download, PullProgress},
     error::PullError,
-    layer::{Layer, Marker},
+    layer::{self, Layer, Marker},
     overlayfs,
     record::Record,
     tree::Tree,
