@@ -109,6 +109,7 @@ mod tests {
         let descriptor = leak.as_raw_fd().to_string();
         let leaked = |text: &str| text.lines().any(|line| line == descriptor);
         assert!(usual.contains(&service) && ignored(&usual) && leaked(&usual), "a plain child: {usual}");
+        assert!(own.contains(GROUP), "{own}");
         assert!(!own.contains(&service) && !ignored(&own) && !leaked(&own), "{own}");
         assert!(own.contains(GROUP), "{own}");
         assert!(usual.contains("THP_enabled:\t0") && own.contains("THP_enabled:\t1"), "{own}");
