@@ -6,10 +6,7 @@ use holdfast_tidy::{
 };
 
 /// Each is one `match` with a line per event. Split, it would no longer be checked for completeness.
-const TABLES: [&str; 2] = [
-    "crates/domain/src/event.rs::describe",
-    "crates/domain/tests/domain/codec/variant_indexes.rs::variant_index",
-];
+const TABLES: [&str; 1] = ["crates/domain/src/event.rs::describe"];
 
 fn rust() -> Vec<Source> {
     sources(&[".rs"]).expect("readable sources")

@@ -89,7 +89,7 @@ fn maps_variable_name_to_key_when_unambiguous() {
     let found: Vec<_> = known
         .values
         .iter()
-        .map(|(key, body)| (key.as_str(), files::kind(body), body.value.to_string()))
+        .map(|(key, body)| (key.as_str(), file_formats::kind(body), body.value.to_string()))
         .collect();
     let row = |key, kind, given: &str| (key, kind, given.to_owned());
     assert_eq!(
@@ -133,7 +133,7 @@ fn existing_numbers_and_booleans_keep_type_in_any_spelling() {
     }
     let path = dir.path().join("a.yaml");
     std::fs::write(&path, yaml).expect("written");
-    let source = files::read(&path, None, Keys::Whole);
+    let source = file_formats::read(&path, None, Keys::Whole);
     let mut source = source.unwrap_or_else(|failure| panic!("{}", failure.text()));
     keep_types(&mut source, &rows, None);
     let found: Vec<String> = source.values.values().map(|body| body.value.to_string()).collect();
@@ -156,7 +156,8 @@ fn untyped_source_does_not_expose_existing_secret() {
         &mut source,
         &[secret("password"), row("pool", "1", "shop"), secret("key"), secret("other"), secret("null")],
     );
-    let found = |key: &str| source.values.get(key).map(|body| (files::kind(body), body.value.to_string()));
+    let found =
+        |key: &str| source.values.get(key).map(|body| (file_formats::kind(body), body.value.to_string()));
     assert_eq!(found("password"), Some((ValueKind::Secret, "\"12345\"".into())));
     assert_eq!(found("pool"), Some((ValueKind::Number, "8".into())));
     assert_eq!((found("key"), source.rejected.len()), (None, 1));
