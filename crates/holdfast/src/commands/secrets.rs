@@ -330,15 +330,18 @@ mod tests {
 
     #[test]
     fn terminating_instances_are_not_outdated() {
-        let instance = |state: &str, version| SecretsInstance {
+        let instance = |state, version| SecretsInstance {
             id: holdfast_types::InstanceId::from_u128(1),
             process: "web".parse().expect("a name"),
             node: "one".parse().expect("a name"),
-            state: state.to_owned(),
+            state,
             version,
         };
-        let old = ["ready", "draining", "failed"].map(|state| instance(state, Some(1)));
-        let instances = [&old[..], &[instance("ready", Some(2)), instance("booting", None)]].concat();
+        let old = [InstanceState::Ready, InstanceState::Draining, InstanceState::Failed]
+            .map(|state| instance(state, Some(1)));
+        let instances =
+            [&old[..], &[instance(InstanceState::Ready, Some(2)), instance(InstanceState::Booting, None)]]
+                .concat();
         let secrets = Vec::new();
         let missing = Vec::new();
         let status = SecretsStatus { version: 2, secrets, missing, deploy: None, instances };
