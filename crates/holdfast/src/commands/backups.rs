@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{context::Context, failure::Failure, output};
 use clap::{Args, Subcommand};
-use holdfast_api::{BackupStoreRequest, RecoveryStatus, StoredVolume, routes};
+use holdfast_api::{BackupStoreRequest, StoredVolume, routes};
 use serde_json::json;
 use std::path::PathBuf;
 

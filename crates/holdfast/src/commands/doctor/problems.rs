@@ -2,21 +2,22 @@
 
 use super::Finding;
 use crate::context::Context;
-use holdfast_api::{Check, ClientError, Code, Fault, Passed, ProblemList, operation::Operation};
+use holdfast_api::{Check, ClientError, Code, Fault, Passed, ProblemList, routes};
 use holdfast_types::microvm::Support;
 use std::fmt::Display;
 
 const NO_PERMISSION: &str = "this token has no permission for this check";
 
-/// Reads the list. Without a leader, the server's own copy tells which servers are missing.
+/// Reads the list of the cluster, and of an org if one is named. Without a leader, the server's own copy tells which
+/// servers are missing.
 pub(super) async fn read(
     context: &Context,
-    operation: Operation<(), ProblemList>,
-    path: &[&(dyn Display + Sync)],
+    org: Option<&(dyn Display + Sync)>,
 ) -> Result<ProblemList, ClientError> {
-    match context.client.read(operation, path).await {
+    let operation = || if org.is_some() { routes::PROBLEMS } else { routes::CLUSTER_PROBLEMS };
+    match context.client.read(operation(), org.as_slice()).await {
         Err(error) if matches!(error.code(), Some(Code::NoQuorum | Code::Unavailable)) => {
-            context.client.read_with(operation, path, &[("consistency", "stale")]).await
+            context.client.read_with(operation(), org.as_slice(), &[("consistency", "stale")]).await
         }
         result => result,
     }

@@ -46,9 +46,9 @@ pub(super) async fn check(context: &Context, resolver: Option<SocketAddr>) -> Ve
             return findings;
         }
     }
-    match problems::read(context, routes::PROBLEMS, &[&context.org]).await {
+    match problems::read(context, Some(&context.org)).await {
         Err(error) if error.code() == Some(Code::NotFound) => {
-            findings.extend(problems::findings(problems::read(context, routes::CLUSTER_PROBLEMS, &[]).await));
+            findings.extend(problems::findings(problems::read(context, None).await));
             let what = format!("you have no org {}; name one with --org", context.org);
             findings.push(Finding::skipped("routes", what));
         }
