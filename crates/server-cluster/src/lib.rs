@@ -11,7 +11,7 @@ mod settings;
 
 pub use member::{
     Cluster, LEADER_TRANSFER_TIMEOUT, Leader, PEER_HEALTH_REPORT_TIMEOUT, Services,
-    join::{Invitation, JoinError, JoinRefusal, Joined, Joiner, ServerToken, join},
+    join::{Invitation, JoinError, Joined, Joiner, ServerToken, join},
     listen_for_others::{ServeApi, peer_port},
     open_log::OpenError,
     postgres::{copy_log, use_database},
@@ -19,4 +19,5 @@ pub use member::{
     report::MemberReport,
     rpc_messages::{Forwarded, HttpRequest, HttpResponse},
 };
+pub use peer::JoinRefusal;
 pub use settings::{Settings, SettingsError};
