@@ -2,8 +2,8 @@
 
 use crate::ResourceRef;
 use holdfast_types::{EventId, Name, RequestId, Timestamp};
-use serde::{Deserialize, Serialize};
 use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 /// Filters and paging for activity.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

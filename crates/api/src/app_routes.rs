@@ -5,9 +5,9 @@ use crate::state_label::{StateClass, StateLabel};
 use holdfast_types::{
     HostName, HostPattern, InstanceId, Name, PathPrefix, RouteId, manifest::RouteMode, named_enum,
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
-use schemars::JsonSchema;
 
 named_enum! {
     /// The lifecycle state of a route.

@@ -5,9 +5,9 @@ use holdfast_types::{
     AppId, ChangeId, DeployId, Digest, EnvId, EventId, InstanceId, Name, NamespaceId, NodeId, ReleaseId,
     RequestId, SecretKey, TokenId, VolumeId, manifest::Manifest, plan::PinnedImage,
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use schemars::JsonSchema;
 
 /// Apply a manifest to an environment. With `?plan=true` nothing is written.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

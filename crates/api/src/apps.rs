@@ -2,8 +2,8 @@
 
 use crate::pagination::{Cell, Column, Listed};
 use holdfast_types::{AppId, Name, Timestamp};
-use serde::{Deserialize, Serialize};
 use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 /// An app of an org, with the names of its environments.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -2,9 +2,9 @@
 
 use crate::Outcome;
 use holdfast_types::{Epoch, EventId, NodeId, RequestId, Timestamp, named_enum};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use schemars::JsonSchema;
 
 /// The type of an audit row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]

@@ -1,8 +1,8 @@
 //! Automatic backups.
 
 use holdfast_types::{BackupStep, ByteSize, EventId, Timestamp};
-use serde::{Deserialize, Serialize};
 use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 /// The status of backups, from the log and from the member that makes them. Unknown fields are absent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

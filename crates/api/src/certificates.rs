@@ -6,8 +6,8 @@ use crate::{
     pagination::{Cell, Column, Listed},
 };
 use holdfast_types::{Digest, HostPattern, Timestamp, plan::CertifiedKey};
-use serde::{Deserialize, Serialize};
 use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 /// Upload a certificate. It is served for the hosts of the org that it covers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -5,8 +5,8 @@ use crate::{
     pagination::{Cell, Column, Listed},
 };
 use holdfast_types::{EventId, Name, Timestamp};
-use serde::{Deserialize, Serialize};
 use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 /// The format of a channel's messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -4,8 +4,8 @@
 //! in [`routes::CONFIRM`](crate::routes::CONFIRM) runs the act. The token is bound to the caller, to the request (only
 //! `acknowledge` may be added to its body), and to the state that was shown.
 
-use serde::{Deserialize, Serialize};
 use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 /// The effects of a guarded act, and its confirmation token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -231,7 +231,8 @@ mod tests {
     use super::*;
 
     async fn read(bytes: &[u8]) -> Result<(), String> {
-        let pieces = bytes.chunks(3).map(|piece| Ok::<_, std::convert::Infallible>(Bytes::copy_from_slice(piece)));
+        let pieces =
+            bytes.chunks(3).map(|piece| Ok::<_, std::convert::Infallible>(Bytes::copy_from_slice(piece)));
         consume(stream::iter(pieces), |from| from.read_exact(&mut [0; 4])).await
     }
 

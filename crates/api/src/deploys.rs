@@ -11,9 +11,9 @@ use holdfast_types::{
     plan::{PinnedImage, Reason},
     wait::DeployWait,
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt};
-use schemars::JsonSchema;
 
 /// A release: a manifest with pinned images, which can be deployed again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

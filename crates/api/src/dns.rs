@@ -1,13 +1,13 @@
 //! The host names of routes and the addresses of edges: what DNS should say, and whether it does.
 
 use holdfast_types::{DurationMs, EnvId, HostName, HostPattern, Name, network::IpPrefix};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
 };
 use tokio::{net::TcpStream, time::timeout};
-use schemars::JsonSchema;
 
 /// The timeout for a test connection to an edge.
 const EDGE_CHECK_TIMEOUT: DurationMs = DurationMs::from_secs(3);

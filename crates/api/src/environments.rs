@@ -7,9 +7,9 @@ use crate::{
 use holdfast_types::{
     ByteSize, EnvHealth, EnvId, EventId, Name, Timestamp, env_fault::EnvFault, wait::ProcessWait,
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use schemars::JsonSchema;
 
 /// An environment in a list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -1,8 +1,8 @@
 //! Events as readers see them.
 
 use holdfast_types::{Epoch, EventId, Name, RequestId, ResourceKind, Timestamp};
-use serde::{Deserialize, Serialize};
 use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 /// The filter and the page of a read of events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,9 +1,9 @@
 //! Graphs of usage and traffic, and the measurements that nodes send for them.
 
 use holdfast_types::{InstanceId, RouteId, Timestamp};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use schemars::JsonSchema;
 
 /// How far back a graph goes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -2,8 +2,8 @@
 
 use crate::pagination::{Cell, Column, Listed};
 use holdfast_types::{ByteSize, Digest, Name, Timestamp};
-use serde::{Deserialize, Serialize};
 use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 /// The disk usage of images on a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -10,9 +10,9 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use holdfast_types::{EnvId, InstanceId, Name, NodeId, Timestamp};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
-use schemars::JsonSchema;
 
 /// The longest [`LogLine`] as JSON: agents split lines at 1 MiB, and escaping makes a byte up to eight.
 const LINE_JSON_BYTES: usize = 9 << 20;

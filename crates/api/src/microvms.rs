@@ -2,8 +2,8 @@
 
 use crate::pagination::{Cell, Column, Listed};
 use holdfast_types::{Name, manifest::EnvLabel};
-use serde::{Deserialize, Serialize};
 use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 /// Require microVMs of an org or an environment, or clear that requirement. Instances that exist stay as they are.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -2,8 +2,8 @@
 
 use crate::Deployed;
 use holdfast_types::{EnvHealth, Name};
-use serde::{Deserialize, Serialize};
 use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 /// The status of an environment in short. What comes from heartbeats may be two seconds old.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -5,8 +5,8 @@ use crate::{
     pagination::{Cell, Column, Listed},
 };
 use holdfast_types::{Name, OrgId, RoleScope, Timestamp};
-use serde::{Deserialize, Serialize};
 use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 /// Create an org. The caller gets the role on it that it has on the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

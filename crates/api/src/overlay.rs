@@ -1,9 +1,9 @@
 //! The overlay network: what nodes report about their tunnels.
 
 use holdfast_types::{DurationMs, Name, limits, overlay::Announcement};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
-use schemars::JsonSchema;
 
 /// Each peer adds this to the interval of reports that have no news.
 const OVERLAY_REPORT_PER_PEER: DurationMs = DurationMs::from_ms(50);

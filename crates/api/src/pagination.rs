@@ -2,9 +2,9 @@
 
 use crate::state_label::StateLabel;
 use holdfast_types::{EventId, Name, Timestamp};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt::Display;
-use schemars::JsonSchema;
 
 /// One page of a list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

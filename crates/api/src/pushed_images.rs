@@ -6,8 +6,8 @@ use crate::{
     whole_mib,
 };
 use holdfast_types::{ByteSize, Digest, DurationMs, Name, Timestamp};
-use serde::{Deserialize, Serialize};
 use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 /// The header with the bytes that an upload has. `Range` cannot say that it has none.
 pub const UPLOAD_OFFSET: &str = "upload-offset";

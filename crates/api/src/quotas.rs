@@ -5,9 +5,9 @@ use holdfast_types::{
     Name,
     quota::{Amounts, Resource},
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use schemars::JsonSchema;
 
 /// Changes limits of an org or an app. Those that it does not name stay.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -5,8 +5,8 @@ use crate::{
     pagination::{Cell, Column, Listed},
 };
 use holdfast_types::{EnvId, Timestamp, registry::Credential};
-use serde::{Deserialize, Serialize};
 use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 /// An org's login for all images from a registry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -2,8 +2,8 @@
 
 use crate::{AuditRow, Code, Outcome};
 use holdfast_types::{EventId, RequestId, Timestamp};
-use serde::{Deserialize, Serialize};
 use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 /// The state of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]

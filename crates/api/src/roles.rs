@@ -2,9 +2,9 @@
 
 use crate::pagination::Cell;
 use holdfast_types::RoleScope;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{fmt, str::FromStr};
-use schemars::JsonSchema;
 
 /// A role on a scope.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

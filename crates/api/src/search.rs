@@ -1,8 +1,8 @@
 //! Search for resources by name, address or id.
 
 use holdfast_types::{Name, NamespacePath, ResourceKind};
-use serde::{Deserialize, Serialize};
 use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 /// A resource of any type, and where it is.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -1,8 +1,8 @@
 //! Text that must not be printed or logged.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
-use schemars::JsonSchema;
 
 /// A secret value. It is redacted in debug output.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -6,9 +6,9 @@ use crate::{
     secret_text::SecretText,
 };
 use holdfast_types::{DeployId, EnvId, InstanceId, Name, SecretKey, Timestamp};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use schemars::JsonSchema;
 
 /// Create the next version of an environment's secrets, atomically.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

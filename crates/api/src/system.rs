@@ -5,8 +5,8 @@ use crate::{
     pagination::{Cell, Column, Listed},
 };
 use holdfast_types::{DurationMs, Epoch, EventId, MemberRole, Name, Timestamp, TokenId};
-use serde::{Deserialize, Serialize};
 use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 /// How long a server may take to verify its views: it reads the whole log.
 pub const VIEW_VERIFY_TIMEOUT: DurationMs = DurationMs::from_secs(10 * 60);

@@ -3,8 +3,8 @@
 use crate::pagination::{Cell, Column, Listed};
 use crate::state_label::{StateClass, StateLabel};
 use holdfast_types::{DurationMs, InstanceId, Name, Timestamp, named_enum};
-use serde::{Deserialize, Serialize};
 use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 /// A task of an environment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -7,8 +7,8 @@ use crate::{
     roles::TokenRole,
 };
 use holdfast_types::{DurationMs, Name, RoleScope, Timestamp, TokenId};
-use serde::{Deserialize, Serialize};
 use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 /// Create a token. Its secret is returned only once, in `result.secret`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -5,9 +5,9 @@ use crate::{
     pagination::{Cell, Column, Listed},
 };
 use holdfast_types::{DurationMs, Name, PersonId, RoleScope, Timestamp};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
-use schemars::JsonSchema;
 
 /// A password. It is redacted in debug output.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

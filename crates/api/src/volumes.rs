@@ -14,9 +14,9 @@ use holdfast_types::{
         Backup, Failure, Handover, RepositoryAccess, Snapshot, Task, TaskResult, VolumeReport, percent,
     },
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt};
-use schemars::JsonSchema;
 
 /// The variables that a backup store can have.
 pub const BACKUP_STORE_VARIABLES: [&str; 9] = [

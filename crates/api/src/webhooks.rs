@@ -6,8 +6,8 @@ use crate::{
     pagination::{Cell, Column, Listed},
 };
 use holdfast_types::{ChangeId, Epoch, EventId, Name, NamespacePath, Timestamp, WebhookId};
-use serde::{Deserialize, Serialize};
 use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 /// Create a webhook. Its signing key is returned only in the receipt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

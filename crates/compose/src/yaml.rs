@@ -2,7 +2,10 @@
 
 use crate::{Message, Topic, passwords::MARK};
 use granit_parser::{Event, Marker, Parser, ScalarStyle, Tag};
-use std::{collections::{BTreeMap, BTreeSet}, rc::Rc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    rc::Rc,
+};
 
 /// Lists and mappings inside each other.
 const DEPTH_MAX: usize = 32;

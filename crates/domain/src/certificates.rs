@@ -160,10 +160,20 @@ impl CertificateEvent {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CertificateCommand {
     /// Stores a certificate of a user, which the server has checked against its key.
-    Upload { org: OrgId, certificate: Arc<Certificate> },
+    Upload {
+        org: OrgId,
+        certificate: Arc<Certificate>,
+    },
     /// Has a certificate ordered now.
-    Renew { org: OrgId, host: HostPattern },
-    Delete { org: OrgId, fingerprint: Digest, confirmed: Confirmed },
+    Renew {
+        org: OrgId,
+        host: HostPattern,
+    },
+    Delete {
+        org: OrgId,
+        fingerprint: Digest,
+        confirmed: Confirmed,
+    },
     /// From the ACME worker: stores a step of an order, unless the org has no route for its host any more.
     Record(CertificateEvent),
     /// The platform sends this command; see [`needs_cleanup`].

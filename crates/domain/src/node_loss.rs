@@ -38,10 +38,18 @@ const MINUTE_MS: u64 = 60_000;
 #[serde(rename_all = "snake_case")]
 pub enum SchedulerEvent {
     /// An operator confirmed that an offline node runs nothing. It holds until the node renews its lease.
-    LossConfirmed { node: NodeId, confirmed: Confirmed },
-    AlertRaised { alert: Alert, text: String },
+    LossConfirmed {
+        node: NodeId,
+        confirmed: Confirmed,
+    },
+    AlertRaised {
+        alert: Alert,
+        text: String,
+    },
     /// The condition of the alert ended.
-    AlertCleared { alert: Alert },
+    AlertCleared {
+        alert: Alert,
+    },
 }
 
 impl SchedulerEvent {

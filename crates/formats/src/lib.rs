@@ -217,10 +217,7 @@ pub enum Unwritable {
     ZeroByte(String),
     /// A value that TOML cannot represent.
     #[error("{key} cannot be written as TOML: {why}")]
-    Toml {
-        key: String,
-        why: String,
-    },
+    Toml { key: String, why: String },
 }
 
 /// The detected type of a value in a document.

@@ -18,9 +18,9 @@ mod manifest;
 mod node_names;
 mod output;
 mod password;
-mod prompt;
 #[cfg(feature = "roles")]
 mod prerelease_data;
+mod prompt;
 #[cfg(feature = "roles")]
 mod roles;
 

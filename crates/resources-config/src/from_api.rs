@@ -101,11 +101,7 @@ pub fn expect_unchanged(before: Option<&Entry>, put: &Put) -> Option<Expect> {
 ///
 /// # Errors
 /// The value does not match its type or is too long.
-pub fn value(
-    body: &ValueBody,
-    before: Option<&Value>,
-    was_secret: bool,
-) -> Result<Value, InvalidValue> {
+pub fn value(body: &ValueBody, before: Option<&Value>, was_secret: bool) -> Result<Value, InvalidValue> {
     if exact_json::is_lost(&body.value) {
         return Err(InvalidValue::new("a storable value", exact_json::LOST));
     }

@@ -58,7 +58,8 @@ fn operation(row: &Declared, types: &mut SchemaGenerator) -> Value {
         }
         Access::Node => "For nodes.".to_owned(),
     };
-    let mut operation = json!({ "summary": row.summary, "description": who, "operationId": operation_id(row) });
+    let mut operation =
+        json!({ "summary": row.summary, "description": who, "operationId": operation_id(row) });
     let parameters = parameters(row);
     if !parameters.is_empty() {
         operation["parameters"] = parameters.into();
@@ -169,7 +170,8 @@ mod tests {
     #[test]
     fn spec_lists_exactly_the_served_paths() {
         let document = openapi();
-        let described: BTreeSet<&str> = document["paths"].as_object().expect("paths").keys().map(String::as_str).collect();
+        let described: BTreeSet<&str> =
+            document["paths"].as_object().expect("paths").keys().map(String::as_str).collect();
         let mounted: BTreeSet<&str> = routes::ALL.iter().map(|each| each.path).collect();
         assert_eq!(described, mounted);
     }

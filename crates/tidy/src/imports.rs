@@ -177,7 +177,8 @@ mod tests {
     use super::*;
 
     fn circles_in(files: &[(&str, &str)]) -> Vec<String> {
-        let source = |(path, text): &(&str, &str)| Source { path: format!("src/{path}"), text: (*text).into() };
+        let source =
+            |(path, text): &(&str, &str)| Source { path: format!("src/{path}"), text: (*text).into() };
         let imports = imports(&files.iter().map(source).collect::<Vec<_>>(), "src/");
         circles(&imports).into_iter().map(|circle| Vec::from_iter(circle).join(" ")).collect()
     }
@@ -199,7 +200,10 @@ mod tests {
     fn comments_tests_and_siblings_make_no_circle() {
         let files = [
             ("a.rs", "use crate::b::B;"),
-            ("b/mod.rs", "/// See [`crate::a`].\n#[cfg(test)]\nmod checks;\n#[cfg(test)]\nmod tests {\n    use crate::a;\n}"),
+            (
+                "b/mod.rs",
+                "/// See [`crate::a`].\n#[cfg(test)]\nmod checks;\n#[cfg(test)]\nmod tests {\n    use crate::a;\n}",
+            ),
             ("b/checks.rs", "use crate::a;"),
             ("b/c.rs", "use super::a;"),
         ];

@@ -23,7 +23,8 @@ fn modules_form_no_circles() {
             report.push(format!("{name}: {circle:?}"));
             for module in &circle {
                 let inside = imports[*module].iter().filter(|(target, _)| circle.contains(target.as_str()));
-                report.extend(inside.map(|(target, paths)| format!("  {module} imports {target}: {paths:?}")));
+                report
+                    .extend(inside.map(|(target, paths)| format!("  {module} imports {target}: {paths:?}")));
             }
         }
     }

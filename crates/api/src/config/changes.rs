@@ -5,8 +5,8 @@ use crate::{ByWhom, EditBody, PutBody, ValueRow};
 use holdfast_types::{
     ChangeId, ChangeStepKind, ConfigKey, EventId, Name, NamespacePath, Timestamp, named_enum,
 };
-use serde::{Deserialize, Serialize};
 use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 /// Create a draft change.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]

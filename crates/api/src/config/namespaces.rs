@@ -2,8 +2,8 @@
 
 use crate::TokenRole;
 use holdfast_types::{ByteSize, EventId, Name, NamespaceId, NamespacePath};
-use serde::{Deserialize, Serialize};
 use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 /// The reviewers or writers of a namespace: users with one of the roles, and the named users.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -2,8 +2,8 @@
 
 use crate::{ByWhom, ValueRow};
 use holdfast_types::{ChangeId, ConfigKey, EventId, Stages, Timestamp};
-use serde::{Deserialize, Serialize};
 use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 /// A release of a namespace: a consistent set of values.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -5,9 +5,9 @@
 
 use crate::{ByWhom, ConditionBody, EditBody};
 use holdfast_types::{ClientId, ConfigKey, DurationMs, EventId, NamespacePath, Stages, Timestamp};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use schemars::JsonSchema;
 
 /// Set the default rollout stages of a namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

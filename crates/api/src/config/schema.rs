@@ -1,8 +1,8 @@
 //! Schemas of namespaces.
 
 use holdfast_types::NamespacePath;
-use serde::{Deserialize, Serialize};
 use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 /// Set or remove the JSON Schema (2020-12) of a namespace.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -1,8 +1,8 @@
 //! Values: reads, writes and their history.
 
 use holdfast_types::{ClientId, ConfigKey, EventId, Name, NamespacePath, Timestamp, ValueKind, named_enum};
-use serde::{Deserialize, Serialize};
 use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 /// A value to write.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]

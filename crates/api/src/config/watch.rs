@@ -2,8 +2,8 @@
 
 use crate::ValueRow;
 use holdfast_types::{ClientId, ConfigKey, DurationMs, Epoch, EventId};
-use serde::{Deserialize, Serialize};
 use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 /// The position that a watch resumes from.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,8 +6,8 @@
 pub mod declarations;
 
 use crate::{ActDone, ActRequest, Explained, Page, Receipt, routes::fill};
-use std::{borrow::Cow, fmt::Display, marker::PhantomData};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
+use std::{borrow::Cow, fmt::Display, marker::PhantomData};
 
 /// The parameters of a path, in order.
 pub type PathParams<'a> = &'a [&'a (dyn Display + Sync)];
@@ -300,7 +300,10 @@ pub(crate) const fn guarded<T: JsonSchema>(path: &'static str) -> Act<T> {
 }
 
 /// A POST whose outcome is not recorded in the log.
-pub(crate) const fn post<I: JsonSchema, O: JsonSchema>(path: &'static str, access: Access) -> Operation<I, O> {
+pub(crate) const fn post<I: JsonSchema, O: JsonSchema>(
+    path: &'static str,
+    access: Access,
+) -> Operation<I, O> {
     Operation::new("POST", path, access, Answer::Json(Shape::of::<O>())).body::<I>()
 }
 

@@ -16,8 +16,8 @@ use holdfast_types::{
     plan::{NodeRole, Reason},
     run::Outcome,
 };
-use serde::{Deserialize, Serialize};
 use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 pub use text::{FaultText, loss_text};
 

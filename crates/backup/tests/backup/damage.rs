@@ -270,7 +270,10 @@ impl Tmpfs {
     fn mount(at: std::path::PathBuf) -> Self {
         fs::create_dir_all(&at).expect("a directory");
         let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", "size=4m", "tmpfs"]).arg(&at).status();
-        assert!(mounted.expect("mount runs").success(), "mounting needs root, as `make test-system` gives it");
+        assert!(
+            mounted.expect("mount runs").success(),
+            "mounting needs root, as `make test-system` gives it"
+        );
         Self(at)
     }
 }

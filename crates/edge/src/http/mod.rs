@@ -11,11 +11,11 @@
 //! its window: a slow reader slows its writer.
 
 mod app_socket;
+mod behind_proxy;
 mod body;
 mod client_connection;
 mod error_pages;
 mod exchange;
-mod behind_proxy;
 mod headers;
 mod http2;
 mod interim;

@@ -11,11 +11,11 @@
 
 use super::{
     HTTP_HEAD_BYTES,
+    behind_proxy::Scheme,
     body::{self, Download, Progress, Source, Upload},
     client_connection::{Client, InProgress},
     error_pages::{self, Form, Refusal},
     exchange::Exchange,
-    behind_proxy::Scheme,
     headers::{self, Origin, REQUEST_ID},
     pool::Borrowed,
     request_validation, route_rules,

@@ -1,10 +1,17 @@
 //! The flags that put the log of a server on PostgreSQL, and how they are stored.
 
-use crate::{failure::Failure, roles::process::{self, error_chain}};
+use crate::{
+    failure::Failure,
+    roles::process::{self, error_chain},
+};
 use clap::Args;
 use holdfast_log::cluster::postgres::{Standby, Target};
 use holdfast_server::cluster::{Settings, use_database};
-use std::{ffi::OsString, os::unix::process::CommandExt as _, path::{Path, PathBuf}};
+use std::{
+    ffi::OsString,
+    os::unix::process::CommandExt as _,
+    path::{Path, PathBuf},
+};
 
 const EXAMPLE: &str = "--log postgres://holdfast@db.example/holdfast?sslmode=verify-full";
 

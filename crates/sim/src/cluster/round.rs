@@ -189,7 +189,9 @@ pub(crate) async fn write(
     match client::ask(cluster, leader, proposal).await? {
         holdfast_server_core::Answer::Executed { event, .. } => Some(event),
         holdfast_server_core::Answer::Refused { event, .. } => event,
-        holdfast_server_core::Answer::Unavailable { .. } | holdfast_server_core::Answer::Unknown { .. } => None,
+        holdfast_server_core::Answer::Unavailable { .. } | holdfast_server_core::Answer::Unknown { .. } => {
+            None
+        }
     }
 }
 

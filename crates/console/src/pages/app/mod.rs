@@ -116,7 +116,8 @@ impl AppPage {
         let page = &self.page;
         let [app, env] = self.names();
         let title = format!("{tab} · {app}/{env}");
-        let tabs = TABS.iter().filter(|(.., read)| holdfast_server_http::browser::may(&page.user.roles, read));
+        let tabs =
+            TABS.iter().filter(|(.., read)| holdfast_server_http::browser::may(&page.user.roles, read));
         let tabs =
             components::tabs("App", tabs.map(|(path, title, _)| (self.url(path), *title, *title == tab)));
         let whole = html! {
