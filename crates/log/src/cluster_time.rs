@@ -22,8 +22,6 @@ pub struct Clocks {
     pub is_off: bool,
     /// Whether a majority of the voters agrees within that bound.
     pub agree: bool,
-    /// Whether another member does not report its clock, because its release is older.
-    pub is_mixed: bool,
 }
 
 /// The clock of a member.
@@ -43,7 +41,6 @@ pub(crate) struct Known<'a> {
     pub voters: &'a BTreeSet<NodeId>,
     /// Members whose clocks were off before. They must come well within the bound to count as right again.
     pub before: &'a BTreeSet<NodeId>,
-    pub is_mixed: bool,
 }
 
 impl Clocks {
@@ -51,17 +48,17 @@ impl Clocks {
     pub fn of_one(own: Timestamp) -> Self {
         let members = BTreeMap::new();
         let off = BTreeSet::new();
-        Self { own, time: Some(own), members, off, is_off: false, agree: true, is_mixed: false }
+        Self { own, time: Some(own), members, off, is_off: false, agree: true }
     }
 
     pub(crate) fn of(known: &Known<'_>) -> Self {
-        let Known { node, all, voters, before, is_mixed } = known;
+        let Known { node, all, voters, before } = known;
         let majority = voters.len() / 2 + 1;
         let mut votes: Vec<_> = all.iter().filter(|(id, _)| voters.contains(id)).collect();
         votes.sort_by_key(|(_, reading)| std::cmp::Reverse(reading.reached));
         let time = votes.get(majority - 1).map(|(_, reading)| reading.reached);
         let own = all.get(node).map_or(Timestamp::ZERO, |reading| reading.reached);
-        let unknown = Self { time: None, agree: false, is_mixed: *is_mixed, ..Self::of_one(own) };
+        let unknown = Self { time: None, agree: false, ..Self::of_one(own) };
         let Some(time) = time else { return unknown };
         let is_near = |reading: &Reading, within: DurationMs| {
             let apart = reading.reached.since(time).max(time.since(reading.reached));
@@ -117,7 +114,7 @@ mod tests {
         let all = clocks.iter().enumerate().map(reading).collect();
         let voters = (0..voters).map(id).collect();
         let before = before.iter().copied().map(id).collect();
-        Clocks::of(&Known { node: id(0), all, voters: &voters, before: &before, is_mixed: false })
+        Clocks::of(&Known { node: id(0), all, voters: &voters, before: &before })
     }
 
     fn evaluate(clocks: &[i64], voters: usize) -> Clocks {

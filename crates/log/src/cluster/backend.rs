@@ -24,7 +24,6 @@ use std::{
     fmt,
     sync::{Arc, Mutex},
 };
-use tokio::time::Instant;
 
 /// The role, leader, members and progress of a member, in the shape in which openraft reports them.
 pub(super) type Metrics = WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>;
@@ -137,11 +136,9 @@ async fn receive_append(
     sender: NodeId,
     body: &[u8],
 ) -> Result<Bytes, TransportError> {
-    let at = Instant::now();
     let log = &member.0.log;
     let request: AppendEntriesRequest<TypeConfig> = transport::content(body)?;
     request.entries.iter().try_for_each(LogEntry::check).map_err(TransportError::Refused)?;
-    let committed = request.leader_commit.map_or(Index::ZERO, |id| from_raft_index(id.index));
     let leader = request.vote.leader_id;
     // The first message of a new leader is always accepted. After that, entries that cannot be
     // stored would only pile up.
@@ -150,15 +147,10 @@ async fn receive_append(
     }
     let answer = raft.append_entries(request).await.map_err(refused)?;
     log.promised().await.map_err(refused)?;
-    if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
-        if member.answers_no_health_check(leader.node) {
-            member.record_append(at, committed);
-        }
-        if leader.node == sender {
-            // The leader of a term has voted for itself in it.
-            let voted = DurableState { vote: Term::new(leader.term), entry: Index::ZERO };
-            log.incarnations().promised(sender, voted);
-        }
+    if !matches!(answer, AppendEntriesResponse::HigherVote(_)) && leader.node == sender {
+        // The leader of a term has voted for itself in it.
+        let voted = DurableState { vote: Term::new(leader.term), entry: Index::ZERO };
+        log.incarnations().promised(sender, voted);
     }
     Ok(transport::answer(log, &answer))
 }

@@ -109,8 +109,6 @@ pub struct Checked {
 #[derive(Debug, Default)]
 pub(super) struct Monitor {
     checked: BTreeMap<NodeId, Checked>,
-    /// Members whose release does not know health checks.
-    unsupported: BTreeSet<NodeId>,
     /// The event format that each other member reads; members that have not answered are missing.
     formats: BTreeMap<NodeId, u32>,
     members: BTreeSet<NodeId>,
@@ -151,10 +149,9 @@ impl Monitor {
             self.checked.iter().map(|(id, checked)| (*id, carried(checked))).collect();
         all.insert(node, Reading { reached: own, uncertainty: DurationMs::default() });
         let before = &self.off;
-        let is_mixed = !self.unsupported.is_empty();
-        let mut clocks = Clocks::of(&Known { node, all, voters, before, is_mixed });
+        let mut clocks = Clocks::of(&Known { node, all, voters, before });
         self.off.clone_from(&clocks.off);
-        if is_mixed || !voters.contains(&node) {
+        if !voters.contains(&node) {
             self.last_time = None;
         } else if let Some(time) = clocks.time {
             self.last_time = Some((time, steady));
@@ -207,17 +204,11 @@ impl ClusterLog {
         monitor.unfit = monitor.unfit.set(why, holds);
     }
 
-    /// Whether a member's release does not know health checks.
-    pub(super) fn answers_no_health_check(&self, node: NodeId) -> bool {
-        lock(&self.0.monitor).unsupported.contains(&node)
-    }
-
     /// Stores the current members, and drops removed ones.
     fn set_members(&self, members: &BTreeMap<NodeId, Member>) {
         let mut monitor = lock(&self.0.monitor);
         monitor.members = members.keys().copied().collect();
         monitor.checked.retain(|node, _| members.contains_key(node));
-        monitor.unsupported.retain(|node| members.contains_key(node));
         monitor.formats.retain(|node, _| members.contains_key(node));
     }
 
@@ -291,16 +282,11 @@ impl ClusterLog {
         let mut monitor = lock(&self.0.monitor);
         match answer {
             Ok(health) => {
-                monitor.unsupported.remove(&node);
                 monitor.checked.insert(node, Checked { requested_at, took, steady, health });
                 let ages_when_read = monitor.mistake == Some(Mistake::AgedWhenRead);
                 let requested_at = if ages_when_read { Instant::now() } else { requested_at };
                 drop(monitor);
                 health.committed.into_iter().for_each(|event| self.record_contact(requested_at, event));
-            }
-            Err(TransportError::Refused(why)) if Message::HealthCheck.is_unknown_by(&why) => {
-                monitor.checked.remove(&node);
-                monitor.unsupported.insert(node);
             }
             // It may return with another release.
             Err(_) => drop(monitor.formats.remove(&node)),

@@ -294,7 +294,7 @@ impl ClusterLog {
         let in_flight =
             if why.has(Unfit::SPACE) || why.has(Unfit::DISK) { InFlight::Abandon } else { InFlight::Finish };
         let reason = format!("given away by its leader: {why}");
-        for to in self.successors(why) {
+        for to in self.successors() {
             let timeout = 4 * self.0.rpc_timeout;
             match self.transfer(to, reason.as_bytes(), timeout, in_flight).await {
                 Ok(_) => {
@@ -307,20 +307,14 @@ impl ClusterLog {
         false
     }
 
-    /// Voters that can take over, best first: those that reported recently that they are fit. If this
-    /// node cannot write, followed by those whose release does not report it.
-    fn successors(&self, why: Unfit) -> Vec<NodeId> {
+    /// The voters that have reported recently that they are fit, the most up to date first.
+    fn successors(&self) -> Vec<NodeId> {
         let status = self.status();
-        let blindly = why.has(Unfit::SPACE) || why.has(Unfit::DISK);
         let others = status.voters.iter().filter(|node| **node != status.own);
-        let mut ranked: Vec<_> = others
-            .filter_map(|node| {
-                let is_fit = self.unfit_of(*node).is_some_and(Unfit::is_none);
-                let matched = status.matched.get(node).copied().unwrap_or_default();
-                (is_fit || blindly && self.answers_no_health_check(*node)).then_some((is_fit, matched, *node))
-            })
-            .collect();
+        let fit = others.filter(|node| self.unfit_of(**node).is_some_and(Unfit::is_none));
+        let mut ranked: Vec<_> =
+            fit.map(|node| (status.matched.get(node).copied().unwrap_or_default(), *node)).collect();
         ranked.sort_by(|one, other| other.cmp(one));
-        ranked.into_iter().map(|(_, _, node)| node).collect()
+        ranked.into_iter().map(|(_, node)| node).collect()
     }
 }

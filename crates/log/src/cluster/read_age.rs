@@ -11,8 +11,7 @@
 //! ([`holdfast_types::limits::MEMBER_HEALTH_CHECK_INTERVAL`]).
 
 use super::log::{ClusterLog, lock};
-use crate::Head;
-use holdfast_types::{EventId, Index, Timestamp};
+use holdfast_types::{EventId, Timestamp};
 use openraft::{ServerState, async_runtime::watch::WatchReceiver as _};
 use std::{collections::VecDeque, time::Duration};
 use tokio::time::Instant;
@@ -32,8 +31,6 @@ pub(super) struct LeaderContacts {
     /// Committed events reported by leaders that are not readable here yet, with the time of the
     /// request.
     awaited: VecDeque<(EventId, Instant)>,
-    /// The last contact of a leader whose release does not know health checks, taken from its appends.
-    appended: Option<(Index, Instant)>,
     /// Both clocks at the last comparison.
     clocks: Option<(Timestamp, Instant)>,
     /// When a suspend of this machine was last detected.
@@ -56,19 +53,6 @@ impl LeaderContacts {
         // is kept.
         if self.awaited.len() > MAX_AWAITED {
             self.awaited.remove(1);
-        }
-    }
-
-    /// Notes the commit index in an append of a leader that does not know health checks.
-    fn append(&mut self, at: Instant, committed: Index, head: Head) {
-        self.last = Some(at);
-        let appended = *self.appended.get_or_insert((committed, at));
-        if committed <= head.index {
-            self.appended = None;
-            self.record(at, head.event);
-        } else if appended.0 <= head.index {
-            self.appended = Some((committed, at));
-            self.record(appended.1, head.event);
         }
     }
 
@@ -125,12 +109,6 @@ impl ClusterLog {
     /// See [`LeaderContacts::record`].
     pub(super) fn record_contact(&self, requested_at: Instant, event: EventId) {
         self.with_contacts(|contacts| contacts.record(requested_at, event));
-    }
-
-    /// See [`LeaderContacts::append`].
-    pub(super) fn record_append(&self, at: Instant, committed: Index) {
-        let head = self.0.log.head();
-        self.with_contacts(|contacts| contacts.append(at, committed, head));
     }
 
     fn with_contacts<T>(&self, f: impl FnOnce(&mut LeaderContacts) -> T) -> T {
@@ -200,21 +178,5 @@ mod tests {
         assert_eq!(contacts.current(event(7)), None, "requested before the suspend");
         contacts.record(begun + ms(310), event(7));
         assert_eq!(contacts.current(event(7)), Some(begun + ms(310)));
-    }
-
-    #[test]
-    fn read_age_uses_appends_without_health_checks() {
-        let mut contacts = LeaderContacts::default();
-        let begun = Instant::now();
-        let log = crate::MemoryLog::new();
-        let head =
-            |index, last| Head { index: Index::new(index), event: event(last), ..crate::Log::head(&log) };
-        contacts.append(begun, Index::new(5), head(3, 2));
-        contacts.append(begun + ms(20), Index::new(8), head(4, 3));
-        assert_eq!(contacts.current(event(3)), None);
-        contacts.append(begun + ms(40), Index::new(9), head(6, 5));
-        assert_eq!(contacts.current(event(5)), Some(begun));
-        contacts.append(begun + ms(60), Index::new(9), head(9, 8));
-        assert_eq!(contacts.current(event(8)), Some(begun + ms(60)));
     }
 }

@@ -59,11 +59,6 @@ pub enum Message {
     Proven,
 }
 
-/// The refusal of a message kind that a release does not know. Its text is part of the protocol.
-fn unknown(code: u8) -> String {
-    format!("a message of kind {code}")
-}
-
 impl Message {
     const fn code(self) -> u8 {
         match self {
@@ -83,11 +78,6 @@ impl Message {
     pub fn sender(bytes: &[u8]) -> Option<NodeId> {
         let node = bytes.get(2..18)?.try_into().expect("a range of sixteen bytes");
         Some(NodeId::from_u128(u128::from_le_bytes(node)))
-    }
-
-    /// Whether a refusal means that the receiver's release does not know this kind.
-    pub(super) fn is_unknown_by(self, why: &str) -> bool {
-        why.ends_with(&unknown(self.code()))
     }
 
     /// Whether a response is a final refusal of the requesting member.
@@ -116,7 +106,7 @@ impl Message {
             Self::Proven,
         ];
         let kind = all.into_iter().find(|kind| kind.code() == code);
-        let kind = kind.ok_or_else(|| TransportError::Refused(unknown(code)))?;
+        let kind = kind.ok_or_else(|| TransportError::Refused(format!("unknown message kind {code}")))?;
         Ok((kind, sender, content))
     }
 

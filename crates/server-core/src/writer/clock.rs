@@ -108,7 +108,7 @@ impl Core {
         let has_waited = authority.is_some() && *self.0.without_clocks.lock() == authority;
         let wait = if has_waited { Duration::ZERO } else { LEADER_WAIT.into() };
         let known = async {
-            while matches!(self.read_clocks(), holdfast_log::Clocks { time: None, is_mixed: false, .. }) {
+            while self.read_clocks().time.is_none() {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
@@ -151,9 +151,7 @@ pub(crate) async fn watch(core: Core) {
         let clocks = core.clocks();
         log_changes(&clocks, &mut logged);
         let is_unstable = steady.update(clocks.time(), core.steady()) < CLOCK_STABLE_PERIOD;
-        // Members of a release that does not send its clock cannot read the event either.
-        let may_correct =
-            clocks.all.agree && !clocks.all.is_off && !clocks.all.is_mixed && core.0.clock.is_set();
+        let may_correct = clocks.all.agree && !clocks.all.is_off && core.0.clock.is_set();
         if clocks.log_ahead().is_some() && may_correct && !is_unstable && core.leads() {
             correct_log_time(&core).await;
             // Retried later if the log does not accept it now.
