@@ -554,12 +554,14 @@ fn mismatched_identity_files_are_named_in_error() {
         load()
     );
     std::fs::remove_file(peer.join("member.key")).expect("removed");
-    assert!(load().contains("member.key is missing"), "{}", load());
+    let error = Identity::load(dir.path(), CLUSTER, id(1)).expect_err("no key");
+    assert!(matches!(&error, CaError::Missing { path, .. } if *path == peer.join("member.key")), "{error}");
     identity(&made, 1).save(dir.path()).expect("saved");
     identity(&authority(), 1).save(&dir.path().join("else")).expect("saved");
     std::fs::copy(dir.path().join("else/peer/ca.pem"), peer.join("ca.pem")).expect("copied");
     assert!(load().contains("ca.pem did not issue it"), "{}", load());
-    assert!(no_authority(CLUSTER).contains("ca.pem is not usable"), "{}", no_authority(CLUSTER));
+    let error = Authority::load(dir.path(), CLUSTER).expect_err("the certificate of another CA");
+    assert!(matches!(&error, CaError::Unusable { path, .. } if *path == peer.join("ca.pem")), "{error}");
     std::fs::write(peer.join("ca.key"), [0xff]).expect("written");
     assert!(matches!(Authority::load(dir.path(), CLUSTER), Err(CaError::Unusable { .. })));
 }

@@ -138,7 +138,7 @@ async fn a_flood_of_denials_is_bounded_and_counted() {
     api.clock.advance(holdfast_server::FLOOD_WINDOW);
     let rows = until(&api, "the rest", |rows| !of(rows, AuditType::More).is_empty()).await;
     let more = of(&rows, AuditType::More)[0];
-    assert!(more.reason.starts_with("and 7 more from 127.0.0.1 between "), "{more:?}");
+    assert_eq!(more.source.as_deref(), Some("127.0.0.1"), "{more:?}");
     assert_eq!(more.more.map(|more| more.count), Some(7));
 }
 
@@ -351,7 +351,7 @@ async fn rate_limited_requests_do_not_flood_journal() {
             // Stay below the rate limit.
             tokio::time::sleep(Duration::from_secs(1)).await;
             let rows = api.audit_rows().await;
-            let more = of(&rows, AuditType::More).first().map(|row| (row.reason.clone(), row.more));
+            let more = of(&rows, AuditType::More).first().map(|row| (row.source.clone(), row.more));
             if let Some(more) = more {
                 break more;
             }
@@ -359,7 +359,7 @@ async fn rate_limited_requests_do_not_flood_journal() {
     })
     .await;
     let viewer = TokenId::from_u128(22);
-    assert!(more.0.contains(&format!("more from {viewer} between")), "{more:?}");
+    assert_eq!(more.0, Some(viewer.to_string()), "{more:?}");
     assert_eq!(more.1.map(|more| more.count), Some(slowed - holdfast_server::FLOOD_LINES));
 }
 

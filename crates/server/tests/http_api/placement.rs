@@ -61,8 +61,9 @@ async fn a_stuck_drain_is_listed_explained_and_counted() {
     let instance = api.place(TWO).await;
     assert!(api.figures().await.contains("\nholdfast_drains_stuck 0\n"));
     api.order(routes::NODE_DRAIN, &[&"two"]).await.expect("draining");
-    let drain = row(&api, "two").await.drain.expect("it drains").to_string();
-    assert!(drain.starts_with("drain stuck with 1 left: its agent is unreachable"), "{drain}");
+    let drain = row(&api, "two").await.drain.expect("it drains");
+    assert_eq!(drain.left, 1, "{drain:?}");
+    assert!(drain.stuck[0].starts_with("its agent is unreachable"), "{drain:?}");
     assert!(api.figures().await.contains("\nholdfast_drains_stuck 1\n"));
     let explained = api.owner().read(routes::EXPLAIN, SHOP_PROD).await.expect("explained");
     let first = &explained.placement[0];

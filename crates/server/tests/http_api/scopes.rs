@@ -243,7 +243,8 @@ async fn role_on_environment_deploys_only_there() {
     post(&api, "/v1/orgs/main/config", json!({ "path": "shared" })).await;
     staging.manifest.config.namespaces.push("shared".parse().expect("a path"));
     let refused = refusal(ci.write(routes::APPLY, MAIN_ORG, api.id(), &staging).await);
-    assert!(refused.detail.contains("may not read the namespace shared"), "{refused:?}");
+    assert_eq!(refused.code, Code::InvalidManifest, "{refused:?}");
+    assert_eq!(refused.path.as_deref(), Some("config.namespaces[0]"), "{refused:?}");
     let token = ci.read(routes::WHOAMI, &[]).await.expect("itself").token.expect("a token");
     let grant = GrantRequest { role: Some(TokenRole::Viewer), on: scopes(&["namespace:main/shared"]) };
     api.write(routes::TOKEN_GRANT, &[&token], &grant).await.expect("granted");

@@ -2,7 +2,7 @@
 
 use crate::http_api::test_server::*;
 use futures_util::StreamExt;
-use holdfast_api::{Client, ClientError, Fingerprint, JoinTokenRequest, NodeClient, routes};
+use holdfast_api::{Client, ClientError, ConnectObstacle, Fingerprint, JoinTokenRequest, NodeClient, routes};
 use holdfast_server::{
     Options, Transport,
     peer::{ApiCertificates, Authority, Identity},
@@ -156,8 +156,12 @@ async fn plain_http_gets_tls_hint_and_idle_peer_does_not_block() {
     client.read(routes::WHOAMI, &[]).await.expect("served meanwhile");
     drop(silent);
     let plain = owner_at(&format!("http://{address}"));
-    let error = plain.read(routes::WHOAMI, &[]).await.expect_err("it has no socket").to_string();
-    assert!(error.contains("does not prove") && error.contains("#sha256="), "{error}");
+    let error = plain.read(routes::WHOAMI, &[]).await.expect_err("it has no socket");
+    assert!(
+        matches!(error, ClientError::NotSent { obstacle: ConnectObstacle::UnprovenListener, .. }),
+        "{error}"
+    );
+    assert!(error.to_string().contains("#sha256="), "{error}");
     // The reverse: a TLS client against a plain listener.
     let known = at(address, &ours);
     let (_, pin) = known.split_once('#').expect("a fingerprint");

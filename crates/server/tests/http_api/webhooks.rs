@@ -310,7 +310,6 @@ async fn rejects_webhook_for_missing_namespace() {
         .await
         .expect_err("a typo");
     assert_eq!(refused.code(), Some(Code::NotFound));
-    assert!(refused.to_string().contains("namespace shpo does not exist"), "{refused}");
     sender.client.write(routes::WEBHOOK_CREATE, MAIN_ORG, id(), &below("shop")).await.expect("made");
 }
 

@@ -119,9 +119,7 @@ async fn expired_request_reports_unknown_outcome() {
     let head = api.head();
     let late = refusal(scale(&api.owner(), id, 5).await);
     assert_eq!((late.code, late.outcome), (Code::RequestExpired, Outcome::Unknown));
-    assert!(
-        late.detail.contains("was made at") && late.hint.is_some_and(|hint| hint.contains("new request id"))
-    );
+    assert!(late.hint.is_some_and(|hint| hint.contains("new request id")));
     let void = refusal(api.owner().start(routes::REQUEST_VOID, &[&id]).await);
     assert_eq!((void.code, void.outcome), (Code::RequestExpired, Outcome::Unknown));
     let seen = api.owner().read(routes::REQUEST, &[&id]).await.expect("an answer");

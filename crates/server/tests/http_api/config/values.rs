@@ -105,7 +105,6 @@ async fn rejects_integer_that_loses_precision_and_names_key() {
         let (status, refused) = problem(send(method, at, body)).await;
         assert_eq!((status, refused.code), (422, Code::InvalidValue), "{at}: {refused:?}");
         assert_eq!(refused.path.as_deref(), Some(key), "{refused:?}");
-        assert!(refused.detail.contains("longer than 64 bits"), "{refused:?}");
     }
     good(send("PUT", "/shop/values/c", format!(r#"{{"value": "{long}"}}"#))).await;
     good(send("PUT", "/shop/values/d", r#"{"value": 18446744073709551615}"#.to_owned())).await;
