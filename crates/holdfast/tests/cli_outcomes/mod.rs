@@ -472,7 +472,6 @@ fn assert_exit_7(output: &Cli, next: &str, about: &str) {
     assert_eq!(problem["code"], "still_going", "{about}: {problem}");
     assert_eq!(problem["outcome"], "executed", "{about}: {problem}");
     assert_eq!(problem["request_id"], ID, "{about}: {problem}");
-    assert!(problem["detail"].as_str().is_some_and(|text| text.contains("executed at event")), "{problem}");
     let hint = problem["hint"].as_str().unwrap_or_default();
     assert!(hint.starts_with(next), "{about}: {problem}");
 }

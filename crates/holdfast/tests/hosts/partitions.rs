@@ -103,8 +103,11 @@ fn cut_the_overlay(page: &mut Page) -> Outcome {
             })?;
             assert!(page.output("host", &fixture.hosts, &vars).contains("51820"));
             fixture.hosts.wait("the status of the app to name the link", || {
-                let status = fixture.hosts.cli(&["status", "--app", "demo"]).ok()?.stdout;
-                (status.contains("demo/prod is degraded") && status.contains("link h0 to h2")).then_some(())
+                let status = fixture.hosts.cli(&["status", "--app", "demo", "--json"]).ok()?.json().ok()?;
+                let link = serde_json::json!({ "kind": "link_down", "nodes": ["h0", "h2"] });
+                let is_named =
+                    status["verdict"]["lines"].as_array()?.iter().any(|line| line["fault"] == link);
+                (status["verdict"]["health"] == "degraded" && is_named).then_some(())
             })?;
         }
         fixture.hosts.heal();

@@ -323,7 +323,13 @@ fn run_lifecycle(app: &mut DeployedApp) -> String {
     app.configure("draft", CONFIGURED[2]);
     app.require_secret();
     wait_until("the deploy to name the missing secret", || {
-        app.json(&["status"])["why"].to_string().contains("holdfast secrets set API_KEY")
+        let status = app.json(&["status"]);
+        status["verdict"]["lines"].as_array().into_iter().flatten().any(|line| {
+            let fault = &line["fault"];
+            fault["kind"] == "deploy"
+                && fault["state"] == "needs_secrets"
+                && fault["detail"].to_string().contains("API_KEY")
+        })
     });
     assert!(app.platform.running().is_empty(), "nothing runs without it");
     app.set_secret(SECRETS[0], &[]).success();

@@ -225,7 +225,11 @@ fn ports_that_speak_something_else_are_noted(shop: &Shop) -> Outcome {
         "needs TLS at port 50051, and the app speaks plain HTTP/2: its clients get no answer; set mode = \"http\"",
     ];
     shop.wait_output(&["status", "--app", "wrong"], |output| notes.iter().all(|note| output.contains(note)))?;
-    shop.wait_output(&["status", "--app", "wrong"], |output| output.contains("protocol of "))?;
+    shop.wait_output(&["status", "--app", "wrong", "--json"], |output| {
+        let status: serde_json::Value = serde_json::from_str(output).unwrap_or_default();
+        let mut lines = status["verdict"]["lines"].as_array().into_iter().flatten();
+        lines.any(|line| line["fault"]["symptom"] == "wrong_protocol")
+    })?;
     shop.wait_output(&["status", "--app", "alpha"], |output| {
         output.contains("alpha") && !output.contains("the route")
     })
