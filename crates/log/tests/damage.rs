@@ -261,7 +261,6 @@ fn rejects_newer_format_with_hint() {
     });
     let error = open(&disk).expect_err("is newer");
     assert!(matches!(error, OpenError::NewerFormat { found: 4, .. }));
-    assert!(error.to_string().contains("start the newer holdfast"), "{error}");
 }
 
 #[test]

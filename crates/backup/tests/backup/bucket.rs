@@ -2,7 +2,8 @@
 
 use crate::fixture::*;
 use holdfast_backup::{
-    AmazonS3Builder, Archiver, ObjectError, Reuse, Store, To, backup, list, prune, restore, verify,
+    AmazonS3Builder, Archiver, ObjectError, Reuse, Store, To, VerifyError, backup, list, prune, restore,
+    verify,
 };
 use holdfast_rt::SystemClock;
 use holdfast_types::DurationMs;
@@ -83,8 +84,8 @@ async fn backup_and_restore_round_trip_through_bucket() {
     // Wrong credentials, a wrong key, and a stopped server.
     let refused = list(&bucket(at, "a guess")).await.expect_err("not signed by the user");
     assert!(matches!(refused, ObjectError::Store { .. }), "{refused}");
-    let error = verify(&store, &other_key(), None).await.expect_err("another key").to_string();
-    assert!(error.contains("sealed with the key"), "{error}");
+    let error = verify(&store, &other_key(), None).await.expect_err("another key");
+    assert!(matches!(error, VerifyError::Object(ObjectError::OtherKey { .. })), "{error}");
     serving.abort();
     let _aborted = serving.await;
     let error = back_up().await.expect_err("the server is gone");

@@ -1,7 +1,8 @@
 //! A backup and a restore that are killed, at any point.
 
 use crate::fixture::*;
-use holdfast_backup::{Reuse, Store, To, backup, restore};
+use holdfast_backup::{RestoreError, Reuse, Store, To, backup, restore};
+use holdfast_log::wal::NewLogError;
 use holdfast_rt::SystemClock;
 use std::{
     env, fs,
@@ -99,7 +100,7 @@ async fn fm_b_a_restore_that_is_killed_leaves_no_log() {
             assert_no_log(&dir);
             if fs::read_dir(&dir).is_ok_and(|found| found.count() > 2) {
                 let refused = fixture.restore_into(&dir, To::Last).await.expect_err("its remains are there");
-                assert!(refused.to_string().contains("interrupted restore"), "{refused}");
+                assert!(matches!(refused, RestoreError::New(NewLogError::NotEmpty { .. })), "{refused}");
             }
         }
     }

@@ -228,7 +228,7 @@ async fn a_directory_that_is_not_empty_is_left_alone() {
     assert!(matches!(&refused, RestoreError::New(NewLogError::NotEmpty { found, .. }) if found == "letter"));
     assert_eq!(fs::read_dir(fixture.dir("full")).expect("lists").count(), 1);
     let refused = fixture.restore_into(&fixture.log, To::Last).await.expect_err("it holds a log");
-    assert!(refused.to_string().contains("not empty"), "{refused}");
+    assert!(matches!(refused, RestoreError::New(NewLogError::NotEmpty { .. })), "{refused}");
 
     let same = NewIdentity { cluster: CLUSTER.into(), ..new_identity() };
     let refused =

@@ -2,8 +2,8 @@
 
 use crate::{damage::Failing, fixture::*};
 use holdfast_backup::{
-    Archiver, BackupError, Key, ObjectError, Origin, RepairError, RestoreError, Store, To, VerifyError,
-    plan_repair, prune, repair, restore, survey, verify,
+    ArchiveError, Archiver, BackupError, Key, ObjectError, Origin, RepairError, RestoreError, Store, To,
+    VerifyError, plan_repair, prune, repair, restore, survey, verify,
 };
 use holdfast_rt::SystemClock;
 use holdfast_types::DurationMs;
@@ -76,7 +76,8 @@ async fn fm_b2_a_second_cluster_is_refused_and_changes_nothing() {
             assert!(error.to_string().contains(expected), "{expected}: {error}");
         }
         let archiver = Archiver::start(fixture.store.clone(), key, other.source()).await;
-        assert!(archiver.expect_err("refused").to_string().contains("another cluster's backups"));
+        let refused = archiver.expect_err("refused");
+        assert!(matches!(refused, ArchiveError::Object(ObjectError::OtherCluster { .. })), "{refused}");
     }
     assert!(files(&fixture.objects) == before, "something was changed");
 
@@ -95,12 +96,14 @@ async fn taken_over_destination_fails_without_further_loss() {
         let before = files(&fixture.objects);
         let hint = "holdfast cluster repair-backups";
         let error = fixture.backup_of(fixture.source(), &key()).await;
-        let error = error.expect_err("it was taken").to_string();
-        assert!(error.contains("another cluster has taken") && error.contains(hint), "{error}");
+        let error = error.expect_err("it was taken");
+        assert!(matches!(error, BackupError::Object(ObjectError::Overtaken { .. })), "{error}");
+        assert!(error.to_string().contains(hint), "{error}");
         let archived = Archiver::start(fixture.store.clone(), key(), fixture.source()).await;
         assert!(archived.expect_err("it was taken").to_string().contains(hint));
-        let read = fixture.verify(None).await.expect_err("they are mixed").to_string();
-        assert!(read.contains("two clusters") && read.contains(hint), "{read}");
+        let read = fixture.verify(None).await.expect_err("they are mixed");
+        assert!(matches!(read, VerifyError::Object(ObjectError::Mixed { .. })), "{read}");
+        assert!(read.to_string().contains(hint), "{read}");
         let restored = fixture.restore("new", To::Last).await.expect_err("they are mixed").to_string();
         assert!(restored.contains(hint), "{restored}");
         // The cluster that took over prunes none of the other's backups.

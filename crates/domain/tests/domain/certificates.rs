@@ -11,6 +11,7 @@ use holdfast_domain::{
 use holdfast_types::{
     Digest, DurationMs, HostPattern, OrgId, Timestamp,
     certificate::{Cause, Facts, Failure, Ledger, Renewal, Try},
+    env_fault::{ClosureCause, EnvFault},
     manifest::RouteMode,
 };
 use std::sync::Arc;
@@ -185,7 +186,12 @@ fn route_explains_missing_certificate_and_alerts_early() {
     let alerts = vec!["certificate.expiring".into()];
     sim.ok(Command::Webhook(WebhookCommand::CreateChannel { org, name: name("ops"), url, alerts, channel }));
     let alerts = |sim: &SimCluster| sim.state.webhooks.all.values().map(|it| it.waiting.len()).sum::<usize>();
-    assert!(why(&sim).expect("none yet").contains("being ordered"));
+    let lines = sim.explain(sim.env("shop", "prod"));
+    let cause = lines.iter().find_map(|line| match &line.fault {
+        EnvFault::RouteClosed { causes, .. } => Some(causes[0].cause),
+        _ => None,
+    });
+    assert_eq!(cause, Some(ClosureCause::CertificateOrdered), "{lines:?}");
     record(&mut sim, CertificateEvent::Scheduled { org, host: host(SHOP), renewal: failed("no address") });
     assert_eq!(why(&sim).as_deref(), Some("no certificate yet: no address"));
 

@@ -9,7 +9,7 @@ use holdfast_domain::{
     AccessCommand, Actor, Command, DeployCommand, DeployFailure, Envelope, Event, Ports, Rejection, Role,
     TokenCommand,
     certificates::{CertificateCommand, CertificateEvent},
-    routes::owners::{Grant, GrantCommand, GrantEvent},
+    routes::owners::{Grant, GrantCommand, GrantEvent, NameRefusal},
     state::Holder,
 };
 use holdfast_types::{
@@ -79,7 +79,10 @@ fn path_wildcard_and_name_below_need_a_grant() {
         let mut sim = sim();
         route(&mut sim, "bank", owned).expect("free");
         let refused = sim.apply(app("other", mode, wanted)).expect_err("owned");
-        assert!(refused.to_string().contains(&format!("routes grant {wanted} --to other/prod")), "{refused}");
+        let Rejection::Name(NameRefusal::NotGranted { route: asked, to }) = refused else {
+            panic!("{refused:?}")
+        };
+        assert_eq!((asked.as_str(), to), (wanted, EnvLabel { app: name("other"), env: name("prod") }));
         grant(&mut sim, "bank", wanted, "other").expect("its own");
         assert_eq!(outcome(sim.apply(app("third", mode, wanted))), TAKEN, "{wanted}");
         sim.apply(app("other", mode, wanted)).expect("granted");

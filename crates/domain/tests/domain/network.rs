@@ -5,7 +5,7 @@ use crate::{
     sim_cluster::{SimCluster, assert_refused, manifest, name},
 };
 use holdfast_domain::{
-    Addressing, Command, Event, NewToken, NodeCommand, Rejection, State, node_plans::node_plan,
+    Addressing, Command, Event, NewToken, NodeCommand, RangeRefusal, Rejection, State, node_plans::node_plan,
     overlay::OverlayCommand,
 };
 use holdfast_types::{
@@ -75,11 +75,13 @@ fn prefixes_come_from_the_recorded_ranges_and_are_never_reused() {
     assert!(
         all.iter().all(|one| [ranges.ipv4, ranges.ipv6].iter().flatten().any(|range| range.overlaps(*one)))
     );
-    let full = join(&mut sim, "e", unset, &[]).expect_err("four were assigned").to_string();
-    assert!(full.contains("10.9.0.0/20 has no free prefix") && full.contains("--ipv4-range"), "{full}");
+    let full = join(&mut sim, "e", unset, &[]).expect_err("four were assigned");
+    assert_eq!(full, Rejection::Range(RangeRefusal::Exhausted { range: net("10.9.0.0/20") }));
+    assert!(full.to_string().contains("--ipv4-range"), "{full}");
     let wider = Ranges { ipv4: Some(net("10.9.0.0/16")), ipv6: None };
-    let full = join(&mut sim, "e", wider, &[]).expect_err("four were assigned").to_string();
-    assert!(full.contains("fd12::/62 has no free prefix") && full.contains("--ipv6-range"), "{full}");
+    let full = join(&mut sim, "e", wider, &[]).expect_err("four were assigned");
+    assert_eq!(full, Rejection::Range(RangeRefusal::Exhausted { range: net("fd12::/62") }));
+    assert!(full.to_string().contains("--ipv6-range"), "{full}");
 
     let before = sim.state.nodes.clone();
     let prefixes = join(&mut sim, "e", Ranges { ipv6: Some(net("fd13::/48")), ..wider }, &[]);

@@ -8,8 +8,10 @@ use holdfast_domain::{
 };
 use holdfast_types::{
     DurationMs, InstanceId, NodeId,
+    env_fault::EnvFault,
     manifest::Manifest,
     plan::{Change, NodeRole},
+    wait::ProcessWait,
 };
 
 /// One event of each kind, for the codec tests.
@@ -74,6 +76,14 @@ fn explained(sim: &SimCluster) -> String {
     lines.iter().map(|line| format!("{:?} {}\n", line.severity, line.fault)).collect()
 }
 
+/// Whether the explanation has a line about a host, and if so, whether that is a problem.
+fn is_host_problem(sim: &SimCluster, host: &str) -> Option<bool> {
+    let lines = sim.explain(sim.env("shop", "prod"));
+    let line =
+        lines.iter().find(|line| matches!(&line.fault, EnvFault::Node { node, .. } if node == host))?;
+    Some(matches!(line.severity, plan::Severity::Problem))
+}
+
 fn confirm(sim: &mut SimCluster, node: NodeId, acknowledged: &[&str]) -> Result<Vec<Event>, Rejection> {
     let shown = Content::of_removal(&sim.state, node);
     let confirmed = sim.confirmed(acknowledged);
@@ -98,14 +108,15 @@ fn lost_host_is_routed_until_lease_expires_then_replaced() {
     seconds(&mut sim, 1);
     assert_eq!(placed(&sim), 3);
     assert!(routed(&sim).contains(&a), "it may only be cut off from the control plane");
-    assert!(explained(&sim).contains("Problem node a:"), "{}", explained(&sim));
+    assert_eq!(is_host_problem(&sim, "a"), Some(true), "{}", explained(&sim));
     seconds(&mut sim, 4);
     assert_eq!(routed(&sim), [b, b], "its edge is not waited for");
     seconds(&mut sim, 4);
-    let explanation = explained(&sim);
+    let lines = sim.explain(sim.env("shop", "prod"));
+    assert_eq!(is_host_problem(&sim, "a"), Some(false), "{lines:?}");
     assert!(
-        explanation.contains("node a") && !explanation.contains("Problem"),
-        "it has converged without the node: {explanation}"
+        !lines.iter().any(|line| matches!(line.severity, plan::Severity::Problem)),
+        "it has converged without the node: {lines:?}"
     );
     sim.machine(a).up = true;
     for _ in 0..5 {
@@ -122,7 +133,9 @@ fn instance_without_alternative_node_is_not_restarted() {
     sim.machine(a).up = false;
     seconds(&mut sim, 100);
     assert_eq!(routed(&sim), before);
-    assert!(explained(&sim).contains("1 on offline nodes"), "{}", explained(&sim));
+    let waits = plan::process_waits(&sim.state, sim.env("shop", "prod"), &sim.observed, sim.now);
+    let offline = ProcessWait::OfflineNodes { count: 1, has_volumes: false };
+    assert!(waits[&name("web")].contains(&offline), "{waits:?}");
     sim.machine(a).up = true;
     seconds(&mut sim, 5);
     assert_eq!((routed(&sim), placed(&sim)), (before, 2));

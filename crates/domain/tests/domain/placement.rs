@@ -10,6 +10,7 @@ use holdfast_types::{
     EnvId, InstanceId, Labels, NodeId,
     manifest::{Manifest, Placement, Strategy as Order},
     plan::Reason,
+    wait::ProcessWait,
 };
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -90,6 +91,10 @@ fn hosts(sim: &SimCluster, env: EnvId) -> Vec<&str> {
 
 fn explained(sim: &SimCluster, env: EnvId) -> String {
     sim.explain(env).iter().map(|line| format!("{}: {}\n", line.fault.subject(), line.fault.why())).collect()
+}
+
+fn waits(sim: &SimCluster, env: EnvId) -> Vec<ProcessWait> {
+    plan::process_waits(&sim.state, env, &sim.observed, sim.now).into_values().flatten().collect()
 }
 
 fn drain(sim: &SimCluster, node: NodeId) -> plan::Drain {
@@ -206,8 +211,12 @@ fn instance_serves_until_moved_after_node_loses_label() {
     sim.ok(configure(sim.node_named("a"), "", &["disk"], None));
     settle(&mut sim);
     assert_eq!(hosts(&sim, env), ["a"]);
-    let why = explained(&sim, env);
-    assert!(why.contains("must leave a, which lacks the required disk=ssd"), "{why}");
+    let found = waits(&sim, env);
+    let lacks_label = |wait: &ProcessWait| match wait {
+        ProcessWait::MissingLabels { node, labels, .. } => *node == name("a") && labels == "disk=ssd",
+        _ => false,
+    };
+    assert!(found.iter().any(lacks_label), "{found:?}");
     assert!(plan::next_wake(&sim.state, env, &sim.observed, sim.now).is_some());
     sim.ok(configure(sim.node_named("b"), "disk=ssd", &[], None));
     settle(&mut sim);
@@ -254,7 +263,8 @@ fn spare_host_is_reserved_until_host_loss() {
     assert!(matches!(sim.submit(scale(env, "web", 5)), Err(Rejection::NoSpareHost { .. })));
     let refused =
         sim.apply(app("blog", "1", 1, 64, &Placement::default())).expect_err("it would take the room");
-    assert!(refused.to_string().starts_with("another environment keeps room"), "{refused}");
+    let Rejection::NoSpareHost { process, .. } = refused else { panic!("{refused:?}") };
+    assert_eq!(process, "another environment");
     sim.machine(b).up = false;
     sim.run(40);
     assert_eq!(hosts(&sim, env), ["a"; 4]);
@@ -311,8 +321,8 @@ fn drain_respects_concurrency_limit() {
                 }
             };
             most = most.max(sim.state.envs.keys().filter(is_moving).count());
-            was_explained |=
-                sim.state.envs.keys().any(|env| explained(&sim, *env).contains("waits for its turn"));
+            let mut all_waits = sim.state.envs.keys().flat_map(|env| waits(&sim, *env));
+            was_explained |= all_waits.any(|wait| matches!(wait, ProcessWait::DrainTurn { .. }));
             assert_eq!(drain(&sim, a).stuck, [""; 0]);
         }
         assert_eq!((most, drain(&sim, a).left), (parallel as usize, 0), "{order:?}");

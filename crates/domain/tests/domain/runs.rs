@@ -161,7 +161,9 @@ fn failed_migration_fails_the_deploy_until_an_apply_repeats_it() {
     let mut it = Fixture::new(task());
     it.apply(migrating("2"));
     it.exit(it.last(), 3);
-    assert!(it.deploy().1.starts_with("task job failed: exit status 3"), "{:?}", it.deploy());
+    let failure = &it.sim.state.deploys[&it.sim.latest_deploy(it.env)].failure;
+    let Some(DeployFailure::Task { task: failed, end, .. }) = failure else { panic!("{failure:?}") };
+    assert_eq!((failed, end.outcome, end.code), (&name("job"), Outcome::Failed, Some(3)));
     assert_eq!(it.replicas(), ["web 1", "web 1"]);
     let env = it.env;
     let release = it.sim.state.envs[&it.env].releases.last().copied();

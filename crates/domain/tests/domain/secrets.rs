@@ -8,10 +8,13 @@ use holdfast_domain::{
     state::{DeployState, InstanceState},
 };
 use holdfast_types::{
-    DeployId, DurationMs, EnvId, InstanceId, SecretKey, limits,
+    DeployId, DurationMs, EnvId, InstanceId, SecretKey,
+    env_fault::{EnvFault, SecretsRollout},
+    limits,
     manifest::{File, Manifest},
     plan::{Change, InstanceSpec, Reason},
     secret_reference,
+    wait::DeployWait,
 };
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -91,8 +94,8 @@ fn deploy_waits_for_required_secrets_then_continues() {
     set(&mut sim, env, &["API_KEY"]);
     sim.run(2);
     assert!(versions(&sim, env).is_empty(), "one is still missing");
-    let line = why(&sim, env, "deploy").expect("it waits");
-    assert!(line.fault.why().contains("the secrets DATABASE_URL: "), "{}", line.fault.why());
+    let waits = plan::deploy_waits(&sim.state, sim.latest_deploy(env), &sim.observed, sim.now);
+    assert_eq!(waits, [DeployWait::Secrets { names: vec![key("DATABASE_URL")] }]);
     let events = set(&mut sim, env, &["DATABASE_URL"]);
     let started = events.iter().filter(|event| matches!(event, Event::DeployStarted { .. })).count();
     assert_eq!(started, 0, "the deploy that waited goes on");
@@ -151,9 +154,8 @@ fn new_version_replaces_instances_and_can_be_rolled_back() {
     set(&mut sim, env, &["API_KEY"]);
     sim.run(1);
     let line = why(&sim, env, "secrets").expect("both versions are there");
-    assert_eq!(
-        (line.fault.desired().as_str(), line.fault.why().contains("one by one")),
-        ("version 1", true),
+    assert!(
+        matches!(line.fault, EnvFault::Secrets { newest: 1, rollout: SecretsRollout::Rolling, .. }),
         "{line:?}"
     );
     sim.run(30);
@@ -193,7 +195,7 @@ fn failed_rotation_shows_mixed_versions_and_rolls_back() {
     assert_eq!(versions(&sim, env), [Some(1), Some(2)], "mixed");
     let line = why(&sim, env, "secrets").expect("it is shown");
     assert_eq!(line.fault.actual(), "version 1 on 1, version 2 on 1");
-    assert!(line.fault.why().contains("holdfast secrets rollback"), "{}", line.fault.why());
+    assert!(matches!(line.fault, EnvFault::Secrets { rollout: SecretsRollout::Stopped, .. }), "{line:?}");
     assert!(plan::rollback_hint(&sim.state, failed).expect("one").contains("holdfast secrets rollback"));
     sim.ok(roll_back(env, None));
     sim.run(30);

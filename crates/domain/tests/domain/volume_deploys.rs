@@ -463,8 +463,9 @@ fn larger_size_grows_volume_and_invalid_change_is_refused() {
     let mut app = db("1", 1);
     let every = DurationMs::from_secs(60);
     app.volumes[0].backup = Some(BackupPolicy { every, keep: 1, ..BackupPolicy::default() });
-    let refusal = fixture.sim.apply(app.clone()).expect_err("no store").to_string();
-    assert!(refusal.starts_with("volumes[0].backup: ") && refusal.contains("holdfast volumes store set"));
+    let refusal = fixture.sim.apply(app.clone()).expect_err("no store");
+    assert_eq!(refusal.path().as_deref(), Some("volumes[0].backup"), "{refusal}");
+    assert!(refusal.to_string().contains("holdfast volumes store set"), "{refusal}");
     fixture.back_up();
     fixture.sim.apply(app).expect("accepted");
 }

@@ -21,9 +21,9 @@ fn rejects_deploy_with_missing_namespace_and_names_path() {
     let mut fixture = Fixture::new();
     fixture.namespace("shop", Settings::default());
     let refused = fixture.sim.apply(named(&["shop", "shop/prod"])).expect_err("one is missing");
-    let text = refused.to_string();
-    assert!(matches!(refused, Rejection::Manifest(_)), "{refused:?}");
-    assert!(text.starts_with("config.namespaces[1]: there is no namespace shop/prod"), "{text}");
+    let Rejection::Manifest(error) = refused else { panic!("{refused:?}") };
+    assert_eq!(error.path, "config.namespaces[1]");
+    assert!(error.problem.starts_with("there is no namespace shop/prod"), "{error}");
     fixture.namespace("shop/prod", Settings::default());
     fixture.sim.apply(named(&["shop", "shop/prod"])).expect("both are there");
     let twice = fixture.sim.apply(named(&["shop", "shop"])).expect_err("twice");

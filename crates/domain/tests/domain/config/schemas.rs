@@ -1,6 +1,6 @@
 //! Schemas and inheritance: every value that becomes visible in a namespace is validated by its schema.
 
-use super::{Fixture, Outcome, refusal, schema, set, set_typed};
+use super::{Fixture, Outcome, path, refusal, schema, set, set_typed};
 use holdfast_domain::{
     Actor, Command, Handled, Rejection,
     config::{ChangeStep, ConfigCommand, ConfigRefusal, Edit, Put, Settings},
@@ -12,8 +12,9 @@ const PORT: &str = r#"{"properties": {"port": {"type": "integer"}}}"#;
 
 #[track_caller]
 fn assert_port_forbidden(outcome: Outcome) {
-    let message = refusal(outcome).to_string();
-    assert!(message.starts_with("the schema of shop/prod forbids it: port: "), "{message}");
+    let refused = refusal(outcome);
+    let ConfigRefusal::Violates { path: owner, violations } = &refused else { panic!("{refused:?}") };
+    assert!(*owner == path("shop/prod") && violations.starts_with("port: "), "{refused:?}");
 }
 
 fn port(number: &str) -> Edit {

@@ -350,8 +350,9 @@ fn breaking_schema_lists_violations_and_needs_confirming() {
     fixture.write(shop, &[set("port", "http")]).expect("written");
     fixture.write(prod, &[set("port", "https")]).expect("written");
     let text = r#"{"properties": {"port": {"type": "integer"}}}"#;
-    let found = schema(&mut fixture, shop, text).map_err(|refused| refused.to_string()).expect_err("breaks");
-    assert!(found.contains("shop port: ") && found.contains("shop/prod port: "), "{found}");
+    let refused = refusal(schema(&mut fixture, shop, text));
+    let ConfigRefusal::Breaks { violations } = refused else { panic!("{refused:?}") };
+    assert!(violations.contains("shop port: ") && violations.contains("shop/prod port: "), "{violations}");
     let parsed = Schema::parse(&Arc::from(text)).expect("a schema");
     let shown = Content::of_schema(&fixture.sim.state, shop, &parsed);
     fixture.write(prod, &[Edit { put: Put::Inherit, ..set("port", "") }]).expect("written");
@@ -365,8 +366,9 @@ fn breaking_schema_lists_violations_and_needs_confirming() {
     assert!(matches!(fixture.send(ann, forced(shown)), Err(Rejection::Moved { .. })));
     let shown = Content::of_schema(&fixture.sim.state, shop, &parsed);
     fixture.send(ann, forced(shown)).expect("set");
-    let bad = schema(&mut fixture, shop, r#"{"type": 7}"#).map_err(|refused| refused.to_string());
-    assert!(bad.expect_err("none").starts_with("the schema is not valid: at #/type: "));
+    let refused = refusal(schema(&mut fixture, shop, r#"{"type": 7}"#));
+    let ConfigRefusal::InvalidSchema(error) = refused else { panic!("{refused:?}") };
+    assert_eq!(error.location, "#/type");
 }
 
 #[test]
