@@ -234,7 +234,7 @@ async fn a_write_carries_its_request_id_and_the_token() {
 #[tokio::test]
 async fn stream_delivers_plans_and_requests_and_errors_on_eof() {
     let node = holdfast_types::NodeId::from_u128(5);
-    let plan = format!(r#"{{"node":"{node}","cluster":"c","generation":9,"instances":{{}}}}"#);
+    let plan = format!(r#"{{"node":"{node}","cluster":"c","epoch":1,"generation":9,"instances":{{}}}}"#);
     let ask = format!(
         r#"{{"ask":3,"instance":"{}","tail_lines":10,"follow":false}}"#,
         holdfast_types::InstanceId::from_u128(6)

@@ -36,7 +36,7 @@ pub(crate) async fn broadcast(
         }
         let body = axum::body::to_bytes(answer.into_body(), limits::CLIENT_RESPONSE_BYTES).await;
         if serde_json::from_slice::<Problem>(&body.unwrap_or_default())
-            .is_ok_and(|it| it.detail == NO_ADDRESS)
+            .is_ok_and(|it| it.path.as_deref() == Some(ASK))
         {
             why = NO_ADDRESS;
         }
@@ -54,5 +54,7 @@ pub(crate) fn received(
     Attempt::is_written(parts);
     let ask = parts.headers.get(ASK).and_then(|ask| ask.to_str().ok()?.parse().ok());
     let urls = http.cluster.as_ref().map(|cluster| cluster.api_addresses_of(by, http.pin).join(","));
-    ask.zip(urls.filter(|urls| !urls.is_empty())).ok_or_else(|| refused(Code::Unavailable, NO_ADDRESS))
+    // The path tells the asking server that the fault is its own, and not that of the agent.
+    let no_address = || refused(Code::Unavailable, NO_ADDRESS).with_path(ASK);
+    ask.zip(urls.filter(|urls| !urls.is_empty())).ok_or_else(no_address)
 }

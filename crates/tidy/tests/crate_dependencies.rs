@@ -168,7 +168,7 @@ const TESTS_MAY_USE: &[(&str, &[&str])] = &[
     ("holdfast", &["testkit"]),
     ("log", &["testkit"]),
     ("oci", &["testkit"]),
-    ("server", &["console"]),
+    ("server", &["console", "formats"]),
 ];
 
 const GOLDEN: &str = "crates/tidy/golden/crate_edges.txt";

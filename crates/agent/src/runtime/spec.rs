@@ -343,7 +343,7 @@ mod tests {
         assert_eq!(resources["cpu"]["shares"], 512);
         assert_eq!(resources["pids"]["limit"], limits::INSTANCE_PIDS);
         assert_eq!(made["process"]["noNewPrivileges"], true);
-        assert!(made["process"].get("rlimits").is_none());
+        assert_eq!(made["process"]["rlimits"][1], json!({"type": "RLIMIT_CORE", "soft": 0, "hard": 0}));
         let none = CgroupFeatures {
             swap: false,
             cpu: false,

@@ -450,7 +450,7 @@ mod tests {
             "--from-file rules=FILE",
             "number, was string",
             "break-glass",
-            "Affected apps</strong>: unknown",
+            "none that you can see",
         ] {
             assert!(text.contains(part), "{part}: {text}");
         }
