@@ -687,7 +687,8 @@ fn deploy_timeout_reports_what_is_pending() {
 #[test]
 fn wait_ends_at_once_only_for_a_failure_that_is_in_its_way() {
     let after_failure = |awaited: bool| {
-        let fault = json!({ "kind": "deploy", "deploy": DEPLOY, "release": 3, "state": "failed", "detail": "" });
+        let fault =
+            json!({ "kind": "deploy", "deploy": DEPLOY, "release": 3, "state": "failed", "detail": "" });
         let line = json!({ "subject": "deploy", "desired": "release 3", "actual": "failed", "why": "",
             "fault": fault, "awaited": awaited, "next": "holdfast logs" });
         FakeServer::always(json!({ "id": "env_01JD0000000000000000000003", "org": "main", "app": "shop",

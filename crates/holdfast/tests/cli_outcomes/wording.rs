@@ -4,10 +4,17 @@ use super::*;
 
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli_outcomes/wording.txt");
 
+/// Whether a closed connection ends with a FIN or a reset depends on timing, and the words for it are not ours.
+fn without_network_error(line: &str) -> &str {
+    const LOST: &str = "before the response was complete";
+    line.find(LOST).map_or(line, |start| &line[..start + LOST.len()])
+}
+
 /// Runs a command, and returns it with its output and exit code.
 fn transcript(situation: &str, url: &str, line: &str) -> String {
     let output = holdfast(url, &line.split(' ').collect::<Vec<_>>());
-    let stderr: Vec<String> = output.stderr.lines().map(|line| format!("stderr: {line}\n")).collect();
+    let stderr: Vec<String> =
+        output.stderr.lines().map(|line| format!("stderr: {}\n", without_network_error(line))).collect();
     let text = format!(
         "# {situation}\n$ holdfast {line}\n{}{}exit {}\n",
         stderr.concat(),
