@@ -137,6 +137,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("testkit", &["types", "rt"]),
     ("demo", &["testkit"]),
     ("tidy", &[]),
+    ("golden", &[]),
 ];
 
 /// What a crate of handlers may use.
@@ -157,7 +158,7 @@ const BELOW_HANDLERS: &[&str] = &[
     "server-http",
 ];
 
-/// Crates of ours that only tests use.
+/// Crates of ours that only tests use. The tests of every crate may use `golden`.
 const TESTS_MAY_USE: &[(&str, &[&str])] = &[
     ("acme", &["testkit"]),
     ("agent", &["testkit"]),
@@ -189,6 +190,7 @@ fn edges(section: &str) -> Edges {
             .flat_map(toml::Table::keys)
             .map(|key| key.trim_start_matches("holdfast-").to_owned())
             .filter(|key| root().join("crates").join(key).is_dir())
+            .filter(|key| section == "dependencies" || key != "golden")
             .collect();
         ours.sort();
         all.insert(name, ours);
@@ -213,12 +215,7 @@ fn rendered() -> String {
 
 #[test]
 fn crate_dependencies_match_declared_edges() {
-    let path = root().join(GOLDEN);
-    if std::env::var_os("UPDATE_GOLDEN").is_some() {
-        fs::write(&path, rendered()).expect("a writable golden file");
-    }
-    let golden = fs::read_to_string(&path).unwrap_or_default();
-    assert_eq!(golden, rendered(), "{GOLDEN} differs; if the change is wanted, set UPDATE_GOLDEN=1");
+    holdfast_golden::assert_file(root().join(GOLDEN), &rendered());
 }
 
 #[test]
