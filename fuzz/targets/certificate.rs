@@ -6,7 +6,7 @@ use libfuzzer_sys::fuzz_target;
 use std::sync::LazyLock;
 use holdfast_types::Timestamp;
 
-/// It fits no certificate, which is noticed only after all of the certificate has been read.
+/// This key fits no certificate, which is noticed only after all of the certificate has been read.
 static KEY: LazyLock<String> = LazyLock::new(|| rcgen::KeyPair::generate().expect("a key").serialize_pem());
 
 fuzz_target!(|der: &[u8]| {

@@ -221,7 +221,7 @@ impl Cgroups {
     /// Removes the group of all instances if it is empty.
     pub fn remove_parent(&self) {
         for parent in self.parents() {
-            // It may not exist in this hierarchy, and a group in use stays.
+            // The group may not exist in this hierarchy, and a group in use stays.
             let _ = std::fs::remove_dir(parent);
         }
     }

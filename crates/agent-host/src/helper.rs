@@ -62,7 +62,7 @@ impl Helper {
         let log = File::create(self.directory.join("log"))?;
         let mut command = detached::command(&self.program);
         command.arg(self.role).arg(&self.directory).stdin(input).stdout(output).stderr(log);
-        // It allocates little: 6 MB resident instead of 14 (measured at rest).
+        // The helper allocates little: 6 MB resident instead of 14 (measured at rest).
         command.envs([("MIMALLOC_ALLOW_THP", "0"), ("MIMALLOC_PURGE_DELAY", "0")]);
         let mut child = command.spawn()?;
         let pid = child.id().ok_or(io::ErrorKind::NotFound)?.cast_signed();

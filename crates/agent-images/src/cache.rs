@@ -272,7 +272,7 @@ impl State {
     pub fn find(&mut self, digest: &Digest) -> Option<Arc<UnpackedImage>> {
         let cached = self.images.get_mut(digest)?;
         if !cached.image.layers.iter().all(|layer| layer.is_dir()) {
-            // Its files were deleted by hand. It is pulled again.
+            // The image's files were deleted by hand, so the image is pulled again.
             self.images.remove(digest);
             self.layers.retain(|_, layer| layer.files.is_dir());
             return None;

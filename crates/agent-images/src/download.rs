@@ -164,7 +164,7 @@ async fn open_locked(path: &Path) -> io::Result<File> {
         let file = File::options().read(true).write(true).create(true).truncate(false).open(path)?;
         match file.try_lock() {
             Ok(()) if is_at(&file, path) => return Ok(file),
-            // It was deleted in between.
+            // The file was deleted in between.
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => tokio::time::sleep(LOCK_RETRY).await,
             Err(TryLockError::Error(error)) => return Err(error),

@@ -125,7 +125,7 @@ impl<'a> Members<'a> {
                     let bytes = self.whole(IMAGE_HEADER)?;
                     extended.read_pax(&bytes)?;
                 }
-                // It applies to all members, and has nothing that is needed here.
+                // A global header applies to all members, and has nothing that is needed here.
                 EntryType::XGlobalHeader => {}
                 _ => return self.member(&header, extended).map(Some),
             }

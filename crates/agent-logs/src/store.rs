@@ -190,7 +190,7 @@ impl Store {
         let own = self.paths.instance(id);
         let _held = self.current.lock();
         if !own.log.exists() {
-            // It is left of an earlier run.
+            // A next log that exists here is left from an earlier run.
             let _ = fs::remove_file(&own.log_next);
             OpenOptions::new().append(true).create(true).mode(0o600).open(&own.log)?;
         }
@@ -325,7 +325,7 @@ impl Store {
         if archived.exists() {
             fs::remove_dir_all(&archived)?;
         }
-        // It has its second name. After a crash it would look like a new log, and replace the archive.
+        // The archive has the log now. After a crash a log that stayed here would look new, and replace the archive.
         if own.log.exists() {
             fs::remove_file(&own.log)?;
         }

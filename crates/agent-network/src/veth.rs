@@ -147,7 +147,7 @@ pub async fn regroup(tools: &Tools, groups: &[(InstanceId, u32)]) -> Result<(), 
 /// Removes the *unreachable* route of an instance that is deleted.
 pub async fn remove_route(tools: &Tools, address: Ipv6Addr) {
     let line = format!("route del unreachable {address}/128 metric {UNREACHABLE_METRIC}\n");
-    // It does not exist if the instance was never connected since the last boot.
+    // The route does not exist if the instance was never connected since the last boot.
     let _ = command::run(&tools.ip, &["-6", "-batch", "-"], &line).await;
 }
 

@@ -299,7 +299,7 @@ async fn connect(
         }
     }
     if connected.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
-        // Its first process leaves the namespace before the others have ended, and QEMU takes a while.
+        // The container's first process leaves the namespace before the others have ended, and QEMU takes a while.
         shared.runtime.wait(grant.instance).await;
     }
     connected

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 pub struct CertificateRequest {
     /// The certificate, then its issuers, in PEM.
     pub chain: SecretText,
-    /// Its private key, in PEM, without a password. It is stored encrypted and never shown again.
+    /// The certificate's private key, in PEM, without a password. It is stored encrypted and never shown again.
     pub key: SecretText,
 }
 

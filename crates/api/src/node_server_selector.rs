@@ -376,7 +376,7 @@ mod tests {
                 let _gone = socket.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await;
             }
         });
-        // It accepts connections, and never begins TLS.
+        // This server accepts connections, and never begins TLS.
         let silent = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let silent_url =
             format!("https://{}#sha256={}", silent.local_addr().expect("bound"), "ab".repeat(32));

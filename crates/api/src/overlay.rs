@@ -33,7 +33,7 @@ impl Link {
 /// The state of a node's tunnel.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct OverlayReport {
-    /// Its public key and endpoint. They are written to the log if they have changed.
+    /// The host's public key and endpoint. They are written to the log if they have changed.
     pub announcement: Option<Announcement>,
     /// Why its tunnel could not be set up.
     pub error: Option<String>,

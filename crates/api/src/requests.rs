@@ -15,7 +15,7 @@ pub enum RequestVerdict {
     Refused,
     /// The request was voided and will never run.
     Voided,
-    /// It is older than the horizon: it will never run, and whether it ran is no longer known.
+    /// The request is older than the horizon: it will never run, and whether it ran is no longer known.
     Expired,
     /// The server has not seen the request, which may still arrive.
     NotSeen,

@@ -75,7 +75,7 @@ named_enum! {
         Succeeded = "succeeded",
         /// The program ended in another way, or was never started.
         Failed = "failed",
-        /// Its program may have run. Its host may still tell how it ended.
+        /// The run's program may have run. The host may still report how it ended.
         Unknown = "unknown",
         /// The scheduled instant has passed without a run.
         Missed = "missed",
@@ -148,7 +148,8 @@ pub struct RunRequest {
     /// How long it may run; absent means the task's timeout, or an hour.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout: Option<DurationMs>,
-    /// Its program waits for an exec session that attaches to it, and its output goes there instead of to its log.
+    /// The run's program waits for an exec session that attaches to it, and its output goes there instead of to its
+    /// log.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub attached: bool,
     /// Whether an `attached` run has a terminal instead of pipes.

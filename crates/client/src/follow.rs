@@ -155,7 +155,7 @@ impl Publisher {
     fn take_page(&mut self, page: ConfigNewsPage) -> Result<(), FollowError> {
         let age = page.age_ms.map(DurationMs::from_ms);
         let current = self.document();
-        // Its log may have been replaced by the one known here, and a partitioned server would not know.
+        // The server's log may have been replaced by the one known here, and a partitioned server would not know.
         if age.is_some() && current.event > EventId::ZERO && *current.log != *page.log {
             return Err(FollowError::CutOff);
         }

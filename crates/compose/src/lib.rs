@@ -63,7 +63,6 @@ pub enum Entry {
     Missing,
     /// A regular file.
     File {
-        /// Its content.
         bytes: Vec<u8>,
         /// Whether it can be run.
         is_executable: bool,
@@ -75,9 +74,8 @@ pub enum Entry {
 /// A file that the user named.
 #[derive(Clone)]
 pub struct File {
-    /// Its name in messages.
+    /// The file's name in messages.
     pub name: String,
-    /// Its content.
     pub text: String,
 }
 

@@ -16,7 +16,7 @@ use holdfast_types::{Name, secret_reference};
 
 /// The files of a directory that are sent, which is what a process may have.
 const FILES_MAX: usize = 32;
-/// Their bytes.
+/// The total size of those files, in bytes.
 const FILES_BYTES_MAX: usize = 128 << 10;
 /// Directories below a mounted one.
 const DEPTH_MAX: usize = 8;

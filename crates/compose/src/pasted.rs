@@ -13,9 +13,8 @@ pub(crate) const USE_APPLY: &str = "run `holdfast apply` in the project's folder
 
 /// All that is known of a pasted Compose file.
 pub struct Pasted {
-    /// Its text.
     pub file: File,
-    /// Its only variables, in the format of `.env`.
+    /// The file's only variables, in the format of `.env`.
     pub variables: File,
     /// See [`Input::app`].
     pub app: Option<Name>,

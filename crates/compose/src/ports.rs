@@ -121,7 +121,7 @@ impl Translator<'_> {
         let mut texts = words.chain(service.env.iter().map(|key| key.name.as_str()));
         let may_differ = texts.any(|text| ["port", "PORT", "-p", ".conf"].iter().any(|it| text.contains(it)));
         let is_plain = !may_differ && !service.has("command") && !service.is_task && service.ports.is_empty();
-        // It may run a client or a script instead of the server.
+        // A service with a command may run a client or a script instead of the server.
         let is_server = node.get("command").is_none() || service.has("health");
         service
             .ports

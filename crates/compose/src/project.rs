@@ -154,7 +154,7 @@ impl Translator<'_> {
             self.known_keys(include, "include", "path");
             for path in include.get("path").unwrap_or(include).items() {
                 let (text, at) = self.open(path, room)?;
-                // Its own `.env` has defaults for this file only.
+                // The file's own `.env` has defaults for this file only.
                 let outer = self.variables.of_files.clone();
                 self.read_dot_env(&at.directory);
                 self.variables.of_files.extend(outer.clone());

@@ -143,7 +143,7 @@ impl Node {
         Some(entries.remove(entries.iter().position(|(name, _)| name == key)?).1)
     }
 
-    /// Its approximate size in bytes, and its depth.
+    /// The node's approximate size in bytes, and its depth.
     pub fn weight(&self) -> (usize, usize) {
         let add = |(bytes, depth): (usize, usize), (key, child): (usize, &Self)| {
             let (more, below) = child.weight();

@@ -11,10 +11,10 @@ use maud::Markup;
 use serde_json::{Value, json};
 
 pub(crate) struct Action {
-    /// Its name in URLs and in ids of elements.
+    /// The action's name in URLs and in ids of elements.
     pub(crate) key: &'static str,
     pub(crate) title: &'static str,
-    /// Its effect, in a sentence.
+    /// The action's effect, in a sentence.
     pub(crate) note: &'static str,
     pub(crate) operation: Declared,
     pub(crate) fields: &'static [Field],

@@ -19,7 +19,7 @@ impl Field {
         Self { initial, ..self }
     }
 
-    /// Its name and value in a request body. Optional ones are left out if they are empty.
+    /// The field's name and value in a request body. Optional ones are left out if they are empty.
     pub(crate) fn json(&self, form: &FormData) -> Option<(String, Value)> {
         let text = form.get(self.name);
         let value = match self.kind {

@@ -43,7 +43,7 @@ pub struct Envelope {
     pub request: Option<RequestId>,
     /// The event that made a reconciler act, if one did.
     pub cause: Option<EventId>,
-    /// Its place among the events of its subject: 1, 2, 3, …
+    /// The event's position among the events of its subject: 1, 2, 3, …
     pub sequence: u64,
     pub event: Event,
 }
@@ -287,7 +287,7 @@ pub enum Event {
         instance: InstanceId,
         forced: bool,
     },
-    /// Its node was lost; it is replaced and, should the node return, stopped there.
+    /// The instance's node was lost. The instance is replaced and, should the node return, stopped there.
     InstanceLost {
         instance: InstanceId,
     },
@@ -332,7 +332,7 @@ pub enum Event {
     NodeActivated {
         node: NodeId,
     },
-    /// It takes no new instances, and the present ones move away.
+    /// The node takes no new instances, and the present ones move away.
     NodeDraining {
         node: NodeId,
     },
@@ -422,20 +422,20 @@ pub enum Event {
     UserRemoved {
         person: PersonId,
     },
-    /// Its name is free; what it still runs is drained and stopped. Unconfirmed only if it was empty, or a preview.
-    /// The volumes of a preview are deleted as its instances stop.
+    /// The environment's name is free; what it still runs is drained and stopped. Unconfirmed only if it was empty, or
+    /// a preview. The volumes of a preview are deleted as its instances stop.
     EnvironmentDeleted {
         env: EnvId,
         org: OrgId,
         confirmed: Option<Confirmed>,
     },
-    /// Its name is free; its environments were deleted just before. Unconfirmed only if it was empty.
+    /// The app's name is free; its environments were deleted just before. Unconfirmed only if it was empty.
     AppDeleted {
         app: AppId,
         org: OrgId,
         confirmed: Option<Confirmed>,
     },
-    /// It takes no instances, routes nothing, and stops what it runs.
+    /// The node takes no instances, routes nothing, and stops what it runs.
     NodeDisabled {
         node: NodeId,
         confirmed: Confirmed,

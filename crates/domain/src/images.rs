@@ -3,8 +3,8 @@
 //!
 //! Invariants:
 //! - An image runs only in the app for which it was pushed.
-//! - A tag is deployed only within the scopes of whoever set it, and moved only by a role that covers them, previews
-//!   aside. So a token for previews cannot put its image where production looks for one.
+//! - A tag is deployed only within the scopes of the user who set it, and moved only by a role that covers them,
+//!   previews aside. So a token for previews cannot put its image where production looks for one.
 //! - No image is removed that an environment runs, or is about to run.
 
 use crate::{

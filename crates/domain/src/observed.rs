@@ -68,7 +68,7 @@ pub struct RoleStatus {
     pub draining_requests: BTreeSet<InstanceId>,
     /// Ports of its machine that are listened on.
     pub ports: Arc<Listening>,
-    /// Its room for volumes and their usage; `None` for an edge.
+    /// The node's room for volumes and their usage; `None` for an edge.
     pub volumes: Option<Arc<NodeVolumes>>,
     /// Whether it can run microVMs; `None` if it has not said. Only new instances depend on it.
     pub microvms: Option<Arc<Support>>,
@@ -79,7 +79,7 @@ pub struct RoleStatus {
 pub enum Contact {
     /// The role renews its lease.
     Live,
-    /// It has not had the time to: the leader or the node is new, or the leader was paused.
+    /// The role has not had the time to renew its lease: the leader or the node is new, or the leader was paused.
     Expected,
     /// The role is dead, or cut off.
     Silent,

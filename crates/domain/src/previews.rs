@@ -187,11 +187,11 @@ pub(crate) fn check_role(state: &State, command: &Command, context: &Context) ->
     if env.is_none() && state.envs.keys().any(admits) {
         return Err(PreviewRefusal::Admitted(label));
     }
-    // Its deployer would put secrets and data into an environment that this role reads, and that expires.
+    // The environment's deployer would put secrets and data into an environment that this role reads, and that expires.
     if env.is_none() && named.is_some_and(|scope| has_deployer(state, &scope, context.now)) {
         return Err(PreviewRefusal::Promised(label));
     }
-    // It may keep what the preview has. A route without a key gets a generated host.
+    // The deploy may keep what the preview has. A route without a key gets a generated host.
     let routed: Vec<_> =
         env.into_iter().flat_map(|env| state.routes_of(env)).map(|(_, it)| &it.matches).collect();
     if let Some(index) =

@@ -97,7 +97,7 @@ pub struct BundleVersion {
 pub struct Bundle {
     /// The data key of the environment.
     pub key: Wrapped,
-    /// Its versions: the newest ones, and those that instances have.
+    /// The bundle's versions: the newest ones, and those that instances have.
     pub versions: BTreeMap<u32, Arc<BundleVersion>>,
     /// The number of events about this bundle so far.
     pub sequence: u64,

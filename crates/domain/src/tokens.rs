@@ -141,7 +141,7 @@ pub struct Token {
     /// Join tokens and the tokens of nodes have no org.
     pub org: Option<OrgId>,
     pub name: Name,
-    /// Its highest role. A token of a user has no role above this one.
+    /// The token's highest role. A token of a user has no role above this one.
     pub role: Role,
     /// The roles of the token on its scopes.
     pub granted: Granted,

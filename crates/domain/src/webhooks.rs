@@ -98,8 +98,8 @@ pub struct GivenUp {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum WebhookEvent {
-    /// It receives these kinds or families of events, or all; for this subtree, or everywhere. Its first key has the
-    /// number 1.
+    /// The webhook receives these kinds or families of events, or all; for this subtree, or everywhere. Its first key
+    /// has the number 1.
     Created {
         webhook: WebhookId,
         org: OrgId,
@@ -109,7 +109,7 @@ pub enum WebhookEvent {
         kinds: Vec<Arc<str>>,
         below: Option<NamespacePath>,
     },
-    /// Its messages are signed with another key from now on.
+    /// The webhook's messages are signed with another key from now on.
     KeyChanged { webhook: WebhookId, by: Author, key: u32 },
     /// A test: this event itself is sent.
     Tested { webhook: WebhookId, by: Author },

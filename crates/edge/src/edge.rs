@@ -152,7 +152,7 @@ impl Edge {
         }
         shutdown.cancelled().await;
         shared.stopping.raise();
-        // They also accept the clients that wait in the backlog.
+        // The acceptors also accept the clients that wait in the backlog.
         shared.acceptors.close();
         shared.acceptors.wait().await;
         if shared.config.successor {

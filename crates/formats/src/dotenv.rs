@@ -27,7 +27,7 @@ pub struct Variable {
     pub text: String,
     /// The quote that it begins with. Quoted values are text.
     pub quote: Option<char>,
-    /// Its line, from 1.
+    /// The variable's line, from 1.
     pub line: usize,
 }
 

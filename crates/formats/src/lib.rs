@@ -60,7 +60,8 @@ pub type Fields = Map<String, Json>;
 /// A parsed document.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Read {
-    /// Its values. Integers of JSON that do not fit into 64 bits are marked, see [`holdfast_api::exact_json`].
+    /// The document's values. Integers of JSON that do not fit into 64 bits are marked, see
+    /// [`holdfast_api::exact_json`].
     pub fields: Fields,
     /// Numbers and booleans that would be written differently.
     pub respelled: Vec<Respelled>,
@@ -69,11 +70,11 @@ pub struct Read {
 /// A number or boolean that would be written differently than it is in the document.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Respelled {
-    /// Its key, with a slash between levels; in JSON only the last name.
+    /// The value's key, with a slash between levels; in JSON only the last name.
     pub key: String,
-    /// Its line, from 1.
+    /// The value's line, from 1.
     pub line: usize,
-    /// Its spelling in the document.
+    /// The value's spelling in the document.
     pub spelled: String,
     pub value: Json,
 }

@@ -180,7 +180,7 @@ impl Side {
         }
     }
 
-    /// Its resident memory in bytes.
+    /// The process's resident memory in bytes.
     fn memory(&self) -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.process.pid()));
         let status = status.expect("it runs");

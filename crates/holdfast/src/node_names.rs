@@ -28,7 +28,7 @@ pub enum MachineRole {
 }
 
 impl MachineRole {
-    /// Its subcommand.
+    /// The role's subcommand.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Server => "server",

@@ -299,7 +299,7 @@ fn run_has_a_new_instance_and_the_result_of_its_command() {
     assert_eq!(output.fails(7, &["No such file"]).stdout, "hello yes\n");
     ends_as("failed", "7");
     fixture.cli(&["run", "--", "sh", "-c", "nothing"], "").exits(127);
-    // Its output outlasts unread input, and its exit code does not wait for the reader.
+    // A run's output outlasts unread input, and its exit code does not wait for the reader.
     let mut slow =
         fixture.command(&["run", "--", "head", "-c", "300000", "/dev/zero"]).spawn().expect("it starts");
     slow.stdin.as_mut().expect("a pipe").write_all(&[0; 200_000]).expect("written");

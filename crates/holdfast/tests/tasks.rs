@@ -111,7 +111,7 @@ fn migrations_succeed_fail_and_outlive_their_agent() {
     page.run("again", &platform, &words);
     page.run("over", &platform, &words)[0].stdout_has(&["migrate", "succeeded", "Europe/Berlin"]);
 
-    // It exits with 0 when it is told to stop.
+    // The task exits with 0 when it is told to stop.
     platform.cli(&["tasks", "start", "slow"]).unwrap().fails(1, &["timeout of 1s"]);
 
     let before = web(&platform);
@@ -139,7 +139,7 @@ fn migrations_succeed_fail_and_outlive_their_agent() {
     assert_migrated_once(&platform, 3);
     wait_until("the old instance to stop", || !before.shim.runs());
 
-    // Its exit status is lost with the power.
+    // The task's exit status is lost with the power.
     let lost = manifest(4, BLOCKS);
     platform.apply_with(&lost, &["--no-wait"]).unwrap().success();
     let run = reaches(&platform, 4, "running");

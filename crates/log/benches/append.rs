@@ -142,7 +142,7 @@ fn single_rows(database: &Postgres, clients: usize) -> f64 {
     fs::write(&script, format!("INSERT INTO peer (entry) VALUES ('{}');", "x".repeat(EVENT)))
         .expect("writes");
     let mut command = database.command("pgbench");
-    // Its time includes the logins, which its rate does not. The superuser needs no password.
+    // pgbench's time includes the logins, which its rate does not. The superuser needs no password.
     command.args([
         "--no-vacuum",
         "--protocol=prepared",

@@ -524,7 +524,7 @@ fn rejects_member_with_stale_data_dir() {
     cluster.start(node);
     leader.append(EventId::ZERO, event("it acknowledges this")).wait().expect("written");
     cluster.wait_for_replication(&leader);
-    // Its peers know of its later incarnation.
+    // The member's peers know of its later incarnation.
     let pre_votes = cluster.block_on(cluster.member(node).validate()).answers;
     assert!(pre_votes.values().all(|pre_votes| !matches!(pre_votes, PreVote::Silent(_))), "{pre_votes:?}");
     cluster.stop(node);

@@ -487,7 +487,7 @@ fn recovery_counts_only_durable_entries() {
 fn fence_survives_epochs_of_already_known_elections() {
     let (disk, log, _) = member_with_epoch();
     log.commit(Index::new(1)).expect("durable");
-    // It voted in term 2 and has that term's epoch entry, but does not know yet that it is committed.
+    // The member voted in term 2 and has that term's epoch entry, but does not know yet that it is committed.
     save_vote(&log, 2);
     append(&log, vec![RawEntry { term: Term::new(2), ..opening(id(2)) }]);
     assert_eq!(log.fence().expect("fenced"), Epoch::new(1));

@@ -14,7 +14,7 @@ pub struct Build {
     pub context: String,
     /// The path of the Dockerfile, from the context.
     pub dockerfile: Option<String>,
-    /// Its text instead.
+    /// The text of the Dockerfile, instead of its path.
     pub dockerfile_inline: Option<String>,
     /// The stage to build.
     pub target: Option<String>,

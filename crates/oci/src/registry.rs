@@ -91,7 +91,7 @@ impl Registry {
         let from = &self.own;
         let response = match from.get(&wanted).await {
             Ok(response) if known(&response, have).is_some() => response,
-            // It does not support ranges.
+            // The registry does not support ranges.
             Ok(_) | Err(FetchError::Invalid { .. }) if part.is_some() => {
                 from.get(&Wanted { part: None, ..wanted }).await?
             }

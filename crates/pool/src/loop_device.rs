@@ -71,7 +71,7 @@ impl LoopDevice {
                     return Ok(Some(Self { number, file }));
                 }
                 Ok(_) => {}
-                // It was detached meanwhile.
+                // The device was detached meanwhile.
                 Err(error) if matches!(error.raw_os_error(), Some(libc::ENXIO | libc::ENOENT)) => {}
                 Err(error) => return Err(error).context("inspect", &path),
             }
@@ -153,7 +153,7 @@ fn free_number(role: Role, attempt: i32) -> io::Result<i32> {
             other => other,
         },
         Role::Image => match control(CTL_GET_FREE, 0)? {
-            // It may be left over from a pool, without discards.
+            // The device may be left over from a pool, without discards.
             number @ FIRST_FOR_POOLS.. => {
                 remove(number);
                 control(CTL_ADD, -1)

@@ -86,7 +86,7 @@ impl Pool {
         if !Path::new(loop_device::CONTROL).exists() {
             return Some(format!("{} is missing; run `modprobe loop`", loop_device::CONTROL));
         }
-        // It accepts `fallocate`, and reserves nothing.
+        // ZFS accepts `fallocate`, and reserves nothing.
         if rustix::fs::statfs(self.layout.nearest()).is_ok_and(|host| host.f_type == ZFS) {
             return Some(cannot_reserve(&self.layout.0));
         }

@@ -58,7 +58,7 @@ impl FromRequestParts<Http> for RegistryRequest {
         let path = PathParams::from_request_parts(parts, http).await?;
         let state = http.core.state();
         let repository = Repository::find(&state, &caller, &path)?;
-        // It might not know that a token was revoked.
+        // This server might not know that a token was revoked.
         if forwarding::cut_off(http).is_some() {
             return Err(refused(Code::NoQuorum, "this server has no recent contact with a leader"));
         }

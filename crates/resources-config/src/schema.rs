@@ -25,7 +25,7 @@ pub(crate) async fn show(read: Read, namespace: NamespaceRef) -> Result<SchemaAn
         return Ok(SchemaAnswer { of: None, schema: Json::Null });
     };
     let of = config.namespaces.get(&owner).map(|namespace| namespace.path.clone());
-    // It was parsed when it was set.
+    // The schema was parsed when it was set.
     Ok(SchemaAnswer { of, schema: serde_json::from_str(schema.text()).unwrap_or_default() })
 }
 

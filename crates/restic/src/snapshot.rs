@@ -168,7 +168,7 @@ impl Repository {
         let ids = self.objects.list(Kind::Snapshot)?.into_keys();
         let ids: Vec<Id> = ids.filter(|id| id.to_hex().as_str().starts_with(prefix)).collect();
         parallel(&ids, |(): &mut (), id| match self.read_file(Kind::Snapshot, id)? {
-            // It was forgotten meanwhile.
+            // The snapshot was forgotten meanwhile.
             None if self.objects.size(Kind::Snapshot, id)?.is_none() => Ok(Vec::new()),
             file => Ok(vec![(*id, file)]),
         })

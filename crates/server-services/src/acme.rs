@@ -100,7 +100,7 @@ impl Acme {
         if let Some(issuer) = &self.issuer {
             let term = || async {
                 core.wait_for_clocks().await;
-                // It has the account and the rate limits of the cluster that it is a copy of.
+                // A rehearsal has the account and the rate limits of the cluster that it is a copy of.
                 if core.state().volumes.is_rehearsal {
                     std::future::pending::<()>().await;
                 }

@@ -98,10 +98,10 @@ struct Machine {
 
 /// Why a process ended.
 enum End {
-    /// It exited because the disk failed.
+    /// The process exited because the disk failed.
     Died,
     Killed,
-    /// It shut down cleanly.
+    /// The process shut down cleanly.
     Stopped,
 }
 

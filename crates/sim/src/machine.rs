@@ -20,7 +20,7 @@ pub(crate) struct Machine {
     pub name: Name,
     pub roles: BTreeSet<NodeRole>,
     pub memory: ByteSize,
-    /// It is powered off until this time.
+    /// The machine is powered off until this time.
     pub off_until: Timestamp,
     /// The connection of each role to the control plane.
     pub links: BTreeMap<NodeRole, Link>,
@@ -34,7 +34,7 @@ pub(crate) struct Machine {
     pub routes: EdgePlan,
     /// The running processes.
     pub processes: BTreeMap<InstanceId, Process>,
-    /// Its volumes.
+    /// The machine's volumes.
     pub disks: BTreeMap<VolumeId, Disk>,
     /// The runs that it has started or given up, and how each has really ended. They survive a loss of power.
     pub runs: BTreeMap<InstanceId, Option<Outcome>>,

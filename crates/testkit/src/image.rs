@@ -20,17 +20,17 @@ pub fn run(command: &mut Command) -> Outcome<String> {
 /// The behaviour of the app in an image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Behaviour {
-    /// It works.
+    /// The app works.
     Healthy,
-    /// It exits at the start with code 1.
+    /// The app exits at the start with code 1.
     Exits,
-    /// It works, but its readiness check fails.
+    /// The app works, but its readiness check fails.
     Unready,
 }
 
 /// An image to build.
 pub struct Recipe<'a> {
-    /// Its version and tag.
+    /// The image's version and tag.
     pub version: &'a str,
     pub behaviour: Behaviour,
 }

@@ -13,11 +13,11 @@ use std::{
 /// One instance on this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Running {
-    /// Its id, `ins_…`.
+    /// The instance's id, `ins_…`.
     pub instance: String,
-    /// Its monitor process, `conmon`.
+    /// The instance's monitor process, `conmon`.
     pub shim: Stamp,
-    /// Its processes, starting with the first one. Those of a microVM are its shim and QEMU.
+    /// The instance's processes, starting with the first one. Those of a microVM are its shim and QEMU.
     pub processes: Vec<Stamp>,
 }
 
@@ -34,7 +34,7 @@ impl Running {
         instances
     }
 
-    /// Its first process.
+    /// The instance's first process.
     pub fn main(&self) -> Stamp {
         self.processes[0]
     }

@@ -136,7 +136,7 @@ fn processes_in(name: &str) -> Vec<Stamp> {
 }
 
 impl Host {
-    /// Its address on the bridge.
+    /// The host's address on the bridge.
     pub fn address(&self) -> Ipv4Addr {
         self.address
     }

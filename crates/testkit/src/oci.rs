@@ -61,7 +61,6 @@ pub fn architecture() -> &'static str {
 
 /// A writable OCI layout.
 pub struct Layout {
-    /// Its directory.
     pub path: PathBuf,
     entries: Vec<Value>,
 }
@@ -158,7 +157,7 @@ impl Layout {
 /// A real registry on loopback with its storage in a directory. Killed when dropped.
 pub struct Registry {
     process: Child,
-    /// Its port on loopback.
+    /// The registry's port on loopback.
     pub port: u16,
 }
 
@@ -302,7 +301,7 @@ pub enum Ranges {
 
 /// A test registry with a function that returns the response for each path.
 pub struct Fake {
-    /// Its port on loopback.
+    /// The fake registry's port on loopback.
     pub port: u16,
     /// The number of connections so far.
     pub connections: Arc<AtomicUsize>,

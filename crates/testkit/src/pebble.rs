@@ -56,7 +56,7 @@ pub struct Pebble {
     pub address: SocketAddr,
     /// The PEM file of the CA that signed its API's certificate, for `--acme-ca-file`.
     pub ca_file: PathBuf,
-    /// Its DNS server, for `--acme-resolver`.
+    /// Pebble's DNS server, for `--acme-resolver`.
     pub resolver: SocketAddr,
     /// A script that sets TXT records in its DNS server, for `--acme-dns-command`.
     pub dns_command: PathBuf,

@@ -30,7 +30,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// Its subcommand, also the name of its data directory.
+    /// The role's subcommand, also the name of its data directory.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Server => "server",
@@ -43,11 +43,8 @@ impl Role {
 /// The result of a command.
 #[derive(Clone, Debug)]
 pub struct Cli {
-    /// Its exit code.
     pub code: i32,
-    /// Its standard output.
     pub stdout: String,
-    /// Its error output.
     pub stderr: String,
 }
 

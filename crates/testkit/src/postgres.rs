@@ -119,7 +119,7 @@ impl Postgres {
         .map(drop)
     }
 
-    /// Its data directory.
+    /// The database's data directory.
     pub fn data(&self) -> PathBuf {
         self.dir.path().join("data")
     }
@@ -175,7 +175,7 @@ impl Postgres {
         let Some(first) = self.process.as_ref().and_then(|process| Stamp::of(process.pid())) else {
             return Vec::new();
         };
-        // It must not start another one meanwhile.
+        // The first process must not start another one meanwhile.
         first.kill(libc::SIGSTOP);
         let mut all = instances::family(&instances::parents(), first.pid);
         all.push(first);

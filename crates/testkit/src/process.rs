@@ -109,7 +109,6 @@ pub fn kill(pid: u32, signal: i32) {
 /// Identifies a process by its id and start time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Stamp {
-    /// Its id.
     pub pid: u32,
     pub started: u64,
 }
@@ -125,7 +124,7 @@ impl Stamp {
         started(self.pid) == Some(self.started)
     }
 
-    /// Its CPU time so far, user plus system, with a resolution of 10 ms.
+    /// The process's CPU time so far, user plus system, with a resolution of 10 ms.
     ///
     /// # Panics
     /// It has ended.
@@ -178,7 +177,6 @@ impl Process {
         Ok(process)
     }
 
-    /// Its process id.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
@@ -188,7 +186,7 @@ impl Process {
         &self.log
     }
 
-    /// Its exit status, if it has ended.
+    /// The process's exit status, if it has ended.
     pub fn ended(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().ok().flatten()
     }

@@ -66,7 +66,7 @@ impl Registry {
         }
     }
 
-    /// Its address, the first part of image references.
+    /// The registry's address, the first part of image references.
     pub fn address(&self) -> String {
         self.address.to_string()
     }

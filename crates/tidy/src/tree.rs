@@ -7,7 +7,7 @@ use std::{
 
 /// One file.
 pub struct Source {
-    /// Its path from the root, with `/`.
+    /// The file's path from the root, with `/`.
     pub path: String,
     pub text: String,
 }

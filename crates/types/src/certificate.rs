@@ -16,7 +16,8 @@ pub struct Facts {
     pub issuer: String,
     pub not_before: Timestamp,
     pub not_after: Timestamp,
-    /// Its identifier for renewal information (RFC 9773, 4.1); `None` if it does not name its issuer's key.
+    /// The certificate's identifier for renewal information (RFC 9773, 4.1); `None` if it does not name its issuer's
+    /// key.
     pub renewal_id: Option<String>,
 }
 

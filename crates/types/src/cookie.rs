@@ -7,7 +7,7 @@ pub const SESSION: &str = "holdfast";
 pub const DEVICE: &str = "holdfast-device";
 /// The cookie of a login that is in progress at a provider.
 pub const LOGIN: &str = "holdfast-login";
-/// Their prefix over TLS. Browsers accept such a cookie only from its own host, and only over TLS.
+/// The cookies' prefix over TLS. Browsers accept such a cookie only from its own host, and only over TLS.
 pub const HOST_PREFIX: &str = "__Host-";
 
 /// The `NAME=VALUE` pairs of a `Cookie` header. Bytes, because the values of other programs need not be ASCII.

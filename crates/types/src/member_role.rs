@@ -7,7 +7,7 @@ named_enum! {
     #[derive(Default)]
     #[derive(schemars::JsonSchema)]
     pub enum MemberRole {
-        /// It orders all writes. A standalone server is always the leader.
+        /// The server orders all writes. A standalone server is always the leader.
         Leader = "leader",
         /// The member votes, and copies the log of the leader.
         Follower = "follower",

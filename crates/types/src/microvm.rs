@@ -22,9 +22,9 @@ pub struct MicroVm {
 pub enum Support {
     /// A guest has booted with KVM.
     Kvm,
-    /// Its operator has turned on software emulation, which is slow and promises no isolation.
+    /// The host's operator has turned on software emulation, which is slow and promises no isolation.
     Emulated,
-    /// It cannot. The text says why, and what to do.
+    /// The host cannot run microVMs. The text says why, and what to do.
     Unavailable(String),
 }
 

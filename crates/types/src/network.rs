@@ -220,7 +220,7 @@ pub struct RemoteInstance {
     pub id: InstanceId,
     pub process: Name,
     pub address: Ipv6Addr,
-    /// Its address in the IPv4 prefix of its node, if that has one.
+    /// The instance's address in the IPv4 prefix of its node, if that has one.
     pub ipv4: Option<Ipv4Addr>,
     /// Whether the service address of its process leads to it.
     pub ready: bool,

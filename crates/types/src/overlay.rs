@@ -45,7 +45,7 @@ impl fmt::Display for PublicKey {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Announcement {
     pub key: PublicKey,
-    /// Its UDP address. Behind NAT this is a private address, and peers learn the real one from its packets.
+    /// The host's UDP address. Behind NAT this is a private address, and peers learn the real one from its packets.
     pub endpoint: SocketAddr,
     /// A hash of its machine id. It tells nodes on one machine from machines with the same private address.
     pub machine: u32,

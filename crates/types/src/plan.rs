@@ -109,7 +109,7 @@ pub struct InstanceSpec {
     pub image: PinnedImage,
     /// What to run; empty means the image's own entry point.
     pub command: Vec<String>,
-    /// Its arguments; empty means the image's own if the entry point is too, else none.
+    /// The program's arguments; empty means the image's own if the entry point is too, else none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub args: Vec<String>,
     /// Environment variables. Never values of secrets.
@@ -178,7 +178,7 @@ pub struct InstanceSpec {
     /// What its routes promise of its ports, by the name of the port.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub routed: BTreeMap<Name, RoutedPort>,
-    /// Its volumes. It starts when the plan names it as the writer of each.
+    /// The instance's volumes. It starts when the plan names it as the writer of each.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<Mount>,
     /// Whether its image is pulled with the rights of its org's developers, and not with those of the machine. A change
@@ -331,7 +331,7 @@ pub struct Transition {
 pub enum Change {
     /// The image is being fetched or the root is being made.
     Preparing,
-    /// It cannot go on yet; the agent tries again by itself.
+    /// The instance cannot go on yet; the agent tries again by itself.
     Waiting {
         reason: Reason,
         /// Details for users, at most a few hundred characters.
@@ -350,7 +350,7 @@ pub enum Change {
         /// The number of times that the process has ended so far.
         restarts: u32,
     },
-    /// It can never run as declared; the agent gives up.
+    /// The instance can never run as declared; the agent gives up.
     Failed { reason: Reason, detail: String },
     /// The instance was stopped because the plan says so.
     Stopped,
@@ -396,15 +396,15 @@ pub enum Reason {
     NodeLost,
     /// The configuration of the instance has not been delivered yet.
     ConfigMissing,
-    /// It is prepared, and starts when the previous instance has released its volume.
+    /// The instance is prepared, and starts when the previous instance has released its volume.
     VolumeInUse,
-    /// Its volume is still being created or restored, or cannot be mounted.
+    /// The instance's volume is still being created or restored, or cannot be mounted.
     VolumeUnavailable,
     /// The file system of its volume is damaged.
     VolumeDamaged,
     /// The kernel of its microVM has panicked.
     GuestPanicked,
-    /// Its microVM has stopped answering, or has not booted in time.
+    /// The instance's microVM has stopped answering, or has not booted in time.
     GuestHung,
 }
 

@@ -92,7 +92,7 @@ pub enum Misfit {
     },
     #[error("its generation {offered} is older than the current generation {held}")]
     Older { offered: Generation, held: Generation },
-    /// It has a higher generation but an older epoch: it comes from an abandoned branch of the log.
+    /// The plan has a higher generation but an older epoch: it comes from an abandoned branch of the log.
     #[error("its epoch {offered} is older than the current epoch {held}")]
     OlderEpoch { offered: Epoch, held: Epoch },
 }

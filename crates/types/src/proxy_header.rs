@@ -41,7 +41,7 @@ pub enum NoHeader {
     Absent,
     /// More bytes are needed to decide.
     Incomplete,
-    /// They begin like one, but are malformed or too long.
+    /// The bytes begin like a header, but are malformed or too long.
     Invalid,
 }
 

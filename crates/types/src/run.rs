@@ -11,7 +11,7 @@ pub struct RunSpec {
     pub timeout: DurationMs,
     /// False when it has started, or is no longer wanted. That does not stop a program that runs.
     pub may_start: bool,
-    /// Its program is started by an exec session, and has the streams of that instead of a log.
+    /// The run's program is started by an exec session, and has the streams of that instead of a log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attached: Option<Attached>,
 }
@@ -32,9 +32,9 @@ pub enum Attached {
 pub enum Outcome {
     /// The program exited with 0 by itself.
     Succeeded,
-    /// Its program ended in another way, or was never started.
+    /// The run's program ended in another way, or was never started.
     Failed,
-    /// Its program may have run, and its end is not known.
+    /// The run's program may have run, and its end is not known.
     Unknown,
     /// The scheduled instant has passed without a run.
     Missed,

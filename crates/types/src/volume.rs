@@ -90,9 +90,10 @@ impl VolumePlan {
 pub enum DesiredVolume {
     /// The volume exists and may be used.
     Active,
-    /// It was replaced by a restore. Its data and snapshots are kept, and nothing writes to it or backs it up again.
+    /// The volume was replaced by a restore. Its data and snapshots are kept, and nothing writes to it or backs it up
+    /// again.
     Fenced,
-    /// It is removed from the node with its snapshots. Its backups stay.
+    /// The volume is removed from the node with its snapshots. Its backups stay.
     Deleted,
 }
 
@@ -142,7 +143,7 @@ pub struct VolumeReport {
     pub grow_error: Option<String>,
     /// The snapshots are ordered oldest first.
     pub snapshots: Vec<Snapshot>,
-    /// Its backups, oldest first. Older ones may be in a repository that it has left.
+    /// The volume's backups, oldest first. Older ones may be in a repository that it has left.
     pub backups: Vec<Backup>,
     /// The last backup attempt, if it failed.
     pub backup_failure: Option<Failure>,
@@ -164,11 +165,11 @@ pub enum Condition {
     /// The volume is being created or restored.
     #[default]
     Creating,
-    /// It could not be created or restored, for this reason. The agent tries again.
+    /// The volume could not be created or restored, for this reason. The agent tries again.
     Failed(String),
     /// The volume can be used.
     Ready,
-    /// Its file system is damaged or gone, as this text says. It is kept as it is, and not mounted again.
+    /// The volume's file system is damaged or gone, as this text says. It is kept as it is, and not mounted again.
     Damaged(String),
     /// Nothing of it is left on the node.
     Deleted,
@@ -196,7 +197,7 @@ pub struct Backup {
     pub id: String,
     /// The URL of the repository: a directory, or `s3://BUCKET/PREFIX`.
     pub repository: String,
-    /// It holds all that was written before this time, by the node's clock.
+    /// The backup holds all that was written before this time, by the node's clock.
     pub at: Timestamp,
     /// The size of the volume then.
     pub size: ByteSize,
@@ -205,7 +206,7 @@ pub struct Backup {
     pub took: DurationMs,
     /// The hash of the image's content.
     pub content: Digest,
-    /// Its last verification that passed; `None` again if a later one found it bad.
+    /// The backup's last verification that passed; `None` again if a later one found it bad.
     pub proof: Option<Proof>,
 }
 

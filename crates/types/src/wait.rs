@@ -57,7 +57,7 @@ pub enum TaskWait {
         run: InstanceId,
         detail: String,
     },
-    /// Its program may have run, and an operator has to confirm the outcome.
+    /// The task's program may have run, and an operator has to confirm the outcome.
     Unknown {
         run: InstanceId,
         detail: String,
@@ -76,7 +76,7 @@ pub enum ProcessWait {
     Task { task: Name },
     /// A process of its `depends_on` has to be ready first.
     Dependency { on: Name },
-    /// Its instances have failed repeatedly, so the next one is delayed.
+    /// The process's instances have failed repeatedly, so the next one is delayed.
     Backoff { failures: u32, until: Timestamp },
     /// No node can take a new instance.
     Room { detail: String },

@@ -70,7 +70,7 @@ pub fn run(directory: &Path) -> io::Result<()> {
             stop = helper::stop_requested() => stop?,
             () = Arc::clone(&server).serve() => {}
         }
-        // Its successor takes new questions. Those in progress are still answered.
+        // This server's successor takes new questions. Those in progress are still answered.
         let finished = async {
             while server.slots.used() > 0 {
                 tokio::time::sleep(Duration::from_millis(20)).await;

@@ -157,7 +157,7 @@ impl ResolverSupervisor {
                 other => other,
             };
             if let (Some(old), None) = (&old, &sockets) {
-                // Its sockets could not be copied, so it must end before they can be bound again.
+                // The old resolver's sockets could not be copied, so it must end before they can be bound again.
                 old.signal(StopSignal::TERM);
                 old.ended().await;
             }

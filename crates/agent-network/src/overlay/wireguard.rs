@@ -72,7 +72,7 @@ pub(super) async fn create(name: &str, port: u16, log: &Path) -> Result<(), Tool
 async fn start(name: &str, log: &Path, device: Option<File>) -> Result<Child, ToolError> {
     let failed = |error: &dyn std::fmt::Display| ToolError::new("wireguard-go", error);
     let mut command = detached::command(find("wireguard-go", "wireguard-go")?);
-    // It also starts on a full or read-only disk.
+    // The process also starts on a full or read-only disk.
     let output = File::create(log).map_or_else(|_| Stdio::null(), Stdio::from);
     command.args(["--foreground", name]).env("WG_PROCESS_FOREGROUND", "1").current_dir("/");
     let mut child = command

@@ -167,7 +167,7 @@ impl<'a> Prober<'a> {
         }
         let mut stream = match tls::handshake(stream, &host).await {
             Ok(stream) => stream,
-            // It may use TLS, but refuse this client.
+            // The app may use TLS, but refuse this client.
             Err(error) => return Some(matches!(error, tls::TlsError::Refused(_))),
         };
         // Only browsers use a connection for other hosts.

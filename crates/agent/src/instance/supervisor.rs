@@ -156,7 +156,7 @@ impl Supervisor {
 
     fn waits(&self, StartError { reason, detail }: StartError) {
         let change = Change::Waiting { reason, detail };
-        // It is told again at each look, which would fill the agent's log.
+        // The same wait is told again at each look, which would fill the agent's log.
         if self.last_report().as_ref() != Some(&change) {
             self.report(change);
         }

@@ -19,7 +19,7 @@ async fn fm_j1_full_disk_blocks_only_new_instances_and_recovers() {
     let mut with_volume = web();
     with_volume.spec.volumes = vec![Mount::new(VolumeId::from_u128(1), "/data")];
     host.control.declare(&[&old, &new, &with_volume]);
-    // It is accepted, because it can run nowhere else.
+    // The instance is accepted, because it can run nowhere else.
     host.control.wait_blocked(with_volume.id, Reason::VolumeUnavailable).await;
     host.control.wait_blocked(new.id, Reason::DiskFull).await;
     assert!(fetch(&old, "/").await.is_ok(), "running instances are unaffected");

@@ -120,7 +120,7 @@ async fn files_of_an_instance_are_inaccessible_to_other_host_users() {
     };
     let mut host = Host::new();
     let app = script("cat /bin/busybox > /tool; chmod 4755 /tool; exec sleep 1000");
-    // Somebody has opened the directories.
+    // An administrator has opened the directories.
     let instances = &host.paths().instances;
     let runtime = &host.paths().runtime;
     for dir in [&instances, &runtime] {

@@ -378,7 +378,7 @@ async fn backups_are_made_verified_and_expired_without_a_server() {
         host.wait_report("expired", |report| report.backups.iter().all(|one| one.id != first.id)).await;
     assert!(report.backups.len() == 2 && report.backups.iter().any(|one| one.proof.is_some()), "{report:?}");
     assert_eq!((report.backup_failure, report.verify_failure), (None, None));
-    // Its threads have ended before the directory is removed.
+    // The volume's threads have ended before the directory is removed.
     host.plan_volume(&[], |plan| plan.desired = DesiredVolume::Deleted);
     host.wait_report("deleted", |report| report.condition == Condition::Deleted).await;
     assert!(!exists(&host.paths().stores.join(VOLUME.to_string())) && exists(&repository));

@@ -78,7 +78,7 @@ where
     let failed = |error: hyper::Error| format!("GET {path} in HTTP/2: {error}; {NOT_HTTP2}");
     let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
     let (mut sender, connection) = handshake.await.map_err(failed)?;
-    // It ends when the sender is dropped.
+    // The connection's task ends when the sender is dropped.
     tokio::spawn(connection);
     let (head, mut body) = sender.send_request(sent).await.map_err(failed)?.into_parts();
     let rest = async move {

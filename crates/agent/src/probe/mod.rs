@@ -125,7 +125,7 @@ impl HealthTracker {
             (State::Unready { since }, Ok(()))
                 if self.paid_at > now + RECOVERY_INTERVAL * (RECOVERY_BURST - 1) =>
             {
-                // It answers, so it is not killed.
+                // The instance answers, so it is not killed.
                 *since = now;
                 Verdict::Same
             }

@@ -56,7 +56,7 @@ impl Attachment {
         socket.set_nonblocking(true)?;
         socket.connect(&SockAddr::unix(format!("/proc/self/fd/{}/attach", dir.as_raw_fd()))?)?;
         let (packets, input) = UnixStream::from_std(OwnedFd::from(socket).into())?.into_split();
-        // Its standard input, which is the terminal if it has one. The monitor spins on a pipe without a reader.
+        // This is the container's standard input, or its terminal. The monitor spins on a pipe without a reader.
         let path = format!("/proc/{}/fd/0", container.process.pid());
         let flags = OFlags::NOCTTY | OFlags::NONBLOCK;
         let stdin = Arc::new(rustix::fs::open(path, flags | OFlags::CLOEXEC, Mode::empty())?);
@@ -120,7 +120,7 @@ impl Execution for Attachment {
         self.container.process.ended().await;
         let code =
             self.container.exit_code().await.ok_or_else(|| io::Error::other("its monitor was killed"))?;
-        // Its output is incomplete, however well it has handled the signal.
+        // A stopped program's output is incomplete, however well it has handled the signal.
         let is_cut_short = code.0 == 0 && self.container.is_stopped.load(Relaxed);
         Ok(if is_cut_short { ExitCode(128 + libc::SIGTERM) } else { code })
     }

@@ -99,7 +99,7 @@ impl OneOffs {
     ) -> OneOff {
         let image = Arc::new(UnpackedImage::of_directory(self.hypervisor.tools()));
         let (plan, bind) = volume.unzip();
-        // Its boot and its scratch space count for the tenant of the volume.
+        // The tool's boot and its scratch space count for the tenant of the volume.
         let label = |index| plan.and_then(|plan| plan.label.split('/').nth(index)).unwrap_or("holdfast");
         // `e2fsck` needs memory for the bitmaps of the file system.
         let memory = ByteSize::from_mib(256 + plan.map_or(0, |plan| plan.size.bytes() >> 32));
@@ -184,7 +184,7 @@ impl OneOffs {
 fn is_fault_of_machine(exit: &Exit, spec: &InstanceSpec) -> bool {
     match exit.reason {
         Reason::GuestHung | Reason::GuestPanicked | Reason::RuntimeFailed => true,
-        // Its QEMU.
+        // The machine's QEMU was killed.
         Reason::Killed => exit.code == Some(ExitCode(128 + libc::SIGKILL)),
         // The memory of a tool is our guess.
         Reason::OomKilled => spec.command.first().is_some_and(|program| program == TOOL),

@@ -257,7 +257,7 @@ fn mounts(input: &SpecInput<'_>) -> Value {
         json!({"destination": bind.mount.path, "type": "bind", "source": bind.source,
                "options": ["bind", access, "nosuid", "nodev"]})
     });
-    // Its user owns it: `runc` gives it the mode of the image's directory, if there is one.
+    // The instance's user owns it: `runc` gives it the mode of the image's directory, if there is one.
     let Identity { uid, gid, .. } = input.identity;
     let tmpfs = input.spec.tmpfs.iter().map(|(at, size)| {
         json!({"destination": at, "type": "tmpfs", "source": "tmpfs", "options":

@@ -183,7 +183,7 @@ impl Journal {
                 account.pending.clear();
                 match account.last.take() {
                     None | Some(Change::Stopped | Change::Collected) => {}
-                    // It is being restarted.
+                    // The instance is being restarted.
                     Some(Change::Crashed { .. }) => account.add(*id, at, Change::Booting),
                     Some(last) => account.add(*id, at, last),
                 }

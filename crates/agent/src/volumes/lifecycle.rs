@@ -157,7 +157,7 @@ impl Lifecycle<'_> {
     }
 
     fn create(&self) -> Result<Next, StepError> {
-        // It exists if the agent ended before it could store that.
+        // The volume exists if the agent ended before it could store that.
         match self.storage.size(self.id) {
             Ok(None) => {}
             Ok(Some(_)) | Err(holdfast_pool::Error::Damaged(_)) => return self.inspect(),
@@ -179,7 +179,7 @@ impl Lifecycle<'_> {
     fn inspect(&self) -> Result<Next, StepError> {
         match self.storage.size(self.id) {
             Ok(None) => self.damaged(MISSING)?,
-            // It may be written while it is read here. Mounts and the kernel find damage.
+            // The volume may be written while it is read here. Mounts and the kernel find damage.
             Ok(Some(_)) | Err(holdfast_pool::Error::Damaged(_)) if self.condition() == Condition::Ready => {}
             Err(holdfast_pool::Error::Damaged(why)) => self.damaged(&why)?,
             Err(error) => return Err(error.into()),

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, expecting = "an object with the value in it, as in {\"value\": 5}")]
 pub struct ValueBody {
-    /// Its type. By default JSON strings, numbers and booleans keep their type, strings with line breaks are text, and
-    /// anything else is JSON.
+    /// The value's type. By default JSON strings, numbers and booleans keep their type, strings with line breaks are
+    /// text, and anything else is JSON.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kind: Option<ValueKind>,
     /// The value to store, as JSON.

@@ -352,7 +352,7 @@ impl<I, O> Operation<I, O> {
         self.declared.path
     }
 
-    /// Its path with these parameters.
+    /// The operation's path with these parameters.
     ///
     /// # Panics
     /// As [`fill`].

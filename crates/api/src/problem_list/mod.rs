@@ -135,7 +135,7 @@ pub enum Fault {
     },
     /// Nodes hold plans of another log.
     NodesApart {
-        /// Their number.
+        /// The number of such nodes.
         count: u32,
     },
     /// Acknowledged writes may not survive a failover of the database.
@@ -224,15 +224,15 @@ pub enum Fault {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum MemberFault {
-    /// It cannot be reached, or reports this trouble.
+    /// The server cannot be reached, or reports this trouble.
     Unhealthy(String),
-    /// It has this trouble, and its clock differs from the others.
+    /// The server has this trouble, and its clock differs from the others.
     WrongClock(String),
-    /// It refuses writes for lack of space.
+    /// The server refuses writes for lack of space.
     DiskFull,
-    /// It writes nothing until it learns of a higher epoch.
+    /// The server writes nothing until it learns of a higher epoch.
     Fenced,
-    /// It has no vote until another server has joined.
+    /// The server has no vote until another server has joined.
     Standby,
     /// Clients cannot fail over to it.
     NoAddress,
@@ -242,7 +242,7 @@ pub enum MemberFault {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum BackupFault {
-    /// They are not enabled.
+    /// Backups are not enabled.
     Disabled,
     /// The first backup has not been made.
     NoneYet,
@@ -255,9 +255,9 @@ pub enum BackupFault {
     },
     /// The last backup is old.
     Old {
-        /// Its last event.
+        /// The backup's last event.
         event: EventId,
-        /// Its age.
+        /// The backup's age.
         age: DurationMs,
     },
     /// No backup was restored in a drill lately.
@@ -271,39 +271,39 @@ pub enum BackupFault {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeFault {
-    /// Its credential is revoked.
+    /// The node's credential is revoked.
     Revoked,
     /// An operator has confirmed that it is off.
     Lost,
-    /// Its lease is over.
+    /// The node's lease is over.
     Offline {
         /// Why its instances are not replaced.
         hold: Option<String>,
     },
-    /// Its heartbeats are overdue.
+    /// The node's heartbeats are overdue.
     Suspected,
-    /// It holds a plan that this log did not produce, for this reason.
+    /// The node holds a plan that this log did not produce, for this reason.
     Apart(String),
     /// This role sends no heartbeats.
     Silent(NodeRole),
-    /// It takes no new instances, for this reason.
+    /// The node takes no new instances, for this reason.
     UnderPressure(Reason),
-    /// Its drain makes no progress.
+    /// The node's drain makes no progress.
     DrainStuck(DrainStatus),
-    /// It has these volumes, which the log does not know.
+    /// The node has these volumes, which the log does not know.
     UnknownVolumes(String),
-    /// Its agent keeps its own routing, without encryption.
+    /// The node's agent keeps its own routing, without encryption.
     OutsideOverlay,
-    /// Its tunnel could not be set up, for this reason.
+    /// The node's tunnel could not be set up, for this reason.
     NoOverlay(String),
-    /// Its link to another host does not work.
+    /// The node's link to another host does not work.
     LinkDown {
         /// The other host.
         peer: Name,
         /// What is wrong, and what to do.
         detail: String,
     },
-    /// Its firewall has refused connections of an environment to hosts or to cloud metadata.
+    /// The node's firewall has refused connections of an environment to hosts or to cloud metadata.
     ConnectionsRefused {
         /// The environment, as `app/env`.
         env: String,
@@ -317,7 +317,7 @@ pub enum NodeFault {
         /// The agent's note.
         detail: String,
     },
-    /// It emulates microVMs, without KVM.
+    /// The node emulates microVMs, without KVM.
     EmulatesMicrovms,
 }
 
@@ -327,11 +327,11 @@ pub enum NodeFault {
 pub enum CertificateFault {
     /// There is none, and none could be ordered.
     Missing,
-    /// It has expired.
+    /// The certificate has expired.
     Expired,
-    /// It expires after this time, and should have been renewed.
+    /// The certificate expires after this time, and should have been renewed.
     Expiring(DurationMs),
-    /// Its renewal has failed, with this much time left.
+    /// The certificate's renewal has failed, with this much time left.
     NotRenewed(DurationMs),
 }
 
@@ -341,7 +341,7 @@ pub enum CertificateFault {
 pub enum Passed {
     /// All servers are well.
     Members {
-        /// Their number.
+        /// The number of servers.
         count: u32,
         /// The leader's name.
         leader: Name,
@@ -350,7 +350,7 @@ pub enum Passed {
     },
     /// The database is protected, or declared not to be.
     Database {
-        /// Its URL, without its password.
+        /// The database's URL, without its password.
         url: String,
         /// What is known of its standby.
         durability: Durability,
@@ -369,14 +369,14 @@ pub enum Passed {
     },
     /// All hosts are online.
     Nodes {
-        /// Their number.
+        /// The number of hosts.
         count: u32,
         /// How many of them are ready.
         ready: u32,
     },
     /// All links between hosts are up.
     Overlay {
-        /// Their number, in both directions.
+        /// The number of links, in both directions.
         links: u32,
     },
     /// Some hosts have KVM, or cannot run microVMs for one reason.
@@ -402,7 +402,7 @@ pub enum Passed {
     },
     /// Edges serve all routes.
     Routes {
-        /// Their number.
+        /// The number of routes.
         count: u32,
     },
     /// No certificate is missing or ends soon.

@@ -144,7 +144,7 @@ pub(super) fn state(node: &NodeRow) -> (Tone, &str) {
     }
 }
 
-/// Its roles, zone and number of instances.
+/// The node's roles, zone and number of instances.
 fn summary(node: &NodeRow) -> String {
     let role = |role: &NodeRole| match role {
         NodeRole::Agent => "agent",

@@ -11,7 +11,7 @@ const OUTAGE: Duration = Duration::from_secs(5);
 
 /// Starts a database, and moves the log of a new server there.
 pub(super) fn start(platform: &mut Platform) -> Outcome<Postgres> {
-    // It does not run as root, and may have no access to the demo's directory.
+    // PostgreSQL does not run as root, and may have no access to the demo's directory.
     let database = Postgres::primary(None, &std::env::temp_dir())?;
     platform.start_server()?;
     platform.kill_hard(Role::Server);

@@ -63,7 +63,7 @@ pub enum ForeignReason {
     OtherLog,
     /// The plan is newer than this log.
     Ahead,
-    /// Its event has another epoch here: the log lost that event, and has grown since.
+    /// The plan's event has another epoch here: the log lost that event, and has grown since.
     Branch,
 }
 

@@ -68,7 +68,7 @@ impl State {
             },
         );
         each(&mut self.envs, |env: &Environment| env.last_failed > to, |env| env.last_failed = to);
-        // It has been in its current state since the corrected time at the latest.
+        // An instance has been in its current state since the corrected time at the latest.
         each(
             &mut self.instances,
             |instance: &Instance| instance.since > to,

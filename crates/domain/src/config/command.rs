@@ -19,7 +19,7 @@ pub struct Edit {
 pub enum Expect {
     /// The namespace has it in this version; zero if it must have no value of its own.
     Version(u32),
-    /// Its effective value, own or inherited, was published by one of these events.
+    /// The key's effective value, own or inherited, was published by one of these events.
     Event(Vec<EventId>),
     /// The key has an effective value.
     Something,
@@ -47,7 +47,7 @@ pub struct NamespaceChange {
     pub writers: Option<Reviewers>,
     /// Settings that it is to inherit again.
     pub inherit: BTreeSet<Setting>,
-    /// It must have been changed last by one of these events.
+    /// The namespace must have been changed last by one of these events.
     pub expect: Option<Vec<EventId>>,
 }
 

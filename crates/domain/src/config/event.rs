@@ -39,7 +39,7 @@ pub enum Put {
     Set(Arc<Value>),
     /// The key has no value, and inherits none.
     Delete,
-    /// Its own value is removed, and the inherited one is effective again.
+    /// The key's own value is removed, and the inherited one is effective again.
     Inherit,
 }
 
@@ -163,7 +163,7 @@ pub enum ConfigEvent {
         schema: Option<Arc<str>>,
         confirmed: Option<Confirmed>,
     },
-    /// Its path is free. Unconfirmed only if it was empty.
+    /// The namespace's path is free. The deletion is unconfirmed only if the namespace was empty.
     NamespaceDeleted {
         namespace: NamespaceId,
         confirmed: Option<Confirmed>,
@@ -183,7 +183,7 @@ pub enum ConfigEvent {
         title: Arc<str>,
         edits: Vec<VersionedEdit>,
     },
-    /// It is a draft again, with these edits in the place of those of the same keys.
+    /// The change is a draft again, with these edits in the place of those of the same keys.
     Edited {
         change: ChangeId,
         namespace: NamespaceId,
@@ -381,7 +381,7 @@ impl ConfigEvent {
         }
     }
 
-    /// Its name, its namespace, its change, and who did it.
+    /// The event's name, namespace, change and author.
     fn describe(&self) -> (&'static str, &NamespaceId, Option<&ChangeId>, Option<&Author>) {
         match self {
             Self::NamespaceCreated { namespace: at, .. } => ("namespace.created", at, None, None),

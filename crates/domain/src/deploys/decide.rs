@@ -333,8 +333,8 @@ fn succeed(state: &State, id: DeployId) -> Result<Decision, Rejection> {
     Ok(done(events, "succeeded"))
 }
 
-/// It is given up. What serves keeps serving; nothing is rolled back by itself but the routes that only the failed
-/// release declares: they would lead to the one before.
+/// The deploy is given up. What serves keeps serving; nothing is rolled back by itself but the routes that only the
+/// failed release declares: they would lead to the one before.
 fn fail(state: &State, id: DeployId, failure: &DeployFailure) -> Result<Decision, Rejection> {
     let step = step(state, id, DeployState::Failed, "fail")?;
     let Some(deploy) = step else { return Ok(Decision::default()) };

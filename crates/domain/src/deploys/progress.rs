@@ -290,7 +290,7 @@ impl State {
     ) {
         let Some(instance) = self.instances.get(&id).cloned() else { return };
         let lost = instance.reason.as_ref().is_some_and(|(reason, _)| *reason == Reason::HealthLost);
-        // It was already counted when it stopped responding.
+        // The instance was already counted when it stopped responding.
         let counted = instance.state == InstanceState::Booting && lost && reason == Reason::HealthLost;
         if let Some(deploy) = self.deploys.get_mut(&instance.deploy) {
             let deploy = Arc::make_mut(deploy);

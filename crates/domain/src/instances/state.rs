@@ -35,11 +35,11 @@ pub enum InstanceState {
     Allocated,
     /// The node fetches and makes its root.
     Preparing,
-    /// Its process runs, or is started again, and is not ready.
+    /// The instance's process runs, or is started again, and is not ready.
     Booting,
     /// The instance answers its probe.
     Ready,
-    /// It is to take no new connection; once released, it is stopped.
+    /// The instance takes no new connections; once released, it is stopped.
     Draining,
     /// The process of the instance is gone.
     Stopped,
@@ -102,7 +102,7 @@ pub struct Instance {
     pub deploy: DeployId,
     pub node: NodeId,
     pub address: Ipv6Addr,
-    /// Its place in the IPv4 prefix of its node; none if that was full.
+    /// The instance's index in the IPv4 prefix of its node; none if that was full.
     pub host_number: Option<u16>,
     /// Present if it runs in a microVM: by its release, or by what was required when it was placed.
     pub microvm: Option<MicroVm>,
@@ -119,7 +119,7 @@ pub struct Instance {
     pub reason: Option<(Reason, String)>,
     /// The number of times that the process ended by itself.
     pub restarts: u32,
-    /// Its last crash, until it has run well and changes again.
+    /// The instance's last crash, until it has run well and changes again.
     pub crash: Option<Crash>,
     /// The agent's count of the last report applied.
     pub report: u64,
@@ -199,7 +199,7 @@ impl State {
                 }
             }
             Event::InstanceLost { .. } => {
-                // Its node stops it when it comes back; until then its memory there stays taken.
+                // The instance's node stops it when it comes back; until then its memory there stays taken.
                 self.note_reason(id, Reason::NodeLost, "its node was lost");
                 self.step_instance(envelope, id, Failed);
             }
@@ -288,7 +288,7 @@ impl State {
                 if let Some(found) = self.instances.get(&id).filter(|_| *reason == Reason::VolumeInUse) {
                     self.touch_env(found.env, envelope);
                 }
-                // Its agent stops an instance whose volume cannot be used any more.
+                // The agent stops an instance whose volume cannot be used any more.
                 let is_ready = self.instances.get(&id).is_some_and(|found| found.state == Ready);
                 if is_ready && matches!(reason, Reason::VolumeDamaged | Reason::VolumeUnavailable) {
                     self.step_instance(envelope, id, Booting);

@@ -50,7 +50,7 @@ impl Host {
         self.own.iter().chain(&self.public).chain(&self.endpoint).copied()
     }
 
-    /// Its addresses other than `known`, those first that are most likely reached from elsewhere.
+    /// The host's addresses other than `known`, those first that are most likely reached from elsewhere.
     pub fn others(&self, known: Option<IpAddr>) -> impl Iterator<Item = IpAddr> + use<> {
         let is_private = |address: &IpAddr| match address {
             IpAddr::V4(address) => address.is_private(),

@@ -65,7 +65,7 @@ impl Addressing {
                 return Err(RangeRefusal::Overlap { range, network, by });
             }
         }
-        // They may be of an earlier range.
+        // The nodes' prefixes may be of an earlier range.
         for node in state.nodes.values() {
             let found = node.ipv4.and_then(|prefix| Some((prefix, self.overlap(prefix)?)));
             if let Some((prefix, (network, by))) = found {

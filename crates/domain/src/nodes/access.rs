@@ -23,7 +23,7 @@ use std::{collections::BTreeSet, sync::Arc};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeEvent {
-    /// Its credential stops working, and it is never active or reachable again.
+    /// The node's credential stops working, and it is never active or reachable again.
     Revoked { node: NodeId, confirmed: Confirmed },
     /// The join token that was just created enrols only such a node.
     JoinLimited { token: TokenId, limits: JoinLimits },

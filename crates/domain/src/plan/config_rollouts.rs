@@ -128,7 +128,8 @@ fn health(
         let Some(reached) = rollout.reached(id, client.as_str()) else { continue };
         let is_missing = report.is_missing(state, below, now);
         let (has_it, known) = if is_missing {
-            // It may have died before it could report the release. A client that was already silent did not die of it.
+            // The client may have died before it could report the release. A client that was already silent did not die
+            // of it.
             let was_there = report.at.plus(CONFIG_HEARTBEAT_DEADLINE) >= reached;
             (was_there, report.at.plus(CONFIG_HEARTBEAT_TIMEOUT))
         } else {

@@ -116,7 +116,7 @@ pub(super) struct Group<'a> {
     pub(super) held: bool,
     /// What it waits for before the deploy gives it new instances; see [`Inventory::held_back`].
     pub(super) held_back: Option<ProcessWait>,
-    /// It is held back by a task. Whatever the strategy, the release that serves keeps its instances.
+    /// The group is held back by a task. Whatever the strategy, the release that serves keeps its instances.
     pub(super) awaits_task: bool,
     /// Live and to stay.
     pub(super) keep: Vec<Replica<'a>>,
@@ -361,7 +361,7 @@ impl<'a> Inventory<'a> {
         )
     }
 
-    /// It may still run while it goes. What was on a lost node cannot be waited for.
+    /// The instance may still run while it goes. What was on a lost node cannot be waited for.
     fn lingers(&self, instance: &Instance) -> bool {
         let node = self.state.nodes.get(&instance.node);
         node.is_some_and(|node| node.health == NodeHealth::Reachable)
@@ -372,7 +372,7 @@ impl<'a> Inventory<'a> {
         self.state.nodes.get(&instance.node).is_none_or(|node| node.state == NodeState::Draining)
     }
 
-    /// It is of the deploy under way, or of what serves.
+    /// The instance belongs to the deploy under way, or to the release that serves.
     fn is_wanted(&self, instance: &Instance) -> bool {
         let is_as_serving = |id| instance.was_ready && self.state.is_as_of(instance, id);
         Some(instance.deploy) == self.env.rolling
@@ -380,8 +380,8 @@ impl<'a> Inventory<'a> {
             || self.env.serving.is_some_and(is_as_serving)
     }
 
-    /// It belongs to a failed deploy and does not serve. During another deploy, an instance that has served before may
-    /// still recover.
+    /// The instance belongs to a failed deploy and does not serve. During another deploy, an instance that has served
+    /// before may still recover.
     fn is_useless(&self, instance: &Instance) -> bool {
         let wanted = self.is_wanted(instance);
         let cannot_recover = match self.mode {

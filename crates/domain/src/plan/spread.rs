@@ -68,7 +68,7 @@ pub(super) fn crowding(
 /// The order in which old instances make way.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Turn {
-    /// Its host has no new instance, and no room for one while this one runs.
+    /// The instance's host has no new instance, and no room for one while this one runs.
     Blocking,
     /// A new instance runs on its host.
     Doubled,

@@ -14,7 +14,7 @@ pub const VERDICTS: usize = 500_000;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
-    /// It was done; the events before this one with the same request are what it did.
+    /// The command was done; the events before this one with the same request are what it did.
     Executed(Done),
     /// A rule refused it.
     Refused {

@@ -136,7 +136,7 @@ impl<'a> Names<'a> {
         let mut processes = manifest.processes.keys().map(Name::as_str).chain([MAIN_PROCESS]);
         let is_own = processes.any(|process| self.label(process, None) == label)
             || self.label(process_name(route), port_number(manifest, route)) == label;
-        // It was routed or granted before it was reserved.
+        // A name may have been routed or granted before it was reserved.
         let names = &self.state.host_names;
         let is_kept = |owner: EnvId| owner == env || names.grants_of(owner).any(|grant| grant.host == *host);
         if is_own || names.owner(host).is_some_and(is_kept) {
@@ -171,7 +171,7 @@ pub(crate) fn decide(state: &State, domain: &HostName) -> Result<Decision, Rejec
         let why = "needs two or more labels, as in apps.example.com, and at most 189 characters";
         return Err(Rejection::Invalid { what: format!("the domain {domain}"), why });
     }
-    // Its owner would get the requests for all apps that do not exist, and could grant their names.
+    // The wildcard's owner would get the requests for all apps that do not exist, and could grant their names.
     if let Some(owner) = wildcard.and_then(|wildcard| state.host_names.owner(&wildcard)) {
         let cannot = "have generated names: remove that route and its grants, or choose another domain";
         return Err(conflict(format!("*.{domain}"), format!("owned by {}", state.env_label(owner)), cannot));

@@ -66,7 +66,7 @@ impl State {
             }
             Cause::Schedule(_) => manifest.tasks.get(name).is_some_and(|task| task.schedule.is_some()),
             Cause::Request if command.is_empty() => manifest.tasks.contains_key(name),
-            // Its user was checked for the image and the configuration of that release only.
+            // The run's user was checked for the image and the configuration of that release only.
             Cause::Request if run.is_pending() => release == run.of.release,
             Cause::Request => manifest.workload(name).is_some(),
         };

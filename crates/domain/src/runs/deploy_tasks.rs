@@ -20,7 +20,7 @@ use std::sync::Arc;
 pub(crate) enum Migration<'a> {
     /// The deploy creates a run.
     Due { attempt: u32 },
-    /// It waits for this run, which may be of another task or release.
+    /// The deploy waits for this run, which may be of another task or release.
     Waits(InstanceId, &'a Run),
     /// The deploy fails because of this run.
     Failed(InstanceId, &'a Run),

@@ -76,7 +76,7 @@ pub enum RunEvent {
         through: Timestamp,
         why: String,
     },
-    /// It must not start any more, and is not retried.
+    /// The run must not start any more, and is not retried.
     Withdrawn { run: InstanceId, why: String },
     /// A verdict that is not its agent's: its host is silent, or a user has confirmed how it ended.
     Judged { run: InstanceId, end: RunEnd },
@@ -124,7 +124,7 @@ pub enum RunCommand {
     Place { run: InstanceId, node: NodeId },
     /// The run must not start any more.
     Withdraw { run: InstanceId, why: String },
-    /// Its host is silent: it is unknown until the host tells.
+    /// The run's host is silent, so the outcome is unknown until the host reports it.
     Lose { run: InstanceId, why: String },
     /// Raises or clears the alert of a task.
     Alert { env: EnvId, task: Name },

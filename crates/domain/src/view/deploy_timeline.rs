@@ -22,9 +22,9 @@ const PHASES_MAX: usize = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
-    /// Its agent has not begun, or cannot go on yet.
+    /// The instance's agent has not begun, or cannot go on yet.
     Waiting,
-    /// Its agent fetches the image, unless it has it, and makes the root.
+    /// The instance's agent fetches the image, unless it has it, and makes the root.
     Pulling,
     /// The program runs, and is not ready.
     Starting,
@@ -157,7 +157,7 @@ fn phase_of(event: &Event) -> Option<(Phase, Option<String>)> {
             Change::Preparing => (Phase::Pulling, None),
             Change::Booting => (Phase::Starting, None),
             Change::Ready => (Phase::Ready, None),
-            // Its program goes on running.
+            // The instance's program goes on running.
             Change::Waiting { reason: reason @ Reason::HealthTimeout, detail } => {
                 (Phase::Starting, because(reason, detail))
             }

@@ -91,7 +91,7 @@ impl State {
             } else if volume.is_trusted
                 && (volume.writer == Some(instance) || volume.sharers.contains(&instance))
             {
-                // Its agent has removed the mark.
+                // The volume's agent has removed the mark.
                 volume.guest_since = None;
             }
         }

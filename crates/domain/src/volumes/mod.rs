@@ -61,7 +61,7 @@ pub enum VolumeEvent {
     Resized { volume: VolumeId, size: ByteSize },
     /// A user asked for an action.
     TaskRequested { volume: VolumeId, number: u64, task: Task },
-    /// Its agent saw a change. `report` is the agent's own count for the volume.
+    /// The volume's agent saw a change. `report` is the agent's own count for the volume.
     Changed {
         volume: VolumeId,
         report: u64,
@@ -70,7 +70,7 @@ pub enum VolumeEvent {
     },
     /// A restored volume took its name. Nothing writes to it again.
     Fenced { volume: VolumeId, by: VolumeId },
-    /// Its name is free, and its node removes it. Its backups stay.
+    /// The volume's name is free, and its node removes it. Its backups stay.
     Deleted { volume: VolumeId, forced: bool, confirmed: Confirmed },
     /// The org's volumes are backed up to this store from now on.
     StoreSet { org: OrgId, url: String, sealed: Sealed },
@@ -111,7 +111,7 @@ pub struct Restored {
 #[serde(rename_all = "snake_case")]
 pub enum VolumeChange {
     Condition(Condition),
-    /// Its file system has this size; if it could not grow, with the reason.
+    /// The volume's file system has this size; if it could not grow, with the reason.
     Size(ByteSize, Option<String>),
     /// These snapshots were taken.
     SnapshotsTaken(Vec<Snapshot>),

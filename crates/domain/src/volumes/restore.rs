@@ -31,9 +31,9 @@ pub struct Restore {
     pub of: Option<VolumeId>,
     /// The content that the new volume is filled with.
     pub from: Source,
-    /// Its node. `None`: that of the volume that has the name, else one with room.
+    /// The new volume's node. `None`: that of the volume that has the name, else one with room.
     pub to: Option<NodeId>,
-    /// Its size, if it is to be larger than the old volume. A new name that no release declares needs one.
+    /// The new volume's size, if it is to be larger than the old volume. A new name that no release declares needs one.
     pub size: Option<ByteSize>,
 }
 

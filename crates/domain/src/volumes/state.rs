@@ -24,7 +24,7 @@ use std::{
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Volume {
     pub org: OrgId,
-    /// Its environment, which may be gone if the volume is deleted.
+    /// The volume's environment, which may be gone if the volume is deleted.
     pub env: EnvId,
     /// That is a preview, so the volume is deleted with it.
     is_of_preview: bool,
@@ -34,7 +34,7 @@ pub struct Volume {
     pub replica: u32,
     /// For people: `APP/ENV/NAME`, with `.N` for replicas other than the first.
     pub label: String,
-    /// Its node, which may be gone if the volume is deleted.
+    /// The volume's node, which may be gone if the volume is deleted.
     pub node: NodeId,
     /// The size that it is to have.
     pub size: ByteSize,
@@ -49,7 +49,7 @@ pub struct Volume {
     /// The time of the newest backup that was ever proven.
     best_proven: Option<Timestamp>,
     pub desired: DesiredVolume,
-    /// It is being restored, and takes the name of `replaces` when it is ready.
+    /// The volume is being restored, and takes the name of `replaces` when it is ready.
     pub is_pending: bool,
     /// The time at which the volume was first reported ready.
     pub ready: Option<Timestamp>,
@@ -82,7 +82,7 @@ pub struct Volume {
     pub offline: Option<Timestamp>,
     /// The volume whose name it took, or takes when it is ready.
     pub replaces: Option<VolumeId>,
-    /// Its restore was confirmed with the word that the node of `replaces` is off.
+    /// The volume's restore was confirmed with the word that the node of `replaces` is off.
     pub(super) is_declared_off: bool,
     /// The volume that took its name.
     pub replaced_by: Option<VolumeId>,
@@ -120,12 +120,14 @@ impl Volume {
         self.desired == DesiredVolume::Deleted && self.report.condition == Condition::Deleted
     }
 
-    /// Its newest proven backup; without one of its own, the one that it was restored from, if that was proven.
+    /// The volume's newest proven backup; without one of its own, the one that it was restored from, if that was
+    /// proven.
     pub fn last_proven(&self) -> Option<&Backup> {
         self.report.backups.iter().rev().chain(&self.source).find(|backup| backup.proof.is_some())
     }
 
-    /// Its last proven backup, for a confirmation: the text changes when a proof is lost, and not when one is added.
+    /// The volume's last proven backup, for a confirmation: the text changes when a proof is lost, and not when one is
+    /// added.
     pub(super) fn proof_text(&self) -> String {
         match self.last_proven().map(|backup| backup.at) {
             at if at >= self.best_proven => "the newest proven backup".to_owned(),

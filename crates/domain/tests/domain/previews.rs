@@ -134,7 +134,7 @@ fn no_preview_expires_early() {
     assert_eq!(fixture.sim.state.expires(fixture.env), Some(fixture.sim.now.plus(MINUTE)));
     assert!(!fixture.survives(1));
 
-    // It is corrected after a checkpoint.
+    // The clock is corrected after a checkpoint.
     let mut fixture = Fixture::new();
     fixture.sim.wait(YEAR);
     assert!(fixture.survives(60));

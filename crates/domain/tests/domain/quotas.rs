@@ -72,7 +72,7 @@ fn quota_binds_apply_scale_and_rollback_across_envs() {
     sim.apply(web("shop", "2", 2, 64)).expect("accepted");
     settle(&mut sim, env);
     set(&mut sim, Memory, 256 * MIB);
-    // It counts before any of its instances is placed.
+    // A deploy counts before any of its instances is placed.
     sim.ok(apply_in(sim.org, "staging", web("shop", "2", 2, 64), Ports::default()));
     for refused in [
         sim.apply(web("blog", "1", 1, 64)).map(drop),

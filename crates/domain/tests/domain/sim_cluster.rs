@@ -515,7 +515,7 @@ impl SimCluster {
     /// A drain keeps the desired number of instances available, or the previous number if that is lower.
     fn check_stays_up(&self, before: &State, id: InstanceId) {
         let instance = &before.instances[&id];
-        // Its removal was confirmed.
+        // The instance's removal was confirmed.
         if before.is_evicted(instance) {
             return;
         }

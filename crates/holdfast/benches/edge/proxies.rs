@@ -143,12 +143,12 @@ impl Proxy {
         fs::read_to_string(format!("/proc/{}/{file}", self.process.pid())).expect("it runs")
     }
 
-    /// Its CPU time so far, user plus system.
+    /// The proxy's CPU time so far, user plus system.
     pub fn cpu_micros(&self) -> f64 {
         Stamp::of(self.process.pid()).expect("it runs").cpu_time().as_micros() as f64
     }
 
-    /// Its anonymous memory in MB. Excludes the pages of the binary, which all roles share.
+    /// The proxy's anonymous memory in MB. Excludes the pages of the binary, which all roles share.
     pub fn megabytes(&self) -> f64 {
         let sums = self.proc("smaps_rollup");
         let line = sums.lines().find_map(|line| line.strip_prefix("Anonymous:")).expect("a line");

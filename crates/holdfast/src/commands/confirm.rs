@@ -124,7 +124,7 @@ pub async fn act(
     let explained = explained.map_err(Failure::of_read)?;
     holdfast_rt::Failpoint::CallExplained.reached();
     if explained.token.is_empty() && !args.explain {
-        // It destroys nothing, and needs no confirmation.
+        // The action destroys nothing, and needs no confirmation.
         return send(context, &action, id, None).await;
     }
     let command = || confirming_command(context, &action, &explained);

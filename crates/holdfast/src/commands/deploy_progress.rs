@@ -23,7 +23,7 @@ const STARTING: [InstanceState; 4] =
 /// How far a task or a process is in a deploy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Activity {
-    /// It is not done, and does what the text says.
+    /// The task or process is not done, and does what the text says.
     Busy(String),
     Done,
 }
@@ -133,7 +133,7 @@ impl Table {
         match activity {
             Some(activity) if *current == 0 => Activity::Busy(activity),
             Some(activity) => Activity::Busy(format!("{current}/{desired} ready, {activity}")),
-            // Its instances are not stable yet.
+            // The process's instances are not stable yet.
             None if why.is_some() => Activity::Busy(format!("{current}/{desired} ready")),
             None => Activity::Done,
         }

@@ -253,7 +253,7 @@ async fn find(context: &Context, args: &LogsArgs) -> Result<Vec<Source>, Failure
     if chosen.is_empty() {
         return match (args.instance, silence) {
             (Some(instance), None) => Ok(vec![source(args, since, instance, None)]),
-            // It may be of another environment. If it was removed, only its node knows it.
+            // The instance may be of another environment. If it was removed, only its node knows it.
             (Some(instance), Some(_)) if is_readable(context, instance).await => {
                 Ok(vec![source(args, since, instance, None)])
             }

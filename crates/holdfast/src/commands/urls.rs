@@ -108,7 +108,7 @@ pub async fn open(context: &Context, process: Option<Name>) -> Result<(), Failur
         let program = if is_mac { "open" } else { "xdg-open" };
         let mut command = Command::new(program);
         command.arg(&url.url).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        // It is not waited for: it may run until the browser is closed.
+        // The browser is not waited for: it may run until the browser is closed.
         if let Err(error) = command.process_group(0).spawn() {
             output::note(&format!("note: cannot start {program}: {error}"));
         }

@@ -49,7 +49,7 @@ impl<'a> Done<'a> {
         Self { receipt, unread, deploy, took_ms, pending: deploy.is_none() && receipt.started().is_some() }
     }
 
-    /// Its outcome in one word.
+    /// The write's outcome in one word.
     fn word(&self) -> String {
         if self.pending { "started".to_owned() } else { self.receipt.outcome.to_string() }
     }

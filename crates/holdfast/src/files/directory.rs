@@ -129,7 +129,7 @@ impl Directory {
         }
         for above in below.ancestors().skip(1).filter(|above| !above.as_os_str().is_empty()) {
             let (dir, name) = self.parent_and_name(above)?;
-            // It is not empty.
+            // The directory is not empty.
             if fs::unlinkat(dir, name, AtFlags::REMOVEDIR).is_err() {
                 break;
             }

@@ -29,7 +29,7 @@ const FAILURES_MAX: u32 = 4;
 const PAUSE: Duration = Duration::from_millis(500);
 /// The interval of the progress bar.
 const REDRAW: Duration = Duration::from_millis(100);
-/// Its width in characters.
+/// The progress bar's width in characters.
 const BAR: usize = 24;
 /// The slowest that a server is assumed to check a blob, in bytes per second.
 const CHECK_RATE: u64 = 20 << 20;

@@ -13,9 +13,9 @@ const RESET: &str = "\u{1b}[0m";
 /// How colours are handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Colours {
-    /// They are kept.
+    /// Colours are kept.
     Keep,
-    /// They are escaped, as all control sequences.
+    /// Colours are escaped, as all control sequences.
     Escape,
 }
 

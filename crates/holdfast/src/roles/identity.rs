@@ -76,9 +76,8 @@ pub struct Identity {
 /// What a node offers when it enrols.
 #[derive(Clone, Debug)]
 pub struct NewNode {
-    /// Its roles.
     pub roles: Vec<NodeRole>,
-    /// Its capacity for instances.
+    /// The node's capacity for instances.
     pub capacity: Capacity,
     /// The configured host-local range of its instances.
     pub instance_range: Option<ipnet::Ipv4Net>,

@@ -25,9 +25,9 @@ pub const LOCK_FILE: &str = "up.lock";
 
 /// A machine that runs an agent, an edge or both.
 pub struct Machine {
-    /// Its data directory, as an absolute path.
+    /// The machine's data directory, as an absolute path.
     pub data_dir: PathBuf,
-    /// Its roles, the edge last.
+    /// The machine's roles, the edge last.
     pub roles: Vec<NodeRole>,
     /// The options of its edge.
     pub routing: RoutingArgs,

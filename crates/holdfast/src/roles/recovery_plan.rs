@@ -50,7 +50,7 @@ pub(crate) struct Plan {
     /// The previous owner of the directory.
     pub old_cluster: String,
     pub old_node: NodeId,
-    /// Its last event.
+    /// The previous owner's last event.
     #[serde(default)]
     pub old_end: EventId,
     /// Whether the log continues in the database that the settings name.
@@ -66,7 +66,7 @@ pub(crate) struct Plan {
 pub fn finish(data_dir: &Path) -> Result<(), Failure> {
     let stage = data_dir.join(STAGE);
     let plan = plan_of(data_dir, &stage.join(PLAN))?;
-    // It may have been interrupted before its last step.
+    // A recovery may have been interrupted before its last step.
     if plan.is_none() && !(stage.exists() && data_dir.join(DONE).exists()) {
         return Ok(());
     }

@@ -18,16 +18,16 @@ use tokio::{
 pub struct Spec {
     /// The subcommand.
     pub name: &'static str,
-    /// Its options. A path need not be UTF-8.
+    /// The child's options. A path need not be UTF-8.
     pub args: Vec<OsString>,
 }
 
 /// What happens if the first start fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FirstStart {
-    /// It is a configuration error, and ends `up`.
+    /// The failure is a configuration error, and ends `up`.
     Required,
-    /// It is retried, because the machine is in use.
+    /// The start is retried, because the machine is in use.
     Retried,
 }
 

@@ -4,7 +4,7 @@ use holdfast_testkit::Debian;
 
 /// One server.
 pub struct Recipe {
-    /// Its app in `docs/apps.md`.
+    /// The recipe's app in `docs/apps.md`.
     pub app: &'static str,
     /// The packages, files and configuration of its image.
     pub image: Debian<'static>,

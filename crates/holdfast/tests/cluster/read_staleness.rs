@@ -106,7 +106,7 @@ fn fm_cfg5_paused_or_killed_member_reports_staleness() {
     let own = reads[..of_follower].iter().filter(|read| read.age.is_some()).count();
     assert!(own > 20 && reads.len() > of_follower, "{own} of {of_follower}, and {}", reads.len());
     wait_some("its data to be fresh", || {
-        // It may have been elected while the leader was paused, and then reports no age.
+        // The follower may have been elected while the leader was paused, and then reports no age.
         let age = answered(Instant::now(), read(cluster.host(follower), cluster.token()))?.age;
         age.map_or(Some(0), |age| age.parse::<u64>().ok()).filter(|age| *age < 1000)
     });

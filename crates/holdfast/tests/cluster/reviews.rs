@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 /// A change in review. Its approval and its publication each have a fixed request id, so retries are
 /// idempotent.
 pub struct Review {
-    /// Its id.
+    /// The change's id.
     pub change: String,
     seen: Value,
     reviewer: String,

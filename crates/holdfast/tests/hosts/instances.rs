@@ -244,7 +244,7 @@ fn cross_host_instances_connect_and_stay_isolated() -> Outcome {
     hosts.add_flags(1, &["--roles", "agent", "--label", "disk=ssd"]);
     hosts.start(0)?;
     hosts.wait_ready(0)?;
-    // It runs before there is a second host, and so before its host has an IPv4 prefix.
+    // This app runs before there is a second host, and so before its host has an IPv4 prefix.
     deploy(hosts, "blog", &udp_route(UDP_ROUTES[0]))?;
     hosts.start(1)?;
     hosts.wait_ready(1)?;

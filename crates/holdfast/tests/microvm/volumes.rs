@@ -197,7 +197,7 @@ fn requirement_covers_new_instances_and_verifications() -> Outcome {
     let require = |flags: &[&str]| cluster.hosts.run(&[&["microvms", "require"], flags].concat());
     require(&["--allow-emulation"])?;
     assert_contains(&cluster.run(&["microvms", "list"])?, &["in containers"]);
-    // Its command succeeds only in a guest.
+    // The verification's command succeeds only in a guest.
     cluster.proven_backup(APP)?;
 
     require(&[])?;

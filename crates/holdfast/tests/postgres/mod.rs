@@ -105,7 +105,7 @@ impl Fixture {
             );
             let (began, is_cancelled) = self.on_waiting_commit("-infinity", &cancel);
             if !is_cancelled {
-                // It is a heartbeat, or it was sent already.
+                // The statement is a heartbeat, or it was sent already.
                 kill(sender, libc::SIGCONT);
             }
             is_cancelled.then_some((sender, began))
@@ -171,7 +171,7 @@ impl Fixture {
             });
         }
         self.cluster.run(0, &["cluster", "status"]).stdout_has(&[text]);
-        // It reports a passing error of the database instead.
+        // The server reports a passing error of the database instead.
         let verdict = if is_unprotected { "attention" } else { "ok" };
         retry("the verdict of doctor", || {
             let report = self.cluster.cli(0, &["doctor", "--json"]).json().expect("JSON");

@@ -267,7 +267,7 @@ fn a_full_host(site: &Site, disk: &Tmpfs) {
     let data = site.data(Role::Agent);
     let words = [("DATA", data.as_str()), ("NODE", "agent")];
     wait_until("the agent to report a full disk", || {
-        // It first frees space by removing unused images, so fill that too.
+        // The agent first frees space by removing unused images, so fill that too.
         fill(disk);
         site.cli(&["nodes", "list"]).stdout.contains("disk_full")
     });

@@ -64,7 +64,7 @@ fn deletion_stops_app_and_leaves_others_running() {
     assert!(assert_no_failures(&load).requests > 0, "the other app was under load");
     drop(load);
 
-    // Its name and its routes are free.
+    // The deleted app's name and its routes are free.
     app.deploy("v1");
     app.wait_serving();
     assert!(ids(&app.wait_running(3)).is_disjoint(&first));

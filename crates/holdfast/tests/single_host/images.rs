@@ -41,7 +41,7 @@ fn failed_healthcheck_of_one_image_leaves_the_rest_serving() {
     configure(&layout, "good", web(json!({ "Test": ["CMD-SHELL", "busybox nc 127.0.0.1 8080 </dev/null"] })));
     let failing = json!({ "Test": ["CMD-SHELL", "echo no database; exit 1"], "Interval": 1_000_000_000 });
     configure(&layout, "bad", web(failing));
-    // It exposes a port on which it never listens.
+    // This image exposes a port on which it never listens.
     let db = json!({ "Cmd": ["/bin/busybox", "sleep", "999"], "ExposedPorts": { "5432/tcp": {} }, "Volumes": { "/data": {} } });
     configure(&layout, "db", db);
 

@@ -14,7 +14,7 @@ use std::{collections::BTreeSet, fs, path::Path};
 const PASSWORD: &str = "only-for-this-test";
 
 struct Stack {
-    /// Its folder, from this crate's.
+    /// The stack's folder, from this crate's.
     folder: &'static str,
     /// What its Dockerfile installs in `debian:12-slim`.
     packages: &'static [&'static str],

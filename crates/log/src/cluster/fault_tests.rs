@@ -58,6 +58,6 @@ fn consensus_dropping_last_handle_does_not_deadlock() {
     drop(log);
     drop(thread);
     assert_finishes("letting go", move || drop(borrowed));
-    // Its thread ends by itself, and gives the directory back.
+    // The member's thread ends by itself, and gives the directory back.
     wait_until("the directory to be free", || disk.lock(&Path::new(DIR).join("lock"), "a test").is_ok());
 }

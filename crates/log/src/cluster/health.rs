@@ -288,7 +288,7 @@ impl ClusterLog {
                 drop(monitor);
                 health.committed.into_iter().for_each(|event| self.record_contact(requested_at, event));
             }
-            // It may return with another release.
+            // The member may return with another release.
             Err(_) => drop(monitor.formats.remove(&node)),
         }
     }

@@ -59,7 +59,7 @@ impl StartNotice {
             match response {
                 // Refused as an older copy: this process ends.
                 Ok(_) | Err(ReceiveError::Refused(_)) => drop(self.done.insert(id)),
-                // It may be repairing its log or be overloaded.
+                // The peer may be repairing its log or be overloaded.
                 Err(error) => self.not_taken(id, error.into()),
             }
         }

@@ -28,7 +28,7 @@ const CHAIN: usize = SYNCED + 8;
 pub(super) enum Check {
     /// The checksum must match.
     Full,
-    /// It need not.
+    /// The checksum need not match.
     Ignored,
 }
 

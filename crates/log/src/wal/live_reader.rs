@@ -251,7 +251,7 @@ impl Entries {
         let Some(first) = found.segments.last() else { return self.last_sealed(&found) };
         let path = segment_path(&self.dir, *first);
         let Some(file) = if_exists(self.disk.open_read(&path))? else {
-            // It was archived just now, so there is a newer one.
+            // The segment was archived just now, so there is a newer one.
             drop(lock);
             return self.find_committed();
         };

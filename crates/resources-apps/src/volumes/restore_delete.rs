@@ -97,7 +97,7 @@ fn restoring(state: &State, observed: &Observed, planned: &Restoration) -> Actio
         state: bound(content),
         ..ActionPreview::default()
     };
-    // Its node has reported the place, and may have chosen any.
+    // The backup's node has reported the place, and may have chosen any.
     shown.will.extend(new.source.iter().map(|backup| format!("{node} reads it from {}", backup.repository)));
     shown.will.extend(abandons.map(|id| format!("the failed restore {id} is deleted")));
     let old = new.replaces.and_then(|id| Some((id, state.volumes.get(id)?)));

@@ -23,7 +23,7 @@ use holdfast_types::{BackupStep, Timestamp, limits};
 /// `GET /metrics`
 pub(crate) async fn show(State(http): State<Http>) -> Result<Response, ApiError> {
     let is_closed = http.core.key_error().await.is_some();
-    // It reads files and counts rows.
+    // Writing the page reads files and counts rows.
     let written = tokio::task::spawn_blocking(move || write(&http, is_closed)).await;
     let text = written.map_err(|error| refused(Code::Internal, error.to_string()))?;
     Ok(([(header::CONTENT_TYPE, HeaderValue::from_static(CONTENT_TYPE))], text).into_response())

@@ -446,7 +446,7 @@ impl Cluster {
         }
         let votes = member.is_some_and(|member| member.votes);
         let settings = self.settings();
-        // It is a member from here on: if something fails now, the same request can be repeated.
+        // The server is a member from here on: if something fails now, the same request can be repeated.
         let unclear =
             |error: CaError| AdmissionError::Unclear(format!("no certificate can be issued: {error}"));
         let authority = Authority::load(self.data_dir(), self.name()).map_err(unclear)?;

@@ -296,7 +296,7 @@ impl Cluster {
     /// Accepts connections of other members until shutdown.
     pub async fn serve(&self, listener: TcpListener, shutdown: CancellationToken) {
         let Ok(tls) = self.0.identity.tls() else {
-            // It was usable when the member was opened.
+            // The certificate was usable when the member was opened.
             tracing::error!(
                 "the certificate of this member is unusable; connections of other members are refused"
             );

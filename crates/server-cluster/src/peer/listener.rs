@@ -390,7 +390,7 @@ impl PeerServer {
             }
             why = self.answer(peer, received, &outbox) => Err(why),
         };
-        // It is told why, and may reconnect at once.
+        // The peer is told why, and may reconnect at once.
         let is_lost = matches!(why, Ok(FrameError::Timeout));
         let why = match why {
             Ok(FrameError::Broken(error)) => {

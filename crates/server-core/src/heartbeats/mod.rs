@@ -174,7 +174,7 @@ impl Known {
         let foreign = ForeignPlan { held: held.clone(), why, head: state.head };
         tracing::error!(%node, ?role, "not pushing plans to a node: {foreign}");
         self.foreign.insert((node, role), foreign);
-        // Its earlier acknowledgements were for that other log too.
+        // The node's earlier acknowledgements were for that other log too.
         let observed = self.observed.nodes.get_mut(&node).into_iter();
         for role in observed.flat_map(|observed| [&mut observed.agent, &mut observed.edge]).flatten() {
             role.generation = Generation::ZERO;

@@ -117,7 +117,7 @@ fn heartbeat_age_ignores_wall_clock_changes() {
 fn server_is_lost_if_it_fell_silent_around_the_change_of_the_leader() {
     let since = Timestamp::from_ms(1_000_000);
     let heartbeats = Heartbeats::new(since);
-    // It answers, it was the leader, it was gone long before.
+    // Server 1 answers, server 2 was the leader, and server 3 was gone long before.
     let silences = [(1, 0), (2, 9), (3, 60)];
     let silences = silences.map(|(id, seconds)| (NodeId::from_u128(id), DurationMs::from_secs(seconds)));
     heartbeats.set_server_silences(&silences.into(), since.plus(DurationMs::from_secs(8)));

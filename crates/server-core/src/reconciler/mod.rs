@@ -105,7 +105,7 @@ async fn rollout(core: Core, shutdown: CancellationToken) {
     while wait_for_leadership(&core, &shutdown).await {
         let state = core.state();
         if state.is_set_back_from(&before) {
-            // Their wake times were computed from a clock that was ahead.
+            // The passes' wake times were computed from a clock that was ahead.
             cursor.passes.clear();
         }
         // Configuration writes do not concern this reconciler.

@@ -494,7 +494,7 @@ async fn unwritable_journal_rejects_all_guarded_actions() {
     let refused = server.confirm("ann", &token).await.expect_err("not written down");
     assert_eq!((refused.code, refused.outcome), (Code::Unavailable, holdfast_api::Outcome::NotExecuted));
     assert!(refused.detail.contains("cannot record"), "{}", refused.detail);
-    // It was not executed and its token is gone; the next one is recorded in place of the lost line.
+    // The action was not executed and its token is gone; the next one is recorded in place of the lost line.
     server.confirm("ann", &token).await.expect_err("used up");
     let token = server.token("ann").await;
     server.confirm("ann", &token).await.expect("the disk works again");
@@ -534,7 +534,7 @@ async fn denial_is_journaled_if_caller_had_token() {
     let denied = server.confirm("ann", &token).await.expect_err("denied");
     assert_eq!(denied.code, Code::Denied);
     assert_eq!(server.journal(), [(Ended::Denied, "the primary lives".to_owned())]);
-    // It was not used up: the state that it was given for may come again.
+    // The token was not used up: the state that it was given for may come again.
     server.target().denied = None;
     server.confirm("ann", &token).await.expect("confirmed");
 }

@@ -328,7 +328,7 @@ pub async fn to_leader(
                 let wait = FORWARD_WAIT.into();
                 match cluster.forward(leader.node, &leader.member, rpc.clone(), wait).await {
                     Ok(answer) => return Ok(Dispatch::Answered(Box::new(response(answer)))),
-                    // It certainly did not arrive, and another server may lead soon.
+                    // The request certainly did not arrive, and another server may lead soon.
                     Err(TransportError::Unreachable(_)) if !late => {}
                     Err(error) => {
                         let id =

@@ -328,7 +328,7 @@ pub(crate) fn find(
             auth.sessions.end(Some(session.key));
             None
         }
-        // It may have lost a permission, and can get it back.
+        // The user may have lost a permission, and can get it back.
         _ => Some(session),
     }
 }

@@ -144,7 +144,7 @@ impl Worker {
             };
             match self.send(id, webhook, failed.event, failed.tries + probes).await {
                 Ok(()) => {
-                    // It is queued again with the others, and skipped.
+                    // The event is queued again with the others, and skipped.
                     served.delivered.push(failed.event);
                     return self.submit(WebhookCommand::Retry { webhook: id }).await;
                 }

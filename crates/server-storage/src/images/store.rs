@@ -153,7 +153,7 @@ impl Store {
         let _only_if_empty = fs::remove_dir(dir);
     }
 
-    /// Waits until nobody else writes an upload. `id` is a name without slashes.
+    /// Waits until no other request writes an upload. `id` is a name without slashes.
     pub async fn lock(&self, repository: &Repository, id: &str) -> Lock {
         let path = self.dir(repository).join(format!("upload-{id}"));
         let mutex = {

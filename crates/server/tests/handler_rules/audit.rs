@@ -119,7 +119,7 @@ fn journal_with_regressing_event_ids_is_read_in_full_order() {
         let all = pages(&server, limit, |rows, after| journal_page(rows, after, limit));
         assert_eq!(sort_keys(&all), whole, "{limit} at once");
     }
-    // They stand behind the line that they were written behind, also among the last.
+    // The rows stand behind the line that they were written behind, also among the last.
     let mut cursor = Cursor::default();
     let last = 9;
     let sources = server.iter().map(|(source, rows)| (*source, journal_page(rows, 0, 100))).collect();

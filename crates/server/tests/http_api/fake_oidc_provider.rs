@@ -156,7 +156,7 @@ impl Issuer {
         self.lock().discovery_requests
     }
 
-    /// Its settings for a server.
+    /// The issuer's settings for a server.
     pub fn provider(&self) -> Provider {
         Provider {
             name: "corp".parse().expect("a name"),

@@ -74,7 +74,7 @@ async fn revoke_is_confirmed_whatever_the_node_does() {
     api.core.heartbeats().forget_revoked(&api.core.state());
     assert!(api.core.heartbeats().snapshot().nodes.is_empty());
 
-    // Its instance is gone, and what it was given is still listed.
+    // The node's instance is gone, and what it was given is still listed.
     let known = explain(&api, REVOKE).await.facts.to_string();
     for part in ["main/shop/prod", "API_KEY", "\"main/shop\"", "main/registry.test", "master key"] {
         assert!(known.contains(part), "no {part} in {known}");

@@ -52,7 +52,7 @@ impl Proxy {
 
 impl Drop for Proxy {
     fn drop(&mut self) {
-        // It may have exited already.
+        // The proxy may have exited already.
         let _ended = self.process.kill().and_then(|()| self.process.wait());
     }
 }

@@ -287,7 +287,7 @@ async fn rejects_write_if_token_dies_before_decision() {
     let api = TestServer::with_shop().await;
     let token = api.create_token(TokenRole::Owner).await;
     let client = api.client(&token.secret);
-    // It is authorized, then waits for a registry until it has lost that authorization.
+    // The write is authorized, then waits for a registry until it has lost that authorization.
     let silent = api.registry.silent.clone().lock_owned().await;
     let id = api.id();
     let request_count = api.registry.requests.load(Ordering::SeqCst);

@@ -19,9 +19,9 @@ struct Set {
     at: Instant,
     /// How far it was ahead of the true time then, in milliseconds.
     ahead: i64,
-    /// Its drift, in milliseconds per second.
+    /// The clock's drift, in milliseconds per second.
     gains: i64,
-    /// Its largest offset ahead of the true time so far, in milliseconds.
+    /// The clock's largest offset ahead of the true time so far, in milliseconds.
     furthest: i64,
 }
 
@@ -48,7 +48,7 @@ impl MachineClock {
         self.lock().ahead()
     }
 
-    /// Its largest offset ahead of the true time so far, in milliseconds.
+    /// The clock's largest offset ahead of the true time so far, in milliseconds.
     pub(crate) fn furthest(&self) -> i64 {
         let set = self.lock();
         set.furthest.max(set.ahead())

@@ -29,7 +29,7 @@ pub(crate) struct NetworkConditions {
 pub(crate) struct MemberTransport {
     pub cluster: Arc<SimCluster>,
     pub from: NodeId,
-    /// Its incarnation.
+    /// The member's incarnation.
     pub process: Process,
 }
 

@@ -425,7 +425,7 @@ impl SimCluster {
             if cluster.life(node).is_some_and(|life| life.process == process) {
                 cluster.crash(node, Power::On);
             }
-            // Its supervisor restarts it.
+            // The server's supervisor restarts it.
             tokio::time::sleep(Duration::from_millis(50 + cluster.random.below(500))).await;
             cluster.start(node);
         });

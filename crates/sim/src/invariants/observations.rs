@@ -29,7 +29,7 @@ pub struct Call {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Claim {
     pub node: NodeId,
-    /// Its incarnation.
+    /// The claimant's incarnation.
     pub process: Process,
     /// The term it led.
     pub term: Term,

@@ -17,7 +17,7 @@ pub struct Entry {
     /// The leader of that term.
     pub leader: NodeId,
     pub epoch: Epoch,
-    /// Its last event, or the last before it.
+    /// The entry's last event, or the last before it.
     pub last: EventId,
     pub events: u32,
     /// The new leader, if the entry opens an epoch.

@@ -32,7 +32,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 pub enum Reported {
     /// Executed at this event.
     Executed(u64),
-    /// It had no effect and never will.
+    /// The command had no effect and never will.
     NotExecuted,
     /// The outcome was unknown, or there was no response.
     Unknown,

@@ -66,7 +66,7 @@ pub struct Cluster {
 
 /// One member, running or not.
 pub struct Member {
-    /// Its data directory.
+    /// The member's data directory.
     pub data: PathBuf,
     /// Where its API listens.
     address: SocketAddr,

@@ -150,7 +150,7 @@ impl Database {
         Programs { programs: &programs, data, files: &files, config: &config }.build(layout, self.name())
     }
 
-    /// Its manifest, with the route at `listen`. The release `broken` exits at its start. Nodes with the
+    /// The database's manifest, with the route at `listen`. The release `broken` exits at its start. Nodes with the
     /// label `db=yes` are preferred. The text ends in the table of the volume, so more of its keys can be
     /// appended.
     pub fn manifest(self, layout: &Path, listen: u16, release: &str) -> String {

@@ -150,7 +150,7 @@ impl Manifest {
             if let Err(error) = self.check_route(&path, route) {
                 errors.0.push(error);
             } else if route.needs_host() {
-                // It is compared with the others when it has its name.
+                // The route is compared with the others when it has its name.
             } else if valid.iter().any(|other| other.key() == route.key()) {
                 errors.add(path, "duplicates an earlier route");
             } else if route.host.is_some()

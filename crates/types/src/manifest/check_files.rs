@@ -50,7 +50,7 @@ impl File {
         // Many images read passwords from files in `/run/secrets`.
         let is_beside_secrets =
             path.starts_with("/run/secrets/") && !Volume::overlap(secret_file::PATH, path);
-        // Its path is checked as if that directory, which no volume may use, had another name.
+        // The file's path is checked as if that directory, which no volume may use, had another name.
         let path = if is_beside_secrets { path.replacen("secrets", "private", 1) } else { path.to_owned() };
         Volume::path_problem(&path)
     }

@@ -88,7 +88,7 @@ impl Route {
         }
     }
 
-    /// Its mode, or the default. Releases store the mode of every route.
+    /// The route's mode, or the default. Releases store the mode of every route.
     pub fn mode(&self) -> RouteMode {
         self.mode.unwrap_or(match (&self.host, self.listen) {
             (None, Some(_)) => RouteMode::Tcp,

@@ -22,12 +22,13 @@ pub struct Volume {
     /// `backup.verify` run in the first one.
     #[serde(default, skip_serializing_if = "is_default")]
     pub mounts: Vec<VolumeMount>,
-    /// Its size. A volume that is larger already stays so.
+    /// The volume's size. A volume that is larger already stays so.
     pub size: ByteSize,
     /// The schedule and the retention of the volume's backups.
     #[serde(default)]
     pub backup: Option<BackupPolicy>,
-    /// Its data can be lost, as that of a cache: it gets no scheduled backups, and a recovery does not need one.
+    /// The volume's data can be lost, as that of a cache: it gets no scheduled backups, and a recovery does not need
+    /// one.
     #[serde(default, skip_serializing_if = "is_default")]
     pub disposable: bool,
     /// Who owns it: `USER` or `USER:GROUP`. Absent means the process's `user`, else the owner of `path` in the image

@@ -148,7 +148,7 @@ impl Supervisor {
             return Run { volumes: None, _image: None };
         }
         if presence != Presence::Running && !self.was_running() {
-            // That agent ended between the mark and the start. One container starts only once, whoever asks.
+            // That agent ended between the mark and the start. A container starts only once, even if asked twice.
             match self.wanted().filter(|spec| may_start(spec)) {
                 Some(spec) => _ = shared.runtime.start(id, &spec).await,
                 None => shared.discard(id).await,

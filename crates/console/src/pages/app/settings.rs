@@ -45,7 +45,7 @@ pub(crate) static ACTIONS: &[Action] = &[
 /// How long the page waits for DNS. A later refresh has the answer.
 const DNS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// It does not quote the name, which may be a value in the wrong field.
+/// The message does not quote the name, which may be a value in the wrong field.
 fn secret_fault(form: &FormData) -> Option<String> {
     match form.get("name").parse::<SecretKey>() {
         Err(error) => Some(format!("invalid name: {}", error.why)),

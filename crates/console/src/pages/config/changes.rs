@@ -319,7 +319,7 @@ fn toolbar(page: &PageContext, view: &ChangeView, forms: &Forms, available: &[&A
                 } @else if is_available {
                     (forms.button(page, action, action.title))
                 } @else if is_open(action) {
-                    // It keeps its position, so that Publish never appears where Approve was.
+                    // The disabled button keeps its position, so that Publish never appears where Approve was.
                     button disabled { (action.title) }
                 }
             }

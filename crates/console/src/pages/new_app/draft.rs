@@ -146,7 +146,7 @@ impl Input<'_> {
         Ok(Draft { request, notes: translation.notes, ports: translation.ports })
     }
 
-    /// It is translated as a Compose file with one service, so that passwords become secrets.
+    /// An image is translated as a Compose file with one service, so that passwords become secrets.
     fn image(&self) -> Parsed<Draft> {
         let form = self.form;
         required(form, "app", "App")?;

@@ -398,7 +398,7 @@ impl ChangeContext<'_> {
         };
         match publish() {
             Ok(published) => published,
-            // It is retried shortly, and continues with the remaining schemas.
+            // The publication is retried shortly, and continues with the remaining schemas.
             Err(why) if why.is_undecided() => done(Vec::new(), "waits until schemas are read"),
             Err(why) => {
                 let change = self.id;

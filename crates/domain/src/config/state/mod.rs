@@ -99,7 +99,7 @@ impl Namespace {
         self.schema.as_ref().map_or(0, |(schema, _)| schema.text().len() as u64)
     }
 
-    /// Its values, and the previous ones that some clients still read.
+    /// The namespace's values, and the previous ones that some clients still read.
     pub fn held(&self) -> impl Iterator<Item = (&ConfigKey, &Arc<Value>)> {
         let older = self.rollout.iter().flat_map(|rollout| &rollout.before);
         let older = older.filter_map(|(key, entry)| Some((key, entry.as_ref()?)));

@@ -236,7 +236,7 @@ impl Run {
     fn step(&mut self, who: u8, nth: u8, step: ChangeStep) {
         let found = self.fixture.sim.state.config.changes.keys().nth(usize::from(nth)).copied();
         if let Some(change) = found {
-            // It may be refused.
+            // The step may be refused.
             let _ = self.fixture.step(self.who(who), change, step);
         }
     }

@@ -20,7 +20,7 @@ use holdfast_types::{
 
 const UNTRUSTED: &str = "processes.db.runtime: volume data has been written by a microVM";
 
-/// It fits its host only once.
+/// This app's instance fits its host only once.
 fn container(tag: &str) -> Manifest {
     let bare = manifest("shop", tag, &[("db", 1, 512)], Some("shop.example"));
     Manifest { volumes: vec![volume("data", 100)], ..bare }

@@ -70,9 +70,9 @@ pub struct ExecArgs {
 /// What happens to the program when values have changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnChange {
-    /// It is restarted with the new values.
+    /// The program is restarted with the new values.
     Restart,
-    /// It gets a signal.
+    /// The program gets a signal.
     Signal(SignalName),
     /// Nothing: it watches its file.
     Nothing,
@@ -121,7 +121,7 @@ struct Program {
     /// The process group of the program. On a terminal it has none of its own: only the foreground group can read from the
     /// terminal and gets its signals.
     group: Option<Pid>,
-    /// It got a signal to exit.
+    /// The program got a signal to exit.
     is_terminated: bool,
     /// The user has stopped it, so it is not restarted.
     is_stopped: bool,

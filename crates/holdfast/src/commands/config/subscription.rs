@@ -56,7 +56,6 @@ const CONTINUING: &str = "continuing with the present values";
 
 /// A client that runs for as long as this is kept.
 pub struct Subscription {
-    /// Its values.
     pub config: Config,
     /// The number of servers.
     servers: usize,
@@ -75,10 +74,10 @@ pub struct FailedUpdate {
 /// How a client is run, which tells servers what its end means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// It can end at any time.
+    /// The command can end at any time.
     Interactive,
-    /// It ends with [`Subscription::end`], unless something is wrong, and is restarted at once. What it has reported at its
-    /// end is valid until it has run for a while.
+    /// The command ends with [`Subscription::end`], unless something is wrong, and is restarted at once. What it has
+    /// reported at its end is valid until it has run for a while.
     Service,
 }
 

@@ -38,7 +38,7 @@ pub enum Text {
     Template {
         /// The environment with the one template.
         parsed: Box<Environment<'static>>,
-        /// Its file name.
+        /// The template's file name.
         name: String,
     },
     /// A format.

@@ -17,7 +17,7 @@ use std::{net::SocketAddr, path::Path};
 enum Verdict {
     Ok,
     Attention,
-    /// It could not be checked.
+    /// The check could not be run.
     Skipped,
 }
 

@@ -51,7 +51,7 @@ pub fn run(args: FenceArgs, form: Form) -> Result<(), Failure> {
         Ok(done) => {
             let epoch = done.fenced.unwrap_or(done.committed.epoch);
             print(form, &done, epoch, "is fenced");
-            // It stays fenced, and the journal has its confirmation.
+            // The server stays fenced, and the journal has its confirmation.
             if let Err(failure) = write(Ended::Executed, position(&done.tail)) {
                 output::note(&format!("note: {}", failure.problem.detail));
             }

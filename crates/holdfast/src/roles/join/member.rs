@@ -114,7 +114,7 @@ pub(super) async fn admit(join: &Join<'_>, token: &ServerToken) -> Result<(), Fa
         warn_without_master_key(dir);
     }
     let Ok(options) = std::fs::read_to_string(&file) else {
-        // It had joined with `cluster join`.
+        // The server had joined with `cluster join`.
         let written = files::replace_private(&file, "");
         return written
             .map_err(|error| Failure::local(format!("{} cannot be written: {error}", file.display())));

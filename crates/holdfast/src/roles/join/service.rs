@@ -126,7 +126,7 @@ async fn check_unused() -> Result<(), String> {
     if dir.join("agent/pool/pool.img").exists() {
         return Err("that has volumes".to_owned());
     }
-    // It has never come up, as when a port was taken.
+    // The server has never come up, as when a port was taken.
     if !dir.join("log").exists() {
         return Ok(());
     }

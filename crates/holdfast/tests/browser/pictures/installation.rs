@@ -76,7 +76,7 @@ const VISITS: [(&str, &str); 9] = [
     ("shop", "/products/sencha"),
 ];
 
-/// It ends when it is dropped.
+/// The installation ends when it is dropped.
 pub struct Installation {
     pub hosts: Hosts,
     _registry: Registry,

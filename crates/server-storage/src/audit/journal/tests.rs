@@ -258,7 +258,7 @@ fn chain_continues_across_sealed_segments() {
     let verified = Journal::verify(disk.as_ref(), Path::new(DIR)).expect("sound");
     assert_eq!((verified.entries, verified.head()), (last, head));
     assert!(verified.first > 1);
-    // Its first line is held against the chain before it, which its name says.
+    // The segment's first line is held against the chain before it, which its name says.
     let oldest = dir_in(Path::new(DIR)).join(sealed[1]);
     let change = |sim: &SimDisk| {
         sim.damage(&oldest, |bytes| {

@@ -42,7 +42,7 @@ pub fn read(format: Format, text: &str, keys: Keys) -> Result<Source, Fault> {
         }
     }
     for each in read.respelled {
-        // It can be inside of the value of a key.
+        // A respelled value can be inside of the value of a key.
         let mut names = successors(Some(&*each.key), |name| name.rsplit_once('/').map(|(above, _)| above));
         let own = names.find_map(|name| source.values.get_key_value(name));
         match own.map(|(key, body)| (key.clone(), kind(body))) {

@@ -74,7 +74,7 @@ pub fn respelled_note(key: &str, each: &Respelled) -> String {
 /// An invalid key or value.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 pub struct InvalidEntry {
-    /// Its place: a file, a key of etcd.
+    /// The entry's source: a file, or a key of etcd.
     pub at: String,
     /// The reason.
     pub why: String,

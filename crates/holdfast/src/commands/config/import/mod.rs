@@ -118,7 +118,7 @@ impl Step {
         edit
     }
 
-    /// Its size in a write, with the comma after it.
+    /// The step's size in a write, with the comma after it.
     pub fn sent_bytes(&self) -> usize {
         json_len(&self.edit) + 1
     }
