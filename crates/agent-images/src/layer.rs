@@ -53,7 +53,6 @@ pub struct Marker {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub app: Option<String>,
     /// Whether it hides all layers below it.
-    #[serde(rename = "alone")]
     pub is_opaque: bool,
     /// The boot in which it was made, until it is durable.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -19,7 +19,7 @@ pub struct Explained {
     /// The effects that cannot be undone.
     pub irreversible: Vec<String>,
     /// The invariants that hold, each with its proof.
-    pub invariants: Vec<Proof>,
+    pub invariants: Vec<InvariantProof>,
     /// The invariants that do not hold or are not proven, each to be acknowledged.
     pub overrides: Vec<Override>,
     /// The facts that the explanation is based on: an object, or an array of objects (rows).
@@ -45,7 +45,7 @@ pub struct ActRequest {
 
 /// An invariant that holds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Proof {
+pub struct InvariantProof {
     /// The name of the invariant that still holds.
     pub name: String,
     /// The evidence that the invariant holds.

@@ -112,7 +112,7 @@ pub use config::values::{
     ValueQuery, ValueRow, ValueWriteQuery, ValuesQuery, VersionKind, VersionRow, WriteRequest,
 };
 pub use config::watch::{AGE_UNKNOWN, ConfigNews, ConfigNewsPage, WatchQuery};
-pub use confirmation::{ActRequest, ConfirmedBy, Explained, Override, Proof, UnknownConfirmedBy};
+pub use confirmation::{ActRequest, ConfirmedBy, Explained, InvariantProof, Override, UnknownConfirmedBy};
 pub use deploys::{
     DeployKind, DeployRequest, DeployRow, DeployState, DeployStep, DeployTimeline, Deployed, FailedInstance,
     PhaseKind, ReleaseRow, ReleaseState, RestartRequest, RollbackPlan, RollbackQuery, RollbackRequest,

@@ -384,7 +384,7 @@ proptest! {
     fn guarded_actions_round_trip(seed in seeds()) {
         same(Explained {
             act: seed.text.clone(), will: vec![seed.text.clone()], touches: Vec::new(), irreversible: Vec::new(),
-            invariants: vec![Proof { name: seed.text.clone(), proven_by: seed.text.clone() }],
+            invariants: vec![InvariantProof { name: seed.text.clone(), proven_by: seed.text.clone() }],
             overrides: vec![Override { invariant: seed.text.clone(), type_this: seed.text.clone() }],
             facts: serde_json::json!({ "n": seed.n, "text": seed.text }), token: seed.text.clone(),
             expires_ms: seed.n,

@@ -28,7 +28,7 @@ use axum::{
 };
 use futures_util::future::BoxFuture;
 use holdfast_api::{
-    ActDone, Code, Explained, Proof,
+    ActDone, Code, Explained, InvariantProof,
     operation::{Declared, Operation},
     routes,
 };
@@ -254,8 +254,8 @@ pub fn bound(content: &Content) -> Value {
 }
 
 /// An invariant, and what proves it.
-pub fn proof(name: &str, proven_by: impl Into<String>) -> Proof {
-    Proof { name: name.to_owned(), proven_by: proven_by.into() }
+pub fn proof(name: &str, proven_by: impl Into<String>) -> InvariantProof {
+    InvariantProof { name: name.to_owned(), proven_by: proven_by.into() }
 }
 
 #[cfg(test)]

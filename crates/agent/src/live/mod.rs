@@ -391,7 +391,7 @@ impl Host {
             std::os::unix::fs::symlink(self.dir.path().join("image"), layer.join("diff")).expect("a link");
             let size = ByteSize::from_mib(1);
             let marker = serde_json::json!({
-                "version": 1, "chain": digest, "unpacked": size, "entries": 0, "disk": size, "alone": true
+                "version": 1, "chain": digest, "unpacked": size, "entries": 0, "disk": size, "is_opaque": true
             });
             std::fs::write(layer.join("complete"), marker.to_string()).expect("written");
         }

@@ -98,7 +98,7 @@ fn cell(value: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_api::{Override, Proof};
+    use holdfast_api::{InvariantProof, Override};
     use serde_json::json;
 
     #[test]
@@ -108,7 +108,7 @@ mod tests {
             will: vec!["ask every voter".into(), "open epoch 4".into()],
             touches: vec!["one, two, three".into()],
             irreversible: vec!["epoch 4".into()],
-            invariants: vec![Proof {
+            invariants: vec![InvariantProof {
                 name: "one_authority".into(),
                 proven_by: "two of three promise".into(),
             }],

@@ -17,7 +17,7 @@ use crate::{
     request_fingerprint::canonicalise,
     response::{ApiError, Result, refused},
 };
-use holdfast_api::{Code, ConfirmedBy, Explained, Outcome, Override, Problem, Proof, routes};
+use holdfast_api::{Code, ConfirmedBy, Explained, InvariantProof, Outcome, Override, Problem, routes};
 use holdfast_domain::{
     Actor, Confirmation, Confirmed, State,
     state::{Holder, Scope},
@@ -54,7 +54,7 @@ pub struct ActionPreview {
     pub will: Vec<String>,
     pub touches: Vec<String>,
     pub irreversible: Vec<String>,
-    pub invariants: Vec<Proof>,
+    pub invariants: Vec<InvariantProof>,
     pub overrides: Vec<Override>,
     /// More data for the user: an object, or an array of rows.
     pub facts: Value,

@@ -75,7 +75,7 @@ fn preview(target: &Target, age: u64) -> ActionPreview {
         will: vec!["move one to the front".into()],
         touches: vec!["one".into()],
         irreversible: vec!["the epoch that it opens".into()],
-        invariants: vec![Proof {
+        invariants: vec![InvariantProof {
             name: "one_authority".into(),
             proven_by: "the promises of one, two".into(),
         }],

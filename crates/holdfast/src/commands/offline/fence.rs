@@ -7,7 +7,7 @@ use crate::{
     output::{self, Form},
     roles::offline_log::{actor, journal_failure, log_failure, position},
 };
-use holdfast_api::{Explained, Proof};
+use holdfast_api::{Explained, InvariantProof};
 use holdfast_log::wal::{self, Position};
 use holdfast_rt::{Clock as _, Disk, RealDisk, SystemClock};
 use holdfast_server::{Ended, Journal, LogPosition, Note};
@@ -74,7 +74,7 @@ fn explained(found: &Position) -> Explained {
         ],
         touches: vec![format!("node {} of cluster {}; no other server", found.node, found.cluster)],
         irreversible: vec!["only a higher epoch lifts the mark".to_owned()],
-        invariants: vec![Proof {
+        invariants: vec![InvariantProof {
             name: "one_authority".to_owned(),
             proven_by:
                 "a fence is not a vote: it deposes no leader, and the node continues to follow and to vote"

@@ -13,7 +13,7 @@ use crate::{
     output::{self, Form},
 };
 use clap::Args;
-use holdfast_api::{Code, Explained, Proof};
+use holdfast_api::{Code, Explained, InvariantProof};
 use holdfast_backup::{Id, Origin, RepairError, RepairPlan};
 use serde_json::json;
 
@@ -97,7 +97,7 @@ fn explained(to: &str, found: &RepairPlan) -> Explained {
         will,
         touches: vec!["no server; a server of this cluster continues its backups there".into()],
         irreversible: Vec::new(),
-        invariants: vec![Proof {
+        invariants: vec![InvariantProof {
             name: "no backup is lost".to_owned(),
             proven_by: "each object is verified at its new location before it is deleted at the old one"
                 .to_owned(),
