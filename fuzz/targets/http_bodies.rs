@@ -29,8 +29,8 @@ const NODE: &str = "hf_node";
 const ORG: OrgId = OrgId::from_u128(1);
 const ONE: NodeId = NodeId::from_u128(11);
 const START: Timestamp = Timestamp::from_ms(1_763_673_600_000);
-/// A server is asked so often; then there is a new one, so that neither memory nor time grows with the run.
-const ASKED: u32 = 2000;
+/// A server gets this many requests; then there is a new one, so that neither memory nor time grows with the run.
+const REQUESTS_MAX: u32 = 2000;
 /// Longer than anything waits that a request without another's help can end.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -124,7 +124,7 @@ struct Fixture {
     random: SimRandom,
     stop: CancellationToken,
     routes: Vec<Route>,
-    asked: u32,
+    requests: u32,
 }
 
 impl Drop for Fixture {
@@ -147,12 +147,12 @@ impl Fixture {
             tokio::spawn(driver.run(stop.clone()));
             holdfast_server::router(core, Options { images: Some(images()), ..Options::default() })
         });
-        Self { runtime, router, clock, random: SimRandom::new(2), stop, routes: routes(), asked: 0 }
+        Self { runtime, router, clock, random: SimRandom::new(2), stop, routes: routes(), requests: 0 }
     }
 
     /// One request with this body, and what must be true of its answer.
     fn ask(&mut self, route: u8, body: &[u8]) {
-        self.asked += 1;
+        self.requests += 1;
         // Stay below the rate limit.
         self.clock.advance(DurationMs::from_secs(1));
         let route = &self.routes[usize::from(route) % self.routes.len()];
@@ -167,12 +167,12 @@ impl Fixture {
             .expect("a request");
         let router = self.router.clone();
         let answer = self.runtime.block_on(async {
-            let asked = async {
+            let exchange = async {
                 let response = router.oneshot(request).await.expect("infallible");
                 let (head, body) = response.into_parts();
                 (head, body.collect().await.expect("a body").to_bytes())
             };
-            tokio::time::timeout(TIMEOUT, asked).await
+            tokio::time::timeout(TIMEOUT, exchange).await
         });
         let Ok((head, answer)) = answer else { panic!("{} {} is not answered", route.method, route.path) };
         let what = || format!("{} {}: {} {answer:?}", route.method, route.path, head.status);
@@ -198,7 +198,7 @@ fuzz_target!(|input: (u8, &[u8])| {
         return;
     }
     FIXTURE.with_borrow_mut(|fixture| {
-        if fixture.as_ref().is_some_and(|fixture| fixture.asked >= ASKED) {
+        if fixture.as_ref().is_some_and(|fixture| fixture.requests >= REQUESTS_MAX) {
             *fixture = None;
         }
         fixture.get_or_insert_with(Fixture::new).ask(route, body);

@@ -91,7 +91,7 @@ pub(crate) fn render(counts: &Counts, gauges: Gauges, deliveries: &[Arc<Delivery
     page.gauge("resolver_up", "1 while the DNS resolver for instances is healthy.", u8::from(resolves));
     if let Some(report) = &gauges.resolver.report {
         let help = "DNS queries from instances since the resolver started.";
-        page.counter("resolver_questions_total", help, report.asked);
+        page.counter("resolver_questions_total", help, report.queries);
         let help = "DNS queries that no upstream nameserver answered.";
         page.counter("resolver_unanswered_total", help, report.silent);
         page.counter("resolver_refused_total", "DNS queries refused by a limit.", report.refused);

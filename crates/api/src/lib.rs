@@ -108,7 +108,7 @@ pub use config::rollouts::{
 };
 pub use config::schema::{SchemaAnswer, SchemaRequest};
 pub use config::values::{
-    ByWhom, ConditionBody, EditBody, ExplainQuery, LayerRow, LayerSays, PutBody, SearchQuery, ValueBody,
+    ByWhom, ConditionBody, EditBody, ExplainQuery, LayerEffect, LayerRow, PutBody, SearchQuery, ValueBody,
     ValueQuery, ValueRow, ValueWriteQuery, ValuesQuery, VersionKind, VersionRow, WriteRequest,
 };
 pub use config::watch::{AGE_UNKNOWN, ConfigNews, ConfigNewsPage, WatchQuery};

@@ -121,7 +121,7 @@ impl PageContext {
                 a .skip href="#main" { "Skip to content" }
                 (self.header())
                 div #lost role="alert" {}
-                div #said role="status" {}
+                div #announcement role="status" {}
                 main #main tabindex="-1" {
                     (self.menu_tabs())
                     (content)

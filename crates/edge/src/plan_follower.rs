@@ -125,7 +125,7 @@ impl Follower {
                     tracing::error!(%error, "a plan was refused; using the stored one");
                 }
             }
-            let _asked_or_due = timeout(jittered(backoff.next_wait()), reopen.notified()).await;
+            let _notified_or_due = timeout(jittered(backoff.next_wait()), reopen.notified()).await;
         }
     }
 

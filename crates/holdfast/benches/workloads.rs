@@ -209,7 +209,7 @@ fn main() {
         return;
     }
     holdfast_testkit::bench::isolate();
-    let is_asked = |name: &str| arguments.iter().all(|part| part == "--bench" || name.contains(part));
+    let is_selected = |name: &str| arguments.iter().all(|part| part == "--bench" || name.contains(part));
     let folder = tempfile::tempdir().expect("a directory");
     let program = holdfast_testkit::program();
     let dir = folder.path();
@@ -237,12 +237,12 @@ fn main() {
         ("500 instances", Some(&program), 500),
     ];
     for (nth, (name, program, instances)) in runs.into_iter().enumerate() {
-        if let Some(program) = program.filter(|_| is_asked(name)) {
+        if let Some(program) = program.filter(|_| is_selected(name)) {
             let [seconds, cores] = density(program, &dir.join(nth.to_string()), &image, instances);
             report.insert(name.into(), json!({ "seconds to deploy": seconds, "cores at rest": cores }));
         }
     }
-    if ["https requests", "service address", "commands"].into_iter().any(is_asked) {
+    if ["https requests", "service address", "commands"].into_iter().any(is_selected) {
         let mut platform = host(&program, &dir.join("site"));
         let authority = Authority::new().expect("a CA");
         authority.write_leaf(&[SITE], dir).expect("a certificate");
@@ -252,8 +252,9 @@ fn main() {
             "[processes.client]\ncommand = [\"sleep\", \"1d\"]\n[[routes]]\nhost = \"{SITE}\"\nprocess = \"web\"\n"
         );
         platform.run_with_input(&["apply", "-f", "-", "--yes"], &(manifest("site", &image, 1) + &more));
-        let mut add =
-            |name: &str, row: &dyn Fn() -> Value| report.extend(is_asked(name).then(|| (name.into(), row())));
+        let mut add = |name: &str, row: &dyn Fn() -> Value| {
+            report.extend(is_selected(name).then(|| (name.into(), row())))
+        };
         add("https requests", &|| requests(&platform, dir, &authority));
         add("service address", &|| service_address(&platform));
         add("commands", &|| commands(&platform, dir));

@@ -14,7 +14,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use holdfast_api::{
-    Code, ExplainQuery, LayerRow, LayerSays, Page, Problem, Receipt, ValueBody, ValueQuery, ValueRow,
+    Code, ExplainQuery, LayerEffect, LayerRow, Page, Problem, Receipt, ValueBody, ValueQuery, ValueRow,
     ValueWriteQuery, ValuesQuery, WriteRequest,
 };
 use holdfast_domain::{
@@ -362,7 +362,7 @@ pub(crate) async fn explain(read: Read<ExplainQuery>, namespace_ref: NamespaceRe
     let rows = seen.layers(&key).into_iter().filter_map(|(id, layer)| {
         let mut row = layer_row(state, &key, id, layer)?;
         // Of a namespace that the caller may not read, only what is inherited shows.
-        if row.says != LayerSays::Holds && !read.caller.reaches(state, state.namespace_scope(id)) {
+        if row.effect != LayerEffect::Holds && !read.caller.reaches(state, state.namespace_scope(id)) {
             row.value = None;
         }
         Some(row)
@@ -371,13 +371,13 @@ pub(crate) async fn explain(read: Read<ExplainQuery>, namespace_ref: NamespaceRe
 }
 
 fn layer_row(state: &Decided, key: &ConfigKey, id: NamespaceId, layer: Layer<'_>) -> Option<LayerRow> {
-    let (says, entry) = match layer {
-        Layer::Holds(entry) => (LayerSays::Holds, Some(entry)),
-        Layer::Shadowed(entry) => (LayerSays::Shadowed, Some(entry)),
-        Layer::Deletes(entry) => (LayerSays::Deletes, Some(entry)),
-        Layer::Inherits(entry) => (LayerSays::Inherits, Some(entry)),
-        Layer::Silent => (LayerSays::Nothing, None),
+    let (effect, entry) = match layer {
+        Layer::Holds(entry) => (LayerEffect::Holds, Some(entry)),
+        Layer::Shadowed(entry) => (LayerEffect::Shadowed, Some(entry)),
+        Layer::Deletes(entry) => (LayerEffect::Deletes, Some(entry)),
+        Layer::Inherits(entry) => (LayerEffect::Inherits, Some(entry)),
+        Layer::Silent => (LayerEffect::Nothing, None),
     };
     let namespace = state.config.namespaces.get(&id)?.path.clone();
-    Some(LayerRow { namespace, says, value: entry.and_then(|entry| row(state, id, key, entry)) })
+    Some(LayerRow { namespace, effect, value: entry.and_then(|entry| row(state, id, key, entry)) })
 }

@@ -44,7 +44,7 @@ pub(super) const TABLE: &str = "table.json";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     /// Queries of instances.
-    pub asked: u64,
+    pub queries: u64,
     /// Queries that no nameserver of the host has answered.
     pub silent: u64,
     /// Queries over a share.
@@ -289,7 +289,7 @@ impl Server {
     pub(super) fn report(&self, servers: &[SocketAddr]) -> String {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let report = Report {
-            asked: count(&self.queries),
+            queries: count(&self.queries),
             silent: count(&self.silent),
             refused: count(&self.refused),
             over_share: self.over_share.lock().take(),

@@ -66,7 +66,8 @@ impl AgentState {
                     }
                 }
             }
-            let _asked_or_due = timeout(jittered(backoff.next_wait()), self.reopen_stream.notified()).await;
+            let _notified_or_due =
+                timeout(jittered(backoff.next_wait()), self.reopen_stream.notified()).await;
         }
     }
 

@@ -205,7 +205,7 @@ pub struct LayerRow {
     /// The namespace that this layer stands for.
     pub namespace: NamespacePath,
     /// The effect that the namespace has on the key.
-    pub says: LayerSays,
+    pub effect: LayerEffect,
     /// The value that this namespace has for the key, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<ValueRow>,
@@ -214,7 +214,7 @@ pub struct LayerRow {
 /// The effect of a namespace on a key in an inheritance chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
-pub enum LayerSays {
+pub enum LayerEffect {
     /// The value of this namespace is the effective one.
     Holds,
     /// A nearer namespace overrides the value of this one.
@@ -227,7 +227,7 @@ pub enum LayerSays {
     Nothing,
 }
 
-impl LayerSays {
+impl LayerEffect {
     /// The name of the effect, as tables show it.
     pub const fn as_str(self) -> &'static str {
         match self {

@@ -24,8 +24,8 @@ impl NodeClient {
         for _ in 0..left.len() {
             let Err(before) = &answer else { break };
             let is_missing = before.code() == Some(Code::ImageNotFound);
-            let asked = wire.pinned_url();
-            left.retain(|server| *server != asked);
+            let tried = wire.pinned_url();
+            left.retain(|server| *server != tried);
             let Some(unasked) = left.first().cloned() else { break };
             // Side by side: many addresses may drop packets.
             let Some(found) = wire.first_ready(&left, limits::CLIENT_CONNECT_TIMEOUT.into()).await else {

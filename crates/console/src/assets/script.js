@@ -4,7 +4,7 @@
   "use strict";
   const { body } = document;
   const lost = document.getElementById("lost");
-  const said = document.getElementById("said");
+  const announcement = document.getElementById("announcement");
   const SILENCE = 25000; // The server sends a heartbeat every ten seconds.
   const AGAIN = 2000;
   const APART = 1000; // Between two loads of the page.
@@ -193,7 +193,7 @@
 
   const found = () => {
     heard = loaded = Date.now();
-    if (since) said.textContent = "The server is reachable again.";
+    if (since) announcement.textContent = "The server is reachable again.";
     since = null;
     ended = false;
     delete lost.dataset.why;
@@ -358,7 +358,7 @@
       checked = false;
       return;
     }
-    said.textContent = "The form was not sent. Your input is still here.";
+    announcement.textContent = "The form was not sent. Your input is still here.";
     lost.scrollIntoView();
   });
 

@@ -64,7 +64,7 @@ pub struct Volume {
     /// The highest number of a task so far.
     pub last_task: u64,
     /// The requests that asked for the newest tasks.
-    pub(super) asked: BTreeMap<u64, RequestId>,
+    pub(super) task_requests: BTreeMap<u64, RequestId>,
     /// The instances that have it and have not stopped, oldest first.
     pub instances: Vec<InstanceId>,
     /// The one of them that may run.
@@ -138,7 +138,7 @@ impl Volume {
 
     /// The number of the task that a recent request asked for.
     pub fn task_of(&self, request: RequestId) -> Option<u64> {
-        self.asked.iter().find(|(_, request_id)| **request_id == request).map(|(number, _)| *number)
+        self.task_requests.iter().find(|(_, request_id)| **request_id == request).map(|(number, _)| *number)
     }
 }
 
@@ -334,9 +334,9 @@ impl State {
             (VolumeEvent::TaskRequested { number, task, .. }, Some(volume)) => {
                 volume.tasks.insert(number, task);
                 volume.last_task = number;
-                volume.asked.extend(envelope.request.map(|request| (number, request)));
-                if volume.asked.len() > 2 * limits::VOLUME_TASKS {
-                    volume.asked.pop_first();
+                volume.task_requests.extend(envelope.request.map(|request| (number, request)));
+                if volume.task_requests.len() > 2 * limits::VOLUME_TASKS {
+                    volume.task_requests.pop_first();
                 }
             }
             (VolumeEvent::Changed { report, change, .. }, Some(volume)) => {
@@ -401,7 +401,7 @@ impl State {
             pruned_until: None,
             tasks: BTreeMap::new(),
             last_task: 0,
-            asked: BTreeMap::new(),
+            task_requests: BTreeMap::new(),
             instances: Vec::new(),
             writer: None,
             sharers: Vec::new(),

@@ -79,10 +79,10 @@ fn path_wildcard_and_name_below_need_a_grant() {
         let mut sim = sim();
         route(&mut sim, "bank", owned).expect("free");
         let refused = sim.apply(app("other", mode, wanted)).expect_err("owned");
-        let Rejection::Name(NameRefusal::NotGranted { route: asked, to }) = refused else {
+        let Rejection::Name(NameRefusal::NotGranted { route: requested, to }) = refused else {
             panic!("{refused:?}")
         };
-        assert_eq!((asked.as_str(), to), (wanted, EnvLabel { app: name("other"), env: name("prod") }));
+        assert_eq!((requested.as_str(), to), (wanted, EnvLabel { app: name("other"), env: name("prod") }));
         grant(&mut sim, "bank", wanted, "other").expect("its own");
         assert_eq!(outcome(sim.apply(app("third", mode, wanted))), TAKEN, "{wanted}");
         sim.apply(app("other", mode, wanted)).expect("granted");

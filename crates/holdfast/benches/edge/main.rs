@@ -180,7 +180,7 @@ fn main() {
     if !arguments.iter().any(|argument| argument == "--bench") {
         return;
     }
-    let is_asked = |name: &str| arguments.iter().all(|part| part == "--bench" || name.contains(part));
+    let is_selected = |name: &str| arguments.iter().all(|part| part == "--bench" || name.contains(part));
     holdfast_rt::open_files(IDLE + 1000);
     let folder = tempfile::tempdir().expect("a directory");
     let authority = Authority::new().expect("a CA");
@@ -196,18 +196,18 @@ fn main() {
         println!("{name}: {}", json!(row));
         report.insert(name.into(), row.into());
     };
-    CASES.iter().filter(|case| is_asked(case.name)).for_each(|case| add(case.name, case.row(&all)));
-    if is_asked("latency") {
+    CASES.iter().filter(|case| is_selected(case.name)).for_each(|case| add(case.name, case.row(&all)));
+    if is_selected("latency") {
         add("latency at half of the peer's rate", latency(&all[..2], &backend, &authority));
     }
-    if is_asked("memory") {
+    if is_selected("memory") {
         let sizes = [kinds[0], kinds[1]].map(|kind| memory(kind, dir, &backend, &authority));
         for (nth, name) in ["memory at rest", "memory with 10,000 idle TLS connections"].iter().enumerate() {
             add(name, compared(&all[..2], "MB", &[sizes.map(|sizes| sizes[nth]).into()]));
         }
     }
     all.into_iter().for_each(Proxy::stop);
-    if is_asked("silent") {
+    if is_selected("silent") {
         let edge = Proxy::start(Kind::Small, dir, &backend, &authority);
         add("silent connections to a tcp route", silent::row(&edge, edge.tcp, &authority));
         add("silent connections to the TLS port", silent::row(&edge, edge.https, &authority));

@@ -41,7 +41,7 @@ impl Engine {
             // Podman may be installed under that name, and needs other flags.
             "docker" => {
                 engine.run(&["version"]).is_ok()
-                    && engine.run(&["buildx", "version"]).is_ok_and(|said| !said.starts_with(b"buildah"))
+                    && engine.run(&["buildx", "version"]).is_ok_and(|output| !output.starts_with(b"buildah"))
             }
             _ => engine.run(&["--version"]).is_ok(),
         };

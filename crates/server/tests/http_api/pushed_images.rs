@@ -153,9 +153,9 @@ async fn image_for_another_architecture_is_not_deployed() {
 #[tokio::test]
 async fn password_is_a_token_only_at_the_registry() {
     let api = TestServer::start().await;
-    let asked = api.bare("GET", "/v2/").fetch().await;
+    let anonymous = api.bare("GET", "/v2/").fetch().await;
     assert_eq!(
-        (asked.status().as_u16(), &asked.headers()["www-authenticate"]),
+        (anonymous.status().as_u16(), &anonymous.headers()["www-authenticate"]),
         (401, &"Basic realm=\"holdfast\"".parse().expect("a header"))
     );
     for (path, secret, status) in [("/v2/", OWNER, 200), ("/v2/", VIEWER, 403), ("/v1/whoami", OWNER, 401)] {

@@ -12,7 +12,7 @@ use crate::{
 };
 use axum::{extract::Path, response::Response};
 use holdfast_api::{
-    Code, ComparedRow, LayerRow, LayerSays, NamespaceRow, Page, Problem, ValueRow, VersionRow,
+    Code, ComparedRow, LayerEffect, LayerRow, NamespaceRow, Page, Problem, ValueRow, VersionRow,
     display::{self, Side},
     exact_json, routes, shell,
 };
@@ -369,9 +369,9 @@ fn render(data: &PageData) -> Markup {
         }))
         (table("layers", "Inheritance, this namespace first", "none", &data.layers, &[
             ("Namespace", &|layer: &LayerRow| namespace_link(&layer.namespace)),
-            ("Result", &|layer| match layer.says {
-                LayerSays::Holds => badge(Tone::Ok, layer.says.as_str()),
-                _ => html! { (layer.says.as_str()) },
+            ("Result", &|layer| match layer.effect {
+                LayerEffect::Holds => badge(Tone::Ok, layer.effect.as_str()),
+                _ => html! { (layer.effect.as_str()) },
             }),
             ("Value", &|layer| match &layer.value {
                 Some(row) => html! { code { (Side::from(row).short()) } },
@@ -497,8 +497,8 @@ mod tests {
         };
         let namespace = json!({ "id": holdfast_types::NamespaceId::from_u128(1), "path": "shop/prod", "description": "",
             "settings": {}, "effective": {}, "release": 2, "values": 1, "bytes": 9, "open_changes": 0, "changed": 5 });
-        let layers = json!([{ "namespace": "shop/prod", "says": "nothing" },
-            { "namespace": "shop", "says": "holds", "value": row("a\n<b>\nd\n", 2) }]);
+        let layers = json!([{ "namespace": "shop/prod", "effect": "nothing" },
+            { "namespace": "shop", "effect": "holds", "value": row("a\n<b>\nd\n", 2) }]);
         let data = PageData {
             key: "motd".parse().expect("a key"),
             namespace: serde_json::from_value(namespace).expect("a namespace"),

@@ -208,7 +208,7 @@ pub async fn explain(
         let since = |row: &ValueRow| format!("version {}, release {}", row.version, row.release);
         vec![
             layer.namespace.to_string(),
-            layer.says.as_str().to_owned(),
+            layer.effect.as_str().to_owned(),
             value.map_or_else(String::new, |row| Side::from(row).short()),
             value.map_or_else(String::new, since),
         ]

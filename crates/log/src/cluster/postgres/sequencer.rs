@@ -169,11 +169,11 @@ impl Backend for Postgres {
     }
 
     async fn confirm(&self) -> Result<(), String> {
-        let asked = Instant::now();
+        let requested_at = Instant::now();
         let mut confirmed = self.0.confirmed.subscribe();
         self.ask(|inbox| inbox.wants_heartbeat = true);
         let confirmed =
-            confirmed.wait_for(|last| last.is_none_or(|(sent, _)| sent >= asked)).await.map(|it| *it);
+            confirmed.wait_for(|last| last.is_none_or(|(sent, _)| sent >= requested_at)).await.map(|it| *it);
         let (_, mark) = confirmed.ok().flatten().ok_or("this member is not the leader")?;
         // Other members may show the entry already.
         self.0.log.durable().wait_for(|at| *at >= mark.index).await.map_err(|_| "the log has stopped")?;
@@ -442,11 +442,12 @@ impl Sequencer<'_> {
                 self.copy(session, mark).await?;
             }
             // An operator's request is void without its reason: it was reported as failed.
-            let is_asked = wants_lead && lock(&self.start.reason).as_ref().is_some_and(EpochReason::holds);
-            if is_asked || check_at <= Instant::now() {
+            let is_requested =
+                wants_lead && lock(&self.start.reason).as_ref().is_some_and(EpochReason::holds);
+            if is_requested || check_at <= Instant::now() {
                 check_at = Instant::now() + self.interval();
-                if let Some(last) = self.check(session, is_asked).await? {
-                    let error = self.take_over(session, &last, is_asked).await;
+                if let Some(last) = self.check(session, is_requested).await? {
+                    let error = self.take_over(session, &last, is_requested).await;
                     lock(&self.postgres.0.inbox).wants_lead = false;
                     if let Err(error) = error {
                         lock(&self.postgres.0.seen).write_error = Some((Instant::now(), error.clone()));
@@ -467,7 +468,11 @@ impl Sequencer<'_> {
     }
 
     /// Reads the heartbeat and copies what it proves. Returns the contents if this member should take over.
-    async fn check(&mut self, session: &Session, is_asked: bool) -> Result<Option<Contents>, DatabaseError> {
+    async fn check(
+        &mut self,
+        session: &Session,
+        is_requested: bool,
+    ) -> Result<Option<Contents>, DatabaseError> {
         let found = self.postgres.inspect(session, self.tail).await?;
         let progress = (found.beats, found.end().index);
         if self.progress.replace(progress).is_some_and(|before| before != progress) {
@@ -489,7 +494,7 @@ impl Sequencer<'_> {
         let pause = if member.unfit().is_none() { pause } else { pause * 4 };
         let is_due = self.quiet_since.elapsed() >= pause || (led_last && self.progress_at.is_none());
         let may_stand = options.failover == Failover::Automatic || led_last;
-        if !(is_asked || is_due && may_stand) || member.may_sequence().is_err() {
+        if !(is_requested || is_due && may_stand) || member.may_sequence().is_err() {
             return Ok(None);
         }
         let member = &member;
@@ -503,7 +508,7 @@ impl Sequencer<'_> {
         // Read after the answers, so that it has all that they name.
         let found = self.postgres.inspect(session, self.tail).await?;
         let has_moved = progress != (found.beats, found.end().index);
-        if !is_asked && (has_moved || positions.iter().any(|(_, at)| at.leads)) {
+        if !is_requested && (has_moved || positions.iter().any(|(_, at)| at.leads)) {
             self.quiet_since = Instant::now();
             return Ok(None);
         }
@@ -563,7 +568,7 @@ impl Sequencer<'_> {
         &mut self,
         session: &Session,
         found: &Contents,
-        is_asked: bool,
+        is_requested: bool,
     ) -> Result<(), DatabaseError> {
         let node = self.node();
         let last = Mark::from(found.end());
@@ -573,7 +578,7 @@ impl Sequencer<'_> {
         self.copy(session, last).await?;
         Failpoint::EpochOpening.reached();
         let reason = lock(&self.start.reason).take().filter(EpochReason::holds);
-        if !self.is_voter() || (is_asked && reason.is_none()) {
+        if !self.is_voter() || (is_requested && reason.is_none()) {
             return Ok(());
         }
         let was_named = self.start.epochs.borrow().is_none_or(|epoch| epoch.node == node);

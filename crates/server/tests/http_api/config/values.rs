@@ -6,8 +6,8 @@ use super::{
 };
 use crate::http_api::test_server::*;
 use holdfast_api::{
-    Client, Code, EditBody, ExplainQuery, LayerSays, NamespaceSettings, Outcome, Page, PutBody, SearchQuery,
-    ValueBody, ValueQuery, ValueRow, ValuesQuery, local_socket, operation::PathParams, routes,
+    Client, Code, EditBody, ExplainQuery, LayerEffect, NamespaceSettings, Outcome, Page, PutBody,
+    SearchQuery, ValueBody, ValueQuery, ValueRow, ValuesQuery, local_socket, operation::PathParams, routes,
 };
 use holdfast_types::{ValueKind, limits};
 use serde_json::json;
@@ -216,12 +216,12 @@ async fn values_are_found_by_prefix_tag_and_text_page_by_page() {
             .expect("layers")
     };
     let layers = explain("k05").await;
-    let layer_states: Vec<_> = layers.iter().map(|row| (row.namespace.to_string(), row.says)).collect();
+    let layer_states: Vec<_> = layers.iter().map(|row| (row.namespace.to_string(), row.effect)).collect();
     assert_eq!(
         layer_states,
-        [("shop/prod".to_owned(), LayerSays::Holds), ("shop".to_owned(), LayerSays::Shadowed)]
+        [("shop/prod".to_owned(), LayerEffect::Holds), ("shop".to_owned(), LayerEffect::Shadowed)]
     );
-    assert_eq!(explain("k07").await[0].says, LayerSays::Deletes);
+    assert_eq!(explain("k07").await[0].effect, LayerEffect::Deletes);
 }
 
 #[tokio::test]
