@@ -43,25 +43,30 @@ fn read_frames(mut bytes: &[u8], limit: usize) {
     }
 }
 
-/// Standard output, standard error, and the number of bytes left; `None` after an error.
-type Relayed = Option<(Vec<u8>, Vec<u8>, usize)>;
+/// The result of a relay that ended without an error.
+#[derive(Debug, PartialEq)]
+struct Relayed {
+    stdout: Vec<u8>,
+    stderr: Vec<u8>,
+    bytes_left: usize,
+}
 
-fn relay(bytes: &[u8], size: usize) -> Relayed {
+fn relay(bytes: &[u8], size: usize) -> Option<Relayed> {
     let mut from = Pieces { rest: bytes, size };
     let mut stdout = Vec::new();
     let mut stderr = Vec::new();
     protocol::relay(&mut from, &mut stdout, &mut stderr).ok()?;
-    Some((stdout, stderr, from.rest.len()))
+    Some(Relayed { stdout, stderr, bytes_left: from.rest.len() })
 }
 
 /// What [`relay`] must return if it succeeds.
-fn expected(mut bytes: &[u8]) -> Relayed {
+fn expected(mut bytes: &[u8]) -> Option<Relayed> {
     let mut stdout = Vec::new();
     let mut stderr = Vec::new();
     loop {
         let (kind, payload, rest) = split(bytes)?;
         match kind {
-            0 => return Some((stdout, stderr, rest.len())),
+            0 => return Some(Relayed { stdout, stderr, bytes_left: rest.len() }),
             1 => stdout.extend_from_slice(payload),
             2 => stderr.extend_from_slice(payload),
             _ => return None,

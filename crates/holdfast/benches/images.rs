@@ -21,8 +21,16 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// With their dependencies, these make an image of typical size.
 const PACKAGES: [&str; 2] = ["nginx-light", "postgresql-15"];
 
-/// Per release: milliseconds to the first response, and bytes added on disk.
-type Figures = Vec<(f64, f64)>;
+/// What the deploy of one release has cost.
+struct Cost {
+    /// The time to the first response.
+    took_ms: f64,
+    /// The growth of the images on disk.
+    added_bytes: f64,
+}
+
+/// The cost of each release.
+type Figures = Vec<Cost>;
 
 fn text(release: usize) -> String {
     format!("release {release}\n")
@@ -123,7 +131,7 @@ fn holdfast(dir: &Path, registry: &str, port: u16) -> Figures {
                 scope.spawn(|| platform.apply(&manifest).expect("runs").executed().expect("applied"));
             let took = wait_for(route, release, begun);
             applied.join().expect("no panic");
-            (took, disk(&images) as f64 - before as f64)
+            Cost { took_ms: took, added_bytes: disk(&images) as f64 - before as f64 }
         })
     };
     let figures = (1..=RELEASES).map(deploy).collect();
@@ -156,7 +164,7 @@ fn podman(dir: &Path, registry: &str, port: u16) -> Figures {
         let took = wait_for(port, release, begun);
         podman(&["rm", "--force", "--time", "0", &name]);
         let after = disk(&root);
-        (took, (after - std::mem::replace(&mut before, after)) as f64)
+        Cost { took_ms: took, added_bytes: (after - std::mem::replace(&mut before, after)) as f64 }
     };
     let figures = (1..=RELEASES).map(&mut deploy).collect();
     podman(&["rmi", "--all", "--force"]);
@@ -186,12 +194,12 @@ fn main() {
         ours.push(holdfast(&own, &address, port));
         peers.push(podman(&peer, &address, port));
     }
-    let first = |rounds: &[Figures]| median(rounds.iter().map(|round| round[0].0).collect());
+    let first = |rounds: &[Figures]| median(rounds.iter().map(|round| round[0].took_ms).collect());
     let next = |rounds: &[Figures]| {
-        median(rounds.iter().flat_map(|round| &round[1..]).map(|(took, _)| *took).collect())
+        median(rounds.iter().flat_map(|round| &round[1..]).map(|cost| cost.took_ms).collect())
     };
     let grows = |rounds: &[Figures]| {
-        median(rounds.iter().flat_map(|round| &round[1..]).map(|(_, disk)| *disk).collect())
+        median(rounds.iter().flat_map(|round| &round[1..]).map(|cost| cost.added_bytes).collect())
     };
     let ratio = |one: f64, other: f64| (one / other * 100.0).round() / 100.0;
     let report = serde_json::json!({

@@ -253,7 +253,7 @@ fn main() {
         );
         platform.run_with_input(&["apply", "-f", "-", "--yes"], &(manifest("site", &image, 1) + &more));
         let mut add = |name: &str, row: &dyn Fn() -> Value| {
-            report.extend(is_selected(name).then(|| (name.into(), row())))
+            report.extend(is_selected(name).then(|| (name.into(), row())));
         };
         add("https requests", &|| requests(&platform, dir, &authority));
         add("service address", &|| service_address(&platform));

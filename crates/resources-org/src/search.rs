@@ -24,8 +24,13 @@ pub enum Fit {
     Inside,
 }
 
-/// The lower comes first.
-pub type Rank = (Fit, isize);
+/// The position of a match in the results. The lower comes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Rank {
+    fit: Fit,
+    /// Orders matches that fit equally well.
+    tie_break: isize,
+}
 
 struct Search<'a> {
     read: &'a Read<OrgSearchQuery>,
@@ -105,7 +110,7 @@ impl Search<'_> {
         }
         let mut matches: Vec<_> = matches.collect();
         matches.sort_by_key(|(rank, _)| *rank);
-        let (best, _) = matches.first()?.0;
+        let best = matches.first()?.0.fit;
         let total = matches.len() as u64;
         let limit = query.limit.unwrap_or(DEFAULT_ROWS).clamp(1, limits::PAGE_ROWS);
         let rows = matches.into_iter().take(limit).map(|(_, found)| resource(found)).collect();
@@ -148,7 +153,7 @@ impl Search<'_> {
         let matches = events.into_iter().filter(|event| visible.has(event));
         Ok(self.group(
             ResourceKind::Event,
-            matches.map(|event| ((Fit::WordPrefix, 0), event.event.kind())),
+            matches.map(|event| (Rank { fit: Fit::WordPrefix, tie_break: 0 }, event.event.kind())),
             |kind| ResourceRef {
                 kind: ResourceKind::Event,
                 id: number.to_string(),
@@ -204,7 +209,7 @@ impl Search<'_> {
     fn by_id(&self, subject: Subject) -> Option<Rank> {
         let part = self.id?;
         let id = holdfast_server_http::receipt::id_of(subject, "");
-        rank(&[part], &id).map(|_| (Fit::Exact, 0))
+        rank(&[part], &id).map(|_| Rank { fit: Fit::Exact, tie_break: 0 })
     }
 
     /// Routes that serve the URL come first, the most specific before all; then the others of its host name.
@@ -213,9 +218,13 @@ impl Search<'_> {
         let host = route.matches.host().filter(|host| host.covers(name.as_str()))?;
         let wildcard = if host.wildcard_parent().is_some() { isize::from(i16::MAX) } else { 0 };
         Some(match &route.matches {
-            RouteMatch::Http { path, .. } if !path.matches(wanted) => (Fit::Prefix, wildcard),
-            RouteMatch::Http { path, .. } => (Fit::Exact, wildcard - path.as_str().len() as isize),
-            _ => (Fit::Exact, wildcard),
+            RouteMatch::Http { path, .. } if !path.matches(wanted) => {
+                Rank { fit: Fit::Prefix, tie_break: wildcard }
+            }
+            RouteMatch::Http { path, .. } => {
+                Rank { fit: Fit::Exact, tie_break: wildcard - path.as_str().len() as isize }
+            }
+            _ => Rank { fit: Fit::Exact, tie_break: wildcard },
         })
     }
 }
@@ -237,7 +246,7 @@ pub fn rank(words: &[&str], name: &str) -> Option<Rank> {
             );
         worst = worst.max(fits.min()?);
     }
-    Some((worst, name.len() as isize))
+    Some(Rank { fit: worst, tie_break: name.len() as isize })
 }
 
 pub fn as_url(text: &str) -> Option<(HostName, &str)> {

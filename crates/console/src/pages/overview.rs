@@ -27,25 +27,56 @@ pub(super) struct Overview {
     pub(super) ready: ApiResult<Ready>,
 }
 
-/// A column: its name in the URL, its heading, whether the first click puts the largest first, and its ascending order.
-type Column = (&'static str, &'static str, bool, fn(&EnvSummary, &EnvSummary) -> Ordering);
+/// A sortable column of the table of apps.
+#[derive(Clone, Copy)]
+struct Column {
+    /// The column's name in the URL.
+    name: &'static str,
+    heading: &'static str,
+    /// Whether the first click puts the largest first.
+    largest_first: bool,
+    /// The ascending order.
+    compare: fn(&EnvSummary, &EnvSummary) -> Ordering,
+}
 
 static COLUMNS: [Column; 7] = [
-    ("app", "App", false, |a, b| by_name(a).cmp(&by_name(b))),
-    ("health", "Health", true, |a, b| a.health.cmp(&b.health)),
-    ("instances", "Instances", true, |a, b| (a.desired, a.ready).cmp(&(b.desired, b.ready))),
-    ("release", "Release", true, |a, b| {
-        a.serving.as_ref().map(|it| it.at).cmp(&b.serving.as_ref().map(|it| it.at))
-    }),
-    ("memory", "Memory", true, |a, b| {
-        a.usage.map(|it| it.memory_bytes).cmp(&b.usage.map(|it| it.memory_bytes))
-    }),
-    ("cpu", "CPU", true, |a, b| {
-        a.usage.map(|it| it.cpu_millicores).cmp(&b.usage.map(|it| it.cpu_millicores))
-    }),
-    ("address", "Address", false, |a, b| {
-        (a.address.is_none(), &a.address).cmp(&(b.address.is_none(), &b.address))
-    }),
+    Column { name: "app", heading: "App", largest_first: false, compare: |a, b| by_name(a).cmp(&by_name(b)) },
+    Column {
+        name: "health",
+        heading: "Health",
+        largest_first: true,
+        compare: |a, b| a.health.cmp(&b.health),
+    },
+    Column {
+        name: "instances",
+        heading: "Instances",
+        largest_first: true,
+        compare: |a, b| (a.desired, a.ready).cmp(&(b.desired, b.ready)),
+    },
+    Column {
+        name: "release",
+        heading: "Release",
+        largest_first: true,
+        compare: |a, b| a.serving.as_ref().map(|it| it.at).cmp(&b.serving.as_ref().map(|it| it.at)),
+    },
+    Column {
+        name: "memory",
+        heading: "Memory",
+        largest_first: true,
+        compare: |a, b| a.usage.map(|it| it.memory_bytes).cmp(&b.usage.map(|it| it.memory_bytes)),
+    },
+    Column {
+        name: "cpu",
+        heading: "CPU",
+        largest_first: true,
+        compare: |a, b| a.usage.map(|it| it.cpu_millicores).cmp(&b.usage.map(|it| it.cpu_millicores)),
+    },
+    Column {
+        name: "address",
+        heading: "Address",
+        largest_first: false,
+        compare: |a, b| (a.address.is_none(), &a.address).cmp(&(b.address.is_none(), &b.address)),
+    },
 ];
 
 /// `web-2` comes before `web-10`.
@@ -153,8 +184,8 @@ fn table(page: &PageContext, apps: &[EnvSummary]) -> Markup {
     let sort = page.url.param("sort");
     let wanted = sort.trim_start_matches('-');
     let is_reversed = sort.starts_with('-');
-    let (sorted_by, _, largest_first, compare) =
-        *COLUMNS.iter().find(|it| it.0 == wanted).unwrap_or(&COLUMNS[1]);
+    let Column { name: sorted_by, largest_first, compare, .. } =
+        *COLUMNS.iter().find(|it| it.name == wanted).unwrap_or(&COLUMNS[1]);
     let is_descending = largest_first != is_reversed;
     let mut apps: Vec<&EnvSummary> = apps.iter().collect();
     apps.sort_by_key(|app| by_name(app));
@@ -166,7 +197,7 @@ fn table(page: &PageContext, apps: &[EnvSummary]) -> Markup {
                 table .apps {
                     caption { "Apps" }
                     thead { tr {
-                        @for (name, heading, ..) in COLUMNS {
+                        @for Column { name, heading, .. } in COLUMNS {
                             @let sign = if name == sorted_by && !is_reversed { "-" } else { "" };
                             th scope="col" aria-sort=[(name == sorted_by).then_some(direction)] {
                                 a id={ "sort-" (name) } href={ "/?sort=" (sign) (name) "#apps" } { (heading) }

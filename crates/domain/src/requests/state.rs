@@ -194,12 +194,22 @@ mod tests {
     /// Snapshots do not depend on the in-memory form.
     #[test]
     fn snapshot_format_is_independent_of_memory_layout() {
-        type Stored = (Vec<(RequestId, Decided)>, Vec<(Actor, u64)>, Timestamp, Timestamp);
+        #[derive(serde::Serialize)]
+        struct Stored {
+            decided: Vec<(RequestId, Decided)>,
+            per_principal: Vec<(Actor, u64)>,
+            horizon: Timestamp,
+            forgotten: Timestamp,
+        }
         let mut requests = Requests::default();
         (0..3).for_each(|nth| insert(&mut requests, id(nth, 1), token_actor(1)));
         let decided = |nth| (id(nth, 1), requests.get(id(nth, 1)).expect("remembered"));
-        let stored: Stored =
-            ((0..3).map(decided).collect(), vec![(token_actor(1), 3)], Timestamp::ZERO, Timestamp::ZERO);
+        let stored = Stored {
+            decided: (0..3).map(decided).collect(),
+            per_principal: vec![(token_actor(1), 3)],
+            horizon: Timestamp::ZERO,
+            forgotten: Timestamp::ZERO,
+        };
         let bytes = postcard::to_stdvec(&stored).expect("plain data");
         assert_eq!(postcard::to_stdvec(&requests).expect("plain data"), bytes);
         assert_eq!(postcard::from_bytes::<Requests>(&bytes).expect("as it was written"), requests);

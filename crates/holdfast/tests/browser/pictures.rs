@@ -40,30 +40,47 @@ const DOCUMENTS: [(&str, u32, &str, &str); 9] = [
     ("nodes", WIDE, "light", "hosts-light.png"),
 ];
 
-/// A page: its name, a path, what to click there, and an element that shows that it is complete.
-type Page = (&'static str, &'static str, Option<&'static str>, &'static str);
+#[derive(Clone, Copy)]
+struct Page {
+    name: &'static str,
+    path: &'static str,
+    /// What to click at `path` to reach the page.
+    link: Option<&'static str>,
+    /// An element that shows that the page is complete.
+    complete: &'static str,
+}
+
+impl Page {
+    const fn at(name: &'static str, path: &'static str, complete: &'static str) -> Self {
+        Self { name, path, link: None, complete }
+    }
+
+    const fn after_click(self, link: &'static str) -> Self {
+        Self { link: Some(link), ..self }
+    }
+}
 
 const APP_PAGES: [Page; 20] = [
-    ("app", "/apps/shop/prod", None, "#instances progress"),
-    ("app-panel", "/apps/shop/prod", Some("#deploy-summary"), "#deploy-image"),
-    ("app-failed", "/apps/api/prod", None, "#state .notice"),
-    ("app-deploys", "/apps/shop/prod/deploys", None, "#deploys"),
-    ("app-logs", "/apps/shop/prod/logs", None, "#log-state.ok"),
-    ("app-graphs", "/apps/shop/prod/graphs", None, "[data-graph='Requests'] canvas"),
-    ("app-tasks", "/apps/shop/prod/tasks", None, "#runs"),
-    ("app-activity", "/apps/shop/prod/activity", None, "#activity"),
-    ("app-settings", "/apps/shop/prod/settings", None, "#secrets"),
-    ("deploy-failed", "/apps/api/prod/deploys", Some("#deploys tbody th a"), "#deploy-output"),
-    ("deploy-succeeded", "/apps/shop/prod/deploys", Some("#deploys tbody th a"), "#timeline"),
-    ("rollback", "/apps/shop/prod/rollback", None, "#rollback"),
-    ("instance", "/apps/shop/prod", Some("#instances tbody th a"), "#log-state.ok"),
-    ("run", "/apps/shop/prod/tasks", Some("#runs tbody th a"), "#run"),
-    ("volume", "/apps/shop/prod/volumes/data", None, "#graphs"),
-    ("host", "/nodes/h1", None, "#host"),
-    ("search", "/search?q=shop", None, "#results"),
-    ("new", "/new", None, "#paste-form"),
-    ("change", "/changes", Some("#mine a[href*='/changes/']"), "#edits"),
-    ("namespace", "/config/shop", None, "#values"),
+    Page::at("app", "/apps/shop/prod", "#instances progress"),
+    Page::at("app-panel", "/apps/shop/prod", "#deploy-image").after_click("#deploy-summary"),
+    Page::at("app-failed", "/apps/api/prod", "#state .notice"),
+    Page::at("app-deploys", "/apps/shop/prod/deploys", "#deploys"),
+    Page::at("app-logs", "/apps/shop/prod/logs", "#log-state.ok"),
+    Page::at("app-graphs", "/apps/shop/prod/graphs", "[data-graph='Requests'] canvas"),
+    Page::at("app-tasks", "/apps/shop/prod/tasks", "#runs"),
+    Page::at("app-activity", "/apps/shop/prod/activity", "#activity"),
+    Page::at("app-settings", "/apps/shop/prod/settings", "#secrets"),
+    Page::at("deploy-failed", "/apps/api/prod/deploys", "#deploy-output").after_click("#deploys tbody th a"),
+    Page::at("deploy-succeeded", "/apps/shop/prod/deploys", "#timeline").after_click("#deploys tbody th a"),
+    Page::at("rollback", "/apps/shop/prod/rollback", "#rollback"),
+    Page::at("instance", "/apps/shop/prod", "#log-state.ok").after_click("#instances tbody th a"),
+    Page::at("run", "/apps/shop/prod/tasks", "#run").after_click("#runs tbody th a"),
+    Page::at("volume", "/apps/shop/prod/volumes/data", "#graphs"),
+    Page::at("host", "/nodes/h1", "#host"),
+    Page::at("search", "/search?q=shop", "#results"),
+    Page::at("new", "/new", "#paste-form"),
+    Page::at("change", "/changes", "#edits").after_click("#mine a[href*='/changes/']"),
+    Page::at("namespace", "/config/shop", "#values"),
 ];
 
 const COMPOSE: &str = "name: docs
@@ -93,8 +110,8 @@ fn with_no_apps() {
     let console = Console::start();
     let album = Album::new(0, console.admin("ann"));
     album.menu_pages(&PAGES);
-    album.page(("new", "/new", None, "#paste-form"));
-    album.page(("search", "/search?q=shop", None, "#results"));
+    album.page(Page::at("new", "/new", "#paste-form"));
+    album.page(Page::at("search", "/search?q=shop", "#results"));
     album.take("login", |browser| browser.go(&format!("{}/login", console.platform.url())));
     album.finish();
 }
@@ -155,9 +172,9 @@ fn with_300_apps() {
     hosts.deploy(0..300);
     let album = Album::new(300, console.admin("ann"));
     album.menu_pages(&["/", "/apps", "/routes", "/certificates", "/nodes", "/activity"]);
-    album.page(("overview-by-memory", "/?sort=memory", None, "#apps progress"));
-    album.page(("host", "/nodes/host-1", None, "#host"));
-    album.page(("search", "/search?q=blog", None, "#results"));
+    album.page(Page::at("overview-by-memory", "/?sort=memory", "#apps progress"));
+    album.page(Page::at("host", "/nodes/host-1", "#host"));
+    album.page(Page::at("search", "/search?q=blog", "#results"));
     album.finish();
 }
 
@@ -202,7 +219,7 @@ impl Album {
         }
     }
 
-    fn page(&self, (name, path, link, complete): Page) {
+    fn page(&self, Page { name, path, link, complete }: Page) {
         self.take(name, |browser| {
             self.go(path);
             if let Some(link) = link {

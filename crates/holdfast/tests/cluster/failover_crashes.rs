@@ -41,81 +41,94 @@ enum Expected {
     New,
 }
 
-/// The victim, the failpoint, the hit of that failpoint that kills it, and the expected result.
-type Row = (Victim, Failpoint, u32, Expected);
+/// A crash of one member, and its expected result.
+#[derive(Clone, Copy)]
+struct Row {
+    who: Victim,
+    boundary: Failpoint,
+    /// The hit of the failpoint that kills the victim.
+    times: u32,
+    expected: Expected,
+}
+
+impl Row {
+    const fn new(who: Victim, boundary: Failpoint, times: u32, expected: Expected) -> Self {
+        Self { who, boundary, times, expected }
+    }
+}
 
 /// Before anything is durable. The voters are polled twice: at the confirmation and when the promotion
 /// starts.
 const BEFORE: &[Row] = &[
-    (Victim::Target, PromotionAsked, 1, Expected::Unchanged),
-    (Victim::Target, PromotionAnswered, 1, Expected::Unchanged),
-    (Victim::Target, PromotionValidated, 1, Expected::Unchanged),
-    (Victim::Target, ActConfirmed, 1, Expected::Unchanged),
-    (Victim::Target, PromotionAsked, 2, Expected::Unchanged),
-    (Victim::Target, PromotionAnswered, 3, Expected::Unchanged),
-    (Victim::Target, PromotionValidated, 2, Expected::Unchanged),
-    (Victim::Target, VoteOwn, 1, Expected::Unchanged),
+    Row::new(Victim::Target, PromotionAsked, 1, Expected::Unchanged),
+    Row::new(Victim::Target, PromotionAnswered, 1, Expected::Unchanged),
+    Row::new(Victim::Target, PromotionValidated, 1, Expected::Unchanged),
+    Row::new(Victim::Target, ActConfirmed, 1, Expected::Unchanged),
+    Row::new(Victim::Target, PromotionAsked, 2, Expected::Unchanged),
+    Row::new(Victim::Target, PromotionAnswered, 3, Expected::Unchanged),
+    Row::new(Victim::Target, PromotionValidated, 2, Expected::Unchanged),
+    Row::new(Victim::Target, VoteOwn, 1, Expected::Unchanged),
 ];
 
 /// A voter is killed when asked whether it would vote.
 const PROMISES: &[Row] = &[
-    (Victim::Third, PromiseAsked, 1, Expected::Unchanged),
-    (Victim::Third, PromiseAsked, 2, Expected::Unchanged),
+    Row::new(Victim::Third, PromiseAsked, 1, Expected::Unchanged),
+    Row::new(Victim::Third, PromiseAsked, 2, Expected::Unchanged),
 ];
 
 /// From the first vote on, until the epoch is committed.
 const DURING: &[Row] = &[
-    (Victim::Target, VoteOwnDurable, 1, Expected::Old),
-    (Victim::Third, VoteGiven, 1, Expected::Either),
-    (Victim::Third, VoteGivenDurable, 1, Expected::Either),
-    (Victim::Target, EpochOpening, 1, Expected::Either),
-    (Victim::Target, EpochAppended, 1, Expected::Either),
-    (Victim::Target, EpochDurable, 1, Expected::Either),
-    (Victim::Third, EpochCopied, 1, Expected::Either),
+    Row::new(Victim::Target, VoteOwnDurable, 1, Expected::Old),
+    Row::new(Victim::Third, VoteGiven, 1, Expected::Either),
+    Row::new(Victim::Third, VoteGivenDurable, 1, Expected::Either),
+    Row::new(Victim::Target, EpochOpening, 1, Expected::Either),
+    Row::new(Victim::Target, EpochAppended, 1, Expected::Either),
+    Row::new(Victim::Target, EpochDurable, 1, Expected::Either),
+    Row::new(Victim::Third, EpochCopied, 1, Expected::Either),
 ];
 
 /// After the epoch is committed.
 const AFTER: &[Row] = &[
-    (Victim::Target, EpochCommitted, 1, Expected::New),
-    (Victim::Third, EpochLearned, 1, Expected::New),
-    (Victim::Target, PromotionSucceeded, 1, Expected::New),
-    (Victim::Target, ActEnded, 1, Expected::New),
+    Row::new(Victim::Target, EpochCommitted, 1, Expected::New),
+    Row::new(Victim::Third, EpochLearned, 1, Expected::New),
+    Row::new(Victim::Target, PromotionSucceeded, 1, Expected::New),
+    Row::new(Victim::Target, ActEnded, 1, Expected::New),
 ];
 
 /// During a handover.
 const HANDING: &[Row] = &[
-    (Victim::Target, HandoverExpected, 1, Expected::Unchanged),
-    (Victim::Primary, HandoverAnnounced, 1, Expected::Old),
-    (Victim::Primary, HandoverDrained, 1, Expected::Old),
-    (Victim::Primary, HandoverCaughtUp, 1, Expected::Old),
-    (Victim::Target, HandoverTaking, 1, Expected::Unchanged),
-    (Victim::Primary, HandoverAsked, 1, Expected::Either),
-    (Victim::Target, VoteOwn, 1, Expected::Unchanged),
-    (Victim::Third, VoteGivenDurable, 1, Expected::Either),
-    (Victim::Primary, VoteGivenDurable, 1, Expected::Either),
-    (Victim::Target, EpochDurable, 1, Expected::Either),
-    (Victim::Primary, HandoverTaken, 1, Expected::New),
+    Row::new(Victim::Target, HandoverExpected, 1, Expected::Unchanged),
+    Row::new(Victim::Primary, HandoverAnnounced, 1, Expected::Old),
+    Row::new(Victim::Primary, HandoverDrained, 1, Expected::Old),
+    Row::new(Victim::Primary, HandoverCaughtUp, 1, Expected::Old),
+    Row::new(Victim::Target, HandoverTaking, 1, Expected::Unchanged),
+    Row::new(Victim::Primary, HandoverAsked, 1, Expected::Either),
+    Row::new(Victim::Target, VoteOwn, 1, Expected::Unchanged),
+    Row::new(Victim::Third, VoteGivenDurable, 1, Expected::Either),
+    Row::new(Victim::Primary, VoteGivenDurable, 1, Expected::Either),
+    Row::new(Victim::Target, EpochDurable, 1, Expected::Either),
+    Row::new(Victim::Primary, HandoverTaken, 1, Expected::New),
 ];
 
 /// Handover failpoints whose result may differ under automatic failover.
 const HANDING_ELECTED: &[Row] = &[
-    (Victim::Primary, HandoverAnnounced, 1, Expected::Either),
-    (Victim::Primary, HandoverCaughtUp, 1, Expected::Either),
-    (Victim::Primary, HandoverAsked, 1, Expected::Either),
-    (Victim::Target, VoteOwnDurable, 1, Expected::Either),
-    (Victim::Target, EpochDurable, 1, Expected::Either),
+    Row::new(Victim::Primary, HandoverAnnounced, 1, Expected::Either),
+    Row::new(Victim::Primary, HandoverCaughtUp, 1, Expected::Either),
+    Row::new(Victim::Primary, HandoverAsked, 1, Expected::Either),
+    Row::new(Victim::Target, VoteOwnDurable, 1, Expected::Either),
+    Row::new(Victim::Target, EpochDurable, 1, Expected::Either),
 ];
 
 /// An automatic election: the leader is killed, and so is the first member to reach the failpoint.
 const ELECTING: &[Row] = &[
-    (Victim::Any, VoteOwn, 1, Expected::Either),
-    (Victim::Any, VoteOwnDurable, 1, Expected::Either),
-    (Victim::Any, VoteGivenDurable, 1, Expected::Either),
-    (Victim::Any, EpochOpening, 1, Expected::Either),
-    (Victim::Any, EpochAppended, 1, Expected::Either),
-    (Victim::Any, EpochDurable, 1, Expected::Either),
-    (Victim::Any, EpochCopied, 1, Expected::Either),
-    (Victim::Any, EpochCommitted, 1, Expected::Either),
+    Row::new(Victim::Any, VoteOwn, 1, Expected::Either),
+    Row::new(Victim::Any, VoteOwnDurable, 1, Expected::Either),
+    Row::new(Victim::Any, VoteGivenDurable, 1, Expected::Either),
+    Row::new(Victim::Any, EpochOpening, 1, Expected::Either),
+    Row::new(Victim::Any, EpochAppended, 1, Expected::Either),
+    Row::new(Victim::Any, EpochDurable, 1, Expected::Either),
+    Row::new(Victim::Any, EpochCopied, 1, Expected::Either),
+    Row::new(Victim::Any, EpochCommitted, 1, Expected::Either),
 ];
 
 #[test]
@@ -131,7 +144,11 @@ fn fm_p2_every_boundary_is_covered() {
             || covered_elsewhere.iter().any(|name| at.name().starts_with(name))
     };
     for boundary in Failpoint::ALL.iter().filter(|at| !elsewhere(at)) {
-        assert!(rows.iter().any(|(_, at, ..)| at == boundary), "no member is killed at {}", boundary.name());
+        assert!(
+            rows.iter().any(|row| row.boundary == *boundary),
+            "no member is killed at {}",
+            boundary.name()
+        );
     }
 }
 
@@ -199,7 +216,7 @@ impl Trial {
     }
 
     /// Promotes the next member while the primary is partitioned, and kills a member at the failpoint.
-    fn promotion(&mut self, (who, boundary, times, expected): Row) {
+    fn promotion(&mut self, Row { who, boundary, times, expected }: Row) {
         let old = self.primary;
         let target = (self.primary + 1) % 3;
         let third = (self.primary + 2) % 3;
@@ -236,7 +253,7 @@ impl Trial {
     }
 
     /// Hands over to the next member under load, and kills a member at the failpoint.
-    fn handover(&mut self, (who, boundary, times, expected): Row) {
+    fn handover(&mut self, Row { who, boundary, times, expected }: Row) {
         let old = self.primary;
         let target = (self.primary + 1) % 3;
         let third = (self.primary + 2) % 3;
@@ -291,7 +308,7 @@ impl Trial {
     }
 
     /// Kills the leader, then the first member that reaches a failpoint of the election.
-    fn election(&mut self, (_, boundary, times, _): Row) {
+    fn election(&mut self, Row { boundary, times, .. }: Row) {
         let old = self.primary;
         eprintln!("{} is gone; {}", NAMES[old], boundary.name());
         self.cluster.wait_replicated();

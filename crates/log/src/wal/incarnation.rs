@@ -164,11 +164,12 @@ impl Incarnations {
     pub(super) fn load(disk: Arc<dyn Disk>, dir: &Path) -> Result<Self, OpenError> {
         let file = PreallocatedFile::new(&dir.join(FILE), MAGIC, INCARNATION_BYTES + OTHERS * OTHER);
         let found = match file.load(&*disk)? {
-            Content::Missing => Some(Default::default()),
+            Content::Missing => Some(Stored::default()),
             Content::Stored(body) => decode(&body),
             Content::Damaged => None,
         };
-        let (own, others) = found.ok_or_else(|| OpenError::FormatDamaged { path: file.path().into() })?;
+        let Stored { own, others } =
+            found.ok_or_else(|| OpenError::FormatDamaged { path: file.path().into() })?;
         let others = Mutex::new(others);
         let file = Mutex::new(file);
         Ok(Self { disk, own, began: DurableState::default(), others, file })
@@ -275,7 +276,12 @@ fn encode(own: &Incarnation, others: &BTreeMap<NodeId, Other>) -> Vec<u8> {
     body
 }
 
-type Known = (Incarnation, BTreeMap<NodeId, Other>);
+/// The content of the file.
+#[derive(Default)]
+struct Stored {
+    own: Incarnation,
+    others: BTreeMap<NodeId, Other>,
+}
 
 fn number(bytes: &[u8]) -> Option<u64> {
     Some(u64::from_le_bytes(bytes.get(..8)?.try_into().ok()?))
@@ -289,7 +295,7 @@ fn incarnation(bytes: &[u8]) -> Option<Incarnation> {
     Some(Incarnation { count: number(bytes)?, nonce: node(bytes.get(8..)?)?.as_u128() })
 }
 
-fn decode(body: &[u8]) -> Option<Known> {
+fn decode(body: &[u8]) -> Option<Stored> {
     let (own, rest) = body.split_at_checked(INCARNATION_BYTES)?;
     let others = rest.chunks(OTHER).map(|bytes| {
         let (heard, rest) = bytes.get(16..)?.split_at_checked(INCARNATION_BYTES)?;
@@ -298,7 +304,7 @@ fn decode(body: &[u8]) -> Option<Known> {
         let refused = incarnation(rest.get(PROMISE..)?)?;
         Some((node(bytes)?, Other { heard: incarnation(heard)?, promised, refused }))
     });
-    Some((incarnation(own)?, others.collect::<Option<_>>()?))
+    Some(Stored { own: incarnation(own)?, others: others.collect::<Option<_>>()? })
 }
 
 #[cfg(test)]

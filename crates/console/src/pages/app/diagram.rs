@@ -25,8 +25,12 @@ const MIDDLE: usize = 36;
 /// Blocks in the box of a process, the worst first. Its text has all numbers.
 const BLOCKS_MAX: usize = 24;
 
-/// A box in an outer column, with the rows of the processes and tasks that it is joined to.
-type Joined = (Vec<usize>, Markup);
+/// A box in an outer column.
+struct OuterBox {
+    /// The rows of the processes and tasks that the box is joined to.
+    joined: Vec<usize>,
+    content: Markup,
+}
 
 /// The picture. Memory is shown only with `instances`, which must be all.
 pub(super) fn render(app: &AppPage, tasks: &[TaskRow], instances: &[InstanceRow]) -> Markup {
@@ -37,10 +41,14 @@ pub(super) fn render(app: &AppPage, tasks: &[TaskRow], instances: &[InstanceRow]
     let names: Vec<&Name> =
         processes.iter().map(|it| &it.process).chain(tasks.iter().map(|it| &it.name)).collect();
     let row_of = |name: &Name| names.iter().position(|known| *known == name);
-    let entries =
-        status.routes.iter().map(|it| (it.process.iter().filter_map(row_of).collect(), route(app, it)));
-    let stores =
-        status.volumes.iter().map(|it| (users(it).into_iter().filter_map(row_of).collect(), volume(app, it)));
+    let entries = status.routes.iter().map(|it| OuterBox {
+        joined: it.process.iter().filter_map(row_of).collect(),
+        content: route(app, it),
+    });
+    let stores = status.volumes.iter().map(|it| OuterBox {
+        joined: users(it).into_iter().filter_map(row_of).collect(),
+        content: volume(app, it),
+    });
     let entries = align(entries.collect());
     let stores = align(stores.collect());
     let view_box = format!("0 0 64 {}", names.len().max(entries.len()).max(stores.len()).max(1) * ROW);
@@ -68,11 +76,11 @@ pub(super) fn render(app: &AppPage, tasks: &[TaskRow], instances: &[InstanceRow]
 }
 
 /// Puts each box beside the first one that it is joined to, or as little below as possible. Other rows stay vacant.
-fn align(mut boxes: Vec<Joined>) -> Vec<Option<Joined>> {
-    boxes.sort_by_key(|(joined, _)| joined.iter().min().copied().unwrap_or(usize::MAX));
+fn align(mut boxes: Vec<OuterBox>) -> Vec<Option<OuterBox>> {
+    boxes.sort_by_key(|one| one.joined.iter().min().copied().unwrap_or(usize::MAX));
     let mut rows = Vec::new();
     for one in boxes {
-        let row = rows.len().max(one.0.iter().min().copied().unwrap_or(0));
+        let row = rows.len().max(one.joined.iter().min().copied().unwrap_or(0));
         rows.resize_with(row, || None);
         rows.push(Some(one));
     }
@@ -80,17 +88,17 @@ fn align(mut boxes: Vec<Joined>) -> Vec<Option<Joined>> {
 }
 
 /// The row of each box with the row of each process or task that it is joined to.
-fn joints(rows: &[Option<Joined>]) -> Vec<(usize, usize)> {
-    let boxes = rows.iter().enumerate().filter_map(|(row, one)| Some((row, &one.as_ref()?.0)));
+fn joints(rows: &[Option<OuterBox>]) -> Vec<(usize, usize)> {
+    let boxes = rows.iter().enumerate().filter_map(|(row, one)| Some((row, &one.as_ref()?.joined)));
     boxes.flat_map(|(row, joined)| joined.iter().map(move |workload| (row, *workload))).collect()
 }
 
-fn column(title: &str, rows: &[Option<Joined>]) -> Markup {
+fn column(title: &str, rows: &[Option<OuterBox>]) -> Markup {
     html! {
         div {
             h3 { (title) }
             @if rows.is_empty() { p .none { "None" } }
-            @for row in rows { @if let Some((_, content)) = row { (content) } @else { div .vacant {} } }
+            @for row in rows { @if let Some(one) = row { (one.content) } @else { div .vacant {} } }
         }
     }
 }

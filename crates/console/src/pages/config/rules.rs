@@ -212,20 +212,31 @@ fn rules_table(data: &PageData) -> Markup {
     let entries = format!("{}; in use: {}", rules.entries.unwrap_or_default(), namespace.values);
     let [limit, used] =
         [rules.bytes.unwrap_or_default(), ByteSize::from_bytes(namespace.bytes)].map(components::size);
-    type Rule<'a> = (&'a str, String, &'a dyn Fn(&NamespaceSettings) -> bool);
-    let rows: [Rule<'_>; 7] = [
-        // Required reviews also forbid direct writes, unless a nearer namespace allows them.
-        ("Values are written", written.to_owned(), &|own| {
-            own.direct.is_some() || is_reviewed && needs_review(own)
-        }),
-        ("Writers", names(rules.writers.as_ref()), &|own| own.writers.is_some()),
-        ("Approvals of a change", rules.approvals.unwrap_or_default().to_string(), &|own| {
-            own.approvals.is_some()
-        }),
-        ("Authors can approve", own_changes.to_owned(), &|own| own.four_eyes.is_some()),
-        ("Reviewers", reviewers(namespace), &|own| own.reviewers.is_some()),
-        ("Maximum number of values", entries, &|own| own.entries.is_some()),
-        ("Maximum size", format!("{limit}; in use: {used}"), &|own| own.bytes.is_some()),
+    let rows = [
+        Rule {
+            name: "Values are written",
+            value: written.to_owned(),
+            // Required reviews also forbid direct writes, unless a nearer namespace allows them.
+            is_set: &|own| own.direct.is_some() || is_reviewed && needs_review(own),
+        },
+        Rule { name: "Writers", value: names(rules.writers.as_ref()), is_set: &|own| own.writers.is_some() },
+        Rule {
+            name: "Approvals of a change",
+            value: rules.approvals.unwrap_or_default().to_string(),
+            is_set: &|own| own.approvals.is_some(),
+        },
+        Rule {
+            name: "Authors can approve",
+            value: own_changes.to_owned(),
+            is_set: &|own| own.four_eyes.is_some(),
+        },
+        Rule { name: "Reviewers", value: reviewers(namespace), is_set: &|own| own.reviewers.is_some() },
+        Rule { name: "Maximum number of values", value: entries, is_set: &|own| own.entries.is_some() },
+        Rule {
+            name: "Maximum size",
+            value: format!("{limit}; in use: {used}"),
+            is_set: &|own| own.bytes.is_some(),
+        },
     ];
     table(
         "rules",
@@ -233,11 +244,11 @@ fn rules_table(data: &PageData) -> Markup {
         "none",
         &rows,
         &[
-            ("Rule", &|(name, ..): &Rule<'_>| html! { (name) }),
-            ("Value", &|(_, value, _)| html! { (value) }),
-            ("Set in", &|(.., is_set)| {
+            ("Rule", &|rule: &Rule<'_>| html! { (rule.name) }),
+            ("Value", &|rule| html! { (rule.value) }),
+            ("Set in", &|rule| {
                 let mut all = std::iter::once(namespace).chain(&data.parents);
-                match all.find(|row| is_set(&row.settings)) {
+                match all.find(|row| (rule.is_set)(&row.settings)) {
                     Some(row) if row.path == namespace.path => html! { "this namespace" },
                     Some(row) => rules_link(&row.path),
                     None => html! { "default" },
@@ -245,6 +256,14 @@ fn rules_table(data: &PageData) -> Markup {
             }),
         ],
     )
+}
+
+/// A row of the table of rules.
+struct Rule<'a> {
+    name: &'a str,
+    value: String,
+    /// Whether these settings of a namespace set the rule.
+    is_set: &'a dyn Fn(&NamespaceSettings) -> bool,
 }
 
 /// The forms with what the namespace itself sets.
