@@ -237,7 +237,9 @@ impl Scenario {
         let output = self.platform.apply(&self.manifest("v3"))?;
         let text = format!("{}{}", output.stdout, output.stderr);
         println!("{}", indent(&text));
-        if output.code != 1 || !text.contains("exited") {
+        let status = self.platform.cli(&["status", "--app", "demo", "--json"])?.json()?;
+        let reason = status["deploy"]["last_failed"]["reason"].as_str();
+        if output.code != 1 || !reason.is_some_and(|reason| text.contains(reason)) {
             return Err(Failure(format!("a broken deploy exited with {} and no reason", output.code)));
         }
         self.wait_only_version("v2")?;
@@ -278,8 +280,10 @@ impl Scenario {
         })?;
         let named = wait_for("the reason oom_killed in the events", TIMEOUT, || {
             let events = self.platform.cli(&["events", "--limit", "500", "--json"]).ok()?.stdout;
-            let line = events.lines().find(|line| line.contains("oom_killed"))?;
-            Some(line.contains(&victim.instance))
+            let mut events =
+                events.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
+            let crash = events.find(|event| event["data"]["change"]["crashed"]["reason"] == "oom_killed")?;
+            Some(crash["data"]["instance"] == victim.instance.as_str())
         })?;
         if !named {
             return Err(Failure(format!("oom_killed was not reported for {}", victim.instance)));

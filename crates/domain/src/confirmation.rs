@@ -84,11 +84,10 @@ impl Content {
 /// Records a guarded act that changes nothing else in the log.
 pub(crate) fn confirm(act: &str, target: &str, confirmed: &Confirmed) -> Result<Decision, Rejection> {
     confirmed.check()?;
-    for (text, what) in [(act, "the action"), (target, "the target of the action")] {
+    for (text, what, is_required) in [(act, "the action", true), (target, "the target of the action", false)]
+    {
         let count = text.chars().count();
-        if count > ACTION_NAME_CHARS
-            || text.chars().any(char::is_control)
-            || (text.is_empty() && what == "the action")
+        if count > ACTION_NAME_CHARS || text.chars().any(char::is_control) || (text.is_empty() && is_required)
         {
             let why = "must be one line of at most 200 characters";
             return Err(Rejection::Invalid { what: what.to_owned(), why });

@@ -99,7 +99,9 @@ impl Caller {
     pub(crate) fn must_guard(&self) -> Result<()> {
         match self.who {
             Principal::Person { role, .. } if Permission::Guarded.is_of(role) => Ok(()),
-            _ => Err(refused(Code::Forbidden, format!("this requires {}", Permission::Guarded.holders()))),
+            _ => {
+                Err(refused(Code::Forbidden, format!("this requires {}", Permission::Guarded.holders("or"))))
+            }
         }
     }
 

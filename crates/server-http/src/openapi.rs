@@ -54,7 +54,7 @@ fn operation(row: &Declared, types: &mut SchemaGenerator) -> Value {
     let who = match row.access {
         Access::Open => "Open to all.".to_owned(),
         Access::May(permission) => {
-            format!("For the roles {}.", permission.holders().replace(" or ", " and "))
+            format!("For the roles {}.", permission.holders("and"))
         }
         Access::Node => "For nodes.".to_owned(),
     };

@@ -31,8 +31,8 @@ pub trait PermissionRoles {
 
     fn is_of(&self, role: Role) -> bool;
 
-    /// As text: `owner, admin or operator`.
-    fn holders(self) -> String;
+    /// The roles as text, with `conjunction` before the last: `owner, admin or operator`.
+    fn holders(self, conjunction: &str) -> String;
 }
 
 impl PermissionRoles for Permission {
@@ -54,11 +54,11 @@ impl PermissionRoles for Permission {
         self.roles().contains(&role)
     }
 
-    fn holders(self) -> String {
+    fn holders(self, conjunction: &str) -> String {
         let names: Vec<&str> = self.roles().iter().map(|role| name(*role)).collect();
         match names.split_last() {
             Some((last, [])) => (*last).to_owned(),
-            Some((last, others)) => format!("{} or {last}", others.join(", ")),
+            Some((last, others)) => format!("{} {conjunction} {last}", others.join(", ")),
             None => String::new(),
         }
     }

@@ -149,7 +149,7 @@ impl Caller {
             return refused(Code::Forbidden, "a node credential is valid only for that node's own paths");
         }
         let held = state.roles_on(self.actor(), scope).next();
-        let needed = permission.holders();
+        let needed = permission.holders("or");
         let detail = match held {
             Some(role) => format!("the role {role} may not do this; it requires {needed}"),
             None => format!("this requires the role {needed} on {scope}; holdfast whoami lists yours"),

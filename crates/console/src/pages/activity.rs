@@ -75,7 +75,7 @@ fn entry(page: &PageContext, row: &ActivityRow, is_on_app_page: bool) -> Markup 
     }
 }
 
-/// The environment or namespace of an entry, unless its text ends with that.
+/// The environment or namespace of an entry, unless the event is about that and its text therefore names it.
 fn location(page: &PageContext, row: &ActivityRow) -> Markup {
     let (kind, name) = match (&row.subject.app, &row.subject.env, &row.subject.namespace) {
         (Some(app), Some(env), _) => (ResourceKind::Environment, format!("{app}/{env}")),
@@ -83,8 +83,9 @@ fn location(page: &PageContext, row: &ActivityRow) -> Markup {
         _ => return html! {},
     };
     let target = url(page, &ResourceRef { kind, ..row.subject.clone() });
+    let is_named = row.kind.split_once('.').is_some_and(|(family, _)| family == kind.as_str());
     html! {
-        @if !row.text.ends_with(&format!("{kind} {name}")) {
+        @if !is_named {
             span .quiet { " in " @match target { Some(target) => a href=(target) { (name) }, None => (name) } }
         }
     }
