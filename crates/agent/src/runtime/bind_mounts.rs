@@ -9,7 +9,7 @@ use super::{
 use crate::runtime::secrets_file;
 use holdfast_guest::shared::{
     open_in,
-    volume_root::{Owners, VolumeRoot, explain},
+    volume_root::{Owner, Owners, VolumeRoot, explain},
 };
 use holdfast_types::{
     plan::{InstanceSpec, Reason},
@@ -106,11 +106,15 @@ pub(super) fn volume_root<'a>(
             invalid(&format!("its owner {owner:?} is not a user or group of the image; use numbers"))
         })
     });
-    let declared = owner.transpose()?.map(|owner| (owner.uid, owner.gid));
+    let declared = owner.transpose()?.map(|owner| Owner { uid: owner.uid, gid: owner.gid });
     let content = open_in(root, path, OFlags::DIRECTORY, ResolveFlags::empty()).map_err(|error| {
         invalid(&format!("the path is not a directory in the image ({error}); choose another path"))
     })?;
-    let owners = Owners { declared, user: (user.uid, user.gid), is_user_declared: spec.user.is_some() };
+    let owners = Owners {
+        declared,
+        user: Owner { uid: user.uid, gid: user.gid },
+        is_user_declared: spec.user.is_some(),
+    };
     Ok(VolumeRoot { dir: &bind.source, content, owners })
 }
 

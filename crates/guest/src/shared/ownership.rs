@@ -4,26 +4,18 @@
 //! see and which go into snapshots and backups, hold the owner that was last wanted and the one that files are passing
 //! to. ext4 makes such changes durable in their order, so after a crash the next start goes on. No link is followed.
 
-use super::volume_root::Owners;
+use super::volume_root::{Owner, Owners};
 use rustix::{
     fs::{self, AtFlags, Dir, FileType, Gid, Mode, OFlags, Uid, XattrFlags},
     io::Errno,
 };
-use std::{
-    fs::File,
-    io,
-    os::unix::fs::{MetadataExt, fchown},
-};
+use std::{fs::File, io, os::unix::fs::fchown};
 
 /// Both fit in the inode, so they need no room in a full volume.
 const LAST: &str = "trusted.holdfast.owner";
 const NEXT: &str = "trusted.holdfast.next";
 /// Each level of directories takes a descriptor. What lies deeper keeps its owner.
 const DEPTH_MAX: usize = 256;
-const ROOT: Owner = (0, 0);
-
-/// A user and a group.
-type Owner = (u32, u32);
 
 /// The place of an instance among those that write to a directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,16 +85,16 @@ impl Ownership {
             return Ok(false);
         }
         let follows_user = match self.role {
-            Role::Only => last == Some(current) || self.owners.user.0 != 0,
+            Role::Only => last == Some(current) || self.owners.user.uid != 0,
             Role::First => last == Some(current),
             Role::Other => false,
         };
         // Root can write the files of any owner.
-        let may_take =
-            self.owners.declared.is_some() || (self.wanted.0 != 0 && (current == ROOT || follows_user));
+        let may_take = self.owners.declared.is_some()
+            || (self.wanted.uid != 0 && (current == Owner::ROOT || follows_user));
         // The images of a shared volume may each give one user another group.
         let differs =
-            if self.role == Role::Only { current != self.wanted } else { current.0 != self.wanted.0 };
+            if self.role == Role::Only { current != self.wanted } else { current.uid != self.wanted.uid };
         let is_new = last != Some(self.wanted) && differs;
         // The first two entries are `.` and `..`.
         Ok(may_take && is_new && Dir::read_from(&self.dir)?.nth(2).is_some())
@@ -112,25 +104,25 @@ impl Ownership {
         let from = self.current()?;
         if from != to {
             pass_below(&self.dir, from, to)?;
-            fchown(&self.dir, Some(to.0), Some(to.1))?;
+            fchown(&self.dir, Some(to.uid), Some(to.gid))?;
         }
         self.write(LAST, to)?;
         Ok(fs::fremovexattr(&self.dir, NEXT)?)
     }
 
     fn current(&self) -> io::Result<Owner> {
-        self.dir.metadata().map(|found| (found.uid(), found.gid()))
+        self.dir.metadata().map(|found| Owner::of(&found))
     }
 
     fn read(&self, name: &str) -> Option<Owner> {
         let mut value = [0_u8; 8];
         fs::fgetxattr(&self.dir, name, &mut value).ok().filter(|length| *length == 8)?;
         let both = u64::from_le_bytes(value);
-        Some(((both >> 32) as u32, both as u32))
+        Some(Owner { uid: (both >> 32) as u32, gid: both as u32 })
     }
 
-    fn write(&self, name: &str, (user, group): Owner) -> io::Result<()> {
-        let both = (u64::from(user) << 32) | u64::from(group);
+    fn write(&self, name: &str, Owner { uid, gid }: Owner) -> io::Result<()> {
+        let both = (u64::from(uid) << 32) | u64::from(gid);
         Ok(fs::fsetxattr(&self.dir, name, &both.to_le_bytes(), XattrFlags::empty())?)
     }
 }
@@ -153,10 +145,10 @@ fn pass_below(top: &File, from: Owner, to: Owner) -> io::Result<()> {
             file => file?,
         };
         let found = fs::fstat(&file)?;
-        if found.st_uid == from.0 {
-            let group = (found.st_gid == from.1).then(|| Gid::from_raw(to.1));
+        if found.st_uid == from.uid {
+            let group = (found.st_gid == from.gid).then(|| Gid::from_raw(to.gid));
             let flags = AtFlags::EMPTY_PATH | AtFlags::SYMLINK_NOFOLLOW;
-            fs::chownat(&file, c"", Some(Uid::from_raw(to.0)), group, flags)?;
+            fs::chownat(&file, c"", Some(Uid::from_raw(to.uid)), group, flags)?;
         }
         if FileType::from_raw_mode(found.st_mode) == FileType::Directory && open.len() < DEPTH_MAX {
             let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
@@ -169,7 +161,7 @@ fn pass_below(top: &File, from: Owner, to: Owner) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::os::unix::fs::{lchown, symlink};
+    use std::os::unix::fs::{MetadataExt, lchown, symlink};
 
     /// A volume of user 5 with a file of user 9, and a link to a directory of user 5 outside of it.
     struct Fixture(tempfile::TempDir);
@@ -198,8 +190,8 @@ mod tests {
 
         fn of(&self, id: u32, role: Role) -> Ownership {
             let dir = File::open(self.0.path().join("data")).expect("opened");
-            let owners = Owners { declared: None, user: (id, id), is_user_declared: false };
-            Ownership { dir, owners, wanted: (id, id), of_image: None, role }
+            let owners = Owners { declared: None, user: Owner { uid: id, gid: id }, is_user_declared: false };
+            Ownership { dir, owners, wanted: Owner { uid: id, gid: id }, of_image: None, role }
         }
 
         fn users(&self) -> [u32; 6] {
@@ -226,7 +218,8 @@ mod tests {
         for (first, owner) in [(5, 7), (6, 5)] {
             let fixture = Fixture::new();
             for of_image in [first, 7] {
-                let as_root = Ownership { wanted: (of_image, of_image), ..fixture.of(0, Role::Only) };
+                let as_root =
+                    Ownership { wanted: Owner { uid: of_image, gid: of_image }, ..fixture.of(0, Role::Only) };
                 as_root.settle().expect("settled");
             }
             assert_eq!(fixture.users()[..2], [owner, owner]);
@@ -237,8 +230,8 @@ mod tests {
     fn mounts_that_differ_only_in_the_group_pass_nothing() {
         let fixture = Fixture::new();
         let mut other = fixture.of(5, Role::Other);
-        other.owners.declared = Some((5, 0));
-        other.wanted = (5, 0);
+        other.owners.declared = Some(Owner { uid: 5, gid: 0 });
+        other.wanted = Owner { uid: 5, gid: 0 };
         assert!(!other.needs_snapshot().expect("read"));
     }
 
@@ -247,7 +240,7 @@ mod tests {
         for next in [7, 5] {
             let fixture = Fixture::new();
             let old = fixture.of(5, Role::Only);
-            old.settle().and_then(|()| old.write(NEXT, (7, 7))).expect("begun");
+            old.settle().and_then(|()| old.write(NEXT, Owner { uid: 7, gid: 7 })).expect("begun");
             fixture.chown("data/link", 7);
             let ownership = fixture.of(next, Role::Only);
             assert!(!ownership.is_settled() && !ownership.needs_snapshot().expect("read"));

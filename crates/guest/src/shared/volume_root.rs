@@ -21,13 +21,28 @@ use std::{
 /// The name under which the content of the image is copied, beside the volume's directory.
 pub const UNFINISHED: &str = "data.new";
 
+/// The user and the group of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Owner {
+    pub uid: u32,
+    pub gid: u32,
+}
+
+impl Owner {
+    pub const ROOT: Self = Self { uid: 0, gid: 0 };
+
+    pub fn of(file: &Metadata) -> Self {
+        Self { uid: file.uid(), gid: file.gid() }
+    }
+}
+
 /// The users and groups that may get a volume.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Owners {
     /// The owner in the manifest.
-    pub declared: Option<(u32, u32)>,
+    pub declared: Option<Owner>,
     /// The user of the instance.
-    pub user: (u32, u32),
+    pub user: Owner,
     /// Whether the manifest names that user. Then the owner of the image's directory is of no use.
     pub is_user_declared: bool,
 }
@@ -61,14 +76,14 @@ impl VolumeRoot<'_> {
 
     /// The owner of a new volume for which the manifest names none. A directory of root in the image does not count: the
     /// user could not write to it.
-    pub fn usual_owner(&self) -> io::Result<(u32, u32)> {
-        Ok(self.owner_in_image()?.filter(|(uid, _)| *uid != 0).unwrap_or(self.owners.user))
+    pub fn usual_owner(&self) -> io::Result<Owner> {
+        Ok(self.owner_in_image()?.filter(|owner| owner.uid != 0).unwrap_or(self.owners.user))
     }
 
-    fn owner_in_image(&self) -> io::Result<Option<(u32, u32)>> {
+    fn owner_in_image(&self) -> io::Result<Option<Owner>> {
         let dir =
             self.content_path().filter(|_| !self.owners.is_user_declared).map(fs::metadata).transpose()?;
-        Ok(dir.map(|dir| (dir.uid(), dir.gid())))
+        Ok(dir.map(|dir| Owner::of(&dir)))
     }
 
     /// Who is to own the files in a directory of it.
@@ -94,25 +109,25 @@ impl VolumeRoot<'_> {
         self.exclusive_ownership()?.settle()?;
         match self.change()? {
             None => Ok(()),
-            Some(((uid, gid), true)) => {
+            Some((Owner { uid, gid }, true)) => {
                 self.fill(self.content_path().as_deref(), uid, gid)?;
                 self.exclusive_ownership()?.settle()
             }
-            Some(((uid, gid), false)) => lchown(self.dir, Some(uid), Some(gid)),
+            Some((Owner { uid, gid }, false)) => lchown(self.dir, Some(uid), Some(gid)),
         }
     }
 
     /// The owner that it is to get, and whether it is empty.
-    fn change(&self) -> io::Result<Option<((u32, u32), bool)>> {
+    fn change(&self) -> io::Result<Option<(Owner, bool)>> {
         let found = fs::symlink_metadata(self.dir)?;
         if !found.is_dir() {
             return Err(io::ErrorKind::NotADirectory.into());
         }
-        let current = (found.uid(), found.gid());
+        let current = Owner::of(&found);
         let usual = self.usual_owner()?;
         let is_empty = fs::read_dir(self.dir)?.next().is_none();
         let owner =
-            self.owners.declared.unwrap_or(if is_empty || current == (0, 0) { usual } else { current });
+            self.owners.declared.unwrap_or(if is_empty || current == Owner::ROOT { usual } else { current });
         Ok((is_empty || owner != current).then_some((owner, is_empty)))
     }
 

@@ -15,7 +15,7 @@ use holdfast_agent_host::{
 };
 use holdfast_guest::shared::{
     ownership::Role,
-    volume_root::{UNFINISHED, VolumeRoot, copy_tree},
+    volume_root::{Owner, UNFINISHED, VolumeRoot, copy_tree},
 };
 use holdfast_types::{
     plan::{InstanceSpec, Reason},
@@ -32,13 +32,11 @@ use std::{
     io,
     os::{
         fd::{AsFd, AsRawFd},
-        unix::fs::{MetadataExt, PermissionsExt, fchown},
+        unix::fs::{PermissionsExt, fchown},
     },
     path::{Path, PathBuf},
 };
 
-/// The owner of a directory that no writer has mounted.
-const ROOT: (u32, u32) = (0, 0);
 /// With more directories than this a volume counts as filled, also without files.
 const EMPTY_DIRS_MAX: usize = 64;
 /// Steps of the resolution of one path in an image.
@@ -112,7 +110,7 @@ fn prepare_shared(top: &VolumeRoot<'_>, sharing: &Sharing, access: Access) -> io
     if sharing.read_only {
         return Ok(Some(dir));
     }
-    let is_unowned = is_new || owner_of(&dir)? == ROOT;
+    let is_unowned = is_new || owner_of(&dir)? == Owner::ROOT;
     let empty_dirs = dirs_without_files(&dir)?;
     let ownership =
         top.ownership(dir.try_clone()?, if sharing.is_first { Role::First } else { Role::Other })?;
@@ -122,10 +120,10 @@ fn prepare_shared(top: &VolumeRoot<'_>, sharing: &Sharing, access: Access) -> io
     ownership.settle()?;
     let content = top.content_path();
     let current = owner_of(&dir)?;
-    let (uid, gid) = top.owners.declared.unwrap_or(if is_unowned { top.usual_owner()? } else { current });
+    let wanted = top.owners.declared.unwrap_or(if is_unowned { top.usual_owner()? } else { current });
     if let Some(below) = empty_dirs {
-        for other in below.iter().filter(|other| owner_of(other).is_ok_and(|owner| owner == ROOT)) {
-            fchown(other, Some(uid), Some(gid))?;
+        for other in below.iter().filter(|other| owner_of(other).is_ok_and(|owner| owner == Owner::ROOT)) {
+            fchown(other, Some(wanted.uid), Some(wanted.gid))?;
         }
         if let Some(content) = content {
             let new = top.dir.with_file_name(UNFINISHED);
@@ -136,8 +134,8 @@ fn prepare_shared(top: &VolumeRoot<'_>, sharing: &Sharing, access: Access) -> io
             }
         }
     }
-    if (uid, gid) != current {
-        fchown(&dir, Some(uid), Some(gid))?;
+    if wanted != current {
+        fchown(&dir, Some(wanted.uid), Some(wanted.gid))?;
     }
     Ok(Some(dir))
 }
@@ -147,8 +145,8 @@ fn open_dir(parent: impl AsFd, name: impl Arg) -> rustix::io::Result<File> {
     rustix::fs::openat(parent, name, flags, Mode::empty()).map(File::from)
 }
 
-fn owner_of(dir: &File) -> io::Result<(u32, u32)> {
-    dir.metadata().map(|found| (found.uid(), found.gid()))
+fn owner_of(dir: &File) -> io::Result<Owner> {
+    dir.metadata().map(|found| Owner::of(&found))
 }
 
 /// Opens a directory in another, and says whether it had to be made. A new one has the owner of its parent.
@@ -165,8 +163,8 @@ fn make_dir(parent: &File, name: &str) -> io::Result<(File, bool)> {
         error => error.into(),
     })?;
     if is_new {
-        let (uid, gid) = owner_of(parent)?;
-        fchown(&dir, Some(uid), Some(gid))?;
+        let wanted = owner_of(parent)?;
+        fchown(&dir, Some(wanted.uid), Some(wanted.gid))?;
         dir.set_permissions(Permissions::from_mode(0o755))?;
     }
     Ok((dir, is_new))
@@ -301,7 +299,7 @@ mod tests {
         mount(&fixture, 1000, false, None).expect("prepared");
         assert_eq!(
             (owner_of(&read).expect("open"), fixture.names("volume")),
-            ((1000, 1000), vec!["data".into()])
+            (Owner { uid: 1000, gid: 1000 }, vec!["data".into()])
         );
         assert!(open_dir(&read, "css").is_ok(), "the reader's directory was not replaced");
         for other in [0, 2000] {
