@@ -47,7 +47,7 @@ fn build_schema() -> Value {
         json!({ "file": text("The file with its value."), "env": text("The variable with its value.") });
     let keys = json!({
         "context": text("The directory that the build sees; absent means that of the manifest."),
-        "dockerfile": text("Its path in the context; absent means `Dockerfile` or `Containerfile`."),
+        "dockerfile": text("The path of the Dockerfile in the context; absent means `Dockerfile` or `Containerfile`."),
         "dockerfile_inline": text("Instead of `dockerfile`: its text."),
         "target": text("The stage to build; absent means the last."),
         "args": map("Values for `ARG`.", json!({ "type": ["string", "number", "boolean"] })),
