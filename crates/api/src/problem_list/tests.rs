@@ -155,9 +155,5 @@ fn wording_matches_snapshot() {
         writeln!(text, "ok {}: {passed}", passed.check().as_str()).expect("a string");
     }
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/problem_list/wording.txt");
-    if std::env::var_os("UPDATE_GOLDEN").is_some() {
-        std::fs::write(&path, &text).expect("written");
-    }
-    let snapshot = std::fs::read_to_string(&path).expect("the snapshot");
-    assert_eq!(text, snapshot, "UPDATE_GOLDEN=1 rewrites the snapshot");
+    holdfast_golden::assert_file(path, &text);
 }

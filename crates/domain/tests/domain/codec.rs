@@ -530,14 +530,7 @@ fn stored_events_match_the_golden_file() {
         format!("{} {}\n", envelope.event.kind(), holdfast_types::hex::encode(codec::encode(envelope)))
     };
     let encoded: String = envelopes().iter().map(line).collect();
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/events.txt");
-    if std::env::var_os("UPDATE_GOLDEN").is_some() {
-        std::fs::write(path, &encoded).expect("the golden file can be written");
-    }
-    let golden = std::fs::read_to_string(path).expect("the golden file exists");
-    let hint = "the stored form has changed; if no release has this format, set UPDATE_GOLDEN=1";
-    assert_eq!(encoded.lines().zip(golden.lines()).find(|(new, old)| new != old), None, "{hint}");
-    assert_eq!(encoded.lines().count(), golden.lines().count(), "{hint}");
+    holdfast_golden::assert_file(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/events.txt"), &encoded);
 }
 
 #[test]

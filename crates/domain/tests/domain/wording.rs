@@ -127,9 +127,5 @@ fn wording_of_rejections() {
         .chain(of_quotas().into_iter().map(Rejection::from))
         .chain(of_apps());
     let lines: Vec<String> = examples.map(|refusal| format!("{}: {refusal}\n", refusal.code())).collect();
-    if std::env::var_os("UPDATE_GOLDEN").is_some() {
-        std::fs::write(GOLDEN, lines.concat()).expect("the snapshot can be written");
-    }
-    let golden = std::fs::read_to_string(GOLDEN).expect("a snapshot");
-    assert_eq!(golden, lines.concat(), "if the change is wanted, set UPDATE_GOLDEN=1");
+    holdfast_golden::assert_file(GOLDEN, &lines.concat());
 }

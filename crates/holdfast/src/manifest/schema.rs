@@ -126,10 +126,7 @@ mod tests {
     fn golden(name: &str, wanted: impl Fn(&str) -> String) {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(name);
         let stored = fs::read_to_string(&path).unwrap_or_default();
-        if std::env::var_os("UPDATE_GOLDEN").is_some() {
-            return fs::write(&path, wanted(&stored)).expect("docs can be written");
-        }
-        assert!(stored == wanted(&stored), "docs/{name} differs from the type; UPDATE_GOLDEN=1 writes it");
+        holdfast_golden::assert_file(path, &wanted(&stored));
     }
 
     fn type_of(schema: &Value) -> String {
