@@ -1,6 +1,6 @@
 //! Certificates: selection for a host, expiry, and the storage encoding of their events.
 
-use crate::sim_cluster::{SimCluster, assert_refused, confirmed, kinds, manifest, name};
+use crate::sim_cluster::{SimCluster, confirmed, kinds, manifest, name};
 use holdfast_domain::{
     Command, Event, Rejection, Subject,
     certificates::{Age, Certificate, CertificateCommand, CertificateEvent, NO_ORG, needs_cleanup},
@@ -8,6 +8,7 @@ use holdfast_domain::{
     plan::closed_routes::closed,
     webhooks::{Channel, ChannelKind, WebhookCommand},
 };
+use holdfast_golden::assert_wording;
 use holdfast_types::{
     Digest, DurationMs, HostPattern, OrgId, Timestamp,
     certificate::{Cause, Facts, Failure, Ledger, Renewal, Try},
@@ -111,7 +112,7 @@ fn uploaded_certificate_is_served_until_expiry_then_acme() {
     assert_eq!(served(&sim, SHOP), Some(fingerprint(2)));
     assert!(!sim.state.needs_acme(org, &host(SHOP)));
     let renew = CertificateCommand::Renew { org, host: host(SHOP) };
-    assert_refused(run(&mut sim, renew.clone()), "upload a newer one");
+    assert_refused!(run(&mut sim, renew.clone()), "renewal of an upload");
 
     route(&mut sim, "deep", "a.b.acme.example");
     assert_eq!(served(&sim, "a.b.acme.example"), None, "a wildcard is one label");
@@ -204,7 +205,7 @@ fn route_explains_missing_certificate_and_alerts_early() {
     after(&mut sim, days(1));
     sim.observed.is_acme_off = true;
     let why = why(&sim).expect("expired");
-    assert!(why.contains("expired at") && why.contains("--acme-directory off"), "{why}");
+    assert_wording!("expired without ACME", why);
     assert_eq!((served(&sim, SHOP), alerts(&sim)), (Some(fingerprint(1)), 2));
 }
 

@@ -7,6 +7,7 @@ use holdfast_domain::{
     Rejection, node_plans,
     state::{InstanceState, NodeState},
 };
+use holdfast_golden::assert_wording;
 use holdfast_types::{EnvId, plan::Change};
 
 fn serving() -> (SimCluster, EnvId) {
@@ -61,7 +62,8 @@ fn delete_reports_concurrent_deploy() {
         .submit(Command::App(AppCommand::DeleteEnvironment { env, shown, confirmed }))
         .expect_err("a new deploy");
     let text = moved.to_string();
-    assert!(text.contains("newest deploy was dep_") && text.contains("of release 2"), "{text}");
+    assert_wording!("deploy since the confirmation", text);
+    assert!(text.contains("dep_") && text.contains("release 2"), "{text}");
 }
 
 #[test]

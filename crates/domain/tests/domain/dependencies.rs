@@ -1,10 +1,11 @@
 //! `depends_on`: the order of processes in a deploy, and what never waits.
 
-use crate::sim_cluster::{SimCluster, assert_refused, crashed, manifest, name, scale};
+use crate::sim_cluster::{SimCluster, crashed, manifest, name, scale};
 use holdfast_domain::{
     DeployFailure, State,
     state::{DeployState, InstanceState},
 };
+use holdfast_golden::assert_wording;
 use holdfast_types::{
     InstanceId,
     manifest::{Manifest, Strategy, Task, When},
@@ -90,16 +91,14 @@ fn failing_dependency_leaves_dependents_and_is_named() {
     sim.apply(release("2")).expect("accepted");
     sim.run_with(10, db_crashes);
     let env = sim.env("shop", "prod");
-    let words = "waits until db is deployed and ready (depends_on)";
     let lines = sim.explain(env);
-    assert!(
-        lines.iter().any(|line| line.fault.subject() == "web" && line.fault.why().contains(words)),
-        "{lines:?}"
-    );
+    let web = lines.iter().find(|line| line.fault.subject() == "web").expect("it waits");
+    assert_wording!("waiting for a dependency", web.fault.why());
     sim.run_with(60, db_crashes);
     let failure = sim.state.deploys[&sim.latest_deploy(env)].failure.clone();
     let Some(DeployFailure::Deadline { waiting }) = failure else { panic!("{failure:?}") };
-    assert!(waiting.starts_with("db: 0 of 1 available") && waiting.contains(words), "{waiting}");
+    assert!(waiting.starts_with("db: 0 of 1"), "{waiting}");
+    assert_wording!("deadline behind a dependency", waiting);
     assert_eq!(["web", "api"].map(|process| instances(&sim, process)), before);
 }
 
@@ -156,13 +155,13 @@ fn rejects_unknown_dependencies_and_cycles() {
     };
     let on_task = |process, when| with_task(depending(stack("1"), process, "migrate"), when);
     for (app, words) in [
-        (depending(stack("1"), "web", "cache"), "available: api, db"),
-        (depending(stack("1"), "web", "web"), "processes.web.depends_on: web cannot depend on itself"),
-        (depending(stack("1"), "db", "web"), "dependency cycle: api -> db -> web -> api"),
-        (on_task("db", Some(When::Deploy)), "dependency cycle: db -> migrate -> db"),
-        (on_task("web", None), "task migrate does not run in deploys"),
+        (depending(stack("1"), "web", "cache"), "unknown dependency"),
+        (depending(stack("1"), "web", "web"), "dependency on itself"),
+        (depending(stack("1"), "db", "web"), "cycle of processes"),
+        (on_task("db", Some(When::Deploy)), "cycle through a task"),
+        (on_task("web", None), "task outside deploys"),
     ] {
-        assert_refused(sim.apply(app), words);
+        assert_refused!(sim.apply(app), words);
     }
     sim.apply(on_task("web", Some(When::Deploy))).expect("accepted");
 }

@@ -4,7 +4,7 @@ use crate::{
     certificates::certificate,
     host_owners::grant,
     http_routes::app,
-    sim_cluster::{SimCluster, apply_command, assert_refused, manifest, name, pins},
+    sim_cluster::{SimCluster, apply_command, manifest, name, pins},
 };
 use holdfast_domain::{
     AccessCommand, Actor, Command, DeployCommand, Draft, Event, Ports, Rejection, Role,
@@ -130,8 +130,11 @@ fn no_other_environment_claims_a_generated_name() {
             certificate: certificate(1, &[host], now, 90),
         })
     };
-    assert_refused(sim.submit_by(developer, upload(org, "shop.apps.test")), "reserved");
-    for _before_and_after in 0..2 {
+    assert_refused!(
+        sim.submit_by(developer, upload(org, "shop.apps.test")),
+        "certificate for a generated host"
+    );
+    for stage in ["unused", "in use"] {
         for (mode, host) in [
             (RouteMode::Http, "shop.apps.test"),
             (RouteMode::Http, "shop.apps.test/login"),
@@ -139,20 +142,27 @@ fn no_other_environment_claims_a_generated_name() {
             (RouteMode::Http, "*.apps.test"),
             (RouteMode::Tls, "shop.apps.test"),
         ] {
-            assert_refused(sim.apply(app("blog", mode, host)), "leave out `host` to get blog.apps.test");
-            assert_refused(
+            assert_refused!(
+                sim.apply(app("blog", mode, host)),
+                format!("{stage}: {mode:?} route for {host}"),
+                "blog.apps.test"
+            );
+            assert_refused!(
                 sim.submit(apply_command(other, app("shop", mode, host), Ports::default())),
-                "reserved",
+                format!("{stage}: {mode:?} route of another org for {host}")
             );
         }
-        assert_refused(sim.submit_by(developer, upload(org, "*.apps.test")), "reserved");
+        assert_refused!(
+            sim.submit_by(developer, upload(org, "*.apps.test")),
+            format!("{stage}: wildcard certificate")
+        );
         sim.apply(unnamed("shop", "web")).expect("its own name");
     }
     for host in ["shop.apps.test", "*.apps.test"] {
         assert_eq!(grant(&mut sim, "shop", host, "blog"), Err("conflict"));
     }
     sim.apply(app("blog", RouteMode::Http, "www.blog.apps.test")).expect("below its own name");
-    assert_refused(sim.submit(upload(other, "shop.apps.test")), "routed by another org");
+    assert_refused!(sim.submit(upload(other, "shop.apps.test")), "certificate for another org's host");
     sim.ok(upload(other, "*.apps.test"));
     sim.assert_replays();
 }
@@ -162,8 +172,8 @@ fn hosts_from_before_the_domain_stay() {
     let (mut sim, _) = cluster();
     sim.apply(app("site", RouteMode::Http, "www.apps.test")).expect("free");
     sim.apply(app("pages", RouteMode::Http, "*.pages.test")).expect("free");
-    assert_refused(set_domain(&mut sim, "pages.test"), "owned by pages/prod");
-    assert_refused(set_domain(&mut sim, "test"), "two or more labels");
+    assert_refused!(set_domain(&mut sim, "pages.test"), "domain that is routed", "pages/prod");
+    assert_refused!(set_domain(&mut sim, "test"), "domain of one label");
     set_domain(&mut sim, "apps.test").expect("set");
     assert!(taken_warning(&sim.state).expect("a warning").ends_with("www.apps.test (site/prod)"));
     assert_rejected!(sim.apply(unnamed("www", "web")), Rejection::RouteTaken { .. });
@@ -220,6 +230,6 @@ fn references_to_routes_are_filled_in_once() {
         assert_eq!(first.warnings.len(), warnings, "{text}");
         assert_eq!(draft(&sim, sim.org, "prod", &first.declared).expect("valid").declared, first.declared);
     }
-    assert_refused(with("${routes.db.url}"), "processes.db.args[0]: db has no URL");
-    assert_refused(with(&"${routes.web.url}".repeat(513)), "at most 512 references");
+    assert_refused!(with("${routes.db.url}"), "URL of a process without a route", "processes.db.args[0]");
+    assert_refused!(with(&"${routes.web.url}".repeat(513)), "too many references", "512");
 }

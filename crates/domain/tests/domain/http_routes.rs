@@ -9,6 +9,7 @@ use holdfast_domain::{
     node_plans::edge_plan,
     state::{DeployState, InstanceState, Org},
 };
+use holdfast_golden::assert_wording;
 use holdfast_types::{
     ByteSize, DurationMs, EnvId, OrgId, RouteId,
     manifest::{ClientRange, HttpOptions, HttpVersion, Manifest, ProxyProtocol, Route, RouteMode},
@@ -237,7 +238,7 @@ fn node_drain_is_stuck_when_requests_hold_it_for_hours() {
         stuck_after(1);
     }
     assert_eq!(stuck_after(600), [""; 0]);
-    assert!(stuck_after(3600).concat().contains("connections are still open"));
+    assert_wording!("drain behind open requests", stuck_after(3600).concat());
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! An image per process, and what images supply.
 
-use crate::sim_cluster::{SimCluster, apply_command, assert_refused, image, manifest, name};
+use crate::sim_cluster::{SimCluster, apply_command, image, manifest, name};
 use holdfast_domain::{
     Actor, Command, DeployCommand, Event, Ports, Role,
     node_plans::{edge_plan, node_plan},
@@ -167,10 +167,7 @@ fn route_takes_the_only_declared_or_exposed_port() {
     assert_eq!(ports(&mut sim, &shop, &[81]), (81, vec![]));
 
     let several = sim.submit_by(Actor::System, apply_with(&sim, &shop, &defaults(&[80, 443])));
-    assert_refused(
-        several,
-        "routes[0].port: set the port of web, by name or number: it declares none, and its image exposes 80, 443",
-    );
+    assert_refused!(several, "image with several ports", "routes[0].port", "80, 443");
 }
 
 #[test]

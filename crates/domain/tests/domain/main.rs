@@ -10,6 +10,16 @@ macro_rules! assert_rejected {
     }};
 }
 
+/// Asserts the wording of a rejection whose cause has no variant of its own, and the values that it names.
+/// Prefer `assert_rejected!`.
+macro_rules! assert_refused {
+    ($result:expr, $label:expr $(, $value:expr)* $(,)?) => {{
+        let message = $result.expect_err("refused").to_string();
+        holdfast_golden::assert_wording!($label, message);
+        $(assert!(message.contains($value), "{message}");)*
+    }};
+}
+
 mod adoption;
 mod backups;
 mod certificates;

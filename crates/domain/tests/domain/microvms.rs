@@ -2,7 +2,7 @@
 
 use crate::{
     quotas,
-    sim_cluster::{SimCluster, assert_refused, confirmed, manifest, name, scale},
+    sim_cluster::{SimCluster, confirmed, manifest, name, scale},
 };
 use holdfast_domain::{
     Actor, Command, DeployCommand, Event, Handled, InstanceCommand, Ports, Rejection, Role,
@@ -13,6 +13,7 @@ use holdfast_domain::{
     state::DeployState,
     volumes::VolumeEvent,
 };
+use holdfast_golden::assert_wording;
 use holdfast_types::{
     ByteSize, EnvId, InstanceId, NodeId, OrgId, VolumeId,
     manifest::{Manifest, Process, Runtime, Strategy, Task},
@@ -91,10 +92,8 @@ fn runtimes(sim: &SimCluster, node: NodeId) -> Vec<Option<MicroVm>> {
     specs(sim, node).into_values().map(|spec| spec.microvm).collect()
 }
 
-#[track_caller]
-fn assert_explains(sim: &SimCluster, env: EnvId, words: &str) {
-    let lines = sim.explain(env);
-    assert!(lines.iter().any(|line| line.fault.why().contains(words)), "{lines:?}");
+fn reasons(sim: &SimCluster, env: EnvId) -> String {
+    sim.explain(env).iter().map(|line| line.fault.why() + "\n").collect()
 }
 
 #[test]
@@ -114,7 +113,8 @@ fn runtime_replaces_only_its_process_and_counts_overhead() {
     sim.ok(scale(env, "web", 6));
     sim.run(20);
     assert_eq!(specs(&sim, node).len(), 6);
-    assert_explains(&sim, env, "340Mi is required");
+    assert_wording!("no room for the overhead", reasons(&sim, env));
+    assert!(reasons(&sim, env).contains("340Mi"));
     let allocate =
         InstanceCommand::Allocate { env, process: name("web"), deploy: sim.latest_deploy(env), node };
     assert_rejected!(sim.submit(Command::Instance(allocate)), Rejection::NoMemory { wanted, .. } if wanted == ByteSize::from_mib(340));
@@ -131,8 +131,8 @@ fn containers_serve_on_while_no_node_runs_microvms() {
         next.deploy.strategy = strategy;
         sim.apply(next.clone()).expect("accepted");
         sim.run(5);
-        assert_explains(&sim, env, "one cannot run microVMs: no /dev/kvm");
-        assert_explains(&sim, env, "two has not found out yet whether it can run microVMs");
+        assert_wording!(format!("no host with microVMs: {strategy:?}"), reasons(&sim, env));
+        assert!(reasons(&sim, env).contains("/dev/kvm"));
         assert_eq!((finish(&mut sim, env), specs(&sim, one)), (DeployState::Failed, before));
         sim.machine(two).microvms = Some(Support::Kvm);
         sim.apply(next).expect("accepted");
@@ -212,7 +212,7 @@ fn requirement_outlives_its_env_and_refuses_emulation() {
     sim.apply(shop()).expect("accepted");
     sim.apply(manifest("blog", "1", &[("web", 1, 128)], None)).expect("accepted");
     sim.run(10);
-    assert_explains(&sim, sim.env("shop", "prod"), "one only emulates microVMs");
+    assert_wording!("only emulation", reasons(&sim, sim.env("shop", "prod")));
     assert_eq!(runtimes(&sim, node), [None], "only the other app runs");
 }
 
@@ -224,7 +224,7 @@ fn placement_from_before_a_requirement_is_refused() {
     sim.ok(require(&sim, None, ANY));
     let handled = sim.submit_as(Actor::System, &step.command, None, Some(step.cause));
     let Handled::Decided { outcome, .. } = handled else { panic!("{handled:?}") };
-    assert_refused(outcome, "older than a requirement of microVMs");
+    assert_refused!(outcome, "release older than the requirement");
 }
 
 #[test]
@@ -255,16 +255,17 @@ fn first_deploy_under_a_requirement_leaves_the_spare_host() {
 #[test]
 fn receipt_of_a_requirement_says_what_holds() {
     let (mut sim, ..) = serving(Some(Support::Kvm));
-    for (env, required, words) in [
-        (Some("shop/prd"), KVM, "shop/prd, which does not exist yet, must use microVMs with KVM"),
-        (None, KVM, "must use microVMs with KVM"),
-        (Some("shop/prod"), ANY, "shop/prod must use microVMs with KVM"),
-        (Some("shop/prod"), None, "shop/prod must use microVMs with KVM"),
-        (None, None, "has no requirement of microVMs"),
+    for (env, required, label) in [
+        (Some("shop/prd"), KVM, "required of a future environment"),
+        (None, KVM, "required of the org"),
+        (Some("shop/prod"), ANY, "environment asks for less than the org"),
+        (Some("shop/prod"), None, "environment asks for nothing"),
+        (None, None, "requirement lifted"),
     ] {
         let command = require(&sim, env, required);
         let handled = sim.submit_as(Actor::System, &command, None, None);
         let Handled::Decided { outcome: Ok(done), .. } = &handled else { panic!("{handled:?}") };
-        assert!(done.summary.ends_with(words), "{}", done.summary);
+        assert_wording!(label, done.summary);
+        assert!(env.is_none_or(|env| done.summary.contains(env)), "{}", done.summary);
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     overlay::{announce, announcement},
-    sim_cluster::{SimCluster, assert_refused, manifest, name},
+    sim_cluster::{SimCluster, manifest, name},
 };
 use holdfast_domain::{
     Addressing, Command, Event, NewToken, NodeCommand, RangeRefusal, Rejection, State, node_plans::node_plan,
@@ -97,12 +97,12 @@ fn a_host_whose_network_overlaps_is_refused_with_the_cause() {
     let prefixes = join(&mut sim, "b", unset, &["10.0.0.0/8"]).expect("another default is taken");
     assert_eq!(prefixes[1], net("172.24.4.0/22"));
     let result = join(&mut sim, "c", unset, &["172.25.3.0/24"]);
-    assert_refused(result, "172.24.0.0/14 overlaps with 172.25.3.0/24 (on eth0)");
+    assert_refused!(result, "range overlaps a host's network", "172.24.0.0/14", "172.25.3.0/24", "eth0");
     let other = Ranges { ipv4: Some(net("10.9.0.0/16")), ipv6: Some(net("fd12::/48")) };
     let result = join(&mut sim, "c", other, &["172.24.5.0/24"]);
-    assert_refused(result, "172.24.4.0/22 of node b overlaps with 172.24.5.0/24");
+    assert_refused!(result, "block overlaps a host's network", "172.24.4.0/22", "172.24.5.0/24");
     let result = join(&mut sim, "c", other, &["fd12:0:0:7::/64"]);
-    assert_refused(result, "--ipv6-range");
+    assert_refused!(result, "overlap of IPv6 ranges", "--ipv6-range");
     join(&mut sim, "c", other, &["172.25.3.0/24"]).expect("no prefix is in it");
 }
 

@@ -1,6 +1,6 @@
 //! Revoked and disabled nodes, and the limits of join tokens.
 
-use crate::sim_cluster::{SimCluster, assert_refused, confirmed, kinds, manifest, name, new_token};
+use crate::sim_cluster::{SimCluster, confirmed, kinds, manifest, name, new_token};
 use holdfast_domain::{
     Actor, Command, Content, Event, InstanceCommand, JoinLimits, NodeCommand, NodeEvent, NodeHealth,
     PARTIAL_VIEW_REMOVES_NOTHING, Rejection, SchedulerCommand, overlay, plan::Severity,
@@ -64,7 +64,10 @@ fn revoked_edge_does_not_hold_up_a_deploy() {
     assert_eq!((live_on(&sim), sim.state.nodes[&two].health), (vec![one, one], NodeHealth::Offline));
     let report = Command::Instance(InstanceCommand::Report { node: two, transitions: Vec::new() });
     assert_eq!(sim.submit_by(Actor::Node(two), report), Err(Rejection::TokenDead));
-    assert_refused(sim.submit(Command::Node(NodeCommand::Activate { node: two })), "revoked");
+    assert_refused!(
+        sim.submit(Command::Node(NodeCommand::Activate { node: two })),
+        "activation of a revoked node"
+    );
     assert!(sim.revoke_node(two).is_empty());
     assert_eq!(sim.revoke_node(one).len(), 3, "the last edge is revoked too");
     sim.assert_replays();
@@ -119,8 +122,8 @@ fn join_token_fixes_roles_and_labels() {
             credential: [8; 32],
         }))
     };
-    assert_refused(enrol(&[NodeRole::Agent, NodeRole::Edge], &[]), "only --roles agent");
-    assert_refused(enrol(&[NodeRole::Agent], &["zone=b"]), "no label zone=b");
+    assert_refused!(enrol(&[NodeRole::Agent, NodeRole::Edge], &[]), "role beyond the token");
+    assert_refused!(enrol(&[NodeRole::Agent], &["zone=b"]), "label beyond the token");
     enrol(&[NodeRole::Agent], &["zone=a"]).expect("a refusal spends no token");
     assert_eq!(sim.state.nodes[&sim.node_named("new")].labels, labels(&["zone=a", "disk=ssd"]));
 }

@@ -1,11 +1,12 @@
 //! The loss of nodes: leases, suspicion, unique processes, and the limits of moves.
 
-use crate::sim_cluster::{SimCluster, assert_refused, decision, manifest, name};
+use crate::sim_cluster::{SimCluster, decision, manifest, name};
 use holdfast_domain::{
     Alert, ClusterCommand, Command, Content, DeployCommand, Event, InstanceCommand, NodeCommand, NodeHealth,
     PARTIAL_VIEW_REMOVES_NOTHING, Rejection, SchedulerCommand, SchedulerEvent, hosts::Host, node_plans, plan,
     state::InstanceState,
 };
+use holdfast_golden::assert_wording;
 use holdfast_types::{
     DurationMs, InstanceId, NodeId,
     env_fault::EnvFault,
@@ -200,7 +201,9 @@ fn brief_staggered_host_outages_move_nothing() {
     sim.machine(b).up = false;
     seconds(&mut sim, 60);
     assert_eq!(raised(&sim), [Alert::Suspicion]);
-    assert!(explained(&sim).contains("2 of 3 nodes are silent at once"));
+    let message = explained(&sim);
+    assert_wording!("most nodes silent", message);
+    assert!(message.contains("2 of 3"), "{message}");
     sim.machine(a).up = true;
     seconds(&mut sim, 8);
     sim.machine(b).up = true;
@@ -242,9 +245,8 @@ fn unique_process_stops_first_in_deploys_and_drains() {
     let deploy = sim.state.envs[&env].target().expect("it serves");
     let more = DeployCommand::Scale { env, process: process.clone(), replicas: 2 };
     let late = InstanceCommand::Allocate { env, process, deploy, node };
-    for command in [Command::Deploy(more), Command::Instance(late)] {
-        assert_refused(decision(&sim, &command), "unique");
-    }
+    assert_refused!(decision(&sim, &Command::Deploy(more)), "scaling of a unique process");
+    assert_refused!(decision(&sim, &Command::Instance(late)), "second instance of a unique process");
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Keys and endpoints of nodes, and the overlay plans that follow from them.
 
-use crate::sim_cluster::{SimCluster, assert_refused, manifest};
+use crate::sim_cluster::{SimCluster, manifest};
 use holdfast_domain::{
     ClusterCommand, Command, Event, Rejection,
     hosts::Host,
@@ -95,5 +95,5 @@ fn an_endpoint_inside_the_overlay_is_refused() {
     let endpoint = (sim.state.nodes[&one].overlay_address(), 51820).into();
     let announcement = Announcement { endpoint, ..announcement('b', 1) };
     let refused = sim.submit(Command::Overlay(OverlayCommand::Announce { node: two, announcement }));
-    assert_refused(refused, "outside the prefixes");
+    assert_refused!(refused, "endpoint outside the prefixes");
 }

@@ -1,11 +1,12 @@
 //! Labels, spreading, one per host, the spare host, and drains.
 
-use crate::sim_cluster::{SimCluster, assert_refused, crashed, manifest, name, scale};
+use crate::sim_cluster::{SimCluster, crashed, manifest, name, scale};
 use holdfast_domain::{
     Command, Event, NodeCommand, Rejection,
     plan::{self, Round},
     state::{DeployState, InstanceState},
 };
+use holdfast_golden::assert_wording;
 use holdfast_types::{
     EnvId, InstanceId, Labels, NodeId,
     manifest::{Manifest, Placement, Strategy as Order},
@@ -122,11 +123,11 @@ fn labels_are_set_removed_and_bounded() {
     assert!(sim.ok(configure(a, "zone=y", &["disk"], None)).is_empty());
     let many: String = (0..holdfast_types::limits::NODE_LABELS).map(|nth| format!("l{nth}=x ")).collect();
     for (command, why) in [
-        (configure(a, &many, &[], None), "labels of a node: at most"),
-        (configure(a, "disk=ssd", &["disk"], None), "both set and removed"),
-        (configure(a, "", &[], Some(0)), "at least 1"),
+        (configure(a, &many, &[], None), "too many labels"),
+        (configure(a, "disk=ssd", &["disk"], None), "label set and removed"),
+        (configure(a, "", &[], Some(0)), "limit of zero"),
     ] {
-        assert_refused(sim.submit(command), why);
+        assert_refused!(sim.submit(command), why);
     }
 }
 
@@ -248,16 +249,15 @@ fn placement_is_explained_host_by_host() {
     sim.ok(scale(env, "web", 3));
     settle(&mut sim);
     let why = explained(&sim, env);
-    for part in ["a already has", "b lacks the required", "c has 32Mi", "d takes no", "e already has"] {
-        assert!(why.contains(part), "{why}");
-    }
+    assert_wording!("each node has its reason", why);
+    assert!(why.contains("32Mi"), "{why}");
 }
 
 #[test]
 fn spare_host_is_reserved_until_host_loss() {
     let mut sim = cluster(&[("a", 256, "")]);
     let refused = sim.apply(app("shop", "1", 1, 64, &spare_host()));
-    assert_refused(refused, "if node a is lost, 1 of its instances");
+    assert_refused!(refused, "no spare host", "1 of");
     let b = join(&mut sim, "b", 256, "");
     let env = deploy(&mut sim, app("shop", "1", 4, 64, &spare_host()));
     assert!(matches!(sim.submit(scale(env, "web", 5)), Err(Rejection::NoSpareHost { .. })));
@@ -268,7 +268,7 @@ fn spare_host_is_reserved_until_host_loss() {
     sim.machine(b).up = false;
     sim.run(40);
     assert_eq!(hosts(&sim, env), ["a"; 4]);
-    assert!(explained(&sim, env).contains("spare host of web: if node a is lost"));
+    assert_wording!("spare host is lost", explained(&sim, env));
     // Scaling down is always accepted.
     sim.ok(scale(env, "web", 2));
     settle(&mut sim);
@@ -348,10 +348,12 @@ fn stuck_drain_reports_reason_and_blocks_no_other_process() {
     assert!(drain(&sim, a).stuck.is_empty());
     let replacement = live(&sim, pinned).into_iter().find(|id| sim.state.instances[id].node == b);
     sim.report(replacement.expect("placed"), crashed(Reason::Exited));
-    assert!(drain(&sim, a).stuck[0].contains("booting on b, ended 1 times"), "{:?}", drain(&sim, a));
+    let message = &drain(&sim, a).stuck[0];
+    assert_wording!("replacement crashes", message);
+    assert!(message.contains("1 time"), "{message}");
     let mut silent = sim.clone();
     silent.observed.nodes.remove(&a);
-    assert!(drain(&silent, a).stuck[0].starts_with("its agent is unreachable"));
+    assert_wording!("drain of a silent node", drain(&silent, a).stuck[0]);
     settle(&mut sim);
     assert_eq!(drain(&sim, a), plan::Drain { left: 0, stuck: Vec::new() });
 }

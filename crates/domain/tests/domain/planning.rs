@@ -1,12 +1,13 @@
 //! Individual rules of the planners.
 
-use crate::sim_cluster::{SimCluster, assert_refused, crashed, decision, image, manifest, name, scale};
+use crate::sim_cluster::{SimCluster, crashed, decision, image, manifest, name, scale};
 use holdfast_domain::{
     Command, DeployFailure, Event, InstanceCommand, NodeCommand, NodeHealth, Rejection, node_plans,
     placement::{Ask, Assignment, Fleet},
     plan,
     state::InstanceState,
 };
+use holdfast_golden::assert_wording;
 use holdfast_types::{
     ByteSize, DurationMs, EnvId, MilliCpu, NodeId, limits,
     manifest::{Manifest, Process, Strategy},
@@ -136,7 +137,8 @@ fn deploy_without_capacity_reports_it_and_times_out() {
     sim.run(1);
     let lines = sim.explain(env);
     let why = &lines.iter().find(|line| line.fault.subject() == "web").expect("a difference").fault.why();
-    assert!(why.contains("no node has room: a has 448Mi of memory left and 1Gi is required"), "{why}");
+    assert_wording!("no room for the surge", why);
+    assert!(why.contains("448Mi") && why.contains("1Gi"), "{why}");
     let wake = plan::next_wake(&sim.state, env, &sim.observed, sim.now).expect("a deadline");
     assert!(wake <= sim.now.plus(DurationMs::from_secs(60)));
     sim.run(62);
@@ -144,7 +146,7 @@ fn deploy_without_capacity_reports_it_and_times_out() {
     let Some(DeployFailure::Deadline { waiting }) = &sim.state.deploys[&failed].failure else {
         panic!("no deadline")
     };
-    assert!(waiting.contains("no node has room"), "{waiting}");
+    assert_wording!("deadline without room", waiting);
 }
 
 #[test]
@@ -244,7 +246,8 @@ fn lost_node_instances_are_replaced_unless_most_are_lost() {
     assert_eq!(sim.state.nodes[&b].health, NodeHealth::Offline);
     assert_eq!(count(&sim, b), 2, "both silent at once: the observer suspects itself");
     let why = plan::suspicion(&sim.state, &sim.observed, sim.now).expect("most are silent");
-    assert!(why.contains("2 of 2 nodes are silent at once"), "{why}");
+    assert_wording!("all nodes silent", why);
+    assert!(why.contains("2 of 2"), "{why}");
     assert!(!sim.explain(env).is_empty());
 }
 
@@ -305,11 +308,8 @@ fn placement_refuses_with_a_reason_per_node() {
     sim.add_agent("tiny", 8);
     sim.node("edge", &[NodeRole::Edge], ByteSize::from_mib(512));
     let text = place(&sim, &[ask]).remove(0).unplaced.expect("no room").to_string();
-    for part in
-        ["silent has not reported recently", "short is short of resources (disk_full)", "tiny has 8Mi"]
-    {
-        assert!(text.contains(part), "{text}");
-    }
+    assert_wording!("each node has its reason", text);
+    assert!(text.contains("8Mi"), "{text}");
     assert!(!text.contains("edge"), "an edge takes no instances: {text}");
 }
 
@@ -381,7 +381,7 @@ fn stale_drain_step_is_rechecked_against_ready_instances() {
     let other = sim.state.instances.keys().copied().find(|id| *id != drained).expect("there were two");
     sim.report(other, crashed(Reason::Exited));
     let drain = Command::Instance(InstanceCommand::Drain { instance: drained });
-    assert_refused(sim.submit(drain.clone()), "only 0 others are ready");
+    assert_refused!(sim.submit(drain.clone()), "drain of the last ready instance", " 0 ");
     sim.report(other, Change::Ready);
     sim.lease_all();
     sim.ok(drain);

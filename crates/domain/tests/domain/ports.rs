@@ -5,6 +5,7 @@ use holdfast_domain::{
     Actor, ClusterCommand, Command, DeployCommand, Done, NewMember, Ports, Rejection, Role,
     plan::closed_routes::closed, routes::ports::reserved_on, state::Holder,
 };
+use holdfast_golden::assert_wording;
 use holdfast_types::{
     ByteSize, NodeId,
     manifest::{Manifest, Route, RouteMode},
@@ -76,7 +77,7 @@ fn rejects_route_on_server_name() {
     sim.observed.server_names =
         ["one.example", "console.corp.example"].map(|name| name.parse().expect("a name")).into();
     let older = sim.state.routes.values().next().expect("a route");
-    assert!(closed(&sim.state, &sim.observed, older).expect("closed").contains("name of a Holdfast server"));
+    assert_wording!("name of a server", closed(&sim.state, &sim.observed, older).expect("closed"));
     for (actor, mode, host, expected) in [
         (operator, RouteMode::Http, "console.corp.example", Err("invalid_manifest")),
         (developer, RouteMode::Tls, "console.corp.example", Err("invalid_manifest")),
@@ -162,7 +163,8 @@ fn port_used_by_other_program_needs_confirmation() {
 
     let route = sim.state.routes.values().next().expect("a route");
     let why = closed(&sim.state, &sim.observed, route).expect("the other program has the port still");
-    assert!(why.contains("another program listens on port 15432 of node eu-1"), "{why}");
+    assert_wording!("port of another program", why);
+    assert!(why.contains("15432") && why.contains("eu-1"), "{why}");
 
     let mut next = on("db", 15_432);
     next.image.reference = "registry.test/db:2".into();
@@ -185,7 +187,9 @@ fn route_on_port_now_used_by_holdfast_shows_closed() {
     sim.observed.listens = [17_480].into();
     let line = of_route(&sim);
     assert_eq!(line.fault.actual(), "closed");
-    assert!(line.fault.why().contains("port 17480 is used by Holdfast itself"), "{line:?}");
+    let message = line.fault.why();
+    assert_wording!("port of Holdfast", message);
+    assert!(message.contains("17480"), "{message}");
     let mut moved = on("shop", 17_481);
     moved.image.reference = "registry.test/shop:2".into();
     apply(&mut sim, developer, moved, &[]).expect("the way out");

@@ -2,7 +2,7 @@
 
 use crate::{
     quotas::{self, MIB},
-    sim_cluster::{SimCluster, assert_refused, kinds, manifest, name, new_token, pins, scale},
+    sim_cluster::{SimCluster, kinds, manifest, name, new_token, pins, scale},
 };
 use holdfast_domain::{
     AccessCommand, Actor, AppCommand, ClusterCommand, Command, Content, DeployCommand, Event, Ports,
@@ -95,7 +95,7 @@ fn only_previews_expire() {
         Rejection::Preview(PreviewRefusal::Reserved)
     );
     sim.ok(apply(&sim, "staging", shop(None)));
-    assert_refused(sim.submit(preview(&sim, "staging", shop(None))), "is not a preview");
+    assert_refused!(sim.submit(preview(&sim, "staging", shop(None))), "preview over an environment");
     assert_rejected!(sim.submit(delete(&sim, sim.env("shop", "staging"))), Rejection::Unconfirmed { .. });
     sim.ok(apply(&sim, "pr-1", manifest("shop", "2", &[("web", 1, 64)], None)));
     assert_eq!(sim.state.expires(env), Some(sim.now.plus(HOURS_3)), "it stays a preview");
@@ -159,7 +159,7 @@ fn previews_are_bounded_in_lifetime_and_number() {
     for number in 2..=PREVIEWS_MAX {
         sim.ok(preview(&sim, &format!("pr-{number}"), shop(None)));
     }
-    assert_refused(sim.submit(preview(&sim, "more", shop(None))), "previews of shop");
+    assert_refused!(sim.submit(preview(&sim, "more", shop(None))), "too many previews");
     sim.ok(preview(&sim, "pr-1", shop(None)));
     sim.ok(preview(&sim, "more", manifest("blog", "1", &[("web", 1, 64)], None)));
     sim.ok(delete(&sim, env));
@@ -201,15 +201,19 @@ fn role_on_previews_takes_nothing_else() {
         manifest
     };
     sim.apply(admitting("shop/jobs")).expect("accepted");
-    for (command, why) in [
-        (apply(&sim, "prod", shop(None)), "shop/prod is not one"),
-        (apply(&sim, "staging", shop(None)), "shop/staging is not one"),
-        (preview(&sim, "jobs", shop(None)), "admits shop/jobs"),
-        (preview(&sim, "live", shop(None)), "has a role on shop/live"),
-        (preview(&sim, "pr-1", shop(Some("shop.example"))), "routes[0]"),
-        (preview(&sim, "pr-1", admitting("blog/pr-1")), "network.allow_from"),
+    for (command, label, value) in [
+        (apply(&sim, "prod", shop(None)), "deploy to production", "shop/prod"),
+        (apply(&sim, "staging", shop(None)), "deploy to staging", "shop/staging"),
+        (preview(&sim, "jobs", shop(None)), "name that a policy admits", "shop/jobs"),
+        (preview(&sim, "live", shop(None)), "name that has a role", "shop/live"),
+        (preview(&sim, "pr-1", shop(Some("shop.example"))), "preview with a host", "routes[0]"),
+        (
+            preview(&sim, "pr-1", admitting("blog/pr-1")),
+            "preview that admits another app",
+            "network.allow_from",
+        ),
     ] {
-        assert_refused(sim.submit_by(ci, command), why);
+        assert_refused!(sim.submit_by(ci, command), label, value);
     }
     sim.submit_by(ci, preview(&sim, "pr-1", shop(None))).expect("a new preview");
     assert!(sim.state.may_deploy(ci, sim.env("shop", "pr-1")));

@@ -1,6 +1,6 @@
 //! Pushed images: who may deploy them, and which are kept.
 
-use crate::sim_cluster::{SimCluster, assert_refused, kinds, manifest, name};
+use crate::sim_cluster::{SimCluster, kinds, manifest, name};
 use holdfast_domain::{
     Command, DeployCommand, Event, Ports, Rejection,
     images::ImageRefusal,
@@ -74,7 +74,7 @@ fn pushed_image_runs_only_in_its_app() {
     );
     assert_eq!(kinds(&push(&mut sim, image(1, None)).expect("pushed")), ["image.pushed"]);
     assert_eq!(push(&mut sim, image(1, None)), Ok(Vec::new()), "a repeated push writes nothing");
-    assert_refused(sim.submit(apply(&sim, ("blog", "prod"), 1, None)), "run only in that app");
+    assert_refused!(sim.submit(apply(&sim, ("blog", "prod"), 1, None)), "image of another app");
     sim.ok(apply(&sim, ("shop", "prod"), 1, None));
 }
 
@@ -87,9 +87,9 @@ fn tag_of_previews_does_not_reach_production() {
         Rejection::Image(ImageRefusal::TagTaken { .. })
     );
     push(&mut sim, image(2, Some(("next", PREVIEWS)))).expect("a free tag");
-    assert_refused(
+    assert_refused!(
         sim.submit(apply(&sim, ("shop", "prod"), 2, Some("next"))),
-        "if you trust that image here",
+        "image that is not trusted here"
     );
     let preview = Box::new(apply(&sim, ("shop", "pr-1"), 2, Some("next")));
     sim.ok(Command::Preview(PreviewCommand::Apply { apply: preview, lifetime: DurationMs::from_secs(60) }));
@@ -169,7 +169,7 @@ fn image_is_removed_on_request_unless_it_runs() {
         sim.run(20);
     }
     let remove = |number| Command::Image(ImageCommand::Remove(shop(), digest(number).to_string()));
-    assert_refused(sim.submit(remove(2)), "in use by prod");
+    assert_refused!(sim.submit(remove(2)), "removal of an image in use");
     assert_eq!(kinds(&sim.ok(remove(1))), ["image.removed"]);
     assert_rejected!(sim.submit(remove(1)), Rejection::NotFound { .. });
 }

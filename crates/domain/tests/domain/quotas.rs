@@ -1,6 +1,6 @@
 //! Quotas and ceilings of orgs and apps, and shares of the cluster's ports.
 
-use crate::sim_cluster::{SimCluster, apply_command, assert_refused, crashed, manifest, name, pins, scale};
+use crate::sim_cluster::{SimCluster, apply_command, crashed, manifest, name, pins, scale};
 use holdfast_domain::{
     Actor, Command, DeployCommand, Event, NodeCommand, Ports, Rejection, Role,
     quotas::QuotaRefusal,
@@ -179,17 +179,19 @@ fn ceilings_refuse_more_and_lower_the_defaults() {
     };
     sim.apply(web("shop", "2", 2, 64)).expect("it has that much already");
     assert_eq!(declares(&sim, "shop"), (100, 1024));
-    assert_refused(sim.submit(scale(env, "web", 3)), "processes.web.cpu is 0.1, and org acme has a ceiling");
+    assert_refused!(sim.submit(scale(env, "web", 3)), "scaling above a ceiling", "0.1");
     sim.apply(web("blog", "1", 1, 64)).expect("accepted");
     assert_eq!(declares(&sim, "blog"), (50, 100));
-    for (cpu, pids_limit, message) in [(51, 100, "cpu is 0.051"), (50, 101, "pids_limit is 101")] {
+    for (cpu, pids_limit, label, value) in
+        [(51, 100, "CPU above the ceiling", "0.051"), (50, 101, "processes above the ceiling", "101")]
+    {
         let mut next = web("blog", "2", 1, 64);
         let process = next.processes.get_mut(&name("web")).expect("declared");
         process.cpu = MilliCpu::new(cpu);
         process.pids_limit = pids_limit;
-        assert_refused(sim.apply(next), message);
+        assert_refused!(sim.apply(next), label, value);
     }
-    assert_refused(sim.submit(change(&sim, None, PidsLimit, Some(1))), "below the least");
+    assert_refused!(sim.submit(change(&sim, None, PidsLimit, Some(1))), "ceiling too low");
 }
 
 #[test]
@@ -206,7 +208,7 @@ fn app_quota_needs_an_operator_and_outlives_the_app() {
     );
     sim.apply(web("blog", "1", 2, 64)).expect("another app");
     sim.delete_app(sim.state.envs[&env].app).expect("deleted");
-    assert_refused(sim.apply(web("shop", "1", 2, 64)), "app shop has a quota of 1 for instances");
+    assert_refused!(sim.apply(web("shop", "1", 2, 64)), "quota of an app", "quota of 1 ");
     sim.ok(lift);
     sim.apply(web("shop", "1", 2, 64)).expect("no limit");
 }

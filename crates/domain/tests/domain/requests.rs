@@ -6,6 +6,7 @@ use holdfast_domain::{
     Verdict,
     plan::{Step, garbage},
 };
+use holdfast_golden::assert_wording;
 use holdfast_types::{DurationMs, EnvId, RequestId, Timestamp, TokenId, limits};
 use proptest::prelude::*;
 
@@ -58,7 +59,7 @@ fn a_refusal_and_a_no_op_are_remembered_too() {
     let Handled::Repeated(decided) = send(&mut sim, refused, 1, &bad) else { panic!("not repeated") };
     let Verdict::Refused { code, text, .. } = &decided.verdict else { panic!("{decided:?}") };
     assert_eq!(code, "no_such_process");
-    assert!(text.contains("it has web"), "{text}");
+    assert_wording!("unknown process", text);
     let idle = RequestId::from_parts(sim.now, 2);
     let done = executed(&send(&mut sim, idle, 2, &scale(env, "web", 1)));
     assert_eq!(done.summary, "web is already at 1");

@@ -1,6 +1,6 @@
 //! Roles on scopes. Most of their rules are tested through the API.
 
-use crate::sim_cluster::{SimCluster, assert_refused, name};
+use crate::sim_cluster::{SimCluster, name};
 use holdfast_domain::{AccessCommand, Actor, Command, Event, NewToken, Role, TokenCommand};
 use holdfast_types::{DurationMs, RoleScope, TokenId};
 
@@ -30,7 +30,7 @@ fn admin_of_an_app_has_a_share_of_the_orgs_tokens() {
         sim.submit_by(admin, create(nth, Role::Viewer, soon)).expect("within its share");
     }
     sim.wait(hour);
-    assert_refused(sim.submit_by(admin, create(1000, Role::Viewer, None)), "recent tokens in your scopes");
+    assert_refused!(sim.submit_by(admin, create(1000, Role::Viewer, None)), "too many tokens");
     let of_org = Actor::Token(sim.create_token(9, Role::Admin, None));
     sim.submit_by(of_org, create(1000, Role::Viewer, None)).expect("an admin of the org");
     (0..24).for_each(|_| sim.wait(hour));

@@ -1,6 +1,6 @@
 //! Runs of tasks: in deploys, on schedules and on request, and the storage encoding of their events.
 
-use crate::sim_cluster::{SimCluster, assert_refused, manifest, name};
+use crate::sim_cluster::{SimCluster, manifest, name};
 use holdfast_domain::{
     Alert, Command, Content, DeployCommand, DeployFailure, Event, PARTIAL_VIEW_REMOVES_NOTHING, Ports,
     Rejection, SchedulerCommand, Subject, node_plans,
@@ -13,6 +13,7 @@ use holdfast_domain::{
     volumes::VolumeCommand,
     webhooks::{Channel, ChannelKind, WebhookCommand},
 };
+use holdfast_golden::assert_wording;
 use holdfast_types::{
     ByteSize, DeployId, DurationMs, EnvId, InstanceId, NodeId, ReleaseId, Timestamp,
     manifest::{Manifest, Process, Strategy, Task, When},
@@ -222,7 +223,7 @@ fn unknown_migration_repeats_only_after_a_confirmation() {
     let node = it.lose_first_node();
     assert_eq!((it.deploy().0, it.outcomes()), (DeployState::Rolling, vec![Some(Outcome::Unknown)]));
     it.sim.run(60);
-    assert!(it.deploy().1.contains("is unknown: node one is offline"), "{:?}", it.deploy());
+    assert_wording!("outcome unknown on an offline node", it.deploy().1);
     assert_rejected!(it.sim.apply(migrating("2")), Rejection::Run(RunRefusal::Unconfirmed { run: unknown, .. }) if unknown == run);
     assert_rejected!(it.sim.apply(migrating("3")), Rejection::Run(RunRefusal::Unconfirmed { .. }));
     it.sim.ok(Command::Run(RunCommand::Confirm { run, outcome: Outcome::Failed }));
@@ -408,7 +409,7 @@ fn scopes_of_old_scheduled_runs_are_forgotten() {
 fn run_of_a_process_is_no_replica_and_is_not_moved() {
     let mut it = Fixture::new(task());
     assert_rejected!(it.sim.submit(it.start("web", &[])), Rejection::Run(RunRefusal::NoCommand { .. }));
-    assert_refused(it.sim.submit(it.start("none", &[])), "there are: web, job");
+    assert_refused!(it.sim.submit(it.start("none", &[])), "unknown task");
     it.sim.ok(it.start("web", &["date"]));
     it.sim.run(5);
     let run = it.last();
@@ -434,7 +435,8 @@ fn waiting_command_does_not_get_a_later_release() {
     it.sim.run(20);
     let run = it.runs()[0].1;
     let detail = &run.end.as_ref().expect("it has ended").detail;
-    assert!(run.node.is_none() && detail.contains("another release serves"), "{run:?}");
+    assert_wording!("run of a replaced release", detail);
+    assert!(run.node.is_none(), "{run:?}");
 }
 
 #[test]
@@ -444,7 +446,8 @@ fn run_without_room_or_quota_fails_with_the_reason() {
     assert_rejected!(it.sim.submit(it.start("job", &[])), Rejection::Run(RunRefusal::Overlap { .. }));
     it.sim.run(61);
     let detail = &it.runs()[0].1.end.as_ref().expect("it has ended").detail;
-    assert!(detail.contains("no node has room: one has 896Mi of memory left"), "{detail}");
+    assert_wording!("no room for a run", detail);
+    assert!(detail.contains("896Mi"), "{detail}");
     let limits = [(Resource::Memory, Some(ByteSize::from_mib(150).bytes()))].into();
     it.sim.ok(Command::Quota(QuotaCommand { org: it.sim.org, app: None, limits }));
     assert_rejected!(
@@ -452,20 +455,25 @@ fn run_without_room_or_quota_fails_with_the_reason() {
         Rejection::Quota(QuotaRefusal::Exceeded { .. } | QuotaRefusal::StillHeld { .. })
     );
     it.apply(migrating("2"));
-    assert!(it.deploy().1.contains("not started: org acme has a quota"), "{:?}", it.deploy());
+    assert_wording!("task over the quota", it.deploy().1);
 }
 
 #[test]
 fn invalid_schedules_are_refused() {
     let zone = |zone: &str| Task { timezone: Some(zone.to_owned()), ..scheduled("@daily") };
-    for (task, expected) in [
-        (scheduled("0 0 30 2 *"), "tasks.job.schedule: \"0 0 30 2 *\" never fires"),
-        (scheduled("0 0 0 * * *"), "tasks.job.schedule: expected minute, hour"),
-        (zone("Europe/Bonn"), "tasks.job.timezone: unknown time zone"),
-        (Task { when: Some(When::Deploy), ..scheduled("@daily") }, "tasks.job.when"),
+    for (task, label, value) in [
+        (scheduled("0 0 30 2 *"), "schedule that never fires", "\"0 0 30 2 *\""),
+        (scheduled("0 0 0 * * *"), "schedule with seconds", "tasks.job.schedule"),
+        (zone("Europe/Bonn"), "unknown time zone", "tasks.job.timezone"),
+        (
+            Task { when: Some(When::Deploy), ..scheduled("@daily") },
+            "scheduled task of a deploy",
+            "tasks.job.when",
+        ),
     ] {
         let error = shop("1", task).check().expect_err("invalid").to_string();
-        assert!(error.starts_with(expected), "{error}");
+        assert_wording!(label, error);
+        assert!(error.contains(value), "{error}");
     }
     assert_eq!(shop("1", zone("Asia/Kolkata")).check(), Ok(()));
 }

@@ -1,7 +1,7 @@
 //! Secrets: deploys that wait for them, versions that roll out like deploys, and isolation between
 //! environments.
 
-use crate::sim_cluster::{SimCluster, apply_command, assert_refused, crashed, manifest, name};
+use crate::sim_cluster::{SimCluster, apply_command, crashed, manifest, name};
 use holdfast_domain::{
     Command, DeployFailure, Event, Ports, Rejection, State, node_plans, plan,
     secrets::{KeyName, Preparation, Sealed, SecretEvent, SecretRefusal, SecretsCommand, Wrapped},
@@ -383,9 +383,7 @@ fn first_reference_takes_the_other_secrets_away() {
 #[test]
 fn unknown_secret_is_refused_with_the_command_to_set_it() {
     let (mut sim, _) = applied(&[]);
-    let hint =
-        "processes.db.files[0]: the secret B is not set: holdfast secrets set A B --app shop --env prod";
-    assert_refused(sim.apply(referring()), hint);
+    assert_refused!(sim.apply(referring()), "reference to an unset secret", "processes.db.files[0]");
     let mut waiting = referring();
     waiting.secrets.required = [key("A"), key("B")].into();
     sim.apply(waiting).expect("it waits for what it requires");
@@ -397,7 +395,10 @@ fn generated_secrets_and_their_apply_are_one_decision() {
     let env = EnvId::from_u128(7);
     let mut generating = referring();
     generating.secrets.generate = [key("A")].into();
-    assert_refused(sim.submit(preparation(&sim, env, &["A"], Some(generating.clone()))), "B is not set");
+    assert_refused!(
+        sim.submit(preparation(&sim, env, &["A"], Some(generating.clone()))),
+        "preparation without a secret"
+    );
     assert!(sim.state.envs.is_empty() && sim.state.secrets.bundles.is_empty());
     generating.secrets.generate.insert(key("B"));
     let racing =

@@ -6,6 +6,7 @@ use crate::{
     sim_cluster::{SimCluster, manifest, name},
 };
 use holdfast_domain::{Command, NodeCommand, node_plans::node_plan, plan, state::InstanceState};
+use holdfast_golden::assert_wording;
 use holdfast_types::{
     DurationMs, InstanceId, InstanceNote, NodeId, NoteKind,
     env_fault::{EnvFault, Symptom},
@@ -84,9 +85,9 @@ fn aliases_are_host_names_of_one_process() {
         manifest.check().err().map(|error| error.to_string()).unwrap_or_default()
     };
     assert_eq!(["my_db", "db", "db.shop.example"].map(error), [""; 3]);
-    assert!(error("WEB").starts_with("processes.db.aliases: \"WEB\" is a name of the process web"));
+    assert_wording!("alias of another process", error("WEB"));
     for invalid in ["", "a b", "a..b", "db:5432", &"a".repeat(64)] {
-        assert!(error(invalid).contains("is not a host name"), "{invalid}");
+        assert_wording!(format!("alias {invalid:?}"), error(invalid));
     }
 }
 

@@ -4,7 +4,7 @@ mod microvms;
 mod previews;
 mod shared;
 
-use crate::sim_cluster::{SimCluster, assert_refused, crashed, decision, manifest, name, scale};
+use crate::sim_cluster::{SimCluster, crashed, decision, manifest, name, scale};
 use holdfast_domain::{
     Command, Content, DeployCommand, InstanceCommand, NodeCommand, PARTIAL_VIEW_REMOVES_NOTHING, Ports,
     SchedulerCommand, node_plans, plan,
@@ -12,6 +12,7 @@ use holdfast_domain::{
     state::{DeployState, InstanceState},
     volumes::{Restore, Rooms, Source, VolumeCommand},
 };
+use holdfast_golden::assert_wording;
 use holdfast_types::{
     ByteSize, Digest, DurationMs, EnvId, InstanceId, NodeId, VolumeId,
     manifest::{BackupPolicy, Manifest, Strategy, Volume},
@@ -211,8 +212,8 @@ impl Fixture {
     }
 
     #[track_caller]
-    fn explains(&self, words: &str) {
-        assert!(self.explained().contains(words), "{}", self.explained());
+    fn suggests(&self, command: &str) {
+        assert!(self.explained().contains(command), "{}", self.explained());
     }
 
     fn refusal(&mut self, manifest: &Manifest) -> String {
@@ -259,9 +260,8 @@ impl Fixture {
         *self.nodes.iter().find(|other| **other != node).expect("two hosts")
     }
 
-    #[track_caller]
-    fn refuses(&self, command: InstanceCommand, words: &str) {
-        assert_refused(decision(&self.sim, &Command::Instance(command)), words);
+    fn decide(&self, command: InstanceCommand) -> Result<(), holdfast_domain::Rejection> {
+        decision(&self.sim, &Command::Instance(command)).map(drop)
     }
 }
 
@@ -284,9 +284,13 @@ fn database_filling_its_node_is_replaced_with_any_manifest() {
         let new = *fixture.sim.state.instances.keys().find(|id| **id != old).expect("placed");
         assert_eq!(fixture.sim.state.nodes[&node].used, mib(800));
         assert_eq!(fixture.plan(node).volumes[&data].writer, Some(old));
-        fixture.explains("can take over: it is not prepared");
-        fixture.refuses(InstanceCommand::HandOver { instance: new }, "it is not prepared");
-        fixture.refuses(InstanceCommand::Drain { instance: old }, "it has the volumes of its replica");
+        let label = format!("successor is not prepared: {strategy:?}, unique {unique}");
+        assert_wording!(label, fixture.explained());
+        assert_refused!(
+            fixture.decide(InstanceCommand::HandOver { instance: new }),
+            "handover before the preparation"
+        );
+        assert_refused!(fixture.decide(InstanceCommand::Drain { instance: old }), "drain of the writer");
         // The hand-over does not wait for edges: one plan stops the old instance and switches the writer.
         fixture.seconds(1);
         let plan = fixture.plan(node);
@@ -350,13 +354,11 @@ fn failure_restarts_previous_release_and_offers_snapshot() {
     let before = fixture.writers();
     assert_eq!((fixture.deploy(db("broken", 2)), fixture.least_ready), (DeployState::Failed, 1));
     assert_eq!(fixture.writers(), before);
+    assert!(fixture.explained().contains("release 2 "), "{}", fixture.explained());
     let touched = fixture.sim.state.volumes.all.values().filter(|it| !it.report.snapshots.is_empty());
     let touched: Vec<String> = touched.map(|it| it.short_name()).collect();
     assert_eq!(touched.len(), 1, "the other replica never got the release");
-    fixture.explains(&format!(
-        "to undo what release 2 wrote: holdfast volumes restore {} --snapshot 1\n",
-        touched[0]
-    ));
+    fixture.suggests(&format!("holdfast volumes restore {} --snapshot 1\n", touched[0]));
 }
 
 #[test]
@@ -384,16 +386,13 @@ fn volumes_are_created_only_on_eligible_nodes() {
     fixture.pools.insert(small, 150);
     let app = Manifest { volumes: vec![volume("data", 100), volume("wal", 100)], ..db("1", 1) };
     let refusal = fixture.refusal(&app);
-    for words in [
-        "has not reported its room for volumes",
-        "its disk is nearly full",
-        "c has room for 150Mi of volumes, and 200Mi",
-    ] {
-        assert!(refusal.contains(words), "{refusal}");
-    }
+    assert_wording!("no eligible node", refusal);
+    assert!(refusal.contains("150Mi") && refusal.contains("200Mi"), "{refusal}");
     fixture.sim.apply(app).expect("the log does not know");
     fixture.seconds(5);
-    fixture.explains("c has room for 150Mi");
+    let message = fixture.explained();
+    assert_wording!("waiting for an eligible node", message);
+    assert!(message.contains("150Mi"), "{message}");
     assert!(fixture.sim.state.volumes.all.is_empty());
     let SimCluster { state, observed, now, .. } = &fixture.sim;
     let wake = plan::next_wake(state, fixture.env(), observed, *now);
@@ -409,7 +408,9 @@ fn space_reserved_in_one_pass_is_not_reallocated() {
     fixture.pools.insert(fixture.nodes[0], 250);
     let mut app = db("1", 3);
     app.processes.values_mut().for_each(|process| process.memory = mib(64));
-    assert!(fixture.refusal(&app).contains("has room for 250Mi"));
+    let message = fixture.refusal(&app);
+    assert_wording!("no room for all replicas", message);
+    assert!(message.contains("250Mi"), "{message}");
     assert_eq!((fixture.deploy(app), fixture.sim.state.volumes.all.len()), (DeployState::Failed, 2));
 }
 
@@ -427,21 +428,20 @@ fn volumes_that_exist_decide_the_node() {
         fixture.sim.ok(Command::Volume(create));
     }
     let both = Manifest { volumes: vec![volume("data", 100), volume("wal", 100)], ..db("2", 1) };
-    let words = "volume wal is on b, and db also mounts data, which is on c; bring them to one node";
-    assert!(fixture.refusal(&both).contains(words));
+    assert_wording!("volumes on two nodes", fixture.refusal(&both));
     assert_eq!(fixture.deploy(both), DeployState::Failed);
-    fixture.explains(words);
+    assert_wording!("failed with volumes on two nodes", fixture.explained());
     fixture.sim.apply(db("2", 1)).expect("accepted");
     let env = fixture.env();
     let deploy = fixture.sim.state.envs[&env].rolling.expect("one");
     let plain = InstanceCommand::Allocate { env, process: name("db"), deploy, node: c };
-    fixture.refuses(plain, "declared with volumes");
+    assert_refused!(fixture.decide(plain), "placement without the volumes");
     let on =
         |node, replica| InstanceCommand::AllocateReplica { env, process: name("db"), replica, deploy, node };
-    fixture.refuses(on(b, 0), "not the node of its volumes");
-    fixture.refuses(on(c, 1), "not wanted");
+    assert_refused!(fixture.decide(on(b, 0)), "placement on another node");
+    assert_refused!(fixture.decide(on(c, 1)), "placement of a surplus replica");
     fixture.seconds(1);
-    fixture.refuses(on(c, 0), "be placed again");
+    assert_refused!(fixture.decide(on(c, 0)), "second placement");
     assert_eq!(fixture.finish(), DeployState::Succeeded);
     assert_eq!(fixture.running.values().map(|(node, _)| *node).collect::<Vec<_>>(), [c]);
 }
@@ -450,8 +450,12 @@ fn volumes_that_exist_decide_the_node() {
 fn larger_size_grows_volume_and_invalid_change_is_refused() {
     let mut fixture = Fixture::with(1, db("1", 1));
     let sized = |size| Manifest { volumes: vec![volume("data", size)], ..db("1", 1) };
-    assert!(fixture.refusal(&sized(40)).contains("of which 50Mi are used"));
-    assert!(fixture.refusal(&sized(1001)).contains("has room for 900Mi of volumes, and 901Mi more"));
+    let message = fixture.refusal(&sized(40));
+    assert_wording!("size below what is used", message);
+    assert!(message.contains("50Mi"), "{message}");
+    let message = fixture.refusal(&sized(1001));
+    assert_wording!("size above the room", message);
+    assert!(message.contains("900Mi") && message.contains("901Mi"), "{message}");
     assert_eq!([fixture.refusal(&sized(60)), fixture.refusal(&sized(1000))], ["", ""]);
     let before = fixture.ready();
     for (declared, size) in [(300, 300), (60, 300), (1001, 300)] {
@@ -459,7 +463,9 @@ fn larger_size_grows_volume_and_invalid_change_is_refused() {
         assert_eq!(fixture.ready(), before);
         assert_eq!(fixture.sim.state.volumes.all[&fixture.data(0).0].size, mib(size));
     }
-    fixture.explains("volume data: 300Mi: node a has room for 700Mi");
+    let message = fixture.explained();
+    assert_wording!("no room to grow", message);
+    assert!(message.contains("300Mi") && message.contains("700Mi"), "{message}");
     let mut app = db("1", 1);
     let every = DurationMs::from_secs(60);
     app.volumes[0].backup = Some(BackupPolicy { every, keep: 1, ..BackupPolicy::default() });
@@ -483,9 +489,12 @@ fn waits_for_lost_node_until_volume_is_restored_elsewhere() {
     fixture.sim.ok(Command::Scheduler(SchedulerCommand::ConfirmLost { node, shown, confirmed }));
     fixture.seconds(60);
     assert_eq!(fixture.sim.state.instances.len(), 1);
-    fixture.explains("volume data: on a lost node: db is not started elsewhere");
-    fixture.explains("holdfast volumes restore data --backup abababab --to NODE");
-    fixture.refuses(InstanceCommand::Lose { instance: before[0].1 }, "bound to its volumes");
+    assert_wording!("volume on a lost node", fixture.explained());
+    fixture.suggests("holdfast volumes restore data --backup abababab --to NODE");
+    assert_refused!(
+        fixture.decide(InstanceCommand::Lose { instance: before[0].1 }),
+        "loss of a bound instance"
+    );
     fixture.sim.machine(node).up = true;
     fixture.seconds(5);
     assert_eq!((fixture.ready(), fixture.explained()), (before, String::new()));
@@ -511,10 +520,10 @@ fn a_restored_volume_gets_no_writer_while_the_old_one_may_run() {
     fixture.restore(fixture.other_than(node));
     fixture.sim.machine(node).up = false;
     fixture.seconds(6);
-    fixture.explains("has stopped");
+    assert_wording!("stopped with its volume", fixture.explained());
     fixture.seconds(60);
     assert_eq!(fixture.writers(), before);
-    fixture.explains("holdfast nodes confirm-lost");
+    fixture.suggests("holdfast nodes confirm-lost");
     fixture.sim.machine(node).up = true;
     fixture.seconds(10);
     assert_eq!(fixture.writers(), [(1, vec![fixture.data(0).0])]);
@@ -531,16 +540,14 @@ fn a_drain_leaves_instances_with_volumes_and_says_why() {
     assert_eq!(fixture.ready(), before);
     let drain =
         plan::drain(&fixture.sim.state, node, &fixture.sim.observed, fixture.sim.now).expect("draining");
-    assert!(
-        drain.stuck[0].starts_with("shop/prod db: it stays, because volume data is on this node"),
-        "{drain:?}"
-    );
+    assert_wording!("drain of a node with a volume", drain.stuck[0]);
+    assert!(drain.stuck[0].starts_with("shop/prod db:"), "{}", drain.stuck[0]);
     assert_eq!(fixture.deploy(db("2", 1)), DeployState::Succeeded);
     assert_eq!(fixture.writers(), vec![(2, vec![data])]);
     fixture.sim.disable(node).expect("accepted");
     fixture.seconds(30);
     assert!(fixture.running.is_empty());
-    fixture.explains("it runs only on the node of volume data");
+    assert_wording!("bound to a drained node", fixture.explained());
 }
 
 #[test]
@@ -553,10 +560,8 @@ fn damaged_volume_gets_no_instance_and_offers_backup() {
     fixture.sim.report(fixture.ready()[0].1, failed);
     fixture.seconds(30);
     assert!(fixture.sim.state.instances.is_empty());
-    fixture.explains(
-        "volume data: damaged: bad superblock; it is kept as it is; its last proven backup is from",
-    );
-    fixture.explains("holdfast volumes restore data --backup abababab\n");
+    assert_wording!("damaged volume", fixture.explained());
+    fixture.suggests("holdfast volumes restore data --backup abababab\n");
     fixture.restore(node);
     fixture.seconds(10);
     assert_eq!((fixture.writers(), fixture.explained()), (vec![(1, vec![fixture.data(0).0])], String::new()));

@@ -6,7 +6,7 @@ mod recovery;
 mod reports;
 mod restores;
 
-use crate::sim_cluster::{SimCluster, assert_refused, kinds, manifest, name};
+use crate::sim_cluster::{SimCluster, kinds, manifest, name};
 use holdfast_domain::{
     Alert, Command, Content, DeployCommand, Event, NodeHealth, PARTIAL_VIEW_REMOVES_NOTHING, Rejection,
     node_plans, plan,
@@ -286,9 +286,9 @@ fn reserved_space_is_not_allocated_twice() {
     assert_rejected!(fixture.create("tiny", 1, None), Rejection::Volume(VolumeRefusal::Size { .. }));
     assert_rejected!(fixture.create("data", 64, Some(other)), Rejection::NameTaken { .. });
     fixture.sim.agent_status(other).pressure = Some(Reason::DiskFull);
-    assert_refused(fixture.create("more", 64, Some(other)), "its disk is nearly full");
+    assert_refused!(fixture.create("more", 64, Some(other)), "node under pressure");
     fixture.sim.lease(other);
-    assert_refused(fixture.create("more", 64, Some(other)), "has not reported its room for volumes");
+    assert_refused!(fixture.create("more", 64, Some(other)), "node without a pool");
 }
 
 #[test]
@@ -302,10 +302,10 @@ fn a_volume_never_shrinks() {
 #[test]
 fn tasks_are_bounded_and_end_with_their_results() {
     let mut fixture = Fixture::new();
-    assert_refused(fixture.request(Task::Verify), "has no backup");
+    assert_refused!(fixture.request(Task::Verify), "verification without a backup");
     assert_rejected!(fixture.request(Task::DeleteSnapshot(1)), Rejection::NotFound { .. });
     (0..limits::VOLUME_TASKS).for_each(|_| drop(fixture.request(Task::Snapshot).expect("waits")));
-    assert_refused(fixture.request(Task::Backup), "tasks that wait");
+    assert_refused!(fixture.request(Task::Backup), "too many tasks");
     let now = fixture.sim.now;
     let events = fixture.report(fixture.data, |report| {
         report.snapshots.push(snapshot(1, now));
@@ -314,7 +314,7 @@ fn tasks_are_bounded_and_end_with_their_results() {
     assert_eq!(events, ["volume.snapshot_taken", "volume.task_ended"]);
     let tasks = &fixture.plan(fixture.home).volumes[&fixture.data].tasks;
     assert!(tasks.contains_key(&1) && !tasks.contains_key(&2));
-    assert_refused(fixture.request(Task::Snapshot), "snapshots of one volume");
+    assert_refused!(fixture.request(Task::Snapshot), "too many snapshots");
     fixture.sim.state.volumes.stores.clear();
     assert_rejected!(fixture.request(Task::Backup), Rejection::Volume(VolumeRefusal::NoStore));
 }
@@ -325,7 +325,7 @@ fn delete_needs_detached_verified_volume_and_keeps_backups() {
     let data = fixture.data;
     let env = fixture.env;
     let home = fixture.home;
-    assert_refused(fixture.delete(data, true), "attached to process db");
+    assert_refused!(fixture.delete(data, true), "deletion while attached");
     fixture.deploy(bare());
     assert_eq!(fixture.plan(home).volumes[&data].desired, DesiredVolume::Active, "detaching deletes nothing");
     assert_rejected!(fixture.delete(data, false), Rejection::Volume(VolumeRefusal::Unproven { .. }));

@@ -8,6 +8,7 @@ use holdfast_domain::{
     config::{ConfigRefusal, Settings},
     node_plans,
 };
+use holdfast_golden::assert_wording;
 use holdfast_types::{NamespacePath, manifest::Manifest};
 
 fn named(paths: &[&str]) -> Manifest {
@@ -23,11 +24,12 @@ fn rejects_deploy_with_missing_namespace_and_names_path() {
     let refused = fixture.sim.apply(named(&["shop", "shop/prod"])).expect_err("one is missing");
     let Rejection::Manifest(error) = refused else { panic!("{refused:?}") };
     assert_eq!(error.path, "config.namespaces[1]");
-    assert!(error.problem.starts_with("there is no namespace shop/prod"), "{error}");
+    assert_wording!("missing namespace", error.problem);
+    assert!(error.problem.contains("shop/prod"), "{}", error.problem);
     fixture.namespace("shop/prod", Settings::default());
     fixture.sim.apply(named(&["shop", "shop/prod"])).expect("both are there");
     let twice = fixture.sim.apply(named(&["shop", "shop"])).expect_err("twice");
-    assert!(twice.to_string().contains("each once"), "{twice}");
+    assert_wording!("namespace named twice", twice);
 }
 
 #[test]

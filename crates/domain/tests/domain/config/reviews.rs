@@ -7,6 +7,7 @@ use holdfast_domain::{
     config::{ChangeStep, ConfigCommand, ConfigEvent, ConfigRefusal, Edit, Settings, Stage},
     state::Holder,
 };
+use holdfast_golden::assert_wording;
 use holdfast_types::{ChangeId, DurationMs, NamespaceId, Timestamp};
 
 /// A change by Cid, approved by Bob.
@@ -224,7 +225,7 @@ fn scheduled_change_is_published_or_reports_reason() {
     fixture.sim.ok(Command::User(UserCommand::Remove { person: bob }));
     assert_eq!(kinds(&fixture.sim.ok(due(two))), ["change.suspended"]);
     let why = fixture.change(two).suspended.clone().expect("a reason");
-    assert!(why.contains("only reviewers of shop may publish"), "{why}");
+    assert_wording!("scheduler is no reviewer any more", why);
     assert!(fixture.sim.ok(due(two)).is_empty(), "once");
 }
 

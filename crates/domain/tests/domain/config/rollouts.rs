@@ -8,6 +8,7 @@ use holdfast_domain::{
     plan::{ClientReport, ClientReports, staging},
     state::{Reader, bucket},
 };
+use holdfast_golden::assert_wording;
 use holdfast_types::{
     ClientId, DurationMs, EventId, InstanceId, NamespaceId, NodeId, PersonId, Stages, ValueKind,
     plan::{Change, Reason},
@@ -188,7 +189,7 @@ fn scheduled_change_waits_for_rollout_and_holds_on_abort() {
     assert_eq!(kinds(&aborted), ["rollout.aborted", "change.suspended"]);
     assert!(fixture.publish_due().is_empty());
     let why = fixture.change(two).suspended.clone().expect("a reason");
-    assert!(why.contains("publish the change or schedule it again"), "{why}");
+    assert_wording!("change behind an aborted rollout", why);
     fixture.step(cid, two, ChangeStep::Publish).expect("nothing else is missing");
 }
 
@@ -364,7 +365,7 @@ fn node_is_unhealthy_when_consuming_instance_fails() {
     watcher.wait(1);
     watcher.fixture.sim.report(instance, Change::Unready { detail: String::new() });
     watcher.wait(1);
-    assert!(watcher.paused().is_some_and(|why| why.ends_with("is down: health_lost")));
+    assert_wording!("instance is down", watcher.paused().expect("a reason"));
 }
 
 #[test]
@@ -400,7 +401,7 @@ fn client_silent_before_release_is_not_counted_as_failed() {
     watcher.report("one", None);
     assert_eq!(watcher.wait(60), Some(1));
     watcher.wait(30);
-    assert!(watcher.paused().is_some_and(|why| why.ends_with("one: it stopped reporting")));
+    assert_wording!("silent client", watcher.paused().expect("a reason"));
 }
 
 #[test]

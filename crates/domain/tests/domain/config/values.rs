@@ -11,6 +11,7 @@ use holdfast_domain::{
     secrets::Sealed,
     view::VersionEffect,
 };
+use holdfast_golden::assert_wording;
 use holdfast_types::{ByteSize, EventId, PersonId, ValueKind, limits};
 use std::sync::Arc;
 
@@ -173,21 +174,23 @@ fn values_are_canonicalized_and_invalid_ones_rejected() {
     good(ValueKind::Text, "a\nb", "a\nb");
     good(ValueKind::Secret, "-----BEGIN KEY-----\n", "-----BEGIN KEY-----\n");
     for (kind, text, why) in [
-        (ValueKind::Number, "twelve", "it is not a number"),
-        (ValueKind::Number, "\"12\"", "it is JSON of another type"),
-        (ValueKind::Number, "18446744073709551616", "would lose digits"),
-        (ValueKind::Json, r#"{"a\"":["1",-9223372036854775809]}"#, "would lose digits"),
-        (ValueKind::Number, "1e999", "number out of range"),
-        (ValueKind::Boolean, "yes", "it is not a boolean"),
-        (ValueKind::Json, "{", "EOF while parsing"),
-        (ValueKind::Json, r#"{"a":1,"a":2}"#, "duplicate key \"a\""),
-        (ValueKind::String, "a\nb", "character 1 is a control character"),
-        (ValueKind::Secret, "a\0b", "encode binary data"),
-        (ValueKind::Secret, &"x".repeat(limits::SECRET_VALUE_BYTES + 1), "more than 64 KiB"),
+        (ValueKind::Number, "twelve", "word as a number"),
+        (ValueKind::Number, "\"12\"", "string as a number"),
+        (ValueKind::Number, "18446744073709551616", "oversized number"),
+        (ValueKind::Json, r#"{"a\"":["1",-9223372036854775809]}"#, "oversized number in JSON"),
+        (ValueKind::Number, "1e999", "infinite number"),
+        (ValueKind::Boolean, "yes", "word as a boolean"),
+        (ValueKind::Json, "{", "unfinished JSON"),
+        (ValueKind::Json, r#"{"a":1,"a":2}"#, "key twice in JSON"),
+        (ValueKind::String, "a\nb", "line break in a string"),
+        (ValueKind::Secret, "a\0b", "NUL in a secret"),
+        (ValueKind::Secret, &"x".repeat(limits::SECRET_VALUE_BYTES + 1), "oversized secret"),
     ] {
         let found = kept(kind, text).expect_err(text);
-        assert!(found.contains(why), "{found}");
+        assert_wording!(why, found);
     }
+    let long = kept(ValueKind::Secret, &"x".repeat(limits::SECRET_VALUE_BYTES + 1)).expect_err("too long");
+    assert!(long.contains("64 KiB"), "{long}");
     let large = vec![b'x'; limits::CONFIG_VALUE_BYTES + 1];
     assert!(Value::new(ValueKind::Binary, &large, "", &[]).is_err());
     // A value that bypassed the API is validated again.
@@ -325,7 +328,7 @@ fn expensive_pattern_is_not_run_on_long_text() {
     assert!(matches!(refused, Rejection::TooMany { .. }), "{refused}");
     fixture.write(other, &[word(&long)]).expect("no schema applies there");
     let refused = refusal(schema(&mut fixture, other, costly)).to_string();
-    assert!(refused.contains("it would take too long"), "{refused}");
+    assert_wording!("costly schema", refused);
     schema(&mut fixture, other, r#"{"properties": {"word": {"pattern": "^(ab)+$"}}}"#)
         .expect("a light pattern");
 }
@@ -336,11 +339,12 @@ fn validation_errors_for_large_value_are_bounded() {
     let many = vec![r#"{"type": "string"}"#; 4990].join(",");
     let text = format!(r#"{{"properties": {{"list": {{"items": {{"anyOf": [{many}]}}}}}}}}"#);
     schema(&mut fixture, shop, &text).expect("a schema");
-    for (items, why) in [(5000, "too large to locate the error"), (2, "(at /0)")] {
+    for (items, label) in [(5000, "violation in a large value"), (2, "violation in a small value")] {
         let text = format!("[{}]", vec!["1"; items].join(","));
         let list = set_typed("list", ValueKind::Json, &text);
         let refused = refusal(fixture.write(shop, &[list])).to_string();
-        assert!(refused.contains(why), "{items}: {refused}");
+        assert_wording!(label, refused);
+        assert_eq!(refused.contains("(at /0)"), items == 2, "{refused}");
     }
 }
 
@@ -517,6 +521,6 @@ fn namespaces_under_one_name_leave_room_for_others() {
     let org = fixture.sim.org;
     fixture.sim.state.config.usage.get_mut(&org).expect("it has some").namespaces = 9_998;
     let refused = fixture.namespace_from("shop/test", Inherits::Front, Settings::default());
-    assert!(refused.expect_err("over its share").to_string().contains("namespaces under shop"));
+    assert_wording!("too many namespaces below one", refused.expect_err("over its share"));
     fixture.namespace("blog/test", Settings::default());
 }

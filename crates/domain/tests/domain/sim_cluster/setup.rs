@@ -14,7 +14,6 @@ use holdfast_types::{
     manifest::{self, DeployPolicy, Image, Manifest, Port, Process, ProxyProtocol, RouteMode, SCHEMA},
     plan::{Change, NodeRole, PinnedImage, Reason},
 };
-use std::fmt::Debug;
 
 impl SimCluster {
     pub fn add_agent(&mut self, name: &str, mib: u64) -> NodeId {
@@ -174,13 +173,6 @@ pub fn set_role(person: PersonId, role: Role) -> Command {
 
 pub fn kinds(events: &[Event]) -> Vec<&'static str> {
     events.iter().map(Event::kind).collect()
-}
-
-/// Checks the message of a rejection whose cause has no variant of its own. Prefer `assert_rejected!`.
-#[track_caller]
-pub fn assert_refused<T: Debug>(result: Result<T, Rejection>, expected: &str) {
-    let message = result.expect_err("refused").to_string();
-    assert!(message.contains(expected), "{message}");
 }
 
 pub fn pins(manifest: &Manifest) -> holdfast_types::image::Pins {

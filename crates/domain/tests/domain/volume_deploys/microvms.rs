@@ -3,7 +3,7 @@
 use super::{Fixture, mib, volume};
 use crate::{
     microvms::{ANY, KVM, in_microvm, no_kvm, require, restart},
-    sim_cluster::{assert_refused, manifest, name},
+    sim_cluster::{manifest, name},
 };
 use holdfast_domain::{
     Actor, Command, Content, DeployCommand, Ports, Rejection, Role,
@@ -12,13 +12,12 @@ use holdfast_domain::{
     state::DeployState,
     volumes::{Restore, Rooms, Source, VolumeCommand},
 };
+use holdfast_golden::assert_wording;
 use holdfast_types::{
     manifest::{Manifest, Volume, VolumeMount},
     microvm::{Support, host_memory},
     volume::{Snapshot, VolumePlan},
 };
-
-const UNTRUSTED: &str = "processes.db.runtime: volume data has been written by a microVM";
 
 /// This app's instance fits its host only once.
 fn container(tag: &str) -> Manifest {
@@ -72,8 +71,8 @@ fn one_deploy_there_and_back_only_with_trust() {
         (DeployState::Succeeded, vec![(2, vec![data])])
     );
     assert_eq!(fixture.sim.state.nodes[&node].used, host_memory(mib(512)));
-    assert_refused(fixture.sim.apply(container("2")), UNTRUSTED);
-    assert_refused(fixture.sim.submit(roll_back(&fixture)), UNTRUSTED);
+    assert_refused!(fixture.sim.apply(container("2")), "container on a microVM's volume");
+    assert_refused!(fixture.sim.submit(roll_back(&fixture)), "rollback to a container");
     let developer = Actor::Token(fixture.sim.create_token(100, Role::Developer, None));
     assert_rejected!(
         fixture.sim.submit_by(developer, trust(&fixture)),
@@ -85,8 +84,8 @@ fn one_deploy_there_and_back_only_with_trust() {
     fixture.sim.ok(earlier.clone());
     assert!(planned(&fixture).is_trusted);
     assert_eq!((fixture.deploy(microvm("2")), planned(&fixture).is_trusted), (DeployState::Succeeded, false));
-    assert_refused(fixture.sim.submit(earlier), "its microVM was");
-    assert_refused(fixture.sim.apply(container("2")), UNTRUSTED);
+    assert_refused!(fixture.sim.submit(earlier), "snapshot of a microVM");
+    assert_refused!(fixture.sim.apply(container("2")), "container after the refused restore");
 
     fixture.sim.ok(trust(&fixture));
     assert_eq!(fixture.deploy(container("2")), DeployState::Succeeded);
@@ -102,7 +101,9 @@ fn microvm_that_cannot_start_stops_and_marks_nothing() {
     fixture.sim.machine(fixture.nodes[0]).microvms = no_kvm();
     fixture.sim.apply(microvm("1")).expect("accepted");
     fixture.seconds(5);
-    fixture.explains("it runs only on the node of volume data: a cannot run microVMs: no /dev/kvm");
+    let message = fixture.explained();
+    assert_wording!("volume's node without microVMs", message);
+    assert!(message.contains("/dev/kvm"), "{message}");
     assert_eq!((fixture.finish(), fixture.ready()), (DeployState::Failed, before));
     assert_eq!(fixture.deploy(container("2")), DeployState::Succeeded);
 }
@@ -111,8 +112,8 @@ fn microvm_that_cannot_start_stops_and_marks_nothing() {
 fn snapshot_from_before_a_failed_microvm_serves_a_container() {
     let mut fixture = serving();
     assert_eq!((fixture.deploy(microvm("broken")), fixture.writers()), (DeployState::Failed, vec![]));
-    fixture.explains(UNTRUSTED);
-    fixture.explains("holdfast volumes restore data --snapshot 1");
+    assert_wording!("deploy fails on a microVM's volume", fixture.explained());
+    fixture.suggests("holdfast volumes restore data --snapshot 1");
     restore_snapshot(&mut fixture, 1);
     assert_eq!(fixture.writers(), [(1, vec![fixture.data(0).0])]);
 }
@@ -146,8 +147,10 @@ fn requirement_reaches_volumes_and_its_end_stops_no_microvm() {
     assert_eq!(fixture.deploy(container("2")), DeployState::Succeeded);
     assert_eq!(fixture.deploy(container("3")), DeployState::Succeeded, "it runs in a microVM again");
     fixture.sim.ok(require(&fixture.sim, None, None));
-    assert!(warnings(&fixture.sim.state, fixture.sim.org, None)[0].contains("no new instance in shop/prod"));
-    assert_refused(fixture.sim.submit(restart(fixture.env())), UNTRUSTED);
+    let message = &warnings(&fixture.sim.state, fixture.sim.org, None)[0];
+    assert_wording!("requirement dropped", message);
+    assert!(message.contains("shop/prod"), "{message}");
+    assert_refused!(fixture.sim.submit(restart(fixture.env())), "restart as a container");
     fixture.seconds(30);
     assert_eq!((fixture.ready().len(), planned(&fixture).microvm), (1, None));
 }
@@ -158,14 +161,22 @@ fn shared_volumes_and_microvms_exclude_each_other() {
     let volumes = vec![Volume { process: None, path: None, mounts: vec![mount], ..volume("data", 100) }];
     let shared = Manifest { volumes, ..container("1") };
     let mut fixture = Fixture::new(1);
-    let words = "volumes[0].mounts[0].process: db runs in a microVM, which cannot share a volume";
-    assert_refused(fixture.sim.apply(in_microvm(shared.clone(), "db")), words);
+    assert_refused!(
+        fixture.sim.apply(in_microvm(shared.clone(), "db")),
+        "microVM shares a volume",
+        "volumes[0].mounts[0].process"
+    );
     fixture.sim.ok(require(&fixture.sim, None, ANY));
-    assert_refused(fixture.sim.apply(shared.clone()), "volumes[0].mounts: an operator requires microVMs");
+    assert_refused!(
+        fixture.sim.apply(shared.clone()),
+        "shared volume under a requirement",
+        "volumes[0].mounts:"
+    );
     fixture.sim.ok(require(&fixture.sim, None, None));
     fixture.sim.apply(shared).expect("accepted");
-    assert_refused(
+    assert_refused!(
         fixture.sim.submit(require(&fixture.sim, None, ANY)),
-        "shop/prod has the shared volume data",
+        "requirement over a shared volume",
+        "shop/prod"
     );
 }

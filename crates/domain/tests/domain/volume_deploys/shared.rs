@@ -2,6 +2,7 @@
 
 use super::*;
 use holdfast_domain::{runs::RunCommand, volumes::deletion};
+use holdfast_golden::assert_wording;
 use holdfast_types::{
     manifest::{Process, Task, VolumeMount, When},
     run::{Outcome, RunEnd},
@@ -56,13 +57,13 @@ fn sharers_run_on_one_node_and_roll_without_a_gap() {
     assert_eq!((fixture.least_ready, fixture.sim.state.volumes.all.len()), (4, 1));
     fixture.sim.ok(scale(fixture.env(), "web", 9));
     fixture.seconds(10);
-    fixture.explains("it runs only on the node of volume data, and ");
+    assert_wording!("bound to the shared volume", fixture.explained());
     for process in ["web", "worker"] {
         fixture.sim.ok(scale(fixture.env(), process, 0));
     }
     fixture.seconds(30);
     assert!(fixture.sharers().is_empty());
-    assert_refused(deletion(&fixture.sim.state, fixture.data(0).0, true), "is attached to process web");
+    assert_refused!(deletion(&fixture.sim.state, fixture.data(0).0, true), "deletion while attached");
 }
 
 #[test]
@@ -85,11 +86,10 @@ fn volumes_pull_their_users_to_a_node_with_memory_for_all() {
     fixture.sim.apply(other).expect("accepted");
     fixture.seconds(5);
     let lines = fixture.sim.explain(fixture.sim.env("mail", "prod"));
-    let words = "has 512Mi of memory left, and all that share it need 900Mi";
-    assert!(
-        lines.iter().any(|it| it.fault.subject() == "volume data" && it.fault.why().contains(words)),
-        "{lines:?}"
-    );
+    let volume = lines.iter().find(|it| it.fault.subject() == "volume data").expect("it waits");
+    let why = volume.fault.why();
+    assert_wording!("no room for all that share", why);
+    assert!(why.contains("512Mi") && why.contains("900Mi"), "{why}");
 }
 
 #[test]
@@ -139,14 +139,15 @@ fn sharers_stay_through_drain_and_loss_and_follow_a_restore() {
     fixture.seconds(20);
     let drain =
         plan::drain(&fixture.sim.state, node, &fixture.sim.observed, fixture.sim.now).expect("draining");
-    assert!(drain.stuck[0].contains("scale all that share it to 0"), "{drain:?}");
+    assert_wording!("drain of a shared volume", drain.stuck[0]);
+    assert!(drain.stuck[0].contains(" 0"), "{}", drain.stuck[0]);
     assert_eq!(fixture.deploy(uploads("2")), DeployState::Succeeded, "{}", fixture.explained());
 
     fixture.sim.machine(node).up = false;
     fixture.running.retain(|_, (on, _)| *on != node);
     fixture.seconds(60);
     assert!(fixture.sharers().is_empty());
-    fixture.explains("with their volumes, and not started elsewhere");
+    assert_wording!("shared volume on an offline node", fixture.explained());
     fixture.restore(fixture.other_than(node));
     fixture.seconds(10);
     assert_eq!(fixture.sharers(), ["web", "web", "worker"]);
@@ -161,7 +162,7 @@ fn restored_volume_is_not_shared_while_the_old_one_may_be_written() {
     fixture.sim.machine(node).up = false;
     fixture.seconds(60);
     assert!(fixture.data(0).1 != node && fixture.sharers().is_empty());
-    fixture.explains("holdfast nodes confirm-lost");
+    fixture.suggests("holdfast nodes confirm-lost");
     fixture.sim.machine(node).up = true;
     fixture.seconds(10);
     assert_eq!(fixture.sharers(), ["web", "web", "worker"]);
@@ -213,25 +214,41 @@ fn rejects_invalid_mounts() {
         change(&mut app);
         app.check().expect_err("invalid").to_string()
     };
-    for (error, words) in [
-        (changed(|app| app.volumes[0].process = Some(name("web"))), "volumes[0].mounts: expected either"),
-        (changed(|app| app.volumes[0].mounts.clear()), "volumes[0]: expected process and path, or mounts"),
-        (changed(|app| app.volumes[0].mounts[1].process = name("job")), "mounts[1].process: no process"),
+    for (error, label, place) in [
+        (
+            changed(|app| app.volumes[0].process = Some(name("web"))),
+            "both process and mounts",
+            "volumes[0].mounts:",
+        ),
+        (changed(|app| app.volumes[0].mounts.clear()), "neither process nor mounts", "volumes[0]:"),
+        (
+            changed(|app| app.volumes[0].mounts[1].process = name("job")),
+            "mount of an unknown process",
+            "mounts[1].process",
+        ),
         (
             changed(|app| app.volumes[0].mounts[1].process = name("web")),
-            "mounts[1].path: volume data is at /data",
+            "two mounts at one path",
+            "mounts[1].path",
         ),
         (
             changed(|app| app.volumes[0].mounts[1].subdir = Some("a/../..".into())),
-            "mounts[1].subdir: expected",
+            "dots in a subdirectory",
+            "mounts[1].subdir",
         ),
-        (changed(|app| app.volumes[0].mounts[0].subdir = Some("/a".into())), "mounts[0].subdir: expected"),
-        (changed(|app| app.volumes.push(volume("data", 100))), "or share it: declare it once, with mounts"),
+        (
+            changed(|app| app.volumes[0].mounts[0].subdir = Some("/a".into())),
+            "absolute subdirectory",
+            "mounts[0].subdir",
+        ),
+        (changed(|app| app.volumes.push(volume("data", 100))), "volume declared twice", "volumes[1]"),
         (
             changed(|app| app.processes.values_mut().for_each(|it| it.placement.one_per_host = true)),
+            "sharing across hosts",
             "one_per_host",
         ),
     ] {
-        assert!(error.contains(words), "{error}");
+        assert_wording!(label, error);
+        assert!(error.contains(place), "{error}");
     }
 }

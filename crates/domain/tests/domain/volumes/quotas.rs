@@ -13,12 +13,11 @@ use holdfast_types::quota::Resource::{Instances, Memory, VolumeSpace};
 fn quota_counts_volumes_replicas_and_snapshots() {
     let mut fixture = Fixture::new();
     set(&mut fixture.sim, VolumeSpace, 128 * MIB);
-    let message = "a quota of 128Mi for volume space, uses 64Mi, and would use 129Mi";
-    assert_refused(fixture.create("more", 65, None), message);
-    assert_refused(fixture.grow(129), message);
+    assert_refused!(fixture.create("more", 65, None), "new volume over the quota", "128Mi", "64Mi", "129Mi");
+    assert_refused!(fixture.grow(129), "growth over the quota", "128Mi", "64Mi", "129Mi");
     let mut larger = database();
     larger.volumes[0].size = mib(129);
-    assert_refused(fixture.sim.apply(larger), message);
+    assert_refused!(fixture.sim.apply(larger), "manifest over the quota", "128Mi", "64Mi", "129Mi");
     assert_rejected!(fixture.sim.submit(scale(fixture.env, "db", 3)), Rejection::Quota(QuotaRefusal::Exceeded { needed, .. }) if needed == 192 * MIB);
     let mut scaled = fixture.sim.clone();
     fixture.request(Task::Snapshot).expect("within the quota");

@@ -58,11 +58,14 @@ fn restore_from_lost_node_fences_old_volume_permanently() {
         let made = fixture.prove(1);
         let instance = fixture.sim.state.writer(old).expect("runs");
         fixture.power(home, false);
-        assert_refused(fixture.try_restore_from(Source::LastProven, None), "name another node with --to");
+        assert_refused!(fixture.try_restore_from(Source::LastProven, None), "restore on an offline node");
         let request = fixture.restore_request(Source::LastProven, Some(other));
         let shown = fixture.explain(&request);
         assert!(matches!(shown.loss, Some(Loss { from, to }) if from == Some(made.at) && to > from));
-        assert_refused(fixture.confirm(request.clone(), shown.content, &[]), "confirm that the node is off");
+        assert_refused!(
+            fixture.confirm(request.clone(), shown.content, &[]),
+            "restore without confirming the loss"
+        );
         let new = fixture.restore(request);
         assert_eq!(fixture.ready(new)[..2], ["volume.ready", "volume.fenced"]);
         fixture.seconds(10);
@@ -78,7 +81,7 @@ fn restore_from_lost_node_fences_old_volume_permanently() {
         assert!(removed.state.volumes.all[&old].is_gone());
         fixture.power(home, true);
         assert_eq!((fixture.serves(old), fixture.serves(new)), (None, Some(other)));
-        assert_refused(fixture.request(Task::Backup), "fenced");
+        assert_refused!(fixture.request(Task::Backup), "task of a fenced volume");
     }
 }
 
@@ -89,7 +92,11 @@ fn a_restore_that_fails_leaves_the_old_volume_in_service() {
     let request = fixture.restore_request(Source::LastProven, None);
     fixture.prove(1);
     let first = fixture.restore(request.clone());
-    assert_refused(fixture.try_restore(request.clone()), &format!("holdfast volumes delete {first}"));
+    assert_refused!(
+        fixture.try_restore(request.clone()),
+        "earlier volume is in the way",
+        &format!("holdfast volumes delete {first}")
+    );
     fixture.report(first, |report| report.condition = Condition::Failed("wrong key".into()));
     let second = fixture.restore(request);
     assert_eq!(fixture.volume(first).desired, DesiredVolume::Deleted);
@@ -104,8 +111,8 @@ fn unverified_backup_is_restored_only_by_id() {
     let mut fixture = Fixture::new();
     let now = fixture.sim.now;
     fixture.report(fixture.data, |report| report.backups = vec![backup(1, now), backup(2, now)]);
-    assert_refused(fixture.try_restore_from(Source::LastProven, None), "--backup: ab020000 of");
-    assert_refused(fixture.try_restore_from(Source::Backup("ab".into()), None), "matches several");
+    assert_refused!(fixture.try_restore_from(Source::LastProven, None), "no proven backup", "ab020000");
+    assert_refused!(fixture.try_restore_from(Source::Backup("ab".into()), None), "ambiguous backup");
     assert_rejected!(fixture.try_restore_from(Source::Backup("cd".into()), None), Rejection::NotFound { .. });
     let latest = fixture.explain(&fixture.restore_request(Source::Backup("latest".into()), None));
     assert_eq!(latest.new.source, Some(backup(2, now)));
@@ -136,7 +143,7 @@ fn confirmation_survives_new_backup_not_lost_verification() {
     fixture.prove(2);
     assert_eq!(fixture.explain(&request).content, shown);
     fixture.report(data, |report| report.backups[1].proof = None);
-    assert_refused(fixture.confirm(request, shown, &[]), "and is an older backup");
+    assert_refused!(fixture.confirm(request, shown, &[]), "another backup since the confirmation");
 }
 
 #[test]
@@ -146,13 +153,16 @@ fn a_snapshot_is_restored_on_its_node_and_kept_until_then() {
     let before = fixture.prove(1);
     fixture.report(old, |report| report.snapshots.push(snapshot(1, before.at)));
     fixture.prove(2);
-    assert_refused(fixture.try_restore_from(Source::Snapshot(1), Some(fixture.other)), "snapshot's own");
+    assert_refused!(
+        fixture.try_restore_from(Source::Snapshot(1), Some(fixture.other)),
+        "snapshot on another node"
+    );
     let new = fixture.restore(fixture.restore_request(Source::Snapshot(1), None));
     assert_eq!(
         fixture.plan(fixture.home).volumes[&new].origin,
         Some(Origin::Snapshot { volume: old, number: 1 })
     );
-    assert_refused(fixture.request(Task::DeleteSnapshot(1)), "is being restored");
+    assert_refused!(fixture.request(Task::DeleteSnapshot(1)), "deletion of a snapshot in use");
     fixture.ready(new);
     fixture.seconds(10);
     assert_eq!((fixture.serves(new), fixture.volume(new).last_proven()), (Some(fixture.home), Some(&before)));
@@ -187,8 +197,8 @@ fn deleted_volume_and_repository_restore_under_unused_name() {
     let found = |url| Restore { name: name("found"), ..fixture.restore_request(from(url), None) };
     let valid = found("s3://bucket/a");
     let invalid = found("/store/../etc");
-    assert_refused(fixture.try_restore(invalid), "must be an absolute directory");
-    assert_refused(fixture.try_restore(valid.clone()), "needs a size");
+    assert_refused!(fixture.try_restore(invalid), "relative repository");
+    assert_refused!(fixture.try_restore(valid.clone()), "restore without a size");
     let found = fixture.restore(Restore { size: Some(mib(32)), ..valid });
     assert!(fixture.volume(found).is_current());
 }
