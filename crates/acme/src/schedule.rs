@@ -263,6 +263,7 @@ impl Memory {
 mod tests {
     use super::*;
     use crate::LETS_ENCRYPT;
+    use holdfast_golden::assert_wording;
     use holdfast_types::certificate::{Facts, Renewal};
 
     const DAY: u64 = 86_400_000;
@@ -373,8 +374,8 @@ mod tests {
             ["shop.test", "*.shop.example", "localhost", "a.localhost", "a.invalid", "a.internal", "a.local"]
         {
             let (start, _) = plan(&[name(text, None)], &Ledger::default(), &Memory::default());
-            let is_refused = |failure: &Failure| failure.message.contains("not a public name");
-            assert!(matches!(&start[..], [(_, Job::Note(failure, _))] if is_refused(failure)), "{start:?}");
+            let [(_, Job::Note(failure, _))] = &start[..] else { panic!("{start:?}") };
+            assert_wording!(text, failure.message);
         }
     }
 

@@ -7,6 +7,7 @@ use crate::{
     tree::{IMAGE_DEPTH, Tree},
     unpack,
 };
+use holdfast_golden::assert_wording;
 use holdfast_testkit::oci::{Layer, digest};
 use holdfast_types::limits;
 use proptest::prelude::*;
@@ -173,7 +174,7 @@ fn archive(members: &[Vec<u8>]) -> Vec<u8> {
 fn a_name_with_dots_is_refused() {
     for name in ["../x", "a/../../x", "..", "a/..", "/../x", "./../outside/file"] {
         let why = refusal(&[file(name, "evil")]);
-        assert!(why.contains("would leave the image's root"), "{name}: {why}");
+        assert_wording!(name, why);
     }
 }
 
@@ -210,9 +211,9 @@ fn a_link_does_not_lead_outside() {
 #[test]
 fn link_cycles_are_refused() {
     let why = refusal(&[symlink("a", "b"), symlink("b", "a"), file("a/x", "")]);
-    assert!(why.contains("not a directory"), "{why}");
+    assert_wording!("cycle of links", why);
     let why = refusal(&[file("a", ""), file("a/x", "")]);
-    assert!(why.contains("not a directory"), "{why}");
+    assert_wording!("file as a parent", why);
 }
 
 #[test]
@@ -228,7 +229,7 @@ fn a_hard_link_stays_inside() {
         ("itself", vec![hard_link("h", "h")]),
     ] {
         let why = refusal(&members);
-        assert!(why.contains("hard link") || why.contains("leave the image's root"), "{name}: {why}");
+        assert_wording!(name, why);
     }
     // The link itself gets a second name; writing to it replaces it.
     let link = format!("{outside}/file");
@@ -294,10 +295,10 @@ fn whiteouts_do_not_reach_outside() {
     assert!(!fixture.has("self"));
     for name in [".wh.", ".wh...", ".wh.."] {
         let why = Fixture::new().refusal(&[archive(&[]), archive(&[file(name, "")])]);
-        assert!(why.contains("invalid whiteout"), "{name}: {why}");
+        assert_wording!(name, why);
     }
     let why = Fixture::new().refusal(&[archive(&[]), archive(&[file("../.wh.file", "")])]);
-    assert!(why.contains("would leave"), "{why}");
+    assert_wording!("whiteout outside the root", why);
 }
 
 #[test]
@@ -381,15 +382,15 @@ fn pax(key: &str, value: &str) -> Vec<u8> {
 #[test]
 fn rejects_excessive_depth_and_entry_count() {
     let deep = "d/".repeat(IMAGE_DEPTH + 1);
-    assert!(refusal(&[dir(&deep)]).contains("nested deeper"));
+    assert_wording!("too deep", refusal(&[dir(&deep)]));
     // The limit also holds through a link.
     let half = "d/".repeat(IMAGE_DEPTH - 10);
     let link = symlink("l", half.trim_end_matches('/'));
     let below_link = file(&format!("l/{}x", "e/".repeat(20)), "");
-    assert!(refusal(&[dir(&half), link, below_link]).contains("nested deeper"));
-    assert!(refusal(&[dir(&"d/".repeat(2500))]).contains("is too long"));
+    assert_wording!("too deep through a link", refusal(&[dir(&half), link, below_link]));
+    assert_wording!("long path", refusal(&[dir(&"d/".repeat(2500))]));
     let part = "x".repeat(256);
-    assert!(refusal(&[file(&part, "")]).contains("invalid file name"));
+    assert_wording!("long file name", refusal(&[file(&part, "")]));
     let mut budget = Budget::default();
     for _ in 0..IMAGE_FILES {
         budget.file().expect("within the limit");
@@ -424,7 +425,7 @@ fn detects_compression_by_magic_and_rejects_corruption() {
     let mut flipped = plain.clone();
     flipped[600] ^= 1;
     let why = unpack(&flipped, &Fixture::new()).expect_err("another hash").to_string();
-    assert!(why.contains("configuration says"), "{why}");
+    assert_wording!("layer with another hash", why);
 }
 
 fn some_path() -> impl Strategy<Value = String> {

@@ -12,6 +12,7 @@ use holdfast_agent_host::{
     tenant::{Tenant, TenantPool},
 };
 use holdfast_api::{LogEnding, LogLine, LogSelect, LogStream, LogsAsk};
+use holdfast_golden::assert_wording;
 use holdfast_rt::{Clock, SystemClock};
 use holdfast_testkit::plans;
 use holdfast_types::{EnvId, InstanceId, Timestamp};
@@ -275,7 +276,8 @@ async fn readers_of_one_environment_leave_room_for_another() {
         String::from_utf8(text.collect::<Vec<Bytes>>().await.concat()).expect("text")
     };
     let refusal = text(other).await;
-    assert!(refusal.starts_with("too many log readers") && refusal.contains("/hog/"), "{refusal}");
+    assert_wording!("too many readers", refusal);
+    assert!(refusal.contains("/hog/"), "{refusal}");
     assert_eq!(text(ID).await, "hello\n");
 }
 

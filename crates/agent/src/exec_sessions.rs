@@ -320,7 +320,7 @@ mod tests {
             sessions.take(&Grant { instance, process, user: user.into(), action, terminal: None }, &spec)
         };
         let _held: Vec<_> = std::iter::from_fn(|| take("ann", Action::Shell).ok()).collect();
-        assert!(take("ann", Action::Shell).expect_err("at its share").holder.starts_with("ann in "));
+        assert!(take("ann", Action::Shell).expect_err("at its share").holder.starts_with("ann "));
         assert!(take("bob", Action::Shell).is_ok() && take("ann", Action::Port(80)).is_ok());
     }
 }

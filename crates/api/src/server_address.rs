@@ -232,6 +232,7 @@ impl ServerCertVerifier for PinVerifier {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_golden::assert_wording;
 
     fn read(text: &str) -> Result<ServerAddress, String> {
         text.parse()
@@ -265,19 +266,19 @@ mod tests {
     fn rejects_url_with_credentials() {
         let pin = "ab".repeat(32);
         for (text, why) in [
-            ("http://10.0.0.5:7070", "would send tokens"),
-            ("http://holdfast.example", "would send tokens"),
-            ("http://127.0.0.1.example", "would send tokens"),
-            ("http://0.0.0.0:7070", "would send tokens"),
-            (&format!("http://127.0.0.1:7070#sha256={pin}"), "use https://"),
-            ("https://10.0.0.5:7070#sha256=ab", "64 hexadecimal digits"),
-            ("https://10.0.0.5:7070#", "64 hexadecimal digits"),
-            ("ftp://10.0.0.5", "must begin with"),
-            ("10.0.0.5:7070", "must begin with"),
-            ("https://", "must begin with"),
+            ("http://10.0.0.5:7070", "plain HTTP to an address"),
+            ("http://holdfast.example", "plain HTTP to a name"),
+            ("http://127.0.0.1.example", "plain HTTP to a name like loopback"),
+            ("http://0.0.0.0:7070", "plain HTTP to any address"),
+            (&format!("http://127.0.0.1:7070#sha256={pin}"), "pin without TLS"),
+            ("https://10.0.0.5:7070#sha256=ab", "short pin"),
+            ("https://10.0.0.5:7070#", "empty pin"),
+            ("ftp://10.0.0.5", "unknown scheme"),
+            ("10.0.0.5:7070", "no scheme"),
+            ("https://", "no host"),
         ] {
             let error = read(text).expect_err(text);
-            assert!(error.contains(why), "{text}: {error}");
+            assert_wording!(why, error);
         }
     }
 }

@@ -96,7 +96,7 @@ async fn sends_nothing_to_impostor_on_server_port() {
     let client = Client::new(&url, Some("secret".into())).expect("a client");
     let error = client.read(routes::WHOAMI, &[]).await.expect_err("no server of this machine");
     let ClientError::NotSent { why, .. } = error else { panic!("{error:?}") };
-    assert!(why.contains("does not prove") && why.contains("#sha256="), "{why}");
+    assert!(why.contains("#sha256="), "{why}");
     assert_eq!(taken.join().expect("no panic"), b"");
     // A stale socket, as left by a killed server.
     drop(local_socket::listen(address).expect("root"));

@@ -1,4 +1,5 @@
 use super::*;
+use holdfast_golden::assert_wording;
 use std::{fs, os::unix::fs::symlink};
 use tempfile::TempDir;
 
@@ -52,7 +53,7 @@ fn nothing_is_read_through_a_link() {
     for path in ["", "door", "window"] {
         assert!(!packed(&from, path).unwrap().windows(9).any(|text| text == b"not yours"), "{path}");
     }
-    assert!(packed(&from, "door/secret").unwrap_err().to_string().contains("links are not followed"));
+    assert_wording!("packing through a link", packed(&from, "door/secret").unwrap_err());
     assert!(packed(&from, "../outside").unwrap_err().to_string().contains("`..`"));
 }
 
@@ -77,7 +78,7 @@ fn nothing_is_written_through_a_link() {
         header.set_mode(0o644);
         archive.append_link(&mut header, name, target).unwrap();
         let error = unpacked(&archive.into_inner().unwrap(), &to, "").unwrap_err();
-        assert!(error.to_string().contains("links are not followed"), "{error}");
+        assert_wording!(format!("unpacking {name} as a link to {target}"), error);
     }
     assert_eq!(fs::read_dir(&outside).unwrap().count(), 1);
     assert_eq!(fs::read_to_string(outside.join("secret")).unwrap(), "not yours");

@@ -6,6 +6,7 @@ use crate::{
 };
 use async_trait::async_trait;
 use futures_util::stream::{self, BoxStream, StreamExt as _};
+use holdfast_golden::assert_wording;
 use object_store::{
     CopyOptions, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
     ObjectStoreExt as _, PutMode, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
@@ -187,7 +188,8 @@ async fn stale_claim_is_reported_and_own_claim_ignored() {
     let destination = Store::on(Arc::clone(&store) as Arc<dyn ObjectStore>, "the store".into());
     let key = Key::new([1; 32]);
     let error = destination.claim(&key, "new").await.expect_err("it is claimed").to_string();
-    assert!(error.contains("cluster gone claims the store") && error.contains("ends after 1h"), "{error}");
+    assert_wording!("store claimed by another cluster", error);
+    assert!(error.contains("1h"), "{error}");
     destination.claim(&key, "gone").await.expect("it is its own");
     assert_eq!(destination.owner().await.expect("marked").cluster, "gone");
 }

@@ -70,6 +70,7 @@ pub fn variables(document: &Document) -> Result<BTreeMap<String, String>, Unwrit
 mod tests {
     use super::*;
     use crate::document::tests::whole;
+    use holdfast_golden::assert_wording;
     use serde_json::{Value, json};
     use std::sync::Arc;
 
@@ -80,7 +81,8 @@ mod tests {
         let written = |found: &Document, format, keys| write(found, format, keys).map(|written| written.text);
         let error =
             written(&found, Format::Json, Keys::Levels).expect_err("two things in one place").to_string();
-        assert!(error.starts_with("db has a value and db/pool is inside of it"), "{error}");
+        assert_wording!("value with keys below it", error);
+        assert!(error.contains("db/pool"), "{error}");
         let row = found.values.get_mut("db").expect("a row");
         *row = Arc::new(ValueRow { kind: ValueKind::Secret, value: Value::Null, ..(**row).clone() });
         for (format, keys, text) in [

@@ -85,6 +85,7 @@ impl Translator<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_golden::assert_wording;
 
     /// Translates a file whose service `web` has these lines, from line 4 on.
     fn web(lines: &str, variables: &str) -> Result<Translation, Vec<Message>> {
@@ -142,14 +143,14 @@ mod tests {
         let configs: String = (0..12).map(|index| format!("{{ source: a, target: /{index} }},")).collect();
         let missing: String = (0..2000).map(|index| format!("$B{index}")).collect();
         let heirs: String = (0..12).map(|index| format!("  w{index}: {{ extends: web }}\n")).collect();
-        for lines in [
-            format!("    command: {missing}\n{heirs}"),
-            format!("    ports: [{}]", "1-16,".repeat(300)),
-            format!("x-a: &a {long}\nx-b: [{}]", "*a,".repeat(12)),
-            format!("    command: {}", "$A ".repeat(12)),
-            format!("    configs: [{configs}]\nconfigs: {{ a: {{ content: {long} }} }}"),
+        for (label, lines) in [
+            ("missing variables in heirs", format!("    command: {missing}\n{heirs}")),
+            ("ranges of ports", format!("    ports: [{}]", "1-16,".repeat(300))),
+            ("aliases", format!("x-a: &a {long}\nx-b: [{}]", "*a,".repeat(12))),
+            ("long variable", format!("    command: {}", "$A ".repeat(12))),
+            ("long config", format!("    configs: [{configs}]\nconfigs: {{ a: {{ content: {long} }} }}")),
         ] {
-            assert!(first_error(&lines, &format!("A={long}")).text.starts_with("too large once"));
+            assert_wording!(label, first_error(&lines, &format!("A={long}")).text);
         }
     }
 }

@@ -3,6 +3,7 @@
 //! They are in `values.json`; the CLI tests send the same values through every input and output format.
 
 use holdfast_formats::{Fields, Format, dotenv, read, without_line_end, write};
+use holdfast_golden::assert_wording;
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, fs, path::Path, process::Command};
 
@@ -192,22 +193,22 @@ fn parses_handwritten_yaml_within_limits() {
     let levels = (1..30).map(|nth| format!("a{nth}: &a{nth} [*a{0}, *a{0}, *a{0}, *a{0}]\n", nth - 1));
     let laughs = format!("a0: &a0 [x]\n{}", levels.collect::<String>());
     for (text, position, why) in [
-        (laughs.as_str(), None, "it exceeds the namespace size limit"),
-        ("a: 1\nb: 2\na: 3\n", Some((3, 1)), "duplicate key a"),
-        ("a: {b: 1, b: 2}\n", Some((1, 11)), "duplicate key b"),
-        ("a: 1\n---\nb: 2\n", Some((2, 1)), "more than one document"),
-        ("a: !vault x\n", Some((1, 11)), "unknown tag !vault"),
-        ("[a]: 1\n", Some((1, 1)), "cannot be a key"),
+        (laughs.as_str(), None, "endless aliases"),
+        ("a: 1\nb: 2\na: 3\n", Some((3, 1)), "key twice"),
+        ("a: {b: 1, b: 2}\n", Some((1, 11)), "key twice in a flow mapping"),
+        ("a: 1\n---\nb: 2\n", Some((2, 1)), "two documents"),
+        ("a: !vault x\n", Some((1, 11)), "tag"),
+        ("[a]: 1\n", Some((1, 1)), "list as a key"),
         ("a: &a [*a]\n", None, ""),
-        ("- a\n", None, "not a mapping"),
-        ("", None, "not a mapping"),
+        ("- a\n", None, "list as the document"),
+        ("", None, "empty document"),
         ("a: [1,\nb: 2\n", None, ""),
     ] {
         let fault = read(Format::Yaml, text).expect_err(text);
-        assert!(
-            fault.what.contains(why) && (position.is_none() || fault.position == position),
-            "{text}: {fault:?}"
-        );
+        assert!(position.is_none() || fault.position == position, "{text}: {fault:?}");
+        if !why.is_empty() {
+            assert_wording!(why, fault.what);
+        }
     }
 }
 
@@ -230,14 +231,15 @@ fn parses_handwritten_dotenv() {
     ];
     assert_eq!(found, wanted);
     for (text, line, why) in [
-        ("A=1\n\nhunter2\n", 3, "missing ="),
-        ("A='x\ny'\nB='hunter2\n", 3, "unclosed quote"),
-        ("A=1\nA=2", 2, "duplicate"),
-        ("A='x' hunter2", 1, "after the closing quote"),
+        ("A=1\n\nhunter2\n", 3, "line without a value"),
+        ("A='x\ny'\nB='hunter2\n", 3, "open quote"),
+        ("A=1\nA=2", 2, "name set twice"),
+        ("A='x' hunter2", 1, "text after a quote"),
     ] {
         let fault = dotenv::read(text).expect_err(text);
         assert_eq!(fault.position, Some((line, 1)), "{text:?}");
-        assert!(fault.what.contains(why) && !fault.what.contains("hunter2"), "{fault:?}");
+        assert_wording!(why, fault.what);
+        assert!(!fault.what.contains("hunter2"), "{fault:?}");
     }
 }
 

@@ -440,7 +440,7 @@ mod tests {
     fn refuses_long_frame_before_reading_it() {
         let frame = encode(&Frame::Stdout(vec![0; FROM_GUEST_BYTES + 1]));
         let error = read(&mut &frame[..HEADER_BYTES], FROM_GUEST_BYTES).expect_err("too long");
-        assert!(error.to_string().contains("a frame of 65537 bytes (maximum 65536)"), "{error}");
+        assert!(error.to_string().contains("65537") && error.to_string().contains("65536"), "{error}");
     }
 
     #[test]

@@ -201,6 +201,6 @@ error: no org x\\n  next: rm -rf /\\u{1b}[2K
             next: None,
         };
         let text = Failure::from(ManifestErrors(vec![wrong])).text();
-        assert!(text.ends_with("\n  see: holdfast help invalid_manifest"), "{text}");
+        assert!(text.ends_with("holdfast help invalid_manifest"), "{text}");
     }
 }

@@ -97,6 +97,7 @@ fn remove_empty(table: &mut toml::Table) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_golden::assert_wording;
 
     fn pasted(keys: &str) -> Result<Manifest, ManifestErrors> {
         let text = format!("app = 'shop'\nimage = 'shop:1'\n[processes.web]\n{keys}");
@@ -128,7 +129,7 @@ mod tests {
             format!("env.{} = [{}]", "A".repeat(400), "1,".repeat(20_000)),
         ] {
             let errors = pasted(&keys).expect_err("too large").to_string();
-            assert!(errors.contains("too large once"), "{errors}");
+            assert_wording!("too large when expanded", errors.lines().next().expect("a line"));
         }
     }
 

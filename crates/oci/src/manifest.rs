@@ -338,6 +338,7 @@ impl ImageConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_golden::assert_wording;
     use serde_json::json;
 
     fn descriptor(kind: &str, size: u64) -> serde_json::Value {
@@ -357,17 +358,21 @@ mod tests {
         let layer = |size| descriptor(LAYERS[1], size);
         let with = |layers: Vec<_>| json!({"schemaVersion": 2, "config": config(), "layers": layers});
         assert!(Document::parse(with(vec![layer(5)]).to_string().as_bytes()).is_ok());
-        assert!(refusal(with(vec![layer(5); 129])).contains("129 layers"));
-        assert!(refusal(with(vec![layer((8 << 30) + 1)])).contains("a layer has more than 8Gi"));
-        assert!(refusal(with(vec![layer(8 << 30); 3])).contains("more than 16Gi"));
-        assert!(refusal(with(vec![descriptor("application/x-wasm", 1)])).contains("unknown media"));
-        assert!(refusal(json!({"schemaVersion": 1})).contains("schema version is not 2"));
+        assert!(refusal(with(vec![layer(5); 129])).contains("129"));
+        let message = refusal(with(vec![layer((8 << 30) + 1)]));
+        assert_wording!("oversized layer", message);
+        assert!(message.contains("8Gi"), "{message}");
+        let message = refusal(with(vec![layer(8 << 30); 3]));
+        assert_wording!("oversized image", message);
+        assert!(message.contains("16Gi"), "{message}");
+        assert_wording!("unknown type of layer", refusal(with(vec![descriptor("application/x-wasm", 1)])));
+        assert_wording!("old schema", refusal(json!({"schemaVersion": 1})));
         let artifact =
             json!({"schemaVersion": 2, "config": descriptor("application/x-helm", 1), "layers": []});
-        assert!(refusal(artifact).contains("artifact"));
+        assert_wording!("chart in place of an image", refusal(artifact));
         let both = json!({"schemaVersion": 2, "config": config(), "layers": [], "manifests": []});
-        assert!(refusal(both).contains("neither"));
-        assert!(refusal(json!([])).contains("invalid manifest"));
+        assert_wording!("both image and index", refusal(both));
+        assert_wording!("list in place of a manifest", refusal(json!([])));
         let huge = json!({"schemaVersion": 2, "config": descriptor(CONFIGS[0], (4 << 20) + 1), "layers": []});
         assert!(refusal(huge).contains("4Mi"));
     }

@@ -3,6 +3,7 @@
 
 use crate::fixtures::{digest_of, temp_layout};
 use holdfast_egress::Policy;
+use holdfast_golden::assert_wording;
 use holdfast_oci::{
     Descriptor, DockerConfig, FetchError, Login, Platform, Registries, RegistryAccess, Settings, Source,
     Trust, resolve,
@@ -57,8 +58,7 @@ async fn private_registry_works_and_reports_missing_settings() {
     let text = untrusted.to_string();
     assert!(matches!(untrusted, FetchError::Untrusted { .. }), "{untrusted:?}");
     assert!(
-        text.contains("cannot be trusted: it was issued by \"Example Authority\", which")
-            && text.contains(&format!("certs.d/{host}/ca.crt")),
+        text.contains("\"Example Authority\"") && text.contains(&format!("certs.d/{host}/ca.crt")),
         "{text}"
     );
 
@@ -72,17 +72,15 @@ async fn private_registry_works_and_reports_missing_settings() {
     let known = Registries::from(Policy::default())
         .with(Settings::read(&settings).expect("sound"), DockerConfig::at(&config));
     for (login, expected) in [
-        (Login::None, "is private"),
-        (Login::Machine, "is private"),
-        (Login::User(wrong.clone()), "login failed for user \"ci\""),
+        (Login::None, "no login"),
+        (Login::Machine, "no login on the machine"),
+        (Login::User(wrong.clone()), "wrong password"),
     ] {
         let refused = pinned(&reference, &known, login).await.expect_err(expected);
         let text = refused.to_string();
         assert!(matches!(refused, FetchError::Unauthorized { .. }), "{refused:?}");
-        assert!(
-            text.contains(expected) && text.contains(&format!("holdfast registries login {host}")),
-            "{text}"
-        );
+        assert_wording!(expected, text);
+        assert!(text.contains(&format!("holdfast registries login {host}")), "{text}");
         assert!(!text.contains("hunter"), "{text}");
     }
     known.check(&host, wrong, Trust::Trusted).await.expect_err("a wrong password");
@@ -154,7 +152,7 @@ async fn retry_after_of_a_registry_is_respected() {
     for _ in 0..3 {
         let limited = pinned(&reference, &registries, Login::None).await.expect_err("limited");
         assert!(matches!(limited, FetchError::Limited { .. }), "{limited:?}");
-        assert!(limited.to_string().contains("retry at"), "{limited}");
+        assert_wording!("rate limit", limited);
     }
     assert_eq!(late.connections(), 1, "no request before Retry-After");
 }

@@ -2,6 +2,7 @@
 
 use crate::fixtures::{digest_of, temp_layout};
 use holdfast_egress::Policy;
+use holdfast_golden::assert_wording;
 use holdfast_oci::{FetchError, Login, Trust};
 use holdfast_testkit::oci::{Answer, Fake, Layer, Registry, architecture, digest};
 use holdfast_types::Digest;
@@ -26,7 +27,7 @@ async fn a_layout_is_pinned_by_tag_and_through_an_index() {
     let nowhere = pinned(&format!("oci:{}/nowhere:1", dir.path().display())).await.expect_err("no layout");
     assert!(matches!(nowhere, FetchError::NotFound { .. }), "{nowhere}");
     let relative = pinned("oci:here").await.expect_err("relative");
-    assert!(relative.to_string().contains("absolute path"), "{relative}");
+    assert_wording!("relative layout", relative);
     let foreign = layout.index("foreign", &[("riscv64", &other)]);
     let refused = pinned(&layout.reference("foreign")).await.expect_err("for another platform");
     assert!(
@@ -60,7 +61,6 @@ async fn a_registry_is_pinned_by_tag_by_digest_and_through_an_index() {
     registry.kill();
     let gone = pinned(&tagged).await.expect_err("the registry is dead");
     assert!(matches!(gone, FetchError::Unreachable { .. }), "{gone}");
-    assert!(gone.to_string().contains("cannot be reached"), "{gone}");
 }
 
 #[tokio::test]

@@ -52,6 +52,7 @@ fn how(ahead: i64) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_golden::assert_wording;
     use holdfast_server_core::fixtures::id;
 
     const HOUR: i64 = 3_600_000;
@@ -74,7 +75,8 @@ mod tests {
         assert_eq!(trouble(&one, id(1)).as_deref(), Some("its clock is 2h ahead of the others"));
         assert_eq!(trouble(&one, id(2)), None);
         let message = warning(&one).expect("it is off");
-        assert!(message.contains("of this member is 2h ahead of the others, so it cannot lead"), "{message}");
+        assert_wording!("own clock is ahead", message);
+        assert!(message.contains("2h"), "{message}");
         let other = clocks([0, -HOUR / 2, 0], &[2]);
         assert_eq!(trouble(&other, id(2)).as_deref(), Some("its clock is 30m behind the others"));
         assert_eq!(warning(&other), None, "only the skewed member warns");
@@ -84,8 +86,8 @@ mod tests {
     #[test]
     fn blames_no_member_when_all_clocks_disagree() {
         let all = Clocks { agree: false, ..clocks([2 * HOUR, 0, -HOUR], &[]) };
-        assert!(trouble(&all, id(1)).is_some_and(|message| message.ends_with("no majority agrees")));
-        assert!(warning(&all).is_some_and(|message| message.contains("no majority of them agrees")));
+        assert_wording!("member among clocks that disagree", trouble(&all, id(1)).expect("a reason"));
+        assert_wording!("warning when all clocks disagree", warning(&all).expect("a reason"));
         assert_eq!(trouble(&all, id(2)), None);
         assert_eq!(warning(&Clocks { agree: false, ..clocks([0, 3, 9], &[]) }), None, "too few are known");
     }

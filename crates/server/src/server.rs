@@ -693,6 +693,7 @@ async fn begin(core: &Core, dir: &Path, org: &Name, cluster: String) -> Result<O
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_golden::assert_wording;
 
     fn config(dir: &std::path::Path) -> Config {
         Config {
@@ -737,7 +738,7 @@ mod tests {
             .await
             .expect("it ends by itself")
             .expect_err("the stop was not requested");
-        assert!(error.to_string().contains("the log writer"), "{error}");
+        assert_wording!("writer has ended", error);
         tokio::net::TcpStream::connect(address).await.expect_err("the listener is closed");
     }
 }

@@ -196,6 +196,7 @@ fn quoted(json: &[u8]) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_golden::assert_wording;
 
     #[test]
     fn finds_numbers_exceeding_64_bits_outside_strings() {
@@ -219,7 +220,9 @@ mod tests {
             assert!(bad.parse::<NamespacePath>().is_err(), "{bad:?}");
         }
         let error = "shop/Prod/eu".parse::<NamespacePath>().expect_err("upper case");
-        assert!(error.to_string().contains("Prod (part 2 of shop/Prod/eu)"), "{error}");
+        let message = error.to_string();
+        assert_wording!("upper case in a path", message);
+        assert!(message.contains("part 2") && message.contains("shop/Prod/eu"), "{message}");
     }
 
     #[test]
@@ -231,7 +234,9 @@ mod tests {
             assert!(bad.parse::<ConfigKey>().is_err(), "{bad:?}");
         }
         let error = "a/../b".parse::<ConfigKey>().expect_err("dots");
-        assert!(error.to_string().contains(".. (part 2 of a/../b)"), "{error}");
+        let message = error.to_string();
+        assert_wording!("dots in a key", message);
+        assert!(message.contains("part 2") && message.contains("a/../b"), "{message}");
         let error = "a//b".parse::<ConfigKey>().expect_err("nothing between slashes");
         assert!(error.to_string().starts_with("\"a//b\" is not"), "{error}");
     }

@@ -175,6 +175,7 @@ fn reference(text: &str) -> Result<(Piece<'_>, &str), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_golden::assert_wording;
 
     fn values() -> Values {
         let all = [("A", "p@ss/\"wört\"\n"), ("B", "${secrets.A}"), ("PORT", "80")];
@@ -212,14 +213,15 @@ mod tests {
     #[test]
     fn malformed_reference_says_what_is_expected() {
         for (text, wanted) in [
-            ("${secrets.A", "expected ${secrets.NAME}"),
-            ("${secrets.A:-x}", "expected ${secrets.NAME}"),
-            ("${secrets.}", "upper-case"),
-            ("${secrets.A}${secrets.db}", "upper-case"),
-            ("${secrets.A|base64}", "url or json"),
+            ("${secrets.A", "unclosed reference"),
+            ("${secrets.A:-x}", "reference with a default"),
+            ("${secrets.}", "empty name"),
+            ("${secrets.A}${secrets.db}", "lower-case name"),
+            ("${secrets.A|base64}", "unknown filter"),
         ] {
             let problem = problem(text).expect("malformed");
-            assert!(problem.contains(wanted) && problem.contains("$${secrets."), "{problem}");
+            assert_wording!(wanted, problem);
+            assert!(problem.contains("$${secrets."), "{problem}");
         }
     }
 

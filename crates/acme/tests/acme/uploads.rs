@@ -1,6 +1,7 @@
 //! Validation of uploaded certificates.
 
 use holdfast_acme::check_upload;
+use holdfast_golden::assert_wording;
 use holdfast_types::{Digest, Timestamp};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
@@ -59,23 +60,26 @@ fn each_validation_error_has_a_message() {
         (leaf.pem(), key)
     };
     for ((chain, key), words) in [
-        ((leaf.clone(), other_key), "does not match"),
-        ((format!("{issuer}{leaf}"), key.clone()), "out of order"),
-        ((key.clone(), leaf.clone()), "no certificate found"),
-        ((leaf.clone(), leaf.clone()), "no private key found"),
-        ((leaf.replace("-----END CERTIFICATE-----", ""), key.clone()), "not valid PEM"),
-        ((key.replace("PRIVATE KEY", "CERTIFICATE"), key.clone()), "cannot be read"),
-        ((leaf.repeat(holdfast_acme::CHAIN_PEM_BYTES / leaf.len() + 1), key.clone()), "too large"),
-        (changed(|params| params.not_after = date_time_ymd(2026, 5, 1)), "expired at 2026-05-01"),
-        (changed(|params| params.not_before = date_time_ymd(2026, 7, 1)), "not valid before 2026-07-01"),
-        (changed(|params| params.subject_alt_names.clear()), "no DNS name"),
+        ((leaf.clone(), other_key), "key of another certificate"),
+        ((format!("{issuer}{leaf}"), key.clone()), "issuer first"),
+        ((key.clone(), leaf.clone()), "key in place of the chain"),
+        ((leaf.clone(), leaf.clone()), "certificate in place of the key"),
+        ((leaf.replace("-----END CERTIFICATE-----", ""), key.clone()), "unfinished PEM"),
+        ((key.replace("PRIVATE KEY", "CERTIFICATE"), key.clone()), "garbage as a certificate"),
+        ((leaf.repeat(holdfast_acme::CHAIN_PEM_BYTES / leaf.len() + 1), key.clone()), "oversized chain"),
+        (changed(|params| params.not_after = date_time_ymd(2026, 5, 1)), "expired"),
+        (changed(|params| params.not_before = date_time_ymd(2026, 7, 1)), "not valid yet"),
+        (changed(|params| params.subject_alt_names.clear()), "without names"),
         (
             changed(|params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth]),
-            "not for servers",
+            "only for clients",
         ),
     ] {
         let error = check_upload(&chain, &key, NOW).expect_err(words).to_string();
-        assert!(error.contains(words), "{error}");
+        assert_wording!(words, error);
+        for (label, date) in [("expired", "2026-05-01"), ("not valid yet", "2026-07-01")] {
+            assert!(words != label || error.contains(date), "{error}");
+        }
     }
 }
 
@@ -86,10 +90,10 @@ fn accepts_or_rejects_openssl_keys_by_type() {
         ("genrsa -traditional 2048", None),
         ("ecparam -genkey -name secp384r1", None),
         ("genpkey -algorithm ed25519", None),
-        ("genrsa 1024", Some("unsupported type")),
-        ("ecparam -genkey -name secp521r1", Some("unsupported type")),
-        ("genpkey -algorithm ed25519 -aes128 -pass pass:word", Some("encrypted")),
-        ("genrsa -traditional -aes128 -passout pass:word 1024", Some("encrypted")),
+        ("genrsa 1024", Some("short RSA key")),
+        ("ecparam -genkey -name secp521r1", Some("unusual curve")),
+        ("genpkey -algorithm ed25519 -aes128 -pass pass:word", Some("key with a password")),
+        ("genrsa -traditional -aes128 -passout pass:word 1024", Some("traditional key with a password")),
     ] {
         let script = format!(
             "openssl {make_key} >key && cat key && \
@@ -102,7 +106,7 @@ fn accepts_or_rejects_openssl_keys_by_type() {
         let now = Timestamp::from_ms(UNIX_EPOCH.elapsed().unwrap().as_secs() * 1000 + 1000);
         match (check_upload(chain, &both, now), refusal) {
             (Ok(read), None) => assert_eq!(check_upload(&read.pem.chain, &read.pem.key, now), Ok(read)),
-            (Err(error), Some(words)) if error.to_string().contains(words) => {}
+            (Err(error), Some(label)) => assert_wording!(label, error),
             (other, _) => panic!("{make_key}: {other:?}"),
         }
     }

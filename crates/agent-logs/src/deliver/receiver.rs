@@ -134,6 +134,7 @@ impl Receiver {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_golden::assert_wording;
 
     #[test]
     fn urls_of_receivers_are_parsed_and_checked() {
@@ -142,14 +143,15 @@ mod tests {
         assert_eq!(read("syslog+tcp://logs.test:514").as_deref(), Ok("syslog+tcp://logs.test:514"));
         assert!(read("otlp+https://logs.test:4318?headers=/etc/token").is_ok());
         for (text, why) in [
-            ("syslog+udp://logs.test", "syslog+tcp"),
-            ("http://logs.test", "not supported"),
-            ("logs.test:514", "use syslog+tcp"),
-            ("otlp+http://user:secret@logs.test", "?headers=FILE"),
-            ("syslog+tcp://logs.test?ca=/x", "not an option"),
+            ("syslog+udp://logs.test", "syslog over UDP"),
+            ("http://logs.test", "plain HTTP"),
+            ("logs.test:514", "no scheme"),
+            ("otlp+http://user:secret@logs.test", "password in the URL"),
+            ("syslog+tcp://logs.test?ca=/x", "unknown option"),
         ] {
             let error = read(text).expect_err(text);
-            assert!(error.contains(why) && !error.contains("secret"), "{text}: {error}");
+            assert_wording!(why, error);
+            assert!(!error.contains("secret"), "{text}: {error}");
         }
     }
 }

@@ -174,6 +174,7 @@ impl LinkState {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_golden::assert_wording;
     use holdfast_types::overlay::Announcement;
 
     #[test]
@@ -213,11 +214,17 @@ mod tests {
         let link = state.link(&peer).expect("it is known");
         assert_eq!((link.is_up(), link.round_trip_us, link.loss_percent), (true, Some(300), 50));
         state.record(None);
-        assert!(error(&state).contains("the host is down, or UDP port 51820 is blocked"));
+        let message = error(&state);
+        assert_wording!("silent peer", message);
+        assert!(message.contains("51820"), "{message}");
         state.record_received(148);
-        assert!(error(&state).contains("blocked towards 192.0.2.1:51820") && !state.is_silent());
+        let message = error(&state);
+        assert_wording!("blocked in one direction", message);
+        assert!(message.contains("192.0.2.1:51820"), "{message}");
+        assert!(!state.is_silent());
         state.record(answer);
-        assert!(state.record_mtu(0) && error(&state).starts_with("MTU black hole"));
+        assert!(state.record_mtu(0));
+        assert_wording!("large packets are lost", error(&state));
         assert_eq!(state.route_mtu(), Some(OVERLAY_MTU_MIN));
     }
 }

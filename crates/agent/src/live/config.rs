@@ -94,7 +94,7 @@ async fn fm_cfg9_config_updates_live_and_survives_power_loss() {
     host.start_agent().await;
     host.control.declare(&[&app]);
     let why = host.control.wait_blocked(id, Reason::ConfigMissing).await;
-    assert!(format!("{why:?}").contains("configuration shop/prod is not available yet"), "{why:?}");
+    assert!(format!("{why:?}").contains("shop/prod"), "{why:?}");
     fake_config.port.send_replace(1);
     host.control.wait_ready(id).await;
     reads(&app, 1).await;

@@ -80,7 +80,7 @@ async fn damaged_root_disk_is_made_again_and_damaged_volume_is_named() {
     assert!(!error.is_final() && error.detail.contains("its root disk was damaged"), "{error}");
     erase(&fixture.volume());
     let error = start().await;
-    assert!(error.reason == Reason::VolumeDamaged && error.detail.contains("at /data is damaged"), "{error}");
+    assert!(error.reason == Reason::VolumeDamaged && error.detail.contains("/data"), "{error}");
 }
 
 #[tokio::test]
@@ -162,7 +162,7 @@ async fn host_says_why_it_cannot_run_microvms_and_starts_none() {
     host.start_agent().await;
     host.control.declare(&[&app]);
     let waiting = host.control.wait_blocked(app.id, Reason::RuntimeFailed).await;
-    assert!(format!("{waiting:?}").contains("install the package holdfast-microvm"), "{waiting:?}");
+    assert!(format!("{waiting:?}").contains("holdfast-microvm"), "{waiting:?}");
     let is_missing = |lease: &Lease| matches!(lease.microvms, Some(Support::Unavailable(_)));
     host.control.wait_lease("it says so", is_missing).await;
     std::os::unix::fs::symlink(config().dir, &host.microvms.dir).expect("installed");

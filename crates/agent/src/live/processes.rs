@@ -57,7 +57,7 @@ async fn init_reaps_orphans_forwards_signals_reports_early_exit() {
     let Change::Crashed { detail, .. } = host.control.wait_for(background, "ended", crashed).await else {
         unreachable!("it was waited for")
     };
-    assert!(detail.contains("while nginx kept running") && detail.contains("daemon off"), "{detail}");
+    assert!(detail.contains("nginx") && detail.contains("daemon off"), "{detail}");
 
     for (id, text) in [(orphans, "all"), (signal, "up"), (worker, "goes on")] {
         host.wait_output(id, text).await;

@@ -2,6 +2,7 @@
 
 use super::*;
 use holdfast_agent_host::limits::AGENT_STARTS;
+use holdfast_golden::assert_wording;
 use holdfast_types::volume::{Condition, DesiredVolume, Mount};
 use std::os::unix::fs::{FileExt, MetadataExt};
 
@@ -253,11 +254,14 @@ async fn a_volume_grows_in_use_or_at_the_next_hand_over() {
 async fn fenced_volume_is_never_written_and_kept_until_deleted() {
     let (mut host, a) = host_with_writer().await;
     host.plan_volume(&[&a], |plan| plan.desired = DesiredVolume::Fenced);
-    assert!(host.wait_waiting(a.id, Reason::VolumeUnavailable).await.contains("replaced by a restore"));
+    assert_wording!("writer of a fenced volume", host.wait_waiting(a.id, Reason::VolumeUnavailable).await);
     host.wait_unmounted().await;
     let b = writer("b", 1);
     host.plan_volume(&[&b], |plan| (plan.desired, plan.writer) = (DesiredVolume::Active, Some(b.id)));
-    assert!(host.wait_waiting(b.id, Reason::VolumeUnavailable).await.contains("replaced by a restore"));
+    assert_wording!(
+        "new writer of a volume that was fenced",
+        host.wait_waiting(b.id, Reason::VolumeUnavailable).await
+    );
     host.control.planned_volumes.lock().clear();
     host.control.declare(&[]);
     host.control.wait_plan_stored().await;

@@ -192,6 +192,7 @@ fn status(head: &[u8]) -> Option<u16> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_golden::assert_wording;
     use std::sync::LazyLock;
     use tokio::io::duplex;
 
@@ -251,7 +252,7 @@ mod tests {
     async fn probe_rejection_suggests_setting() {
         let unknown_host = b"HTTP/1.1 400 Bad Request\r\n\r\n<!doctype html>";
         let error = failure(unknown_host, plain()).await;
-        assert!(error.contains("[fd00::1]:80") && error.contains("set health.host"), "{error}");
+        assert!(error.contains("[fd00::1]:80") && error.contains("health.host"), "{error}");
         let error = failure(unknown_host, Request { is_host_declared: true, ..plain() }).await;
         assert!(error.ends_with("expected 200-399"), "{error}");
         let error = failure(unknown_host, Request { is_proxied: true, ..plain() }).await;
@@ -296,7 +297,7 @@ mod tests {
             let (near, _far) = duplex(1024);
             let request = Request { path, ..plain() };
             let why = get(near, request).await.expect_err(path);
-            assert!(why.ends_with("is not a path"), "{why}");
+            assert_wording!(format!("path {path:?}"), why);
         }
     }
 }

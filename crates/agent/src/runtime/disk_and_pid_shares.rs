@@ -331,6 +331,7 @@ fn pids_limits(free: u64, usage: &[(Tenant, u64)]) -> Vec<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_golden::assert_wording;
 
     /// Containers by their environment. The tens are its app.
     fn idle(envs: &[u32]) -> Vec<(Tenant, u64)> {
@@ -364,7 +365,7 @@ mod tests {
         };
         admit(true).expect_err("it gets no unlimited space");
         admit(false).expect("it runs");
-        assert!(shares.notes(&paths)[0].text.contains("has no limit"));
+        assert_wording!("scratch space without a limit", shares.notes(&paths)[0].text);
     }
 
     #[test]

@@ -138,6 +138,7 @@ pub(crate) fn notes(spec: &InstanceSpec, stop_signal: Option<&str>, max_open_fil
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_golden::assert_wording;
 
     fn of(status: Option<i32>, oom_kills: u64) -> Exit {
         classify(Run { code: status.map(ExitCode), oom_kills, ..Run::default() })
@@ -167,7 +168,7 @@ mod tests {
         let survivors = ["nginx".to_owned(), "nginx".to_owned()];
         let run = Run { code: Some(ExitCode(0)), survivors: &survivors, ..Run::default() };
         let detail = classify(run).detail;
-        assert!(detail.contains("while nginx kept running") && detail.contains("daemon off"), "{detail}");
+        assert_wording!("daemonized program", detail);
         assert_eq!(classify(Run { code: Some(ExitCode(1)), ..run }).detail, "exit status 1");
         assert_eq!(of(Some(0), 0).detail, "exit status 0");
     }
@@ -176,7 +177,7 @@ mod tests {
     fn a_failed_run_names_the_replaced_entry_point() {
         let replaced = ["pg-entry.sh".to_owned()];
         let run = Run { code: Some(ExitCode(2)), replaced: &replaced, ..Run::default() };
-        assert!(classify(run).detail.contains("entry point (pg-entry.sh): to give it arguments, use args"));
+        assert_wording!("replaced entry point", classify(run).detail);
         assert_eq!(classify(Run { code: Some(ExitCode(0)), ..run }).detail, "exit status 0");
     }
 
@@ -188,12 +189,10 @@ mod tests {
             StopSignal::TERM,
             DurationMs::from_secs(10),
         );
-        assert!(
-            text.starts_with("was still running 10s after SIGTERM") && text.contains("--graceful-timeout"),
-            "{text}"
-        );
+        assert_wording!("ignored stop signal", text);
+        assert!(text.contains("10s"), "{text}");
         let text = cut_off(&names("dash sh"), &names("dash gunicorn"), StopSignal::TERM);
-        assert!(text.as_ref().is_some_and(|text| text.contains("gunicorn was killed")), "{text:?}");
+        assert_wording!("child cut off by its shell", text.expect("a problem"));
         assert_eq!(cut_off(&names("nginx"), &names("nginx"), StopSignal::TERM), None);
         assert_eq!(cut_off(&names("dash"), &[], StopSignal::TERM), None);
     }

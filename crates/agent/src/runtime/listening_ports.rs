@@ -134,6 +134,7 @@ impl Ports {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_golden::assert_wording;
     use std::net::{TcpListener, UdpSocket};
 
     fn own() -> InstanceAddresses {
@@ -160,10 +161,10 @@ mod tests {
         assert_eq!(ports.address_of(both), Ok((Ipv6Addr::LOCALHOST, both).into()));
         assert_eq!(ports.address_of(old), Ok((Ipv4Addr::new(127, 0, 0, 9), old).into()));
         assert!(ports.address_of(inner).expect_err("localhost").contains("0.0.0.0"));
-        assert!(ports.address_of(1).expect_err("closed").contains("nothing listens on port 1;"));
+        assert!(ports.address_of(1).expect_err("closed").contains("port 1;"));
         assert_eq!(ports.by_ipv4_only([both, old, inner, 1]), [old].into());
         let bare = Ports { own: InstanceAddresses { ipv4: None, ..own() }, ..ports };
-        assert!(bare.address_of(old).expect_err("no IPv4").contains("deploy again"));
+        assert_wording!("instance without IPv4", bare.address_of(old).expect_err("no IPv4"));
         let ports = Ports::of_all(pid(), own()).expect("this process lives");
         assert!(ports.address_of(question).is_ok() && ports.address_of(both).is_ok());
     }

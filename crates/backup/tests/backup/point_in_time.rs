@@ -5,6 +5,7 @@ use holdfast_backup::{
     Archiver, BackupError, Directory, Fingerprinter, Live, NewIdentity, RestoreError, Reuse, Source, To,
     backup, drill, prune, restore,
 };
+use holdfast_golden::assert_wording;
 use holdfast_log::{
     Batch, Kind, Log,
     cluster::{ClusterLog, Failover},
@@ -61,7 +62,7 @@ async fn restored_log_keeps_events_and_chain_under_new_name() {
     let old_snapshot = format!("snapshots/{:020}.snap", 150);
     fs::copy(fixture.log.join(&old_snapshot), fixture.dir("new").join(&old_snapshot)).expect("copies");
     let report = holdfast_log::wal::verify(&holdfast_rt::RealDisk, &fixture.dir("new")).expect("reads");
-    assert!(report.problems[0].what.contains("belongs to another log"), "{:?}", report.problems);
+    assert_wording!("snapshot of another log", report.problems[0].what);
 }
 
 /// Part of the log is in the backup, the rest in the archive; every event is used as a restore target.

@@ -5,6 +5,7 @@ use holdfast_backup::{
     ArchiveError, Archiver, BackupError, Key, ObjectError, Origin, RepairError, RestoreError, Store, To,
     VerifyError, plan_repair, prune, repair, restore, survey, verify,
 };
+use holdfast_golden::assert_wording;
 use holdfast_rt::SystemClock;
 use holdfast_types::DurationMs;
 use std::{
@@ -70,9 +71,8 @@ async fn fm_b2_a_second_cluster_is_refused_and_changes_nothing() {
         let Err(BackupError::Object(error @ ObjectError::OtherCluster { .. })) = refused else {
             panic!("{refused:?}")
         };
-        for expected in
-            ["another cluster's backups are here", CLUSTER, OTHER_CLUSTER, "(since 20", "another directory"]
-        {
+        assert_wording!("store of another cluster", error);
+        for expected in [CLUSTER, OTHER_CLUSTER, " 20"] {
             assert!(error.to_string().contains(expected), "{expected}: {error}");
         }
         let archiver = Archiver::start(fixture.store.clone(), key, other.source()).await;

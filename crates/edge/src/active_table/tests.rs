@@ -4,6 +4,7 @@ use crate::{
     connection_labels::Outcome,
     instance_counters::{Awaited, InstanceCounters, OpenConnection},
 };
+use holdfast_golden::assert_wording;
 use holdfast_types::{
     EnvId, RouteId,
     plan::{Backend, EdgeRoute, RouteMatch},
@@ -142,8 +143,9 @@ fn a_table_keeps_environments_and_names_apart() {
     let routes = vec![route(1, vec![foreign.clone(), backend(1)]), route(1, vec![backend(3)])];
     let left_out = active.change(&plan(1, routes), &Reserved::default());
     assert_eq!(left_out.len(), 2);
-    assert!(left_out[0].to_string().contains("may not serve"), "{}", left_out[0]);
-    assert!(left_out[1].to_string().contains("claims the port 1"), "{}", left_out[1]);
+    assert_wording!("foreign backend", left_out[0]);
+    assert_wording!("port claimed twice", left_out[1]);
+    assert!(left_out[1].to_string().contains("port 1"), "{}", left_out[1]);
     let table = active.table();
     let reachable: Vec<_> = table.instances().collect();
     assert_eq!(reachable, [backend(1).instance]);

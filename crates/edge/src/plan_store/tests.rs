@@ -1,4 +1,5 @@
 use super::*;
+use holdfast_golden::assert_wording;
 use holdfast_rt::{Fault, SimDisk, SimRandom, plan_store::Refused};
 use holdfast_types::{
     EnvId, Generation, InstanceId, RouteId,
@@ -161,7 +162,8 @@ fn follows_new_log_after_it_adopts_current_plan() {
     let (disk, mut store) = store_with(5);
     let other = EdgePlan { cluster: "there".into(), ..plan(6) };
     let error = store.accept(other).expect_err("a plan of another log").to_string();
-    assert!(error.starts_with("it is from log \"there\", which has not adopted plan 5"), "{error}");
+    assert_wording!("plan of another log", error);
+    assert!(error.contains("plan 5"), "{error}");
     assert!(matches!(store.accept(adopting(6, 4)), Err(Refused::Misfit(Misfit::OtherLog { .. }))));
     assert_eq!(open(&disk).expect("a good disk").name().generation, Generation::new(5));
     assert!(matches!(store.accept(adopting(6, 5)), Ok(Some(_))));

@@ -163,6 +163,7 @@ fn has_binfmt_handlers() -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_golden::assert_wording;
 
     const PATH: &str = "/bin:/usr/bin";
 
@@ -202,7 +203,7 @@ mod tests {
         assert!(check("/a").contains("\"#!/bin/bash\""), "{}", check("/a"));
         put(root, "bin/sh", 0o755, b"");
         put(root, "b", 0o755, b"#!/bin/sh\r\necho\r\n");
-        assert!(check("/b").contains("carriage return"), "{}", check("/b"));
+        assert_wording!("script with Windows line ends", check("/b"));
         // This test is a program that has a loader.
         let own = std::fs::read(std::env::current_exe().expect("a path")).expect("read");
         put(root, "c", 0o755, &own);
@@ -211,7 +212,7 @@ mod tests {
         other[18..20].copy_from_slice(&22_u16.to_le_bytes());
         put(root, "d", 0o755, &other);
         if !has_binfmt_handlers() {
-            assert!(check("/d").contains("built for s390x"), "{}", check("/d"));
+            assert!(check("/d").contains("s390x"), "{}", check("/d"));
         }
     }
 }

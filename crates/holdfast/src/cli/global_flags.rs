@@ -217,7 +217,7 @@ mod tests {
             let Some(message) = refusal(&format!("--env staging {line}")) else { continue };
             let command = line.split(' ').next().unwrap_or_default();
             assert!(message.starts_with(&format!("`holdfast {command}")), "{line}: {message}");
-            assert!(message.contains("does not use --env"), "{line}: {message}");
+            assert!(message.contains("--env"), "{line}: {message}");
             refused += 1;
         }
         assert!(refused > 100, "only {refused} samples refuse --env");

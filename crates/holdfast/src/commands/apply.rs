@@ -325,6 +325,7 @@ fn show_rollback(env: &EnvironmentName, RollbackPlan { release, changes, warning
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_golden::assert_wording;
 
     #[test]
     fn deploy_of_one_process_names_those_that_keep_its_image() {
@@ -335,7 +336,10 @@ mod tests {
         };
         let images = [("web", "shop:1"), ("migrate", "shop:1"), ("db", "postgres:17")];
         let images = BTreeMap::from(images.map(|(process, reference)| (name(process), image(reference))));
-        assert!(left_behind(&images, &name("web")).is_some_and(|text| text.contains("stays in migrate;")));
+        assert_wording!(
+            "image stays in another process",
+            left_behind(&images, &name("web")).expect("a reason")
+        );
         assert_eq!(left_behind(&images, &name("db")), None);
     }
 

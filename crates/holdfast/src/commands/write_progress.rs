@@ -384,6 +384,7 @@ mod tests {
     use super::*;
     use crate::{commands::deploy_progress::tests::deploy, context::fresh_request_id};
     use holdfast_api::ResultBody;
+    use holdfast_golden::assert_wording;
 
     #[test]
     fn receipt_has_ids_only_if_its_end_was_not_seen() {
@@ -420,9 +421,11 @@ mod tests {
                 vec![holdfast_api::EventSummary { id: event, kind: kind.to_owned(), subject: String::new() }];
             let receipt = Receipt { request_id, outcome: Outcome::Executed, event, events, result };
             let done = Done::new(&receipt, None, None, 0);
-            for text in [outcome_text(&done), brief_text(&done).expect("a text")] {
-                assert!(text.contains("not finished yet") && !text.contains("executed"), "{text}");
-            }
+            let full = outcome_text(&done);
+            let brief = brief_text(&done).expect("a text");
+            assert_wording!("unfinished write", full);
+            assert_wording!("unfinished write in brief", brief);
+            assert!(!full.contains("executed") && !brief.contains("executed"), "{full}\n{brief}");
             let json = serde_json::to_value(&done).expect("JSON");
             assert!(json["outcome"] == "executed" && json["pending"] == true, "{json}");
         }

@@ -178,6 +178,7 @@ impl SavedContexts {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_golden::assert_wording;
 
     fn one() -> SavedContexts {
         let name = |text: &str| Some(text.parse().expect("valid"));
@@ -252,6 +253,6 @@ mod tests {
         assert_eq!(chosen(None, Some("https://10.0.0.1:7070/")).expect("there"), default);
         assert_eq!(chosen(None, Some("https://nobody:7070")).expect("there"), (None, "hf_far".to_owned()));
         let failure = chosen(Some("typo"), None).expect_err("not there");
-        assert!(failure.text().contains("there is no context `typo`"), "{}", failure.text());
+        assert_wording!("unknown context", failure.text());
     }
 }

@@ -175,6 +175,7 @@ fn write_over(file: &File, text: &[u8]) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_golden::assert_wording;
 
     #[test]
     fn replaces_atomically_keeps_mode_and_skips_unchanged() {
@@ -193,12 +194,12 @@ mod tests {
         assert!(fs::symlink_metadata(&link).expect("there").is_symlink());
         assert_eq!(fs::read_dir(dir.path()).expect("listed").count(), 2, "nothing is left over");
         for (path, why) in [
-            ("/dev/null", "not a regular file"),
-            ("/dev/stdout", "not a regular file"),
-            ("/no/such/dir/file", "No such file"),
+            ("/dev/null", "device"),
+            ("/dev/stdout", "standard output"),
+            ("/no/such/dir/file", "missing directory"),
         ] {
             let error = replace(Path::new(path), b"3").expect_err(path).to_string();
-            assert!(error.contains(why), "{path}: {error}");
+            assert_wording!(why, error);
         }
     }
 

@@ -2,6 +2,7 @@
 
 use super::compose::Project;
 use holdfast_compose::{File, Message, Translation};
+use holdfast_golden::assert_wording;
 use holdfast_manifest::at_origins;
 use holdfast_types::{manifest::Manifest, secret_reference};
 use serde_json::Value;
@@ -77,10 +78,8 @@ services:
 fn compose_error_of_the_manifest_has_the_compose_line() {
     let (_dir, path) = folder("services:\n  web:\n    image: shop:1\n    working_dir: app\n");
     let errors = translate(&path, "").map(drop).expect_err("refused");
-    assert!(
-        errors[0].contains("compose.yaml:4: processes.web.working_dir: expected an absolute"),
-        "{errors:?}"
-    );
+    assert_wording!("relative working directory", errors[0]);
+    assert!(errors[0].contains("compose.yaml:4:"), "{}", errors[0]);
 }
 
 #[test]
@@ -89,7 +88,8 @@ fn compose_link_out_of_the_folder_is_refused() {
     fs::write(dir.path().join("private"), "").expect("written");
     std::os::unix::fs::symlink("../private", path.with_file_name("app.ini")).expect("linked");
     let errors = translate(&path, "").map(drop).expect_err("refused");
-    assert!(errors[0].contains(":4: app.ini cannot be read: it is a link that leads out"), "{errors:?}");
+    assert_wording!("link out of the directory", errors[0]);
+    assert!(errors[0].contains(":4:"), "{}", errors[0]);
 }
 
 /// Values for the variables that errors ask for. Missing files of variables are created.

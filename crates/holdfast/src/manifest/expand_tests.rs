@@ -1,6 +1,7 @@
 //! What only the file has, and several errors at once.
 
 use super::*;
+use holdfast_golden::assert_wording;
 use holdfast_types::{ByteSize, manifest::Process};
 use serde_json::json;
 
@@ -188,7 +189,8 @@ attempts = 0
     );
     let many: String = (0..100).map(|index| format!("key{index} = 1\n")).collect();
     let text = parse(&many, "prod").expect_err("errors").to_string();
-    assert!(text.ends_with("\n\n20 errors; there may be more"), "{text}");
+    assert_wording!("more errors than are shown", text.lines().last().expect("a line"));
+    assert!(text.contains("\n\n20 "), "{text}");
 }
 
 #[test]
@@ -196,9 +198,9 @@ fn habits_from_compose_get_the_way_on() {
     let route = "[[routes]]\nhost = 'https://a.example'\nprocess = 'web'";
     let errors = errors(&format!("[processes.my_db]\n[processes.web]\ntmpfs = ['/tmp:size=1m']\n{route}"));
     let [name, tmpfs, host] = &errors[..] else { panic!("{errors:#?}") };
-    assert!(name.ends_with("^ name it my-db, with aliases = [\"my_db\"]"), "{name}");
-    assert!(tmpfs.contains("with sizes: tmpfs = {"), "{tmpfs}");
-    assert!(host.contains("is not a valid host"), "{host}");
+    assert_wording!("underscore in a name", name);
+    assert_wording!("size in a list of tmpfs", tmpfs);
+    assert_wording!("URL as a host", host);
 }
 
 #[test]
@@ -275,15 +277,16 @@ fn sources_stay_in_the_directory_of_the_manifest() {
     assert_eq!([content("a.ini"), content("in")], ["a=1", "a=1"]);
     for source in ["../private", "out", ".git/config", private.to_str().expect("UTF-8")] {
         let error = content(source);
-        assert!(
-            error.contains(":3:") && error.contains("files[0].source: leads out of the directory"),
-            "{error}"
-        );
+        assert!(error.contains(":3:"), "{error}");
+        assert_wording!("source outside the directory", error.lines().next().expect("a line"));
     }
-    for (source, problem) in
-        [("bin", "not UTF-8"), ("large", "larger than"), ("none", "no such file"), (".", "a directory")]
-    {
-        assert!(content(source).contains(problem), "{}", content(source));
+    for (source, label) in [
+        ("bin", "binary source"),
+        ("large", "large source"),
+        ("none", "missing source"),
+        (".", "directory as a source"),
+    ] {
+        assert_wording!(label, content(source));
     }
 }
 
@@ -300,12 +303,13 @@ fn equal_builds_are_one_and_bad_ones_have_their_place() {
     let api = workload(&manifest, "api").image.as_ref().and_then(|image| builds.get(image));
     assert_eq!(api.expect("a build").args["V"], "1.10");
     for (bad, text) in [
-        ("image.ref = 'shop:1'", "has no other key"),
-        ("processes.a.image.build.targt = 'x'", "targt"),
-        ("processes.a.image.build.secrets.a.env = 'B,C'", "may have only letters"),
+        ("image.ref = 'shop:1'", "reference beside a build"),
+        ("processes.a.image.build.targt = 'x'", "unknown key of a build"),
+        ("processes.a.image.build.secrets.a.env = 'B,C'", "invalid variable of a secret"),
     ] {
         let error = parse(bad).expect_err(bad).to_string();
-        assert!(error.starts_with("m:4:") && error.contains(text), "{error}");
+        assert!(error.starts_with("m:4:"), "{error}");
+        assert_wording!(text, error);
     }
 }
 

@@ -1,6 +1,7 @@
 //! Bad manifests, and exactly what a person sees.
 
 use super::*;
+use holdfast_golden::assert_wording;
 
 const GOOD: &str = r#"schema = 1
 app = "shop"
@@ -190,8 +191,8 @@ fn a_missing_key_is_named_with_an_example() {
         "[[routes]]",
         "[[volumes]]\nprocess = \"web\"\npath = \"/data\"\nsize = \"1Gi\"\n[[routes]]",
     );
-    assert!(error.contains("15:1: volumes[0] is missing the required key `name`"), "{error}");
-    assert!(error.contains("^^^^^^^^^^^ add name = "), "{error}");
+    assert_wording!("volume without a name", error);
+    assert!(error.contains("15:1: volumes[0]"), "{error}");
 }
 
 #[test]
@@ -251,16 +252,14 @@ holdfast.toml:1:10: schema: is 2, and this Holdfast reads schema 1
 #[test]
 fn placement_errors_include_location() {
     for (rules, expected) in [
-        ("one_per_hots = true", "one_per_host"),
-        ("require = { disk = \"fast ssd\" }", "is not a valid label value"),
-        ("require = { Disk = \"ssd\" }", "lower-case letters"),
-        (
-            "prefer = { zone = \"b\" }\nrequire = { zone = \"a\" }",
-            "has no effect, because zone=a is required",
-        ),
+        ("one_per_hots = true", "misspelt rule"),
+        ("require = { disk = \"fast ssd\" }", "space in a label's value"),
+        ("require = { Disk = \"ssd\" }", "upper case in a label's key"),
+        ("prefer = { zone = \"b\" }\nrequire = { zone = \"a\" }", "preference against a requirement"),
     ] {
         let error = error_for("[[routes]]", &format!("[processes.web.placement]\n{rules}\n[[routes]]"));
-        assert!(error.starts_with("holdfast.toml:16:") && error.contains(expected), "{error}");
+        assert!(error.starts_with("holdfast.toml:16:"), "{error}");
+        assert_wording!(expected, error);
     }
 }
 
@@ -323,41 +322,40 @@ fn non_manifest_files_give_clear_errors() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("holdfast.toml");
     let of = |path: &Path| read(Some(path)).expect_err("no manifest").to_string();
-    assert!(of(&path).contains("there is no such file"));
+    assert_wording!("missing file", of(&path));
     std::fs::write(&path, b"app = \"\xff\"").expect("written");
     assert!(of(&path).contains("invalid utf-8 sequence of 1 bytes from index 7"));
     std::fs::write(&path, vec![b'#'; limits::MANIFEST_BYTES + 1]).expect("written");
-    assert!(of(&path).contains("larger than"));
+    assert_wording!("oversized file", of(&path));
 }
 
 #[test]
 fn errors_list_valid_units_and_ranges() {
     let error = error_for("memory = \"256Mi\"", "memory = \"64XB\"");
-    assert!(error.contains("\"64XB\"") && error.contains("unknown unit; the units are B, Ki, Mi"), "{error}");
+    assert_wording!("unknown unit", error);
+    assert!(error.contains("\"64XB\""), "{error}");
     let error = error_for("port = 8080", "port = 84430");
-    assert!(
-        error.contains("the number `84430`") && error.contains("expected a whole number from 1 to 65535"),
-        "{error}"
-    );
+    assert_wording!("port out of range", error);
+    assert!(error.contains("`84430`") && error.contains("1 to 65535"), "{error}");
 }
 
 #[test]
 fn unknown_table_is_not_reported_as_its_own_parent() {
     let error = error_for("[processes.web]", "[procesess.web]");
-    assert!(error.contains("unknown key `procesess`\n"), "{error}");
+    assert_wording!("unknown table", error);
     let error = error_for("grace = \"10s\" }", "grace = \"10s\", health = 1 }");
-    assert!(error.contains("unknown key `health` in processes.web.health\n"), "{error}");
+    assert_wording!("unknown key named like its table", error);
 }
 
 #[test]
 fn accepts_only_regular_file_or_stdin() {
     let dir = tempfile::tempdir().expect("a directory");
     let error = read(Some(dir.path())).expect_err("a directory").to_string();
-    assert!(error.contains("not a file") && error.contains("-f -"), "{error}");
+    assert_wording!("directory as a manifest", error);
     let fifo = dir.path().join("fifo");
     let made = std::process::Command::new("mkfifo").arg(&fifo).status().expect("mkfifo runs");
     assert!(made.success());
-    assert!(read(Some(&fifo)).expect_err("a pipe without a writer").to_string().contains("not a file"));
+    assert_wording!("pipe as a manifest", read(Some(&fifo)).expect_err("a pipe without a writer"));
     let endless = files::read_to_limit(std::io::repeat(b'#'), MAX_BYTES).expect_err("it has no end");
     assert_eq!(endless.kind(), ErrorKind::FileTooLarge);
 }
@@ -366,7 +364,8 @@ fn accepts_only_regular_file_or_stdin() {
 fn rejects_unreadable_image_with_line_number() {
     let good = "registry.example/shop:1.4";
     let error = error_for(good, "Registry.Example/SHOP: 1.4");
-    assert!(error.starts_with("holdfast.toml:5:7: image.ref: expected registry/name:tag"), "{error}");
+    assert_wording!("invalid image", error);
+    assert!(error.starts_with("holdfast.toml:5:7:"), "{error}");
     for valid in ["shop", "oci:image:v1", "oci:../image", "[::1]:5000/shop:1", "localhost:5000/shop"] {
         parse("holdfast.toml", &GOOD.replacen(good, valid, 1)).expect(valid);
     }
@@ -402,44 +401,52 @@ fn volume_errors_include_location() {
     with("db-wal", "db2").expect("a path beside another");
     with("keep = 7", "keep_daily = 7").expect("retention by time alone");
     let wal = "\"/var/lib/db-wal\"";
-    for (from, to, expected) in [
-        ("'db'", "'bd'", "36:11: volumes[1].process: no process \"bd\"; available: db, web"),
-        ("\"wal\"", "\"data\"", "35:8: volumes[1].name: an earlier volume is named data"),
-        ("\"wal\"\nprocess = 'db'", "\"data\"\nprocess = 'web'", "or share it"),
-        ("db-wal", "db/wal", "37:8: volumes[1].path: volume data is at /var/lib/db, and one volume cannot"),
-        (wal, "'/var'", "volume data is at /var/lib/db"),
-        (wal, "'/var/lib/db'", "volume data is at /var/lib/db"),
-        (wal, "'wal'", "expected an absolute path"),
-        (wal, "'/'", "cannot replace the whole image"),
-        (wal, "'/wal/'", "without ., .., //"),
-        (wal, "'/wal/../proc'", "without ., .., //"),
-        (wal, "\"/w\\nal\"", "control characters"),
-        (wal, "'/proc/wal'", "Holdfast mounts /proc"),
-        (wal, "'/run'", "Holdfast mounts /run/secrets"),
-        (wal, "'/etc'", "Holdfast mounts /etc/hosts"),
-        ("64Mi", "1Mi", "38:8: volumes[1].size: is 1Mi; expected 16Mi to"),
-        ("db:999", "db:", "30:9: volumes[0].owner: expected USER or USER:GROUP"),
-        ("db:999", "1:2:3", "volumes[0].owner"),
-        ("db:999", "4294967295", "volumes[0].owner"),
-        ("keep = 7", "keep = 0", "31:33: volumes[0].backup.keep: is 0; expected 1 to"),
+    for (from, to, label, values) in [
+        ("'db'", "'bd'", "volume of an unknown process", "36:11: volumes[1].process"),
+        ("\"wal\"", "\"data\"", "two volumes of one name", "35:8: volumes[1].name"),
+        ("\"wal\"\nprocess = 'db'", "\"data\"\nprocess = 'web'", "one name in two processes", "volumes[1]"),
+        ("db-wal", "db/wal", "volume inside another", "37:8: volumes[1].path"),
+        (wal, "'/var'", "volume around another", "/var/lib/db"),
+        (wal, "'/var/lib/db'", "two volumes at one path", "/var/lib/db"),
+        (wal, "'wal'", "relative path", "volumes[1].path"),
+        (wal, "'/'", "volume at the root", "volumes[1].path"),
+        (wal, "'/wal/'", "trailing slash", "volumes[1].path"),
+        (wal, "'/wal/../proc'", "dots in a path", "volumes[1].path"),
+        (wal, "\"/w\\nal\"", "line break in a path", "volumes[1].path"),
+        (wal, "'/proc/wal'", "volume in proc", "/proc"),
+        (wal, "'/run'", "volume around the secrets", "/run/secrets"),
+        (wal, "'/etc'", "volume around the hosts file", "/etc/hosts"),
+        ("64Mi", "1Mi", "small volume", "38:8: volumes[1].size: 1Mi 16Mi"),
+        ("db:999", "db:", "owner with an empty group", "30:9: volumes[0].owner"),
+        ("db:999", "1:2:3", "owner of three parts", "volumes[0].owner"),
+        ("db:999", "4294967295", "owner out of range", "volumes[0].owner"),
+        ("keep = 7", "keep = 0", "no backup kept", "31:33: volumes[0].backup.keep: 0"),
         (
             "keep = 7",
             "keep = 7, keep_daily = 400",
-            "volumes[0].backup.keep: is 407; expected 1 to 400, together",
+            "too many backups kept",
+            "volumes[0].backup.keep: 407 400",
         ),
-        ("before =", "timeout = '0s', before =", "volumes[0].snapshot.timeout: expected 1s to"),
-        ("backup =", "disposable = true\nbackup =", "volumes[0].disposable: a disposable volume is not"),
-        ("6h", "10ms", "volumes[0].backup.every: expected 1s to"),
-        ("keep = 7", "keep = 7, verify_every = '0s'", "volumes[0].backup.verify_every"),
-        ("10Mi", "1Ki", "volumes[0].backup.rate: expected at least 64Ki"),
-        ("/bin/check", "\\u0000", "volumes[0].backup.verify: a NUL"),
-        ("/bin/flush", "", "volumes[0].snapshot.before: expected the program first"),
+        ("before =", "timeout = '0s', before =", "no time for a snapshot", "volumes[0].snapshot.timeout: 1s"),
+        ("backup =", "disposable = true\nbackup =", "backup of a disposable volume", "volumes[0].disposable"),
+        ("6h", "10ms", "backups too often", "volumes[0].backup.every: 1s"),
+        (
+            "keep = 7",
+            "keep = 7, verify_every = '0s'",
+            "verification too often",
+            "volumes[0].backup.verify_every",
+        ),
+        ("10Mi", "1Ki", "backup too slow", "64Ki"),
+        ("/bin/check", "\\u0000", "NUL in a command", "volumes[0].backup.verify"),
+        ("/bin/flush", "", "empty command", "volumes[0].snapshot.before"),
     ] {
         let error = with(from, to).expect_err(to).to_string();
-        assert!(error.contains(expected), "{to}: {error}");
+        assert_wording!(label, error);
+        assert!(values.split(' ').all(|value| error.contains(value)), "{to}: {error}");
     }
     let more = |n| format!("[[volumes]]\nname = 'v{n}'\nprocess = 'web'\npath = '/v{n}'\nsize = '1Gi'\n");
     let many: String = (0..=limits::PROCESS_VOLUMES).map(more).collect();
     let error = parse("holdfast.toml", &format!("{GOOD}{many}")).expect_err("too many").to_string();
-    assert!(error.contains("volumes[8].process: a process has at most 8 volumes"), "{error}");
+    assert_wording!("too many volumes", error);
+    assert!(error.contains("volumes[8].process") && error.contains("8 volumes"), "{error}");
 }

@@ -113,6 +113,7 @@ mod tests {
         roles::{Role, server::ServerArgs},
     };
     use clap::{CommandFactory as _, Parser as _};
+    use holdfast_golden::assert_wording;
 
     fn line(words: &[&str]) -> Vec<OsString> {
         words.iter().map(OsString::from).collect()
@@ -151,13 +152,13 @@ mod tests {
             assert_eq!(failure.exit, 2);
             failure.problem.detail.clone()
         };
-        assert!(
-            error("listne = \"127.0.0.1:1\"\n").contains("server.toml: `listne` is not a flag of `server`")
-        );
+        let message = error("listne = \"127.0.0.1:1\"\n");
+        assert_wording!("unknown flag", message);
+        assert!(message.contains("server.toml"), "{message}");
         assert!(error("listen = \n").contains("line 1"), "{}", error("listen = \n"));
-        assert!(error("listen = [1]\n").contains("a single value"));
+        assert_wording!("list for a single value", error("listen = [1]\n"));
         assert!(error("listen = \"nowhere\"\n").contains("nowhere"));
-        assert!(error("config = \"other.toml\"\n").contains("`config` is not a flag"));
+        assert_wording!("file names another file", error("config = \"other.toml\"\n"));
     }
 
     #[test]

@@ -282,6 +282,7 @@ async fn send_enrolment(servers: &[String], request: &EnrolRequest) -> Result<En
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_golden::assert_wording;
 
     fn identity() -> Identity {
         Identity {
@@ -305,7 +306,9 @@ mod tests {
         std::fs::write(&path, "node = 1").expect("written");
         let failure = Identity::load(&path).expect_err("damaged");
         assert_eq!(failure.exit, 1);
-        assert!(failure.text().contains("node.toml is damaged"), "{}", failure.text());
+        let message = failure.text();
+        assert_wording!("damaged identity", message);
+        assert!(message.contains("node.toml"), "{message}");
     }
 
     #[test]

@@ -86,6 +86,7 @@ fn secret(path: &Path) -> Result<Secret, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_golden::assert_wording;
     use std::os::unix::fs::PermissionsExt as _;
 
     const FILE: &str = r#"
@@ -129,11 +130,13 @@ client_secret_file = "corp.secret"
             assert_eq!(failure.exit, 2);
             failure.problem.detail.clone()
         };
-        assert!(error(FILE, 0o640).contains("corp.secret: other users can read"));
+        let message = error(FILE, 0o640);
+        assert_wording!("secret readable by others", message);
+        assert!(message.contains("corp.secret"), "{message}");
         assert!(error(&FILE.replace("client_id", "client"), 0o600).contains("unknown field `client`"));
-        assert!(error(&FILE.replace("https://login", "http://login"), 0o600).contains("must use https"));
+        assert_wording!("issuer without TLS", error(&FILE.replace("https://login", "http://login"), 0o600));
         assert!(error(&FILE.replace("corp.secret", "none"), 0o600).contains("none: No such file"));
-        assert!(error("url = \"https://holdfast.example\"", 0o600).contains("0 providers"));
+        assert_wording!("no providers", error("url = \"https://holdfast.example\"", 0o600));
     }
 
     #[test]
@@ -141,11 +144,8 @@ client_secret_file = "corp.secret"
         let plain = FILE.replace("https://holdfast.example", "http://127.0.0.1:7070");
         assert!(loaded(&plain, 0o600).is_ok());
         let failure = loaded_at(&plain, 0o600, "0.0.0.0:7070").expect_err("it would never come back");
-        assert!(
-            failure.problem.detail.contains("must begin with https: on 0.0.0.0:7070"),
-            "{}",
-            failure.problem.detail
-        );
+        assert_wording!("plain URL on a public address", failure.problem.detail);
+        assert!(failure.problem.detail.contains("0.0.0.0:7070"), "{}", failure.problem.detail);
         assert!(loaded_at(FILE, 0o600, "[::]:7070").is_ok());
         assert!(loaded(FILE, 0o600).is_ok(), "behind a proxy");
     }

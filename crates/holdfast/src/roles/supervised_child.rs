@@ -187,6 +187,7 @@ fn spawn(spec: &Spec) -> io::Result<Child> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_golden::assert_wording;
 
     /// A child whose start fails: the kernel takes no argument with a zero byte in it.
     fn impossible() -> Spec {
@@ -197,7 +198,7 @@ mod tests {
     async fn failed_start_is_reported_once_and_retried() {
         let failure = Supervised::start(impossible(), FirstStart::Required).expect_err("a mistake");
         assert_eq!(failure.exit, 1);
-        assert!(failure.text().contains("the edge cannot be started"), "{}", failure.text());
+        assert_wording!("child cannot be started", failure.text());
 
         let mut child = Supervised::start(impossible(), FirstStart::Retried).expect("it goes on");
         let first = child.restart_at.expect("another time");

@@ -16,6 +16,7 @@ use crate::{
 };
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
+use holdfast_golden::assert_wording;
 use holdfast_rt::{Disk, Fault, SimDisk, SimRandom};
 use holdfast_types::{Index, NodeId, Term};
 use openraft::Membership;
@@ -519,9 +520,7 @@ fn log_without_peers_is_not_repaired() {
     let before: Vec<_> = disk.files();
     let peers = TwoPeers { logs: BTreeMap::new(), leader: None, piece: 700, questions: Mutex::new(u64::MAX) };
     let error = repair(&disk, &peers, &NO_WAIT).expect_err("alone");
-    assert!(
-        matches!(&error, NotRepaired::Alone { what } if what.contains("is damaged at offset")),
-        "{error}"
-    );
+    let NotRepaired::Alone { what } = &error else { panic!("{error}") };
+    assert_wording!("damage without peers", what);
     assert_eq!(disk.files(), before);
 }

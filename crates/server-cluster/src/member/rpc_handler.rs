@@ -217,6 +217,7 @@ mod tests {
     use super::*;
     use crate::member::Services;
     use axum::{Router, routing::get};
+    use holdfast_golden::assert_wording;
     use holdfast_log::MemoryLog;
     use holdfast_rt::{OsRandom, SystemClock};
     use holdfast_server_storage::audit::Audit;
@@ -262,7 +263,7 @@ mod tests {
             tokio::task::yield_now().await;
         }
         let refused = send().await;
-        assert!(refused.is_err_and(|why| why.contains("shutting down")));
+        assert_wording!("request during shutdown", refused.map(drop).expect_err("it stops"));
         assert!(!stopping.is_finished(), "it waits for what is under way");
         go.notify_one();
         let answered = in_flight.await.expect("no panic");
@@ -279,6 +280,6 @@ mod tests {
         let write = convert_response(large(), false).await;
         assert!(matches!(write, Ok(RpcResponse::Unclear(_))), "{write:?}");
         let read = convert_response(large(), true).await;
-        assert!(read.is_err_and(|why| why.contains("cannot be forwarded")));
+        assert_wording!("oversized answer to a read", read.map(drop).expect_err("too large"));
     }
 }

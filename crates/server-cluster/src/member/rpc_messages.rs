@@ -170,6 +170,7 @@ impl RpcRequest {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_golden::assert_wording;
 
     #[test]
     fn request_round_trips_and_differs_from_consensus_message() {
@@ -187,6 +188,6 @@ mod tests {
             other => panic!("{other:?}"),
         }
         let why = RpcRequest::read(&[MARK, 99]).expect_err("no such kind");
-        assert!(why.contains("does not support the request"), "{why}");
+        assert_wording!("unknown request", why);
     }
 }

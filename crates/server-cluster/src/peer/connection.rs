@@ -380,6 +380,7 @@ impl RetryPause {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_golden::assert_wording;
     use tokio::io::duplex;
 
     /// Queues a request and returns the receiver of its response.
@@ -419,7 +420,8 @@ mod tests {
             TransportError::Unreachable(pause.remaining().expect("it rests")).to_string()
         };
         let silent = result(TransportError::Unreachable("10.0.0.1:7071: refused".into()));
-        assert!(silent.starts_with("cannot be reached: 10.0.0.1:7071: refused (retrying in "), "{silent}");
+        assert_wording!("unreachable peer", silent);
+        assert!(silent.contains("10.0.0.1:7071"), "{silent}");
         let other = result(TransportError::Refused("another cluster".into()));
         assert!(other.contains("another cluster") && other != silent, "{other}");
     }

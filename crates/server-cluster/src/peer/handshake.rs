@@ -41,6 +41,7 @@ impl Handshake {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_golden::assert_wording;
 
     #[test]
     fn greeting_round_trips() {
@@ -52,7 +53,8 @@ mod tests {
     #[test]
     fn distinguishes_version_mismatch_from_garbage() {
         let why = Handshake::decode(&[9, 255, 255]).expect_err("version 9");
-        assert!(why.contains("protocol version 9"), "{why}");
+        assert_wording!("another version", why);
+        assert!(why.contains("version 9"), "{why}");
         assert!(Handshake::decode(&[]).is_err());
         assert!(Handshake::decode(&[VERSION, 255]).is_err());
     }

@@ -40,6 +40,7 @@ impl Keyring {
 mod tests {
     use super::*;
     use holdfast_domain::State;
+    use holdfast_golden::assert_wording;
     use holdfast_rt::SimRandom;
 
     #[tokio::test]
@@ -53,7 +54,7 @@ mod tests {
         let from_file = Keyring::new(file).await;
         let from_command = Keyring::new(Source::Command(format!("cat {}", path.display()))).await;
         assert_eq!(from_file.for_joiner(None), Ok(std::fs::read(&path).ok()));
-        assert!(from_command.for_joiner(None).is_err_and(|why| why.contains("never sends it")));
+        assert_wording!("key from a command", from_command.for_joiner(None).expect_err("refused"));
         for keyring in [from_file, from_command] {
             assert_eq!(keyring.for_joiner(names.as_deref()), Ok(None));
             assert!(keyring.for_joiner(Some([KeyName([1; 8])].as_slice())).is_err());

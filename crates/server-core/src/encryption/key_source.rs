@@ -83,6 +83,7 @@ impl Source {
 mod tests {
     use super::*;
     use holdfast_domain::secrets::{KeyName, Wrapped};
+    use holdfast_golden::assert_wording;
     use holdfast_rt::SimRandom;
     use std::os::unix::fs::PermissionsExt as _;
 
@@ -114,7 +115,9 @@ mod tests {
         assert!(names(&Source::Command("exit 3".to_owned())).await.is_err());
         std::fs::write(&path, format!("{}\nhunter2\n", KEYS[0])).expect("written");
         let junk = names(&source).await.expect_err("one line is no key");
-        assert!(junk.contains("32 bytes as base64") && !junk.contains("hunter2"), "{junk}");
+        assert_wording!("line that is no key", junk);
+        assert!(junk.contains("32"), "{junk}");
+        assert!(!junk.contains("hunter2"), "{junk}");
     }
 
     #[tokio::test]

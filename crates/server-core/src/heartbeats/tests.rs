@@ -3,6 +3,7 @@
 use super::*;
 use crate::fixtures::{START, clock, empty_lease, envelope, log_with, open_core};
 use holdfast_domain::{Actor, Confirmation, Confirmed, Event, state::AdoptedLog};
+use holdfast_golden::assert_wording;
 use holdfast_rt::{Clock, SimClock};
 use holdfast_types::{Epoch, TokenId};
 
@@ -79,7 +80,7 @@ async fn only_leader_acts_on_recorded_foreign_plans() {
     let state = core.state();
     let log_ref = LogRef { state: &state, identity: IDENTITY };
     core.heartbeats().record_plan(NODE, NodeRole::Agent, &old(9), log_ref);
-    assert!(core.foreign_plan_error(NODE).is_some_and(|why| why.contains("another log")));
+    assert_wording!("plan of another log", core.foreign_plan_error(NODE).expect("a reason"));
     log.follow(true);
     assert_eq!(core.foreign_plan_error(NODE), None, "what it noted when it led may have been adopted since");
     log.follow(false);

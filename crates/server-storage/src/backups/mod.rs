@@ -284,6 +284,7 @@ fn spawn_thread(worker: Worker, stop: CancellationToken) -> std::io::Result<ones
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_golden::assert_wording;
 
     fn settings(destination: &str) -> Settings {
         Settings {
@@ -301,15 +302,16 @@ mod tests {
     fn distinguishes_invalid_settings_from_unreachable_store() {
         settings("/nowhere/at/all").check().expect("a disk that is not mounted is no mistake");
         for (destination, expected) in
-            [("ftp://host/x", "invalid backup destination"), ("s3://", "invalid backup"), ("", "cannot use")]
+            [("ftp://host/x", "unknown scheme"), ("s3://", "no bucket"), ("", "empty destination")]
         {
             let error = settings(destination).check().expect_err(destination).to_string();
-            assert!(error.contains(expected), "{destination}: {error}");
+            assert_wording!(expected, error);
         }
         let error = settings(&"x".repeat(500)).check().expect_err("too long").to_string();
         assert!(error.contains("500 characters"), "{error}");
         let often = Settings { drill: Some(DurationMs::from_ms(10)), ..settings("/x") };
         let error = often.check().expect_err("too often").to_string();
-        assert!(error.contains("a drill every 10ms"), "{error}");
+        assert_wording!("drills too often", error);
+        assert!(error.contains("10ms"), "{error}");
     }
 }

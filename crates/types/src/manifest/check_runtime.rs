@@ -98,6 +98,7 @@ fn is_host_name(name: &str, max_bytes: usize) -> bool {
 #[cfg(test)]
 mod tests {
     use crate::manifest::Manifest;
+    use holdfast_golden::assert_wording;
     use serde_json::{Value, json};
 
     /// The errors of a manifest whose process has this key, each with its path.
@@ -130,21 +131,23 @@ mod tests {
     #[test]
     fn rejects_bad_users_directories_and_names() {
         let cases = [
-            ("user", json!(""), "USER:GROUP"),
-            ("working_dir", json!("app"), "absolute"),
-            ("hostname", json!("two words"), "letters"),
-            ("extra_hosts", json!({"": "192.0.2.7"}), "not a host name"),
-            ("tmpfs", json!({"/": "1Mi"}), "absolute"),
-            ("tmpfs", json!({"/run/secrets": "1Mi"}), "Holdfast mounts"),
-            ("tmpfs", json!({"/dev/shm": "1Mi"}), "`shm`"),
-            ("tmpfs", json!({"/tmp": "1Ki"}), "from 4Ki"),
-            ("tmpfs", json!({"/data": "1Mi"}), "would hide"),
-            ("health", json!({"type": "none", "grace": "1m"}), "no other keys"),
-            ("health", json!({"type": "exec", "command": ["true"], "retries": 0}), "expected 1 to"),
+            ("user", json!(""), "empty user"),
+            ("working_dir", json!("app"), "relative working directory"),
+            ("hostname", json!("two words"), "space in a host name"),
+            ("extra_hosts", json!({"": "192.0.2.7"}), "empty extra host"),
+            ("tmpfs", json!({"/": "1Mi"}), "tmpfs at the root"),
+            ("tmpfs", json!({"/run/secrets": "1Mi"}), "tmpfs over the secrets"),
+            ("tmpfs", json!({"/dev/shm": "1Mi"}), "tmpfs over shared memory"),
+            ("tmpfs", json!({"/tmp": "1Ki"}), "small tmpfs"),
+            ("tmpfs", json!({"/data": "1Mi"}), "tmpfs over a volume"),
+            ("health", json!({"type": "none", "grace": "1m"}), "keys of a check that is off"),
+            ("health", json!({"type": "exec", "command": ["true"], "retries": 0}), "no retries"),
         ];
         for (key, value, text) in cases {
             let found = errors(key, value);
-            assert!(found.starts_with(&format!("processes.web.{key}")) && found.contains(text), "{found}");
+            assert!(found.starts_with(&format!("processes.web.{key}")), "{found}");
+            assert_wording!(text, found);
         }
+        assert!(errors("tmpfs", json!({"/tmp": "1Ki"})).contains("4Ki"));
     }
 }

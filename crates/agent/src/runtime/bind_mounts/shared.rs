@@ -276,6 +276,7 @@ fn check_apart(root: &Path, spec: &InstanceSpec) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::{super::tests::BindFixture, *};
+    use holdfast_golden::assert_wording;
     use holdfast_types::{VolumeId, volume::Mount};
     use std::os::unix::fs::symlink;
 
@@ -336,9 +337,11 @@ mod tests {
             check_apart(&fixture.at("image"), &spec)
         };
         assert_eq!(check("/var/run/db", "/run"), Ok(()));
-        assert!(
-            check("/var/run/db", "/run/db/cache").expect_err("nested").starts_with("/run/db/cache lies in")
-        );
-        assert!(check("/var/run", "/tmp").expect_err("nested").starts_with("/run/secrets lies in"));
+        let message = check("/var/run/db", "/run/db/cache").expect_err("nested");
+        assert_wording!("mount inside a shared volume", message);
+        assert!(message.starts_with("/run/db/cache"), "{message}");
+        let message = check("/var/run", "/tmp").expect_err("nested");
+        assert_wording!("secrets inside a shared volume", message);
+        assert!(message.starts_with("/run/secrets"), "{message}");
     }
 }

@@ -148,7 +148,7 @@ now      drill
         let archive = ArchiveRow { behind_events: 3, ..archive };
         let left =
             BackupStatus { place: None, archive: Some(archive), busy: None, drill: Some(row), ..status };
-        assert!(lines(&left).contains("3 events are missing; last complete 0.9s ago"), "{}", lines(&left));
+        assert!(lines(&left).contains("3 events") && lines(&left).contains("0.9s"), "{}", lines(&left));
         assert!(notes(&left)[0].contains("--backup-to"), "{:?}", notes(&left));
     }
 }

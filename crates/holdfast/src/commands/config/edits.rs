@@ -277,6 +277,7 @@ fn expect(args: &EditsArgs, edits: &mut [EditBody]) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_golden::assert_wording;
 
     fn args(values: &[&str]) -> EditsArgs {
         EditsArgs { values: values.iter().map(|word| (*word).to_owned()).collect(), ..EditsArgs::default() }
@@ -295,9 +296,14 @@ mod tests {
         assert_eq!(pairs(&["db/pool=a=b"]), Ok(one));
         assert_eq!(pairs(&["db/pool", "20"]), Ok(vec![("db/pool".to_owned(), "20".to_owned())]));
         assert_eq!(pairs(&["a=1", "b="]).map(|all| all.len()), Ok(2));
-        assert!(pairs(&["a", "b=1"]).expect_err("two keys, one value").contains("has no value"));
-        assert!(pairs(&["a"]).expect_err("no value").contains("has no value"));
-        assert!(pairs(&["a//b=1"]).expect_err("no key").contains("\"a//b\" is not"));
+        assert_wording!(
+            "key without a value before a pair",
+            pairs(&["a", "b=1"]).expect_err("two keys, one value")
+        );
+        assert_wording!("key without a value", pairs(&["a"]).expect_err("no value"));
+        let message = pairs(&["a//b=1"]).expect_err("no key");
+        assert_wording!("invalid key", message);
+        assert!(message.contains("\"a//b\""), "{message}");
     }
 
     #[test]

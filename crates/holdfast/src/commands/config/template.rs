@@ -126,6 +126,7 @@ fn describe(name: &str, error: &minijinja::Error) -> String {
 pub(super) mod tests {
     use super::*;
     use holdfast_api::ValueRow;
+    use holdfast_golden::assert_wording;
     use serde_json::json;
     use std::{fs, sync::Arc};
 
@@ -163,7 +164,7 @@ pub(super) mod tests {
         let secret = values.values.values_mut().next().expect("a row");
         *secret = Arc::new(ValueRow { kind: ValueKind::Secret, value: json!(null), ..(**secret).clone() });
         let error = template(dir.path(), "{{ values['db/host'] }}").expect("sound").render(&values);
-        assert!(error.as_ref().is_err_and(|why| why.contains("do not get secrets")), "{error:?}");
+        assert_wording!("secret in a template", error.expect_err("a secret"));
         let error = template(dir.path(), "a\n\n{% for %}\n").expect_err("no template");
         assert!(error.contains("t.conf, line 3"), "{error}");
     }

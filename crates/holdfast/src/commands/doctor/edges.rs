@@ -204,6 +204,7 @@ fn families(status: &DnsStatus, name: &DnsName) -> Option<Finding> {
 #[cfg(test)]
 mod tests {
     use super::{super::Verdict, *};
+    use holdfast_golden::assert_wording;
 
     fn edge(address: &str, online: bool) -> DnsEdge {
         let node = "e1".parse().expect("a name");
@@ -268,6 +269,7 @@ mod tests {
         let name = DnsName { name: "*.shop.example".parse().expect("a host"), ipv4: true, resolved };
         assert_eq!(name.sample().expect("a host").as_str(), "holdfast-check.shop.example");
         let [finding] = &records(&status, &name, "")[..] else { panic!("one finding") };
-        assert!(finding.what.contains("192.0.2.1 of edge e1, which is offline"), "{finding:?}");
+        assert_wording!("record of an offline edge", finding.what);
+        assert!(finding.what.contains("192.0.2.1") && finding.what.contains("e1"), "{}", finding.what);
     }
 }

@@ -292,6 +292,7 @@ fn export(dir: &Path, to: &Path, form: Form) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_golden::assert_wording;
     use holdfast_rt::{DiskError, Operation};
 
     #[test]
@@ -299,10 +300,10 @@ mod tests {
         let disk = |kind: ErrorKind| {
             hint_for(&ScanError::Disk(DiskError::new(Operation::Read, Path::new("log/1.seg"), kind.into())))
         };
-        assert!(disk(ErrorKind::PermissionDenied).contains("as the user"));
+        assert_wording!("no permission", disk(ErrorKind::PermissionDenied));
         assert!(disk(ErrorKind::ReadOnlyFilesystem).contains("remount,rw"));
         let newer = OpenError::NewerFormat { dir: PathBuf::from("log"), found: 9 };
-        assert!(hint_for(&newer.into()).contains("newer holdfast"));
+        assert_wording!("newer format", hint_for(&newer.into()));
         let damaged = OpenError::FormatDamaged { path: PathBuf::from("log/format") };
         for error in [damaged.into(), ScanError::Open(OpenError::NotCreated { dir: PathBuf::from("log") })] {
             assert!(!hint_for(&error).contains("log verify"), "{error}");

@@ -381,6 +381,7 @@ impl ServerCertVerifier for Verifier {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_golden::assert_wording;
 
     #[test]
     fn password_is_taken_out_of_the_url() {
@@ -397,19 +398,20 @@ mod tests {
     #[test]
     fn errors_never_quote_the_password() {
         for (url, expected) in [
-            ("mysql://me:s3cret@db/log", "expected postgres://"),
-            ("postgres://me:s3cret/x@db/log", "percent-encode"),
-            ("postgres://me:s3cret?x@db/log", "percent-encode"),
-            ("postgres://me:a@s3cret/x@db/log", "percent-encode"),
-            ("postgres://me:s3cret@/log?host=a,b,c&port=1,2", "one for each host"),
-            ("postgres://me:s3cret@/log?port=1", "name the hosts"),
-            ("postgres://me:s3cret@db:port/log", "port"),
-            ("postgres://me:s3cret@/log", "name the hosts"),
-            ("postgres://me:s3cret@db/log?sslmode=strict", "verify-full"),
-            ("postgres://me:s3cret@db/log?sslmod=require", "sslmod"),
+            ("mysql://me:s3cret@db/log", "another scheme"),
+            ("postgres://me:s3cret/x@db/log", "slash in the password"),
+            ("postgres://me:s3cret?x@db/log", "question mark in the password"),
+            ("postgres://me:a@s3cret/x@db/log", "at sign in the password"),
+            ("postgres://me:s3cret@/log?host=a,b,c&port=1,2", "fewer ports than hosts"),
+            ("postgres://me:s3cret@/log?port=1", "port without a host"),
+            ("postgres://me:s3cret@db:port/log", "port that is no number"),
+            ("postgres://me:s3cret@/log", "no host"),
+            ("postgres://me:s3cret@db/log?sslmode=strict", "unknown sslmode"),
+            ("postgres://me:s3cret@db/log?sslmod=require", "unknown parameter"),
         ] {
             let error = Target::parse(url).expect_err(url);
-            assert!(error.contains(expected) && !error.contains("s3cret"), "{url}: {error}");
+            assert_wording!(expected, error);
+            assert!(!error.contains("s3cret"), "{url}: {error}");
         }
     }
 

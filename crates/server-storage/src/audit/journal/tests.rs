@@ -1,6 +1,7 @@
 use super::{JOURNAL_SEGMENT, *};
 use crate::audit::entry::JOURNAL_TEXT;
 use holdfast_api::{AuditRequest, AuditType, Outcome};
+use holdfast_golden::assert_wording;
 use holdfast_rt::{Fault, Operation, SimDisk};
 
 const DIR: &str = "/data";
@@ -121,7 +122,7 @@ fn resumes_from_last_durable_entry_after_failed_sync() {
         sim.fail_next(Operation::Sync, Fault::Io);
         let error =
             journal.append(Timestamp::from_ms(3), POSITION, note("refused")).expect_err("it fails still");
-        assert!(error.to_string().contains("cannot be continued"), "{error}");
+        assert_wording!("journal after a failed sync", error);
         assert_eq!(
             journal.append(Timestamp::from_ms(4), POSITION, note("two")).expect("it is well again"),
             2
@@ -209,7 +210,8 @@ fn startup_truncation_is_recorded_in_next_entry() {
         .expect("sound");
     let lost: Vec<_> = entries.iter().filter(|(kind, _)| *kind == AuditType::Lost).collect();
     assert_eq!(lost, [&entries[3]], "{entries:?}");
-    assert!(entries[3].1.starts_with("70 bytes after line 3 were torn"), "{}", entries[3].1);
+    assert_wording!("torn end", entries[3].1);
+    assert!(entries[3].1.starts_with("70 ") && entries[3].1.contains("line 3"), "{}", entries[3].1);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 use super::*;
 use crate::audit::{CONFIRMATION_TTL, CONFIRMATIONS, FLOOD_LINES, FLOOD_WINDOW};
+use holdfast_golden::assert_wording;
 use holdfast_log::MemoryLog;
 use holdfast_rt::{Clock as _, Disk, Fault, Operation, OsRandom, SimClock, SimDisk};
 use holdfast_types::DurationMs;
@@ -91,7 +92,8 @@ async fn flood_summary_is_written_on_window_close_or_shutdown() {
         |lines: &[(AuditType, String, String)]| lines.last().is_some_and(|line| line.0 == AuditType::More);
     fixture.until("the window closes", last).await;
     let (_, _, reason) = fixture.lines().pop().expect("a line");
-    assert!(reason.starts_with("and 3 more from 10.0.0.1 between 2025-"), "{reason}");
+    assert_wording!("summary of a flood", reason);
+    assert!(reason.contains(" 3 ") && reason.contains("10.0.0.1") && reason.contains("2025-"), "{reason}");
     for _ in 0..FLOOD_LINES + 1234 {
         fixture.record("nobody", Some("10.0.0.1")).await;
     }
@@ -118,14 +120,16 @@ async fn unconfirmed_action_is_recorded_as_abandoned() {
     fixture.until("it is over", |lines| lines.len() == 1).await;
     let (kind, actor, reason) = fixture.lines().remove(0);
     assert_eq!((kind, actor.as_str()), (AuditType::Abandoned, "ann"));
-    assert!(reason.contains("not confirmed within 2m"), "{reason}");
+    assert_wording!("expired confirmation", reason);
+    assert!(reason.contains("2m"), "{reason}");
     fixture.stop.cancel();
     let RecorderFixture { running, disk, .. } = fixture;
     running.await.expect("it ends well");
     let mut last = None;
     Journal::read(&disk, Path::new(DIR), |entry| last = Some((entry.actor, entry.reason))).expect("sound");
     let (actor, reason) = last.expect("a line");
-    assert!(actor == "vic" && reason.contains("before the server stopped"), "{actor} {reason}");
+    assert_wording!("confirmation open at the stop", reason);
+    assert_eq!(actor, "vic");
 }
 
 #[tokio::test]
@@ -142,7 +146,8 @@ async fn entries_dropped_on_full_disk_are_counted_and_recorded() {
     fixture.until("space is back", |lines| lines.len() == 1).await;
     let (kind, _, reason) = fixture.lines().remove(0);
     assert_eq!(kind, AuditType::Lost);
-    assert!(reason.starts_with("3 attempts between ") && reason.contains("could not be written"), "{reason}");
+    assert_wording!("attempts lost to a full disk", reason);
+    assert!(reason.starts_with("3 "), "{reason}");
     for _ in 0..1000 {
         if fixture.audit.error().is_none() {
             break;
@@ -164,7 +169,7 @@ async fn failed_sync_blocks_writes_until_disk_recovers() {
     let resumed = |lines: &[(AuditType, String, String)]| lines.iter().any(|line| line.0 == AuditType::Lost);
     fixture.until("the journal is gone on with", resumed).await;
     let [(kind, _, reason)] = &fixture.lines()[..] else { panic!("{:?}", fixture.lines()) };
-    assert!(*kind == AuditType::Lost && reason.starts_with("1 attempts between "), "{reason}");
+    assert!(*kind == AuditType::Lost && reason.starts_with("1 "), "{reason}");
     fixture
         .audit
         .write(&fixture.core, fixture.attempt("ann", None).note)
@@ -191,7 +196,7 @@ async fn dropped_count_survives_failed_write() {
     let lost = |lines: &[(AuditType, String, String)]| lines.iter().any(|line| line.0 == AuditType::Lost);
     fixture.until("space is back", lost).await;
     let (_, _, reason) = fixture.lines().pop().expect("a line");
-    assert!(reason.starts_with("1,234 attempts between "), "{reason}");
+    assert!(reason.starts_with("1,234 "), "{reason}");
 }
 
 #[tokio::test]
@@ -214,7 +219,9 @@ async fn repeated_explain_requests_are_bounded_and_counted() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     assert_eq!((fixture.lines().len() as u64, fixture.audit.metrics().counted), (FLOOD_LINES, 7));
-    assert!(fixture.lines().iter().all(|(_, _, reason)| reason.contains("too many pending")));
+    for (_, _, reason) in fixture.lines() {
+        assert_wording!("too many open confirmations", reason);
+    }
 }
 
 #[tokio::test]
@@ -237,7 +244,9 @@ async fn startup_truncation_is_recorded_before_any_attempt() {
     let mut lines = Vec::new();
     Journal::read(&disk, Path::new(DIR), |entry| lines.push((entry.ended, entry.reason))).expect("sound");
     let [_, (kind, reason)] = &lines[..] else { panic!("{lines:?}") };
-    assert!(*kind == AuditType::Lost && reason.starts_with("70 bytes after line 1 were torn"), "{reason}");
+    assert_wording!("torn end", reason);
+    assert!(reason.starts_with("70 ") && reason.contains("line 1"), "{reason}");
+    assert_eq!(*kind, AuditType::Lost);
 }
 
 #[tokio::test]

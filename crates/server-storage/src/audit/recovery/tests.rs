@@ -4,6 +4,7 @@ use crate::{
     audit::{LogPosition, Note},
 };
 use holdfast_api::{AuditRequest, AuditType, Outcome};
+use holdfast_golden::assert_wording;
 use holdfast_rt::{Fault, SimDisk};
 use holdfast_types::Timestamp;
 use std::ops::RangeInclusive;
@@ -107,7 +108,7 @@ fn fm_m2_deleted_file_is_rewritten_before_next_ack() {
         assert_eq!(append(&journal, "next"), 5, "{case}");
         let lines = fixture.lines();
         assert_eq!([&lines[..3], &lines[4..]].concat(), ["1", "2", "3", "next"], "{case}");
-        assert!(lines[3].contains("none is missing"), "{case}: {}", lines[3]);
+        assert_wording!(case, lines[3]);
         // While nothing is attempted as well.
         tamper(&fixture);
         let files = journal.check_files(AT, LogPosition::default()).expect("the disk is well");

@@ -81,6 +81,7 @@ fn body(value: Json) -> Result<ValueBody, String> {
 #[cfg(test)]
 mod tests {
     use super::{super::samples, *};
+    use holdfast_golden::assert_wording;
 
     /// All values of a source; invalid ones fail the test.
     fn all(format: Format, text: &str, keys: Keys) -> Result<Values, Fault> {
@@ -134,7 +135,7 @@ mod tests {
         let number = "9".repeat(39);
         let text = format!("{{\"a\": 1, \"b\": [-{number}]}}");
         let fault = json(&text).expect_err("it would be rounded");
-        assert!(fault.what.contains("b: it contains an integer longer"), "{fault:?}");
+        assert_wording!("long integer", fault.what);
         let read = all(Format::Yaml, &text, Keys::Whole).expect("YAML");
         assert_eq!(read["b"].value, serde_json::json!([format!("-{number}")]));
         assert_eq!(
@@ -156,13 +157,14 @@ mod tests {
             ("on", ValueKind::Json),
         ];
         assert_eq!(found, wanted);
-        for (text, why) in [
-            (r#"{"a/b": 1, "a": {"b": 2}}"#, "duplicate key a/b"),
-            (r#"{"a": {"b c": 2}}"#, "b c"),
-            (r#"{"a": {"b": 1, "b": 2}}"#, "duplicate key b"),
+        for (text, label, key) in [
+            (r#"{"a/b": 1, "a": {"b": 2}}"#, "key both flat and nested", "a/b"),
+            (r#"{"a": {"b c": 2}}"#, "key with a space", "b c"),
+            (r#"{"a": {"b": 1, "b": 2}}"#, "key twice", "b"),
         ] {
             let fault = all(Format::Json, text, Keys::Levels).expect_err(text);
-            assert!(fault.what.contains(why), "{text}: {fault:?}");
+            assert_wording!(label, fault.what);
+            assert!(fault.what.contains(key), "{text}: {fault:?}");
         }
     }
 
@@ -187,9 +189,10 @@ mod tests {
         let twice = json("{\n  \"a\": 1,\n  \"a\": 2\n}").expect_err("twice");
         assert_eq!((twice.position.map(|at| at.0), &*twice.what), (Some(3), "duplicate key a"));
         let key = json("{\n  \"a//b\": 1}").expect_err("no key");
-        assert!(key.what.contains("\"a//b\" is not a valid configuration key"), "{key:?}");
+        assert_wording!("invalid key", key.what);
+        assert!(key.what.contains("\"a//b\""), "{}", key.what);
         let kind = json(r#"{"a": {"kind": "number", "value": "x"}}"#).expect_err("no number");
-        assert!(kind.what.starts_with("a: it is not a number"), "{kind:?}");
+        assert_wording!("value of another kind", kind.what);
         let base64 = json(r#"{"a": {"kind": "binary", "value": "!"}}"#).expect_err("no base64");
         assert_eq!(base64.what, "a: it is not base64");
     }

@@ -62,6 +62,7 @@ pub fn read(text: &str) -> Result<Source, Fault> {
 #[cfg(test)]
 mod tests {
     use super::{super::samples, *};
+    use holdfast_golden::assert_wording;
 
     #[test]
     fn round_trips_supported_values_and_reports_the_rest() {
@@ -78,9 +79,8 @@ mod tests {
             }
         }
         let lost = written.lost.join("\n");
-        for part in ["i is left out", "h is binary", "c is JSON", "19 keys are renamed", "of 1 values"] {
-            assert!(lost.contains(part), "{part}: {lost}");
-        }
+        assert_wording!("what a file of variables loses", lost);
+        assert!(lost.contains("19 keys") && lost.contains("1 value"), "{lost}");
     }
 
     #[test]

@@ -237,6 +237,7 @@ fn user() -> Option<(String, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_golden::assert_wording;
 
     #[test]
     fn computes_prefix_range_end() {
@@ -252,8 +253,8 @@ mod tests {
         assert_eq!(mapped(b"/shop/db/pool", "/shop/"), Ok("db/pool".into()));
         assert_eq!(mapped(b"/shop/db", "/shop"), Ok("db".into()));
         assert_eq!(mapped(b"/shop/db", ""), Ok("shop/db".into()));
-        assert!(mapped(b"/shop/", "/shop/").expect_err("empty").contains("empty without"));
-        assert!(mapped(b"/shop/a b", "/shop/").expect_err("a space").contains("letters"));
+        assert_wording!("key equal to the prefix", mapped(b"/shop/", "/shop/").expect_err("empty"));
+        assert_wording!("key with a space", mapped(b"/shop/a b", "/shop/").expect_err("a space"));
         assert!(mapped(&[255], "").expect_err("no text").contains("UTF-8"));
     }
 }

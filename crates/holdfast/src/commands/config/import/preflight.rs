@@ -137,6 +137,7 @@ mod tests {
     use super::*;
     use crate::commands::config::value::{body, detect_kind};
     use holdfast_api::EditBody;
+    use holdfast_golden::assert_wording;
 
     fn step(key: &str, put: PutBody) -> Step {
         Step::new(EditBody { key: key.parse().expect("a key"), put, expect: None }, Vec::new())
@@ -154,10 +155,8 @@ mod tests {
         let mut steps = vec![set("pool", "20"), set("host", "h"), step("pool", PutBody::Inherit)];
         let left = Rules::read(answer).expect("it can be read").remove_invalid(&mut steps);
         assert_eq!((steps.len(), left.len()), (2, 1));
-        assert!(
-            left[0].at == "pool" && left[0].why.starts_with("it violates the schema of shop: "),
-            "{left:?}"
-        );
+        assert_wording!("value against the schema", left[0].why);
+        assert_eq!(left[0].at, "pool");
         let none = SchemaAnswer { of: None, schema: serde_json::Value::Null };
         assert!(Rules::read(none).is_none());
     }

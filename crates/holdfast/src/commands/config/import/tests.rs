@@ -1,6 +1,7 @@
 use super::{convert::*, *};
 use crate::commands::config::value;
 use holdfast_api::{ValueBody, WriteRequest};
+use holdfast_golden::assert_wording;
 use holdfast_types::{EventId, limits};
 use serde_json::json;
 
@@ -162,11 +163,8 @@ fn untyped_source_does_not_expose_existing_secret() {
     assert_eq!(found("pool"), Some((ValueKind::Number, "8".into())));
     assert_eq!((found("key"), source.rejected.len()), (None, 1));
     assert_eq!(found("null"), None, "a document of a client does not know it");
-    assert!(
-        source.rejected[0].at == "key" && source.rejected[0].why.contains("is a secret"),
-        "{:?}",
-        source.rejected
-    );
+    assert_wording!("secret without a value", source.rejected[0].why);
+    assert_eq!(source.rejected[0].at, "key");
 }
 
 #[test]
