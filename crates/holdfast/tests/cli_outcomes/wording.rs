@@ -46,10 +46,5 @@ fn wording_of_request_outcomes() {
     let [closed] = free_addresses();
     transcripts.push(transcript("no server", &format!("http://{closed}"), &scale));
 
-    let snapshot = transcripts.join("\n");
-    if std::env::var_os("UPDATE_GOLDEN").is_some() {
-        std::fs::write(GOLDEN, &snapshot).expect("the snapshot can be written");
-    }
-    let golden = std::fs::read_to_string(GOLDEN).expect("a snapshot; UPDATE_GOLDEN=1 writes it");
-    assert!(golden == snapshot, "if the change is wanted, set UPDATE_GOLDEN=1:\n{snapshot}");
+    holdfast_golden::assert_file(GOLDEN, &transcripts.join("\n"));
 }
