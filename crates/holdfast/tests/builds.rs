@@ -1,6 +1,8 @@
 //! `image.build` and `local:` with a real builder, and what each kind of bad input leaves.
 
 use crate::support::{CliExt as _, PROGRAM, Tmpfs, new_platform, run, temp_dir, wait_until};
+use holdfast_api::Code;
+use holdfast_golden::assert_wording;
 use holdfast_testkit::{Builder, Cli, Platform, Role, Target, get_blocking};
 use std::{fs, path::PathBuf, time::Duration};
 
@@ -58,16 +60,17 @@ impl Project {
     /// None of it changes what is stored or what serves.
     fn refuses_bad_input(&self, build: &str) {
         let stored = self.stored();
-        self.run(PROGRAM, &["apply", "--plan"], &[]).fails(5, &["a build asks for $KEY"]);
-        self.apply(&[("PATH", "/nowhere")]).fails(1, &["no builder was found", "apt install buildah"]);
+        self.run(PROGRAM, &["apply", "--plan"], &[]).fails(5, &["$KEY"]);
+        let refused = self.apply(&[("PATH", "/nowhere")]).fails(1, &["apt install buildah"]);
+        assert_wording!("no builder", refused.error());
         self.declare(&build.replace("'web'", "'unused'"));
-        self.apply(&[]).fails(1, &["buildah build ended with", "nothing was deployed"]);
+        assert_wording!("failed build", self.apply(&[]).fails(1, &["buildah build"]).hint());
         self.declare("image.build = '..'");
-        self.apply(&[]).fails(1, &["leads out of the project"]);
+        assert_wording!("context outside the project", self.apply(&[]).exits(1).error());
         self.declare(&build.replace("'KEY'", "'HOLDFAST_TOKEN'"));
-        self.apply(&[]).fails(1, &["which no build gets"]);
+        assert_wording!("token as a build secret", self.apply(&[]).exits(1).error());
         self.declare("image = 'local:other'");
-        self.apply(&[]).fails(4, &["neither docker, podman nor buildah has the image other"]);
+        assert_wording!("missing local image", self.apply(&[]).exits(4).error());
 
         self.write("Other", "FROM scratch\nCOPY large /");
         run(self
@@ -78,9 +81,9 @@ impl Project {
         .success();
         self.run("buildah", &["build", "--platform=linux/s390x", "-t", "other", "-f", "Other", "."], &[])
             .success();
-        self.apply(&[]).fails(5, &["it is for linux/s390x"]);
+        self.apply(&[]).fails(5, &["linux/s390x"]).has_code(Code::ImageInvalid);
         self.run("buildah", &["build", "-t", "other", "-f", "Other", "."], &[]).success();
-        self.apply(&[]).fails(6, &["has no room for this image"]);
+        self.apply(&[]).exits(6).has_code(Code::StorageFull);
         assert!(self.stored() <= stored + 1, "at most its configuration, which is whole");
     }
 }
@@ -124,7 +127,8 @@ fn build_sends_only_new_layers_and_bad_input_changes_nothing() {
             &[],
         )
     };
-    remove(0).fails(5, &["in use by prod"]);
+    assert_wording!("image in use", remove(0).exits(5).error());
     wait_until("the old instance to end", || remove(1).code == 0);
-    project.run(PROGRAM, &["rollback", "--yes"], &[]).fails(4, &["no longer have"]);
+    let refused = project.run(PROGRAM, &["rollback", "--yes"], &[]).exits(4);
+    assert_wording!("rollback to a removed image", refused.error());
 }

@@ -1,9 +1,13 @@
 //! `exec`, `shell`, `run` and `port-forward` with real containers and microVMs.
 
 use crate::{
-    support::{CliExt as _, PROGRAM, eventually, find_word, new_platform, run, temp_dir, wait_until},
+    support::{
+        CliExt as _, PROGRAM, eventually, find_word, line_with, new_platform, run, temp_dir, wait_until,
+    },
     terminal::Terminal,
 };
+use holdfast_api::Code;
+use holdfast_golden::assert_wording;
 use holdfast_testkit::{
     Cli, Platform, Process, Programs, Role, clear_host,
     cluster::{
@@ -164,16 +168,20 @@ fn streams_are_exact_and_exit_codes_are_a_shells() {
     sh("kill -TERM $$").exits(128 + 15);
     sh("sleep 7777 & echo started").exits(0).stdout_has(&["started"]);
     wait_until("the end of the background process", || !is_sleeping());
-    fixture.cli(&["exec", "--", "psql"], "").fails(127, &["\"psql\" is not in the image's PATH"]);
-    fixture.cli(&["exec", "--", "/etc/hosts"], "").fails(126, &["not an executable"]);
-    fixture.cli(&["exec", "db", "--", "true"], "").fails(FAILED, &["no process db", "web"]);
+    fixture.cli(&["exec", "--", "psql"], "").fails(127, &["\"psql\"", "PATH"]);
+    fixture.cli(&["exec", "--", "/etc/hosts"], "").fails(126, &["/etc/hosts"]);
+    fixture
+        .cli(&["exec", "db", "--", "true"], "")
+        .fails(FAILED, &["db", "web"])
+        .has_code(Code::NoSuchProcess);
     fixture.cli(&["shell"], "exit 3\n").exits(3);
     fixture.platform.run(&["audit"]).stdout_has(&["kill -TERM"]);
 
     let token = fixture.platform.create_token("blog", "owner", &["--app", "blog"]);
-    fixture.cli(&["--token", &token, "exec", "--", "true"], "").fails(FAILED, &["requires the role"]);
+    let refused = fixture.cli(&["--token", &token, "exec", "--", "true"], "").exits(FAILED);
+    assert_wording!("token of another app", refused.error());
     sh("rm /bin/sh").exits(0);
-    fixture.cli(&["shell"], "").fails(127, &["has no shell"]);
+    assert_wording!("no shell", line_with(&fixture.cli(&["shell"], "").exits(127).stderr, "holdfast exec"));
 }
 
 #[test]
@@ -217,14 +225,14 @@ fn command_ends_with_its_client_server_or_agent() {
 
     let client = fixture.start_sleeping("exec");
     fixture.platform.kill_hard(Role::Agent);
-    wait_output(client).fails(FAILED, &["connection to the agent"]);
+    assert_wording!("agent lost", wait_output(client).exits(FAILED).error());
     fixture.platform.start_agent().expect("it starts");
     wait_until("the next agent to end the command", || !is_sleeping());
     wait_until("the agent to answer", || fixture.cli(&["exec", "--", "true"], "").code == 0);
 
     let client = fixture.start_sleeping("exec");
     fixture.platform.kill_hard(Role::Server);
-    wait_output(client).fails(FAILED, &["connection to the server"]);
+    assert_wording!("server lost", wait_output(client).exits(FAILED).error());
     wait_until("the end of the command", || !is_sleeping());
     assert!(app.runs());
 }
@@ -348,7 +356,8 @@ fn attached_run_outlives_agent_and_server_unless_its_input_is_cut() {
         stdin.write_all(input.as_bytes()).expect("written");
         let sleep = eventually("the command", sleeping);
         fixture.platform.kill_hard(role);
-        wait_output(client).fails(FAILED, &["may go on", "holdfast tasks stop ins_"]);
+        let refused = wait_output(client).fails(FAILED, &["holdfast tasks stop ins_"]);
+        assert_wording!("streams of a run lost", refused.hint());
         if role == Role::Agent { fixture.platform.start_agent() } else { fixture.platform.start_server() }
             .expect("it starts");
         if input.is_empty() {

@@ -1,6 +1,8 @@
 //! `oci:PATH` is read by the server, which may run as root: it must not leak files to the caller.
 
 use crate::loopback::{LoopbackCluster, shop};
+use crate::support::error_line;
+use holdfast_golden::assert_wording;
 use holdfast_testkit::Cli;
 use std::{
     fs::{self, Permissions},
@@ -14,8 +16,9 @@ fn plan(cluster: &LoopbackCluster, token: &str, image: &str) -> Cli {
     cluster.cli(0, &["apply", "--plan", "--token", token])
 }
 
-fn refused(output: Cli, why: &str) -> String {
-    assert!(output.code != 0 && output.stderr.contains(why), "{why}: {output:?}");
+#[track_caller]
+fn refused(output: Cli) -> String {
+    assert_ne!(output.code, 0, "{output:?}");
     output.stderr
 }
 
@@ -29,7 +32,8 @@ fn developer_can_use_only_world_accessible_layouts() {
     plan(&cluster, cluster.token(), &image).executed().expect("the owner may use any path");
     let none = image.replace("image:v1", "none");
     for image in [&image, &none] {
-        let output = refused(plan(&cluster, &developer, image), "not accessible to all users on the server");
+        let output = refused(plan(&cluster, &developer, image));
+        assert_wording!("closed directory", error_line(&output));
         assert!(!output.contains("sha256"), "{output}");
     }
     fs::set_permissions(cluster.dir(), Permissions::from_mode(0o755)).expect("set");
@@ -40,18 +44,19 @@ fn developer_can_use_only_world_accessible_layouts() {
     // A link could lead into a closed directory below the layout.
     fs::rename(cluster.dir().join("image/blobs"), cluster.dir().join("image/moved")).expect("moved");
     symlink("moved", cluster.dir().join("image/blobs")).expect("a link");
-    refused(plan(&cluster, &developer, &image), "is reached by a link");
+    assert_wording!("directory behind a link", error_line(&refused(plan(&cluster, &developer, &image))));
 }
 
 #[test]
 fn reads_only_files_belonging_to_layout() {
     let cluster = LoopbackCluster::of(1);
     let image = shop::image(&cluster);
-    let try_it = |image: &str, why: &str| refused(plan(&cluster, cluster.token(), image), why);
+    let try_it = |image: &str| refused(plan(&cluster, cluster.token(), image));
     plan(&cluster, cluster.token(), &image).executed().expect("a valid layout");
     // Paths through `/proc` could reach another process's root or open files.
     let elsewhere = format!("oci:/proc/{}/root{}", std::process::id(), image.trim_start_matches("oci:"));
-    try_it(&elsewhere, "cannot be reached");
+    let output = try_it(&elsewhere);
+    assert!(output.contains("cannot be reached"), "{output}");
     let blobs = cluster.dir().join("image/blobs/sha256");
     let index = fs::read_to_string(cluster.dir().join("image/index.json")).expect("an index");
     let index: serde_json::Value = serde_json::from_str(&index).expect("JSON");
@@ -66,12 +71,13 @@ fn reads_only_files_belonging_to_layout() {
     for to in [secret.as_path(), Path::new("../../../secret")] {
         fs::remove_file(&blob).expect("removed");
         symlink(to, &blob).expect("a link");
-        let output = try_it(&image, "is a link to outside the layout");
+        let output = try_it(&image);
+        assert_wording!("link out of the layout", error_line(&output));
         // The link target's SHA-256 must not leak: it would reveal a short secret.
         assert!(!output.contains("f52fbd32b2b3b86f"), "{output}");
     }
     fs::remove_file(&blob).expect("removed");
     let made = std::process::Command::new("mkfifo").arg(&blob).status().expect("mkfifo");
     assert!(made.success());
-    try_it(&image, "is not a regular file");
+    assert_wording!("pipe as a blob", error_line(&try_it(&image)));
 }

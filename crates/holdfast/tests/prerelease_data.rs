@@ -1,6 +1,7 @@
 //! The data directories of earlier, unreleased builds are refused, and stay as they are.
 
-use crate::support::{PROGRAM, isolated, run, temp_dir};
+use crate::support::{CliExt, PROGRAM, isolated, run, temp_dir};
+use holdfast_golden::assert_wording;
 use std::{
     collections::BTreeMap,
     fs,
@@ -52,10 +53,8 @@ fn directory_of_an_earlier_build_is_refused_untouched() {
         let output = run(program.args(command.split(' ')).arg("--data-dir").arg(&data_dir));
 
         assert_eq!(output.code, 1, "{command}: {output:?}");
-        let finding = format!("{} is the ", path.display());
-        for part in [finding.as_str(), "an earlier, unreleased build", "--data-dir"] {
-            assert!(output.stderr.contains(part), "{command}: {output:?}");
-        }
+        output.stderr_has(&[&path.display().to_string(), "--data-dir"]);
+        assert_wording!(file, output.error());
         assert_eq!(tree(&data_dir), before, "{command}");
     }
 }

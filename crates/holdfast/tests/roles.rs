@@ -1,8 +1,11 @@
 //! Roles as processes: startup errors, shutdown, login and TLS.
 
 use crate::support::{
-    CliExt, PROGRAM, flip_bit, free_addresses, isolated, log_segments, run, temp_dir, wait_until,
+    CliExt, PROGRAM, flip_bit, free_addresses, isolated, line_with, log_segments, run, temp_dir, wait_until,
+    without_cause,
 };
+use holdfast_api::Code;
+use holdfast_golden::assert_wording;
 use holdfast_testkit::{Cli, Process, free_ports, kill};
 use std::{
     fs,
@@ -75,11 +78,12 @@ fn server_provides_token_and_keeps_data_dir_private() {
     assert!(fs::read_to_string(&context).expect("saved").contains(&server.token));
     assert!(!dir.join("data/owner-token").exists(), "the token file is deleted once saved");
     cli(dir, "whoami").success();
-    cli(dir, "nodes join-token").stderr_has(&["loopback only", "--listen 0.0.0.0:7070"]);
+    let printed = cli(dir, "nodes join-token").stderr;
+    assert_wording!("join token of a loopback server", line_with(&printed, "--listen 0.0.0.0:7070"));
 
     cli(dir, &format!("server --data-dir data --listen {other}")).fails(1, &["in use by another process"]);
-    cli(dir, &format!("server --data-dir other --listen {listen}"))
-        .fails(1, &["cannot listen on", "--listen"]);
+    let refused = cli(dir, &format!("server --data-dir other --listen {listen}")).fails(1, &["--listen"]);
+    assert_wording!("port taken", without_cause(&refused.error()));
 
     server.terminate();
     cli(dir, "log verify --data-dir data").success();
@@ -140,7 +144,7 @@ fn user_logs_in_via_cli_and_loses_access_on_removal() {
     let output = cli_with_input(ann, &login, PASSWORD).success().combined();
     assert!(!output.contains(PASSWORD), "{output}");
     assert_eq!(mode(&ann.join("context.toml")), 0o600);
-    cli(ann, "whoami").stdout_has(&["(ann) is developer of main"]);
+    cli(ann, "whoami").stdout_has(&["(ann)", "developer", "main"]);
     // The token is for all servers that were named.
     cli(ann, &format!("whoami --server {url}")).success();
     // A second login does not silently replace the token.
@@ -160,7 +164,7 @@ fn user_logs_in_via_cli_and_loses_access_on_removal() {
     cli(owner, "users set ann --role viewer").success();
     cli(ann, "whoami").exits(3);
     cli_with_input(ann, &format!("{login} --replace"), NEW_PASSWORD).success();
-    cli(ann, "whoami").stdout_has(&["(ann) is viewer of main"]);
+    cli(ann, "whoami").stdout_has(&["(ann)", "viewer", "main"]);
     // `members` is a hidden alias of `users`.
     cli(owner, "members delete ann").success();
     cli(ann, "whoami").exits(3);
@@ -188,9 +192,9 @@ fn exposed_server_serves_tls_pinned_by_fingerprint() {
     let with_token = |line: &str| run(command(dir, line).env("HOLDFAST_TOKEN", &server.token));
     let whoami = |url: &str| with_token(&format!("whoami --server {url}"));
     let refused = whoami(&format!("{url}#sha256={wrong}")).fails(6, &[&format!("sha256={pin}"), &wrong]);
-    refused.stderr_has(&["nothing was sent", "next: holdfast cluster status"]);
+    refused.has_code(Code::Unavailable).stderr_has(&["next: holdfast cluster status"]);
     assert_eq!(whoami(&url).code, 0, "the saved fingerprint is used");
-    whoami(&format!("https://localhost:{port}")).fails(6, &["pass the fingerprint"]);
+    whoami(&format!("https://localhost:{port}")).fails(6, &["URL#sha256="]);
     assert_eq!(whoami(&format!("http://127.0.0.1:{port}")).code, 0, "the saved server at that address");
     assert_eq!(whoami(&format!("http://0.0.0.0:{port}")).code, 2, "plain HTTP is for loopback addresses");
     whoami(&pinned).success();

@@ -1,6 +1,7 @@
 //! Set-up and assertions for tests that run the command line.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use holdfast_api::{Code, Problem};
 use holdfast_testkit::{Cli, Platform, clean_command, cluster::TIMEOUT, free_ports, get_plain, wait_for};
 use serde_json::Value;
 use std::{
@@ -44,6 +45,12 @@ pub trait CliExt: Sized {
     fn fails(self, code: i32, texts: &[&str]) -> Self;
     fn stdout_has(&self, texts: &[&str]) -> &Self;
     fn stderr_has(&self, texts: &[&str]) -> &Self;
+    /// Asserts that the command has failed with this code.
+    fn has_code(&self, code: Code) -> &Self;
+    /// The message of the failure, without its hint, in text or in JSON.
+    fn error(&self) -> String;
+    /// The next step that stderr suggests.
+    fn hint(&self) -> &str;
     /// Asserts success, and parses stdout.
     fn expect_json(self) -> Value;
     /// Parses stderr, which must be one JSON value.
@@ -82,6 +89,29 @@ impl CliExt for Cli {
     }
 
     #[track_caller]
+    fn has_code(&self, code: Code) -> &Self {
+        let has_code = match json_problem(&self.stderr) {
+            Some(problem) => problem.code == code,
+            None => self.stderr.lines().any(|line| line == format!("  see: holdfast help {code}")),
+        };
+        assert!(self.code != 0 && has_code, "it has not failed with {code}: {self:#?}");
+        self
+    }
+
+    #[track_caller]
+    fn error(&self) -> String {
+        match json_problem(&self.stderr) {
+            Some(problem) => problem.detail,
+            None => error_line(&self.stderr).to_owned(),
+        }
+    }
+
+    #[track_caller]
+    fn hint(&self) -> &str {
+        self.stderr.lines().find_map(|line| line.trim().strip_prefix("next: ")).expect(&self.stderr)
+    }
+
+    #[track_caller]
     fn expect_json(self) -> Value {
         self.success().json().expect("JSON on stdout")
     }
@@ -94,6 +124,28 @@ impl CliExt for Cli {
     fn combined(&self) -> String {
         format!("{}{}", self.stdout, self.stderr)
     }
+}
+
+/// The problem that a command with `--json` prints last.
+fn json_problem(stderr: &str) -> Option<Problem> {
+    serde_json::from_str(stderr.lines().last()?).ok()
+}
+
+/// The first line of the failure that a command has printed as text.
+#[track_caller]
+pub fn error_line(output: &str) -> &str {
+    output.lines().find_map(|line| line.strip_prefix("error: ")).expect(output)
+}
+
+/// The first line that has a value, such as a path or a flag. It picks one message out of several for a snapshot.
+#[track_caller]
+pub fn line_with<'a>(output: &'a str, value: &str) -> &'a str {
+    output.lines().find(|line| line.contains(value)).expect(output)
+}
+
+/// A message up to its first colon. The cause after it may come from a disk or the network, and vary between runs.
+pub fn without_cause(message: &str) -> &str {
+    message.split_once(": ").map_or(message, |(what, _)| what)
 }
 
 /// The first word with this prefix, such as a token (`hf_`) or the ID of a change (`chg_`).

@@ -5,8 +5,10 @@
 //! and the edge.
 
 use crate::support::{
-    CliExt, PROGRAM, eventually, flip_bit, get_page, isolated, log_segments, run, temp_dir, wait_until,
+    CliExt, PROGRAM, error_line, eventually, flip_bit, get_page, isolated, log_segments, run, temp_dir,
+    wait_until,
 };
+use holdfast_golden::assert_wording;
 use holdfast_testkit::{
     Authority, Cli, Manifest, Process, Running, Stamp, Target, clear_host,
     cluster::TIMEOUT,
@@ -334,7 +336,7 @@ fn a_second_up_on_a_taken_port_does_not_join_the_first() {
     let mut command = second.up();
     command.env("HOLDFAST_CONFIG", first.context());
     second.start_with(&mut command);
-    assert!(second.until_exit(1).contains("the port is taken"), "{}", second.log());
+    assert_wording!("port of the API taken", error_line(&second.until_exit(1)));
     assert!(!second.data.join("node.toml").exists());
     let nodes = first.cli(&["nodes", "--json"]).expect_json();
     assert_eq!(nodes.as_array().map(Vec::len), Some(1), "{nodes}");
@@ -343,12 +345,15 @@ fn a_second_up_on_a_taken_port_does_not_join_the_first() {
 
 #[test]
 fn first_start_with_port_conflict_creates_nothing() {
-    for (port, flag) in [(1, "--tls-listen"), (4, "--edge-metrics")] {
+    for (port, flag, cause) in
+        [(1, "--tls-listen", "port for TLS taken"), (4, "--edge-metrics", "port for metrics taken")]
+    {
         let mut fixture = UpFixture::new(Roles::WithoutAgent);
         let _taken = TcpListener::bind(("127.0.0.1", fixture.ports[port])).expect("the port");
         fixture.start();
         let output = fixture.until_exit(1);
-        assert!(output.contains("the port is taken") && output.contains(flag), "{output}");
+        assert!(output.contains(flag), "{output}");
+        assert_wording!(cause, error_line(&output));
         assert!(!output.contains("owner token") && !output.contains("holdfast is up"), "{output}");
         assert!(!fixture.data.join("log").exists() && !fixture.context().exists(), "no files created");
     }
@@ -363,7 +368,7 @@ fn directory_with_any_name_belongs_to_one_up() {
     for name in ["log", "edge", "node.toml"] {
         assert!(fixture.data.join(name).exists(), "{name}");
     }
-    run(&mut fixture.up()).fails(1, &["is already running on"]);
+    assert_wording!("directory in use", run(&mut fixture.up()).exits(1).error());
     assert!(fixture.running_up().ended().is_none());
     fixture.stop();
 }

@@ -36,7 +36,9 @@ fn non_interactive_action_prints_plan_and_confirm_command() {
             fake.url
         );
         output.stderr_has(&[&next]);
-        assert_eq!(output.stderr.contains("--yes does not confirm"), !yes.is_empty());
+        let notes_yes =
+            output.stderr.lines().any(|line| line.starts_with("note: ") && line.contains("--yes"));
+        assert_eq!(notes_yes, !yes.is_empty(), "{output:?}");
         let writes = fake.writes();
         assert_eq!(writes.len(), 1);
         assert_eq!(writes[0].line, "POST /v1/cluster/promote?explain");
@@ -96,7 +98,7 @@ fn fence_targets_named_or_contacted_member() {
         let writes = fake.writes();
         assert!(writes[0].line.ends_with("/v1/cluster/fence") && writes[0].text.contains(sent), "{writes:?}");
         assert_eq!(writes[0].text.contains("\"node\""), named.is_some(), "{writes:?}");
-        output.stderr_has(&["next: the same command without --confirm"]);
+        assert_wording!("hint after a stale fence", output.hint());
     }
     holdfast("http://127.0.0.1:1", &["cluster", "fence", "two", "--data-dir", "d"]).exits(2);
 }
@@ -105,7 +107,8 @@ fn fence_targets_named_or_contacted_member() {
 fn stale_confirmation_is_rejected_with_explain_hint() {
     let fake = FakeServer::start(|_| stale_confirmation());
     let output = fake.cli(&[PROMOTE, &["--confirm", "act_1"]].concat()).exits(5);
-    output.stderr_has(&["it moved", "next: the same command without --confirm"]);
+    output.stderr_has(&["it moved"]);
+    assert_wording!("hint after a stale promotion", output.hint());
 }
 
 #[test]

@@ -6,7 +6,8 @@ mod lost_responses;
 mod offline_fence;
 mod wording;
 
-use crate::support::{CliExt, PROGRAM, free_addresses, isolated, run, temp_dir};
+use crate::support::{CliExt, PROGRAM, free_addresses, isolated, line_with, run, temp_dir};
+use holdfast_golden::assert_wording;
 use holdfast_testkit::Cli;
 use serde_json::{Value, json};
 use std::{
@@ -528,10 +529,7 @@ fn unreadable_events_are_not_reported_as_no_changes() {
     let fake = with_unreadable_events(usize::MAX);
     let output = apply(&fake, &["--yes", "--no-wait"]);
     assert_eq!(output.code, 0, "executed, and no wait was requested: {}", output.stderr);
-    assert!(
-        output.stdout.contains("could not be read") && !output.stdout.contains("nothing changed"),
-        "{output:?}"
-    );
+    assert_wording!("receipt without its events", output.stdout);
     assert_eq!(fake.writes().len(), 1);
 }
 
@@ -543,10 +541,10 @@ fn unwritable_stdout_does_not_change_write_exit_code() {
     let args = ["apply", "-f", &path, "--yes", "--request-id", ID];
     for (state, exit) in [("failed", 1), ("succeeded", 0)] {
         let fake = deploying(state);
-        for (stdout, about) in [(closed(), "closed"), (full(), "full")] {
+        for (stdout, about) in [(closed(), "closed stdout"), (full(), "full stdout")] {
             let output = holdfast_into(&fake.url, &args, stdout);
             assert_eq!(output.code, exit, "{state}, {about}: {}", output.stderr);
-            output.stderr_has(&["standard output cannot be written"]);
+            assert_wording!(about, line_with(&output.stderr, "os error"));
         }
         let wait = ["wait", DEPLOY];
         assert_eq!(holdfast_into(&fake.url, &wait, closed()).code, exit, "waiting, {state}");
@@ -576,13 +574,14 @@ fn rollback_without_target_requires_confirmation() {
 fn no_op_apply_and_invalid_manifest_send_nothing() {
     let fake = FakeServer::always(plan(json!([])));
     let (_dir, path) = manifest();
-    fake.cli(&["apply", "-f", &path]).success().stdout_has(&["no changes"]);
+    assert_wording!("apply without changes", fake.cli(&["apply", "-f", &path]).success().stdout);
     assert!(fake.writes().is_empty());
 
     std::fs::write(&path, "schema = 1\nap = \"shop\"\n").expect("written");
     let before = fake.count();
     let output = fake.cli(&["apply", "-f", &path, "--yes"]).exits(2);
-    output.stderr_has(&["holdfast.toml:2:1: unknown key `ap`", "did you mean `app`?"]);
+    output.stderr_has(&["holdfast.toml:2:1:"]);
+    assert_wording!("unknown key", output.stderr);
     assert_eq!(fake.count(), before, "no request was sent");
 }
 
@@ -665,7 +664,10 @@ fn apply_reports_outcome_of_rollout_in_progress() {
     apply_during("failed", &[]).fails(1, &["oom_killed"]);
     apply_during("succeeded", &[]).success().stdout_has(&[&format!("deploy {DEPLOY}  succeeded")]);
     apply_during("rolling", &["--timeout", "600ms"]).exits(7);
-    apply_during("failed", &["--no-wait"]).success().stdout_has(&["no changes"]);
+    assert_wording!(
+        "apply without changes during a deploy",
+        apply_during("failed", &["--no-wait"]).success().stdout
+    );
 }
 
 #[test]
@@ -742,6 +744,6 @@ fn explain_reports_converged_process_or_not_found() {
     });
     fake.cli(&["explain", "web"]).success().stdout_has(&["shop/prod is healthy", "2 of 2 ready"]);
     // This status has no verdict.
-    fake.cli(&["wait"]).success().stdout_has(&["the health is unknown"]);
-    fake.cli(&["explain", "wbe"]).fails(4, &["no process, instance or route \"wbe\"; available: web"]);
+    assert_wording!("status without a verdict", fake.cli(&["wait"]).success().stdout);
+    assert_wording!("unknown subject", fake.cli(&["explain", "wbe"]).exits(4).error());
 }

@@ -33,7 +33,7 @@ fn offline_fence_is_written_after_confirmation() {
     assert_eq!(journal(dir.path()).len(), before, "nothing was done so far");
 
     let lock = Journal::open(&(Arc::new(RealDisk) as Arc<dyn Disk>), dir.path()).expect("opened");
-    fence(&["--confirm", token]).fails(6, &["a server runs there"]);
+    assert_wording!("directory of a running server", fence(&["--confirm", token]).exits(6).hint());
     drop(lock);
 
     fence(&["--confirm", token]).success().stdout_has(&["is fenced in epoch", "its log ends at entry"]);

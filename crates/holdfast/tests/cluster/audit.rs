@@ -2,6 +2,8 @@
 //! is detected.
 
 use crate::cluster::{ALL, faulty_disk::Disk};
+use crate::support::without_cause;
+use holdfast_golden::assert_wording;
 use holdfast_testkit::cluster::http_client::{self, Answer, Call};
 use holdfast_testkit::cluster::ledger::{self, new_request_id};
 use holdfast_testkit::cluster::{Cluster, NAMES, REQUEST_TIMEOUT, retry, wait_some};
@@ -138,8 +140,9 @@ fn assert_cli_agrees(cluster: &Cluster, attempts: &[(String, &'static str)]) {
     let (denied, _) = &attempts[2];
     let shown = cluster.cli(0, &["requests", "show", denied]);
     assert_eq!(shown.code, 7, "it was never seen by the log: {shown:?}");
-    assert!(shown.stdout.contains("not seen so far") && shown.stdout.contains("denied"), "{shown:?}");
-    assert!(shown.stdout.contains("(not final)"), "{shown:?}");
+    assert!(shown.stdout.contains("denied"), "{shown:?}");
+    let verdict: Vec<&str> = shown.stdout.lines().take(2).collect();
+    assert_wording!("request that was only denied", verdict.join("\n"));
 }
 
 fn assert_tampering_is_detected(cluster: &mut Cluster) {
@@ -196,11 +199,12 @@ fn full_disk_rejects_guarded_actions_and_shows_in_readiness() {
     disk.fill();
     let refused = confirm(&token);
     assert_eq!((refused.status, refused.code()), (503, "unavailable"), "{refused:?}");
-    assert!(refused.body["detail"].as_str().is_some_and(|text| text.contains("cannot record the")));
+    let detail = refused.body["detail"].as_str().expect("a detail");
+    assert_wording!("action without a journal", without_cause(detail));
     let ready = cluster.response(0, "/health/ready");
     assert_eq!(ready.status, 200, "{ready:?}");
     let reason = ready.body["reason"].as_str().unwrap_or_default();
-    assert!(reason.contains("the audit log cannot be written"), "{ready:?}");
+    assert_wording!("readiness without a journal", without_cause(reason));
     assert_eq!(cluster.response(0, "/v1/nodes").status, 200, "reads still work");
     disk.clear();
     wait_audit(&cluster, 0, "the gap to be written", |shown| {

@@ -1,6 +1,8 @@
 //! A client with a skewed clock and a server with a correct one: errors name the clock as the cause.
 
 use crate::cluster::{assert_contains, saved_fingerprint};
+use crate::support::line_with;
+use holdfast_golden::assert_wording;
 use holdfast_testkit::cluster::{Cluster, NAMES};
 
 #[test]
@@ -20,7 +22,7 @@ fn clock_skew_errors_mention_clock() {
         &["this machine's clock is 3h ahead of the server's", "holdfast doctor", "help request_ahead"],
     );
     let doctor = cli(&["doctor"]).stdout;
-    assert!(doctor.contains("this machine's clock is 3h ahead of the server's"), "{doctor}");
+    assert_wording!("doctor on a machine that is ahead", line_with(&doctor, " 3h "));
     // Relative times use the server's clock.
     cluster.run(0, &["tokens", "create", "ci", "--role", "viewer"]);
     let since = cli(&["audit", "--since", "1h"]).executed().expect("answered").stdout;

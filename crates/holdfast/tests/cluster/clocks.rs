@@ -1,6 +1,7 @@
 //! Server clock jumps: cluster time follows the majority, and a log written under a wrong clock stays usable.
 
 use crate::cluster::{ALL, others};
+use holdfast_golden::assert_wording;
 use holdfast_rt::{Clock, SystemClock};
 use holdfast_testkit::cluster::{Cluster, TIMEOUT, wait_until};
 use holdfast_testkit::wait_for;
@@ -72,7 +73,8 @@ fn fm_t2_log_time_ahead_of_clock_is_tolerated_and_corrected() {
     cluster.run(0, &["config", "set", "shop", "a=1"]);
     let ready = cluster.read(0, "/health/ready");
     let reason = ready["reason"].as_str().unwrap_or_default();
-    assert!(reason.starts_with("the log's time is 2h ahead of the clocks"), "{ready}");
+    assert!(reason.contains(" 2h "), "{ready}");
+    assert_wording!("log ahead of the clocks", reason);
     // The correction waits out a grace period after boot, and the machine may have just booted.
     let timeout = TIMEOUT + Duration::from(holdfast_rt::CLOCK_BOOT_GRACE_PERIOD);
     let corrected = wait_for("the correction", timeout, || {

@@ -1,12 +1,21 @@
 //! Joining a cluster: each rejection names the mismatch, and the command is safe to repeat.
 
 use crate::cluster::{ALL, assert_contains, others, reviews::Review, run_confirmed};
+use crate::support::CliExt;
+use holdfast_golden::assert_wording;
 use holdfast_rt::Failpoint;
 use holdfast_testkit::Cli;
 use holdfast_testkit::cluster::ledger::{assert_writable, wait_writable};
 use holdfast_testkit::cluster::{
     Cluster, ClusterOptions, NAMES, STABLE_LEADER, retry, wait_some, wait_until,
 };
+
+/// The message of a command that must have been refused.
+#[track_caller]
+fn refusal(output: &Cli) -> String {
+    assert!([1, 5].contains(&output.code), "{output:?}");
+    output.error()
+}
 
 #[track_caller]
 fn assert_refused(output: &Cli, reason: &str) {
@@ -26,7 +35,8 @@ fn fm_cfg8_rejected_join_reports_mismatch() {
     assert_eq!(first.stdout, again.stdout);
     // `up` would start a voter, and stop it when the enrolment of its node fails.
     let data = cluster.data(2).display().to_string();
-    assert_refused(&cluster.cli(2, &["up", "--without-agent", "--data-dir", &data]), "nothing was started");
+    let up = cluster.cli(2, &["up", "--without-agent", "--data-dir", &data]);
+    assert_wording!("up on a server that joined", refusal(&up));
     cluster.start(2);
     let after = cluster.try_join(2, NAMES[2], 1, &secret).executed().expect("idempotent");
     assert_eq!(first.stdout, after.stdout);
@@ -36,7 +46,7 @@ fn fm_cfg8_rejected_join_reports_mismatch() {
     assert_refused(&cluster.try_join(3, NAMES[3], 0, &secret), "used");
     // A name that is taken.
     let secret = cluster.join_token(1);
-    assert_refused(&cluster.try_join(3, NAMES[0], 0, &secret), "the name one is taken");
+    assert_wording!("name taken", refusal(&cluster.try_join(3, NAMES[0], 0, &secret)));
     // The rejection did not consume the secret: it works with another name, through a follower.
     let follower = others(cluster.wait_leader(&ALL))[0];
     cluster.try_join(3, NAMES[3], follower, &secret).executed().expect("joined");
@@ -69,7 +79,7 @@ fn fm_cfg8_rejects_member_of_another_cluster_with_reason() {
     assert_refused(&cluster.try_join(2, NAMES[2], 0, &foreign), reason);
     assert_refused(&cluster.try_join(2, NAMES[2], 1, &own), reason);
     // A data directory that already has a log cannot join.
-    assert_refused(&cluster.try_join(1, NAMES[1], 0, &own), "holds the log of node");
+    assert_wording!("directory with a log", refusal(&cluster.try_join(1, NAMES[1], 0, &own)));
     // Nothing listens at that address.
     let secret = cluster.join_token(0);
     let unreachable = cluster.try_join(2, NAMES[2], 2, &secret);
@@ -215,7 +225,7 @@ fn follower_name_is_reserved_until_renamed() {
         cluster.start(1);
         wait_until(api, || {
             let plan = cluster.cli(0, &["apply", "--plan", "-f", &manifest]);
-            let is_refused = plan.stderr.contains("two.corp.test is the name of a Holdfast server");
+            let is_refused = plan.code == 2 && plan.stderr.contains("host: two.corp.test ");
             if is_reserved { is_refused } else { plan.code == 0 }
         });
     }

@@ -1,8 +1,11 @@
 //! A node whose server is permanently lost gets updates from another member.
 
 use crate::cluster::{ALL, confirmation_token};
+use crate::support::line_with;
+use holdfast_golden::assert_wording;
 use holdfast_testkit::Process;
 use holdfast_testkit::cluster::{Cluster, STABLE_LEADER, TIMEOUT, wait_some};
+use holdfast_types::env_fault::NO_LEASES;
 
 /// The node's machine; the members run on the others.
 const OUTPOST: usize = 3;
@@ -55,7 +58,7 @@ fn fm_h1_node_gets_updates_from_another_server_after_loss() {
     cluster.kill(0);
     let leader = cluster.wait_leader(&[1, 2]);
     let written = cluster.run(OUTPOST, &["tokens", "create", "after", "--role", "viewer"]);
-    assert!(written.stderr.contains(&format!("{api} is unreachable")), "{written:?}");
+    assert_wording!("first server unreachable", line_with(&written.stderr, &api));
     assert_eq!(cluster.cli(OUTPOST, &["whoami", "--server", &api]).code, 6, "only what is named");
     let server = format!("{}#{pin}", cluster.api(leader));
     let disable = ["nodes", "disable", "outpost", "--server", &server];
@@ -76,10 +79,7 @@ fn fm_h1_node_gets_updates_from_another_server_after_loss() {
     cluster.kill(leader);
     let server = format!("{}#{pin}", cluster.api(follower));
     let output = cluster.run(follower, &["nodes", "--stale", "--server", &server]);
-    assert!(
-        output.stdout.contains("unknown") && output.stderr.contains("only the leader knows"),
-        "{output:?}"
-    );
+    assert!(output.stdout.contains("unknown") && output.stderr.contains(NO_LEASES), "{output:?}");
     // Default reads succeed until the data is too stale.
     let plain = cluster.response(follower, "/v1/nodes");
     assert!(plain.body["rows"][0]["unknown"].is_string() || plain.code() == "no_quorum", "{plain:?}");

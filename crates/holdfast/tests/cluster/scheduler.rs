@@ -6,6 +6,7 @@ use holdfast_api::routes;
 use holdfast_rt::Failpoint;
 use holdfast_testkit::cluster::Cluster;
 use holdfast_testkit::wait_for;
+use holdfast_types::env_fault::NO_LEASES;
 use std::{process::Command, time::Duration};
 
 /// Several times the node lease and the planner's hang timeout.
@@ -89,7 +90,7 @@ fn follower_shows_leader_leases_or_unknown() {
             || !["unknown", "not reported yet", "never"].iter().any(|it| run(&[command]).contains(it));
         wait_for(command, LONG_TIMEOUT, || is_known().then_some(())).expect("the leader answers");
         let own = run(&[command, "--stale"]);
-        assert!(own.contains("only the leader knows") && !own.contains("not reported yet"), "{own}");
+        assert!(own.contains(NO_LEASES) && !own.contains("not reported yet"), "{own}");
     }
 }
 

@@ -2,6 +2,7 @@
 
 use crate::config::config_server::{ConfigServer, OWNER};
 use crate::support::{CliExt, next_step};
+use holdfast_golden::assert_wording;
 use holdfast_testkit::{Process, cluster::TIMEOUT};
 
 fn server() -> ConfigServer {
@@ -31,10 +32,12 @@ fn value_round_trips_and_keeps_its_type() {
     // A string key keeps its type even if the new value looks like a number.
     server.owner("config set shop/prod release 2").success();
     assert_eq!(server.json("config get shop/prod release --json")["kind"], "string");
-    server.owner("config set shop/prod db/pool=many").fails(2, &["db/pool: it is not a number", "--type"]);
+    let refused = server.owner("config set shop/prod db/pool=many").fails(2, &["db/pool", "--type"]);
+    assert_wording!("text for a number", refused.error());
     server.owner("config set shop/prod db/pool=many --type string").success();
     server.owner("config set shop/prod api/version=1.9").success();
-    server.owner("config set shop/prod api/version=1.10").fails(2, &["would become 1.1", "--type string"]);
+    let refused = server.owner("config set shop/prod api/version=1.10").fails(2, &[" 1.1", "--type string"]);
+    assert_wording!("number that would be respelled", refused.error());
     server.owner("config set shop/prod api/version=1.10 --type string").success();
     assert_eq!(get("api/version"), "1.10");
 
@@ -50,7 +53,8 @@ fn value_round_trips_and_keeps_its_type() {
     server.owner("config get shop/pord none --default 5").exits(4);
     server.owner("config get shop/pord db/pool").fails(4, &["shop/pord", "next: holdfast config list\n"]);
     let version = server.owner("config get shop/prod db/pool --version 99");
-    version.fails(4, &["in version 99", "next: holdfast config history shop/prod db/pool"]);
+    let version = version.fails(4, &["99", "next: holdfast config history shop/prod db/pool"]);
+    assert_wording!("unknown version", version.error());
 }
 
 #[test]
@@ -114,40 +118,45 @@ fn checks_expected_version_and_rolls_back_from_history() {
     server.owner("config rollback shop/prod 1 --yes").success();
     assert_eq!(server.stdout("config get shop/prod a"), "1");
 
-    server.owner("config set shop/prod b=2 --only-if a=2").fails(5, &["a is version 3, not version 2"]);
+    let refused =
+        server.owner("config set shop/prod b=2 --only-if a=2").fails(5, &["version 3", "version 2"]);
+    assert_wording!("condition on another version", refused.error());
     server.owner("config set shop/prod b=2 --only-if a=3 --only-if lock=0").success();
 }
 
 #[test]
 fn invalid_input_is_rejected_client_side() {
     let server = server();
-    for (line, expected) in [
-        ("config set shop/prod", "there is nothing to write"),
-        ("config set shop/prod a", "has no value"),
-        ("config set shop/prod a b=1", "has no value"),
-        ("config set shop/prod a//b=1", "\"a//b\" is not a valid configuration key"),
-        ("config set shop/prod a=1 a=2", "duplicate key a"),
-        ("config set Shop a=1", "namespace"),
-        ("config set shop/prod a={ --type json", "a: it is not JSON"),
-        ("config set shop/prod --from-file a=/no/such", "cannot be read"),
-        ("config namespaces set shop/prod", "there is nothing to change"),
-        ("config approve", "no change waits for your approval"),
+    for (line, cause) in [
+        ("config set shop/prod", "set without a key"),
+        ("config set shop/prod a", "key without a value"),
+        ("config set shop/prod a b=1", "key without a value before a pair"),
+        ("config set shop/prod a//b=1", "invalid key"),
+        ("config set shop/prod a=1 a=2", "key given twice"),
+        ("config set Shop a=1", "invalid namespace"),
+        ("config set shop/prod a={ --type json", "invalid JSON"),
+        ("config set shop/prod --from-file a=/no/such", "missing file"),
+        ("config namespaces set shop/prod", "no setting"),
+        ("config approve", "nothing to approve"),
     ] {
         let output = server.owner(line);
-        assert!([2, 4].contains(&output.code) && output.stderr.contains(expected), "{line}: {output:?}");
+        assert!([2, 4].contains(&output.code), "{line}: {output:?}");
+        assert_wording!(cause, output.error());
         let problem = server.owner(&format!("{line} --json")).problem();
         assert!(problem["code"].is_string(), "{problem}");
     }
+    server.owner("config set shop/prod a//b=1").stderr_has(&["a//b"]);
     let large = server.file("large", vec![b'x'; 2 << 20]);
-    server.owner(&format!("config set shop/prod --from-file a={large}")).fails(2, &["larger than 1MiB"]);
-    server.owner("config history shop/prod").success().stderr_has(&["no release yet"]);
+    let refused = server.owner(&format!("config set shop/prod --from-file a={large}")).fails(2, &["1MiB"]);
+    assert_wording!("file too large", refused.error());
+    assert_eq!(server.json("config history shop/prod --json"), serde_json::json!([]));
 }
 
 #[test]
 fn schema_bind_and_confirmed_namespace_delete() {
     let server = server();
     server.owner("config set shop/prod db/pool=20").success();
-    server.owner("config schema shop/prod").success().stderr_has(&["has no schema"]);
+    assert_wording!("no schema", server.owner("config schema shop/prod").success().stderr);
     let broken = server.file("broken.json", "{\n  \"type\": }");
     server.owner(&format!("config schema shop/prod --set {broken}")).fails(2, &["broken.json:2:"]);
     let schema = r#"{"properties":{"db/pool":{"type":"number","maximum":100}}}"#;

@@ -4,11 +4,13 @@
 //! number that every client must receive once and in order.
 
 use crate::loopback::LoopbackCluster;
+use crate::support::{CliExt, without_cause};
 use holdfast_api::{
     ClientRow, Code, EditBody, NamespaceRequest, NamespaceSettings, Problem, PutBody, ValueBody,
     WriteRequest, local_socket, routes,
 };
 use holdfast_client::{Client, Config, Platform, Remote, Settings, Source};
+use holdfast_golden::assert_wording;
 use holdfast_testkit::cluster::http_client;
 use holdfast_testkit::cluster::ledger::new_request_id;
 use holdfast_testkit::cluster::{TIMEOUT, wait_output, wait_some, wait_until};
@@ -351,10 +353,7 @@ fn failed_command_is_retried_and_reported() {
     let command = ["--to", &to, "--command", "test -e well && cat out >> copied"];
     for attempt in ["the first", "the file is the same by now"] {
         let failed = render(&cluster, &command);
-        assert!(
-            failed.code == 1 && failed.stderr.contains("ended with exit status: 1"),
-            "{attempt}: {failed:?}"
-        );
+        assert!(failed.code == 1 && failed.stderr.contains("exit status: 1"), "{attempt}: {failed:?}");
     }
     std::fs::write(&well, "").expect("written");
     for _ in 0..2 {
@@ -549,10 +548,10 @@ fn corrupt_cache_is_not_served_and_errors_are_reported() {
     let [cache, other, file] = [CACHE, "snakes", "out"].map(|name| cluster.dir().join(name));
     let to = file.display().to_string();
     let failed = render(&cluster, &["--to", &to, "--command", "exit 3"]);
-    assert!(failed.code == 1 && failed.stderr.contains("\"exit 3\" ended with exit status: 3"), "{failed:?}");
+    failed.fails(1, &["\"exit 3\"", "exit status: 3"]);
     assert_eq!(std::fs::read_to_string(&file).expect("written"), "N=1\n");
     let failed = render(&cluster, &["--to", "/no/such/dir/out"]);
-    assert!(failed.code == 2 && failed.stderr.contains("/no/such/dir/out cannot be written"), "{failed:?}");
+    assert_wording!("missing directory", without_cause(&failed.fails(2, &["/no/such/dir/out"]).error()));
     let read = read_in_python(&cluster, &other);
     assert_eq!(read.stdout, "True 1 8 live\n", "{read:?}");
 

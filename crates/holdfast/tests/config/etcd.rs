@@ -1,8 +1,9 @@
 //! Imports from a running etcd.
 
 use crate::config::config_server::ConfigServer;
-use crate::support::{CliExt, run};
+use crate::support::{CliExt, run, without_cause};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use holdfast_golden::assert_wording;
 use holdfast_testkit::{Authority, Cli, Process, cluster::TIMEOUT, free_ports};
 use std::process::Command;
 
@@ -87,8 +88,8 @@ fn imports_keys_under_prefix_and_lists_skipped() {
         etcd.put(format!("/shop/large/{nth}").as_bytes(), &vec![b'x'; 1 << 20]);
     }
     let line = format!("config import shop --from-etcd {} --prefix /shop/", etcd.url);
-    server.owner(&format!("{line} --dry-run")).fails(2, &["! /shop/a b is invalid", "+ db/pool = 20"]);
-    server.owner("config history shop").success().stderr_has(&["no release yet"]);
+    server.owner(&format!("{line} --dry-run")).fails(2, &["! /shop/a b ", "+ db/pool = 20"]);
+    assert_eq!(server.json("config history shop --json"), serde_json::json!([]));
     server.owner(&format!("{line} --yes")).fails(2, &["--skip"]);
     server.owner(&format!("{line} --yes --skip")).success();
     for (key, value) in [
@@ -105,14 +106,15 @@ fn imports_keys_under_prefix_and_lists_skipped() {
     assert_eq!(server.bytes("config get shop large/5").len(), 1 << 20);
     let rows = server.owner("config list shop --json");
     assert!(rows.code == 0 && !rows.stdout.contains("not below it") && !rows.stdout.contains("nor this"));
-    server.owner(&format!("{line} --yes --skip")).success().stdout_has(&["nothing to write"]);
+    assert_wording!("repeated import", server.stdout(&format!("{line} --yes --skip")));
 }
 
 #[test]
 fn authenticates_to_etcd_and_reports_unreachable_server() {
     let server = ConfigServer::with_namespaces(&["shop"]);
     let gone = server.owner("config import shop --from-etcd http://127.0.0.1:1 --yes").exits(6);
-    gone.stderr_has(&["etcd at http://127.0.0.1:1 cannot be read"]);
+    gone.stderr_has(&["http://127.0.0.1:1"]);
+    assert_wording!("etcd unreachable", without_cause(&gone.error()));
     let etcd = Etcd::start(&server);
     etcd.put(b"a", b"1");
     etcd.post("/v3/auth/user/add", r#"{"name":"root","password":"secret"}"#);

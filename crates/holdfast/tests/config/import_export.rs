@@ -1,7 +1,9 @@
 //! Export and import: round trips, dry runs, and resuming an interrupted import.
 
 use crate::config::config_server::{ConfigServer, OWNER};
-use crate::support::{CliExt, run};
+use crate::support::{CliExt, line_with, run};
+use holdfast_api::Code;
+use holdfast_golden::assert_wording;
 use serde_json::Value;
 
 fn server() -> ConfigServer {
@@ -18,6 +20,11 @@ fn values(server: &ConfigServer, namespace: &str) -> Vec<Value> {
         }
     }
     rows
+}
+
+/// The number of keys in which an import with `--json` has found a difference.
+fn differences(result: &Value) -> usize {
+    result["changes"].as_array().expect("changes").len()
 }
 
 fn fill(server: &ConfigServer) {
@@ -41,12 +48,13 @@ fn export_import_round_trips() {
         server.owner(&format!("config export one {path} --replace")).success();
 
         let dry = server.owner(&format!("config import two {path} --dry-run")).success();
-        assert!(dry.stderr.contains("+ a/b = x") && dry.stdout.contains("nothing was written"), "{dry:?}");
+        dry.stderr_has(&["+ a/b = x"]);
+        assert_wording!("dry run", dry.stdout);
         assert_eq!(values(&server, "two"), Vec::<Value>::new(), "a dry run changes nothing");
         server.owner(&format!("config import two {path}")).fails(5, &["--yes"]);
         server.owner(&format!("config import two {path} --yes")).success();
         assert_eq!(values(&server, "two"), values(&server, "one"), "{name}");
-        server.owner(&format!("config import two {path} --yes")).success().stdout_has(&["nothing to write"]);
+        assert_wording!("repeated import", server.stdout(&format!("config import two {path} --yes")));
 
         server.owner("config set two extra=1").success();
         server.owner(&format!("config import two {path} --yes")).success();
@@ -94,17 +102,19 @@ fn shell_export_is_valid_shell_and_reports_losses() {
     fill(&server);
     let path = server.path("prod.env").display().to_string();
     let output = server.owner(&format!("config export one {path}")).success();
-    output.stderr_has(&["bytes is binary", "are renamed"]);
+    assert_wording!("losses of a shell export", output.stderr);
     let script = format!(". {path}; printf '%s|' \"$A\" \"$A_B\" \"$QUOTED\" \"$TEXT\"");
     let read = run(std::process::Command::new("sh").args(["-c", &script]));
     assert_eq!(read.stdout, "1|x|'\"$x #|ä\n  b\n\n|");
-    let back = server.owner(&format!("config import one {path} --yes")).success();
-    assert!(back.stdout.contains("nothing to write"), "names map back to their keys: {back:?}");
+    let back = server.json(&format!("config import one {path} --yes --json"));
+    assert_eq!(differences(&back), 0, "names map back to their keys: {back}");
     server.owner("config set one a_b=other").success();
-    server.owner("config export one - --format dotenv").fails(2, &["would both be A_B"]);
+    let refused = server.owner("config export one - --format dotenv").exits(2);
+    assert_wording!("two keys for one variable", refused.error());
     let file = server.file("which.env", "A_B=y\nNEW=1\n");
     let refused = server.owner(&format!("config import one {file} --delete --yes")).exits(2);
-    refused.stderr_has(&["a/b and a_b both have this variable; nothing was sent"]);
+    refused.stderr_has(&["a/b", "a_b"]);
+    assert_wording!("one variable for two keys", refused.error());
     server.owner(&format!("config import one {file} --delete --yes --skip")).success();
     let keys = values(&server, "one").iter().map(|row| row["key"].to_string()).collect::<Vec<_>>();
     assert_eq!(keys, [r#""NEW""#, r#""a/b""#, r#""a_b""#]);
@@ -118,14 +128,14 @@ fn large_import_is_rejected_upfront_or_resumes_after_kill() {
     let file = server.file("many.json", Value::Object(many).to_string());
     let import = format!("config import one {file} --yes");
     server.owner("config namespaces set one --entries 300").success();
-    server.owner(&import).fails(5, &["one would have 512 values, and the limit is 300; nothing was sent"]);
+    server.owner(&import).fails(5, &[" 512 ", " 300"]).has_code(Code::TooMany);
     server.owner("config namespaces set one --entries 1000").success();
     server.owner("config rollout stages one 10%").success();
     let shown = server.stdout("config rollout stages one");
     assert_eq!(shown, "releases of one are rolled out in stages: 10%\n");
-    server.owner(&import).fails(5, &["rolls them out in stages, one at a time"]);
+    assert_wording!("large import in stages", server.owner(&import).exits(5).error());
     server.owner("config rollout stages one --inherit").success();
-    server.owner("config rollout stages one").success().stdout_has(&["to all clients at once"]);
+    assert_wording!("no stages", server.stdout("config rollout stages one"));
     server.run(OWNER, &["config", "rollout", "stages", "one", ""], "").success();
     assert_eq!(values(&server, "one"), Vec::<Value>::new());
 
@@ -133,7 +143,7 @@ fn large_import_is_rejected_upfront_or_resumes_after_kill() {
     let killed = server.run_with(&[("HOLDFAST_KILL_AT", &killer)], &import);
     assert_eq!((killed.code, values(&server, "one").len()), (-1, 512), "{killed:?}");
     assert!(killed.stderr.contains("k099 = 99") && !killed.stderr.contains("k100 = 100"), "{killed:?}");
-    killed.stderr_has(&["… and 500 more; --dry-run shows them"]);
+    assert_wording!("differences left out", line_with(&killed.stderr, " 500 "));
     let rest = server.json(&format!("{import} --json"));
     assert_eq!((rest["unchanged"].as_u64(), rest["receipts"].as_array().map(Vec::len)), (Some(512), Some(1)));
     assert_eq!(values(&server, "one").len(), 600);
@@ -149,8 +159,8 @@ fn dry_run_reports_schema_violations() {
     let file = server.file("values.yaml", "pool: 200\nhost: db-1\n");
     let dry = server.owner(&format!("config import one {file} --dry-run"));
     assert_eq!(dry.code, 2, "same exit code as the import: {dry:?}");
-    dry.stderr_has(&["! pool is invalid: it violates the schema of one"]);
-    server.owner(&format!("config import one {file} --yes")).fails(2, &["nothing was sent"]);
+    assert_wording!("schema violated", line_with(&dry.stderr, "! pool "));
+    server.owner(&format!("config import one {file} --yes")).exits(2).has_code(Code::InvalidValue);
     server.owner(&format!("config import one {file} --yes --skip")).success();
     assert_eq!(server.stdout("config get one host"), "db-1");
     server.owner("config get one pool").exits(4);
@@ -198,7 +208,7 @@ fn import_under_review_creates_draft_only_once() {
     let file = server.file("some.yaml", "a: 1\nb: [1, 2]\n");
     let output = server.owner(&format!("config import three {file} --yes")).success();
     output.stderr_has(&["next: holdfast config submit chg_"]);
-    server.owner(&format!("config import three {file} --yes")).success().stdout_has(&["2 proposed already"]);
+    assert_eq!(server.json(&format!("config import three {file} --yes --json"))["proposed"], 2);
     let stages = || {
         let changes = server.json("config changes three --json");
         let stage = |change: &Value| change["stage"].as_str().expect("a word").to_owned();
@@ -207,12 +217,14 @@ fn import_under_review_creates_draft_only_once() {
     assert_eq!(stages(), ["draft"]);
 
     // Same state as after an import that created a draft but failed to submit it.
-    let submit = format!("config import three {file} --yes --submit");
-    server.owner(&submit).success().stdout_has(&["three: submitted; 0 keys differ"]);
+    let submit = format!("config import three {file} --yes --submit --json");
+    assert_eq!(differences(&server.json(&submit)), 0);
     assert_eq!(stages(), ["in_review"]);
-    server.owner(&submit).success().stdout_has(&["nothing to write"]);
+    let again = server.json(&submit);
+    assert_eq!((differences(&again), &again["receipts"]), (0, &serde_json::json!([])));
+    assert_eq!(stages(), ["in_review"]);
     server.owner("config reject --reason no --yes").success();
-    server.owner(&submit).success().stdout_has(&["three: drafted; 2 keys differ"]);
+    assert_eq!(differences(&server.json(&submit)), 2);
     assert_eq!(stages(), ["in_review", "rejected"], "a rejected change blocks no new one");
 }
 
@@ -227,11 +239,11 @@ fn import_submits_only_own_drafts() {
     let first = import("a.yaml", "a: 1\n");
     let second = import("b.yaml", "b: 1\n");
     server.run_as("ann", &first).success();
-    let submitted = server.run_as("bob", &format!("{first} --submit")).success();
-    submitted.stdout_has(&["three: drafted; 1 keys differ"]);
+    let submitted = server.run_as("bob", &format!("{first} --submit --json")).expect_json();
+    assert_eq!(differences(&submitted), 1);
     server.run_as("ann", &second).success();
-    let submitted = server.run_as("ann", &format!("{second} --submit")).success();
-    submitted.stdout_has(&["three: submitted; 0 keys differ"]);
+    let submitted = server.run_as("ann", &format!("{second} --submit --json")).expect_json();
+    assert_eq!(differences(&submitted), 0);
 
     let changes = server.json("config changes three --json");
     let summary = |change: &Value| format!("{} {}", change["author"]["name"], change["stage"]);
@@ -259,7 +271,7 @@ fn file_errors_include_location() {
         .file("long.json", format!("{{\"a b\": 1, \"long\": \"{}\", \"short\": 1}}", "x".repeat(2 << 20)));
     server.owner("config set one long=1").success();
     let output = server.owner(&format!("config import one {file} --yes")).exits(2);
-    output.stderr_has(&["2 keys or values are invalid", "--skip"]);
+    output.has_code(Code::InvalidValue).stderr_has(&["error: 2 ", "--skip"]);
     server.owner(&format!("config import one {file} --yes --skip --delete")).success();
     assert_eq!(server.stdout("config get one short"), "1");
     assert_eq!(server.stdout("config get one long"), "1", "--delete keeps a skipped key");

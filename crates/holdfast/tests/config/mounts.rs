@@ -1,7 +1,8 @@
 //! Single-file bind mounts, as with `docker run -v FILE:FILE` or Kubernetes' `subPath`. Needs root.
 
 use crate::config::config_server::ConfigServer;
-use crate::support::{CliExt, run};
+use crate::support::{CliExt, line_with, run};
+use holdfast_golden::assert_wording;
 use std::{
     fs,
     os::unix::fs::{MetadataExt as _, PermissionsExt as _},
@@ -44,7 +45,7 @@ fn mounted(server: &ConfigServer) {
     let notify = format!("--command 'cp {} {}'", app.display(), marker.display());
     let (code, output) = unshare(&format!("{mount} && {}", render(server, &app, &notify)));
     assert_eq!(code, 0, "{output}");
-    assert!(output.contains("written in place") && output.contains("mount its directory"), "{output}");
+    assert_wording!("mounted file", line_with(&output, &format!("note: {}", app.display())));
     let text = fs::read_to_string(&host).expect("read");
     assert_eq!(
         serde_json::from_str::<serde_json::Value>(&text).expect("JSON"),
@@ -76,10 +77,8 @@ fn in_read_only_directory(server: &ConfigServer) {
     let mount = format!("mount --bind {at} {at} && mount --bind {to} {to} && mount -o remount,bind,ro {at}");
     let (code, output) =
         unshare(&format!("{mount} && {}", render(server, &file, "--command 'echo reloaded-ok'")));
-    assert!(
-        code == 0 && output.contains("written in place") && output.contains("reloaded-ok"),
-        "{code}: {output}"
-    );
+    assert!(code == 0 && output.contains("reloaded-ok"), "{code}: {output}");
+    assert_wording!("read-only directory", line_with(&output, &format!("note: {to}")));
     assert!(fs::read_to_string(&file).expect("read").contains("\"a\""));
 }
 

@@ -1,7 +1,8 @@
 //! Staged rollouts, as clients and operators see them.
 
 use crate::config::config_server::{ConfigServer, OWNER};
-use crate::support::CliExt;
+use crate::support::{CliExt, line_with, without_cause};
+use holdfast_golden::assert_wording;
 use holdfast_testkit::{cluster::TIMEOUT, wait_for};
 use serde_json::Value;
 
@@ -33,13 +34,17 @@ fn staged_release_halts_on_unhealthy_canary() {
     wait_for_releases(&server, &[("canary", 1), ("web", 1)]);
 
     let written = server.owner("config set shop port=81 --stages canary;100%").success();
-    written.stdout_has(&["config release 2, which goes out in stages"]);
+    assert_wording!("staged release", line_with(&written.stdout, "release 2"));
     wait_for_releases(&server, &[("canary", 2), ("web", 1)]);
     assert_eq!(std::fs::read_to_string(&file).expect("a file"), "listen one:81\n");
     assert_eq!(server.stdout("config get shop port"), "80", "the value for all other clients");
     assert_eq!(server.stdout("config get shop port --client canary"), "81");
+    let rollout = || server.json("config rollout show shop --json")["rollout"].clone();
+    let shown = rollout();
+    assert_eq!(["release", "older", "stage"].map(|key| shown[key].as_u64()), [2, 1, 1].map(Some), "{shown}");
+    assert_eq!(shown["stages"].as_array().map(Vec::len), Some(2), "{shown}");
     let shown = server.stdout("config rollout show shop");
-    assert!(shown.contains("release 2 is in stage 1 of 2; other clients have release 1"), "{shown}");
+    assert_wording!("first stage", line_with(&shown, "release 2"));
     server.owner("config set shop port=82").fails(5, &["next: "]);
     server.owner("config rollout promote shop").success();
     wait_for_releases(&server, &[("canary", 2), ("web", 2)]);
@@ -52,16 +57,15 @@ fn staged_release_halts_on_unhealthy_canary() {
     server.owner("config draft shop port=83 --unset host").success();
     server.owner("config submit --yes").success();
     server.owner("config publish --yes --stages canary:10m;100%:10m").success();
-    let paused = wait_for("the release to be paused", TIMEOUT, || {
-        let shown = server.stdout("config rollout show shop");
-        shown
-            .contains("paused: 1 of 1 clients that have it are unhealthy, for example canary: ")
-            .then_some(())
-    });
-    paused.unwrap_or_else(|error| panic!("{error}: {:?}", server.owner("config clients shop")));
+    let paused =
+        wait_for("the release to be paused", TIMEOUT, || rollout()["paused"].as_str().map(str::to_owned));
+    let why = paused.unwrap_or_else(|error| panic!("{error}: {:?}", server.owner("config clients shop")));
+    assert!(why.starts_with("1 of 1 "), "{why}");
+    server.owner("config rollout show shop").stdout_has(&[without_cause(&why)]);
+    assert_wording!("unhealthy canary", without_cause(&why));
     assert_eq!(std::fs::read_to_string(&file).expect("a file"), "listen one:81\n", "the file is unchanged");
     server.owner("config rollout abort shop --reason host").success();
     wait_for_releases(&server, &[("canary", 4), ("web", 4)]);
     assert_eq!(server.stdout("config get shop host"), "one");
-    server.owner("config rollout promote shop").fails(4, &["there is no rollout of shop"]);
+    assert_wording!("no rollout", server.owner("config rollout promote shop").exits(4).error());
 }

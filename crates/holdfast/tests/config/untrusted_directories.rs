@@ -2,7 +2,9 @@
 //! outside files.
 
 use crate::config::config_server::{ConfigServer, OWNER};
-use crate::support::{CliExt, run};
+use crate::support::{CliExt, error_line, run};
+use holdfast_api::Code;
+use holdfast_golden::assert_wording;
 use holdfast_testkit::Cli;
 use std::{
     fs,
@@ -78,7 +80,8 @@ fn import_rejects_symlink_outside_folder() {
     fs::remove_file(dir.join("@about.json")).expect("removed");
     symlink("/proc/self/environ", dir.join("@about.json")).expect("a link");
     let refused = import(&server, &dir, &[]).exits(2).stderr;
-    assert!(refused.contains("leads out") && !refused.contains(STOLEN), "{refused}");
+    assert!(!refused.contains(STOLEN), "{refused}");
+    assert_wording!("description behind a link", error_line(&refused));
     // With `--skip --delete`, keys under the skipped link are kept.
     server.owner("config set shop x/kept=1 gone=1").success();
     import(&server, &server.path("above"), &["--skip", "--delete"]).success();
@@ -111,7 +114,8 @@ fn import_follows_symlinks_within_folder() {
     assert_eq!(server.stdout("config get shop pool"), "21");
     symlink("/proc/self/environ", server.path("a.env")).expect("a link");
     let refused = import(&server, &server.path("a.env"), &[]).exits(2).stderr;
-    assert!(refused.contains("link into /proc") && !refused.contains(STOLEN), "{refused}");
+    assert!(!refused.contains(STOLEN), "{refused}");
+    assert_wording!("named link into proc", error_line(&refused));
 }
 
 #[test]
@@ -120,7 +124,7 @@ fn pipes_and_sockets_are_refused_without_waiting() {
     let dir = folder(&server, "special", &[("a", "1")]);
     run(std::process::Command::new("mkfifo").arg(dir.join("pipe"))).success();
     let _socket = std::os::unix::net::UnixListener::bind(dir.join("socket")).expect("a socket");
-    import(&server, &dir, &[]).fails(2, &["2 keys or values are invalid", "pipe"]);
+    import(&server, &dir, &[]).fails(2, &["error: 2 ", "pipe"]).has_code(Code::InvalidValue);
     import(&server, &dir, &["--skip"]).success();
     assert_eq!(keys(&server), ["a"]);
 }
@@ -142,7 +146,7 @@ fn export_never_writes_through_symlink() {
     // Replace a file, then a directory, with a symlink, as a later commit could.
     fs::remove_file(dir.join("motd")).expect("removed");
     symlink(&victim, dir.join("motd")).expect("a link");
-    server.owner(&replace).fails(1, &["motd", "symlinks are not followed"]);
+    assert_wording!("export through a link", server.owner(&replace).fails(1, &["motd"]).error());
     mine();
     fs::remove_file(dir.join("motd")).expect("removed");
     fs::remove_dir_all(dir.join("db")).expect("removed");

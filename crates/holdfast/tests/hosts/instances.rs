@@ -166,7 +166,9 @@ fn assert_overlap_is_refused(hosts: &Hosts) -> Outcome {
     let mut join = hosts.program(2, env!("CARGO_BIN_EXE_holdfast"));
     join.args(["join", &hosts.url(), "--foreground", "--token", &hosts.join_token()?, "--data-dir"]);
     let refused = Cli::run(join.arg(hosts.data(2)), "")?.executed().expect_err("it overlaps").to_string();
-    assert!(refused.contains("10.91.0.0/16 overlaps with 10.91.200.0/24 (on eth0)"), "{refused}");
+    for value in ["10.91.0.0/16", "10.91.200.0/24", "eth0"] {
+        assert!(refused.contains(value), "{refused}");
+    }
     Ok(())
 }
 

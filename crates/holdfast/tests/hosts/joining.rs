@@ -1,7 +1,8 @@
 //! `holdfast join`, and the checks of external access: `holdfast dns` and `holdfast doctor`.
 
-use crate::support::CliExt as _;
+use crate::support::{CliExt as _, line_with};
 use crate::{apps::large_tempdir, hosts::multi_host_cluster::MultiHostCluster};
+use holdfast_golden::assert_wording;
 use holdfast_testkit::{Cli, Hosts, Manifest, Outcome, Process, Traffic, net::Direction};
 use std::{fs, path::Path, process::Command};
 
@@ -17,12 +18,13 @@ fn join(hosts: &Hosts, prefix: &[&str], arguments: &[&str]) -> Command {
     command
 }
 
-/// Runs a join that must be refused for this reason.
+/// Runs a join that must be refused, and returns its message.
 #[track_caller]
-fn assert_refused(hosts: &Hosts, prefix: &[&str], arguments: &[&str], why: &str) {
+fn refusal(hosts: &Hosts, prefix: &[&str], arguments: &[&str]) -> String {
     let mut command = join(hosts, &[&["timeout", "60"], prefix].concat(), arguments);
     let output = Cli::run(&mut command, "").expect("it runs");
-    assert!(![0, 124].contains(&output.code) && output.stderr.contains(why), "{why}: {output:?}");
+    assert!(![0, 124].contains(&output.code), "{output:?}");
+    output.error()
 }
 
 /// Starts a join, and waits until it logs that the node is ready.
@@ -50,16 +52,14 @@ fn printed_join_command_works_and_reports_bad_input() -> Outcome {
 
     let short = hosts.json(&["nodes", "join-token", "--expires-in", "1s"])?;
     let short = short["result"]["secret"].as_str().expect("a token");
-    assert_refused(&hosts, &["faketime", "-f", "+10m"], &base, "this machine's clock is ");
-    assert_refused(
-        &hosts,
-        &[],
-        &["https://10.77.0.1:1", "--token", token, "--timeout", "1s"],
-        "cannot reach",
-    );
+    assert_wording!("wrong clock", refusal(&hosts, &["faketime", "-f", "+10m"], &base));
+    let unreachable = refusal(&hosts, &[], &["https://10.77.0.1:1", "--token", token, "--timeout", "1s"]);
+    assert!(unreachable.contains("cannot reach"), "{unreachable}");
     // The wait for the server has outlasted the short token.
-    assert_refused(&hosts, &[], &[url, "--token", short], "the join token expired at");
-    assert_refused(&hosts, &[], &with(&["--name", "h0"]), "the name h0 is taken by another node");
+    assert_wording!("expired token", refusal(&hosts, &[], &[url, "--token", short]));
+    let taken = refusal(&hosts, &[], &with(&["--name", "h0"]));
+    assert!(taken.contains("h0"), "{taken}");
+    assert_wording!("name taken", taken);
     let pending = hosts.data(1).join("joining.toml");
     let identity = hosts.data(1).join("node.toml");
     let begun = fs::read(&pending).expect("the credential is stored before it is sent");
@@ -87,7 +87,7 @@ fn printed_join_command_works_and_reports_bad_input() -> Outcome {
         assert!(!String::from_utf8_lossy(&text).contains(token), "the token is in its {part}");
     }
     first.terminate(Hosts::TIMEOUT)?;
-    assert_refused(&hosts, &[], &[url, "--token", token, "--name", "h2"], "the join token was used already");
+    assert_wording!("used token", refusal(&hosts, &[], &[url, "--token", token, "--name", "h2"]));
 
     // Simulate a crash after the server enrolled the node, but before the node stored the response.
     fs::remove_file(&identity).and_then(|()| fs::write(&pending, begun)).expect("restored");
@@ -213,7 +213,7 @@ fn fm_l1_doctor_reports_unreachable_address_family() -> Outcome {
 
     apply(hosts, "[network]\nipv4 = false")?;
     wait_zone(hosts, &six)?;
-    assert!(hosts.cli(&["dns"])?.stderr.contains("clients without IPv6 cannot connect"));
+    assert_wording!("name without IPv4", line_with(&hosts.cli(&["dns"])?.stderr, "ipv4 = false"));
     wait_doctor(hosts, &["has an A record for 10.77.0.1, although its environment sets ipv4 = false"])?;
     dns.kill_hard();
     let _dns = name_server(hosts, &six)?;

@@ -18,6 +18,7 @@ use holdfast_api::{
     RequestState, RequestVerdict, RestartRequest, RollbackRequest, ScaleRequest, TokenRequest, TokenRole,
     WriteAttempt, WriteResult, operation::PathParams, routes,
 };
+use holdfast_golden::assert_wording;
 use holdfast_testkit::cluster::ledger::new_request_id;
 use holdfast_testkit::cluster::wait_output;
 use holdfast_testkit::free_ports;
@@ -602,7 +603,8 @@ fn fm_o5_failed_connect_reports_not_executed() {
         cluster.cli(0, &["tokens", "revoke", &token, "--server", &to, "--request-id", &id, "--json"]);
     let problem: Problem = serde_json::from_str(output.stderr.trim()).expect("a problem");
     assert_eq!((output.code, problem.hint), (6, Some(format!("holdfast requests show {id}"))), "{output:?}");
-    assert!(problem.detail.contains("an earlier attempt"), "{output:?}");
+    let (_, last_clause) = problem.detail.rsplit_once("; ").expect("several clauses");
+    assert_wording!("repeated request without a server", last_clause);
 }
 
 /// A listener with a full backlog that never accepts.

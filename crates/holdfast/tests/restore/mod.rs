@@ -5,9 +5,11 @@ mod scheduled_backups;
 mod shared_bucket;
 
 use crate::support::{
-    CliExt, PROGRAM, copy_dir, eventually, find_word, flip_bit, free_addresses, isolated, run, temp_dir,
-    wait_until, write_key,
+    CliExt, PROGRAM, copy_dir, eventually, find_word, flip_bit, free_addresses, isolated, line_with, run,
+    temp_dir, wait_until, write_key,
 };
+use holdfast_api::Code;
+use holdfast_golden::assert_wording;
 use holdfast_testkit::{Cli, Process, cluster::TIMEOUT};
 use serde_json::Value;
 use std::{
@@ -166,13 +168,13 @@ fn fm_b_restores_lost_data_to_latest_or_point_in_time() {
     fs::remove_dir_all(fixture.path("data")).expect("the disk is lost");
 
     let restored = fixture.restore("whole", "");
-    restored.stderr_has(&["copy that master.key into whole"]);
+    assert_wording!("master key needed", line_with(&restored.stderr, "master.key"));
     let whole = restored.expect_json();
     assert_eq!((&whole["event"], &whole["chain"]), (&last["event"], &last["chain"]));
     assert_eq!(whole["fingerprint"], drilled["fingerprint"]);
     assert_eq!(views_of(&whole), views);
     assert_eq!(fixture.events("whole"), before);
-    fixture.restore("whole", "").fails(5, &["whole is not empty"]);
+    fixture.restore("whole", "").fails(5, &["whole"]).has_code(Code::Conflict);
 
     let part = fixture.restore("part", &format!("--to-event {}", number(&early, "event"))).expect_json();
     assert_eq!((&part["event"], &part["chain"]), (&early["event"], &early["chain"]));
@@ -214,11 +216,11 @@ fn fm_b_restore_rejects_wrong_key_and_corrupt_backup() {
         fixture.run(&format!("cluster restore --from {from} --key-file {key} --into new"))
     };
     restore("backups", "other").fails(1, &["sealed with the key", "--key-file"]);
-    restore("backups", "nokey").fails(2, &["cannot read the key from nokey"]);
+    assert_wording!("missing key", restore("backups", "nokey").exits(2).error());
     assert!(!fixture.path("new").exists());
-    restore("empty", "key").fails(4, &["there is no directory empty"]);
+    assert_wording!("missing directory", restore("empty", "key").exits(4).error());
     fs::create_dir(fixture.path("empty")).expect("made");
-    restore("empty", "key").fails(4, &["holds no backup"]);
+    assert_wording!("empty directory", restore("empty", "key").exits(4).error());
     fixture.restore("new", "--to-event 4711").fails(4, &["4711", "--to-event"]);
     assert!(!fixture.path("new").exists(), "a failed restore removes its directory");
 
@@ -261,7 +263,7 @@ fn killed_member() -> RestoreFixture {
 
 /// Approves and publishes the change that was in review before the recovery.
 fn finish_review(fixture: &RestoreFixture) {
-    fixture.run("config publish").fails(4, &["no change is approved"]);
+    assert_wording!("nothing to publish", fixture.run("config publish").exits(4).error());
     fixture.run("config approve --yes").success();
     fixture.run("config publish --yes").success();
     assert_eq!(fixture.run("config get shop limit").success().stdout.trim(), "10");
@@ -293,9 +295,11 @@ fn fm_cfg3_recover_begins_a_new_cluster_from_one_member() {
     let explained = fixture.run("cluster recover --data-dir left --reason burnt --explain").success();
     explained.stdout_has(&["acked_is_durable", "one_authority", "highest (epoch, index)", "durable here"]);
     let token = confirmation_token(&fixture, "left");
-    recover(&fixture, "left", &token, &[]).fails(5, &["acked_is_durable", "not acknowledged"]);
+    recover(&fixture, "left", &token, &[])
+        .fails(5, &["acked_is_durable"])
+        .has_code(Code::ConfirmationRequired);
     recover(&fixture, "left", &token, &ACKNOWLEDGED[..1]).fails(5, &["one_authority"]);
-    recover(&fixture, "left", "rec_other", &ACKNOWLEDGED).fails(5, &["another action"]);
+    recover(&fixture, "left", "rec_other", &ACKNOWLEDGED).exits(5).has_code(Code::ConfirmationStale);
     let authority = |data: &str| fs::read(fixture.path(data).join("peer/ca.pem")).expect("an authority");
     assert_eq!(authority("left"), authority("data"), "nothing was done");
 

@@ -2,6 +2,7 @@
 
 use crate::restore::{BACKUP, DRILL, RestoreFixture, number, views_of};
 use crate::support::{CliExt, Tmpfs, eventually, get_page, wait_until};
+use holdfast_golden::assert_wording;
 use holdfast_testkit::{Cli, cluster::TIMEOUT, wait_for};
 use serde_json::Value;
 use std::{
@@ -269,14 +270,16 @@ fn fm_b_drill_without_space_is_reported_and_fills_no_disk() {
 fn invalid_backup_settings_are_reported_at_startup() {
     let fixture = RestoreFixture::new();
     let start = |flags: &str| fixture.run(&format!("server --data-dir data --listen 127.0.0.1:0 {flags}"));
-    start("--backup-to backups").fails(2, &["needs a key", "--backup-key-file"]);
+    assert_wording!("no key given", start("--backup-to backups").fails(2, &["--backup-key-file"]).error());
     let no_key = start("--backup-to backups --backup-key-file nokey");
-    no_key.fails(2, &["cannot read the key from nokey", "openssl"]);
+    assert_wording!("missing key", no_key.fails(2, &["openssl"]).error());
     let ftp = start("--backup-to ftp://x/y --backup-key-file key");
-    ftp.fails(2, &["--backup-to ftp://x/y", "invalid backup destination"]);
-    start("--backup-to backups --backup-key-file key --backup-every 1ms").fails(2, &["1ms is too often"]);
+    assert_wording!("unknown destination", ftp.fails(2, &["--backup-to ftp://x/y"]).error());
+    let refused = start("--backup-to backups --backup-key-file key --backup-every 1ms").fails(2, &["1ms"]);
+    assert_wording!("interval too short", refused.error());
     start("--backup-key-file key").fails(2, &["--backup-to"]);
     fs::write(fixture.path("server.toml"), "backup-to = \"backups\"\nbackup-kep = 3\n").expect("written");
-    start("--config server.toml").fails(2, &["server.toml: `backup-kep` is not a flag of `server`"]);
+    let refused = start("--config server.toml").fails(2, &["server.toml"]);
+    assert_wording!("unknown key in a file", refused.error());
     assert!(!fixture.path("data/log").exists(), "no log was created");
 }

@@ -2,6 +2,8 @@
 
 use crate::restore::RestoreFixture;
 use crate::support::{CliExt, run};
+use holdfast_api::Code;
+use holdfast_golden::assert_wording;
 use holdfast_testkit::{Cli, Process, cluster::TIMEOUT, free_ports, get_plain};
 use std::{collections::BTreeMap, fs, path::Path, process::Command, time::Duration};
 
@@ -101,14 +103,14 @@ fn fm_b2_second_cluster_cannot_claim_backup_destination() {
     let repair = format!("cluster repair-backups --to {DESTINATION} --key-file key");
     let explained = fixture.run(&format!("{repair} --explain --json")).expect_json();
     let token = explained["token"].as_str().expect("a token");
-    fixture.run(&repair).fails(5, &["confirmation required", token]);
-    fixture.run(&format!("{repair} --confirm place_0")).fails(5, &["has changed since"]);
+    fixture.run(&repair).fails(5, &[token]).has_code(Code::ConfirmationRequired);
+    fixture.run(&format!("{repair} --confirm place_0")).exits(5).has_code(Code::ConfirmationStale);
     fixture.run(&format!("{repair} --confirm {token}")).success();
     fixture.until_healthy();
     fixture.write("later");
     fixture.run("cluster backup").success();
     fixture.kill();
     inspect(&fixture, "--verify").success();
-    fixture.run(&repair).success().stdout_has(&["nothing to repair"]);
+    assert_wording!("nothing to repair", fixture.run(&repair).success().stdout);
     drop(bucket);
 }

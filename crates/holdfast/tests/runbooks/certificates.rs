@@ -4,6 +4,7 @@ use crate::runbooks::page::{Machine, Page};
 use crate::support::{
     CliExt, PROGRAM, eventually, find_word, free_addresses, get_page, isolated, new_platform, run, temp_dir,
 };
+use holdfast_golden::assert_wording;
 use holdfast_rt::{Clock as _, SystemClock};
 use holdfast_testkit::{
     Authority, Cli, Pebble, PebbleOptions, Platform, Process, Role, Target, cluster::TIMEOUT, get_blocking,
@@ -292,7 +293,7 @@ fn console_host_gets_a_certificate_that_stays_on_the_server() {
     by_name(&format!("curl -sk --noproxy '*' --interface 127.0.0.9 {login} https://{HOST}:{edge}/v1/login"));
     site.wait_for_output("audit --json", r#""source":"127.0.0.9""#);
     site.write_manifest();
-    site.cli("apply --yes --no-wait").fails(2, &["is the name of a Holdfast server"]);
+    assert_wording!("host name of a server", site.cli("apply --yes --no-wait").exits(2).error());
 }
 
 #[test]

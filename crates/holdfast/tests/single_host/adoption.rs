@@ -1,6 +1,8 @@
 //! After a restore or recovery of the control plane, workloads run untouched until an operator adopts them.
 
 use super::{DeployedApp, assert_no_failures, ids, processes, sleep_secs, wait, wait_until, write_key};
+use crate::support::CliExt;
+use holdfast_golden::assert_wording;
 use holdfast_testkit::Role;
 use serde_json::Value;
 use std::{collections::BTreeSet, fs};
@@ -100,7 +102,7 @@ fn fm_b_workloads_unknown_after_restore_run_until_adopted() {
     assert!(ids(&after).is_superset(&first) && ids(&after).is_disjoint(&ids(&before)));
     let again = app.cli(&["cluster", "adopt", "--reason", "x", "--explain"]);
     assert_eq!(again.code, 5, "{again:?}");
-    assert!(again.stderr.contains("nothing to adopt"), "{again:?}");
+    assert_wording!("nothing to adopt", again.error());
     app.reboot_without_server();
     app.wait_serving();
     assert_eq!(app.version().as_deref(), Some("v1"));

@@ -2,6 +2,8 @@
 //! agent.
 
 use super::{DeployedApp, are_two, processes, wait};
+use crate::support::CliExt;
+use holdfast_golden::assert_wording;
 use holdfast_testkit::{Cli, Role, Running};
 
 /// Reads a file below `/run/config` inside an instance.
@@ -32,7 +34,7 @@ fn fm_cfg9_instance_config_survives_power_cut_offline() {
     let mut app = DeployedApp::empty();
     let refused = app.apply_with_config();
     assert_eq!(refused.code, 2, "{refused:?}");
-    assert!(refused.stderr.contains("there is no namespace shop/prod"), "{refused:?}");
+    assert_wording!("missing namespace", refused.stderr_has(&["shop/prod"]).error());
     for namespace in ["shop", "shop/prod"] {
         app.platform.run(&["config", "namespaces", "create", namespace]);
     }

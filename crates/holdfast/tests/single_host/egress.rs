@@ -13,7 +13,7 @@ impl DeployedApp {
 #[track_caller]
 fn assert_refused(output: &Cli) {
     assert_eq!(output.code, 3, "{output:?}");
-    assert!(output.stderr.contains("once an operator has deployed from it"), "{output:?}");
+    assert!(output.stderr.contains("--egress-allow"), "{output:?}");
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! An app of several images, which declare their ports, checks and volumes themselves.
 
+use crate::support::line_with;
+use holdfast_golden::assert_wording;
 use holdfast_testkit::{Debian, Platform, Target, get_blocking, oci::digest, program};
 use serde_json::{Value, json};
 use std::{fs, path::Path, time::Duration};
@@ -59,7 +61,7 @@ fn failed_healthcheck_of_one_image_leaves_the_rest_serving() {
     );
     // The deadline is shorter than Docker's interval.
     let applied = platform.apply(&manifest).expect("holdfast starts").success();
-    assert!(applied.stderr.contains("db keeps data in /data"), "{}", applied.stderr);
+    assert_wording!("volume of an image without a mount", line_with(&applied.stderr, " /data "));
     let serves = || {
         get_blocking(&Target::plain(port), "/hello", Duration::from_secs(3))
             .ok()

@@ -2,7 +2,9 @@
 //! after a full lifecycle.
 
 use super::{DeployedApp, are_two, assert_no_failures, sleep_secs, wait, wait_until, write_key};
+use crate::support::CliExt;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use holdfast_api::Code;
 use holdfast_testkit::{Cli, Receiver, Role, Running, get_plain};
 use serde_json::Value;
 use std::{
@@ -163,7 +165,7 @@ fn fm_i2_unavailable_secret_blocks_only_its_instance() {
     fs::write(&own, OTHER_KEY).expect("another key");
     app.platform.start_server().expect("the server, without the right key");
     let refused = app.set_secret("second", &[]);
-    assert!(refused.code == 6 && refused.stderr.contains("master key"), "{refused:?}");
+    refused.exits(6).has_code(Code::SecretsSealed);
     app.sealed_copies().into_iter().for_each(|path| fs::write(path, "damaged").expect("written"));
     let [victim, other] = <[Running; 2]>::try_from(app.two_instances()).expect("two run");
     victim.main().kill(libc::SIGKILL);
