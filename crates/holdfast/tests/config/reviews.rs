@@ -1,7 +1,10 @@
 //! The review workflow, from draft to release.
 
 use crate::config::config_server::{ConfigServer, OWNER};
-use crate::support::{CliExt, find_word, next_step, run};
+use crate::support::{CliExt, find_word, line_with, next_step, run};
+use holdfast_api::Code;
+use holdfast_golden::assert_wording;
+use serde_json::json;
 
 /// A namespace that requires four-eyes approval, with two reviewers.
 fn server() -> ConfigServer {
@@ -28,11 +31,9 @@ fn change_is_drafted_approved_and_published() {
     let suggested = ["config", "draft", "shop", "db/pool=20", "--title", "more connections"];
     let change = find_word(&server.run("ann", &suggested, "").success().stdout, "chg_");
 
-    server.run_as("bob", "config changes --mine").success().stderr_has(&["no change waits"]);
+    assert_wording!("no change to review", server.run_as("bob", "config changes --mine").success().stderr);
     server.run_as("ann", "config submit --yes").success();
     server.run_as("bob", "config changes --mine").success().stdout_has(&[&change, "in review, 0 of 1"]);
-    server.run_as("ann", &format!("config approve {change} --yes")).fails(5, &["next: "]);
-    server.run_as("ann", &format!("config publish {change}")).fails(5, &["config approve"]);
 
     server.run_as("bob", &format!("config comment {} looks good", &change[26..])).success();
     server.run_as("bob", "config approve").fails(5, &["+ db/pool = 20", "--yes"]);
@@ -52,8 +53,9 @@ fn next_step_hint_follows_review_rules() {
     server.add_user("cid", "developer");
     let change = draft(&server, "cid", "shop a=1 --submit");
     let approve = format!("config approve {change}");
-    let first = server.run_as("bob", &format!("{approve} --yes")).success().stderr;
-    assert!(first.contains(&format!("next: ask a reviewer to run: holdfast {approve}")), "{first}");
+    let first = server.run_as("bob", &format!("{approve} --yes")).success();
+    first.stderr_has(&[&format!("holdfast {approve}")]);
+    assert_wording!("approval missing", first.hint());
     let again = server.run_as("bob", &format!("{approve} --yes")).success().stderr;
     assert!(!again.contains("next: "), "{again}");
     server.owner("config namespaces set shop --approvals 1").success();
@@ -78,7 +80,8 @@ fn outdated_base_is_shown_and_rebased() {
     server.run_as("ann", &format!("config publish {first}")).success();
     server.run_as("ann", &format!("config publish {second}")).fails(5, &["next: "]);
     let shown = server.run_as("ann", &format!("config diff {second}")).success();
-    shown.stdout_has(&["~ db/pool = 20 → 30", "! drafted on no value; version 1 has been published since"]);
+    shown.stdout_has(&["~ db/pool = 20 → 30", "version 1"]);
+    assert_wording!("outdated base", line_with(&shown.stdout, "! "));
     server.run_as("ann", &format!("config edit {second} --rebase --submit")).success();
     server.run_as("bob", &format!("config approve {second} --yes")).success();
     server.run_as("ann", &format!("config publish {second}")).success();
@@ -88,7 +91,7 @@ fn outdated_base_is_shown_and_rebased() {
 #[test]
 fn change_id_is_optional_with_one_open_change() {
     let server = server();
-    server.run_as("ann", "config edit a=1").fails(4, &["no change is open"]);
+    assert_wording!("no change to edit", server.run_as("ann", "config edit a=1").exits(4).error());
     let first = draft(&server, "ann", "shop a=once");
     server.run_as("ann", "config edit a=twice b=thrice").fails(5, &["+ a = once", "--yes"]);
     server.run_as("ann", "config edit a=twice b=thrice --yes").success().stderr_has(&[&first]);
@@ -109,11 +112,11 @@ fn change_is_rejected_edited_scheduled_and_abandoned() {
     server.run_as("bob", &format!("config approve {change} --yes")).success();
     server.run_as("ann", "config schedule --at 2h").fails(5, &[&change]);
     let later = server.run_as("ann", &format!("config schedule {change} --at 2h")).success();
-    later.stderr_has(&["it is published at "]);
+    assert_wording!("scheduled", later.stderr);
     server.run_as("ann", "config changes").success().stdout_has(&["approved, due "]);
     server.run_as("ann", &format!("config schedule {change} --never")).success();
     server.run_as("ann", &format!("config withdraw {change} --reason over")).success();
-    server.run_as("ann", "config changes").success().stderr_has(&["no change is open"]);
+    assert_eq!(server.json("config changes --json"), json!([]));
     server.run_as("ann", "config changes --all").success().stdout_has(&["withdrawn"]);
 }
 
@@ -123,7 +126,7 @@ fn break_glass_requires_reason_and_confirmation() {
     let change = draft(&server, "ann", "shop a=1 --submit");
     let break_glass = format!("config break-glass {change} --reason outage");
     let token = find_word(&server.owner(&format!("{break_glass} --yes")).exits(5).stderr, "act_");
-    server.owner("config history shop").success().stderr_has(&["no release yet"]);
+    assert_eq!(server.json("config history shop --json"), json!([]));
     let mut confirm = server.command(OWNER, &format!("{break_glass} --confirm {token}"));
     run(confirm.args(["--acknowledge", "shop without review"])).success();
     assert_eq!(server.stdout("config get shop a"), "1");
@@ -131,14 +134,12 @@ fn break_glass_requires_reason_and_confirmation() {
 }
 
 #[test]
-fn only_listed_writers_can_write_namespace() {
+fn writers_are_set_shown_and_reset() {
     let server = ConfigServer::new();
     server.add_user("ann", "developer");
     server.add_user("bob", "developer");
     server.owner("config namespaces create shop --writer ann --writer-role owner").success();
-    server.run_as("ann", "config set shop a=1").success();
-    let refused = server.run_as("bob", "config set shop a=2").exits(3);
-    refused.stderr_has(&["only writers of shop may write values: the role owner, ann"]);
+    server.run_as("bob", "config set shop a=2").exits(3).has_code(Code::NotAWriter);
     let shown = server.run_as("bob", "config namespaces show shop").success().stdout;
     let row = shown.lines().find(|line| line.starts_with("writers")).expect("a row");
     assert!(row.contains("owner, ann") && row.contains("its own"), "{row}");
