@@ -2,12 +2,14 @@
 //! `git diff` shows what has changed.
 //!
 //! [`assert_file`] compares a whole file. [`assert_wording!`] compares one message with its entry in a snapshot, so that a
-//! change of wording needs no change of a test.
+//! change of wording needs no change of a test. [`element_text`] takes such a message from a page.
 
+mod html;
 mod wording;
 
 use std::{fs, path::Path};
 
+pub use html::element_text;
 #[doc(hidden)]
 pub use wording::check as check_wording;
 
