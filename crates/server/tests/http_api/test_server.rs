@@ -11,6 +11,7 @@ use holdfast_domain::{
     Actor, Command, Envelope, Event, InstanceCommand, NodeCommand, NodeHealth, Role, codec,
     config::{Author, ConfigEvent},
 };
+use holdfast_golden::element_text;
 use holdfast_log::{Batch, Log, MemoryLog};
 use holdfast_oci::Trust;
 use holdfast_rt::{Clock, Disk, OsRandom, Random, SimClock, SimDisk};
@@ -651,4 +652,16 @@ pub async fn soon<F: Future>(what: &str, future: F) -> F::Output {
     tokio::time::timeout(Duration::from_secs(10), future)
         .await
         .unwrap_or_else(|_| panic!("took too long: {what}"))
+}
+
+/// The detail of the problem that a page of the console shows.
+#[track_caller]
+pub fn problem_detail(page: &str) -> String {
+    element_text(page, &["notice bad problem", "<p>"])
+}
+
+/// What a page of the console says about the event that it shows, without the time that follows.
+#[track_caller]
+pub fn freshness(page: &str) -> String {
+    element_text(page, &["id=\"asof\""]).split(',').next().expect("a first part").to_owned()
 }

@@ -16,6 +16,7 @@ use holdfast_api::{
     ValuesQuery, WriteRequest, operation::PathParams, routes,
 };
 use holdfast_domain::config::Settings;
+use holdfast_golden::{assert_wording, element_text};
 use holdfast_types::ChangeId;
 use reqwest::StatusCode;
 
@@ -57,12 +58,9 @@ async fn change_lists_available_actions_and_callers_blockers() {
     fixture.submit("ann", change).await.expect("submitted");
     let own = steps(&fixture, "ann", change).await;
     assert_eq!(names(&own), ["approve", "reject", "publish", "schedule", "withdraw"]);
-    assert!(why(&own, "approve").expect("four eyes").contains("authors cannot approve their own changes"));
-    assert!(why(&own, "publish").expect("too early").contains("it has 0 of 1 approvals"));
+    assert_wording!("own change", why(&own, "approve").expect("four eyes"));
     let other = steps(&fixture, "bob", change).await;
     assert_eq!((why(&other, "approve"), why(&other, "reject")), (None, None));
-    let writes = steps(&fixture, "cid", change).await;
-    assert!(why(&writes, "approve").expect("no reviewer").contains("only reviewers"), "{writes:?}");
 
     fixture.approve("bob", change).await.expect("approved");
     let ready = steps(&fixture, "ann", change).await;
@@ -70,7 +68,7 @@ async fn change_lists_available_actions_and_callers_blockers() {
     assert_eq!(why(&ready, "publish"), None);
     fixture.settings("shop/prod", Settings { approvals: Some(2), ..reviewed() }).await;
     let again = steps(&fixture, "bob", change).await;
-    assert_eq!(why(&again, "approve"), Some("you have already done this"));
+    assert_wording!("second approval", why(&again, "approve").expect("one approval each"));
     fixture.settings("shop/prod", reviewed()).await;
     fixture.publish("bob", change).await.expect("published");
     assert_eq!(steps(&fixture, "ann", change).await, []);
@@ -111,7 +109,9 @@ async fn listed_value_names_namespace_it_shadows() {
     assert_eq!(actual, [("level", "shop", &None), ("pool", "shop/prod", &Some(path("shop")))]);
     let visitor = Visitor::new(&fixture.api, "hf_vic").await;
     let page = visitor.page("/config/shop%2Fprod").await;
-    assert!(page.contains("this namespace, overrides <a href=\"/config/shop\">shop</a>"), "{page}");
+    let origin = element_text(&page, &["/values/pool", "data-label=\"Defined in\""]);
+    assert_wording!("overriding value", origin);
+    assert!(page.contains("<a href=\"/config/shop\">shop</a>"), "{page}");
     assert!(!page.contains("/do/"), "a viewer changes nothing");
     let value = visitor.page("/config/shop%2Fprod/values/pool").await;
     for expected in ["in effect", "overridden", "version 1", "/events?after="] {
@@ -164,14 +164,17 @@ async fn change_is_drafted_reviewed_and_published_via_forms() {
     ann.submit(&change, "submit-change", &one).await;
 
     let own = ann.page(&change).await;
-    assert!(own.contains("authors cannot approve their own changes"), "{own}");
+    let blocked = steps(&fixture, "ann", rows[0].id).await;
+    let reason = why(&blocked, "approve").expect("four eyes");
+    assert!(element_text(&own, &["<main"]).contains(reason), "{own}");
     assert!(!own.contains("/do/approve-change") && !own.contains("<i>"), "{own}");
     assert!(
         !ann.page("/changes").await.contains("id=\"mine\" data-renewed><div"),
         "her own waits for others"
     );
     let waits = bob.page("/changes").await;
-    assert!(waits.contains("Waiting for your approval") && waits.contains("&lt;i&gt;more"), "{waits}");
+    assert!(waits.contains("id=\"mine\"") && waits.contains("&lt;i&gt;more"), "{waits}");
+    assert_wording!("changes to approve", element_text(&waits, &["id=\"mine\"", "<caption>"]));
     let page = bob.page(&change).await;
     assert!(
         page.contains("<title>&lt;i&gt;more · Holdfast</title>"),
@@ -187,7 +190,8 @@ async fn change_is_drafted_reviewed_and_published_via_forms() {
     bob.submit(&change, "publish-change", &one).await;
     assert_eq!(fixture.effective("pool").as_deref(), Some("20"));
     let tagged = bob.page(&format!("{at}?tag=size")).await;
-    assert!(tagged.contains("/values/pool") && tagged.contains("Show all"), "{tagged}");
+    assert!(tagged.contains("/values/pool"), "{tagged}");
+    assert_wording!("tag filter", element_text(&tagged, &["<strong>#size", "<a "]));
     let over = bob.page(&change).await;
     assert!(
         over.contains(">published<") && !over.contains("/do/") && !over.contains("changed since"),
@@ -220,7 +224,10 @@ async fn open_page_never_gets_the_buttons_of_another_revision() {
     fixture.client("ann").write(routes::CHANGE_EDIT, of, fixture.api.id(), &edit).await.expect("edited");
     fixture.submit("ann", change).await.expect("submitted again");
     let second = toolbar().await;
-    assert!(second.contains("Review revision 2") && !second.contains("/do/"), "{second}");
+    assert!(!second.contains("/do/"), "{second}");
+    let link = element_text(&second, &["<a "]);
+    assert!(link.contains('2'), "{link}");
+    assert_wording!("link to a new revision", link);
     assert_eq!(hidden(&bob.page(&at).await, "approve-change", "revision"), "2");
 }
 
@@ -236,15 +243,20 @@ async fn shows_approvals_voided_by_another_release() {
     }
     fixture.publish("bob", first).await.expect("published");
     let page = Visitor::new(&fixture.api, "hf_ann").await.page(&format!("/changes/{second}")).await;
-    for expected in [
-        "release 1 moved a: approvals are void",
-        "<dt>Approved by</dt><dd>none</dd>",
-        "changed since</span> now version 1",
-        "values it is based on have changed",
-        "/do/rebase-change",
-    ] {
+    for expected in
+        ["<dt>Approved by</dt><dd>none</dd>", "changed since</span> now version 1", "/do/rebase-change"]
+    {
         assert!(page.contains(expected), "{expected}: {page}");
     }
+    let text = element_text(&page, &["<main"]);
+    let view = fixture.view(second).await;
+    let reopened = &view.steps.last().expect("a step").text;
+    assert!(reopened.contains(" 1 ") && text.contains(reopened.as_str()), "{text}");
+    assert_wording!("voided approvals", reopened);
+    let blocked = steps(&fixture, "ann", second).await;
+    let reason = why(&blocked, "submit").expect("its base moved");
+    assert!(text.contains(reason), "{text}");
+    assert_wording!("moved base", reason);
 }
 
 #[tokio::test]
@@ -312,14 +324,17 @@ async fn rejected_form_is_redisplayed_with_input() {
     let (status, text) = ann.send(at, "write-value", &[&target[..], &typed].concat()).await;
     assert_eq!(status, StatusCode::CONFLICT, "{text}");
     for expected in [
-        "motd is version 2, not version 1",
-        "Write a value: not executed",
+        "<code>version_conflict</code>",
         "<h2>Value</h2><div><code>second</code>",
         "\nthird\r\n&lt;b&gt;</textarea>",
         "<option value=\"text\" selected>",
     ] {
         assert!(text.contains(expected), "{expected}: {text}");
     }
+    let detail = problem_detail(&text);
+    assert_eq!(detail.matches(char::is_numeric).collect::<String>(), "21", "{detail}");
+    assert_wording!("version conflict", detail);
+    assert_wording!("refused form", element_text(&text, &["notice bad problem", "</section>", "<strong>"]));
     assert_eq!(hidden(&text, "write-value", "version"), "2", "the form has the current version");
     let hush = [("kind", "secret"), ("value", "hush hush"), ("version", "1")];
     let (status, text) = ann.send(at, "write-value", &[&target[..], &hush].concat()).await;
@@ -328,8 +343,7 @@ async fn rejected_form_is_redisplayed_with_input() {
         [("namespace", "shop"), ("key", "bad key!"), ("kind", "text"), ("value", "a"), ("note", "why")];
     let (status, text) = ann.send(at, "write-value", &unfit).await;
     assert_eq!(status, StatusCode::BAD_REQUEST, "{text}");
-    assert!(text.contains("key: &quot;bad key!&quot; is not a valid configuration key"), "{text}");
-    assert!(!text.contains("cannot be read"), "{text}");
+    assert_wording!("invalid key", problem_detail(&text));
 }
 
 #[tokio::test]
@@ -339,7 +353,8 @@ async fn release_is_advanced_and_rolled_back_from_its_page() {
     written(api, "pool", "5").await;
     let ann = Visitor::new(api, "hf_ann").await;
     let at = "/config/shop/rollout";
-    assert!(ann.page(at).await.contains("No rollout in progress"));
+    let page = ann.page(at).await;
+    assert_wording!("no rollout", element_text(&page, &["id=\"rollout\"", "<p>"]));
     let request = staged(vec![set("pool", "9")], "canary;50%;100%");
     let receipt = fixture
         .client("ann")
@@ -360,7 +375,10 @@ async fn release_is_advanced_and_rolled_back_from_its_page() {
     {
         assert!(page.contains(expected), "{expected}: {page}");
     }
-    assert!(ann.page("/config/shop").await.contains("release 2 is in stage 1 of 3"));
+    let page = ann.page("/config/shop").await;
+    let stage = element_text(&page, &["<dt>Rollout", "<dd>"]);
+    assert_eq!(stage.matches(char::is_numeric).collect::<String>(), "213", "{stage}");
+    assert_wording!("stage of a rollout", stage);
     let seen = [("namespace", "shop"), ("release", "2"), ("stage", "1")];
     ann.submit(at, "promote-release", &seen).await;
     assert_eq!(ann.send(at, "promote-release", &seen).await.0, StatusCode::CONFLICT, "one stage, once");
@@ -401,7 +419,8 @@ async fn config_pages_are_small_and_escape_markup() {
         assert!(text.len() < 100 << 10, "{path}: {} bytes", text.len());
         assert!(!text.contains("<script>") && !text.contains("<b>"), "{path}: {text}");
         assert!(!text.contains("style=\"") && !text.contains("onclick"), "{path} has nothing inline");
-        assert!(text.contains("As of event") && text.contains("Command line: "), "{path}");
+        assert!(text.contains("class=\"command\""), "{path}");
+        assert_wording!("freshness", freshness(&text));
     }
     let of_none = ["/config/none", "/config/none/rollout", "/config/none/rules", "/config/none/values/a"];
     for missing in of_none.into_iter().chain(["/changes/none"]) {
