@@ -415,6 +415,7 @@ pub(crate) fn env_link(app: &str, env: &str) -> Markup {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_golden::{assert_wording, element_text};
     use serde_json::json;
 
     #[test]
@@ -422,8 +423,11 @@ mod tests {
         let at = Timestamp::from_ms(951_782_400_000);
         let now = Timestamp::from_ms(951_782_465_000);
         let text = exact_time(at, now).into_string();
-        assert!(text.contains("2000-02-29 00:00:00 UTC") && text.contains("65 s ago"), "{text}");
-        assert!(time(now, at).into_string().contains("in 65 s"));
+        assert!(text.contains("2000-02-29 00:00:00 UTC") && text.contains("65 s"), "{text}");
+        assert_wording!("past time", element_text(&text, &["<time"]));
+        let future = time(now, at).into_string();
+        assert!(future.contains("65 s"), "{future}");
+        assert_wording!("future time", element_text(&future, &["<time"]));
         for (ms, text) in [(999, "999 ms"), (119_999, "119 s"), (120_000, "2 min"), (172_800_000, "2 d")] {
             assert_eq!(span(ms), text);
         }

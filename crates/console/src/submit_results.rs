@@ -229,6 +229,7 @@ mod tests {
     use super::*;
     use crate::pages::action_tests::{action, form};
     use crate::{actions::RejectedForm, forms::refused};
+    use holdfast_golden::{assert_wording, element_text};
     use serde_json::json;
 
     fn sent() -> FormData {
@@ -280,7 +281,8 @@ mod tests {
         let text = refused(&rejected, &html! { summary #scale-summary { "Scale" } }).into_string();
         assert!(text.contains("href=\"#scale-summary\"") && !text.contains("<b>"), "{text}");
         let text = refused(&rejected, &html! { p { "nothing" } }).into_string();
-        assert!(text.contains("no longer available") && !text.contains("#scale"), "{text}");
+        assert!(!text.contains("#scale"), "{text}");
+        assert_wording!("form is gone", element_text(&text, &["</section>", "<p>"]));
     }
 
     #[test]
@@ -291,12 +293,14 @@ mod tests {
         for (key, value, parts) in [
             ("token", receipt, ["hf_&lt;x&gt;", "token.created", "after=4"]),
             ("snapshot", json!({ "event": 7 }), ["<dt>event</dt><dd>7</dd>", "executed", "snapshot"]),
-            ("backup", json!({ "event": 7 }), ["<dt>event</dt><dd>7</dd>", ": started", "not finished yet"]),
+            ("backup", json!({ "event": 7 }), ["<dt>event</dt><dd>7</dd>", ": started", "backup"]),
             ("promote", acted, ["two sequences", "<dd>2</dd>", "9 ms"]),
         ] {
             let text = done(action(key), &sent(), &value).into_string();
             assert!(parts.iter().all(|part| text.contains(part)), "{text}");
         }
+        let started = done(action("backup"), &sent(), &json!({ "event": 7 })).into_string();
+        assert_wording!("started action", element_text(&started, &["<p>"]));
     }
 
     #[test]

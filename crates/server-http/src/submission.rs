@@ -338,13 +338,14 @@ fn unavailable(storage_full: bool, why: String) -> Problem {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_golden::assert_wording;
 
     #[test]
     fn disk_full_error_includes_remedy() {
         let full = unavailable(true, "no space".into());
         assert_eq!((full.code, full.outcome), (Code::StorageFull, Outcome::NotExecuted));
-        assert!(full.hint.is_some_and(|hint| hint.contains("free up space in the server's data")));
+        assert_wording!("disk full", full.hint.expect("a hint"));
         let busy = unavailable(false, "the queue is full".into());
-        assert!(busy.hint.is_some_and(|hint| hint.contains("try again later")));
+        assert_wording!("busy", busy.hint.expect("a hint"));
     }
 }

@@ -219,6 +219,7 @@ fn of_change(change: &ChangeRow) -> Item {
 mod tests {
     use super::*;
     use holdfast_api::ProblemList;
+    use holdfast_golden::{assert_wording, element_text};
     use holdfast_types::{DeployId, VolumeId, env_fault::VolumeFault};
     use serde_json::json;
 
@@ -231,12 +232,11 @@ mod tests {
 
     #[test]
     fn failed_read_is_an_item_and_forbidden_one_is_not() {
-        assert!(
-            text(Err(Problem::new(Code::Forbidden, "no").into()), "/").contains("Nothing needs attention")
-        );
+        let forbidden = text(Err(Problem::new(Code::Forbidden, "no").into()), "/");
+        assert_wording!("no problems", element_text(&forbidden, &["notice ok"]));
         let text = text(Err(Problem::new(Code::NoQuorum, "<i>old</i>").into()), "/");
-        assert!(text.contains("cannot tell") && text.contains("&lt;i&gt;old"), "{text}");
-        assert!(!text.contains("Nothing needs attention"), "{text}");
+        assert_wording!("failed read", element_text(&text, &["badge"]));
+        assert!(text.contains("&lt;i&gt;old") && !text.contains("notice ok"), "{text}");
     }
 
     #[test]
@@ -257,7 +257,10 @@ mod tests {
         let list = ProblemList { problems: (0..300).map(row).collect(), ..ProblemList::default() };
         let short = text(Ok(list.clone()), "/");
         let link = format!("/apps/app-299/prod/deploys/{deploy}");
-        assert!(short.contains(&link) && short.contains("Show 294 more"), "{short}");
+        assert!(short.contains(&link), "{short}");
+        let more = element_text(&short, &["attention-all"]);
+        assert!(more.contains("294"), "{more}");
+        assert_wording!("link to all problems", more);
         assert!(short.len() < 5000, "{} bytes", short.len());
         assert_eq!(text(Ok(list), "/?attention=all").matches("<li>").count(), 300);
     }

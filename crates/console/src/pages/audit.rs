@@ -231,6 +231,7 @@ fn pretty(body: &serde_json::Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_golden::{assert_wording, element_text};
     use serde_json::json;
 
     #[test]
@@ -281,25 +282,28 @@ mod tests {
             "100 bytes",
             "one_authority",
             "stale_confirmation",
-            "two, line 4",
-            "href=\"/events?after=8\">event 9",
-            "The journal of two could not be read: </strong>no answer &lt;u&gt;",
-            "60 s ago",
-            "up to line 4",
-            "Its entries are missing here.",
-            "7 requests, from ",
-            "from=9\">Next page",
+            "href=\"/events?after=8\"",
+            "no answer &lt;u&gt;",
+            "from=9\">",
         ] {
             assert!(text.contains(part), "{part}: {text}");
         }
+        assert_wording!("unread journals", element_text(&text, &["id=\"unread\""]));
+        let unread = element_text(&text, &["id=\"unread\""]);
+        assert!(unread.contains("60 s") && unread.contains(" 4"), "{unread}");
+        let summary = element_text(&text, &["<dd>7 "]);
+        assert_wording!("counted requests", summary);
         assert!(
             text.find("event 9").expect("there") < text.find("two, line 4").expect("there"),
             "newest first"
         );
-        assert!(!text.contains("were searched"), "{text}");
+        assert!(!text.contains(&limits::AUDIT_SCAN.to_string()), "all entries were searched: {text}");
         assert!(!text.contains("<u>") && !text.contains("<k>") && !text.contains("<b>"), "{text}");
         let none = AuditPage { rows: Vec::new(), earlier: true, ..page };
         let none = render(&none, &url, now).into_string();
-        assert!(none.contains("no match") && none.contains("Only the last 20000"), "{none}");
+        assert_wording!("no rows", element_text(&none, &["id=\"attempts\"", "class=\"none\""]));
+        let note = element_text(&none, &["id=\"attempts\"", "class=\"note\""]);
+        assert!(note.contains("20000"), "{note}");
+        assert_wording!("partial search", note);
     }
 }

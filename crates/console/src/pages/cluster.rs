@@ -218,6 +218,7 @@ fn backups(status: &BackupStatus, now: Timestamp) -> Markup {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_golden::{assert_wording, element_text};
     use serde_json::json;
 
     #[test]
@@ -234,16 +235,16 @@ mod tests {
         let line = servers(&status).into_string();
         assert!(line.contains(">no leader<") && line.matches(">unhealthy<").count() == 2, "{line}");
         let text = render(&status, Timestamp::from_ms(1)).into_string();
-        for part in [
-            "none: writes are refused",
-            "<dt>Quorum</dt><dd><span class=\"badge bad\">no<",
-            "cannot be reached: &lt;b&gt;",
-            "2 min ago",
-            "fenced: accepts no writes",
-            "an operator promotes",
-            "None, and none are scheduled",
-        ] {
+        for part in
+            ["<dt>Quorum</dt><dd><span class=\"badge bad\">no<", "cannot be reached: &lt;b&gt;", "2 min"]
+        {
             assert!(text.contains(part), "{part}: {text}");
         }
+        assert_wording!("no leader", element_text(&text, &["<dt>Leader", "<dd>"]));
+        assert_wording!("manual failover", element_text(&text, &["<dt>Failover", "<dd>"]));
+        let fenced = problems(&status.members[0]).join("\n");
+        assert_wording!("fenced server", fenced);
+        assert!(text.contains(&fenced), "{text}");
+        assert!(text.contains("holdfast backups enable URL"), "{text}");
     }
 }

@@ -270,7 +270,7 @@ mod tests {
         };
         let all = [placed("256Mi", "ready", None), placed("128Mi", "booting", Some("exited"))];
         let text = memory(&node("a", "active", &json!([])), &all, "main", 1, 1 << 30).into_string();
-        for part in ["shop/prod/web: failing, 128 MiB", "width=\"12.50%\"", "Other instances: 2, 384 MiB"] {
+        for part in ["shop/prod/web: failing, 128 MiB", "width=\"12.50%\"", ": 2, 384 MiB"] {
             assert!(text.contains(part), "{part}: {text}");
         }
         let text = memory(&node("a", "offline", &json!([])), &all, "other", 9, 1 << 30).into_string();

@@ -18,6 +18,7 @@ use axum::{
 };
 use holdfast_api::{ActDone, Client, ClientError, routes};
 use holdfast_domain::{Command, Event, NewToken, Role, TokenCommand};
+use holdfast_golden::assert_wording;
 use holdfast_rt::{Clock as _, Disk, Fault, OsRandom, Random as _, SimClock, SimDisk};
 use holdfast_server_core::{
     Secret,
@@ -298,13 +299,15 @@ async fn service_principal_confirms_only_within_its_scopes() {
     let token = server.token("robot").await;
     let refused = server.confirm("robot", &token).await.expect_err("no scope");
     assert_eq!(refused.code, Code::Forbidden);
-    assert!(refused.detail.contains("lacks confirm:test.one"), "{}", refused.detail);
+    assert!(refused.detail.contains("confirm:test.one"), "{refused:?}");
+    assert_wording!("missing scope", refused.detail);
     assert_eq!(server.journal().last().map(|(ended, _)| *ended), Some(Ended::Refused));
     let token = server.token("scoped").await;
     let confirmed = server.confirm("scoped", &token).await.expect("confirmed");
     assert_eq!(confirmed.kind, Confirmation::Service);
     let label = server.http.confirmations.label(Actor::Token(TokenId::from_u128(25)));
-    assert!(label.ends_with("(service scoped: confirm:test.one)"), "{label}");
+    assert!(label.contains("scoped") && label.contains("confirm:test.one"), "{label}");
+    assert_wording!("label of a service", label);
 }
 
 #[tokio::test]
@@ -387,7 +390,8 @@ async fn state_change_is_reported_and_invalidates_token() {
     server.target().position = 9;
     let stale = server.confirm("ann", &token).await.expect_err("it moved");
     assert_eq!((stale.code, stale.status), (Code::ConfirmationStale, 409));
-    assert!(stale.detail.contains("position was 7 and is 9"), "{}", stale.detail);
+    assert!(stale.detail.contains(" 7") && stale.detail.contains(" 9"), "{stale:?}");
+    assert_wording!("changed fact", stale.detail);
     assert!(!stale.detail.contains("members"), "{}", stale.detail);
     server.target().position = 7;
     let used = server.confirm("ann", &token).await.expect_err("it does not come back");
@@ -397,7 +401,7 @@ async fn state_change_is_reported_and_invalidates_token() {
     let risk = Override { invariant: "acked_is_durable".into(), type_this: "lose events".into() };
     server.target().overrides = vec![risk];
     let stale = server.confirm("ann", &token).await.expect_err("a risk came up");
-    assert!(stale.detail.contains("what has to be acknowledged has changed"), "{}", stale.detail);
+    assert_wording!("new override", stale.detail);
 }
 
 #[tokio::test]
@@ -493,7 +497,8 @@ async fn unwritable_journal_rejects_all_guarded_actions() {
     server.disk.fail_next(holdfast_rt::Operation::Sync, Fault::Io);
     let refused = server.confirm("ann", &token).await.expect_err("not written down");
     assert_eq!((refused.code, refused.outcome), (Code::Unavailable, holdfast_api::Outcome::NotExecuted));
-    assert!(refused.detail.contains("cannot record"), "{}", refused.detail);
+    let (cause, _disk_error) = refused.detail.split_once(": ").expect("a cause");
+    assert_wording!("journal failed", cause);
     // The action was not executed and its token is gone; the next one is recorded in place of the lost line.
     server.confirm("ann", &token).await.expect_err("used up");
     let token = server.token("ann").await;

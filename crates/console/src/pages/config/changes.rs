@@ -389,6 +389,7 @@ fn forms(page: &PageContext, view: &ChangeView) -> Forms {
 mod tests {
     use super::*;
     use crate::pages::action_tests::{action, form};
+    use holdfast_golden::{assert_wording, element_text};
 
     #[test]
     fn a_scheduled_time_is_utc() {
@@ -450,9 +451,9 @@ mod tests {
             "--from-file rules=FILE",
             "number, was string",
             "break-glass",
-            "none that you can see",
         ] {
             assert!(text.contains(part), "{part}: {text}");
         }
+        assert_wording!("no affected apps", element_text(&text, &["id=\"affected\"", "class=\"none\""]));
     }
 }

@@ -301,6 +301,7 @@ fn releases(data: &PageData, url: &PageUrl, now: Timestamp) -> Markup {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_golden::{assert_wording, element_text};
 
     #[test]
     fn namespace_page_shows_review_rule_and_escapes() {
@@ -332,6 +333,10 @@ mod tests {
         }
         assert!(!text.contains("<b>") && !text.contains("<i>"), "{text}");
         let nothing = Page { rows: Vec::new(), next: page.next };
-        assert!(render_search(&url, &nothing).into_string().contains("none so far"));
+        let text = render_search(&url, &nothing).into_string();
+        assert_wording!(
+            "empty page before more results",
+            element_text(&text, &["id=\"found\"", "class=\"none\""])
+        );
     }
 }

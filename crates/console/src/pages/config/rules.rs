@@ -302,6 +302,7 @@ fn forms(data: &PageData) -> Forms {
 mod tests {
     use super::*;
     use crate::pages::action_tests::{action, form};
+    use holdfast_golden::assert_wording;
 
     #[test]
     fn empty_settings_inherit_in_api_call_and_command() {
@@ -345,7 +346,8 @@ mod tests {
             assert_eq!(set.command_line(&form), command);
         }
         let fault = set.fault(&form("{ \"type\": }")).expect("a fault");
-        assert!(fault.starts_with("the schema is not JSON: "), "{fault}");
+        let (cause, _parser_error) = fault.split_once(": ").expect("a cause");
+        assert_wording!("invalid JSON", cause);
     }
 
     #[test]

@@ -445,6 +445,7 @@ async fn compared(page: &PageContext, path: &str) -> ApiResult<Markup> {
 mod tests {
     use super::*;
     use crate::pages::action_tests::{action, form};
+    use holdfast_golden::assert_wording;
 
     #[test]
     fn form_maps_to_edit_and_cli_command() {
@@ -472,7 +473,9 @@ mod tests {
     #[test]
     fn invalid_json_is_not_sent() {
         let invalid = form(&[("key", "a"), ("kind", "json"), ("value", "{\"b\": }")]);
-        assert!(check(&invalid).expect("a fault").starts_with("the value of a is not JSON"));
+        let fault = check(&invalid).expect("a fault");
+        let (cause, _parser_error) = fault.split_once(": ").expect("a cause");
+        assert_wording!("invalid JSON", cause);
         let valid = form(&[("key", "a"), ("kind", "json"), ("value", "{\"b\": 1}")]);
         assert_eq!(check(&valid), None);
         assert_eq!(edits(&valid)[0]["put"]["set"]["value"], json!({ "b": 1 }));
@@ -519,7 +522,7 @@ mod tests {
         ] {
             assert!(text.contains(part), "{part}: {text}");
         }
-        assert!(!text.contains("<b>") && !text.contains("Too long for a form"), "{text}");
+        assert!(!text.contains("<b>") && !text.contains("--from-file motd=FILE"), "{text}");
         let data = PageData { value: Some(row(&"x".repeat(20 << 10), 3)), ..data };
         let text = render(&data).into_string();
         assert!(text.contains("holdfast config draft shop/prod --from-file motd=FILE"), "{text}");

@@ -556,6 +556,7 @@ fn printable(line: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_golden::assert_wording;
     use holdfast_types::EnvId;
 
     #[test]
@@ -568,7 +569,9 @@ mod tests {
             assert_eq!(printable(line), text);
         }
         let cut = printable(&format!("a{}", "ü".repeat(LINE_BYTES)));
-        assert!(cut.ends_with("ü [4098 more bytes]"), "{cut}");
+        let (_, note) = cut.rsplit_once("ü ").expect("a note after a whole character");
+        assert!(note.contains("4098"), "{note}");
+        assert_wording!("long line", note);
     }
 
     #[test]

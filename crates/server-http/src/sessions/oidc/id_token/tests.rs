@@ -189,8 +189,8 @@ fn claims_must_match_login_client_and_time() {
         assert!(matches!(with(name, value.clone()), Err(InvalidToken::Claim(_))), "{name} {value}");
     }
     for (name, value) in [("exp", json!(NOW)), ("exp", json!(-1)), ("nbf", json!(NOW + 61))] {
-        let why = with(name, value).expect_err("not now").to_string();
-        assert!(why.contains("a clock is wrong"), "{why}");
+        let result = with(name, value);
+        assert!(matches!(result, Err(InvalidToken::Clock { .. })), "{name}: {result:?}");
     }
     for (name, value) in [
         ("exp", Value::Null),
