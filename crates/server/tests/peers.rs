@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
+use holdfast_golden::assert_wording;
 use holdfast_log::{
     Batch, Log,
     cluster::{ClusterLog, Member, Options, Transport, TransportError},
@@ -253,6 +254,11 @@ fn refusal(answer: Result<Bytes, TransportError>) -> String {
     }
 }
 
+/// A message up to the error of the certificate library, which stands in parentheses.
+fn before_library_error(message: &str) -> &str {
+    message.split(" (").next().expect("a cause")
+}
+
 #[tokio::test]
 async fn silent_strangers_do_not_keep_a_member_out() {
     holdfast_rt::open_files(8192);
@@ -318,10 +324,11 @@ async fn rejects_peer_from_other_ca() {
     let served = Served::new(tls(&ours, 1), Echo::default()).await;
     let foreign = Caller::new(tls(&theirs, 2));
     let why = refusal(foreign.call(1, served.address, "hello").await);
-    assert!(why.contains("its certificate is from another CA"), "{why}");
+    assert_wording!("foreign CA", why);
     let (_, shown) = foreign.health(1).last_failure.expect("it failed");
     assert!(shown.contains(&why), "{shown}");
-    assert!(served.refused().await.contains("its certificate was refused"));
+    // The error of the TLS library follows the colon.
+    assert_wording!("refused certificate", served.refused().await.split(": ").next().expect("a cause"));
 
     // A foreign peer that does trust our CA is rejected by the server with a TLS alert.
     let mut liar = raw(&identity(&ours, 2), &identity(&theirs, 2), id(1), served.address).await;
@@ -347,7 +354,8 @@ async fn hangup_or_timeout_is_not_recorded_as_rejection() {
     stream.write_all(&hello(1, id(2))).await.expect("written");
     assert_eq!(read_frame(&mut stream).await.0, 2, "welcome");
     let (kind, why) = read_frame(&mut stream).await;
-    assert!(kind == 3 && why.contains("no data for"), "{kind} {why}");
+    assert_eq!(kind, 3, "{why}");
+    assert_wording!("silent peer", why);
     assert_eq!(served.contacts.refused(), None);
 }
 
@@ -356,7 +364,7 @@ async fn rejects_peer_from_other_cluster() {
     let (authority, served) = first_member(Echo::default()).await;
     let caller = Caller::new(tls(&authority, 2).claiming("other", id(2)));
     let why = refusal(caller.call(1, served.address, "hello").await);
-    assert_eq!(why, "another cluster (other, not one)");
+    assert_wording!("another cluster", why);
     assert_eq!(served.refused().await, why);
     let (_, shown) = caller.health(1).last_failure.expect("it failed");
     assert!(shown.contains(&why), "{shown}");
@@ -368,13 +376,15 @@ async fn rejects_peer_impersonating_another() {
     let (authority, served) = first_member(Echo::default()).await;
     let caller = Caller::new(tls(&authority, 2).claiming(CLUSTER, id(3)));
     let why = refusal(caller.call(1, served.address, "hello").await);
-    assert!(why.contains(&format!("it claims to be member {}", id(3))), "{why}");
+    assert!(why.contains(&id(3).to_string()), "{why}");
+    assert_wording!("caller is another member", why);
     assert_eq!(served.refused().await, why);
     assert_eq!(served.begun(), 0);
     // The other direction: the responder must be the member that was called.
     let caller = Caller::new(tls(&authority, 2));
     let why = refusal(caller.call(3, served.address, "hello").await);
-    assert!(why.contains(&format!("is not member {}", id(3))), "{why}");
+    assert!(why.contains(&id(3).to_string()), "{why}");
+    assert_wording!("responder is another member", why);
     assert_eq!(served.begun(), 0);
 }
 
@@ -385,7 +395,8 @@ async fn version_mismatch_is_reported_to_peer() {
     stream.write_all(&hello(9, id(2))).await.expect("written");
     let (kind, why) = read_frame(&mut stream).await;
     assert_eq!(kind, 3);
-    assert!(why.contains("protocol version 9"), "{why}");
+    assert!(why.contains(" 9"), "{why}");
+    assert_wording!("unknown protocol version", why);
     assert_eq!(stream.read(&mut [0]).await.expect("closed in order"), 0);
 }
 
@@ -399,7 +410,8 @@ async fn a_frame_above_the_limit_closes_the_connection() {
     stream.write_all(&frame(u32::MAX as usize, 4, &[])).await.expect("written");
     let (kind, why) = read_frame(&mut stream).await;
     assert_eq!(kind, 3);
-    assert!(why.contains("frame too large: 4294967295 bytes"), "{why}");
+    assert!(why.contains("4294967295"), "{why}");
+    assert_wording!("frame too large", why);
     assert_eq!(stream.read(&mut [0]).await.expect("closed in order"), 0);
     assert_eq!(served.begun(), 0);
     let caller = Caller::new(tls(&authority, 3));
@@ -430,9 +442,8 @@ async fn slow_requests_do_not_hold_up_a_quick_one() {
     let full = holdfast_server::PEER_REQUESTS + 1;
     soon("every slot to be taken", || (served.begun() == full).then_some(())).await;
     let refused = caller.call(1, served.address, "quick").await;
-    assert!(
-        matches!(&refused, Err(TransportError::Unreachable(why)) if why.contains("waiting for a response"))
-    );
+    let Err(TransportError::Unreachable(why)) = &refused else { panic!("{refused:?}") };
+    assert_wording!("too many requests", why);
 
     let gate = served.echo.gate.as_ref().expect("there is one");
     gate.add_permits(holdfast_server::PEER_REQUESTS);
@@ -499,10 +510,10 @@ async fn rejects_removed_member() {
     let membership = Membership { own: Some(id(1)), leader: Some(id(1)), members, leads: true };
     *served.echo.membership.lock().expect("no panics") = membership;
     let lost = slow.await.expect("no panic").expect_err("it may not stay").to_string();
-    assert!(lost.contains(&format!("not a member: {}", id(3))), "{lost}");
     let another = Caller::new(tls(&authority, 3));
     let why = refusal(another.call(1, served.address, "hello").await);
-    assert_eq!(why, format!("not a member: {}", id(3)));
+    assert!(why.contains(&id(3).to_string()) && lost.contains(&why), "{why}; {lost}");
+    assert_wording!("not a member", why);
     assert_eq!(served.refused().await, why);
     let member = Caller::new(tls(&authority, 2));
     member.call(1, served.address, "hello").await.expect("a member is answered");
@@ -540,26 +551,27 @@ fn mismatched_identity_files_are_named_in_error() {
     let load = || Identity::load(dir.path(), CLUSTER, id(1)).map(|_| ()).expect_err("not usable").to_string();
     let no_authority =
         |cluster: &str| Authority::load(dir.path(), cluster).expect_err("not usable").to_string();
-    assert!(no_authority(CLUSTER).contains("ca.pem is missing; issue certificates on a member"));
+    let missing = no_authority(CLUSTER);
+    assert!(missing.contains("ca.pem"), "{missing}");
+    assert_wording!("missing CA", missing);
     made.save(dir.path()).expect("saved");
     identity(&made, 1).save(dir.path()).expect("saved");
-    assert!(no_authority("other").contains("of cluster other"), "{}", no_authority("other"));
+    assert_wording!("CA of another cluster", before_library_error(&no_authority("other")));
 
     let other = Identity::load(dir.path(), CLUSTER, id(2)).map(|_| ()).expect_err("another's").to_string();
-    assert!(other.contains("member.pem") && other.contains("does not name this member"), "{other}");
+    assert!(other.contains("member.pem"), "{other}");
+    assert_wording!("certificate of another member", other);
     std::fs::write(peer.join("member.key"), identity(&made, 1).parts()[2]).expect("written");
-    assert!(
-        load().contains("member.key is not usable") && load().contains("issue a new certificate"),
-        "{}",
-        load()
-    );
+    assert_wording!("hint for a wrong key", load().rsplit("; ").next().expect("a hint"));
+    let error = Identity::load(dir.path(), CLUSTER, id(1)).expect_err("the key of another certificate");
+    assert!(matches!(&error, CaError::Unusable { path, .. } if *path == peer.join("member.key")), "{error}");
     std::fs::remove_file(peer.join("member.key")).expect("removed");
     let error = Identity::load(dir.path(), CLUSTER, id(1)).expect_err("no key");
     assert!(matches!(&error, CaError::Missing { path, .. } if *path == peer.join("member.key")), "{error}");
     identity(&made, 1).save(dir.path()).expect("saved");
     identity(&authority(), 1).save(&dir.path().join("else")).expect("saved");
     std::fs::copy(dir.path().join("else/peer/ca.pem"), peer.join("ca.pem")).expect("copied");
-    assert!(load().contains("ca.pem did not issue it"), "{}", load());
+    assert_wording!("certificate from another CA", before_library_error(&load()));
     let error = Authority::load(dir.path(), CLUSTER).expect_err("the certificate of another CA");
     assert!(matches!(&error, CaError::Unusable { path, .. } if *path == peer.join("ca.pem")), "{error}");
     std::fs::write(peer.join("ca.key"), [0xff]).expect("written");

@@ -1,6 +1,7 @@
 //! What an adoption of many nodes is shown and confirmed by.
 
 use holdfast_domain::{Event, State as Decided};
+use holdfast_golden::assert_wording;
 use holdfast_resources_cluster::{
     cluster::adopt::Plan,
     nodes::foreign_nodes::{self, ADOPT_NODES},
@@ -87,8 +88,9 @@ async fn large_fleet_is_fully_adopted_with_bounded_output() {
     let facts = shown.facts.as_array().expect("rows");
     assert_eq!(facts.len(), ADOPT_NODES + 1);
     assert_eq!(facts[ADOPT_NODES]["node"], format!("and {} more", 2_000 - ADOPT_NODES));
-    let will = shown.will.join("\n");
-    assert!(will.contains("and 992 more agents: stop and remove 19840, start 0"), "{will}");
+    let rest = shown.will.iter().find(|line| line.contains("19840")).expect("a line for the other agents");
+    assert!(rest.contains("992") && rest.contains(" 0"), "{rest}");
+    assert_wording!("agents that are only counted", rest);
     assert_eq!(foreign_nodes::first(&core).len(), ADOPT_NODES);
 
     // Who is not named is confirmed all the same.

@@ -2,6 +2,7 @@
 
 use crate::http_api::test_server::*;
 use holdfast_api::{Code, RequestVerdict, routes};
+use holdfast_golden::assert_wording;
 use std::collections::BTreeSet;
 
 /// Every operation, with its path parameters set to resources that exist.
@@ -73,7 +74,8 @@ async fn rejects_requests_without_valid_token() {
         problem(api.bare("GET", routes::WHOAMI.path()).header("authorization", "Basic abc")).await;
     assert_eq!((status, basic.code), (401, Code::Unauthenticated));
     let (_, expired) = problem(api.bare("GET", routes::WHOAMI.path()).bearer_auth(EXPIRED)).await;
-    assert!(expired.detail.contains("expired") && expired.hint.is_some(), "{expired:?}");
+    assert_wording!("expired token", expired.detail);
+    assert!(expired.hint.is_some(), "{expired:?}");
     assert_eq!(api.head(), head, "nothing was written for any of them");
 }
 

@@ -7,6 +7,7 @@ use holdfast_domain::{
     Actor, ClusterCommand, Command, Confirmation, Confirmed,
     state::{AdoptedLog, InstanceState},
 };
+use holdfast_golden::assert_wording;
 use holdfast_types::{
     Epoch, EventId, Generation, InstanceId, Timestamp, TokenId,
     plan::{Change, Lease, NodeRole, Transition},
@@ -68,21 +69,17 @@ async fn node_from_foreign_log_is_untouched_and_listed() {
     assert!(why("one").is_some_and(|why| why.contains("cluster adopt")), "{rows:?}");
     assert_eq!(why("two"), None);
     let status = api.owner().read(routes::ENV, SHOP_PROD).await.expect("a status");
-    assert!(
-        !status.converged && status.why.iter().any(|why| why.contains("another log")),
-        "{:?}",
-        status.why
-    );
+    assert!(!status.converged);
+    assert_wording!("status with a foreign node", status.why.join("\n"));
 
     let explained = explain(&api, "restored").await.expect("explained");
     let will = explained.will.join("\n");
-    assert!(
-        will.contains(&format!("one: stops and removes 1: {STRANGER} (not known to this log)")),
-        "{will}"
-    );
-    assert!(will.contains(&format!("one: starts 1: {instance} (shop/prod/web)")), "{will}");
-    assert!(will.contains("not reported yet: two"), "{will}");
-    assert!(will.contains("plans up to 3 of log old; new plans start above generation 3"), "{will}");
+    assert_wording!("effects of adoption", will);
+    let line_of =
+        |id: InstanceId| will.lines().find(|line| line.contains(&id.to_string())).expect("it is named");
+    assert!(line_of(STRANGER).contains("1: ") && !line_of(STRANGER).contains("shop/prod/web"), "{will}");
+    assert!(line_of(instance).contains(&format!("1: {instance} (shop/prod/web)")), "{will}");
+    assert!(will.lines().any(|line| line.contains("old") && line.matches(" 3").count() >= 2), "{will}");
     // Other nodes are unaffected.
     api.renew(NODE_TWO, NodeRole::Agent, Generation::ZERO).await;
     api.node(NODE_TWO).report(Vec::new()).await.expect("accepted");
@@ -93,7 +90,7 @@ async fn nothing_to_adopt_without_foreign_node() {
     let api = TestServer::start().await;
     let refused = explain(&api, "restored").await.expect_err("nothing");
     assert_eq!((refused.code, refused.code.exit_code()), (Code::Conflict, 5));
-    assert!(refused.detail.contains("nothing to adopt"), "{refused:?}");
+    assert_wording!("no foreign node", refused.detail);
     api.renew(NODE_ONE, NodeRole::Agent, Generation::ZERO).await;
     explain(&api, "restored").await.expect_err("still nothing");
     let one = api.node(NODE_ONE);

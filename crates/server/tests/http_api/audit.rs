@@ -7,6 +7,7 @@ use holdfast_api::{
     Outcome, RequestVerdict, ScaleRequest, TokenRole, routes,
 };
 use holdfast_domain::{Actor, ClusterCommand, Command, Confirmation, Confirmed, NewMember, RequestCommand};
+use holdfast_golden::assert_wording;
 use holdfast_rt::{Clock as _, Disk as _, SimDisk};
 use holdfast_server::{Journal, Options};
 use holdfast_types::{NodeId, RequestId, TokenId, limits};
@@ -118,7 +119,7 @@ async fn secrets_are_visibly_redacted_and_never_stored() {
     let body = refused.request.body.as_ref().expect("kept");
     assert_eq!((&body["password"], &body["name"]), (&json!("[redacted]"), &json!("ci")));
     let denied = of(&rows, AuditType::Denied)[0];
-    assert_eq!(denied.request.cut.as_deref(), Some("the body was not read"));
+    assert_wording!("unread body", denied.request.cut.as_deref().expect("a reason"));
     let text = disk.read(&Path::new(AUDITED).join("audit/journal")).expect("a journal");
     let text = String::from_utf8(text).expect("text");
     assert!(!text.contains("hunter2") && !text.contains("very-secret") && !text.contains(OWNER), "{text}");
@@ -151,7 +152,9 @@ async fn unwritable_disk_is_reported_and_server_keeps_working() {
     api.apply(IMAGE).await;
     let ready = api.owner().read(routes::HEALTH_READY, &[]).await.expect("ready");
     let reason = ready.reason.expect("a reason");
-    assert!(ready.ready && reason.contains("the audit log cannot be written"), "{reason}");
+    assert!(ready.ready, "{reason}");
+    let (cause, _disk_error) = reason.split_once(": ").expect("a cause");
+    assert_wording!("journal failed", cause);
     let figures = api.figures().await;
     assert!(figures.contains("\nholdfast_audit_writable 0\n"), "{figures}");
     disk.set_capacity(None);
@@ -202,7 +205,7 @@ async fn removed_members_journal_is_reported_without_failing() {
         journals.iter().map(|journal| (journal.name.as_str(), journal.unread.is_some())).collect();
     assert_eq!(names, [("this server", false), ("two", true)]);
     let why = journals[1].unread.as_deref().expect("why");
-    assert!(why.contains("removed at event "), "{why}");
+    assert_wording!("journal of a removed server", why);
     let all = api.owner().rows(routes::AUDIT_VERIFY, &[]).await.expect("all of them");
     assert_eq!((all[0].removed, all[0].unread.is_some()), (None, false));
     assert!(all[1].removed.is_some() && all[1].unread.is_some(), "{all:?}");
@@ -251,7 +254,8 @@ async fn a_flipped_byte_is_found() {
     });
     let verified = api.owner().rows(routes::AUDIT_VERIFY, &[]).await.expect("an answer");
     let differs = verified[0].differs.as_deref().expect("it differs");
-    assert!(differs.contains("at entry 2"), "{differs}");
+    assert!(differs.contains(" 2"), "{differs}");
+    assert_wording!("changed journal", differs);
 }
 
 fn login(api: &TestServer) -> reqwest::RequestBuilder {

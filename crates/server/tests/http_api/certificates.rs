@@ -5,6 +5,7 @@ use holdfast_api::{
     ActDone, CertificateRequest, CertificateRow, CertificateState, Client, ClientError, Code, ConfirmedBy,
     SecretText, routes,
 };
+use holdfast_golden::{assert_wording, element_text};
 use holdfast_log::Log as _;
 use holdfast_server::encryption::{Keyring, Source};
 use holdfast_types::{Digest, EventId, limits};
@@ -102,14 +103,15 @@ async fn rejects_invalid_certificate_and_keeps_current_one() {
     let before = planned(&api);
     let unfit = CertificateRequest { key: good.key.clone(), ..certificate(SHOP, 2027) };
     let swapped = CertificateRequest { chain: good.key.clone(), key: good.chain.clone() };
-    for (org, request, code, words) in [
-        ("main", unfit, Code::InvalidValue, "key"),
-        ("main", swapped, Code::InvalidValue, "certificate"),
+    for (org, request, code, cause) in [
+        ("main", unfit, Code::InvalidValue, "wrong key"),
+        ("main", swapped, Code::InvalidValue, "swapped key and chain"),
         ("main", certificate(SHOP, 2025), Code::InvalidValue, "expired"),
-        ("other", certificate(SHOP, 2027), Code::Conflict, "routed by another org"),
+        ("other", certificate(SHOP, 2027), Code::Conflict, "host of another org"),
     ] {
-        let error = upload(&api, org, &request).await.expect_err("refused");
-        assert!(error.code() == Some(code) && error.to_string().contains(words), "{error}");
+        let refused = refusal(upload(&api, org, &request).await);
+        assert_eq!(refused.code, code, "{refused:?}");
+        assert_wording!(cause, refused.detail);
     }
     let off = api.write(routes::CERTIFICATE_RENEW, &[&"main", &SHOP], &()).await;
     assert!(off.expect_err("no CA").to_string().contains("--acme-directory off"));
@@ -146,15 +148,18 @@ async fn delete_explains_impact_and_is_bound_to_shown_certificate() {
     assert!(visitor.page("/certificates").await.contains("(uploaded)"));
     let (_, confirmation_page) =
         visitor.send("/certificates", "delete-certificate", &[("host", SHOP), ("reason", "")]).await;
-    assert!(confirmation_page.contains("edges stop serving it for shop.example"), "{confirmation_page}");
     let owner = api.owner();
     let nothing = serde_json::json!({});
     let path = routes::CERTIFICATE_DELETE.filled(&["main", SHOP]);
     for is_replaced in [true, false] {
         let id = api.id();
         let explanation = owner.explain_act(&path, id, &nothing).await.expect("explained");
-        assert!(explanation.will[1].starts_with("edges stop serving it for shop.example"), "{explanation:?}");
+        let effect = &explanation.will[1];
+        assert!(effect.contains("shop.example"), "{effect}");
         if is_replaced {
+            assert_wording!("effect of deletion", effect);
+            let shown = element_text(&confirmation_page, &["<main"]);
+            assert!(shown.contains(effect.as_str()), "{shown}");
             upload(&api, "main", &certificate(SHOP, 2028)).await.expect("uploaded");
         }
         let confirmed = Some((explanation.token.as_str(), ConfirmedBy::Script));

@@ -9,6 +9,7 @@ use holdfast_api::{
     Client, ClientError, ClientHeard, ClientHeartbeat, Code, ExplainQuery, Receipt, RolloutAct,
     RolloutRequest, RolloutRow, StagedWriteRequest, StagesRequest, WatchQuery, routes,
 };
+use holdfast_golden::assert_wording;
 use holdfast_types::EventId;
 
 /// A write of `a` in these stages.
@@ -66,7 +67,7 @@ async fn release_rolls_out_advances_once_and_rolls_back() {
     let blind = api.write(routes::CONFIG_ROLLOUT_STEP, SHOP, &blind).await.expect_err("no stage given");
     assert_eq!(blind.code(), Some(Code::InvalidRequest), "{blind}");
     let busy = roll_out(&api, "newer", "").await.expect_err("one at a time");
-    assert!(busy.to_string().contains("finish or abort it first"), "{busy}");
+    assert_wording!("second rollout", busy);
     let viewer = api.client(VIEWER);
     let forbidden =
         viewer.write(routes::CONFIG_ROLLOUT_STEP, SHOP, api.id(), &act(RolloutAct::Abort, None)).await;
@@ -84,8 +85,9 @@ async fn rejects_stage_percentage_without_percent_sign() {
     let stages = Some("canary;50:30m".parse().expect("stages"));
     let set = api.write(routes::CONFIG_STAGES, SHOP, &StagesRequest { stages }).await;
     for refused in [written.expect_err("10 is no client id"), set.expect_err("50 is no client id")] {
-        assert_eq!(refused.code(), Some(Code::InvalidRequest), "{refused}");
-        assert!(refused.to_string().contains("it must not be a number"), "{refused}");
+        let refused = into_problem(refused);
+        assert_eq!((refused.code, refused.path.as_deref()), (Code::InvalidRequest, Some("stages")));
+        assert_wording!("number as client", refused.detail);
     }
     roll_out(&api, "new", "canary-10,10%:10m").await.expect("written");
 }
@@ -242,6 +244,7 @@ async fn server_auto_advances_and_halts_unhealthy_release() {
         .expect("written");
     report(client, word("canary", receipt.event, 2, Some("orders fail"))).await.expect("heard");
     let why = eventually("the rollout to pause", async || rollout(client).await?.paused).await;
-    assert_eq!(why, "1 of 1 clients that have it are unhealthy, for example canary: orders fail");
+    assert_eq!(why.matches('1').count(), 2, "{why}");
+    assert_wording!("unhealthy client", why);
     server.stop().await;
 }

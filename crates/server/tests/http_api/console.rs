@@ -6,6 +6,7 @@ use crate::http_api::{
 };
 use futures_util::StreamExt;
 use holdfast_api::{TokenRole, routes};
+use holdfast_golden::{assert_wording, element_text};
 use holdfast_types::{DurationMs, EventId, TokenId};
 use reqwest::{Response, StatusCode};
 use std::collections::BTreeSet;
@@ -93,6 +94,13 @@ impl<'a> Visitor<'a> {
     /// Whether its session has ended. A browser would be redirected to the login page.
     pub async fn is_out(&self) -> bool {
         self.request("GET", "/live").fetch().await.status() == StatusCode::UNAUTHORIZED
+    }
+
+    /// The role and the org that the header of a page shows.
+    pub async fn role_and_org(&self) -> [String; 2] {
+        let user = element_text(&self.page("/").await, &["action=\"/logout\"", "<span"]);
+        let role = user.rsplit("· ").next().and_then(|rest| rest.split(' ').next());
+        [role, user.rsplit(' ').next()].map(|word| word.expect("a word").to_owned())
     }
 
     pub async fn page(&self, path: &str) -> String {
@@ -218,7 +226,7 @@ async fn every_page_is_small_timestamped_and_sets_csp() {
         assert!(!text.contains("style=\"") && !text.contains("onclick"), "{path} has nothing inline");
         assert!(text.contains("<html lang=\"en\">") && text.contains("href=\"#main\""), "{path}");
         if path != "/requests" && status.is_success() {
-            assert!(text.contains("As of event"), "{path}: {text}");
+            assert_wording!("freshness", freshness(&text));
         }
         let loads: Vec<&str> =
             text.split("\"/assets/").skip(1).filter_map(|rest| rest.split('"').next()).collect();
@@ -337,7 +345,8 @@ async fn rejects_form_from_other_origin_or_session() {
     let large = "x".repeat(holdfast_console::FORM_BODY + 1);
     let (status, text) = visitor.post("scale", &[("process", &large)]).await;
     assert_eq!(status, StatusCode::PAYLOAD_TOO_LARGE);
-    assert!(text.contains("larger than 64Ki") && text.contains("make it shorter"), "{text}");
+    assert!(text.contains("<code>body_too_large</code>") && text.contains("64Ki"), "{text}");
+    assert_wording!("hint for a large form", element_text(&text, &["<dt>Next step", "<dd>"]));
 }
 
 #[tokio::test]
@@ -346,7 +355,8 @@ async fn viewer_is_read_only() {
     let viewer = Visitor::new(&api, VIEWER).await;
     let text = viewer.page(PROD).await;
     assert!(!text.contains("/do/"), "{text}");
-    assert!(viewer.page("/views").await.contains("read access only"));
+    let views = viewer.page("/views").await;
+    assert_wording!("no actions", element_text(&views, &["id=\"acts\"", "class=\"note\""]));
     for path in ["/nodes", "/nodes/one", "/tokens"] {
         assert_eq!(viewer.get(path).await.status(), StatusCode::FORBIDDEN, "{path}");
     }
@@ -424,7 +434,7 @@ async fn user_logs_in_by_password_acts_by_role_and_logs_out() {
     let entered = enter(PASSWORD).await;
     assert_eq!(entered.status(), StatusCode::SEE_OTHER);
     let ann = Visitor::of(&api, &entered);
-    assert!(ann.page("/").await.contains("developer in main"));
+    assert_eq!(ann.role_and_org().await, ["developer", "main"]);
     let fields = [&SHOP[..], &[("process", "web"), ("replicas", "4")]].concat();
     ann.submit(PROD, "scale", &fields).await;
     assert_eq!(api.core.state().envs[&api.env()].scale[&name("web")], 4);
@@ -513,7 +523,7 @@ async fn audit_page_lists_and_filters_attempts() {
     assert!(denied.contains("POST /v1/tokens") && !denied.contains(&executed.to_string()), "{denied}");
     assert!(denied.contains("holdfast audit --limit 30 --type denied --actor nobody --since 1h"), "{denied}");
     let none = visitor.page("/audit?type=abandoned").await;
-    assert!(none.contains("no match"), "{none}");
+    assert_wording!("no audit rows", element_text(&none, &["id=\"attempts\"", "class=\"none\""]));
     let first = visitor.page("/audit?from=beginning").await;
     assert!(
         first.find("POST /v1/tokens") > first.find(&executed.to_string()),
@@ -543,7 +553,8 @@ async fn user_management_and_self_service_forms_work() {
     };
     let visitor = enter(long).await.expect("spaces are kept");
     let page = visitor.page("/members").await;
-    assert!(page.contains("as ann, with a password") && page.contains("cannot list other users"), "{page}");
+    assert_wording!("login with a password", element_text(&page, &["<dt>Logged in", "<dd>"]));
+    assert_wording!("users are hidden", element_text(&page, &["<p class=\"quiet\">"]));
     assert!(!page.contains("/do/add-member") && !page.contains(">auditor</option>"), "{page}");
     let token = [("name", "own"), ("role", "viewer"), ("expires_in", "1h"), ("member", "ann")];
     let (status, text) = visitor.send("/members", "own-token", &token).await;
@@ -561,7 +572,7 @@ async fn user_management_and_self_service_forms_work() {
     assert!(enter(long).await.is_none());
     let visitor = enter(longer).await.expect("the new one");
     owner.submit("/members?row=ann", "set-role", &[("name", "ann"), ("role", "auditor")]).await;
-    assert!(visitor.page("/audit").await.contains("Requests, newest first"));
+    assert!(visitor.page("/audit").await.contains("id=\"attempts\""));
     let service = [
         ("name", "ci"),
         ("role", "operator"),
@@ -586,14 +597,14 @@ async fn browser_has_one_session_across_credentials() {
     let bearer = Visitor::new(&api, VIEWER).await;
     let failed = enter(&api, Some(&bearer), &[("name", "ann"), ("password", "a guess at it")]).await;
     assert_eq!(failed.status(), StatusCode::UNAUTHORIZED);
-    assert!(bearer.page("/").await.contains("viewer in main"), "a login that failed ends nothing");
+    assert_eq!(bearer.role_and_org().await, ["viewer", "main"], "a login that failed ends nothing");
     let ann = [("name", "ann"), ("password", PASSWORD)];
     let ann = Visitor::of(&api, &enter(&api, Some(&bearer), &ann).await);
     assert!(bearer.is_out().await, "the new login replaced it");
-    assert!(ann.page("/").await.contains("developer in main"));
+    assert_eq!(ann.role_and_org().await, ["developer", "main"]);
     let owner = Visitor::of(&api, &enter(&api, Some(&ann), &[("token", OWNER)]).await);
     assert!(ann.is_out().await, "and so the other way round");
-    assert!(owner.page("/").await.contains("owner in main"));
+    assert_eq!(owner.role_and_org().await, ["owner", "main"]);
     let body = serde_json::json!({ "name": "ann", "password": PASSWORD });
     let login = owner.api("POST", routes::LOGIN.path()).json(&body).fetch().await;
     assert!(login.status().is_success() && owner.is_out().await, "a login of the API too");
@@ -637,7 +648,8 @@ async fn open_page_does_not_prevent_idle_timeout() {
         .header("cookie", &ann.cookie)
         .header("accept", "text/html");
     let why = why.fetch().await.headers()["location"].to_str().expect("text").to_owned();
-    assert!(why.contains("Your%20session%20has%20ended"), "{why}");
+    let (_, reason) = why.split_once("why=").expect("a reason");
+    assert_wording!("ended session", reason.split('&').next().expect("a value").replace("%20", " "));
 }
 
 #[tokio::test]
@@ -715,8 +727,9 @@ async fn web_only_responses_are_audited_like_api_responses() {
     assert_eq!(stranger.post("scale", &fields).await.0, StatusCode::UNAUTHORIZED);
     let mistyped = [("explained", "yes"), ("confirm", "act_1"), ("typed", "shop/beta")];
     let (status, page) = owner.send(SETTINGS, "delete-env", &[&SHOP[..], &mistyped].concat()).await;
-    assert!(status.is_client_error() && page.contains("nothing was sent"), "{page}");
-    assert!(!page.contains("has the outcome"), "{page}");
+    assert!(status.is_client_error(), "{page}");
+    assert_wording!("mistyped name", problem_detail(&page));
+    assert!(!page.contains("<a class=\"id\" href=\"/requests?id="), "{page}");
     assert!(owner.log_out().await.status().is_success(), "the page after it");
 
     let rows = api.audit_rows().await;

@@ -8,6 +8,7 @@ use crate::http_api::{
 };
 use holdfast_api::{ActivityQuery, Client, SecretsRequest, TokenRole, routes};
 use holdfast_domain::NodeHealth;
+use holdfast_golden::{assert_wording, element_text};
 use holdfast_types::ValueKind;
 use serde_json::json;
 
@@ -41,21 +42,14 @@ async fn activity_has_one_sentence_per_request_within_scope() {
     api.set_health(TWO, NodeHealth::Offline).await;
     api.apply_to("staging", IMAGE, None).await;
     let staging = secret_on(&api, TokenRole::Developer, &["env:main/shop/staging"]).await;
-    let expected = [
-        "owner deployed release 1",
-        "Holdfast lost contact with host two",
-        "owner published key (secret)",
-        "owner published db/pool 20 → 40",
-        "owner published db/pool = 20",
-        "owner created namespace shared",
-        "owner set the secret DSN",
-        "owner scaled web 2 → 3",
-        "owner deployed release 1",
-    ];
     let all = sentences(&api.owner()).await;
-    assert!(all[0].ends_with(" token developer"), "{all:?}");
-    assert_eq!(all[1..], expected);
-    assert_eq!(sentences(&api.client(&staging)).await, ["owner deployed release 1"]);
+    assert!(all[0].ends_with(" developer"), "{all:?}");
+    assert_wording!("feed", all[1..].join("\n"));
+    for (index, values) in [(1, " 1"), (4, "db/pool 20 → 40"), (5, "db/pool = 20"), (8, "2 → 3"), (9, " 1")]
+    {
+        assert!(all[index].ends_with(values), "{values}: {all:?}");
+    }
+    assert_eq!(sentences(&api.client(&staging)).await, all[1..2]);
 
     let owner = Visitor::new(&api, OWNER).await;
     let page = owner.page("/apps/shop/prod/activity").await;
@@ -123,9 +117,11 @@ async fn request_is_looked_up_and_voided() {
     let request = api.id();
     let id = request.to_string();
     let path = format!("/requests?id={request}");
-    assert!(owner.page(&path).await.contains(">not seen so far<"));
+    let page = owner.page(&path).await;
+    assert_wording!("unknown request", element_text(&page, &["id=\"verdict\"", "badge"]));
     let page = owner.submit(&path, "void", &[("id", id.as_str()), ("from_page", path.as_str())]).await;
-    assert!(page.contains("It will never run.") && !page.contains("/do/void"), "{page}");
+    assert!(!page.contains("/do/void"), "{page}");
+    assert_wording!("voided request", element_text(&page, &["id=\"verdict\"", "<dt>State", "<dd>"]));
     scale(&api.owner(), request, 3).await.expect_err("it is void");
 
     let mistyped = owner.get("/requests?id=typo").await;

@@ -8,6 +8,7 @@ use crate::http_api::{
 };
 use holdfast_api::{DeployTimeline, RestartRequest, TokenRole, routes};
 use holdfast_domain::{Command, DeployCommand, DeployFailure, InstanceCommand};
+use holdfast_golden::{assert_wording, element_text};
 use holdfast_types::{
     DeployId, DurationMs, InstanceId,
     plan::{Change, Reason},
@@ -101,12 +102,15 @@ async fn rollback_pins_its_release_and_names_who_asked() {
     let developer = Visitor::new(&api, &token.secret).await;
     let page = format!("{PROD}/rollback");
     let text = developer.page(&page).await;
-    assert!(text.contains("Nothing to roll back to") && !text.contains("/do/rollback"), "{text}");
+    assert!(!text.contains("/do/rollback"), "{text}");
+    assert_wording!("no earlier release", element_text(&text, &["id=\"rollback\"", "<h2>"]));
     api.apply("registry.test/shop:2").await;
     succeed(&api).await;
     assert!(!developer.page(&format!("{page}?release=2")).await.contains("/do/rollback"));
     let text = developer.page(&page).await;
-    assert!(text.contains("Roll back to release 1?") && text.contains("shop:2</del>"), "{text}");
+    let question = element_text(&text, &["id=\"rollback\"", "<h2>"]);
+    assert!(question.contains(" 1") && text.contains("shop:2</del>"), "{text}");
+    assert_wording!("question", question);
 
     // The default would be release 2 by now.
     api.apply("registry.test/shop:3").await;

@@ -6,6 +6,7 @@ use holdfast_api::{
     graphs::{GraphQuery, GraphRange, GraphSet, HostUsage, Measurements, RouteTraffic, Traffic},
     routes,
 };
+use holdfast_golden::assert_wording;
 use holdfast_server::{Options, graphs::Graphs};
 use holdfast_types::{
     Generation, InstanceId, InstanceUsage, RouteId,
@@ -125,5 +126,6 @@ async fn unusable_directory_loses_only_graphs() {
     graphs.flush(&api.core).await;
     report_usage(&api, NODE_ONE, &[]).await;
     let page = Visitor::new(&api, VIEWER).await.page("/apps/shop/prod/graphs").await;
-    assert!(page.contains("cannot read its graphs"), "{page}");
+    // The error of the database follows the colon.
+    assert_wording!("unreadable graphs", problem_detail(&page).split(": ").next().expect("a cause"));
 }

@@ -2,6 +2,7 @@
 
 use crate::http_api::{console::Visitor, scopes::secret_on, test_server::*};
 use holdfast_api::{TokenRole, routes};
+use holdfast_golden::{assert_wording, element_text};
 use reqwest::StatusCode;
 
 #[tokio::test]
@@ -18,7 +19,8 @@ async fn host_is_drained_from_its_page() {
     assert!(page.contains(&link) && !page.contains("/do/activate"), "{page}");
     assert!(!owner.page("/nodes/two").await.contains(&link));
     let page = owner.submit("/nodes/one", "drain", &[("node", "one"), ("from_page", "/nodes/one")]).await;
-    for part in ["Drain: started", ">draining<", "/do/activate"] {
+    assert_wording!("started drain", element_text(&page, &["id=\"done\"", "<strong>"]));
+    for part in [">draining<", "/do/activate"] {
         assert!(page.contains(part), "{part}: {page}");
     }
     assert_eq!(owner.get("/nodes/on").await.status(), StatusCode::NOT_FOUND);
@@ -34,6 +36,6 @@ async fn role_on_the_cluster_only_counts_instances_of_others() {
     let operator = Visitor::new(&api, &secret).await;
     for path in ["/nodes", "/nodes/one"] {
         let page = operator.page(path).await;
-        assert!(page.contains("Other instances: 1, 64 MiB") && !page.contains(&instance), "{page}");
+        assert!(page.contains(": 1, 64 MiB") && !page.contains(&instance), "{page}");
     }
 }

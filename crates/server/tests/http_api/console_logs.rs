@@ -9,6 +9,7 @@ use crate::http_api::{
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use holdfast_api::{LogLine, LogRow, LogStream, TokenRole, routes};
+use holdfast_golden::{assert_wording, element_text};
 use holdfast_types::{InstanceId, Timestamp};
 use reqwest::StatusCode;
 use serde_json::json;
@@ -90,7 +91,8 @@ async fn logs_are_merged_filtered_and_linked_to_a_moment() {
     let visitor = Visitor::new(&api, VIEWER).await;
     let page = visitor.page(LOGS).await;
     assert_eq!(lines(&page), ["&lt;b&gt;first", "second", "third"]);
-    assert!(page.contains("node two is not connected") && page.contains("title=\"stderr\""), "{page}");
+    assert!(page.contains("title=\"stderr\""), "{page}");
+    assert_wording!("disconnected node", element_text(&page, &["notice warn", "<div>"]));
     assert!(page.contains(&format!("href=\"{LOGS}?at=2000#moment\"")), "{page}");
     assert_eq!(lines(&visitor.page(&format!("{LOGS}?q=IR&process=web")).await).len(), 2);
     assert_eq!(lines(&visitor.page(&format!("{LOGS}?process=migrate")).await), ["second"]);
@@ -139,7 +141,8 @@ async fn task_is_run_and_stopped_and_hidden_from_other_envs() {
     let page = visitor.submit(TASKS, "run-task", &fields).await;
     let run = api.owner().read(routes::RUNS, SHOP_PROD).await.expect("runs").rows[0].id.to_string();
     let path = format!("/apps/shop/prod/runs/{run}");
-    assert!(page.contains("Run now: started") && page.contains(&path), "{page}");
+    assert!(page.contains(&path), "{page}");
+    assert_wording!("started run", element_text(&page, &["id=\"done\"", "<strong>"]));
     let fields = [("app", "shop"), ("env", "prod"), ("run", run.as_str()), ("from_page", path.as_str())];
     let page = visitor.submit(&path, "stop-run", &fields).await;
     assert!(page.contains("data-state=\"failed\"") && !page.contains("/do/stop-run"), "{page}");

@@ -11,6 +11,7 @@ use holdfast_domain::{
     state::InstanceState,
     volumes::VolumeCommand,
 };
+use holdfast_golden::{assert_wording, element_text};
 use holdfast_rt::Clock as _;
 use holdfast_types::{
     ByteSize, DurationMs, EnvId, InstanceId, InstanceNote, InstanceUsage, NoteKind,
@@ -23,7 +24,8 @@ use serde_json::json;
 use std::time::Duration;
 
 const WORKERS_KILLED: &str = "killed for memory";
-const ALL_WELL: &str = "Nothing needs attention";
+/// The notice that nothing needs attention.
+const ALL_WELL: &str = "class=\"notice ok\"";
 const LAST: &str = "/apps/last/prod";
 const LAST_PROD: [&(dyn std::fmt::Display + Sync); 3] = [&"main", &"last", &"prod"];
 
@@ -181,7 +183,8 @@ impl Fixture {
     }
 
     /// Asserts that what needs attention is about `last` and has these texts, and that its row has the verdict of `status`.
-    async fn assert_shown(&self, visitor: &Visitor<'_>, texts: &[&str]) {
+    /// Returns the text of the items.
+    async fn assert_shown(&self, visitor: &Visitor<'_>, texts: &[&str]) -> String {
         let page = visitor.page("/").await;
         let list = attention(&page);
         assert!(!list.contains(ALL_WELL) && list.contains(">last/prod<") && !list.contains("app-"), "{list}");
@@ -189,6 +192,7 @@ impl Fixture {
         let health = self.api.owner().read(routes::ENV, &LAST_PROD).await.expect("a status").verdict.health;
         let row = rows(&page).into_iter().find(|row| row.contains(">last/prod<")).expect("its row");
         assert!(row.contains(&format!(">{health}<")), "{health}: {row}");
+        element_text(list, &["<ul>"])
     }
 
     async fn assert_recovers(&self, visitor: &Visitor<'_>) {
@@ -229,11 +233,14 @@ async fn overview_shows_eight_faults_of_the_last_of_300_apps() {
     fixture.assert_recovers(visitor).await;
 
     fixture.report(fixture.web(), vec![Change::Unready { detail: "status 500".into() }]).await;
-    fixture.assert_shown(visitor, &["web has 0 ready"]).await;
+    let reason = fixture.assert_shown(visitor, &[]).await;
+    assert!(reason.contains(" 0 "), "{reason}");
+    assert_wording!("no ready instance", reason);
     fixture.assert_recovers(visitor).await;
 
     fixture.kill_worker_of_web(&format!("a worker was {WORKERS_KILLED}")).await;
-    fixture.assert_shown(visitor, &["memory of web", WORKERS_KILLED]).await;
+    let reason = fixture.assert_shown(visitor, &[WORKERS_KILLED]).await;
+    assert_wording!("killed worker", reason);
     fixture.assert_recovers(visitor).await;
 
     api.write(routes::APPLY, MAIN_ORG, &request("last", "registry.test/last:2")).await.expect("applied");
@@ -260,7 +267,9 @@ async fn overview_shows_eight_faults_of_the_last_of_300_apps() {
     fixture.scale(0).await;
     fixture.assert_shown(visitor, &[">down<", "holdfast scale web=1"]).await;
     fixture.scale(2).await;
-    fixture.assert_shown(visitor, &[">degraded<", "web has 1 ready, 2 wanted"]).await;
+    let reason = fixture.assert_shown(visitor, &[">degraded<"]).await;
+    assert!(reason.contains(" 1 ") && reason.contains(" 2 "), "{reason}");
+    assert_wording!("too few instances", reason);
     fixture.assert_recovers(visitor).await;
 
     // One cause in all apps is one item per host.
@@ -356,7 +365,8 @@ async fn open_page_learns_of_a_verdict_that_has_no_event() {
 async fn overview_lists_hosts_certificates_and_reviews() {
     let api = TestServer::with_master_key().await;
     let owner = Visitor::new(&api, OWNER).await;
-    assert!(owner.page("/").await.contains("No apps yet"));
+    let page = owner.page("/").await;
+    assert_wording!("no apps", element_text(&page, &["aria-label=\"First steps\"", "<h2>"]));
     api.apply_to("prod", IMAGE, Some("shop.example")).await;
     api.write(routes::CERTIFICATE_UPLOAD, MAIN_ORG, &certificate("shop.example", 2026))
         .await

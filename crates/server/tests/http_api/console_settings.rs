@@ -6,6 +6,7 @@ use crate::http_api::{
     test_server::*,
 };
 use holdfast_api::TokenRole;
+use holdfast_golden::{assert_wording, element_text};
 use reqwest::StatusCode;
 
 const SETTINGS: &str = "/apps/shop/prod/settings";
@@ -66,9 +67,9 @@ async fn pasted_compose_file_asks_for_variables_and_deploys() {
     }
     let page =
         plan(&visitor, &[&pasted[..], &[("var.PATH", "on"), ("var.DB_PASSWORD", CANARY)]].concat()).await;
-    assert!(page.contains(">private<") && page.contains(">Make public<"), "{page}");
+    assert!(page.contains(">private<") && page.contains("<button name=\"publish\""), "{page}");
     let page = plan(&visitor, &borrowed(&form_fields(&page, "id=\"ports\""))).await;
-    assert!(page.contains(">public<") && !page.contains(">Make public<"), "{page}");
+    assert!(page.contains(">public<") && !page.contains("<button name=\"publish\""), "{page}");
     let changes = between(&page, "id=\"changes\"", "<details");
     assert!(changes.contains("secrets.DB_PASSWORD") && !changes.contains("Canary"), "{changes}");
     assert!(unescaped(&page).contains(r#""DB_PASSWORD":"Canary$\"1234""#), "{page}");
@@ -105,7 +106,7 @@ async fn pasted_text_reads_no_file_of_the_server() {
             post_new(&visitor, "same-origin", &[("text", text.as_str()), ("env", "prod")]).await;
         assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY, "{page}");
         let errors = between(&page, "id=\"input-errors\"", "</ul>");
-        assert!(errors.contains("Line 5, column ") && errors.contains("holdfast apply"), "{errors}");
+        assert!(errors.contains(" 5, ") && errors.contains("holdfast apply"), "{errors}");
         assert!(page.contains(&text) && !page.contains("Canary"), "{page}");
     }
 }
@@ -118,11 +119,12 @@ async fn edited_manifest_is_refused_after_another_deploy() {
     let text = unescaped(between(between(&editor, "id=\"paste-text\"", "</textarea>"), ">", "<"));
     let env = [("app", "shop"), ("env", "prod"), ("edit", "yes")];
     let page = plan(&visitor, &[&env[..], &[("text", text.as_str())]].concat()).await;
-    assert!(page.contains("No changes"), "{page}");
+    assert!(!page.contains("id=\"exists\""), "{page}");
+    assert_wording!("no changes", element_text(&page, &["<p><strong>"]));
 
     let edited = format!("{text}\n[processes.web.env]\nMODE = 'edited'\n");
     let page = plan(&visitor, &[&env[..], &[("text", edited.as_str())]].concat()).await;
-    assert!(page.contains("exists already") && page.contains("processes.web.env.MODE"), "{page}");
+    assert!(page.contains("id=\"exists\"") && page.contains("processes.web.env.MODE"), "{page}");
     api.apply("registry.test/shop:2").await;
     let head = api.head();
     let (status, page) = deploy(&visitor, &page).await;
@@ -152,7 +154,7 @@ async fn secret_is_set_and_removed_and_never_shown() {
     let switched = [&[("from_org", "other")][..], &fields("KEY", CANARY)].concat();
     assert_eq!(visitor.send(SETTINGS, "set-secret", &switched).await.0, StatusCode::PRECONDITION_FAILED);
     let page = visitor.submit(SETTINGS, "unset-secret", &fields("KEY", "")).await;
-    assert!(page.contains("No secrets."), "{page}");
+    assert!(page.contains("${secrets.NAME}"), "{page}");
 }
 
 #[tokio::test]
@@ -172,6 +174,9 @@ async fn settings_and_plans_need_a_role_on_the_environment() {
     let viewer = Visitor::new(&api, VIEWER).await;
     assert_eq!(post_new(&viewer, "same-origin", &[("text", "[")]).await.0, StatusCode::FORBIDDEN);
     let page = viewer.page(SETTINGS).await;
-    assert!(page.contains(IMAGE) && page.contains("DNS was not checked"), "{page}");
+    assert!(
+        page.contains(IMAGE) && page.contains("<code>holdfast doctor</code>"),
+        "DNS is not checked: {page}"
+    );
     assert!(!page.contains("/do/set-secret") && !page.contains("/do/delete-env"), "{page}");
 }

@@ -3,6 +3,7 @@
 use crate::http_api::test_server::*;
 use holdfast_api::{ActDone, ActRequest, Client, Code, ConfirmedBy, Explained, Problem, TokenRole, routes};
 use holdfast_domain::{Actor, Event, NodeHealth, state::NodeState};
+use holdfast_golden::assert_wording;
 use holdfast_server::{Options, router, serve};
 use holdfast_types::{
     DurationMs, EventId, Generation, RequestId, Timestamp, limits,
@@ -53,15 +54,13 @@ async fn environment_is_deleted_once_as_explained() {
     let explained = explain(&api, ENV).await.expect("explained");
     assert_eq!(explained.act, "envs delete shop/prod");
     let text = format!("{:?} {:?} {}", explained.will, explained.irreversible, explained.facts);
-    for part in [
-        "shop.test",
-        "2 of web",
-        "which is in progress, is marked as failed",
-        "its release;",
-        &instance.to_string(),
-    ] {
+    for part in ["shop.test", "2 of web", &instance.to_string()] {
         assert!(text.contains(part), "{part} in {text}");
     }
+    assert_wording!(
+        "deleting an environment",
+        [&explained.will[..], &explained.irreversible[..]].concat().join("\n")
+    );
     let bare = api.bare("POST", ENV).bearer_auth(OWNER).json(&ActRequest::default()).request_id(api.id());
     let (status, refused) = problem(bare).await;
     assert_eq!((status, refused.code), (428, Code::ConfirmationRequired));
@@ -107,10 +106,8 @@ async fn deploy_after_explanation_makes_it_stale() {
         let head = api.head();
         let stale = confirm(&api, path, &explained.token).await.expect_err("stale");
         assert_eq!((stale.code, stale.code.exit_code()), (Code::ConfirmationStale, 5));
-        assert!(
-            stale.detail.contains("newest deploy was dep_") && stale.detail.contains("of release"),
-            "{stale:?}"
-        );
+        assert!(stale.detail.contains("dep_"), "{stale:?}");
+        assert_wording!("newer deploy", stale.detail);
         assert_eq!(api.head(), head, "nothing was done");
     }
     // Instances placed meanwhile by the planner do not invalidate the confirmation.
@@ -161,7 +158,8 @@ async fn empty_resource_is_deleted_without_confirmation() {
     let stale = confirm(&api, APP, &token).await.expect_err("there was something to lose");
     assert_eq!(stale.code, Code::ConfirmationStale);
     let explained = explain(&api, APP).await.expect("explained");
-    assert_eq!((explained.token.as_str(), explained.touches[0].contains("no environment")), ("", true));
+    assert_eq!(explained.token, "");
+    assert_wording!("empty app", explained.touches[0]);
     let deleted: ActDone =
         api.owner().run_act::<ActDone>(APP, api.id(), None, &ActRequest::default()).await.expect("done");
     let last = events_of(&api, EventId::new(deleted.event.expect("an event").get() - 2));
@@ -196,11 +194,13 @@ async fn node_is_disabled_immediately_and_removed_when_empty() {
     let early = explain(&api, &path("remove")).await.expect_err("in use");
     assert_eq!((early.code, early.hint.as_deref()), (Code::Conflict, Some("holdfast nodes disable one")));
     let explained = explain(&api, &path("disable")).await.expect("explained");
-    let text = format!("{:?} {:?}", explained.will, explained.touches);
-    assert!(text.contains("its 1 instances are stopped") && text.contains("shop/prod/web: 1 of 1"), "{text}");
+    let text = [&explained.will[..], &explained.touches[..]].concat().join("\n");
+    assert!(text.contains(" 1 ") && text.contains("shop/prod/web: 1 of 1"), "{text}");
+    assert_wording!("disabling a node", text);
     api.place(ONE).await;
     let stale = confirm(&api, &path("disable"), &explained.token).await.expect_err("one more is there");
-    assert!(stale.detail.contains("instances was 1 (") && stale.detail.contains("and is 2 ("), "{stale:?}");
+    assert!(stale.detail.contains(" 1 (") && stale.detail.contains(" 2 ("), "{stale:?}");
+    assert_wording!("another instance", stale.detail);
     done(&api, &path("disable")).await;
     assert_eq!(api.core.state().nodes[&ONE].state, NodeState::Disabled);
     let rows = api.owner().rows(routes::NODES, &[]).await.expect("rows");
@@ -213,10 +213,11 @@ async fn node_is_disabled_immediately_and_removed_when_empty() {
 
     let denied = explain(&api, &path("remove")).await.expect_err("it still has instances");
     assert_eq!(denied.code, Code::Denied);
-    assert!(denied.detail.contains("it is still stopping 2 instances"), "{denied:?}");
+    assert!(denied.detail.contains(" 2 "), "{denied:?}");
+    assert_wording!("instances are stopping", denied.detail);
     stopped(&api, NODE_ONE).await;
     let denied = explain(&api, &path("remove")).await.expect_err("its edge has not reported");
-    assert!(denied.detail.contains("its edge has not confirmed"), "{denied:?}");
+    assert_wording!("edge is behind", denied.detail);
     let lease = Lease { held: Some(plan.name()), ..lease(NodeRole::Edge, plan.generation) };
     api.node(NODE_ONE).renew(&lease).await.expect("renewed");
     done(&api, &path("remove")).await;
@@ -265,7 +266,7 @@ async fn flapping_node_is_disabled_as_explained() {
     let stale = confirm_as(&api.owner(), path, api.id(), token, &["two is off"]).await;
     let stale = stale.expect_err("the node is reachable");
     assert_eq!(stale.code, Code::ConfirmationStale);
-    assert!(stale.detail.contains("health was offline and is reachable"), "{stale:?}");
+    assert_wording!("node is back", stale.detail);
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@ use crate::http_api::test_server::*;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use holdfast_api::{ClientError, Code, LogsAsk, LogsQuery, NodeMessage, TokenRole};
+use holdfast_golden::assert_wording;
 use holdfast_types::{Generation, InstanceId};
 use std::{pin::Pin, time::Duration};
 
@@ -119,7 +120,7 @@ async fn log_error_names_unresponsive_node() {
     let (api, instance) = placed().await;
     let problem = refusal(api.owner().logs(&name("main"), instance, LogsQuery::default()).await.map(drop));
     assert_eq!(problem.code, Code::Unavailable);
-    assert!(problem.detail.contains("node one"), "{problem:?}");
+    assert_wording!("node is not connected", problem.detail);
     // An agent that just disconnected is either known to be gone or times out; neither case hangs.
     drop(agent_messages(&api).await);
     let reader = api.owner();

@@ -2,6 +2,7 @@
 
 use crate::http_api::test_server::*;
 use holdfast_api::OverlayReport;
+use holdfast_golden::assert_wording;
 use holdfast_types::{
     Generation, TokenId,
     overlay::Announcement,
@@ -59,7 +60,7 @@ async fn flapping_endpoint_is_rate_limited_and_last_one_kept() {
         one.overlay_report(&at_port(port)).await.expect("taken");
     }
     assert_eq!(recorded(), Some(burst));
-    assert!(error().is_some_and(|error| error.contains("changes too often")), "{:?}", error());
+    assert_wording!("endpoint changes too often", error().expect("an error"));
 
     api.clock.advance(holdfast_server::OVERLAY_ANNOUNCE_INTERVAL);
     one.overlay_report(&at_port(burst * 2)).await.expect("taken");

@@ -2,6 +2,7 @@
 
 use crate::http_api::test_server::*;
 use holdfast_api::{MicrovmsRequest, routes};
+use holdfast_golden::assert_wording;
 use holdfast_types::{
     ByteSize, Generation,
     manifest::Runtime,
@@ -27,14 +28,16 @@ async fn plan_shows_overhead_and_why_no_node_can() {
     request.manifest.processes.get_mut("web").expect("declared").runtime = Runtime::Microvm;
     let plan = api.owner().plan(&name("main"), &request).await.expect("a plan");
     assert_eq!(plan.changes.iter().map(|change| &change.path).collect::<Vec<_>>(), ["processes.web.runtime"]);
-    let cost = "web runs in a microVM: each instance takes 274Mi of its node, 64Mi for the app and 210Mi for the guest and QEMU";
-    let waits = "no node can run web in a microVM, so it waits for one: one cannot run microVMs: no /dev/kvm; two has \
-                 not found out yet whether it can run microVMs";
-    assert_eq!(plan.warnings[..2], [cost, waits]);
+    let cost = &plan.warnings[0];
+    let waits = &plan.warnings[1];
+    assert!(cost.contains("274Mi") && cost.contains("64Mi") && cost.contains("210Mi"), "{cost}");
+    assert_wording!("memory of a microVM", cost);
+    assert!(waits.contains("/dev/kvm"), "{waits}");
+    assert_wording!("no node runs microVMs", waits);
 
     report(&api, NODE_TWO, Support::Emulated).await;
     let plan = api.owner().plan(&name("main"), &request).await.expect("a plan");
-    assert!(!plan.warnings.iter().any(|it| it.starts_with("no node")), "{plan:?}");
+    assert_wording!("plan with a node that emulates", plan.warnings.join("\n"));
     let nodes = api.owner().rows(routes::NODES, &[]).await.expect("nodes");
     let texts: Vec<String> = nodes.iter().filter_map(|row| row.microvms_text()).collect();
     assert_eq!(texts, ["no: no /dev/kvm", "emulated"]);
@@ -51,14 +54,21 @@ async fn requirement_is_audited_and_names_remaining_containers() {
     let foreign = api.client(FOREIGN).write(routes::MICROVMS_SET, &[], api.id(), &requirement(true)).await;
     foreign.expect_err("it does not operate the cluster");
     let receipt = api.write(routes::MICROVMS_SET, &[], &requirement(true)).await.expect("set");
-    assert!(receipt.result.warnings[0].contains("shop/prod has 1 in containers"), "{receipt:?}");
+    assert!(
+        receipt.result.warnings[0].contains("shop/prod") && receipt.result.warnings[0].contains(" 1 "),
+        "{receipt:?}"
+    );
+    assert_wording!("instances in containers", receipt.result.warnings[0]);
     assert!(format!("{:?}", api.audit_rows().await).contains("microvms.required"));
     let status = api.owner().read(routes::ENV, SHOP_PROD).await.expect("a status");
     assert_eq!(status.notes, receipt.result.warnings[..1]);
     let rows = api.client(VIEWER).rows(routes::MICROVMS, MAIN_ORG).await.expect("requirements");
-    assert_eq!((rows.len(), rows[0].placed_before.as_deref()), (1, Some("shop/prod has 1 in containers")));
+    assert_eq!(rows.len(), 1);
+    let placed_before = rows[0].placed_before.as_deref().expect("a container");
+    assert!(receipt.result.warnings[0].contains(placed_before), "{rows:?}");
+    assert_wording!("placed before the requirement", placed_before);
     let plan = api.owner().plan(&name("main"), &shop(IMAGE)).await.expect("a plan");
-    assert!(plan.warnings.iter().any(|it| it.starts_with("an operator requires microVMs")), "{plan:?}");
+    assert_wording!("plan under a requirement", plan.warnings.join("\n"));
 
     api.place(ONE).await;
     let instances = api.owner().rows(routes::INSTANCES, SHOP_PROD).await.expect("instances");
@@ -71,11 +81,13 @@ async fn requirement_is_audited_and_names_remaining_containers() {
 async fn requirement_warns_if_no_node_meets_it() {
     let api = TestServer::with_shop().await;
     report(&api, NODE_ONE, Support::Emulated).await;
-    for (allow_emulation, expected) in [(true, vec![]), (false, vec!["no node meets"])] {
+    for (allow_emulation, count) in [(true, 0), (false, 1)] {
         let env = Some("shop/test".parse().expect("a label"));
         let request = MicrovmsRequest { env, allow_emulation, ..requirement(true) };
         let warnings = api.write(routes::MICROVMS_SET, &[], &request).await.expect("set").result.warnings;
-        assert_eq!(warnings.len(), expected.len(), "{warnings:?}");
-        assert!(warnings.iter().zip(expected).all(|(text, start)| text.starts_with(start)), "{warnings:?}");
+        assert_eq!(warnings.len(), count, "{warnings:?}");
+        if let Some(warning) = warnings.first() {
+            assert_wording!("no node meets the requirement", warning);
+        }
     }
 }

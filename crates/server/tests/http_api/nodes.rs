@@ -6,6 +6,7 @@ use holdfast_api::{
     ClientError, Code, EnrolRequest, Enrolled, JoinTokenRequest, NodeClient, Outcome, routes,
 };
 use holdfast_domain::{ClusterCommand, Command, NewToken};
+use holdfast_golden::assert_wording;
 use holdfast_server::Secret;
 use holdfast_types::{
     DurationMs, Generation, InstanceId, NodeId, RequestId, Timestamp, limits,
@@ -167,7 +168,7 @@ async fn no_plan_is_pushed_to_node_ahead_of_log() {
     assert_eq!(error.code(), Some(Code::Conflict));
     one.renew(&lease(NodeRole::Agent, beyond)).await.expect("a lease is only noted");
     let problem = refusal(one.edge_stream(Generation::ZERO).await.map(drop));
-    assert!(problem.detail.contains("older than the node's plan"), "{problem:?}");
+    assert_wording!("node is ahead of the log", problem.detail);
     assert_eq!(one.report(Vec::new()).await.expect_err("refused").code(), Some(Code::Conflict));
 }
 

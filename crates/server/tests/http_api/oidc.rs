@@ -8,6 +8,7 @@ use holdfast_api::{
     AuditRow, AuditType, ClientError, Code, LoginRequest, Outcome, Password, PersonIdentity, PersonRequest,
     Receipt, TokenRole, Whoami, routes,
 };
+use holdfast_golden::{assert_wording, element_text};
 use holdfast_rt::Clock as _;
 use holdfast_server::{Options, providers::Settings};
 use holdfast_types::DurationMs;
@@ -140,7 +141,8 @@ async fn seen(answer: Response) -> LoginPage {
 async fn linked_user_logs_in_and_returns_to_target() {
     let fixture = OidcFixture::new().await;
     let page = fixture.get("/login?to=%2Fnodes").fetch_text().await;
-    assert!(page.contains("href=\"/login/corp?to=%2Fnodes\">Log in with Test Issuer</a>"), "{page}");
+    let link = element_text(&page, &["href=\"/login/corp?to=%2Fnodes\""]);
+    assert_wording!("link to a provider", link);
     let head = fixture.api.head();
     let sent = fixture.begin().await;
     let query_string = sent.location.split_once('?').expect("a query").1;
@@ -170,7 +172,7 @@ async fn linked_user_logs_in_and_returns_to_target() {
     let page = fixture.get("/").headers(session.clone()).fetch().await;
     assert_eq!(page.status(), StatusCode::OK);
     let own = fixture.get("/members").headers(session.clone()).fetch_text().await;
-    assert!(own.contains("as ann, with a password or a login provider"), "{own}");
+    assert_wording!("login with a provider", element_text(&own, &["<dt>Logged in", "<dd>"]));
     assert!(own.contains("own-token-login"), "a token for the command line: {own}");
     let keys = fixture.issuer.key_requests();
     assert!(fixture.log_in(SUBJECT).await.session.is_some());
@@ -383,7 +385,8 @@ async fn login_outcomes_are_audited_without_secrets() {
     fixture.back(&cookie, &query).await.assert_refused(Code::LoginRefused);
     let row = row_of(Some(Code::LoginRefused)).await;
     is(&row, AuditType::Denied, callback);
-    assert!(row.reason.contains("is for another login") && row.request.body.is_none(), "{row:?}");
+    assert!(row.request.body.is_none(), "{row:?}");
+    assert_wording!("wrong nonce", row.reason);
     fixture.issuer.makes(Mistake::None);
     fixture.back(&cookie, &query).await.assert_refused(Code::LoginExpired);
     is(&row_of(Some(Code::LoginExpired)).await, AuditType::Denied, callback);
@@ -451,7 +454,7 @@ async fn provider_failure_does_not_block_other_logins() {
     let (cookie, query) = fixture.authorize(SUBJECT).await;
     let seen = fixture.back(&cookie, &query).await;
     seen.assert_refused(Code::ProviderUnavailable);
-    assert!(seen.page.contains("all endpoints of a local provider must be local"), "{}", seen.page);
+    assert_wording!("remote endpoint of a local provider", problem_detail(&seen.page));
 }
 
 #[tokio::test]
@@ -489,6 +492,6 @@ async fn login_requires_same_origin_and_sets_host_cookie() {
     unknown.assert_refused(Code::NotFound);
     let plain = TestServer::start().await;
     let page = plain.bare("GET", "/login").fetch_text().await;
-    assert!(!page.contains("Log in with <") && !page.contains("/login/"), "no provider, no link");
+    assert!(!page.contains("/login/"), "no provider, no link");
     assert!(fixture.api.clock.now() >= START);
 }

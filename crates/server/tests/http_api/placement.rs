@@ -2,6 +2,7 @@
 
 use crate::http_api::test_server::*;
 use holdfast_api::{EnrolRequest, NodeClient, NodeRow, NodeSettings, routes};
+use holdfast_golden::assert_wording;
 use holdfast_types::{Labels, plan::NodeRole};
 
 fn labels(text: &str) -> Labels {
@@ -43,7 +44,7 @@ async fn plan_shows_rule_changes_and_warns_if_unsatisfiable() {
     let plan = api.owner().plan(&name("main"), &request).await.expect("a plan");
     let paths: Vec<&str> = plan.changes.iter().map(|change| change.path.as_str()).collect();
     assert_eq!(paths, ["processes.web.placement.require.disk", "processes.web.placement.one_per_host"]);
-    assert!(plan.warnings[0].starts_with("web requires disk=ssd, which no active node has"), "{plan:?}");
+    assert_wording!("no node has the label", plan.warnings[0]);
 }
 
 #[tokio::test]
@@ -63,7 +64,7 @@ async fn a_stuck_drain_is_listed_explained_and_counted() {
     api.order(routes::NODE_DRAIN, &[&"two"]).await.expect("draining");
     let drain = row(&api, "two").await.drain.expect("it drains");
     assert_eq!(drain.left, 1, "{drain:?}");
-    assert!(drain.stuck[0].starts_with("its agent is unreachable"), "{drain:?}");
+    assert_wording!("drain of an offline node", drain.stuck[0]);
     assert!(api.figures().await.contains("\nholdfast_drains_stuck 1\n"));
     let explained = api.owner().read(routes::EXPLAIN, SHOP_PROD).await.expect("explained");
     let first = &explained.placement[0];

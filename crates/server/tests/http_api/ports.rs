@@ -2,6 +2,7 @@
 
 use crate::http_api::test_server::*;
 use holdfast_api::{ApplyRequest, Client, Code, Problem, TokenRequest, TokenRole, routes};
+use holdfast_golden::assert_wording;
 use holdfast_types::{
     Generation,
     plan::{Lease, Listening, NodeRole},
@@ -45,16 +46,17 @@ async fn unavailable_port_is_rejected_with_hint_in_apply_and_plan() {
     api.renew(NODE_ONE, NodeRole::Agent, Generation::ZERO).await;
     assert_eq!(listens(&api, &[443], &[5432]).await, Some([443, 17_070].into()));
 
-    for (client, port, code, next) in [
-        (&owner, 7070, Code::InvalidManifest, "choose another one, for example from 10000-29999"),
-        (&owner, 17_070, Code::InvalidManifest, "choose another one"),
-        (&developer, 443, Code::InvalidManifest, "choose another one"),
-        (&developer, 5433, Code::Forbidden, "choose one from 10000-29999, or have an owner"),
-        (&owner, 5432, Code::ConfirmationRequired, "holdfast apply --take-port 5432"),
+    for (client, port, code, cause, value) in [
+        (&owner, 7070, Code::InvalidManifest, "default port of Holdfast", "10000-29999"),
+        (&owner, 17_070, Code::InvalidManifest, "port of this server", "17070"),
+        (&developer, 443, Code::InvalidManifest, "port of an edge", "443"),
+        (&developer, 5433, Code::Forbidden, "port outside the range", "10000-29999"),
+        (&owner, 5432, Code::ConfirmationRequired, "port in use", "holdfast apply --take-port 5432"),
     ] {
         let problem = refused(&api, client, &on(port)).await;
         assert_eq!(problem.code, code, "{port}: {problem:?}");
-        assert!(problem.detail.contains(next), "{problem:?}");
+        assert!(problem.detail.contains(value), "{problem:?}");
+        assert_wording!(cause, problem.detail);
         // The plan shows a port that only needs confirmation as a warning; other conflicts fail the plan.
         match client.plan(&name("main"), &on(port)).await {
             Ok(plan) => {
@@ -76,7 +78,7 @@ async fn unavailable_port_is_rejected_with_hint_in_apply_and_plan() {
     api.write(routes::APPLY, MAIN_ORG, &confirmed).await.expect("confirmed");
     let routes = owner.rows(routes::ROUTES, MAIN_ORG).await.expect("routes");
     let why = routes.iter().find(|route| route.listen == Some(5432)).and_then(|route| route.why.clone());
-    assert!(why.expect("it waits for the port").contains("of node one"), "{routes:?}");
+    assert_wording!("route waits for its port", why.expect("it waits for the port"));
 }
 
 /// An apply just after startup must wait for the edges to report their ports.

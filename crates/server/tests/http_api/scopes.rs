@@ -7,6 +7,7 @@ use holdfast_api::{
     operation::{Answer, Declared, Reach},
     routes,
 };
+use holdfast_golden::assert_wording;
 use holdfast_types::{
     ByteSize, Generation, RoleScope,
     plan::{Lease, NodeRole},
@@ -311,7 +312,7 @@ async fn new_org_belongs_to_its_creator_and_hides_from_others() {
     let foreign = api.client(FOREIGN).write(routes::MEMBER_GRANT, &[&"ann"], api.id(), &request).await;
     assert_eq!(code(foreign), Code::NotFound);
     let last = api.write(routes::MEMBER_GRANT, &[&"ann"], &grant(None, "app:two/shop")).await;
-    assert!(refusal(last).detail.contains("no role left"));
+    assert_wording!("last role", refusal(last).detail);
 }
 
 #[tokio::test]

@@ -11,6 +11,7 @@ use holdfast_api::{
     SecretsRollbackRequest, TokenRequest, TokenRole, ValueQuery, ValuesQuery, routes,
 };
 use holdfast_domain::{Actor, Command, DeployCommand, Role, UserCommand, secrets::SecretsCommand};
+use holdfast_golden::{assert_wording, element_text};
 use holdfast_log::Log as _;
 use holdfast_server::{
     Answer,
@@ -354,7 +355,8 @@ async fn wrong_master_key_fails_and_error_names_both_keys() {
     let state = api.core.state();
     let wrapped = &state.secrets.bundles[&env].key;
     let closed = other.open(Some(env), wrapped).await.expect_err("it is another key");
-    assert!(closed.to_string().contains(&format!("master key {was}")), "{closed}");
+    assert!(closed.to_string().contains(&was.to_string()), "{closed}");
+    assert_wording!("another master key", closed);
     let problem = Problem::from(closed);
     assert_eq!(problem.code, Code::SecretsSealed);
     // Adding the right key takes effect without a restart.
@@ -404,11 +406,11 @@ async fn adding_master_key_at_runtime_clears_warning() {
     let (_, key) = other.new_data_key(&holdfast_rt::OsRandom, None).await.expect("made");
     let made = Command::Secrets(SecretsCommand::MakeKey { key });
     api.submit(made).await;
-    let complains = async || {
-        let reason = api.owner().read(routes::HEALTH_READY, &[]).await.expect("an answer").reason;
-        reason.is_some_and(|why| why.contains("no secret opens here"))
-    };
-    assert!(complains().await);
+    let reason = async || api.owner().read(routes::HEALTH_READY, &[]).await.expect("an answer").reason;
+    let sealed = reason().await.expect("a reason");
+    let (cause, _) = sealed.split_once(": ").expect("a cause");
+    assert_wording!("secrets cannot be opened", cause);
+    let complains = async || reason().await.is_some_and(|why| why.contains(cause));
     // Other problems do not hide it either: operators rely on it to remove the old key.
     api.log.hold();
     let ann = Command::User(UserCommand::Add {
@@ -560,7 +562,11 @@ async fn retyped_removed_secret_is_rejected_and_not_echoed() {
     assert!(text.contains("--from-file a=FILE") && !text.contains("hunter2"), "{text}");
     let (status, text) = visitor.send(at, "write-value", &[&typed[..], &[("from_page", at)]].concat()).await;
     assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY, "{text}");
-    assert!(text.contains("except for secrets") && !text.contains("hunter2"), "{text}");
+    assert!(!text.contains("hunter2"), "{text}");
+    assert_wording!(
+        "refused form with a secret",
+        element_text(&text, &["notice bad problem", "</section>", "<p>"])
+    );
     assert!(text.contains("name=\"value\" rows=\"4\" required"), "the value field is required: {text}");
     // The key has a plain value or an invalid name, so the form shows the input again.
     config::write(&api, "shop", vec![config::set("c", "before")]).await.expect("written");

@@ -44,7 +44,7 @@ async fn cookies_open_nothing() {
     let login = with_cookie(&api, "POST", "/login", &owner.cookie).body(format!("token={VIEWER}"));
     let login = login.header("content-type", "application/x-www-form-urlencoded").fetch().await;
     assert_eq!(login.status(), StatusCode::SEE_OTHER);
-    assert!(owner.page("/").await.contains("owner in main"));
+    assert_eq!(owner.role_and_org().await, ["owner", "main"]);
     assert_eq!(api.head(), head);
 
     let without_cookie = with_cookie(&api, "GET", &owner.path("/"), "").fetch().await;
@@ -68,7 +68,7 @@ async fn sibling_domain_cookies_do_not_shadow_session() {
     let mut owner = Visitor::new(&api, OWNER).await;
     let viewer = Visitor::new(&api, VIEWER).await;
     owner.cookie = format!("city=Köln; {}; {}", viewer.cookie, owner.cookie);
-    assert!(owner.page("/").await.contains("owner in main"));
+    assert_eq!(owner.role_and_org().await, ["owner", "main"]);
 }
 
 #[tokio::test]
@@ -92,7 +92,7 @@ async fn token_user_and_role_changes_require_reauthentication() {
         assert_eq!((status, problem.code), (403, Code::LoginRequired), "{operation}");
     }
     let page = ann.page("/tokens").await;
-    assert!(page.contains("Log in again") && !page.contains("/do/token"), "{page}");
+    assert!(page.contains("id=\"token-login\"") && !page.contains("/do/token"), "{page}");
     let wrong = enter(&api, Some(&ann), &[("name", "ann"), ("password", "a guess at it")]).await;
     assert_eq!(wrong.status(), StatusCode::UNAUTHORIZED);
     assert_eq!(problem(create_token(&ann, api.id())).await.1.code, Code::LoginRequired);
@@ -112,5 +112,5 @@ async fn token_user_and_role_changes_require_reauthentication() {
     let fields = [("request_id", &*form), ("from_page", "/tokens"), ("name", "typed"), ("role", "viewer")];
     let (status, page) = again.post("token", &fields).await;
     assert_eq!((status, hidden(&page, "token", "name")), (StatusCode::FORBIDDEN, "typed".to_owned()));
-    assert!(page.contains(">Log in again</a>"), "{page}");
+    assert!(page.contains("id=\"token-login\""), "{page}");
 }

@@ -3,6 +3,7 @@
 use crate::http_api::test_server::*;
 use futures_util::StreamExt;
 use holdfast_api::{Client, ClientError, ConnectObstacle, Fingerprint, JoinTokenRequest, NodeClient, routes};
+use holdfast_golden::assert_wording;
 use holdfast_server::{
     Options, Transport,
     peer::{ApiCertificates, Authority, Identity},
@@ -143,7 +144,10 @@ async fn plain_http_gets_tls_hint_and_idle_peer_does_not_block() {
     let read = tokio::time::timeout(Duration::from_secs(10), plain.read_to_end(&mut answer)).await;
     read.expect("it is closed").expect("a whole answer");
     let answer = String::from_utf8_lossy(&answer).into_owned();
-    assert!(answer.starts_with("HTTP/1.1 400 ") && answer.contains("to a TLS port"), "{answer}");
+    assert!(answer.starts_with("HTTP/1.1 400 "), "{answer}");
+    let (_, body) = answer.split_once("\r\n\r\n").expect("a body");
+    let body: serde_json::Value = serde_json::from_str(body).expect("a problem");
+    assert_wording!("plain HTTP at a TLS port", body["detail"].as_str().expect("a detail"));
     // Neither TLS nor HTTP.
     let mut noise = TcpStream::connect(address).await.expect("connected");
     noise.write_all(&[0, 1, 2, 3, 4, 5, 6, 7, 8, 9]).await.expect("sent");
@@ -168,7 +172,8 @@ async fn plain_http_gets_tls_hint_and_idle_peer_does_not_block() {
     let encrypted = format!("{}#{pin}", api.url().replace("http://", "https://"));
     let client = Client::new(&encrypted, None).expect("a client");
     let error = client.read(routes::WHOAMI, &[]).await.expect_err("there is no TLS").to_string();
-    assert!(error.contains("does not use TLS"), "{error}");
+    // The error of the TLS library precedes the last colon.
+    assert_wording!("TLS at a plain port", error.rsplit(": ").next().expect("a cause"));
     // Off loopback plain HTTP is not even tried.
     let refused =
         Client::new("http://192.0.2.1:7070", Some(OWNER.to_owned())).expect_err("would show the token");

@@ -11,6 +11,7 @@ use holdfast_api::{
     TokenRole, VolumeRow, VolumeState, VolumesQuery, operation::Write, routes,
 };
 use holdfast_domain::{Command, Event, InstanceCommand, NodeHealth};
+use holdfast_golden::assert_wording;
 use holdfast_rt::Clock as _;
 use holdfast_server::encryption::{Keyring, Source};
 use holdfast_types::{
@@ -176,6 +177,11 @@ fn derived(org_password: &str, name: &str) -> String {
     holdfast_types::hex::encode(bytes)
 }
 
+/// Why an image is refused, without the answer of its registry.
+fn without_reason(problem: &Problem) -> &str {
+    problem.detail.split(": ").next().expect("a cause")
+}
+
 #[track_caller]
 fn assert_has(lines: &[String], parts: &[&str]) {
     for part in parts {
@@ -191,7 +197,7 @@ async fn volume_shows_state_usage_and_last_verified_backup() {
         (row.id, row.state, row.node.as_str(), row.used),
         (fixture.data, VolumeState::Creating, "one", None)
     );
-    assert_eq!(row.proven, "no proven copy");
+    assert_wording!("no proven backup", row.proven);
     let backup = fixture.back_up().await;
     fixture.api.clock.advance(DurationMs::from_secs(6 * 3600));
     let usage = Usage {
@@ -204,7 +210,8 @@ async fn volume_shows_state_usage_and_last_verified_backup() {
     fixture.lease(NODE_ONE, mib(900), Some(usage)).await;
     let row = fixture.row(&fixture.data.to_string()).await;
     assert_eq!((row.state, row.used, &row.backups), (VolumeState::Detached, Some(mib(91)), &vec![backup]));
-    assert_eq!(row.proven, "last proven copy: 6 h old, restored in 41 s");
+    assert!(row.proven.contains("6 h") && row.proven.contains("41 s"), "{row:?}");
+    assert_wording!("proven backup", row.proven);
     assert_eq!(row.full_at, Some(fixture.api.clock.now().plus(DurationMs::from_secs(3 * 24 * 3600))));
     assert_eq!(
         row.activity.as_ref().map(|text| text.chars().count()),
@@ -234,14 +241,9 @@ async fn volume_shows_state_usage_and_last_verified_backup() {
     let damaged = VolumeReport { sequence: 9, condition, backups: row.backups, ..ready() };
     fixture.report_data(damaged).await;
     let row = fixture.row("data").await;
-    assert_eq!(
-        (row.state, row.problems[0].what.as_str()),
-        (VolumeState::Damaged, "it is damaged: bad superblock")
-    );
-    assert!(
-        row.problems[0].hint.starts_with("holdfast volumes restore data restores the last proven"),
-        "{row:?}"
-    );
+    assert_eq!(row.state, VolumeState::Damaged);
+    assert_wording!("damaged volume", row.problems[0].what);
+    assert_wording!("hint for a damaged volume", row.problems[0].hint);
 }
 
 #[tokio::test]
@@ -346,8 +348,8 @@ async fn plan_shows_volume_changes() {
     assert_eq!((same.changes, same.warnings), (vec![], vec![]));
     let grown = plan(IMAGE, json!([volume("data", "200Mi")])).await;
     assert_eq!(grown.changes.iter().map(|it| &it.path).collect::<Vec<_>>(), ["volumes.data.size"]);
-    assert_has(&grown.warnings, &["volume data grows from 100Mi to 200Mi"]);
-    assert!(!grown.warnings.iter().any(|line| line.contains("is down")), "{grown:?}");
+    assert_has(&grown.warnings, &["100Mi", "200Mi"]);
+    assert_wording!("plan with a larger volume", grown.warnings.join("\n"));
     let mut aliased = shop_with(IMAGE, json!([volume("data", "100Mi")]));
     aliased.manifest.processes.values_mut().for_each(|process| process.aliases = ["www".to_owned()].into());
     let aliased = fixture.api.owner().plan(&name("main"), &aliased).await.expect("a plan");
@@ -356,12 +358,10 @@ async fn plan_shows_volume_changes() {
         "{aliased:?}"
     );
     let newer = plan("registry.test/shop:2", json!([volume("data", "50Mi")])).await;
-    assert_has(&newer.warnings, &["web is down for a moment", "volume data keeps its 100Mi"]);
+    assert_has(&newer.warnings, &["100Mi"]);
+    assert_wording!("plan with a new image and a smaller volume", newer.warnings.join("\n"));
     let renamed = plan(IMAGE, json!([volume("date", "100Mi")])).await;
-    assert_has(
-        &renamed.warnings,
-        &["volume date is created empty", "volume data is detached; this deletes nothing"],
-    );
+    assert_wording!("plan with a renamed volume", renamed.warnings.join("\n"));
 }
 
 #[tokio::test]
@@ -376,17 +376,15 @@ async fn lost_node_restore_shows_data_loss_and_needs_confirmation() {
     assert_eq!((row.state, row.node_online), (VolumeState::NodeLost, false));
     assert!(row.problems[0].hint.ends_with("holdfast volumes restore data --to NODE"), "{row:?}");
     let confirm_lost = fixture.explain("/v1/nodes/one/confirm-lost", &json!({})).await.expect("explained");
-    assert_has(&confirm_lost.will, &["its 0 instances", "volume shop/prod/data stays on one"]);
+    assert_has(&confirm_lost.will, &[" 0 ", "shop/prod/data"]);
+    assert_wording!("confirming a lost node", confirm_lost.will.join("\n"));
 
     let path = format!("{DATA}/restore");
     let body = json!({ "to": "two", "reason": "it burnt" });
     assert!(fixture.explain(&path, &json!({})).await.expect_err("where to?").detail.contains("--to"));
     let explained = fixture.explain(&path, &body).await.expect("explained");
-    let window = format!("lost: all that was written from {} to {lost}", backup.at);
-    assert_has(
-        &explained.irreversible,
-        &[&window, "is fenced permanently", "may still be running the old instance"],
-    );
+    assert_has(&explained.irreversible, &[&backup.at.to_string(), &lost.to_string()]);
+    assert_wording!("losses of a restore", explained.irreversible.join("\n"));
     assert_eq!(
         (&explained.facts["lost_from"], &explained.facts["lost_to"]),
         (&json!(backup.at), &json!(lost))
@@ -427,7 +425,7 @@ async fn restore_reads_only_the_explained_source() {
         assert_eq!(fixture.explain(&path, &body).await.expect_err("refused").code, code, "{body}");
     }
     let explained = fixture.explain(&path, &json!({})).await.expect("explained");
-    assert_has(&explained.will, &["backup abababab"]);
+    assert_has(&explained.will, &["abababab"]);
     assert_eq!(explained.overrides, []);
     let second = Backup { id: "cd".repeat(32), at: first.at.plus(HOUR), ..first.clone() };
     fixture.report_data(VolumeReport { sequence: 6, backups: vec![first, second], ..ready() }).await;
@@ -437,7 +435,8 @@ async fn restore_reads_only_the_explained_source() {
     // After the loss of a whole cluster, no volume with this name exists.
     let path = DATA.replace("data", "old") + "/restore";
     let body = json!({ "repository": "/mnt/x", "size": "50Mi" });
-    assert_has(&fixture.act(&path, body).await.will, &["if this cluster made it", "nothing is lost"]);
+    let explained = fixture.act(&path, body).await;
+    assert_wording!("restore from a repository", explained.will.join("\n"));
     assert_eq!(fixture.row("old").await.state, VolumeState::Restoring);
 }
 
@@ -445,20 +444,23 @@ async fn restore_reads_only_the_explained_source() {
 async fn deleting_volume_without_verified_backup_requires_force() {
     let fixture = VolumeFixture::start().await;
     fixture.report_data(ready()).await;
-    assert_has(
-        &fixture.act("/v1/nodes/one/disable", json!({})).await.will,
-        &["volume shop/prod/data stays on one"],
-    );
-    for path in
-        ["/v1/orgs/main/apps/shop/envs/prod/delete", "/v1/orgs/main/apps/shop/delete", "/v1/nodes/one/remove"]
-    {
+    let disabled = fixture.act("/v1/nodes/one/disable", json!({})).await;
+    let stays =
+        disabled.will.iter().find(|line| line.contains("shop/prod/data")).expect("the volume is named");
+    assert_wording!("volume of a disabled node", stays);
+    for (cause, path) in [
+        ("environment with a volume", "/v1/orgs/main/apps/shop/envs/prod/delete"),
+        ("app with a volume", "/v1/orgs/main/apps/shop/delete"),
+        ("node with a volume", "/v1/nodes/one/remove"),
+    ] {
         let refused = fixture.explain(path, &json!({})).await.expect_err("it has a volume");
-        assert!(refused.detail.contains("still has volumes: shop/prod/data"), "{refused:?}");
+        assert!(refused.detail.contains("shop/prod/data"), "{refused:?}");
+        assert_wording!(cause, refused.detail);
     }
     let path = format!("{DATA}/delete");
     assert_eq!(fixture.explain(&path, &json!({})).await.expect_err("no backup").code, Code::NoProvenBackup);
     let forced = fixture.act(&path, json!({ "force": true })).await;
-    assert_has(&forced.irreversible, &["lost: all its data"]);
+    assert_wording!("losses of a forced deletion", forced.irreversible.join("\n"));
     assert_eq!(
         (&*forced.overrides[0].invariant, &*forced.overrides[0].type_this),
         ("volume_has_proven_copy", "lose data")
@@ -473,7 +475,7 @@ async fn backups_outlive_their_volume_and_its_environment() {
     assert_eq!(fixture.act(&format!("{DATA}/delete"), json!({})).await.overrides, []);
     fixture.report_data(VolumeReport { sequence: 9, condition: Condition::Deleted, ..ready() }).await;
     let deleted = fixture.act("/v1/orgs/main/apps/shop/envs/prod/delete", json!({})).await;
-    assert_has(&deleted.will, &["the backups of its deleted volumes stay"]);
+    assert_wording!("deleting an environment with backups", deleted.will.join("\n"));
     assert_eq!(fixture.list(VolumesQuery::default()).await, []);
     let rows = fixture.list(VolumesQuery { deleted: true, ..VolumesQuery::default() }).await;
     assert_eq!((rows[0].state, &rows[0].backups), (VolumeState::Deleted, &vec![backup.clone()]));
@@ -550,7 +552,8 @@ async fn volume_gives_nothing_of_a_closed_image() {
     };
     let refused = async |path: &str, body: Value| {
         let (status, refusal) = problem(post(path, body)).await;
-        assert!(status == 403 && refusal.detail.contains("able to pull it"), "{path}: {refusal:?}");
+        assert_eq!(status, 403, "{path}: {refusal:?}");
+        assert_wording!("image cannot be pulled", without_reason(&refusal));
     };
     let apply = "/v1/orgs/main/apply";
     let env = DATA.trim_end_matches("/volumes/data");
@@ -558,7 +561,7 @@ async fn volume_gives_nothing_of_a_closed_image() {
     let own = json!(shop_with("registry.test/own:1", mounted.clone()));
     assert!(post(apply, own.clone()).fetch().await.status().is_success());
     let exposed = refusal(api.write(routes::APPLY, MAIN_ORG, &shop_with(CLOSED, mounted.clone())).await);
-    assert!(exposed.detail.contains("would get the volume data back"), "{exposed:?}");
+    assert_wording!("volume would be exposed", exposed.detail);
 
     api.write(routes::APPLY, MAIN_ORG, &shop_with(CLOSED, json!([]))).await.expect("an owner may");
     refused(&format!("{DATA}/attach"), json!({ "process": "web", "path": "/app" })).await;
@@ -577,13 +580,13 @@ async fn volume_gives_nothing_of_a_closed_image() {
     }
     api.registry.off.store(true, std::sync::atomic::Ordering::SeqCst);
     let (_, refusal) = problem(post(&format!("{env}/rollback"), json!({ "release": "5" }))).await;
-    assert!(refusal.detail.contains("able to pull it"), "{refusal:?}");
+    assert_wording!("image cannot be pulled", without_reason(&refusal));
     api.registry.off.store(false, std::sync::atomic::Ordering::SeqCst);
 
     api.write(routes::APPLY, MAIN_ORG, &shop_with(IMAGE, mounted)).await.expect("an owner may");
     assert!(post(apply, own).fetch().await.status().is_success());
     let (_, back) = problem(post(&format!("{env}/rollback"), json!({ "release": "4" }))).await;
-    assert!(back.detail.contains("would get the volume data back"), "{back:?}");
+    assert_wording!("rollback would expose a volume", back.detail);
     // A developer's own image needs no registry.
     api.registry.off.store(true, std::sync::atomic::Ordering::SeqCst);
     assert!(post(&format!("{DATA}/detach"), Value::Null).fetch().await.status().is_success());
@@ -671,11 +674,10 @@ async fn restore_lists_other_volumes_blocking_its_process() {
     let api = &fixture.api;
     let both = shop_with(IMAGE, json!([volume("data"), volume("wal")]));
     api.write(routes::APPLY, MAIN_ORG, &both).await.expect("applied");
-    for (to, text) in
-        [("one", "web runs on one"), ("two", "web is then down until these are restored to two")]
+    for (to, cause) in [("one", "restore beside another volume"), ("two", "restore away from another volume")]
     {
         let explained = fixture.explain(&format!("{DATA}/restore"), &json!({ "to": to })).await;
-        assert_has(&explained.expect("explained").will, &[text]);
+        assert_wording!(cause, explained.expect("explained").will.join("\n"));
     }
 }
 
@@ -700,7 +702,7 @@ async fn replacing_used_store_is_guarded_and_leaks_no_secrets() {
     let change =
         json!({ "store": { "password": "second-password", "credentials": credentials, "skip_check": true } });
     let explained = fixture.act("/v1/orgs/main/backup-store/replace", change).await;
-    assert_has(&explained.irreversible, &["open only with the old password"]);
+    assert_wording!("losses of a new password", explained.irreversible.join("\n"));
     assert_eq!(explained.overrides[0].invariant, "backups_stay_readable");
     let store = api.node(NODE_ONE).backup_store(fixture.data).await.expect("its own").expect("a store");
     assert_eq!(store.password, derived("second-password", &format!("{}.1", fixture.data)));
@@ -750,7 +752,8 @@ async fn volume_without_inodes_is_nearly_full() {
     let usage = Usage { used: mib(25), free: mib(75), inodes_used: 6400, ..Usage::default() };
     fixture.lease(NODE_ONE, mib(900), Some(usage)).await;
     let problems = fixture.row("data").await.problems;
-    assert_eq!(problems[0].what, "it is nearly full: 100 % of its inodes are used");
+    assert!(problems[0].what.contains("100 %"), "{problems:?}");
+    assert_wording!("no free inodes", problems[0].what);
 }
 
 #[tokio::test]

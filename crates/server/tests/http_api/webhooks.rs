@@ -19,6 +19,7 @@ use holdfast_api::{
 };
 use holdfast_domain::{Actor, BackupNote, Command};
 use holdfast_egress::Policy;
+use holdfast_golden::assert_wording;
 use holdfast_server::{Config, Core, webhooks::Settings};
 use holdfast_types::{BackupStep, DurationMs, EventId};
 use std::{
@@ -218,7 +219,9 @@ async fn failed_delivery_is_retried_abandoned_and_redelivered() {
     }
     let row = sender.until("chat", |row| row.suspended.is_some()).await;
     assert_eq!((row.given_up, row.waiting, row.delivered), (3, 1, 0));
-    assert!(row.suspended.expect("why").contains("it answered 500"));
+    let why = row.suspended.expect("why");
+    assert!(why.contains("500"), "{why}");
+    assert_wording!("failing receiver", why);
     let rows = sender.client.rows(routes::WEBHOOK_DELIVERIES, &[&"main", &"chat"]).await.expect("rows");
     let count = |state| rows.iter().filter(|row| row.state == state).count();
     assert_eq!((count(DeliveryState::GivenUp), count(DeliveryState::Waiting)), (3, 1));
@@ -266,7 +269,8 @@ async fn deliveries_wait_for_signing_key_and_are_not_dropped() {
     })
     .await;
     let why = failed.last().and_then(|row| row.why.as_deref()).expect("it was tried");
-    assert!(why.contains("no master key") && failed.iter().all(|row| row.tries == 0), "{failed:?}");
+    assert!(failed.iter().all(|row| row.tries == 0), "{failed:?}");
+    assert_wording!("no master key", why);
     let row = sender.until("chat", |row| row.waiting == 1).await;
     assert_eq!((row.given_up, row.suspended), (0, None));
     std::fs::rename(&away, &key).expect("put back");
@@ -287,7 +291,7 @@ async fn hung_receiver_blocks_no_others_and_redirects_are_ignored() {
     }
     sender.until("chat", delivered(3)).await;
     let moved = sender.until("moved", |row| row.suspended.is_some()).await;
-    assert!(moved.suspended.expect("why").contains("redirects are not followed"));
+    assert_wording!("redirecting receiver", moved.suspended.expect("why"));
     assert_eq!(receiver.messages().len(), 3, "those of the one that takes them itself");
     let silent = sender.until("silent", |row| row.waiting == 3).await;
     assert_eq!((silent.delivered, silent.given_up), (0, 0));
@@ -367,7 +371,8 @@ async fn channels_receive_alerts_and_their_url_is_not_leaked() {
         got.iter().map(|(_, body)| serde_json::from_slice(body).expect("JSON")).collect()
     };
     let texts: Vec<&str> = got.iter().filter_map(|message| message["text"].as_str()).collect();
-    assert_eq!(texts.iter().filter(|text| text.ends_with("fail (backup): no space")).count(), 2, "{texts:?}");
+    let is_alert = |text: &str| text.contains("(backup)") && text.ends_with("no space");
+    assert_eq!(texts.iter().filter(|text| is_alert(text)).count(), 2, "{texts:?}");
     assert_eq!(texts.iter().filter(|text| text.starts_with("Test notification")).count(), 1, "{texts:?}");
     assert_eq!(got.iter().filter(|message| message["alert"] == "backup.failed").count(), 1);
     // Webhooks and channels do not see each other.

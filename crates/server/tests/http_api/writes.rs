@@ -6,6 +6,7 @@ use holdfast_api::{
     RollbackRequest, ScaleRequest, TokenRequest, TokenRole, routes,
 };
 use holdfast_domain::{Actor, Command, DeployCommand, RequestCommand};
+use holdfast_golden::assert_wording;
 use holdfast_log::AppendError;
 use holdfast_rt::Clock as _;
 use holdfast_types::{ByteSize, Digest, DurationMs, RequestId, Timestamp, limits};
@@ -50,7 +51,7 @@ async fn developer_uses_only_operator_deployed_internal_registries() {
     let refused = developer.write(routes::DEPLOY, SHOP_PROD, api.id(), &other).await;
     assert_eq!(code(refused), Code::Forbidden, "another port");
     let foreign = api.client(FOREIGN).plan(&name("other"), &shop("10.0.0.1:5000/shop:1")).await;
-    assert!(refusal(foreign).detail.contains("not on the internet"), "the owner of another org");
+    assert_wording!("private registry of another org", refusal(foreign).detail);
 }
 
 #[tokio::test]
@@ -119,7 +120,7 @@ async fn expired_request_reports_unknown_outcome() {
     let head = api.head();
     let late = refusal(scale(&api.owner(), id, 5).await);
     assert_eq!((late.code, late.outcome), (Code::RequestExpired, Outcome::Unknown));
-    assert!(late.hint.is_some_and(|hint| hint.contains("new request id")));
+    assert_wording!("hint for an expired request", late.hint.expect("a hint"));
     let void = refusal(api.owner().start(routes::REQUEST_VOID, &[&id]).await);
     assert_eq!((void.code, void.outcome), (Code::RequestExpired, Outcome::Unknown));
     let seen = api.owner().read(routes::REQUEST, &[&id]).await.expect("an answer");
@@ -349,12 +350,8 @@ async fn plan_shows_changes_and_writes_nothing() {
     let plan = api.owner().plan(&name("main"), &next).await.expect("a plan");
     let shown: Vec<_> = plan.changes.iter().map(|change| change.path.as_str()).collect();
     assert_eq!(shown, ["image.ref", "image.digest", "processes.web.memory"]);
-    assert!(plan.warnings.iter().any(|warning| warning.contains("supersedes it")), "{:?}", plan.warnings);
-    assert!(
-        plan.warnings.iter().any(|warning| warning.contains("web stays scaled to 5")),
-        "{:?}",
-        plan.warnings
-    );
+    assert!(plan.warnings.iter().any(|warning| warning.contains(" 5")), "{:?}", plan.warnings);
+    assert_wording!("plan during a deploy of a scaled process", plan.warnings.join("\n"));
     assert_eq!(api.head().get(), head.get() + 2, "only the scale was written");
 }
 

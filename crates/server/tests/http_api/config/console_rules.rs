@@ -1,9 +1,13 @@
 //! Namespace rules in the console: their origin, editing by form, and the preview of a schema change.
 
 use super::{main_org, path, review_fixture::ReviewFixture, set, write};
-use crate::http_api::console::{Visitor, hidden};
+use crate::http_api::{
+    console::{Visitor, hidden},
+    test_server::problem_detail,
+};
 use holdfast_api::{operation::PathParams, routes};
 use holdfast_domain::config::Settings;
+use holdfast_golden::{assert_wording, element_text};
 use reqwest::StatusCode;
 
 const APPROVALS: &str = "Approvals of a change</th><td data-label=\"Value\">";
@@ -18,10 +22,8 @@ async fn rules_form_saves_without_overwriting_concurrent_update() {
     let target = [("namespace", "shop/prod"), ("from_page", at), ("direct", "no"), ("people", "bob")];
     let (status, text) = ann.send(at, "set-rules", &[&target[..], &[("approvals", "many")]].concat()).await;
     assert_eq!(status, StatusCode::BAD_REQUEST, "{text}");
-    assert!(
-        text.contains("is not a valid number for this field") && text.contains("value=\"many\""),
-        "{text}"
-    );
+    assert!(text.contains("value=\"many\""), "{text}");
+    assert_wording!("not a number", problem_detail(&text));
     let seen = hidden(&page, "set-rules", "seen");
     let fields = [&target[..], &[("approvals", "2"), ("seen", seen.as_str())]].concat();
     ann.submit(at, "set-rules", &fields).await;
@@ -31,7 +33,9 @@ async fn rules_form_saves_without_overwriting_concurrent_update() {
     assert_eq!(own.reviewers.expect("bob").people, ["bob".parse().expect("a name")]);
     let (status, text) = ann.send(at, "set-rules", &fields).await;
     assert_eq!(status, StatusCode::PRECONDITION_FAILED, "{text}");
-    assert!(text.contains("shop/prod has changed"), "{text}");
+    let detail = problem_detail(&text);
+    assert!(detail.contains("shop/prod"), "{detail}");
+    assert_wording!("concurrent update", detail);
     let looks = Visitor::new(&fixture.api, "hf_vic").await.page(at).await;
     assert!(looks.contains(&format!("{APPROVALS}2</td>")) && !looks.contains("/do/"), "{looks}");
 }
@@ -95,21 +99,24 @@ async fn schema_form_previews_violations_and_redisplays_invalid() {
     let ann = Visitor::new(api, "hf_ann").await;
     let at = "/config/shop/rules";
     let target = [("namespace", "shop"), ("from_page", at)];
-    for (schema, why) in [("{ \"type\": }", "is not JSON"), ("{ \"type\": 7 }", "the schema is not valid")] {
+    for (schema, cause) in [("{ \"type\": }", "invalid JSON"), ("{ \"type\": 7 }", "invalid schema")] {
         let (status, text) = ann.send(at, "set-schema", &[&target[..], &[("schema", schema)]].concat()).await;
-        assert!(status.is_client_error() && text.contains(why), "{status}: {text}");
+        assert!(status.is_client_error(), "{status}: {text}");
+        // The words of the parser or validator follow the colon.
+        assert_wording!(cause, problem_detail(&text).split(": ").next().expect("a cause"));
         let typed = format!("\n{}</textarea>", schema.replace('"', "&quot;"));
         assert!(text.contains(&typed), "it is there to be mended: {text}");
     }
     let ports =
         [&target[..], &[("schema", "{ \"properties\": { \"port\": { \"type\": \"integer\" } } }")]].concat();
     let (status, text) = ann.send(at, "set-schema", &ports).await;
-    assert!(status == StatusCode::OK && text.contains("Nothing has been done yet."), "{status}: {text}");
-    assert!(text.contains("shop port violates it"), "{text}");
+    assert!(status == StatusCode::OK && text.contains("name=\"explained\""), "{status}: {text}");
+    let violation = element_text(&text, &["shop port"]);
+    assert_wording!("violation", violation.split(": ").next().expect("a cause"));
     assert!(!ann.page(at).await.contains("integer"), "it is not confirmed yet");
     let token = hidden(&text, "set-schema", "confirm");
     let confirmed = [&ports[..], &[("explained", "yes"), ("confirm", token.as_str())]].concat();
     let (status, text) = ann.send(at, "set-schema", &confirmed).await;
-    assert!(status == StatusCode::OK && text.contains("Back to the namespace"), "{status}: {text}");
+    assert!(status == StatusCode::OK && text.contains("<p><a href=\"/config/shop\">"), "{status}: {text}");
     assert!(ann.page(at).await.contains("integer"), "it is in effect");
 }

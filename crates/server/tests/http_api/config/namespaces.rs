@@ -9,6 +9,7 @@ use holdfast_api::{
     ActDone, ActRequest, Client, Code, ConfirmedBy, NamespaceChange, NamespaceRequest, NamespaceRow,
     NamespaceSettings, Page, ReviewersBody, SchemaRequest, SettingName, TokenRole, ValueQuery, routes,
 };
+use holdfast_golden::assert_wording;
 use holdfast_types::Name;
 use serde_json::json;
 
@@ -141,7 +142,9 @@ async fn deleting_namespace_needs_confirmation_unless_empty() {
     let [shop, prod] = ["shop", "shop%2Fprod"].map(|at| format!("/v1/orgs/main/config/{at}/delete"));
     let body = ActRequest::default();
     let held = refusal(owner.explain_act(&shop, api.id(), &body).await);
-    assert_eq!((held.code, &*held.detail), (Code::Conflict, "shop/prod would be left without shop"));
+    assert_eq!(held.code, Code::Conflict);
+    assert!(held.detail.contains("shop/prod"), "{held:?}");
+    assert_wording!("namespace with a child", held.detail);
     assert_eq!(held.hint.as_deref(), Some("holdfast config namespaces delete shop/prod"));
     let bare = refusal(owner.run_act::<ActDone>(&prod, api.id(), None, &body).await);
     assert_eq!(bare.code, Code::ConfirmationRequired);
@@ -175,7 +178,8 @@ async fn breaking_schema_lists_violations_and_needs_confirmation() {
     let breaks = refusal(owner.run_act::<ActDone>(at, api.id(), None, &ports).await);
     assert_eq!(breaks.code, Code::SchemaViolated);
     let explained = owner.explain_act(at, api.id(), &ports).await.expect("explained");
-    assert!(explained.will.iter().any(|line| line.contains("shop port violates it")), "{explained:?}");
+    let violation = explained.will.iter().find(|line| line.contains("shop port")).expect("the key is named");
+    assert_wording!("violation", violation.split(": ").next().expect("a cause"));
     let by = ConfirmedBy::Script;
     owner.run_act::<ActDone>(at, api.id(), Some((&explained.token, by)), &ports).await.expect("set");
     let held = owner.read(routes::NAMESPACE_SCHEMA, SHOP).await.expect("a schema");
@@ -223,7 +227,8 @@ async fn enforces_permissions_and_org_isolation() {
     assert_eq!(read(&viewer).await.expect("a value").value, json!("2"));
     let foreign = api.client(FOREIGN);
     let none = refusal(read(&foreign).await);
-    assert_eq!((none.code, none.detail.as_str()), (Code::NotFound, "org main does not exist"));
+    assert_eq!(none.code, Code::NotFound);
+    assert_wording!("foreign org", none.detail);
     let other: Name = "other".parse().expect("a name");
     assert!(foreign.rows(routes::NAMESPACES, &[&other]).await.expect("its own").is_empty());
     assert_eq!(code(foreign.read(routes::NAMESPACE, &[&other, &shop]).await), Code::NotFound);

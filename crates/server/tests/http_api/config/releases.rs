@@ -8,6 +8,7 @@ use holdfast_api::{
     ClientError, Code, CompareQuery, ConfigRollbackRequest, EditBody, NamespaceChange, NamespaceSettings,
     PutBody, Receipt, RolloutAct, RolloutRequest, StagesRequest, ValueQuery, ValueRow, ValuesQuery, routes,
 };
+use holdfast_golden::assert_wording;
 use holdfast_types::Stages;
 use serde_json::json;
 
@@ -88,7 +89,8 @@ async fn every_release_and_version_can_be_read_and_compared() {
     let gone = owner.read_with(routes::VALUE, &[&org, &shop, &key("b")], &version(2)).await;
     assert_eq!(code(gone), Code::NotFound, "a deletion has no value");
     let (status, none) = problem(call(&api, "GET", "/shop/values?release=9")).await;
-    assert_eq!((status, none.detail.as_str()), (404, "release 9 of shop does not exist"));
+    assert!(status == 404 && none.detail.contains(" 9 "), "{none:?}");
+    assert_wording!("unknown release", none.detail);
     let query = CompareQuery { from: Some(1), ..CompareQuery::default() };
     let compared = owner.rows_with(routes::COMPARE, SHOP, &query).await.expect("a difference");
     let value = |row: &Option<ValueRow>| row.as_ref().map(|row| row.value.clone());

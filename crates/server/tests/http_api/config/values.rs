@@ -9,6 +9,7 @@ use holdfast_api::{
     Client, Code, EditBody, ExplainQuery, LayerEffect, NamespaceSettings, Outcome, Page, PutBody,
     SearchQuery, ValueBody, ValueQuery, ValueRow, ValuesQuery, local_socket, operation::PathParams, routes,
 };
+use holdfast_golden::assert_wording;
 use holdfast_types::{ValueKind, limits};
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -27,7 +28,8 @@ async fn multi_key_compare_and_set_is_atomic() {
     let expecting = |at, expect| EditBody { expect: Some(expect), ..set(at, json!("2")) };
     let conflict = refusal(write(&api, "shop", vec![expecting("a", 1), expecting("b", 3)]).await);
     assert_eq!((conflict.code, conflict.outcome), (Code::VersionConflict, Outcome::NotExecuted));
-    assert_eq!(conflict.detail, "b is version 1, not version 3");
+    assert_eq!(conflict.detail.matches(char::is_numeric).collect::<String>(), "13", "{conflict:?}");
+    assert_wording!("version conflict", conflict.detail);
     let query = ValuesQuery::default();
     let rows = api.owner().values(SHOP, &query).await.expect("values");
     assert_eq!(rows.iter().map(|row| row.version).collect::<Vec<_>>(), [1, 1], "nothing of it was written");
@@ -127,7 +129,8 @@ async fn rejects_oversized_write_without_data_loss() {
         (422, Code::InvalidValue, Outcome::NotExecuted),
         "{large:?}"
     );
-    assert!(large.detail.contains("at most 1 MiB: it has 2097152 bytes"), "{large:?}");
+    assert!(large.detail.contains("1 MiB") && large.detail.contains("2097152"), "{large:?}");
+    assert_wording!("value too large", large.detail);
     let (status, larger) = problem(put((2 << 20) + 1)).await;
     assert_eq!((status, larger.code), (413, Code::BodyTooLarge));
     let two = vec![set("b", "small"), set("a", json!("x".repeat(limits::CONFIG_VALUE_BYTES + 1)))];
@@ -173,7 +176,8 @@ async fn a_namespace_is_read_as_one_document() {
     good(call(&api, "GET", at).header("if-none-match", tag)).await;
     let (status, twice) = problem(call(&api, "GET", &format!("{at}?format=dotenv"))).await;
     assert_eq!((status, twice.code), (406, Code::NotAcceptable));
-    assert!(twice.detail.contains("db.pool and db/pool would both be DB_POOL"), "{twice:?}");
+    assert!(twice.detail.contains("db/pool"), "{twice:?}");
+    assert_wording!("two keys for one variable", twice.detail);
 }
 
 #[tokio::test]

@@ -1,6 +1,7 @@
 //! What nodes are given for backups: invariant `backup_password_has_one_node`.
 
 use super::*;
+use holdfast_golden::assert_wording;
 use holdfast_types::volume::{BackupStore, RepositoryAccess};
 
 impl VolumeFixture {
@@ -55,7 +56,9 @@ async fn restore_elsewhere_gives_the_source_a_new_repository() {
     let after = fixture.access(NODE_ONE, data).await;
     assert_eq!(after.repository, format!("{STORE}/{data}.1"));
     assert_ne!(after.password, before.password);
-    assert_has(&fixture.store_problems().await, &["the newest backup of shop/prod/data"]);
+    let problems = fixture.store_problems().await;
+    assert_has(&problems, &["shop/prod/data"]);
+    assert_wording!("backup with an old password", problems.join("\n"));
 
     let new = fixture.restore_on_two().await;
     fixture.report(NODE_TWO, new, ready()).await;
@@ -82,7 +85,7 @@ async fn store_warns_until_each_node_has_its_own_key() {
     let other = fixture.other_volume().await;
     let key = |id: &str| json!({ "AWS_ACCESS_KEY_ID": id, "AWS_SECRET_ACCESS_KEY": id });
     fixture.set_store(json!({ "credentials": key("all") })).await.expect("set");
-    assert_has(&fixture.store_problems().await, &["can delete or overwrite"]);
+    assert_wording!("key can delete backups", fixture.store_problems().await.join("\n"));
     assert_eq!(
         fixture.set_store(json!({ "node": "one" })).await.expect_err("no key").code,
         Code::InvalidValue

@@ -3,6 +3,7 @@
 use super::*;
 use holdfast_api::{DeployRequest, RollbackQuery, ScaleRequest};
 use holdfast_domain::{DeployCommand, DeployFailure};
+use holdfast_golden::assert_wording;
 
 const CLOSED: &str = "oci:/closed:1";
 const POSTGRES: &str = "registry.test/postgres:18";
@@ -39,7 +40,7 @@ async fn deploy_changes_one_pin_and_keeps_the_others() {
     assert_eq!((&images["web"], &images["db"].digest), (&pinned("registry.test/shop:2"), &shown));
     let images = deployed(deploy(POSTGRES, Some("web"))).await.expect("deployed");
     assert_eq!((&images["web"], &images["db"].digest), (&pinned(POSTGRES), &shown));
-    assert!(refusal(deployed(deploy(IMAGE, None)).await).detail.contains("its own image: db, web"));
+    assert_wording!("no process is named", refusal(deployed(deploy(IMAGE, None)).await).detail);
     assert_eq!(code(deployed(deploy(IMAGE, Some("wbe"))).await), Code::NoSuchProcess);
 
     let query = RollbackQuery { target: Some("2".into()) };
@@ -82,13 +83,15 @@ async fn developer_gets_no_closed_image_of_another_process() {
         refusals
             .push(refusal(developer.write(routes::DEPLOY, SHOP_PROD, api.id(), &deploy(own, process)).await));
     }
-    assert!(refusals.iter().all(|it| it.detail.contains("able to pull it")), "{refusals:?}");
+    for refused in &refusals {
+        assert_wording!("image cannot be pulled", super::without_reason(refused));
+    }
 
     // A volume is as closed as the images that mount it, not as the others of its release.
     api.write(routes::APPLY, MAIN_ORG, &stack(CLOSED, data("web", "/data"))).await.expect("an owner may");
     apply(stack(own, data("db", "/data"))).await.expect("an open volume");
     let exposed = refusal(api.write(routes::DEPLOY, SHOP_PROD, &deploy(CLOSED, Some("db"))).await);
-    assert!(exposed.detail.contains("would get the volume data back"), "{exposed:?}");
+    assert_wording!("volume would be exposed", exposed.detail);
     api.write(routes::DEPLOY, SHOP_PROD, &deploy(CLOSED, None)).await.expect("web has no volume");
 }
 
@@ -97,23 +100,25 @@ async fn warns_of_data_outside_volumes_and_of_split_data() {
     let fixture = VolumeFixture::start().await;
     fixture.report_data(ready()).await;
     let api = &fixture.api;
-    let has = |lines: &[String], text: &str| lines.iter().any(|line| line.contains(text));
-    let lost = "db keeps data in /var/lib/postgresql (VOLUME)";
-    let split = "instances of db has its own volume data";
+    // The warning about data outside volumes names its process and the instruction of the image.
+    let loses_data = |lines: &[String], process: &str| {
+        lines.iter().find(|line| line.contains("(VOLUME)") && line.contains(&format!(" {process} "))).cloned()
+    };
     for (path, is_lost) in
         [("/var/lib", false), ("/var/lib/postgresql", false), ("/var/lib/postgresql/data", true)]
     {
         let plan =
             api.owner().plan(&name("main"), &stack(POSTGRES, data("db", path))).await.expect("planned");
-        assert_eq!(has(&plan.warnings, lost), is_lost, "{path}: {:?}", plan.warnings);
+        assert_eq!(loses_data(&plan.warnings, "db").is_some(), is_lost, "{path}: {:?}", plan.warnings);
     }
     api.write(routes::APPLY, MAIN_ORG, &stack(POSTGRES, data("db", "/data"))).await.expect("applied");
     let scale = ScaleRequest { process: name("db"), replicas: 2 };
     let scaled = api.write(routes::SCALE, SHOP_PROD, &scale).await.expect("scaled");
-    assert!(has(&scaled.result.warnings, split), "{scaled:?}");
+    assert_wording!("replicas with a volume each", scaled.result.warnings.join("\n"));
     let notes = api.owner().read(routes::ENV, SHOP_PROD).await.expect("a status").notes;
-    assert!(has(&notes, lost) && has(&notes, split), "{notes:?}");
+    assert_wording!("notes of the status", notes.join("\n"));
+    assert!(loses_data(&notes, "db").is_some_and(|note| note.contains("/var/lib/postgresql ")), "{notes:?}");
     let deployed = api.write(routes::DEPLOY, SHOP_PROD, &deploy(POSTGRES, Some("web"))).await;
     let warnings = deployed.expect("deployed").result.warnings;
-    assert!(has(&warnings, "web keeps data in") && !has(&warnings, lost), "{warnings:?}");
+    assert!(loses_data(&warnings, "web").is_some() && loses_data(&warnings, "db").is_none(), "{warnings:?}");
 }

@@ -1,9 +1,10 @@
 //! Volumes that a microVM has written.
 
-use super::{DATA, VolumeFixture, assert_has, ready, shop_with};
+use super::{DATA, VolumeFixture, ready, shop_with};
 use crate::http_api::test_server::*;
 use holdfast_api::{ApplyRequest, Code, TokenRequest, TokenRole, routes};
 use holdfast_domain::{Command, InstanceCommand};
+use holdfast_golden::assert_wording;
 use holdfast_rt::Clock as _;
 use holdfast_types::{
     DurationMs,
@@ -26,7 +27,7 @@ async fn written() -> VolumeFixture {
     let request = with_data(Runtime::Microvm);
     fixture.report_data(ready()).await;
     let plan = api.owner().plan(&name("main"), &request).await.expect("a plan");
-    assert_has(&plan.warnings, &["volume data goes to a microVM: no container gets it back unless"]);
+    assert_wording!("plan that moves a volume to a microVM", plan.warnings.join("\n"));
     api.write(routes::APPLY, MAIN_ORG, &request).await.expect("applied");
     let instance = fixture.place().await;
     let at = api.clock.now();
@@ -53,7 +54,7 @@ async fn only_an_operator_of_the_cluster_trusts_a_volume() {
 
     let explained = fixture.act(&path, json!({})).await;
     assert_eq!(explained.overrides[0].type_this, "trust data");
-    assert_has(&explained.will, &["the kernel of one mounts it", "still has it"]);
+    assert_wording!("trusting a volume", explained.will.join("\n"));
     assert!(fixture.row("data").await.is_trusted);
     api.write(routes::APPLY, MAIN_ORG, &back).await.expect("applied");
 }
@@ -66,5 +67,5 @@ async fn restore_of_a_guest_warns_of_a_node_without_microvms() {
     let path = format!("{DATA}/restore");
     let body = json!({ "to": "two" });
     let explained = fixture.explain(&path, &body).await.expect("explained");
-    assert_has(&explained.will, &["its process cannot start for now: two has not found out yet"]);
+    assert_wording!("restore on a node without microVMs", explained.will.join("\n"));
 }

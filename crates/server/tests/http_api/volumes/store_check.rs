@@ -1,6 +1,7 @@
 //! A store is tried when it is set, and the cluster's store serves orgs without one.
 
 use super::*;
+use holdfast_golden::assert_wording;
 use holdfast_restic::Repository;
 use holdfast_types::volume::BackupStore;
 use std::path::Path;
@@ -46,8 +47,9 @@ async fn store_that_cannot_work_is_refused() {
     let fixture = VolumeFixture::start().await;
     let dir = tempfile::tempdir().expect("a directory");
     let closed = json!({ "AWS_ENDPOINT": "https://127.0.0.1:1" });
+    let missing = dir.path().join("missing").display().to_string();
     for (body, text) in [
-        (json!({ "url": dir.path().join("missing") }), "cannot use the directory"),
+        (json!({ "url": missing }), missing.as_str()),
         (json!({ "url": STORE, "credentials": closed }), STORE),
     ] {
         let refused = fixture.try_store(body).await.expect_err(text);
@@ -64,9 +66,12 @@ async fn backups_of_a_lost_cluster_need_their_password_and_are_named() {
     let dir = tempfile::tempdir().expect("a directory");
     let repository = back_up_elsewhere(dir.path(), "right").await;
     let owner = fixture.api.owner();
-    for body in [json!({ "url": dir.path() }), json!({ "url": dir.path(), "password": "wrong" })] {
+    for (cause, body) in [
+        ("generated password", json!({ "url": dir.path() })),
+        ("wrong password", json!({ "url": dir.path(), "password": "wrong" })),
+    ] {
         let refused = fixture.try_store(body).await.expect_err("it does not open them");
-        assert!(refused.detail.contains("this password cannot open"), "{refused:?}");
+        assert_wording!(cause, refused.detail);
     }
     let set = fixture.try_store(json!({ "url": dir.path(), "password": "right" })).await.expect("set");
     assert_has(&set.result.warnings, &[repository.as_str()]);
@@ -99,7 +104,9 @@ async fn recovery_key_is_shown_once_and_given_to_no_node() {
     assert_eq!(access.password, derived(&key, &fixture.data.to_string()));
     assert!(!json!([json!(access), json!(all_events(&api.owner()).await)]).to_string().contains(&key));
     let status = api.owner().read(routes::BACKUPS, &[]).await.expect("the status");
-    assert_has(&status.losses, &["all of volume shop/prod/data"]);
+    let loss =
+        status.losses.iter().find(|line| line.contains("shop/prod/data")).expect("the volume is named");
+    assert_wording!("volume without a backup", loss);
 
     let moved = BackupStoreRequest { url: Some("/elsewhere".into()), ..request };
     let refused =
