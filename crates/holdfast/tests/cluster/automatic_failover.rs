@@ -1,6 +1,7 @@
 //! Members that elect their leader: `failover = automatic`.
 
 use crate::cluster::{ALL, config_consistency::Followed, others, reviews::Review};
+use holdfast_golden::assert_wording;
 use holdfast_testkit::cluster::ledger::{self, Reported, Writers, assert_writable, wait_writable, write};
 use holdfast_testkit::cluster::{Cluster, ClusterOptions, NAMES, STABLE_LEADER, retry, wait_some};
 use holdfast_testkit::net::Direction;
@@ -249,7 +250,10 @@ fn cut_off(direction: Direction) {
     let stale = cluster.response(leader, "/v1/tokens?consistency=stale");
     assert!(stale.status == 200 && stale.header("holdfast-age").is_some(), "{stale:?}");
     let known = cluster.cli(leader, &["tokens", "list", "--stale"]);
-    assert!(known.code == 0 && known.stderr.contains("may have newer data"), "{known:?}");
+    assert_eq!(known.code, 0, "{known:?}");
+    // The age before it may or may not be known.
+    let (_, warning) = known.stderr.rsplit_once("; ").expect("a note");
+    assert_wording!("stale read", warning);
     let lost = review.approve(&cluster, leader);
     assert!(!lost.is_executed(), "nothing is approved without a quorum: {lost:?}");
     followed.assert_stale_reads(&cluster, &[leader]);

@@ -2,8 +2,9 @@
 
 use super::{DATABASES, Fixture, SERVERS};
 use crate::support::{CliExt as _, run};
+use holdfast_golden::assert_wording;
 use holdfast_testkit::cluster::{TIMEOUT, ledger::Writers, wait_some, wait_until};
-use holdfast_testkit::{Authority, Postgres, Process};
+use holdfast_testkit::{Authority, Cli, Postgres, Process};
 use std::{
     fs,
     os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown},
@@ -24,12 +25,12 @@ fn rejects_unusable_databases_and_hides_the_password() {
     let verified = verify_full(&fixture, "ca.pem", &authority);
     let foreign = verify_full(&fixture, "other.pem", &Authority::new().expect("an authority"));
 
-    assert_init_refused(&fixture, &owner.replace('@', "-wrong@"), "password authentication failed");
-    assert_init_refused(&fixture, &format!("{owner}?{foreign}"), "invalid peer certificate");
+    init_refused(&fixture, &owner.replace('@', "-wrong@")).stderr_has(&["password authentication failed"]);
+    init_refused(&fixture, &format!("{owner}?{foreign}")).stderr_has(&["invalid peer certificate"]);
     let other_name = owner.replace(&primary.ip().to_string(), "127.0.0.1");
-    assert_init_refused(&fixture, &format!("{other_name}?{verified}"), "not valid for name");
+    init_refused(&fixture, &format!("{other_name}?{verified}")).stderr_has(&["not valid for name"]);
     fixture.primary.set("fsync", "off").expect("set");
-    assert_init_refused(&fixture, &owner, "fsync = off");
+    init_refused(&fixture, &owner).stderr_has(&["fsync = off"]);
     fixture.primary.set("fsync", "on").expect("set");
     grant_rights(&fixture);
 
@@ -45,12 +46,12 @@ fn rejects_unusable_databases_and_hides_the_password() {
     let sessions = "SELECT count(*) FROM pg_stat_activity WHERE usename = 'servers'";
     wait_until("the last heartbeat to end", || fixture.sql(sessions) == "0");
 
-    assert_init_refused(&fixture, &owner, "holds the log of cluster");
+    assert_wording!("log of another cluster", init_refused(&fixture, &owner).error());
     fixture.sql("UPDATE holdfast_cluster SET version = version + 1");
-    assert_init_refused(&fixture, &owner, "upgrade this server");
+    assert_wording!("newer schema", init_refused(&fixture, &owner).error());
     assert_start_refused(&fixture, "upgrade this server");
     fixture.sql("UPDATE holdfast_cluster SET version = 1; ALTER TABLE holdfast_cluster DROP created");
-    assert_init_refused(&fixture, &owner, "an earlier, unreleased build");
+    assert_wording!("log of an earlier build", init_refused(&fixture, &owner).error());
     fixture.sql("DROP SCHEMA public CASCADE; CREATE SCHEMA public AUTHORIZATION holdfast");
     assert_start_refused(&fixture, "it holds no log");
 
@@ -95,13 +96,13 @@ fn grant_rights(fixture: &Fixture) {
     ));
     let owner = fixture.primary.url();
     let url = owner.replace("//holdfast:", "//servers:");
-    assert_init_refused(fixture, &url, "holdfast log migrate --log URL --grant ROLE");
+    init_refused(fixture, &url).stderr_has(&["holdfast log migrate --log URL --grant ROLE"]);
     // As some providers do. The tables must not get these rights.
     fixture.sql("ALTER DEFAULT PRIVILEGES FOR ROLE holdfast GRANT ALL ON TABLES TO PUBLIC, servers");
     fixture.cluster.run(0, &["log", "migrate", "--log", &owner]);
-    assert_init_refused(fixture, &url, "permission denied");
+    init_refused(fixture, &url).stderr_has(&["permission denied"]);
     fixture.sql("GRANT SELECT ON ALL TABLES IN SCHEMA public TO servers");
-    assert_init_refused(fixture, &url, "no right to write the log");
+    assert_wording!("role that only reads", init_refused(fixture, &url).error());
     fixture.sql("REVOKE ALL ON ALL TABLES IN SCHEMA public FROM servers");
     fixture.cluster.run(0, &["log", "migrate", "--log", &owner, "--grant", "servers"]);
 }
@@ -115,13 +116,14 @@ fn contents(fixture: &Fixture) -> Option<String> {
 
 /// `cluster init`, on the machine of the primary, fails and leaves the data directory and the database as they were.
 #[track_caller]
-fn assert_init_refused(fixture: &Fixture, url: &str, reason: &str) {
+fn init_refused(fixture: &Fixture, url: &str) -> Cli {
     let before = contents(fixture);
-    let output = fixture.cluster.init(DATABASES[0], &["--log", url]).fails(1, &[reason]);
+    let output = fixture.cluster.init(DATABASES[0], &["--log", url]).exits(1);
     assert!(!output.combined().contains(PASSWORD), "{output:?}");
     let files: Vec<_> = fs::read_dir(fixture.cluster.data(DATABASES[0])).into_iter().flatten().collect();
-    assert!(files.is_empty(), "{reason}: {files:?}");
-    assert_eq!(contents(fixture), before, "{reason}");
+    assert!(files.is_empty(), "{files:?}: {output:?}");
+    assert_eq!(contents(fixture), before, "{output:?}");
+    output
 }
 
 /// The first server does not start, and leaves the database as it was.

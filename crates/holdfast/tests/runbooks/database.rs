@@ -1,7 +1,13 @@
 //! Runbooks about the log on PostgreSQL: a failover, a restore, and moving the log.
 
-use crate::runbooks::{ALL, At, hosts::Site, page::Page, restores};
+use crate::runbooks::{
+    ALL, At,
+    hosts::Site,
+    page::{Page, status_line},
+    restores,
+};
 use crate::support::{eventually, get_page, wait_until};
+use holdfast_golden::assert_wording;
 use holdfast_testkit::cluster::ledger::{Writers, wait_writable, write};
 use holdfast_testkit::cluster::{Cluster, ClusterOptions, NAMES, retry};
 use holdfast_testkit::{Load, Postgres, Role, Stamp, Target};
@@ -22,6 +28,11 @@ fn url_and_password_file(database: &Postgres, dir: &Path) -> (String, String) {
     let file = dir.join("password");
     fs::write(&file, Postgres::PASSWORD).expect("written");
     (format!("postgres://holdfast@{}/holdfast", database.address()), file.display().to_string())
+}
+
+/// What the status says about the log. Which server leads differs between runs.
+fn state_of_log(output: &str) -> &str {
+    status_line(output).rsplit_once(", ").expect(output).1
 }
 
 fn wait_error(cluster: &Cluster, index: usize, text: &str) {
@@ -70,7 +81,7 @@ fn fm_b_lost_tail_is_restored_from_a_copy() {
     let later = wait_writable(&cluster, &BOTH);
     let request = lost.request.to_string();
     assert!(page.output("unknown", &At(&cluster, 1), &[("REQUEST", &request)]).contains("executed"));
-    assert!(page.output("over", &At(&cluster, 0), &[]).contains("log on PostgreSQL"));
+    assert_wording!("database is back", state_of_log(&page.output("over", &At(&cluster, 0), &[])));
     let mut ledger = writers.stop();
     ledger.0.extend([lost, refused].into_iter().chain(later.0));
     ledger.verify(&cluster, &BOTH);
@@ -199,7 +210,7 @@ fn fm_b_restored_database_is_accepted_and_adopted() {
 
     page.run("adopt", &site, &words);
     restores::wait_until_adopted(&site);
-    assert!(page.output("over", &site, &words).contains("log on PostgreSQL"));
+    assert_wording!("database is restored", state_of_log(&page.output("over", &site, &words)));
     site.wait_for_version("v1");
     let third = wait_settled(&site);
     move_log(&mut site, "embedded");

@@ -1,7 +1,12 @@
 //! Runbooks about members: leadership, outages, replication lag and joining.
 
-use crate::runbooks::{ALL, At, page::Page, write_through};
+use crate::runbooks::{
+    ALL, At,
+    page::{Page, status_line},
+    write_through,
+};
 use crate::support::{eventually, wait_until};
+use holdfast_golden::assert_wording;
 use holdfast_testkit::cluster::ledger::new_request_id;
 use holdfast_testkit::cluster::{Cluster, ClusterOptions, NAMES, TIMEOUT};
 use holdfast_testkit::wait_for;
@@ -24,10 +29,15 @@ fn runbooks_members_and_leader() {
     cluster.assert_consistent(&[0, 1, 2, 3]);
 }
 
+/// The part of the status that names the leader. What it says about the quorum depends on timing.
+fn who_leads(output: &str) -> &str {
+    status_line(output).rsplit_once(", ").expect(output).0
+}
+
 /// Hands leadership over from the first member to the second.
 fn the_lead_is_moved(cluster: &Cluster) {
     let mut page = Page::read("leader-lost");
-    assert!(page.output("look", &At(cluster, 1), &[]).contains("one leads"));
+    assert_wording!("first member leads", who_leads(&page.output("look", &At(cluster, 1), &[])));
     page.run("handover", &At(cluster, 1), &[("NODE", NAMES[1])]);
     assert_eq!(cluster.wait_leader(&ALL), 1);
     let request = write_through(cluster, 1);
@@ -48,12 +58,12 @@ fn the_leader_is_lost(cluster: &mut Cluster) {
         let act = ["cluster", "promote", NAMES[2], "--reason", "trying", "--explain"];
         cluster.cli(2, &act).code == 0
     });
-    assert!(page.output("look", &At(cluster, 2), &node).contains("no server leads"));
+    assert_wording!("no leader", who_leads(&page.output("look", &At(cluster, 2), &node)));
     assert!(page.output("script", &At(cluster, 2), &node).contains("--confirm act_"));
     page.run("promote", &At(cluster, 2), &node);
     assert_eq!(cluster.wait_leader(&[0, 2]), 2);
     assert!(page.output("unknown", &At(cluster, 0), &node).contains("executed"));
-    assert!(page.output("over", &At(cluster, 0), &node).contains("three leads"));
+    assert_wording!("third member leads", who_leads(&page.output("over", &At(cluster, 0), &node)));
 }
 
 fn a_member_is_down(cluster: &mut Cluster) {
@@ -67,7 +77,7 @@ fn a_member_is_down(cluster: &mut Cluster) {
     cluster.wait_voters(3);
     cluster.caught_up(&ALL);
     let over = page.output("over", &At(cluster, 0), &[]);
-    assert!(over.contains("three leads, quorum"), "{over}");
+    assert_wording!("member is back", status_line(&over));
 }
 
 /// The second member is paused for a while.
@@ -137,7 +147,7 @@ fn a_clock_is_wrong(cluster: &mut Cluster) {
 fn snapshots_and_views(cluster: &Cluster) {
     let mut page = Page::read("snapshot-old");
     let data = cluster.data(2).display().to_string();
-    assert!(page.output("make", &At(cluster, 2), &[]).contains("snapshot of event"));
+    assert_wording!("snapshot made", page.run("make", &At(cluster, 2), &[])[0].stdout);
     assert!(page.output("disk", &At(cluster, 2), &[("DATA", &data)]).contains(".snap"));
     assert!(page.output("over", &At(cluster, 2), &[]).contains(" ago"));
     let mut page = Page::read("views-behind");

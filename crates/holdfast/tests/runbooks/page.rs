@@ -142,6 +142,13 @@ fn without_redirects(command: &str) -> &str {
     command.split(['<', '>', '|', '&']).next().unwrap_or(command).trim()
 }
 
+/// The first line that `cluster status` has printed in the output of a step.
+#[track_caller]
+pub fn status_line(output: &str) -> &str {
+    let is_first = |line: &&str| line.starts_with("cluster ") && line.contains(", ");
+    output.lines().find(is_first).expect(output)
+}
+
 /// Replaces placeholders that are whole words.
 pub fn substitute(text: &str, placeholders: Placeholders<'_>) -> String {
     let is_part = |letter: char| letter.is_ascii_alphanumeric() || letter == '_' || letter == '-';
