@@ -3,7 +3,7 @@
 //! Each has a directory below `/run` with its process id. A later agent finds the process there, takes it over, and
 //! replaces it if it runs another release.
 
-use crate::{detached, limits::AGENT_RECONCILE, pidfd::Process};
+use crate::{detached, pidfd::Process, start_and_reconcile_limits::AGENT_RECONCILE};
 use holdfast_types::StopSignal;
 use std::{
     fs::{File, Permissions},

@@ -22,11 +22,10 @@ mod channels;
 mod client;
 mod cluster;
 mod config;
+pub mod config_display;
 mod confirmation;
-pub mod copy;
 mod deploys;
 mod diff;
-pub mod display;
 mod dns;
 mod environments;
 mod events;
@@ -47,7 +46,7 @@ mod org_status;
 mod orgs;
 mod overlay;
 pub mod pagination;
-mod problem;
+mod problem_codes;
 mod problem_list;
 mod pushed_images;
 mod quotas;
@@ -65,6 +64,7 @@ mod system;
 mod tasks;
 mod tokens;
 mod users;
+pub mod volume_copy;
 mod volumes;
 mod webhooks;
 mod write_outcome;
@@ -137,7 +137,7 @@ pub use operation::declarations as routes;
 pub use org_status::{EnvSummary, EnvUsage, StatusDigest};
 pub use orgs::{GrantRequest, OrgRequest, OrgRow};
 pub use overlay::{Link, OverlayReport};
-pub use problem::{BodyError, Code, Outcome, Problem};
+pub use problem_codes::{BodyError, Code, Outcome, Problem};
 pub use problem_list::{
     BackupFault, CertificateFault, Check, Fault, FaultText, MemberFault, NodeFault, Passed, ProblemList,
     ProblemRow, Severity, loss_text,

@@ -291,7 +291,7 @@ pub enum NodeMessage {
     /// The same for another server.
     RemoteLogs(crate::RemoteLogsAsk),
     /// A request for a copy into or out of a volume.
-    Copy(crate::copy::CopyAsk),
+    Copy(crate::volume_copy::CopyAsk),
     /// A request to join an exec session.
     Exec(crate::exec::Ask),
 }

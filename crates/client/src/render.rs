@@ -7,7 +7,7 @@
 //! it back. With [`Keys::Levels`] it is the nested document of the API instead.
 
 use crate::document::Document;
-use holdfast_api::{ValueRow, display::Side};
+use holdfast_api::{ValueRow, config_display::Side};
 use holdfast_formats::{Fields, dotenv};
 pub use holdfast_formats::{Format, Unwritable, Written};
 use holdfast_types::ValueKind;

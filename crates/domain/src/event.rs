@@ -13,7 +13,7 @@ use crate::{
     nodes::{NodeHealth, access::NodeEvent},
     registries::RegistryEvent,
     requests::Verdict,
-    secret_bundles::SecretEvent,
+    secret_versions::SecretEvent,
     state::{AdoptedLog, Holder, Identity},
     volumes::VolumeEvent,
     webhooks::WebhookEvent,

@@ -27,7 +27,6 @@
 //! Servers of an earlier release cannot read new events. If a release has frozen the current format, raise
 //! [`holdfast_types::limits::EVENT_FORMAT`], add a [`Feature`], and begin its decisions with [`State::require`].
 
-mod access;
 mod alert_kinds;
 mod apps;
 mod bytes;
@@ -50,6 +49,7 @@ mod node_loss;
 pub mod node_plans;
 mod nodes;
 mod observed;
+mod orgs_and_roles;
 pub mod placement;
 pub mod plan;
 pub mod previews;
@@ -59,7 +59,7 @@ mod requests;
 pub mod routes;
 pub mod runs;
 mod sealed;
-mod secret_bundles;
+mod secret_versions;
 pub mod secrets;
 mod short_list;
 pub mod state;
@@ -69,7 +69,6 @@ pub mod view;
 pub mod volumes;
 pub mod webhooks;
 
-pub use access::{AccessCommand, Roles};
 pub use alert_kinds::Alert;
 pub use apps::{AppCommand, decide::deletion_events};
 pub use cluster::{ClusterCommand, NewMember, SpentRequests};
@@ -90,6 +89,7 @@ pub use nodes::{
     access::{JoinLimits, NodeEvent},
     decide::PARTIAL_VIEW_REMOVES_NOTHING,
 };
+pub use orgs_and_roles::{AccessCommand, Roles};
 pub use requests::{Done, RequestCommand, Verdict};
 pub use routes::ports::Ports;
 pub use state::State;
@@ -110,6 +110,6 @@ pub use plan::PLACEMENT_RETRY;
 pub use plan::PLAN_STEPS;
 pub use requests::VERDICTS;
 pub use sealed::SECRET_SEAL_OVERHEAD_BYTES;
-pub use secret_bundles::SECRET_VERSIONS;
+pub use secret_versions::SECRET_VERSIONS;
 pub use users::decide::PASSWORD_HASH_BYTES;
 pub use webhooks::WEBHOOK_SUSPEND_AFTER;

@@ -11,7 +11,6 @@
 //! - a name, a host, a port and a request id are each held by one owner at most.
 //! - a generation counts the event that last changed the plan, so it never falls: see [`PlanHistory`].
 
-pub use crate::access::Granted;
 pub use crate::apps::state::App;
 pub use crate::certificates::Certificates;
 pub use crate::cluster::adoption::{AdoptedLog, ForeignReason, PlanHistory, PlanOrigin};
@@ -28,10 +27,11 @@ pub use crate::log_backups::{BackupDrilled, BackupFailed, BackupMade, Backups};
 pub use crate::network::Network;
 pub use crate::nodes::access::{Exposure, NodeAccess};
 pub use crate::nodes::state::{Node, NodeState};
+pub use crate::orgs_and_roles::Granted;
 pub use crate::registries::{RegistryLogin, RegistryLogins};
 pub use crate::requests::state::{Decided, Requests};
 pub use crate::routes::state::{Route, RouteState};
-pub use crate::secret_bundles::{Bundle, BundleVersion, SecretValue, Secrets};
+pub use crate::secret_versions::{Bundle, BundleVersion, SecretValue, Secrets};
 pub use crate::tokens::Token;
 pub use crate::users::state::{Holder, Identity, Link, Person, Scope};
 pub use crate::volumes::{Volume, Volumes};

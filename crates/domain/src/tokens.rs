@@ -1,9 +1,9 @@
 //! Tokens: bearer credentials of users, programs, nodes and servers that join.
 
 use crate::{
-    access::{Granted, Roles, check_role, find_user, keeps_owners},
     decide::{Context, Decision, Rejection, at_most, done, missing},
     event::{Actor, Envelope, Event, Role},
+    orgs_and_roles::{Granted, Roles, check_role, find_user, keeps_owners},
     state::{Holder, State},
 };
 use holdfast_types::{Name, NodeId, OrgId, Timestamp, TokenId};

@@ -8,9 +8,9 @@
 
 use crate::{
     backend::{Backends, InstanceMetrics},
-    ports::Reserved,
+    reserved_ports::Reserved,
     routing_table::{LeftOut, Table},
-    target::Host,
+    target_ejection::Host,
 };
 use holdfast_types::{Generation, InstanceId, plan::EdgePlan};
 use parking_lot::{Mutex, RwLock};

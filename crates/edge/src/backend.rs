@@ -6,7 +6,7 @@
 use crate::{
     instance_counters::{Awaited, InstanceCounters},
     route_counters::RouteCounters,
-    target::{Host, Target, prefix_of},
+    target_ejection::{Host, Target, prefix_of},
 };
 use holdfast_rt::{ClientAddress, SharedPool};
 use holdfast_types::{

@@ -1,6 +1,6 @@
 //! The settings of an edge, and their default timeouts.
 
-use crate::tcp::BACKEND_CONNECT;
+use crate::backend_connect::BACKEND_CONNECT;
 use holdfast_types::{DurationMs, limits, network::IpPrefix};
 use std::{
     collections::BTreeSet,

@@ -11,6 +11,7 @@
 //! [`crate::active_table`].
 
 use crate::{
+    backend_connect::EDGE_CONNECT_TOTAL,
     certificates::ACME_PROTOCOL,
     client_hello,
     connection_labels::{Outcome, Source},
@@ -22,8 +23,7 @@ use crate::{
     route_counters::RouteCounters,
     routing_table::{Named, Route},
     state::EdgeState,
-    target::Lost,
-    tcp::EDGE_CONNECT_TOTAL,
+    target_ejection::Lost,
     trusted_proxies::Peer,
 };
 use holdfast_rt::ConnectionUsage;

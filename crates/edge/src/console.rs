@@ -2,7 +2,7 @@
 //!
 //! The name comes with each lease and is not stored: without a server there is no console.
 
-use crate::{config::Config, connection_labels::Outcome, relay::Side, tcp::set_keepalive};
+use crate::{backend_connect::set_keepalive, config::Config, connection_labels::Outcome, relay::Side};
 use holdfast_api::ServerAddress;
 use holdfast_rt::{ClientAddress, ConnectionUsage, SharedPool};
 use holdfast_types::{HostName, proxy_header};

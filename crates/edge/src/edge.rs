@@ -3,6 +3,7 @@
 use crate::{
     access_log::AccessLog,
     active_table::ActiveTable,
+    backend_connect::BACKEND_CONNECT,
     body_buffer::Room,
     certificates::{Certificates, store::Store},
     config::Config,
@@ -15,11 +16,10 @@ use crate::{
     metrics,
     plan_follower::{self, Follower},
     plan_store,
-    ports::Ports,
     request_shares::{self, Streams},
+    reserved_ports::Ports,
     signal::{RaiseOnDrop, Signal},
     state::EdgeState,
-    tcp::BACKEND_CONNECT,
     udp,
 };
 use holdfast_rt::{ConnectionPool, Disk, OsRandom, Random, SimRandom, plan_store::OpenError};

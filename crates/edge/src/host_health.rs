@@ -12,9 +12,9 @@
 //! and so ejects no host. The reasons are in docs/decisions/0069-silent-hosts.md.
 
 use crate::{
+    backend_connect::{BACKEND_CONNECT, dial, is_local},
     state::EdgeState,
-    target::{Host, Locality},
-    tcp::{BACKEND_CONNECT, dial, is_local},
+    target_ejection::{Host, Locality},
 };
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use holdfast_types::{DurationMs, limits::HOST_PROBE_PORT};

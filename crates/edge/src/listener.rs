@@ -4,10 +4,10 @@
 //! connections in its backlog stay. If another program uses a port, binding it is retried.
 
 use crate::{
+    backend_connect::KEEPALIVE,
     connection,
     connection_labels::{Outcome, Source},
     state::EdgeState,
-    tcp::KEEPALIVE,
 };
 use holdfast_rt::jittered;
 use holdfast_types::{Backoff, limits};

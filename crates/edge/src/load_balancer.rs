@@ -1,11 +1,11 @@
 //! Chooses among the backends of a route, and connects to them.
 
 use crate::{
+    backend_connect::{dial, is_local},
     routing_table::{Route, RouteBackend},
     state::EdgeState,
-    sticky::Affinity,
-    target::{Admission, Target},
-    tcp::{dial, is_local},
+    sticky_sessions::Affinity,
+    target_ejection::{Admission, Target},
 };
 use std::{
     collections::VecDeque,

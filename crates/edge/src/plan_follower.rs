@@ -5,8 +5,8 @@
 //! plan is sent again.
 
 use crate::{
-    connection_labels::Source, control_link::ControlLink, listener, plan_store::PlanStore, ports::Reserved,
-    state::EdgeState, traffic::Reported, udp,
+    connection_labels::Source, control_link::ControlLink, listener, plan_store::PlanStore,
+    reserved_ports::Reserved, state::EdgeState, traffic::Reported, udp,
 };
 use futures_util::StreamExt;
 use holdfast_api::ClientError;

@@ -1,7 +1,7 @@
 //! The plan of an edge on disk, with the ports and names that servers have reserved. Its invariants are those of
 //! [`holdfast_rt::plan_store`].
 
-use crate::ports::Reserved;
+use crate::reserved_ports::Reserved;
 use holdfast_rt::{Disk, Slot, SlotError, plan_store::OpenError};
 use holdfast_types::plan::EdgePlan;
 use std::{path::Path, sync::Arc};

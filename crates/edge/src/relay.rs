@@ -11,7 +11,7 @@
 //!   because a reset could destroy the backend's response on its way to the client;
 //! - it resets: the client gets a reset too, so that a truncated response never looks complete.
 
-use crate::tcp::{KEEPALIVE_IDLE, set_keepalive};
+use crate::backend_connect::{KEEPALIVE_IDLE, set_keepalive};
 use futures_util::FutureExt;
 use holdfast_rt::ConnectionUsage;
 use std::{

@@ -15,7 +15,7 @@ impl FirstSpeakers {
     }
 
     /// Whether it was always the client. Once a backend has spoken first this stays false, so only the connections
-    /// until then can wait for a delayed handshake ([`crate::tcp::dial`]).
+    /// until then can wait for a delayed handshake ([`crate::backend_connect::dial`]).
     pub fn is_client(&self) -> bool {
         self.0.load(Relaxed) == 1 << Side::Client as u8
     }

@@ -8,7 +8,9 @@
 //!
 //! Parts of the plan that break an invariant are left out and listed in [`Table::left_out`]. The rest is used.
 
-use crate::{backend::Backends, ports::Reserved, route_counters::RouteCounters, target::Target};
+use crate::{
+    backend::Backends, reserved_ports::Reserved, route_counters::RouteCounters, target_ejection::Target,
+};
 use holdfast_rt::{ClientAddress, SharedPool};
 use holdfast_types::{
     EnvId, Generation, HostName, HostPattern, InstanceId, PathPrefix, RouteId,

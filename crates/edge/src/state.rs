@@ -2,8 +2,8 @@
 
 use crate::{
     access_log::AccessLog, active_table::ActiveTable, body_buffer::Room, certificates::Certificates,
-    config::Config, console::Console, local_instances::LocalInstances, meter::Meter, ports::Ports,
-    request_shares::Streams, signal::Signal,
+    config::Config, console::Console, local_instances::LocalInstances, meter::Meter, request_shares::Streams,
+    reserved_ports::Ports, signal::Signal,
 };
 use holdfast_rt::{ConnectionPool, SimRandom};
 use parking_lot::Mutex;

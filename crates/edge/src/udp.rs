@@ -8,8 +8,8 @@
 //! - Nothing is queued: a datagram that finds a buffer full is lost.
 
 use crate::{
-    listener, load_balancer::Candidates, routing_table::Route, state::EdgeState, sticky::Affinity,
-    target::Target,
+    listener, load_balancer::Candidates, routing_table::Route, state::EdgeState, sticky_sessions::Affinity,
+    target_ejection::Target,
 };
 use holdfast_rt::{ConnectionPermit, Transport};
 use holdfast_types::{RouteId, limits};

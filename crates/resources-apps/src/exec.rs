@@ -21,9 +21,10 @@ use holdfast_domain::{
 };
 use holdfast_server_cluster::Forwarded;
 use holdfast_server_http::{
-    ApiError, Caller, FromPath as _, Http, Path, PathParams, Permission, Result, Stopping, image_access,
+    ApiError, Caller, FromPath as _, Http, Path, PathParams, Permission, Result, Stopping,
+    agent_relay::AgentRequest,
+    image_access,
     layers::{audit, forwarding},
-    log_relay::AgentRequest,
     lookup::EnvironmentRef,
     missing, refused,
     sessions::shells,

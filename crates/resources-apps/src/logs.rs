@@ -28,7 +28,7 @@ use holdfast_api::{Code, LogList, LogRow, LogSelect, LogsAsk, LogsQuery, RemoteL
 use holdfast_server_cluster::Forwarded;
 use holdfast_server_http::{
     ApiError, Caller, FromPath as _, Http, Path, PathParams, Producer, Query, RawRequest, Result, Stopping,
-    StreamPermit, layers::forwarding, log_relay::AgentRequest, lookup::EnvironmentRef, missing, refused,
+    StreamPermit, agent_relay::AgentRequest, layers::forwarding, lookup::EnvironmentRef, missing, refused,
     streams,
 };
 use holdfast_types::{

@@ -10,6 +10,7 @@
 //! - the scope of a request comes from its declared operation: see [`scopes`].
 //! - a resource of another org and one that does not exist give the same answer.
 
+pub mod agent_relay;
 pub mod audit_attempt;
 mod bearer_tokens;
 pub mod browser;
@@ -25,7 +26,6 @@ mod inflight_requests;
 mod known_devices;
 pub mod layers;
 mod listener;
-pub mod log_relay;
 pub mod lookup;
 mod metrics;
 pub mod node_roles;

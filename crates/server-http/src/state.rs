@@ -1,10 +1,10 @@
 //! The settings of a router, and the state that all its handlers share.
 
 use crate::{
+    agent_relay::LogRelay,
     confirmation,
     image_resolver::{self, Images, ResolvedImages},
     inflight_requests,
-    log_relay::LogRelay,
     metrics::HttpMetrics,
     node_shares, rate_limit,
     response::{Result, refused},

@@ -4,8 +4,8 @@
 //! the names of an environment are never tried below them.
 
 use super::{
-    message::Question,
     nameservers::{self, NoAnswer, Preferred, Protocol},
+    query_and_answer::Question,
     table::TOP,
 };
 use holdfast_types::{DurationMs, network::is_routable};

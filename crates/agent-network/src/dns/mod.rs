@@ -13,8 +13,8 @@
 
 use holdfast_types::DurationMs;
 mod host_lookup;
-mod message;
 mod nameservers;
+mod query_and_answer;
 mod server;
 mod supervisor;
 mod table;

@@ -3,8 +3,8 @@
 use super::{
     RESOLVER_UPSTREAM_TIMEOUT,
     host_lookup::{self, Hosts, ResolvConf, Upstream},
-    message::Question,
     nameservers::{self, NoAnswer, Protocol},
+    query_and_answer::Question,
     table::{Entry, Lookup, Table},
 };
 use holdfast_agent_host::{

@@ -7,8 +7,8 @@ use super::{
 };
 use holdfast_agent_host::{
     helper::{Helper, is_same_program},
-    limits::AGENT_RECONCILE,
     pidfd::Process,
+    start_and_reconcile_limits::AGENT_RECONCILE,
     tenant::Tenant,
 };
 use holdfast_types::{Backoff, StopSignal};

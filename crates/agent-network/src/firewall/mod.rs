@@ -2,9 +2,9 @@
 //!
 //! An instance can connect to instances of its own environment, to those of environments that allow it, and to everything
 //! that its host can reach. It cannot connect to other instances, to the control plane, to the metadata services of clouds,
-//! which have credentials of the host, or to any host except for its resolver and edges (`host_rules.rs`). Operators
+//! which have credentials of the host, or to any host except for its resolver and edges (`metadata_and_host_rules.rs`). Operators
 //! can open further services. From outside only edges can connect to instances. The same holds across hosts
-//! (`cross_host_rules.rs`), and through service addresses (`services.rs`).
+//! (`cross_host_rules.rs`), and through service addresses (`service_balancing.rs`).
 //!
 //! The host's interfaces of all instances of an environment are in one interface group, and the rules refer to groups. So
 //! the rules change with environments and permissions, not with instances. Agents on the same machine do not affect each
@@ -16,7 +16,7 @@ pub mod conntrack_shares;
 pub(crate) mod cross_host_rules;
 mod elements;
 mod forwarding;
-mod host_rules;
+mod metadata_and_host_rules;
 pub(crate) mod refusals;
 pub(crate) mod service_balancing;
 
@@ -327,7 +327,7 @@ impl Firewall {
         let firewall = [
             elements.declare("allowed", "devgroup . devgroup", pairs),
             access.remote.rules(&self.edges, &mut elements),
-            host_rules::rules(&access.hosts, &self.services, &access.servers, &mut elements),
+            metadata_and_host_rules::rules(&access.hosts, &self.services, &access.servers, &mut elements),
             services,
             self.chains(&ours),
         ];

@@ -1,7 +1,7 @@
 //! Regular work on the host: resolver data, firewall, disk space and the image cache.
 
 use super::AgentState;
-use holdfast_agent_host::{disk_pressure, limits::AGENT_RECONCILE, usage::Meter};
+use holdfast_agent_host::{disk_pressure, start_and_reconcile_limits::AGENT_RECONCILE, usage::Meter};
 use holdfast_agent_images::Evict;
 use holdfast_agent_network::firewall::{AddressMonitor, RulesetMonitor};
 use holdfast_rt::{Clock, SystemClock};

@@ -30,9 +30,9 @@ use holdfast_agent_host::{
     disk_pressure,
     disk_reserve::Reserve,
     helper::Helper,
-    limits::{AGENT_RECONCILE, AGENT_STARTS},
     paths::AgentPaths,
     preflight::{self, PreflightError, Tools},
+    start_and_reconcile_limits::{AGENT_RECONCILE, AGENT_STARTS},
     started::Started,
     tenant::{Tenant, TenantPool},
 };

@@ -12,7 +12,7 @@ mod tree;
 
 use crate::{control_link::ControlLink, runtime::StartError};
 use holdfast_agent_host::{
-    cleanup::remove_tree, limits::AGENT_RECONCILE, paths::AgentPaths, started::Started,
+    cleanup::remove_tree, paths::AgentPaths, start_and_reconcile_limits::AGENT_RECONCILE, started::Started,
 };
 use holdfast_client::{Client, Config, Platform, Settings, Source};
 use holdfast_types::{

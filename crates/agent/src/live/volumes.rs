@@ -1,7 +1,7 @@
 //! Volumes with a real pool and real instances.
 
 use super::*;
-use holdfast_agent_host::limits::AGENT_STARTS;
+use holdfast_agent_host::start_and_reconcile_limits::AGENT_STARTS;
 use holdfast_golden::assert_wording;
 use holdfast_types::volume::{Condition, DesiredVolume, Mount};
 use std::os::unix::fs::{FileExt, MetadataExt};

@@ -16,10 +16,10 @@ use super::{
     exec::RuncExec,
     exit_reason::{self, Run},
     files,
+    oci_spec::{self, SpecInput},
     orphans::{self, DAEMONIZE_DETECTION_WINDOW, Survivors},
     scratch,
     session::{self, Session},
-    spec::{self, SpecInput},
     user::{self, Identity},
 };
 use crate::runtime::{
@@ -369,12 +369,13 @@ impl Containers {
             init: self.needs_init(id, spec, image)?.then_some(&self.tools.init),
             max_open_files: self.max_open_files,
         };
-        let config = spec::render(&input).map_err(|error| StartError::new(Reason::CommandInvalid, &error))?;
+        let config =
+            oci_spec::render(&input).map_err(|error| StartError::new(Reason::CommandInvalid, &error))?;
         let written = || -> io::Result<()> {
             let bundle = &own.bundle;
             remove_tree(bundle)?;
             std::fs::DirBuilder::new().mode(0o700).create(bundle)?;
-            for (name, text) in spec::etc_files(id, spec, network) {
+            for (name, text) in oci_spec::etc_files(id, spec, network) {
                 std::fs::write(bundle.join(name), text)?;
             }
             let started = Started {
@@ -400,16 +401,16 @@ impl Containers {
         image: &UnpackedImage,
     ) -> Result<bool, StartError> {
         let invalid = |error: &dyn std::fmt::Display| StartError::new(Reason::CommandInvalid, error);
-        let command = spec::command(spec, &image.config).map_err(|error| invalid(&error))?;
+        let command = oci_spec::command(spec, &image.config).map_err(|error| invalid(&error))?;
         // The init may have been removed from the host. Its instances then run without one and have a note about it.
         let has_init = spec.init && !programs::is_init(&command[0]) && self.tools.init.exists();
         // Without one `runc` checks it. The client of a run gets the init's report, and the exit code of a shell.
         if !has_init && spec.microvm.is_none() || spec.attached().is_some() {
             return Ok(has_init);
         }
-        let env = spec::environment(id, spec, &image.config);
+        let env = oci_spec::environment(id, spec, &image.config);
         let path = env.get("PATH").map_or("", String::as_str);
-        let cwd = Path::new(spec::working_dir(spec, &image.config));
+        let cwd = Path::new(oci_spec::working_dir(spec, &image.config));
         program_check::check(&self.paths.instance(id).root, &command[0], cwd, path).map_err(|error| {
             let hint = exit_reason::replaces(replaced(spec, image)).unwrap_or_default();
             invalid(&format!("{error}{hint}"))
@@ -723,7 +724,7 @@ fn expand(
         };
     };
     let program =
-        |spec: &InstanceSpec| spec::command(spec, &image.config).ok().map(|mut all| all.swap_remove(0));
+        |spec: &InstanceSpec| oci_spec::command(spec, &image.config).ok().map(|mut all| all.swap_remove(0));
     let declared = program(spec);
     secrets.expand(spec).map_err(|error| files::failed(&error))?;
     // Errors of the runtime name the program.

@@ -22,13 +22,13 @@ mod files;
 mod listening_ports;
 mod microvm;
 mod namespace;
+mod oci_spec;
 pub(crate) mod one_off;
 mod orphans;
 mod scratch;
 mod seccomp;
 pub(crate) mod secrets_file;
 mod session;
-mod spec;
 pub(crate) mod timed_command;
 pub(crate) mod user;
 

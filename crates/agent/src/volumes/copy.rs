@@ -1,4 +1,4 @@
-//! Copies files into and out of volumes for a client: see [`holdfast_api::copy`].
+//! Copies files into and out of volumes for a client: see [`holdfast_api::volume_copy`].
 //!
 //! A copy out reads a temporary snapshot, so it is of one moment, and works beside an instance and on a fenced volume. Or it
 //! reads an earlier snapshot, or a backup that is restored for it. A copy in has the volume to itself.
@@ -13,7 +13,7 @@ use futures_util::StreamExt;
 use holdfast_agent_host::tenant::{Slot, Tenant, TenantPool};
 use holdfast_api::{
     NodeClient,
-    copy::{self, CopyAsk, CopySource, Direction, Frame},
+    volume_copy::{self, CopyAsk, CopySource, Direction, Frame},
 };
 use holdfast_pool::Image;
 use holdfast_types::{DurationMs, VolumeId};
@@ -76,7 +76,8 @@ impl Volumes {
                     let tasks = Handle::current();
                     let cancel = CancellationToken::new();
                     let _when_the_client_leaves = cancel.clone().drop_guard();
-                    let frames = copy::produce(move |to| copy_out(&running, &tasks, &ask, &cancel, to));
+                    let frames =
+                        volume_copy::produce(move |to| copy_out(&running, &tasks, &ask, &cancel, to));
                     client.answer_copy(&request, frames).await
                 }
                 (running, _) => {
@@ -88,7 +89,7 @@ impl Volumes {
                         };
                         let _client_has_left = { outcome }.send(last).await;
                     };
-                    tokio::join!(client.answer_copy(&request, copy::encode(frames)), work).0
+                    tokio::join!(client.answer_copy(&request, volume_copy::encode(frames)), work).0
                 }
             };
             if let Err(error) = answered {
@@ -212,7 +213,7 @@ async fn copy_in(volume: &Arc<Volume>, client: &NodeClient, request: &CopyAsk) -
     let owners = if request.keep_owners { Owners::Archive } else { Owners::Directory };
     let own = Arc::clone(volume);
     let tasks = Handle::current();
-    let stored = copy::consume(input.take_until(claim.revoked()), move |from| {
+    let stored = volume_copy::consume(input.take_until(claim.revoked()), move |from| {
         if own.context.pool.is_marked(own.id) {
             let tool = if owners == Owners::Archive { "unpack-with-owners" } else { "unpack" };
             let (stdin, to) = io::pipe()?;

@@ -20,7 +20,7 @@ pub(crate) use record::{Record, RecordError, Writer};
 pub(crate) use volume::{Context, Volume};
 
 use crate::{metrics::NamedCount, runtime::StartError, volumes::attachment::VOLUME_CHECK_INTERVAL};
-use holdfast_agent_host::{blocking::blocking, limits::AGENT_RECONCILE};
+use holdfast_agent_host::{blocking::blocking, start_and_reconcile_limits::AGENT_RECONCILE};
 use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{
     ByteSize, DurationMs, InstanceId, VolumeId, limits,

@@ -3,9 +3,9 @@
 use crate::{
     Client, ClientError,
     client::Wire,
-    copy::{CopyQuery, MEDIA},
     operation::PathParams,
     routes,
+    volume_copy::{CopyQuery, MEDIA},
 };
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};

@@ -3,8 +3,8 @@
 use crate::{
     ClientError, NodeClient,
     client::{Wire, volume_copy::upload},
-    copy::CopyAsk,
     routes,
+    volume_copy::CopyAsk,
 };
 use bytes::Bytes;
 use futures_util::Stream;

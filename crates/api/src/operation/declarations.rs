@@ -163,7 +163,7 @@ operations! {
         write("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes/{volume}/tasks", Deploy);
     /// Copy files out of a volume, or one of its snapshots or backups
     VOLUME_COPY_OUT: Text =
-        text("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes/{volume}/copy-out", May(Deploy), crate::copy::MEDIA)
+        text("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes/{volume}/copy-out", May(Deploy), crate::volume_copy::MEDIA)
             .method("POST").query(&["path", "snapshot", "backup"]).by_local();
     /// Copy files into a volume that no instance has
     VOLUME_COPY_IN: Operation<Bytes> =
@@ -334,7 +334,7 @@ operations! {
     /// Respond to a request for a log or a copy
     ASK: Operation<Bytes> = nothing("/v1/node/asks/{ask}", Node).bytes().by_local();
     /// Read the files that a client copies into a volume
-    ASK_INPUT: Text = text("/v1/node/asks/{ask}/input", Node, crate::copy::MEDIA);
+    ASK_INPUT: Text = text("/v1/node/asks/{ask}/input", Node, crate::volume_copy::MEDIA);
     /// Fetch an exec grant, and join its session
     ASK_SESSION: Operation = session("/v1/node/asks/{ask}/session", Node);
     /// List or stream events

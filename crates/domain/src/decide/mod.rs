@@ -186,7 +186,7 @@ pub fn decide(state: &State, command: &Command, context: &Context) -> Result<Dec
 /// Lets its resource decide a command, without the rules that hold for all commands.
 pub(crate) fn dispatch(state: &State, command: &Command, context: &Context) -> Result<Decision, Rejection> {
     match command {
-        Command::Access(command) => crate::access::decide(state, command, context),
+        Command::Access(command) => crate::orgs_and_roles::decide(state, command, context),
         Command::App(command) => apps::decide(state, command),
         Command::Backup(note) => log_backups::decide(state, note, context),
         Command::Certificate(command) => certificates::decide(state, command, context),

@@ -18,7 +18,7 @@ use crate::{
         ports::Ports,
     },
     runs::deploy_tasks,
-    secret_bundles::schedule,
+    secret_versions::schedule,
     state::{Deploy, DeployState, Environment, ReleaseState, RouteState, State},
 };
 use holdfast_types::{DeployId, EnvId, Name, OrgId, ReleaseId, RouteId, limits, manifest::Manifest};

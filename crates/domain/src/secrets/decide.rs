@@ -12,7 +12,7 @@ use crate::{
     quotas::shares::Tenant,
     requests::Done,
     sealed::{KeyName, SECRET_SEAL_OVERHEAD_BYTES, Sealed, Wrapped},
-    secret_bundles::SecretEvent,
+    secret_versions::SecretEvent,
     state::{Bundle, Release, State},
 };
 use holdfast_types::{DeployId, EnvId, ReleaseId, SecretKey, limits};

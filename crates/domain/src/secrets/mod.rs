@@ -16,7 +16,7 @@ pub(crate) mod decide;
 
 pub use crate::{
     sealed::{KeyName, Sealed, Wrapped},
-    secret_bundles::SecretEvent,
+    secret_versions::SecretEvent,
 };
 
 use crate::DeployCommand;

@@ -2,9 +2,9 @@
 
 use super::UserCommand;
 use crate::{
-    access::{Roles, check_role, find_user, keeps_owners},
     decide::{Context, Decision, Rejection, at_most, check_user_unchanged, conflict, done},
     event::{Actor, Event, Role},
+    orgs_and_roles::{Roles, check_role, find_user, keeps_owners},
     state::{Holder, Identity, State},
 };
 use holdfast_types::{Name, OrgId, PersonId, limits};

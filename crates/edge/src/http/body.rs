@@ -1,17 +1,16 @@
 //! Bodies on their way through the edge: collected, or passed on frame by frame, with the limits of their route.
 
 use super::{
+    backend_pool::Borrowed,
     client_connection::Client,
     error_pages::Refusal,
     exchange::Exchange,
-    http2,
-    pool::Borrowed,
-    proxy,
+    http2, proxy,
     read_ahead::{READ_AHEAD_MIN_BYTES, ReadAhead},
 };
 use crate::{
     body_buffer::{Buffer, Holders},
-    target::Lost,
+    target_ejection::Lost,
 };
 use bytes::Bytes;
 use holdfast_types::{DurationMs, manifest::HttpVersion};

@@ -4,7 +4,7 @@ use super::{
     HTTP_HEAD_BYTES,
     behind_proxy::{self, Scheme},
     headers::Origin,
-    upgrade::Tunnel,
+    websocket_upgrade::Tunnel,
 };
 use crate::{
     state::EdgeState,

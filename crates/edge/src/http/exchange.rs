@@ -7,7 +7,7 @@ use crate::{
     request_shares::{self, Shares},
     route_counters::RouteCounters,
     routing_table::Route,
-    target::Target,
+    target_ejection::Target,
 };
 use holdfast_types::{
     RouteId,

@@ -11,6 +11,7 @@
 //! its window: a slow reader slows its writer.
 
 mod app_socket;
+mod backend_pool;
 mod behind_proxy;
 mod body;
 mod client_connection;
@@ -19,13 +20,12 @@ mod exchange;
 mod headers;
 mod http2;
 mod interim;
-mod pool;
 mod proxy;
 mod read_ahead;
 mod request_validation;
 mod route_rules;
 mod socket;
-mod upgrade;
+mod websocket_upgrade;
 
 use crate::{
     certificates::ACME_PROTOCOL, config::HTTP_HEAD_WAIT, connection_labels::Outcome, state::EdgeState,

@@ -11,23 +11,23 @@
 
 use super::{
     HTTP_HEAD_BYTES,
+    backend_pool::Borrowed,
     behind_proxy::Scheme,
     body::{self, Download, Progress, Source, Upload},
     client_connection::{Client, InProgress},
     error_pages::{self, Form, Refusal},
     exchange::Exchange,
     headers::{self, Origin, REQUEST_ID},
-    pool::Borrowed,
     request_validation, route_rules,
-    upgrade::Tunnel,
+    websocket_upgrade::Tunnel,
 };
 use crate::{
+    backend_connect::EDGE_CONNECT_TOTAL,
     load_balancer::{self, Candidates},
     routing_table::{Named, Route, Table},
     state::EdgeState,
-    sticky::Affinity,
-    target::Target,
-    tcp::EDGE_CONNECT_TOTAL,
+    sticky_sessions::Affinity,
+    target_ejection::Target,
 };
 use futures_util::future::BoxFuture;
 use holdfast_types::{
@@ -515,7 +515,7 @@ async fn connection_of(
         let new = Box::pin(async {
             let deadline = now + Duration::from(EDGE_CONNECT_TOTAL);
             let stream = load_balancer::to(shared, deadline, route, target, true).await?;
-            crate::tcp::set_keepalive(&stream);
+            crate::backend_connect::set_keepalive(&stream);
             Borrowed::new(target, version, stream).await.ok()
         });
         if let Some(connection) = new.await {

@@ -11,8 +11,8 @@ use super::{
 };
 use crate::{
     routing_table::{Paths, Route},
-    sticky::Affinity,
-    target::Target,
+    sticky_sessions::Affinity,
+    target_ejection::Target,
 };
 use holdfast_types::{
     PathPrefix,

@@ -1,6 +1,6 @@
 //! `explain`
 
-use super::instances;
+use super::ps_top;
 use crate::{
     context::{Context, EnvironmentName},
     failure::Failure,
@@ -116,7 +116,7 @@ fn resources(status: &EnvStatus, instances: &[InstanceRow]) -> Vec<ExplanationLi
         let actual = format!("{} with {} backends", row.state, row.backends.len());
         resource(route_label(row), format!("to {}", row.target()), actual)
     });
-    let instances = instances.iter().filter(|row| instances::is_present(row)).map(|row| {
+    let instances = instances.iter().filter(|row| ps_top::is_present(row)).map(|row| {
         let actual = format!("{} on {}", row.state, row.node);
         let why = row.reason.map_or_else(String::new, |reason| {
             let detail = row.detail.as_deref().map_or_else(String::new, |detail| format!(": {detail}"));

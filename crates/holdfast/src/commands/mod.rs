@@ -3,7 +3,7 @@
 //! Writes go through [`write`](mod@write), which sends once and reports the outcome; [`follow`] waits for what a write
 //! starts.
 
-pub mod apply;
+pub mod apply_deploy_rollback;
 mod apps;
 mod audit;
 mod backups;
@@ -19,14 +19,13 @@ mod deploy_progress;
 mod dns;
 mod doctor;
 mod domain;
-mod environments;
+mod envs_status;
 mod events;
 mod exec;
 mod explain;
 pub mod help;
 mod images;
 mod init_from_compose;
-mod instances;
 mod join_token;
 mod login;
 mod logs;
@@ -39,15 +38,16 @@ mod nodes;
 mod offline;
 mod orgs;
 mod preview_manifest;
+mod ps_top;
 mod quotas;
 mod registries;
 mod requests;
 mod role_scopes;
-mod route_grants;
+mod routes_and_grants;
 mod scale_restart;
 mod secrets;
 mod tasks;
-mod tokens;
+mod tokens_whoami;
 mod urls;
 mod users;
 mod version;
@@ -83,10 +83,10 @@ pub enum Daily {
     Init(init_from_compose::InitArgs),
     /// Deploy the app in a manifest, after showing the difference
     #[command(after_help = example("apply --file shop.toml --env staging"))]
-    Apply(apply::ApplyArgs),
+    Apply(apply_deploy_rollback::ApplyArgs),
     /// Deploy another image with the present manifest, or a new app without a manifest
     #[command(after_help = example("deploy --app shop --image registry.example/shop:1.4"))]
-    Deploy(apply::DeployArgs),
+    Deploy(apply_deploy_rollback::DeployArgs),
     /// Show the status of an environment, and whether it is healthy
     #[command(after_help = example("status --app shop --env prod"))]
     Status,
@@ -169,9 +169,9 @@ pub enum Daily {
     /// Manage apps
     Apps(OptionalVerb<apps::AppsVerb>),
     /// Manage the environments of an app
-    Envs(OptionalVerb<environments::EnvsVerb>),
+    Envs(OptionalVerb<envs_status::EnvsVerb>),
     /// List routes, and share host names with other environments
-    Routes(OptionalVerb<route_grants::RoutesVerb>),
+    Routes(OptionalVerb<routes_and_grants::RoutesVerb>),
     /// Show or set the domain for routes without a host
     #[command(after_help = example("domain set apps.example.com"))]
     Domain(OptionalVerb<domain::DomainVerb>),
@@ -205,7 +205,7 @@ pub enum Daily {
     /// Manage orgs
     Orgs(OptionalVerb<orgs::OrgsVerb>),
     /// Manage API tokens
-    Tokens(OptionalVerb<tokens::TokensVerb>),
+    Tokens(OptionalVerb<tokens_whoami::TokensVerb>),
     /// Manage users
     #[command(alias = "members")]
     Users(OptionalVerb<users::UsersVerb>),
@@ -358,13 +358,13 @@ fn is_about_one_server(command: &Daily) -> bool {
 
 async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<(), Failure> {
     match command {
-        Daily::Apply(args) => apply::apply(context, global, args).await,
-        Daily::Deploy(args) => apply::deploy(context, args).await,
-        Daily::Status => environments::status(context).await,
+        Daily::Apply(args) => apply_deploy_rollback::apply(context, global, args).await,
+        Daily::Deploy(args) => apply_deploy_rollback::deploy(context, args).await,
+        Daily::Status => envs_status::status(context).await,
         Daily::Open { process } => urls::open(context, process).await,
         Daily::Explain { what } => explain::run(context, what.as_deref()).await,
-        Daily::Ps { all } => instances::ps(context, all).await,
-        Daily::Top => instances::top(context).await,
+        Daily::Ps { all } => ps_top::ps(context, all).await,
+        Daily::Top => ps_top::top(context).await,
         Daily::Logs(args) => logs::run(context, args).await,
         Daily::Exec(args) => exec::exec(context, args).await,
         Daily::Run(args) => exec::run(context, args).await,
@@ -372,15 +372,15 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::PortForward(args) => exec::port_forward::run(context, args).await,
         Daily::Scale { to: (process, replicas) } => scale_restart::scale(context, process, replicas).await,
         Daily::Restart { process } => scale_restart::restart(context, process).await,
-        Daily::Rollback { release, yes } => apply::rollback(context, release, yes).await,
+        Daily::Rollback { release, yes } => apply_deploy_rollback::rollback(context, release, yes).await,
         Daily::Releases => context.list(routes::RELEASES, &context.environment()?.names()).await,
         Daily::Tasks(OptionalVerb { verb }) => tasks::run(context, verb).await,
         Daily::Events(args) => events::run(context, args).await,
         Daily::Audit(args) => audit::run(context, args).await,
         Daily::Wait { what } => wait::run(context, &what).await,
         Daily::Apps(OptionalVerb { verb }) => apps::run(context, verb).await,
-        Daily::Envs(OptionalVerb { verb }) => environments::run(context, verb).await,
-        Daily::Routes(OptionalVerb { verb }) => route_grants::run(context, verb).await,
+        Daily::Envs(OptionalVerb { verb }) => envs_status::run(context, verb).await,
+        Daily::Routes(OptionalVerb { verb }) => routes_and_grants::run(context, verb).await,
         Daily::Images { remove: Some(image), .. } => images::remove(context, &image).await,
         Daily::Images { pushed: true, .. } => images::pushed(context).await,
         Daily::Images { node, .. } => images::run(context, node.as_deref()).await,
@@ -388,7 +388,7 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Secrets(OptionalVerb { verb }) => secrets::run(context, verb).await,
         Daily::Volumes(OptionalVerb { verb }) => volumes::run(context, verb).await,
         Daily::Backups(OptionalVerb { verb }) => backups::run(context, verb).await,
-        Daily::Tokens(OptionalVerb { verb }) => tokens::run(context, global, verb).await,
+        Daily::Tokens(OptionalVerb { verb }) => tokens_whoami::run(context, global, verb).await,
         Daily::Users(OptionalVerb { verb }) => users::run(context, global, verb).await,
         Daily::Orgs(OptionalVerb { verb }) => orgs::run(context, verb).await,
         Daily::Registries(OptionalVerb { verb }) => registries::run(context, verb).await,
@@ -403,7 +403,7 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Cluster(verb) => cluster::run(context, verb).await,
         Daily::Config(verb) => config::run(context, *verb).await,
         Daily::Views(OptionalVerb { verb }) => views::run(context, verb).await,
-        Daily::Whoami => tokens::whoami(context).await,
+        Daily::Whoami => tokens_whoami::whoami(context).await,
         Daily::Version => version::run(context).await,
         Daily::Domain(OptionalVerb { verb }) => domain::run(context, verb).await,
         Daily::Dns => dns::run(context).await,

@@ -1,6 +1,6 @@
 //! The verdict and the addresses of an environment, which are the last lines of a deploy, and `holdfast open`.
 
-use super::environments::verdict_lines;
+use super::envs_status::verdict_lines;
 use crate::{
     context::{Context, EnvironmentName},
     failure::Failure,

@@ -1,6 +1,6 @@
 //! `wait`: for a converged or healthy environment, the end of a deploy, a ready server or an event
 
-use super::{environments::verdict_lines, write_progress};
+use super::{envs_status::verdict_lines, write_progress};
 use crate::{
     context::{Context, WAIT_DEFAULT},
     failure::Failure,

@@ -4,8 +4,8 @@
 //! for the first, so that an unchanged layer is neither exported nor compressed again.
 
 use super::{
+    build_engine::{Engine, failed},
     check,
-    engine::{Engine, failed},
     push::{Blob, Target},
 };
 use crate::failure::Failure;

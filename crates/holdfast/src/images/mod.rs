@@ -5,7 +5,7 @@
 //!                      oci: ──┴─► a configuration and layers ─ what the cluster lacks ─► holdfast.internal/ORG/APP@sha256:…
 //! ```
 
-mod engine;
+mod build_engine;
 mod layers;
 mod push;
 
@@ -16,7 +16,7 @@ use crate::{
     manifest::{Build, Builds, LOCAL, absolute_reference},
     prompt::confirm,
 };
-use engine::Engine;
+use build_engine::Engine;
 use holdfast_api::{Code, routes};
 use holdfast_oci::{FetchError, ImageConfig, Login, Platform, Reference, RegistryAccess, Trust};
 use holdfast_types::{
@@ -127,7 +127,7 @@ async fn send_layout(target: &Target<'_>, reference: &str, dir: &Path) -> Result
     for descriptor in manifest.layers.into_iter().chain([manifest.config]) {
         // A link in a stranger's layout must not send other files of this machine.
         let below = Path::new("blobs/sha256").join(descriptor.digest.hex());
-        blobs.push(Blob { descriptor, path: engine::inside(&dir.join(below), dir)? });
+        blobs.push(Blob { descriptor, path: build_engine::inside(&dir.join(below), dir)? });
     }
     target.push(&blobs, bytes).await
 }

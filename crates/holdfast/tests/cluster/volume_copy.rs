@@ -5,7 +5,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use holdfast_api::{
     ClientError, Code, NodeClient, NodeMessage,
-    copy::{self, CopyQuery, Direction, Frame},
+    volume_copy::{self, CopyQuery, Direction, Frame},
 };
 use holdfast_testkit::cluster::wait_some;
 use holdfast_types::{ByteSize, plan_lineage::PlanVersion, volume::NodeVolumes};
@@ -21,7 +21,7 @@ async fn copies(agent: NodeClient) {
             let path = request.path.clone();
             let frames = match request.direction {
                 _ if path == "broken" => stream::once(async { Bytes::from_static(&[0, 0, 0, 0, 0]) }).boxed(),
-                Direction::Out => copy::produce(move |to| to.write_all(path.as_bytes())).boxed(),
+                Direction::Out => volume_copy::produce(move |to| to.write_all(path.as_bytes())).boxed(),
                 Direction::In => {
                     // The server forwards the input once the response has started.
                     let (outcome, frames) = mpsc::channel(1);
@@ -29,10 +29,10 @@ async fn copies(agent: NodeClient) {
                     let request = request.clone();
                     tokio::spawn(async move {
                         let input = agent.copy_input(&request).await.expect("the client waits");
-                        let stored = copy::consume(input, move |from| expect(from, &path)).await;
+                        let stored = volume_copy::consume(input, move |from| expect(from, &path)).await;
                         outcome.send(stored.map_or_else(Frame::Failed, |()| Frame::End)).await
                     });
-                    copy::encode(frames).boxed()
+                    volume_copy::encode(frames).boxed()
                 }
             };
             let _client_may_be_gone = agent.answer_copy(&request, frames).await;
@@ -59,11 +59,12 @@ fn volume_copy_works_through_any_server() {
     let out = |at, path: &'static str| {
         cluster.block(async {
             let frames = cluster.client(at).copy_out(volume, &query(path)).await;
-            copy::consume(frames.map_err(|error| error.to_string())?, move |from| expect(from, path)).await
+            volume_copy::consume(frames.map_err(|error| error.to_string())?, move |from| expect(from, path))
+                .await
         })
     };
     let into = |at, path| {
-        let frames = copy::produce(|to| to.write_all(b"a file"));
+        let frames = volume_copy::produce(|to| to.write_all(b"a file"));
         cluster
             .block(cluster.client(at).copy_in(volume, &query(path), frames))
             .map_err(|error: ClientError| error.code())

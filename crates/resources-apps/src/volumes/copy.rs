@@ -1,4 +1,4 @@
-//! Copies into and out of volumes, relayed like logs: see [`holdfast_api::copy`] for their frames.
+//! Copies into and out of volumes, relayed like logs: see [`holdfast_api::volume_copy`] for their frames.
 //!
 //! ```text
 //!   client ─POST copy-out or copy-in─▶ ask n ──"copy" on the agent's stream──▶ agent
@@ -18,12 +18,12 @@ use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, stream};
 use holdfast_api::{
     Code,
-    copy::{self, CopyAsk, CopyQuery, CopySource, Direction, Frame},
+    volume_copy::{self, CopyAsk, CopyQuery, CopySource, Direction, Frame},
 };
 use holdfast_server_cluster::Forwarded;
 use holdfast_server_http::{
     Caller, FromPath as _, Http, Path, PathParams, Producer, Query, Result, Stopping, StreamPermit,
-    image_access, log_relay::AgentRequest, missing, refused, streams, submission::would_be_refused,
+    agent_relay::AgentRequest, image_access, missing, refused, streams, submission::would_be_refused,
 };
 use holdfast_types::{EnvId, Name, NodeId, VolumeId, limits};
 use std::convert::Infallible;
@@ -211,7 +211,7 @@ async fn last_frame(mut answer: mpsc::Receiver<Bytes>) -> std::result::Result<Fr
     let mut bytes = stream::poll_fn(|context| answer.poll_recv(context)).map(Ok::<_, Infallible>);
     let mut buffer = BytesMut::new();
     loop {
-        match copy::next_frame(&mut bytes, &mut buffer).await? {
+        match volume_copy::next_frame(&mut bytes, &mut buffer).await? {
             Frame::Data(_) => {}
             last => return Ok(last),
         }
@@ -258,5 +258,5 @@ impl Producer for RelayedPieces {
 }
 
 fn respond(relayed: RelayedPieces) -> Response {
-    streams::unbuffered(copy::MEDIA, streams::pieces(relayed))
+    streams::unbuffered(volume_copy::MEDIA, streams::pieces(relayed))
 }

@@ -13,7 +13,7 @@ use holdfast_domain::{State as Decided, node_plans, plan, state::PlanOrigin};
 use holdfast_server_core::heartbeats::LogRef;
 use holdfast_server_http::{
     Caller, Http, Producer, Query, Result, Stopping, Versioned,
-    log_relay::{AgentRequest, LogRequests},
+    agent_relay::{AgentRequest, LogRequests},
     node_roles::check_role,
     refused, streams,
 };

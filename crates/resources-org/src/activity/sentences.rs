@@ -2,7 +2,7 @@
 //! use only what the list of events shows, and earlier values of the same namespace.
 
 use crate::{events, resource_names::Catalog};
-use holdfast_api::{ActivityRow, ResourceRef, display::Side};
+use holdfast_api::{ActivityRow, ResourceRef, config_display::Side};
 use holdfast_domain::{
     DeployKind, Envelope, Event, NodeHealth, Verdict,
     config::ConfigEvent,

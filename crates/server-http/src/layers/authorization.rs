@@ -1,6 +1,6 @@
 //! Authentication and authorization of every request. Denies by default.
 
-use super::{error, forwarding, nodes};
+use super::{error, forwarding, node_credentials};
 use crate::{
     audit_attempt::Attempt,
     bearer_tokens::{NEW_TOKEN, authenticate, of_token},
@@ -51,13 +51,13 @@ pub(crate) async fn authorize(http: &Http, call: &error::Call, mut request: Requ
     let authorized = authenticated(http, operation, request.uri(), request.headers(), request.extensions());
     let caller = authorized.as_ref().ok().copied().flatten();
     let wants_servers = caller.is_some() && request.headers().contains_key(routes::HOLDFAST_SERVERS);
-    let response = match authorized.and_then(|_| nodes::admit(http, operation, caller.as_ref())) {
+    let response = match authorized.and_then(|_| node_credentials::admit(http, operation, caller.as_ref())) {
         Ok(()) => {
             if let Some(caller) = caller {
                 request.extensions_mut().insert(caller);
             }
             let response = next.run(request).await;
-            nodes::check(http, operation, caller.as_ref())
+            node_credentials::check(http, operation, caller.as_ref())
                 .map_or_else(IntoResponse::into_response, |()| response)
         }
         Err(refused) => refused.into_response(),

@@ -5,4 +5,4 @@ pub mod audit;
 pub(crate) mod authorization;
 pub(crate) mod error;
 pub mod forwarding;
-pub(crate) mod nodes;
+pub(crate) mod node_credentials;

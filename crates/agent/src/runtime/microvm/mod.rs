@@ -19,8 +19,8 @@ use super::{
 use async_trait::async_trait;
 use holdfast_agent_host::{
     command::{ToolError, detail},
-    limits::AGENT_STARTS,
     pidfd::Process,
+    start_and_reconcile_limits::AGENT_STARTS,
     tenant::{Tenant, TenantPool},
 };
 use holdfast_agent_images::{ImageStore, UnpackedImage};

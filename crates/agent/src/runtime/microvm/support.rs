@@ -5,7 +5,7 @@ use crate::runtime::{
     StartError,
     one_off::{OneOffError, OneOffs},
 };
-use holdfast_agent_host::{limits::AGENT_RECONCILE, preflight};
+use holdfast_agent_host::{preflight, start_and_reconcile_limits::AGENT_RECONCILE};
 use holdfast_types::{
     Backoff, DurationMs, InstanceId,
     microvm::{MicroVm, Support},

@@ -18,8 +18,8 @@ use crate::{
 };
 use axum::{extract::Path, response::Response};
 use holdfast_api::{
-    AffectedRow, ChangeAction, ChangeStage, ChangeStepRow, ChangeView, PutBody, ThreeWayRow, display::Side,
-    routes,
+    AffectedRow, ChangeAction, ChangeStage, ChangeStepRow, ChangeView, PutBody, ThreeWayRow,
+    config_display::Side, routes,
 };
 use holdfast_types::{ChangeStepKind, Stages, Timestamp, limits};
 use maud::{Markup, html};

@@ -12,8 +12,8 @@ use crate::{
 };
 use axum::{extract::Path, response::Response};
 use holdfast_api::{
-    ChangeRow, NamespaceRow, Page, PublicationRow, ReviewersBody, RolloutAnswer, ValueRow, display::Side,
-    routes, shell::quoted,
+    ChangeRow, NamespaceRow, Page, PublicationRow, ReviewersBody, RolloutAnswer, ValueRow,
+    config_display::Side, routes, shell::quoted,
 };
 use holdfast_types::Timestamp;
 use maud::{Markup, html};

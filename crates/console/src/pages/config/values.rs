@@ -13,7 +13,7 @@ use crate::{
 use axum::{extract::Path, response::Response};
 use holdfast_api::{
     Code, ComparedRow, LayerEffect, LayerRow, NamespaceRow, Page, Problem, ValueRow, VersionRow,
-    display::{self, Side},
+    config_display::{self, Side},
     exact_json, routes, shell,
 };
 use holdfast_types::{ConfigKey, NamespacePath, Timestamp, ValueKind};
@@ -251,9 +251,9 @@ pub(super) fn difference(
         (Some(old), Some(new)) => {
             let kinds = (old.kind != new.kind).then(|| format!("{}, was {}", new.kind, old.kind));
             // The first line is the key, which the table has.
-            kinds.into_iter().chain(display::lines(key, before, after).split_off(1)).collect()
+            kinds.into_iter().chain(config_display::lines(key, before, after).split_off(1)).collect()
         }
-        (None, Some(after)) => display::notes(None, after),
+        (None, Some(after)) => config_display::notes(None, after),
         (_, None) => Vec::new(),
     };
     html! {
@@ -385,7 +385,7 @@ fn render(data: &PageData) -> Markup {
             ("Change", &|Version { row, .. }| html! { (row.became) }),
             ("Value or difference", &|Version { after, before, .. }| {
                 let after = after.map(Side::from);
-                let preview = display::preview(key, before.map(Side::from), after);
+                let preview = config_display::preview(key, before.map(Side::from), after);
                 if preview.len() == 1 { value(after) } else { diff(DISPLAY_BYTES_MAX, &preview) }
             }),
             ("Published", &|Version { row, .. }| html! { "release " (row.release) ", event " (event_link(row.event)) }),

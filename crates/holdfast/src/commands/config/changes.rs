@@ -24,7 +24,7 @@ use crate::{
 use clap::{Args, Subcommand};
 use holdfast_api::{
     ApproveRequest, ChangeEdit, ChangeRow, ChangeView, ChangesQuery, Code, CommentRequest, DraftRequest,
-    EditBody, Outcome, RejectRequest, ScheduleRequest, StagedPublishRequest, WithdrawRequest, display,
+    EditBody, Outcome, RejectRequest, ScheduleRequest, StagedPublishRequest, WithdrawRequest, config_display,
     operation::Write, routes,
 };
 use holdfast_types::{ChangeId, ConfigKey, EventId, NamespacePath, Stages, limits};
@@ -296,7 +296,7 @@ fn describe(view: &ChangeView) -> Vec<String> {
     lines.extend(change.suspended.as_ref().map(|why| format!("suspended: {why}")));
     lines.extend(change.waiting.as_ref().map(|until| format!("waits {until}")));
     lines.push(String::new());
-    lines.extend(display::difference(view));
+    lines.extend(config_display::difference(view));
     lines.push(String::new());
     lines.extend(view.steps.iter().map(|step| {
         let by = step.by.as_ref().map_or("automatic", |by| by.name.as_str());

@@ -2,7 +2,7 @@
 //!
 //! Invariant: invalid values are found before anything is sent, and named with their key.
 
-use super::value;
+use super::parse_value;
 use crate::{
     commands::{confirm::quoted, secrets::COMMAND_LINE_WARNING},
     context::Context,
@@ -92,8 +92,8 @@ pub async fn read(
     for (key, bytes) in given {
         let known = args.kind.or_else(|| kinds.get(&key).copied());
         let bytes = if known == Some(ValueKind::Binary) { &bytes } else { without_line_end(&bytes) };
-        let kind = known.unwrap_or_else(|| value::detect_kind(bytes));
-        let mut body = value::body(kind, bytes).map_err(|error| {
+        let kind = known.unwrap_or_else(|| parse_value::detect_kind(bytes));
+        let mut body = parse_value::body(kind, bytes).map_err(|error| {
             let mut problem =
                 Problem::new(Code::InvalidValue, format!("{key}: {error}")).with_path(key.as_str());
             if args.kind.is_none() && kinds.contains_key(&key) {
@@ -106,7 +106,7 @@ pub async fn read(
         })?;
         // 1.9 may be a number, but 1.10 is another version, not 1.1.
         let is_kept = args.kind.is_none() && kinds.get(&key) == Some(&ValueKind::Number);
-        if is_kept && value::detect_kind(bytes.trim_ascii()) != ValueKind::Number {
+        if is_kept && parse_value::detect_kind(bytes.trim_ascii()) != ValueKind::Number {
             let what = format!("{key}: its type is number, and it would become {}", body.value);
             let hint =
                 "the same command with --type string (keeps the spelling; --type number writes the number)";
@@ -117,7 +117,7 @@ pub async fn read(
         }
         // A type that the server detects too is not sent: the server refuses that if the key was a secret, and a repeated
         // request stays the same after its key has a value.
-        let is_clear = kind != ValueKind::Binary && kind == value::detect_kind(bytes);
+        let is_clear = kind != ValueKind::Binary && kind == parse_value::detect_kind(bytes);
         body.kind = args.kind.or((!is_clear).then_some(kind));
         let tags = (!args.tag.is_empty()).then(|| args.tag.clone());
         let body = ValueBody { description: args.description.clone(), tags, ..body };
@@ -308,7 +308,7 @@ mod tests {
 
     #[test]
     fn typed_secret_is_not_echoed() {
-        let body = |kind| value::body(kind, b"hunter2").expect("a value");
+        let body = |kind| parse_value::body(kind, b"hunter2").expect("a value");
         let edits = [("db/dsn", ValueKind::Secret), ("db/user", ValueKind::String)]
             .map(|(key, kind)| edit(&key.parse().expect("a key"), PutBody::Set(body(kind))));
         let line = words(&args(&["db/dsn=hunter2", "db/user=hunter2"]), &edits);

@@ -3,7 +3,7 @@
 use super::file_formats::{self, Format, Values, write_folder};
 use crate::{context::Context, failure::Failure, files::replace, output};
 use clap::Args;
-use holdfast_api::{ValueBody, ValueRow, ValuesQuery, display::Side};
+use holdfast_api::{ValueBody, ValueRow, ValuesQuery, config_display::Side};
 use holdfast_types::{NamespacePath, ValueKind};
 use serde_json::json;
 use std::path::{Path, PathBuf};

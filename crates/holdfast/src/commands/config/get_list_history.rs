@@ -14,7 +14,7 @@ use clap::Args;
 use holdfast_api::{
     Code, CompareQuery, ComparedRow, ExplainQuery, PublicationRow, SearchQuery, ValueQuery, ValueRow,
     ValuesQuery,
-    display::{self, Side},
+    config_display::{self, Side},
     routes,
 };
 use holdfast_types::{ClientId, ConfigKey, EventId, NamespacePath, ValueKind};
@@ -278,7 +278,7 @@ pub async fn diff(context: &Context, args: DiffArgs) -> Result<(), Failure> {
                 output::json(&view.edits);
                 return Ok(());
             }
-            display::difference(&view)
+            config_display::difference(&view)
         }
     };
     if lines.is_empty() {
@@ -307,7 +307,7 @@ pub fn difference(rows: &[ComparedRow]) -> Vec<String> {
     let lines = |row: &ComparedRow| {
         let before = row.before.as_ref().map(Side::from);
         let after = row.after.as_ref().map(Side::from);
-        display::lines(&row.key, before, after)
+        config_display::lines(&row.key, before, after)
     };
     rows.iter().flat_map(lines).collect()
 }

@@ -16,13 +16,13 @@ mod file_formats;
 mod get_list_history;
 mod import;
 mod namespaces;
+mod parse_value;
 mod render;
 mod rollout;
 mod schema;
 mod set_unset_rollback;
 mod subscription;
 mod template;
-mod value;
 mod watch;
 
 use super::confirm::ConfirmArgs;

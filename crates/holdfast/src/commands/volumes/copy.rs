@@ -5,7 +5,7 @@ use crate::{context::Context, failure::Failure};
 use clap::Args;
 use holdfast_api::{
     ClientError, Code, Outcome, Problem,
-    copy::{self, CopyQuery},
+    volume_copy::{self, CopyQuery},
 };
 use holdfast_archive::{self as archive, Owners};
 use serde_json::json;
@@ -71,7 +71,7 @@ pub(super) async fn run_in(
             Failure::usage(format!("cannot read {}: {error}", from.display()), "name a directory or a file")
         })?),
     };
-    let frames = copy::produce(move |to| match source {
+    let frames = volume_copy::produce(move |to| match source {
         Some((dir, name)) => archive::pack(&dir, &name, to),
         None => io::copy(&mut io::stdin().lock(), to).map(drop),
     });
@@ -119,7 +119,7 @@ pub(super) async fn run_out(
         let top = top.map_err(|error| io::Error::other(format!("{}: {error}", dir.display())))?;
         archive::unpack(from, &top, Path::new(""), Owners::Caller)
     };
-    copy::consume(frames, store).await.map_err(|why| {
+    volume_copy::consume(frames, store).await.map_err(|why| {
         let problem = Problem::new(Code::VolumeFailed, format!("the copy of {from} is not complete: {why}"));
         Failure::from(problem.with_outcome(Outcome::NotExecuted).with_hint(target.command("show")))
     })?;

@@ -9,7 +9,7 @@ use crate::http_api::test_server::*;
 use holdfast_api::{
     ActDone, ActRequest, ApproveRequest, AuditPage, ChangeEdit, ChangeRow, ChangeStage, ChangeView,
     ChangesQuery, Code, CommentRequest, ConfirmedBy, EditBody, EventsQuery, PutBody, Receipt, RejectRequest,
-    ScheduleRequest, StagedPublishRequest, ValueRow, WithdrawRequest, display, routes,
+    ScheduleRequest, StagedPublishRequest, ValueRow, WithdrawRequest, config_display, routes,
 };
 use holdfast_domain::config::Settings;
 use holdfast_golden::assert_wording;
@@ -158,7 +158,7 @@ async fn inherited_fallback_value_is_shown_before_approval() {
     }
     write(&fixture.api, "shop", vec![set("a", "everywhere else")]).await.expect("written");
     let change = fixture.draft("cid", vec![inherit]).await;
-    let summary = display::difference(&fixture.view(change).await);
+    let summary = config_display::difference(&fixture.view(change).await);
     assert_eq!((summary.len(), summary[0].as_str()), (2, "  ~ a = here → everywhere else"));
     assert_wording!("inherited value applies again", summary[1]);
 }

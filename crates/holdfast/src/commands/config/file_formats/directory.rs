@@ -6,14 +6,14 @@
 
 use super::{InvalidEntry, Source, Values, kind};
 use crate::{
-    commands::config::{edits::unreadable, value},
+    commands::config::{edits::unreadable, parse_value},
     failure::Failure,
     files::{
         directory::{Directory, Entry},
         read_to_limit,
     },
 };
-use holdfast_api::{Code, ValueBody, display::Side};
+use holdfast_api::{Code, ValueBody, config_display::Side};
 use holdfast_types::{ConfigKey, Name, ValueKind, limits};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -212,7 +212,7 @@ fn value_of(
     bytes: &[u8],
     Annotations { kind, description, tags }: &Annotations,
 ) -> Result<ValueBody, String> {
-    let body = value::body(*kind, bytes).map_err(|error| error.to_string())?;
+    let body = parse_value::body(*kind, bytes).map_err(|error| error.to_string())?;
     Ok(ValueBody { description: Some(description.clone()), tags: Some(tags.clone()), ..body })
 }
 

@@ -1,8 +1,8 @@
 //! Values as a JSON, YAML or TOML document, with types and descriptions where they are needed ([`Annotated`]).
 
 use super::{Source, Values, kind};
-use crate::commands::config::value;
-use holdfast_api::{ValueBody, display, exact_json};
+use crate::commands::config::parse_value;
+use holdfast_api::{ValueBody, config_display, exact_json};
 use holdfast_client::render::Keys;
 use holdfast_formats::{Annotated, Fault, Fields, Format, is_annotated};
 use holdfast_types::{ConfigKey, ValueKind};
@@ -68,13 +68,13 @@ fn body(value: Json) -> Result<ValueBody, String> {
     let Annotated { kind: given, value, description, tags } = Annotated::read(value)?;
     let kind = given.unwrap_or_else(|| holdfast_formats::kind(&value));
     let bytes = match (kind, &value) {
-        (ValueKind::Binary, value) => display::decoded(value).ok_or("it is not base64")?,
+        (ValueKind::Binary, value) => config_display::decoded(value).ok_or("it is not base64")?,
         (ValueKind::Json, value) => value.to_string().into_bytes(),
         (_, Json::String(text)) => text.clone().into_bytes(),
         (ValueKind::Number | ValueKind::Boolean, value) => value.to_string().into_bytes(),
         (kind, _) => return Err(format!("a value of type {kind} must be a string")),
     };
-    let body = value::body(kind, &bytes).map_err(|error| error.to_string())?;
+    let body = parse_value::body(kind, &bytes).map_err(|error| error.to_string())?;
     Ok(ValueBody { kind: given, description, tags, ..body })
 }
 

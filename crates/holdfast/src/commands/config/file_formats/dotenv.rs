@@ -2,7 +2,7 @@
 //! becomes text. The export reports what is lost.
 
 use super::{Source, Values, Written, kind};
-use crate::commands::config::value::detect_kind;
+use crate::commands::config::parse_value::detect_kind;
 use holdfast_api::shell::variable;
 use holdfast_formats::{Fault, Format, Unwritable, dotenv};
 use holdfast_types::ValueKind;

@@ -9,7 +9,7 @@ mod dotenv;
 #[cfg(test)]
 mod round_trips;
 
-use super::{edits, value};
+use super::{edits, parse_value};
 use crate::failure::Failure;
 use clap::ValueEnum;
 use holdfast_api::{Code, Problem, ValueBody};
@@ -112,7 +112,7 @@ impl Source {
     /// Adds a value without a type, and without the line end of a single line.
     pub fn add_untyped(&mut self, at: &str, key: Result<ConfigKey, String>, bytes: &[u8]) {
         let bytes = without_line_end(bytes);
-        self.add_text(at, key, value::detect_kind(bytes), bytes, 0);
+        self.add_text(at, key, parse_value::detect_kind(bytes), bytes, 0);
     }
 
     /// Adds unquoted text with a detected type. The type is not kept, because the server detects the same one, except for
@@ -128,7 +128,7 @@ impl Source {
         let text = std::str::from_utf8(bytes).unwrap_or_default();
         let number = Respelled::of(|| at.to_owned(), line, text).filter(|_| kind == ValueKind::String);
         self.respelled.extend(key.as_ref().ok().cloned().zip(number.map(|number| vec![number])));
-        let body = value::body(kind, bytes).map_err(|error| error.to_string());
+        let body = parse_value::body(kind, bytes).map_err(|error| error.to_string());
         let body =
             body.map(|body| ValueBody { kind: body.kind.filter(|kind| *kind == ValueKind::Binary), ..body });
         self.add(at, key, body);
@@ -237,7 +237,7 @@ pub(super) mod samples {
 
     /// A value of every kind, and some that are easily confused with others.
     pub fn values() -> Values {
-        let of = |kind, bytes: &[u8]| value::body(kind, bytes).expect("a value");
+        let of = |kind, bytes: &[u8]| parse_value::body(kind, bytes).expect("a value");
         let mut values: Values = [
             ("a", of(ValueKind::String, b"x")),
             ("a/b", of(ValueKind::String, b" # 'quoted' \"twice\" $HOME \\ ")),

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::commands::config::import::map_variables;
-use holdfast_api::{ValueRow, display::Side};
+use holdfast_api::{ValueRow, config_display::Side};
 use holdfast_client::{Client, Platform, Settings, render};
 use holdfast_formats::{Annotated, without_line_end};
 use holdfast_types::EventId;
@@ -67,7 +67,7 @@ fn bootstrapped(path: &Path) -> TypedValues {
 fn set(values: &Values) -> TypedValues {
     let typed = |(key, body): (&ConfigKey, &ValueBody)| {
         let bytes = Side::from(body).bytes();
-        let set = value::body(kind(body), without_line_end(&bytes)).expect("it is of its kind");
+        let set = parse_value::body(kind(body), without_line_end(&bytes)).expect("it is of its kind");
         (key.to_string(), (kind(&set), set.value))
     };
     values.iter().map(typed).collect()

@@ -3,11 +3,11 @@
 use super::preflight::Rules;
 use crate::commands::config::{
     file_formats::{self, InvalidEntry, Source},
-    value,
+    parse_value,
 };
 use holdfast_api::{
     ValueBody, ValueRow,
-    display::{self, Side},
+    config_display::{self, Side},
     shell::variable,
 };
 use holdfast_formats::Respelled;
@@ -54,12 +54,12 @@ pub fn map_variables(source: Source, rows: &[ValueRow]) -> Source {
 fn of_kind(kind: ValueKind, body: &ValueBody) -> Option<ValueBody> {
     let bytes = match kind {
         // Written as base64.
-        ValueKind::Binary => display::decoded(&body.value)?,
+        ValueKind::Binary => config_display::decoded(&body.value)?,
         _ => Side::from(body).bytes().into_owned(),
     };
     // `1.10` would change as a number.
-    let is_kept = kind != ValueKind::Number || value::detect_kind(&bytes) == kind;
-    value::body(kind, &bytes).ok().filter(|_| is_kept)
+    let is_kept = kind != ValueKind::Number || parse_value::detect_kind(&bytes) == kind;
+    parse_value::body(kind, &bytes).ok().filter(|_| is_kept)
 }
 
 /// Keeps secrets secret: most sources cannot mark them, and the log keeps plain values forever. A `null` is ignored, because
@@ -74,7 +74,7 @@ pub fn keep_secrets(source: &mut Source, rows: &[ValueRow]) {
             source.values.remove(&row.key);
             continue;
         }
-        let secret = value::body(ValueKind::Secret, &Side::from(&*body).bytes());
+        let secret = parse_value::body(ValueKind::Secret, &Side::from(&*body).bytes());
         match secret {
             Ok(secret) => {
                 body.kind = secret.kind;

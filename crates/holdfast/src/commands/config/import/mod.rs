@@ -21,7 +21,7 @@ use clap::Args;
 use holdfast_api::{
     ByWhom, ChangeRow, ChangeStage, ChangesQuery, Code, EditBody, PutBody, Receipt, ValueRow, ValuesQuery,
     Whoami,
-    display::{self, Side},
+    config_display::{self, Side},
     operation::PathParams,
     routes,
 };
@@ -254,7 +254,7 @@ fn compare(namespace: &NamespacePath, source: &Source, rows: Vec<ValueRow>, dele
             Some(_) => None,
             None => Some(0),
         };
-        let shown = display::preview(key, row.as_ref().map(Side::from), Some(body.into()));
+        let shown = config_display::preview(key, row.as_ref().map(Side::from), Some(body.into()));
         let edit = EditBody { key: key.clone(), put: PutBody::Set(body.clone()), expect };
         steps.push(Step { is_guessed: source.guessed.contains(key), ..Step::new(edit, shown) });
     }
@@ -264,7 +264,7 @@ fn compare(namespace: &NamespacePath, source: &Source, rows: Vec<ValueRow>, dele
     };
     let own = now.into_values().filter(is_deleted);
     steps.extend(own.map(|row| {
-        let shown = display::preview(&row.key, Some(Side::from(&row)), None);
+        let shown = config_display::preview(&row.key, Some(Side::from(&row)), None);
         Step::new(EditBody { expect: Some(row.version), key: row.key, put: PutBody::Inherit }, shown)
     }));
     steps

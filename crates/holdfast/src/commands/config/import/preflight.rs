@@ -11,7 +11,7 @@ use crate::{
     failure::Failure,
 };
 use holdfast_api::{
-    Code, NamespaceSettings, PutBody, SchemaAnswer, ValueBody, ValueRow, display::Side, routes,
+    Code, NamespaceSettings, PutBody, SchemaAnswer, ValueBody, ValueRow, config_display::Side, routes,
 };
 use holdfast_domain::config::{Schema, Value};
 use holdfast_types::{ConfigKey, NamespacePath};
@@ -135,7 +135,7 @@ pub async fn require_no_stages(context: &Context, namespace: &NamespacePath) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::config::value::{body, detect_kind};
+    use crate::commands::config::parse_value::{body, detect_kind};
     use holdfast_api::EditBody;
     use holdfast_golden::assert_wording;
 

@@ -1,12 +1,12 @@
 use super::{convert::*, *};
-use crate::commands::config::value;
+use crate::commands::config::parse_value;
 use holdfast_api::{ValueBody, WriteRequest};
 use holdfast_golden::assert_wording;
 use holdfast_types::{EventId, limits};
 use serde_json::json;
 
 fn body(text: &str) -> ValueBody {
-    value::body(value::detect_kind(text.as_bytes()), text.as_bytes()).expect("a value")
+    parse_value::body(parse_value::detect_kind(text.as_bytes()), text.as_bytes()).expect("a value")
 }
 
 fn row(key: &str, text: &str, from: &str) -> ValueRow {
@@ -81,7 +81,7 @@ fn maps_variable_name_to_key_when_unambiguous() {
         row("C_D", "1", "shop"),
     ];
     let mut source = Source::default();
-    let text = |text: &str| value::body(ValueKind::String, text.as_bytes()).expect("text");
+    let text = |text: &str| parse_value::body(ValueKind::String, text.as_bytes()).expect("text");
     let given = [("DB_POOL", "20"), ("DB_HOSTS", "[1, 2]"), ("A_B", "2"), ("C_D", "2"), ("NEW", "3")];
     for (name, given) in given {
         source.values.insert(name.parse().expect("a key"), text(given));
@@ -146,8 +146,8 @@ fn existing_numbers_and_booleans_keep_type_in_any_spelling() {
 #[test]
 fn untyped_source_does_not_expose_existing_secret() {
     let mut source = Source::default();
-    let bytes = value::body(ValueKind::Binary, &[0, 255]).expect("bytes");
-    let null = value::body(ValueKind::Json, b"null").expect("JSON");
+    let bytes = parse_value::body(ValueKind::Binary, &[0, 255]).expect("bytes");
+    let null = parse_value::body(ValueKind::Json, b"null").expect("JSON");
     for (key, body) in [("password", body("12345")), ("pool", body("8")), ("key", bytes), ("null", null)] {
         source.values.insert(key.parse().expect("a key"), body);
     }

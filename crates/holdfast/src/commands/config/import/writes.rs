@@ -8,8 +8,8 @@ use crate::{
     output,
 };
 use holdfast_api::{
-    Code, DraftRequest, EditBody, PutBody, Receipt, WriteRequest, display::Side, operation::PathParams,
-    routes,
+    Code, DraftRequest, EditBody, PutBody, Receipt, WriteRequest, config_display::Side,
+    operation::PathParams, routes,
 };
 use holdfast_types::{ChangeId, NamespacePath, limits};
 use serde::Serialize;

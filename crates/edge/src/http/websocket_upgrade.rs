@@ -1,7 +1,7 @@
 //! Connections that have switched to another protocol, such as WebSocket.
 
 use super::{client_connection::Client, exchange::Exchange};
-use crate::target::Lost;
+use crate::target_ejection::Lost;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use std::time::Duration;

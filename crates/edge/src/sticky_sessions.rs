@@ -4,7 +4,7 @@
 //! 1998), so an instance that comes or goes moves only its own clients. The hash must never change: edges of different
 //! versions serve side by side, and browsers keep their cookies.
 
-use crate::{routing_table::RouteBackend, target::Target};
+use crate::{routing_table::RouteBackend, target_ejection::Target};
 use holdfast_types::{PathPrefix, cookie};
 use hyper::{
     HeaderMap,

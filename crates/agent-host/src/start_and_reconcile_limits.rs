@@ -1,4 +1,4 @@
-//! Limits that several parts of an agent go by.
+//! How many instances an agent starts at once, and how often its parts reconcile.
 
 use holdfast_types::DurationMs;
 

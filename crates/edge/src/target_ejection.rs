@@ -12,7 +12,7 @@
 //! A target on trial gets exactly one connection while the others avoid it. So a backend that drops packets costs one
 //! client a connect timeout, not all of them.
 
-use crate::{instance_counters::InstanceCounters, tcp::BACKEND_CONNECT};
+use crate::{backend_connect::BACKEND_CONNECT, instance_counters::InstanceCounters};
 use holdfast_types::DurationMs;
 use parking_lot::Mutex;
 use std::{
@@ -88,7 +88,7 @@ impl Target {
     }
 }
 
-/// Connections to a target that are kept for further requests. `http/pool.rs` has them, because their type depends on
+/// Connections to a target that are kept for further requests. `http/backend_pool.rs` has them, because their type depends on
 /// all that a request refers to.
 pub trait KeptConnections: Any + Debug + Send + Sync {
     /// Gives no further request to any of the connections.

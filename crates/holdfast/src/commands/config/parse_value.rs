@@ -40,7 +40,7 @@ pub fn detect_kind(bytes: &[u8]) -> ValueKind {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_api::display::Side;
+    use holdfast_api::config_display::Side;
 
     #[test]
     fn detected_types_round_trip() {

@@ -8,8 +8,8 @@ use super::{
     body::Upload, socket::Socket,
 };
 use crate::{
-    target::{KeptConnections, Target},
-    tcp::EDGE_CONNECT_TOTAL,
+    backend_connect::EDGE_CONNECT_TOTAL,
+    target_ejection::{KeptConnections, Target},
 };
 use holdfast_types::{DurationMs, manifest::HttpVersion};
 use hyper::{
