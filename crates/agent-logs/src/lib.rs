@@ -6,6 +6,7 @@ mod cursor;
 mod deliver;
 mod lines;
 mod requests;
+mod retention;
 mod rotation;
 mod store;
 #[cfg(test)]
@@ -14,5 +15,6 @@ mod tests;
 pub use access_log::receive as receive_access;
 pub use deliver::{Delivery, Receiver, UnknownReceiver, deliver, forget_others};
 pub use requests::admit;
+pub use retention::{INSTANCE_LOG_RETAINED_BYTES, LOG_ROTATE_BYTES};
 pub use rotation::{compress_and_evict, rotate};
-pub use store::{INSTANCE_LOG_RETAINED_BYTES, LOG_ROTATE_BYTES, Store};
+pub use store::Store;

@@ -18,13 +18,16 @@
 //! Invariants: the newest [`INSTANCE_LOG_RETAINED_BYTES`] of text can always be read, however fast an instance writes. A file
 //! that the monitor may still open is never deleted: the monitor would exit, and the instance with it.
 
-use crate::lines::{LineJoiner, Record};
+use crate::{
+    lines::{LineJoiner, Record},
+    retention::{ArchivedLog, INSTANCE_LOG_RETAINED_BYTES, LOG_ROTATE_BYTES, surplus},
+};
 use holdfast_agent_host::{
     paths::{AgentPaths, InstancePaths},
     started::Started,
 };
 use holdfast_api::LogEnding;
-use holdfast_types::{ByteSize, DurationMs, EnvId, InstanceId, Name, Timestamp, plan::InstanceSpec};
+use holdfast_types::{DurationMs, EnvId, InstanceId, Name, Timestamp, plan::InstanceSpec};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -35,22 +38,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The size at which an instance's log file is rotated.
-pub const LOG_ROTATE_BYTES: ByteSize = ByteSize::from_mib(4);
-/// The minimum of an instance's newest output that its host keeps.
-pub const INSTANCE_LOG_RETAINED_BYTES: ByteSize = ByteSize::from_mib(10);
 /// The interval at which log sizes are checked.
 pub const LOG_SIZE_CHECK_INTERVAL: DurationMs = DurationMs::from_ms(500);
 /// The interval at which log sizes are checked while an instance prints a lot.
 const LOG_BUSY_CHECK_INTERVAL: DurationMs = DurationMs::from_ms(25);
-/// How long the output of instances that are gone is kept.
-const LOG_RETENTION: DurationMs = DurationMs::from_secs(7 * 24 * 3600);
-/// Compressed logs of removed instances that a host keeps per environment.
-const ENV_LOG_ARCHIVE_BYTES: ByteSize = ByteSize::from_mib(64);
-/// Compressed logs of removed instances that a host keeps in total.
-const HOST_LOG_ARCHIVE_BYTES: ByteSize = ByteSize::from_mib(1024);
-/// Logs of removed instances that a host keeps per process or task. A schedule would leave thousands.
-pub(crate) const PROCESS_LOGS_KEPT: usize = 200;
 /// The length of time, stream and tag before the text of each record.
 const RECORD_HEAD: u64 = 45;
 /// The message on the control pipe of the monitor that makes it open a new file.
@@ -414,48 +405,6 @@ impl Store {
                 tracing::warn!(path = %path.display(), %error, "an old log cannot be deleted");
             }
         }
-    }
-}
-
-/// The log of a deleted instance.
-#[derive(Clone, Debug)]
-struct ArchivedLog {
-    env: String,
-    process: Option<Name>,
-    path: PathBuf,
-    size: u64,
-    ended: Timestamp,
-}
-
-/// The logs to delete: those that are too old or too many, and while the rest is too large, the oldest of the environment with the
-/// largest logs. So an instance that writes a lot does not evict the logs of other environments.
-fn surplus(mut logs: Vec<ArchivedLog>, now: Timestamp, share: u64) -> Vec<PathBuf> {
-    logs.sort_by_key(|log| std::cmp::Reverse(log.ended));
-    let oldest = now.minus(LOG_RETENTION);
-    let mut envs = BTreeMap::<String, Vec<ArchivedLog>>::new();
-    let mut surplus = Vec::new();
-    let mut counts = BTreeMap::<(String, Option<Name>), usize>::new();
-    for log in logs {
-        let count = counts.entry((log.env.clone(), log.process.clone())).or_default();
-        *count += 1;
-        if log.ended < oldest || *count > PROCESS_LOGS_KEPT {
-            surplus.push(log.path)
-        } else {
-            envs.entry(log.env.clone()).or_default().push(log)
-        }
-    }
-    let sum = |logs: &Vec<ArchivedLog>| logs.iter().map(|log| log.size).sum::<u64>();
-    loop {
-        let total: u64 = envs.values().map(sum).sum();
-        let Some((size, largest)) =
-            envs.values_mut().map(|env| (sum(env), env)).max_by_key(|(size, _)| *size)
-        else {
-            return surplus;
-        };
-        if total <= HOST_LOG_ARCHIVE_BYTES.bytes() / share && size <= ENV_LOG_ARCHIVE_BYTES.bytes() / share {
-            return surplus;
-        }
-        surplus.extend(largest.pop().map(|log| log.path));
     }
 }
 

@@ -3,7 +3,8 @@
 use crate::{
     access_log,
     requests::{admit, answer},
-    store::{KnownLog, LOG_ROTATE_BYTES, Store},
+    retention::LOG_ROTATE_BYTES,
+    store::{KnownLog, Store},
 };
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -287,7 +288,7 @@ fn frequent_task_evicts_only_its_own_logs() {
     store.archive(ID, Timestamp::ZERO).expect("archived");
     let task =
         holdfast_types::plan::InstanceSpec { process: "tick".parse().expect("a name"), ..plans::spec(1) };
-    let kept = crate::store::PROCESS_LOGS_KEPT;
+    let kept = crate::retention::PROCESS_LOGS_KEPT;
     for id in (2..).map(InstanceId::from_u128).take(kept + 3) {
         std::fs::create_dir_all(AgentPaths::new(dir.path()).instance(id).dir).expect("a directory");
         store.begin(id, &task, Timestamp::ZERO).expect("begun");

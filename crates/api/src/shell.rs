@@ -1,4 +1,4 @@
-//! Words and variable names for a shell.
+//! Quotes the words of command lines that users can paste into a shell.
 
 /// Quotes a word for POSIX shells and zsh if necessary.
 pub fn quoted(word: &str) -> String {
@@ -8,14 +8,6 @@ pub fn quoted(word: &str) -> String {
         return word.to_owned();
     }
     format!("'{}'", word.replace('\'', r"'\''"))
-}
-
-/// The variable name of a configuration key: upper case, with underscores for other characters.
-pub fn variable(key: &str) -> String {
-    let letter =
-        |letter: char| if letter.is_ascii_alphanumeric() { letter.to_ascii_uppercase() } else { '_' };
-    let name: String = key.chars().map(letter).collect();
-    if name.starts_with(|first: char| first.is_ascii_digit()) { format!("_{name}") } else { name }
 }
 
 #[cfg(test)]

@@ -237,7 +237,7 @@ fn log_in_again(page: &PageContext, action: &Action) -> Markup {
         p {
             a id={ (action.key) "-login" } href={ "/login?" (query(&[("to", &to), ("why", &why)])) }
                 target=[page.entered(action).map(|_| "_blank")] { "Log in again" }
-            " to do this. It is then allowed for " (components::span(holdfast_server_http::sessions::REAUTHENTICATION_TTL.as_ms())) "."
+            " to do this. It is then allowed for " (components::span(holdfast_server_http::sessions::lifetimes::REAUTHENTICATION_TTL.as_ms())) "."
         }
     }
 }

@@ -30,14 +30,14 @@ use std::{
     sync::Arc,
 };
 
+pub use crate::certificate_expiry::Age;
+
 /// Stands for the cluster where something is stored by org: the account at a CA, and the console's certificate.
 pub const NO_ORG: OrgId = OrgId::from_u128(0);
 /// Names in the uploaded certificates of one org.
 const UPLOADED_NAMES: usize = 1000;
 /// One developer's share of them, which binds once half are taken.
 const UPLOADED_NAMES_SHARE: usize = 100;
-/// A certificate expires soon in the last sixth of its lifetime, but not earlier than this before its end.
-const CERTIFICATE_WARNING: DurationMs = DurationMs::from_secs(30 * 24 * 3600);
 /// How long edges answer a challenge that is not withdrawn.
 pub const CHALLENGE_TTL: DurationMs = DurationMs::from_secs(15 * 60);
 
@@ -50,29 +50,6 @@ pub struct Certificate {
     pub chain: String,
     /// The private key, sealed for the org and the fingerprint.
     pub sealed: Sealed,
-}
-
-/// How far a certificate is in its lifetime.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Age {
-    /// The certificate has time left.
-    Valid,
-    /// The certificate should have been renewed by now: see [`CERTIFICATE_WARNING`].
-    Expiring,
-    Expired,
-}
-
-impl Age {
-    /// The age of a certificate at a time.
-    pub fn of(facts: &Facts, now: Timestamp) -> Self {
-        let warning = DurationMs::from_ms(facts.lifetime().as_ms() / 6).min(CERTIFICATE_WARNING);
-        match facts.not_after.since(now) {
-            left if left.as_ms() == 0 => Self::Expired,
-            left if left <= warning => Self::Expiring,
-            _ => Self::Valid,
-        }
-    }
 }
 
 /// Events of certificates. Stored: see [`crate::Event`].

@@ -30,6 +30,7 @@
 mod alert_kinds;
 mod apps;
 mod bytes;
+mod certificate_expiry;
 pub mod certificates;
 mod cluster;
 pub mod codec;
@@ -105,7 +106,7 @@ pub use config::decide::CONFIG_REQUIRED_CHECKS_MAX;
 pub use config::decide::CONFIG_SCHEMA_COMPILE_BYTES;
 pub use config::decide::CONFIG_SCHEMA_TOTAL_STEPS;
 pub use confirmation::ACTION_NAME_CHARS;
-pub use node_loss::MOVE_WINDOW;
+pub use node_loss::move_limits::MOVE_WINDOW;
 pub use plan::PLACEMENT_RETRY;
 pub use plan::PLAN_STEPS;
 pub use requests::VERDICTS;

@@ -10,7 +10,8 @@
 
 use crate::{
     alert_kinds::Alert,
-    certificates::{Age, CertificateEvent, NO_ORG},
+    certificate_expiry::Age,
+    certificates::{CertificateEvent, NO_ORG},
     config::{Author, ConfigEvent, decide::author_of},
     confirmation::{Confirmed, confirm},
     decide::{Context, Decision, Rejection, at_most, done, missing},

@@ -1,7 +1,12 @@
-//! The settings of an edge, and their default timeouts.
+//! The settings of an edge.
 
-use crate::backend_connect::BACKEND_CONNECT;
-use holdfast_types::{DurationMs, limits, network::IpPrefix};
+use crate::{
+    backend_connect::BACKEND_CONNECT,
+    client_timeouts::{
+        CLIENT_HELLO_WAIT, EDGE_HALF_CLOSE_TIMEOUT, HTTP_HEAD_WAIT, HTTP_KEEPALIVE, HTTP_SEND_WAIT,
+    },
+};
+use holdfast_types::{limits, network::IpPrefix};
 use std::{
     collections::BTreeSet,
     net::{IpAddr, Ipv6Addr, SocketAddr},
@@ -9,16 +14,6 @@ use std::{
     time::Duration,
 };
 
-/// How long a client may take to send its ClientHello.
-const CLIENT_HELLO_WAIT: DurationMs = DurationMs::from_secs(5);
-/// A connection whose backend has ended may stay this long without a byte before it is closed.
-const EDGE_HALF_CLOSE_TIMEOUT: DurationMs = DurationMs::from_secs(30);
-/// How long a client may take for the TLS handshake after its ClientHello, and for the head of a request.
-pub(crate) const HTTP_HEAD_WAIT: DurationMs = DurationMs::from_secs(10);
-/// How long a client's connection stays open without a request (`keepalive_timeout`: 75 s).
-const HTTP_KEEPALIVE: DurationMs = DurationMs::from_secs(75);
-/// How long a client may accept no byte of a response (`send_timeout`: 60 s).
-const HTTP_SEND_WAIT: DurationMs = DurationMs::from_secs(60);
 /// The most disk space for buffered request bodies, however much is free.
 const HTTP_BUFFER_BYTES: u64 = 256 << 30;
 

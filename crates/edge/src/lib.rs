@@ -30,6 +30,7 @@ mod backend_connect;
 mod body_buffer;
 mod certificates;
 mod client_hello;
+mod client_timeouts;
 mod config;
 mod connection;
 mod connection_labels;

@@ -9,7 +9,7 @@
 //! otherwise they are left out, with a comment.
 
 use crate::{Fault, Fields, Unwritable, Written, number};
-use holdfast_api::shell::variable;
+use holdfast_api::env_var_names::variable;
 use holdfast_types::ValueKind;
 use serde_json::Value as Json;
 use std::collections::BTreeMap;

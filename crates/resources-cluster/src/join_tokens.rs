@@ -1,16 +1,13 @@
 //! Join tokens of nodes, and of machines that become servers. A secret is in its answer only.
 
 use crate::cluster;
-use holdfast_api::{Code, JoinTokenRequest, MachineTokenRequest};
+use holdfast_api::{Code, JoinTokenRequest, MachineTokenRequest, join_token_lifetimes::SERVER_TOKEN_TTL_MAX};
 use holdfast_domain::{ClusterCommand, Command, JoinLimits, NewToken, NodeCommand};
 use holdfast_server_cluster::{Invitation, ServerToken};
 use holdfast_server_core::Secret;
 use holdfast_server_http::{Http, Result, Write, refused, submission, token_lifetime};
-use holdfast_types::{DurationMs, Labels, Timestamp, plan::NodeRole};
+use holdfast_types::{Labels, Timestamp, plan::NodeRole};
 use std::collections::BTreeSet;
-
-/// The longest lifetime of a token for a server, which is worth the master key.
-const SERVER_TOKEN_TTL_MAX: DurationMs = DurationMs::from_secs(3600);
 
 /// `POST /v1/join-tokens`
 pub(crate) async fn create(write: Write<JoinTokenRequest>, (): ()) -> Result<(Command, String)> {

@@ -28,9 +28,12 @@ use holdfast_server_http::{
     scopes, streams,
 };
 use holdfast_server_storage::audit::{
-    CONFIRMATION_TTL, Filter, JournalPage, JournalRequest, JournalResponse, last_of_log, of_log,
+    Filter, JournalPage, JournalRequest, JournalResponse, last_of_log, of_log,
 };
-use holdfast_types::{DurationMs, EventId, NodeId, RequestId, RoleScope, limits};
+use holdfast_types::{
+    DurationMs, EventId, NodeId, RequestId, RoleScope,
+    limits::{self, CONFIRMATION_TTL},
+};
 use std::{
     collections::{BTreeMap, VecDeque},
     fmt,

@@ -2,7 +2,7 @@
 //!
 //! Strangers can fail to log in under any user's name. A cookie from an earlier login identifies the user's own
 //! devices, whose failures are counted separately, so strangers cannot lock the user out (see
-//! [`crate::rate_limit`]). The cookie grants no access.
+//! [`crate::login_throttle`]). The cookie grants no access.
 //!
 //! `MEMBER.NONCE.SIGNATURE`, signed with a key of the cluster ([`holdfast_server_core::Core::derive_key`]): every server can verify it
 //! without storing it.

@@ -26,6 +26,7 @@ mod inflight_requests;
 mod known_devices;
 pub mod layers;
 mod listener;
+pub mod login_throttle;
 pub mod lookup;
 mod metrics;
 pub mod node_roles;

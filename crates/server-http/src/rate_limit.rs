@@ -1,15 +1,10 @@
-//! Rate limits: failed logins by name and address, requests by caller, announcements by node. In memory and bounded.
+//! The rate limit on the API requests of each token and user. The counters are in memory and bounded.
 
-use crate::{
-    known_devices::Device,
-    response::{ApiError, Result},
-};
+use crate::response::{ApiError, Result};
 use holdfast_api::{Code, Problem};
 use holdfast_domain::Actor;
-use holdfast_types::{DurationMs, PersonId};
 use std::{
     collections::BTreeMap,
-    net::IpAddr,
     sync::{
         Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering},
@@ -18,168 +13,12 @@ use std::{
 };
 use tokio::time::Instant;
 
-/// Failed logins within [`LOGIN_WINDOW`] per known device, and per name and address; further logins from there are
-/// throttled.
-pub const LOGIN_FAILURES: u32 = 10;
-/// Failed logins within [`LOGIN_WINDOW`] per address; then unknown devices at that address are throttled.
-const LOGIN_FAILURES_PER_ADDRESS: u32 = 50;
-/// Failed logins within [`LOGIN_WINDOW`] per name; then the name is throttled on unknown devices. This allows 10
-/// million guesses a year against passwords of at least `PASSWORD_MIN_CHARS` characters.
-pub const LOGIN_FAILURES_PER_NAME: u32 = 100;
-/// The window in which failed logins are counted.
-pub const LOGIN_WINDOW: DurationMs = DurationMs::from_secs(300);
-/// Names, addresses and devices whose failed logins are counted; past it those with the fewest are forgotten.
-const LOGIN_THROTTLE_ENTRIES_MAX: usize = 10_000;
 /// Callers tracked by the rate limiter; beyond that the least recently active is evicted.
 const RATE_LIMIT_CALLERS_MAX: usize = 10_000;
-
-/// Failed logins, and the number of logins by outcome.
-///
-/// Anyone can fail under any name. So a device from which the user has logged in before has its own counter, which others
-/// cannot fill; the counters of names and addresses are for all other devices.
-#[derive(Debug, Default)]
-pub struct Logins {
-    failures: Mutex<Failures>,
-    opened: AtomicU64,
-    failed: AtomicU64,
-    rejected: AtomicU64,
-}
-
-/// A counter of failed logins.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Counter {
-    Device(Device),
-    /// A logged-in user who changes the password.
-    Member(PersonId),
-    Name(String),
-    NameFrom(String, IpAddr),
-    Address(IpAddr),
-    /// Logins with a provider.
-    Provider(IpAddr),
-}
-
-impl Counter {
-    const fn limit(&self) -> u32 {
-        match self {
-            Self::Device(_) | Self::Member(_) | Self::NameFrom(..) => LOGIN_FAILURES,
-            Self::Address(_) | Self::Provider(_) => LOGIN_FAILURES_PER_ADDRESS,
-            Self::Name(_) => LOGIN_FAILURES_PER_NAME,
-        }
-    }
-}
-
-/// A login attempt, which counts as failed until it is forgiven.
-#[must_use]
-#[derive(Debug)]
-pub struct Attempt(Vec<Counter>);
-
-impl Logins {
-    /// The number of logins by outcome.
-    pub fn counts(&self) -> [(&'static str, u64); 3] {
-        let of = |count: &AtomicU64| count.load(Ordering::Relaxed);
-        [("opened", of(&self.opened)), ("failed", of(&self.failed)), ("turned_away", of(&self.rejected))]
-    }
-
-    /// Counts an attempt before it is made, so that parallel ones do not exceed the limit.
-    pub(crate) fn begin(&self, name: &str, from: Option<IpAddr>, known: Option<Device>) -> Result<Attempt> {
-        let mut by = vec![Counter::Name(name.to_owned())];
-        if let Some(network) = network(from) {
-            by.extend([Counter::NameFrom(name.to_owned(), network), Counter::Address(network)]);
-        }
-        self.begin_by(known, by)
-    }
-
-    /// Counts an attempt of a logged-in user to change its password.
-    pub fn begin_again(&self, member: PersonId) -> Result<Attempt> {
-        self.begin_by(None, vec![Counter::Member(member)])
-    }
-
-    /// Counts an attempt to log in with a provider, whose user is not known yet.
-    pub(crate) fn begin_from(&self, address: Option<IpAddr>, known: Option<Device>) -> Result<Attempt> {
-        self.begin_by(known, network(address).map(Counter::Provider).into_iter().collect())
-    }
-
-    /// A device whose own counter is full counts as unknown: an app on this host may have got its cookie.
-    fn begin_by(&self, known: Option<Device>, by: Vec<Counter>) -> Result<Attempt> {
-        if let Some(Ok(counted)) = known.map(|device| self.count(vec![Counter::Device(device)])) {
-            return Ok(counted);
-        }
-        self.count(by).map_err(|wait| {
-            self.rejected.fetch_add(1, Ordering::Relaxed);
-            let or = ", or use a token or a browser you have logged in with before";
-            rate_limited("too many logins failed under this name or from this address", wait, or)
-        })
-    }
-
-    fn count(&self, by: Vec<Counter>) -> std::result::Result<Attempt, Duration> {
-        locked(&self.failures).count(&by, Instant::now()).map_or(Ok(Attempt(by)), Err)
-    }
-
-    /// A session was opened.
-    pub(crate) fn opened(&self) {
-        self.opened.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// The login succeeded.
-    pub fn forgive(&self, attempt: &Attempt) {
-        locked(&self.failures).forgive(&attempt.0);
-    }
-
-    /// The password was wrong.
-    pub fn failed(&self) {
-        self.failed.fetch_add(1, Ordering::Relaxed);
-    }
-}
-
-/// An IPv6 network of 64 bits counts as one address. None for loopback, where all users have the same address.
-fn network(address: Option<IpAddr>) -> Option<IpAddr> {
-    match address?.to_canonical() {
-        own if own.is_loopback() => None,
-        IpAddr::V6(v6) => Some(IpAddr::V6((u128::from(v6) & !(u128::MAX >> 64)).into())),
-        v4 => Some(v4),
-    }
-}
-
-/// The number of failures, each in a window that begins with the first.
-#[derive(Debug, Default)]
-struct Failures(BTreeMap<Counter, (Instant, u32)>);
-
-impl Failures {
-    /// Adds a failure to each counter, or returns how long to wait.
-    fn count(&mut self, all: &[Counter], now: Instant) -> Option<Duration> {
-        let window = Duration::from(LOGIN_WINDOW);
-        let left = |since: Instant| window.saturating_sub(now.duration_since(since));
-        let full = all.iter().filter_map(|by| self.0.get(by).filter(|(_, count)| *count >= by.limit()));
-        if let Some(wait) = full.map(|(since, _)| left(*since)).max().filter(|wait| !wait.is_zero()) {
-            return Some(wait);
-        }
-        if self.0.len() + all.len() > LOGIN_THROTTLE_ENTRIES_MAX {
-            self.0.retain(|_, (since, _)| !left(*since).is_zero());
-        }
-        for by in all {
-            // The smallest counter is dropped: otherwise many invented names would reset that of a real one.
-            if !self.0.contains_key(by) && self.0.len() >= LOGIN_THROTTLE_ENTRIES_MAX {
-                let fewest = self.0.iter().min_by_key(|(_, (since, count))| (*count, *since));
-                fewest.map(|(by, _)| by.clone()).map(|by| self.0.remove(&by));
-            }
-            let (since, count) = self.0.entry(by.clone()).or_insert((now, 0));
-            if left(*since).is_zero() {
-                *since = now;
-                *count = 0;
-            }
-            *count += 1;
-        }
-        None
-    }
-
-    fn forgive(&mut self, all: &[Counter]) {
-        for by in all {
-            if let Some((_, count)) = self.0.get_mut(by) {
-                *count = count.saturating_sub(1);
-            }
-        }
-    }
-}
+/// The sustained request rate of one token or user, per second. Nodes have their own.
+pub(crate) const REQUESTS_PER_SECOND: u32 = 1_000;
+/// The request burst of one token or user.
+pub(crate) const REQUESTS_BURST: u32 = 4_000;
 
 /// The requests of each caller: token buckets.
 #[derive(Debug)]
@@ -236,7 +75,7 @@ impl RateLimiter {
     }
 }
 
-fn locked<T>(all: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn locked<T>(all: &Mutex<T>) -> MutexGuard<'_, T> {
     all.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -267,104 +106,11 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn counters_are_bounded_and_fake_names_do_not_reset_them() {
+    async fn callers_are_bounded() {
         let limiter = RateLimiter::new(1, 1);
-        let logins = Logins::default();
         for nth in 0..RATE_LIMIT_CALLERS_MAX as u128 + 100 {
             assert!(limiter.take(Actor::Token(TokenId::from_u128(nth))).is_ok());
         }
         assert_eq!(locked(&limiter.buckets).len(), RATE_LIMIT_CALLERS_MAX);
-        fail(&logins, "ann", None, LOGIN_FAILURES_PER_NAME);
-        for nth in 0..LOGIN_THROTTLE_ENTRIES_MAX + 100 {
-            fail(&logins, &nth.to_string(), None, 1);
-        }
-        assert_eq!(locked(&logins.failures).0.len(), LOGIN_THROTTLE_ENTRIES_MAX);
-        assert!(logins.begin("ann", None, None).is_err());
-    }
-
-    fn at(text: &str) -> Option<IpAddr> {
-        Some(text.parse().expect("an address"))
-    }
-
-    fn fail(logins: &Logins, name: &str, from: Option<IpAddr>, times: u32) {
-        for _ in 0..times {
-            let _failed = logins.begin(name, from, None).expect("it may be tried");
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn repeated_failures_throttle_only_their_source_address() {
-        let logins = Logins::default();
-        let here = at("192.0.2.1");
-        let there = at("192.0.2.2");
-        fail(&logins, "ann", here, LOGIN_FAILURES);
-        let refused = logins.begin("ann", here, None).expect_err("too often").problem;
-        assert_eq!((refused.code, refused.retry_after_s), (Code::RateLimited, Some(300)));
-        fail(&logins, "ann", there, 1);
-        // One that is refused does not count for others there.
-        for nth in 1..LOGIN_FAILURES_PER_ADDRESS / LOGIN_FAILURES {
-            fail(&logins, &format!("b{nth}"), here, LOGIN_FAILURES);
-        }
-        assert!(logins.begin("carl", here, None).is_err(), "many names from one address");
-        fail(&logins, "carl", there, 1);
-        tokio::time::advance(LOGIN_WINDOW.into()).await;
-        let attempt = logins.begin("ann", here, None).expect("a while later");
-        logins.forgive(&attempt);
-        fail(&logins, "ann", here, LOGIN_FAILURES);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn failed_logins_by_others_never_lock_out_known_device() {
-        let logins = Logins::default();
-        let member = PersonId::from_u128(1);
-        let own = Some(Device::new(member, 1));
-        let other = Some(Device::new(member, 2));
-        for nth in 0..LOGIN_FAILURES_PER_NAME / LOGIN_FAILURES {
-            fail(&logins, "ann", at(&format!("192.0.2.{nth}")), LOGIN_FAILURES);
-        }
-        assert!(logins.begin("ann", at("198.51.100.1"), None).is_err(), "from wherever");
-        for here in [None, at("127.0.0.1"), at("192.0.2.1"), at("198.51.100.1")] {
-            logins.forgive(&logins.begin("ann", here, own).expect("it is known"));
-        }
-        for _ in 0..LOGIN_FAILURES {
-            let _failed = logins.begin("ann", None, own).expect("it may fail as often as others");
-        }
-        assert!(logins.begin("ann", None, own).is_err() && logins.begin("ann", None, other).is_ok());
-        assert!(logins.begin_again(member).is_ok(), "a logged-in user can change the password");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn provider_logins_are_counted_separately() {
-        let logins = Logins::default();
-        let here = at("192.0.2.1");
-        for _ in 0..LOGIN_FAILURES_PER_ADDRESS {
-            logins.forgive(&logins.begin_from(here, None).expect("forgiven"));
-            let _failed = logins.begin_from(here, None).expect("not that often");
-        }
-        assert!(logins.begin_from(here, None).is_err() && logins.begin_from(at("192.0.2.2"), None).is_ok());
-        let known = Some(Device::new(PersonId::from_u128(1), 1));
-        assert!(logins.begin_from(here, known).is_ok() && logins.begin("ann", here, None).is_ok());
-        while logins.begin_from(here, known).is_ok() {}
-        assert!(
-            logins.begin_from(at("192.0.2.2"), known).is_ok(),
-            "a thief of its cookie locks no device out"
-        );
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn loopback_logins_are_limited_by_name_only() {
-        let logins = Logins::default();
-        for nth in 0..LOGIN_FAILURES_PER_ADDRESS * 2 {
-            let here = if nth % 2 == 0 { "127.0.0.1" } else { "::ffff:127.0.0.1" };
-            fail(&logins, &format!("a{nth}"), at(here), 1);
-        }
-    }
-
-    #[test]
-    fn ipv6_prefix_counts_as_one_address() {
-        let of = |text: &str| network(at(text));
-        assert_eq!(of("2001:db8::1"), of("2001:db8::ffff:1"));
-        assert_ne!(of("2001:db8::1"), of("2001:db8:0:1::1"));
-        assert_eq!(of("::ffff:192.0.2.1"), of("192.0.2.1"));
     }
 }

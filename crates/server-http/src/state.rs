@@ -6,7 +6,8 @@ use crate::{
     image_resolver::{self, Images, ResolvedImages},
     inflight_requests,
     metrics::HttpMetrics,
-    node_shares, rate_limit,
+    node_shares,
+    rate_limit::{self, REQUESTS_BURST, REQUESTS_PER_SECOND},
     response::{Result, refused},
     sessions::{Authenticator, oidc::Providers, providers},
     slow_read_limit, status_cache,
@@ -32,10 +33,6 @@ use holdfast_server_storage::{
 use holdfast_types::EventId;
 use std::{collections::BTreeMap, sync::Arc};
 
-/// The sustained request rate of one token or user, per second. Nodes have their own.
-const REQUESTS_PER_SECOND: u32 = 1_000;
-/// The request burst of one token or user.
-const REQUESTS_BURST: u32 = 4_000;
 /// Watches of configuration that one server holds open, long polls among them.
 const CONFIG_WATCHES: usize = 20_000;
 /// Open polls for overlay plans on one server.

@@ -29,17 +29,18 @@ pub use holdfast_server_http::browser;
 pub use holdfast_server_http::{
     Http, Listener, NODE_STREAMS, Options, Pages, STREAMS,
     image_resolver::{ImageQuery, Images, Resolving},
+    login_throttle::{LOGIN_FAILURES, LOGIN_FAILURES_PER_NAME, LOGIN_WINDOW},
     openapi::openapi,
     permissions::access,
-    rate_limit::{LOGIN_FAILURES, LOGIN_FAILURES_PER_NAME, LOGIN_WINDOW},
     serve::{SERVER_CONNECTIONS, SERVER_RESERVED_FDS, Transport, serve, serve_with},
     sessions::{
-        REAUTHENTICATION_TTL, SESSION_IDLE, SESSION_TTL, SESSIONS_PER_PRINCIPAL_MAX,
+        SESSIONS_PER_PRINCIPAL_MAX,
+        lifetimes::{REAUTHENTICATION_TTL, SESSION_IDLE, SESSION_TTL},
         oidc::{OIDC_LOGIN_TIMEOUT, PROVIDER_CACHE_TTL, PROVIDER_PENDING_LOGINS_MAX, PROVIDER_WAIT},
         providers,
     },
 };
-pub use holdfast_server_services::webhooks::WEBHOOK_ATTEMPTS_MAX;
+pub use holdfast_server_services::webhooks::retry_limits::{WEBHOOK_ATTEMPTS_MAX, WEBHOOK_BACKOFF_MIN};
 pub use holdfast_server_services::{acme, webhooks};
 pub use holdfast_server_storage::{
     audit::{

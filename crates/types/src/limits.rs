@@ -154,8 +154,6 @@ pub const CONFIG_CHANGE_BYTES: usize = 2 << 20;
 pub const CONFIG_COMMENT_BYTES: usize = 4 << 10;
 /// Deliveries recorded in one batch.
 pub const WEBHOOK_BATCH: usize = 100;
-/// The first retry delay of an event; each further one is roughly twice as long.
-pub const WEBHOOK_BACKOFF_MIN: DurationMs = DurationMs::from_secs(1);
 /// The maximum length of a delivery error, in characters.
 pub const WEBHOOK_ERROR_CHARS: usize = 300;
 /// The heartbeat interval of a client whose status is unchanged.
@@ -200,8 +198,6 @@ pub const STOP_GRACE: DurationMs = DurationMs::from_secs(10);
 pub const INSTANCE_NOTES: usize = 4;
 /// Such names in one lease.
 pub const NODE_CERTIFICATE_NAMES: usize = 1024;
-/// How long a draining instance waits for edges that do not answer before it stops all the same.
-pub const DRAIN_WAIT: DurationMs = DurationMs::from_secs(60);
 /// The first wait before a crashed instance is started again; doubles each time.
 pub const RESTART_BACKOFF_MIN: DurationMs = DurationMs::from_ms(250);
 /// The longest wait before a crashed instance is started again.
@@ -264,13 +260,17 @@ pub const VOLUME_BACKUPS: u32 = 400;
 pub const VOLUME_TASKS: usize = 16;
 /// Bytes of an error text in the report of a volume.
 pub const VOLUME_ERROR_BYTES: usize = 1000;
-/// A volume is nearly full from this share of use on, in percent.
-pub const VOLUME_NEARLY_FULL_PERCENT: u64 = 90;
 /// A copy that makes no progress for this long fails.
 pub const VOLUME_COPY_STALL: DurationMs = DurationMs::from_secs(300);
+/// Confirmation tokens on one server; past that the oldest of the user with the most makes room.
+pub const CONFIRMATIONS: usize = 256;
+/// How long a confirmation token lives.
+pub const CONFIRMATION_TTL: DurationMs = DurationMs::from_secs(120);
 
 impl Default for PortRange {
     fn default() -> Self {
         ROUTE_PORTS
     }
 }
+/// How often instances of a deploy may fail before the deploy does.
+pub const DEPLOY_ATTEMPTS: u32 = 3;

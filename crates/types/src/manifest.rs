@@ -11,6 +11,7 @@ mod dependencies;
 mod images;
 mod placement;
 mod route;
+mod route_default_limits;
 mod route_references;
 mod route_rules;
 mod schedule;
@@ -39,8 +40,6 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How often instances of a deploy may fail before the deploy does.
-const DEPLOY_ATTEMPTS: u32 = 3;
 /// The only schema number so far.
 pub const SCHEMA: u32 = 1;
 
@@ -568,5 +567,5 @@ fn default_deadline() -> DurationMs {
 }
 
 fn default_attempts() -> u32 {
-    DEPLOY_ATTEMPTS
+    limits::DEPLOY_ATTEMPTS
 }

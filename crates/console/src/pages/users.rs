@@ -164,8 +164,8 @@ fn account(page: &PageContext) -> Markup {
             dt { "ID in events" } dd { span .id { (user.principal) } }
             dt { "Session" }
             dd {
-                "ends after " (span(holdfast_server_http::sessions::SESSION_IDLE.as_ms())) " without use, and after "
-                (span(holdfast_server_http::sessions::SESSION_TTL.as_ms())) " at the latest"
+                "ends after " (span(holdfast_server_http::sessions::lifetimes::SESSION_IDLE.as_ms())) " without use, and after "
+                (span(holdfast_server_http::sessions::lifetimes::SESSION_TTL.as_ms())) " at the latest"
             }
         }
     }

@@ -1,10 +1,12 @@
 //! Deploys: apply, scale, restart, roll back, and the releases they bring out.
 
+mod crash_counts;
 mod deadline_extension;
 pub(crate) mod decide;
 mod progress;
 pub(crate) mod release_draft;
 pub(crate) mod releases;
+mod replica_counts;
 pub(crate) mod requirements;
 pub(crate) mod state;
 

@@ -1,70 +1,23 @@
-//! Progress of deploys: what their events change, how many instances are wanted, and which instances stay.
+//! Progress of deploys: what their events change, and which instances stay.
 
 use super::DeployFailure;
 use crate::{
     deploys::releases::has_same_spec,
     event::{DeployKind, Envelope, Event},
-    placement::spare_host::Demand,
-    state::{Deploy, DeployState, Environment, Failure, Instance, InstanceState, Release, State},
+    state::{Deploy, DeployState, Environment, Instance, Release, State},
 };
 use holdfast_types::{
-    DeployId, DurationMs, EnvId, InstanceId, Name, NodeId, ReleaseId,
-    manifest::{EnvLabel, Manifest, Strategy},
-    plan::Reason,
+    DeployId, EnvId, Name, NodeId, ReleaseId,
+    manifest::{EnvLabel, Strategy},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
-/// How long after a successful deploy its result reports crashing instances.
-const DEPLOY_CRASH_REPORT_WINDOW: DurationMs = DurationMs::from_secs(600);
-
-/// The number of instances of a process. Scaling from before it became unique does not count.
-fn capped(process: &holdfast_types::manifest::Process, scaled: Option<&u32>) -> u32 {
-    let count = scaled.copied().unwrap_or(process.replicas);
-    if process.unique { count.min(1) } else { count }
-}
-
 impl State {
     pub fn release_of(&self, deploy: Option<DeployId>) -> Option<&Arc<Release>> {
         self.releases.get(&self.deploys.get(&deploy?)?.release)
-    }
-
-    /// The instance counts for deploying a manifest. A changed number in the manifest applies; otherwise manual scaling
-    /// is kept.
-    pub fn replicas(&self, env: Option<&Environment>, manifest: &Manifest) -> BTreeMap<Name, u32> {
-        let known = |deploy: Option<DeployId>| {
-            let manifest = &self.release_of(deploy)?.manifest;
-            Some((manifest, deploy.and_then(|id| self.deploys.get(&id))?))
-        };
-        let serving = env.and_then(|env| Some((known(env.serving)?.0, &env.scale)));
-        // What is under way ends with the deploy that takes its place, in the events before it.
-        let replaced = |deploy: &Deploy| {
-            deploy.state.is_active() || matches!(deploy.failure, Some(DeployFailure::Superseded { .. }))
-        };
-        let rolling = env.and_then(|env| known(env.latest)).filter(|(_, deploy)| replaced(deploy));
-        let rolling = rolling.map(|(manifest, deploy)| (manifest, &deploy.scale));
-        let one = |(name, process): (&Name, &holdfast_types::manifest::Process)| {
-            let same = [serving, rolling].into_iter().flatten().find(|(before, _)| {
-                before.processes.get(name).is_some_and(|before| before.replicas == process.replicas)
-            });
-            let kept = same.and_then(|(_, scale)| scale.get(name));
-            (name.clone(), capped(process, kept))
-        };
-        manifest.processes.iter().map(one).collect()
-    }
-
-    /// How many instances an environment is to have now, of each process that it is to run.
-    pub fn wanted(&self, env: &Environment) -> BTreeMap<Name, u32> {
-        let target = self.placed_for(env);
-        let own = target.filter(|id| Some(*id) == env.rolling).and_then(|id| self.deploys.get(&id));
-        let scale = own.map_or(&env.scale, |deploy| &deploy.scale);
-        let processes = self.release_of(target).map(|release| &release.manifest.processes);
-        let number = |(name, process): (&Name, &holdfast_types::manifest::Process)| {
-            (name.clone(), capped(process, scale.get(name)))
-        };
-        processes.into_iter().flatten().map(number).collect()
     }
 
     /// The release of a rollback that names none. A repeated rollback means the one under way, not a rollback of that.
@@ -74,23 +27,6 @@ impl State {
         }
         let [rolling, serving] = [env.rolling, env.serving].map(|id| self.deploys.get(&id?));
         rolling.filter(|deploy| deploy.kind == DeployKind::Rollback).or(serving).map(|deploy| deploy.release)
-    }
-
-    /// What an environment may come to run: the deploy under way, and what serves until that has cut over.
-    pub(crate) fn demands(&self, env: EnvId) -> Vec<Demand<'_>> {
-        let Some(env) = self.envs.get(&env) else { return Vec::new() };
-        let rolling = env.rolling.and_then(|id| self.deploys.get(&id));
-        let serving = env.serving.filter(|_| rolling.is_none_or(|it| it.state != DeployState::Cutover));
-        let mut demands = Vec::new();
-        for (deploy, scale) in
-            [(serving, &env.scale), (env.rolling, rolling.map_or(&env.scale, |it| &it.scale))]
-        {
-            let Some(release) = self.release_of(deploy) else { continue };
-            let processes = release.manifest.processes.iter();
-            let counts = processes.map(|(name, process)| (name.clone(), capped(process, scale.get(name))));
-            demands.push(Demand { manifest: &release.manifest, counts: counts.collect() });
-        }
-        demands
     }
 
     /// In which order instances are replaced: as the newest release says that serves, is under way or was tried last.
@@ -275,43 +211,6 @@ impl State {
             {
                 Arc::make_mut(release).failure = Some(failure.clone());
             }
-        }
-    }
-
-    /// A failing instance counts against its deploy until the deploy has succeeded, even if it was stable; otherwise a
-    /// release that dies after a while would replace all serving instances. A new one also increases the backoff. A
-    /// crash soon after the success is part of the deploy's result.
-    pub(crate) fn count_failure(
-        &mut self,
-        envelope: &Envelope,
-        id: InstanceId,
-        reason: Reason,
-        detail: &str,
-    ) {
-        let Some(instance) = self.instances.get(&id).cloned() else { return };
-        let lost = instance.reason.as_ref().is_some_and(|(reason, _)| *reason == Reason::HealthLost);
-        // The instance was already counted when it stopped responding.
-        let counted = instance.state == InstanceState::Booting && lost && reason == Reason::HealthLost;
-        if let Some(deploy) = self.deploys.get_mut(&instance.deploy) {
-            let deploy = Arc::make_mut(deploy);
-            let watched = deploy.ended.is_some_and(|end| envelope.at < end.plus(DEPLOY_CRASH_REPORT_WINDOW));
-            let count = match deploy.state {
-                DeployState::Succeeded if watched => Some(&mut deploy.crashes),
-                DeployState::Succeeded | DeployState::Failed => None,
-                _ => Some(&mut deploy.failures),
-            };
-            if let Some(count) = count.filter(|_| !counted) {
-                *count = count.saturating_add(1);
-                deploy.last_failure = Some(Failure { instance: id, reason, detail: detail.to_owned() });
-            }
-        }
-        let target = self.envs.get(&instance.env).and_then(|env| env.target());
-        let serving = self.serving_meanwhile(instance.env, &instance.process).map(|(deploy, _)| deploy);
-        if !instance.was_ready && instance.is_live() && [target, serving].contains(&Some(instance.deploy)) {
-            self.with_env(instance.env, envelope, |env| {
-                env.failed_in_a_row = env.failed_in_a_row.saturating_add(1);
-                env.last_failed = envelope.at;
-            });
         }
     }
 }

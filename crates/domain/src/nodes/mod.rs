@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 pub(crate) mod decide;
+mod labels_and_drain_limit;
 mod removal_preview;
 pub(crate) mod state;
 

@@ -4,7 +4,7 @@
 use super::NodeHealth;
 use crate::{
     event::{Envelope, Event},
-    nodes::decide::DRAIN_PARALLEL,
+    nodes::labels_and_drain_limit::DRAIN_PARALLEL,
     state::{InstanceState, State},
 };
 use holdfast_types::{

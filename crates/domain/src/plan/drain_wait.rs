@@ -6,6 +6,8 @@ use holdfast_types::{DurationMs, manifest::Strategy};
 /// How long open connections may delay the stop signal of a draining instance, or its stop grace if that is longer. The
 /// stop grace then starts again.
 const DRAIN_CONNECTIONS_TIMEOUT: DurationMs = DurationMs::from_secs(15);
+/// How long a draining instance waits for edges that do not answer before it stops all the same.
+pub const DRAIN_WAIT: DurationMs = DurationMs::from_secs(60);
 
 impl Inventory<'_> {
     /// How long connections to a draining instance may stay open before it is stopped. A longer stop grace indicates

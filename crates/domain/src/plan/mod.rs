@@ -48,6 +48,7 @@ pub use crate::observed::{Contact, NodeStatus, Observed, RoleStatus};
 pub use alerts::{alert, alerts};
 pub use config_rollouts::{ClientReport, ClientReports, staging};
 pub use config_schedule::publishing;
+pub use drain_wait::DRAIN_WAIT;
 pub use edge_acks::edges_acknowledged;
 pub use explain::{Difference, Severity, explain, rollback_hint, serves};
 pub use explain_placement::{Candidate, candidates};
@@ -56,6 +57,7 @@ pub use node_liveness::{garbage, liveness, next_expiry, suspicion};
 pub use rollout::{Round, next_wake, rollout};
 pub use task_runs::run_wait;
 pub use verdict::{DeadLinks, EnvVerdict, Verdicts};
+pub use volume_alerts::VOLUME_NEARLY_FULL_PERCENT;
 pub use volume_placement::check_volumes;
 pub use waits::{deploy_waits, process_waits};
 

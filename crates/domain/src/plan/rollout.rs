@@ -12,6 +12,7 @@
 
 use super::{
     Observed, PLACEMENT_RETRY, PLAN_STEPS, Step,
+    drain_wait::DRAIN_WAIT,
     edge_acks::{Edges, edge_nodes},
     environment_inventory::{Available, Group, Inventory, Mode, Replica},
     node_drains::Moves,
@@ -27,7 +28,7 @@ use crate::{
     state::{Deploy, DeployState, RouteState, State},
 };
 use holdfast_types::{
-    DeployId, DurationMs, EnvId, EventId, Name, Timestamp, limits, manifest::Strategy, plan::Reason,
+    DeployId, DurationMs, EnvId, EventId, Name, Timestamp, manifest::Strategy, plan::Reason,
 };
 use std::sync::Arc;
 
@@ -140,7 +141,7 @@ impl Pass<'_, '_> {
             let wait = match unused {
                 true if inventory.state.is_awaited(id) => DurationMs::from_ms(0),
                 true => inventory.open_wait(replica),
-                false => limits::DRAIN_WAIT.max(inventory.request_wait(replica)),
+                false => DRAIN_WAIT.max(inventory.request_wait(replica)),
             };
             // If all edges seem dead at once, they may still route to it from a stored plan.
             let may_force = unrouted || !inventory.edges.is_suspicious();
@@ -516,7 +517,7 @@ fn wake(inventory: &Inventory<'_>) -> Option<Timestamp> {
     }
     let draining = inventory.groups.values().flat_map(|group| &group.draining);
     times.extend(draining.flat_map(|replica| {
-        let waits = [inventory.open_wait(replica), inventory.request_wait(replica), limits::DRAIN_WAIT];
+        let waits = [inventory.open_wait(replica), inventory.request_wait(replica), DRAIN_WAIT];
         waits.map(|wait| drain_end(observed, replica.instance.since, wait))
     }));
     if inventory.groups.values().any(|group| !group.draining.is_empty()) {

@@ -8,12 +8,14 @@ use crate::{
     state::State,
     volumes::{Volume, VolumeCommand},
 };
-use holdfast_types::{DurationMs, Timestamp, VolumeId, limits, volume::Condition};
+use holdfast_types::{DurationMs, Timestamp, VolumeId, volume::Condition};
 
 /// How late the proof of a volume's backup may be, beyond twice its schedule.
 const VOLUME_VERIFY_GRACE_PERIOD: DurationMs = DurationMs::from_secs(600);
 /// How far the use of a nearly full volume must fall before its alert ends, in percent.
 const VOLUME_FULL_HYSTERESIS_PERCENT: u64 = 2;
+/// A volume is nearly full from this share of use on, in percent.
+pub const VOLUME_NEARLY_FULL_PERCENT: u64 = 90;
 
 /// The alerts of volumes to raise and to clear.
 pub(crate) fn steps(state: &State, observed: &Observed, now: Timestamp) -> Vec<Step> {
@@ -69,7 +71,7 @@ fn findings(
     };
     let is_raised = volume.alerts.contains_key(&Alert::VolumeFull);
     let hysteresis = if is_raised { VOLUME_FULL_HYSTERESIS_PERCENT } else { 0 };
-    let from = limits::VOLUME_NEARLY_FULL_PERCENT - hysteresis;
+    let from = VOLUME_NEARLY_FULL_PERCENT - hysteresis;
     let usage = observed.agent(volume.node).and_then(|agent| agent.volumes.as_ref()?.usage.get(&id));
     let full = match usage.map(|usage| (usage.percent(), usage.inode_percent())) {
         Some((used, _)) if used >= from => {

@@ -13,10 +13,12 @@
 
 pub(crate) mod decide;
 pub(crate) mod deploy_tasks;
+mod retention;
 pub(crate) mod schedule;
 mod state;
 
-pub use state::{RUNS_KEPT, Run, Runs};
+pub use retention::RUNS_KEPT;
+pub use state::{Run, Runs};
 
 use crate::{alert_kinds::Alert, event::Subject};
 use holdfast_types::{

@@ -16,11 +16,6 @@ use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc};
 
-/// Ended runs that are kept of one task or process, for each kind of cause.
-pub const RUNS_KEPT: usize = 10;
-/// Ended runs that are kept of one environment.
-const ENV_RUNS_KEPT: usize = 200;
-
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Run {
     #[serde(with = "crate::codec::as_text")]
@@ -57,7 +52,7 @@ impl Run {
     }
 
     /// Whether both are of one name, and have the same kind of cause.
-    fn is_like(&self, other: &NewRun) -> bool {
+    pub(super) fn is_like(&self, other: &NewRun) -> bool {
         let kind = |run: &NewRun| std::mem::discriminant(&run.cause);
         self.of.name == other.name && kind(&self.of) == kind(other)
     }
@@ -87,7 +82,7 @@ impl Run {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct History {
     /// The runs are ordered oldest first.
-    runs: Vec<InstanceId>,
+    pub(super) runs: Vec<InstanceId>,
     /// The tasks with `when = "deploy"` that have succeeded, by release.
     pub(super) migrated: OrdSet<(ReleaseId, Name)>,
     /// How far each schedule of the serving release is recorded.
@@ -99,7 +94,7 @@ pub(super) struct History {
 /// All runs that have not ended, and the latest that have.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Runs {
-    all: OrdMap<InstanceId, Arc<Run>>,
+    pub(super) all: OrdMap<InstanceId, Arc<Run>>,
     pub(super) envs: OrdMap<EnvId, Arc<History>>,
 }
 
@@ -290,25 +285,6 @@ impl State {
         self.runs.all.insert(id, Arc::new(run));
         self.runs.history(new.env).runs.push(id);
         self.touch_env(new.env, envelope);
-    }
-
-    /// Forgets the oldest runs to make room for a new one. An unknown migration stays until it is confirmed.
-    fn prune_runs(&mut self, new: &NewRun) {
-        let mut alike = 1;
-        let mut all = 1;
-        let mut gone = Vec::new();
-        for (id, run) in self.runs.of(new.env).rev() {
-            if run.end.is_none() || run.is_unconfirmed() || self.instances.contains_key(&id) {
-                continue;
-            }
-            alike += usize::from(run.is_like(new));
-            all += 1;
-            if all > ENV_RUNS_KEPT || (alike > RUNS_KEPT && run.is_like(new)) {
-                gone.push(id);
-            }
-        }
-        gone.iter().for_each(|id| drop(self.runs.all.remove(id)));
-        self.runs.history(new.env).runs.retain(|id| !gone.contains(id));
     }
 
     /// Gives a run its verdict. One that is unknown replaces none that is known.

@@ -4,12 +4,12 @@ use crate::sim_cluster::{SimCluster, crashed, decision, image, manifest, name, s
 use holdfast_domain::{
     Command, DeployFailure, Event, InstanceCommand, NodeCommand, NodeHealth, Rejection, node_plans,
     placement::{Ask, Assignment, Fleet},
-    plan,
+    plan::{self, DRAIN_WAIT},
     state::InstanceState,
 };
 use holdfast_golden::assert_wording;
 use holdfast_types::{
-    ByteSize, DurationMs, EnvId, MilliCpu, NodeId, limits,
+    ByteSize, DurationMs, EnvId, MilliCpu, NodeId,
     manifest::{Manifest, Process, Strategy},
     plan::{Change, NodeRole, Reason},
 };
@@ -217,7 +217,7 @@ fn open_connections_are_cut_after_maximum_wait() {
     sim.plan();
     let drained = sim.now;
     let mut events = Vec::new();
-    while sim.now < drained.plus(limits::DRAIN_WAIT) {
+    while sim.now < drained.plus(DRAIN_WAIT) {
         assert!(events.is_empty());
         sim.wait(DurationMs::from_secs(1));
         sim.lease_all();

@@ -5,12 +5,16 @@ use crate::{
     overlay::announce,
     sim_cluster::{SimCluster, manifest, name},
 };
-use holdfast_domain::{Command, NodeCommand, node_plans::node_plan, plan, state::InstanceState};
+use holdfast_domain::{
+    Command, NodeCommand,
+    node_plans::node_plan,
+    plan::{self, DRAIN_WAIT},
+    state::InstanceState,
+};
 use holdfast_golden::assert_wording;
 use holdfast_types::{
     DurationMs, InstanceId, InstanceNote, NodeId, NoteKind,
     env_fault::{EnvFault, Symptom},
-    limits,
     manifest::Manifest,
     plan::{Change, NodePlan},
 };
@@ -123,7 +127,7 @@ fn draining_waits_for_callers_within_bounds() {
             sim.agent_status(nodes[index]).generation = Default::default()
         }
     };
-    let limit = limits::DRAIN_WAIT.as_ms() / 1000;
+    let limit = DRAIN_WAIT.as_ms() / 1000;
     for (index, node) in ["shop", "db"].into_iter().enumerate() {
         let (is_released, text) = replace(limit - 2, lags(index));
         assert!(!is_released && text.contains(&format!("agent {node} has plan")), "{text}");

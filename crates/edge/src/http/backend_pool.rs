@@ -3,12 +3,10 @@
 //! An HTTP/1 connection leaves the pool for each request. An HTTP/2 connection stays and is shared. Idle connections do
 //! not count as open for draining, and are closed after [`HTTP_POOL_IDLE`].
 
-use super::{
-    HTTP_FIELDS, HTTP_HEAD_BYTES, HTTP_RESPONSE_HEAD_BYTES, HTTP2_FIELDS_OVERHEAD, app_socket::AppSocket,
-    body::Upload, socket::Socket,
-};
+use super::{app_socket::AppSocket, body::Upload, socket::Socket};
 use crate::{
     backend_connect::EDGE_CONNECT_TOTAL,
+    http::head_limits::{HTTP_FIELDS, HTTP_HEAD_BYTES, HTTP_RESPONSE_HEAD_BYTES, HTTP2_FIELDS_OVERHEAD},
     target_ejection::{KeptConnections, Target},
 };
 use holdfast_types::{DurationMs, manifest::HttpVersion};

@@ -1,12 +1,12 @@
 //! One client's connection: what its requests share, and what is seen of its bytes.
 
 use super::{
-    HTTP_HEAD_BYTES,
     behind_proxy::{self, Scheme},
     headers::Origin,
     websocket_upgrade::Tunnel,
 };
 use crate::{
+    http::head_limits::HTTP_HEAD_BYTES,
     state::EdgeState,
     trusted_proxies::{self, Peer},
 };

@@ -3,7 +3,7 @@
 use super::{body::Download, headers::REQUEST_ID, request_validation::Ambiguous};
 use hyper::{
     Response, StatusCode,
-    header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, LOCATION, RETRY_AFTER},
+    header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, RETRY_AFTER},
     http::request::Parts,
 };
 
@@ -100,16 +100,6 @@ pub fn refusal(refusal: Refusal, id: &HeaderValue, form: Form) -> Response<Downl
         response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
     }
     response
-}
-
-/// A permanent redirect that keeps the method.
-pub fn redirect(location: &str) -> Result<Response<Download>, Refusal> {
-    let location =
-        HeaderValue::from_str(location).map_err(|_| Refusal::Malformed("The path is not valid."))?;
-    let mut response = Response::new(Download::Page(None));
-    *response.status_mut() = StatusCode::PERMANENT_REDIRECT;
-    response.headers_mut().insert(LOCATION, location);
-    Ok(response)
 }
 
 /// A plain text.

@@ -2,12 +2,12 @@
 //! even `100 Continue`, and has no timeout for a client that withholds flow-control credit.
 
 use super::{
-    HTTP_HEAD_BYTES, HTTP2_FIELDS_OVERHEAD,
     body::{Download, Source},
     client_connection::Client,
     drive, handle,
     interim::Interim,
 };
+use crate::http::head_limits::{HTTP_HEAD_BYTES, HTTP2_FIELDS_OVERHEAD};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use h2::{

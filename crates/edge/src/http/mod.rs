@@ -17,8 +17,10 @@ mod body;
 mod client_connection;
 mod error_pages;
 mod exchange;
+mod head_limits;
 mod headers;
 mod http2;
+mod https_redirect;
 mod interim;
 mod proxy;
 mod read_ahead;
@@ -28,11 +30,12 @@ mod socket;
 mod websocket_upgrade;
 
 use crate::{
-    certificates::ACME_PROTOCOL, config::HTTP_HEAD_WAIT, connection_labels::Outcome, state::EdgeState,
-    trusted_proxies::Peer,
+    certificates::ACME_PROTOCOL, client_timeouts::HTTP_HEAD_WAIT, connection_labels::Outcome,
+    state::EdgeState, trusted_proxies::Peer,
 };
 use client_connection::{Client, ClientIo};
 use futures_util::future::BoxFuture;
+use head_limits::{HTTP_FIELDS, HTTP_HEAD_BYTES};
 use holdfast_rt::ConnectionUsage;
 use holdfast_types::{HostName, manifest::HttpVersion};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
@@ -54,15 +57,6 @@ use tokio::{
 };
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 
-/// The largest head of a request, in bytes.
-const HTTP_HEAD_BYTES: usize = 64 << 10;
-/// The largest head of a response: what Chromium accepts.
-const HTTP_RESPONSE_HEAD_BYTES: usize = 256 << 10;
-/// The fields that hyper has room for in a head. It needs a number, and allocates two tables of 32 bytes a field for each
-/// head. Above 64 KiB, mimalloc would make and free a page for each table (`MI_MEDIUM_OBJ_SIZE_MAX`).
-const HTTP_FIELDS: usize = 2000;
-/// HTTP/2 counts 32 bytes more for each field (RFC 9113, 6.5.2). With this added, its limit is never the lower one.
-const HTTP2_FIELDS_OVERHEAD: usize = 32 * HTTP_FIELDS;
 /// How long an idle connection stays open while the edge is crowded, and an HTTP/1 connection once it stops. A busy
 /// client sends another request in this time; closing at once could cross that request.
 const SHORT_IDLE: Duration = Duration::from_secs(1);

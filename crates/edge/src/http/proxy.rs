@@ -10,7 +10,6 @@
 //! sent once more to the same instance. So a request that crashes an instance reaches no second one.
 
 use super::{
-    HTTP_HEAD_BYTES,
     backend_pool::Borrowed,
     behind_proxy::Scheme,
     body::{self, Download, Progress, Source, Upload},
@@ -18,11 +17,12 @@ use super::{
     error_pages::{self, Form, Refusal},
     exchange::Exchange,
     headers::{self, Origin, REQUEST_ID},
-    request_validation, route_rules,
+    https_redirect, request_validation, route_rules,
     websocket_upgrade::Tunnel,
 };
 use crate::{
     backend_connect::EDGE_CONNECT_TOTAL,
+    http::head_limits::HTTP_HEAD_BYTES,
     load_balancer::{self, Candidates},
     routing_table::{Named, Route, Table},
     state::EdgeState,
@@ -138,6 +138,7 @@ fn admit(mut request: InProgress, id: &HeaderValue, head: &Parts) -> Result<Admi
     let authority = request_validation::check(head, &request.raw_head).map_err(Refusal::Malformed)?;
     let origin = Origin::of(client, authority).map_err(Refusal::Malformed)?;
     let host = origin.host.as_ref().ok_or_else(|| no_route(client, None))?;
+    let to_https = || https_redirect::to_https(&client.shared, &origin, host, head).map(Admitted::Answered);
     let certificates = &client.shared.certificates;
     if let Some(answer) =
         path.strip_prefix(CHALLENGES).and_then(|token| certificates.key_authorization(host, token))
@@ -152,9 +153,9 @@ fn admit(mut request: InProgress, id: &HeaderValue, head: &Parts) -> Result<Admi
     let routes = match table.by_name(host) {
         Some(Named::Http(routes)) => routes,
         Some(Named::Passthrough(_)) if client.scheme != Scheme::Http => return Err(Refusal::Misdirected),
-        Some(Named::Passthrough(_)) => return redirect(&client.shared, &origin, host, head),
+        Some(Named::Passthrough(_)) => return to_https(),
         None if client.scheme == Scheme::Http && client.shared.console.has_name(host) => {
-            return redirect(&client.shared, &origin, host, head);
+            return to_https();
         }
         None => return Err(no_route(client, Some(host))),
     };
@@ -176,7 +177,7 @@ fn admit(mut request: InProgress, id: &HeaderValue, head: &Parts) -> Result<Admi
         ));
     }
     if client.scheme == Scheme::Http && !host.is_local() && route.is_none_or(|route| route.options.redirect) {
-        return redirect(&client.shared, &origin, host, head);
+        return to_https();
     }
     let route = route.ok_or(Refusal::NoRoute)?;
     Ok(Admitted::Routed(Exchange::new(request, id.clone(), route, head, &origin), origin))
@@ -195,21 +196,6 @@ fn no_route(client: &Client, host: Option<&HostName>) -> Refusal {
     match &client.server_name {
         Some(name) if Some(name) != host => Refusal::Misdirected,
         _ => Refusal::NoRoute,
-    }
-}
-
-/// The redirect to HTTPS.
-fn redirect(shared: &EdgeState, origin: &Origin, host: &HostName, head: &Parts) -> Result<Admitted, Refusal> {
-    let target = head.uri.path_and_query().map(|target| target.as_str()).filter(|target| *target != "*");
-    let port = https_port(shared, origin);
-    error_pages::redirect(&format!("https://{host}{port}{}", target.unwrap_or("/"))).map(Admitted::Answered)
-}
-
-/// The port in such a redirect. A client that came to port 80 is sent to 443, also if a router maps these to other ports.
-pub(super) fn https_port(shared: &EdgeState, origin: &Origin) -> String {
-    match (origin.port, shared.tls_address.map(|address| address.port())) {
-        (None | Some(80), _) | (_, None | Some(443)) => String::new(),
-        (_, Some(port)) => format!(":{port}"),
     }
 }
 

@@ -4,9 +4,9 @@
 use super::{
     body::Download,
     client_connection::Client,
-    error_pages::{self, Refusal},
+    error_pages::Refusal,
     headers::Origin,
-    proxy::https_port,
+    https_redirect::{self, https_port},
     request_validation::{has_parent_segment, normalized},
 };
 use crate::{
@@ -58,7 +58,7 @@ pub fn check(
     }
     let Some(target) = &route.rules.redirect_to else { return Ok(None) };
     let location = with_rest(target.path.base(), prefix, &head.uri);
-    let mut response = error_pages::redirect(&format!("{}{location}", site(client, origin, target)))?;
+    let mut response = https_redirect::redirect(&format!("{}{location}", site(client, origin, target)))?;
     if let Some(age) = route.options.hsts.filter(|_| client.is_https()) {
         let value = HeaderValue::from_str(&format!("max-age={}", age.as_ms() / 1000)).expect("a valid value");
         response.headers_mut().insert(STRICT_TRANSPORT_SECURITY, value);

@@ -8,14 +8,14 @@ use crate::{
     output,
 };
 use clap::Args;
-use holdfast_api::{JoinTokenRequest, MachineTokenRequest, ServerAddress, routes};
+use holdfast_api::{
+    JoinTokenRequest, MachineTokenRequest, ServerAddress,
+    join_token_lifetimes::{NODE_TOKEN_TTL, SERVER_TOKEN_TTL},
+    routes,
+};
 use holdfast_types::{DurationMs, LabelValue, Name, plan::NodeRole};
 use std::net::{IpAddr, SocketAddr};
 
-/// The default lifetime of a token for a node.
-const NODE_TOKEN_TTL: DurationMs = DurationMs::from_secs(3600);
-/// The default lifetime of a token for a server.
-const SERVER_TOKEN_TTL: DurationMs = DurationMs::from_secs(900);
 const LOOPBACK_ONLY: &str = "the server listens on loopback only, so other machines cannot join yet: create a new token \
     with --advertise IP, which opens the server at that address, or restart it with --listen 0.0.0.0:7070";
 

@@ -36,6 +36,7 @@ mod node_links;
 mod nodes;
 #[cfg(feature = "roles")]
 mod offline;
+mod open_browser;
 mod orgs;
 mod preview_manifest;
 mod ps_top;
@@ -361,7 +362,7 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Apply(args) => apply_deploy_rollback::apply(context, global, args).await,
         Daily::Deploy(args) => apply_deploy_rollback::deploy(context, args).await,
         Daily::Status => envs_status::status(context).await,
-        Daily::Open { process } => urls::open(context, process).await,
+        Daily::Open { process } => open_browser::open(context, process).await,
         Daily::Explain { what } => explain::run(context, what.as_deref()).await,
         Daily::Ps { all } => ps_top::ps(context, all).await,
         Daily::Top => ps_top::top(context).await,

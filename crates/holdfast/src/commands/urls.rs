@@ -1,24 +1,19 @@
-//! The verdict and the addresses of an environment, which are the last lines of a deploy, and `holdfast open`.
+//! The verdict and the addresses of an environment, which are the last lines of a deploy.
 
 use super::envs_status::verdict_lines;
 use crate::{
     context::{Context, EnvironmentName},
-    failure::Failure,
     output,
 };
-use holdfast_api::{Code, Explanation, RouteRow, routes};
+use holdfast_api::{Explanation, RouteRow, routes};
 use holdfast_types::Name;
 use serde::Serialize;
-use std::{
-    os::unix::process::CommandExt as _,
-    process::{Command, Stdio},
-};
 
 /// The address of an HTTP route.
 #[derive(Debug, Serialize)]
 pub struct Url {
-    process: Name,
-    url: String,
+    pub(super) process: Name,
+    pub(super) url: String,
     /// Whether it is below `localhost`.
     #[serde(skip)]
     is_local: bool,
@@ -52,7 +47,7 @@ pub async fn read(context: &Context, env: &EnvironmentName) -> Serving {
 }
 
 /// Those of `web` come first, and of each process the shortest. Redirects are left out.
-fn of(routes: &[RouteRow]) -> Vec<Url> {
+pub(super) fn of(routes: &[RouteRow]) -> Vec<Url> {
     let url = |route: &RouteRow| {
         // Other schemes would let a server start any program through `open`.
         let url =
@@ -75,7 +70,7 @@ pub fn print(context: &Context, Serving { urls, lines, .. }: &Serving) {
 }
 
 /// Says why local addresses do not open, if the user's browser seems to be on another machine.
-fn note_local(context: &Context, urls: &[Url]) {
+pub(super) fn note_local(context: &Context, urls: &[Url]) {
     let server = context.client.server();
     let is_here = ["://127.", "://[::1]", "://localhost"].into_iter().any(|host| server.contains(host));
     if urls.iter().any(|url| url.is_local) && (!is_here || has_variable("SSH_CONNECTION")) {
@@ -85,33 +80,6 @@ fn note_local(context: &Context, urls: &[Url]) {
     }
 }
 
-fn has_variable(name: &str) -> bool {
+pub(super) fn has_variable(name: &str) -> bool {
     std::env::var_os(name).is_some_and(|value| !value.is_empty())
-}
-
-/// Prints the address of a process, and opens it if there is a browser.
-pub async fn open(context: &Context, process: Option<Name>) -> Result<(), Failure> {
-    let env = context.environment()?;
-    let urls = of(&context.read(routes::ENV, &env.names()).await?.routes);
-    let Some(url) = urls.iter().find(|url| process.as_ref().is_none_or(|name| *name == url.process)) else {
-        let what = process.map_or_else(|| env.to_string(), |name| format!("process {name} of {env}"));
-        let next = "add [[routes]] with its process to the manifest, then holdfast apply";
-        return Err(Failure::new(Code::NotFound, format!("{what} has no HTTP route to open"), next));
-    };
-    note_local(context, std::slice::from_ref(url));
-    context.form.print(url, || output::line(&url.url));
-    let is_mac = cfg!(target_os = "macos");
-    // Without a display, xdg-open would start a browser in the terminal.
-    if context.form.is_text()
-        && (is_mac || ["DISPLAY", "WAYLAND_DISPLAY", "BROWSER"].into_iter().any(has_variable))
-    {
-        let program = if is_mac { "open" } else { "xdg-open" };
-        let mut command = Command::new(program);
-        command.arg(&url.url).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        // The browser is not waited for: it may run until the browser is closed.
-        if let Err(error) = command.process_group(0).spawn() {
-            output::note(&format!("note: cannot start {program}: {error}"));
-        }
-    }
-    Ok(())
 }

@@ -10,6 +10,7 @@ pub mod database;
 mod edge;
 pub mod identity;
 mod join;
+mod log_backup_options;
 mod login_providers;
 pub mod machine;
 pub mod offline_log;

@@ -2,12 +2,17 @@
 
 use super::{
     login_providers,
-    options::{BackupsArgs, CommonArgs, ControlPlaneArgs},
+    options::{CommonArgs, ControlPlaneArgs},
     owner_token,
     process::{self, error_chain},
     sd_notify,
 };
-use crate::{context::DEFAULT_ORG, failure::Failure, output, roles::recovery_plan};
+use crate::{
+    context::DEFAULT_ORG,
+    failure::Failure,
+    output,
+    roles::{log_backup_options::BackupsArgs, recovery_plan},
+};
 use clap::Args;
 use holdfast_api::Code;
 use holdfast_log::wal::OpenError;

@@ -1,9 +1,13 @@
 //! Volumes as users see them: their state, how full they are, and what is wrong with them.
 
 use holdfast_api::{VolumeAttachment, VolumeProblem, VolumeRow, VolumeState, proven_copy};
-use holdfast_domain::{Alert, NodeHealth, State, plan::Observed, volumes::Volume};
+use holdfast_domain::{
+    Alert, NodeHealth, State,
+    plan::{Observed, VOLUME_NEARLY_FULL_PERCENT},
+    volumes::Volume,
+};
 use holdfast_types::{
-    DurationMs, EnvId, Name, NodeId, Timestamp, VolumeId, limits,
+    DurationMs, EnvId, Name, NodeId, Timestamp, VolumeId,
     volume::{Condition, DesiredVolume, Origin, Usage},
 };
 
@@ -207,7 +211,7 @@ impl Rows<'_> {
     /// Why it is nearly full, and what to do. A server without the node's lease goes by the alert.
     fn nearly_full(&self, id: VolumeId, volume: &Volume) -> Option<VolumeProblem> {
         let grow = format!("holdfast volumes grow {} --size SIZE", handle(id, volume));
-        let limit = limits::VOLUME_NEARLY_FULL_PERCENT;
+        let limit = VOLUME_NEARLY_FULL_PERCENT;
         let is_full = match self.usage(id, volume) {
             Some(usage) if usage.inode_percent() >= limit && usage.percent() < limit => {
                 return Some(VolumeProblem {

@@ -7,7 +7,7 @@
 use holdfast_api::{ActRequest, Code, Override};
 use holdfast_domain::{
     Command, Content, NodeCommand, NodeHealth, PARTIAL_VIEW_REMOVES_NOTHING, State,
-    plan::Observed,
+    plan::{DRAIN_WAIT, Observed},
     state::{Node, NodeState},
 };
 use holdfast_resources_apps::{instances, volumes::warnings};
@@ -15,7 +15,7 @@ use holdfast_server_core::LISTED_NAMES_MAX;
 use holdfast_server_http::{
     ActionPreview, GuardedAction, Result, Write, bound, missing, proof, refused, submission::would_be_refused,
 };
-use holdfast_types::{NodeId, limits, plan::NodeRole};
+use holdfast_types::{NodeId, plan::NodeRole};
 use std::collections::BTreeMap;
 
 /// `POST /v1/nodes/{node}/disable`
@@ -79,7 +79,7 @@ fn disabling(state: &State, id: NodeId, node: &Node, content: &Content) -> Actio
         },
         invariants: vec![proof(
             "route_is_never_crossed",
-            format!("an instance is stopped once edges have drained it, or after {}", limits::DRAIN_WAIT),
+            format!("an instance is stopped once edges have drained it, or after {DRAIN_WAIT}"),
         )],
         facts: instances::facts(state, state.instances_on(id)),
         state: bound(content),

@@ -24,10 +24,11 @@ use holdfast_domain::{
 };
 use holdfast_rt::Failpoint;
 use holdfast_server_core::Core;
-use holdfast_server_storage::audit::{
-    Audit, AuditedAttempt, CONFIRMATION_TTL, CONFIRMATIONS, Ended, Note, confirmed_by,
+use holdfast_server_storage::audit::{Audit, AuditedAttempt, Ended, Note, confirmed_by};
+use holdfast_types::{
+    Name, Timestamp,
+    limits::{self, CONFIRMATION_TTL, CONFIRMATIONS},
 };
-use holdfast_types::{Name, Timestamp, limits};
 use serde::Deserialize;
 use serde_json::Value;
 use sha2::{Digest, Sha256};

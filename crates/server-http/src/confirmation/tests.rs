@@ -24,8 +24,8 @@ use holdfast_server_core::{
     Secret,
     fixtures::{ORG, START, clock, execute, log_with, open_core},
 };
-use holdfast_server_storage::audit::{CONFIRMATIONS, FLOOD_LINES, Journal};
-use holdfast_types::{DurationMs, EventId, RequestId, TokenId};
+use holdfast_server_storage::audit::{FLOOD_LINES, Journal};
+use holdfast_types::{DurationMs, EventId, RequestId, TokenId, limits::CONFIRMATIONS};
 use serde_json::json;
 use std::{net::SocketAddr, path::Path, sync::Arc};
 use tokio::{

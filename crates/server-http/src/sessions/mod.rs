@@ -22,6 +22,7 @@
 //!   that is, after its user has logged in again.
 //! - `only_members_vouch`: a session of another server is accepted only in requests forwarded by that member.
 
+pub mod lifetimes;
 pub mod oidc;
 pub mod password;
 pub mod providers;
@@ -33,8 +34,8 @@ use crate::{
     caller::{Caller, Credential, Principal, SessionKey},
     cookies::{CookieName, is_encrypted},
     known_devices::Device,
+    login_throttle::Logins,
     permissions,
-    rate_limit::Logins,
     response::{ApiError, Result},
     serve::Peer,
 };
@@ -56,17 +57,12 @@ use holdfast_server_cluster::Forwarded;
 use holdfast_server_core::{Core, Secret};
 use holdfast_server_storage::audit::Audit;
 use holdfast_types::{DurationMs, EventId, Name, PersonId, Timestamp, TokenId, cookie};
+use lifetimes::{REAUTHENTICATION_TTL, SESSION_IDLE, SESSION_TTL};
 use parking_lot::Mutex;
 use password::Lane;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 
-/// A session expires after this long without a request.
-pub const SESSION_IDLE: DurationMs = DurationMs::from_secs(30 * 60);
-/// A session expires at this age.
-pub const SESSION_TTL: DurationMs = DurationMs::from_secs(12 * 3600);
-/// How long a session may create tokens, users and roles after its user has logged in again.
-pub const REAUTHENTICATION_TTL: DurationMs = DurationMs::from_secs(5 * 60);
 /// Sessions of one person, or with one token, on one server; one more ends the one that was idle for longest.
 pub const SESSIONS_PER_PRINCIPAL_MAX: usize = 20;
 /// Sessions on one server; past it the one that was idle for longest ends.

@@ -7,6 +7,7 @@
 
 mod delivery;
 mod message;
+pub mod retry_limits;
 mod signature;
 mod worker;
 
@@ -14,7 +15,7 @@ pub use signature::Key;
 
 use delivery::Sender;
 use holdfast_egress::{Network, Policy};
-use holdfast_types::{DurationMs, EventId, Timestamp, WebhookId, limits};
+use holdfast_types::{DurationMs, EventId, Timestamp, WebhookId};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -24,8 +25,6 @@ use std::{
     },
 };
 
-/// Times that one event is sent before it is given up.
-pub const WEBHOOK_ATTEMPTS_MAX: u32 = 12;
 /// Recent deliveries that the leader remembers per webhook.
 const WEBHOOK_HISTORY_MAX: usize = 50;
 
@@ -40,7 +39,7 @@ pub struct Settings {
 
 impl Default for Settings {
     fn default() -> Self {
-        Self { allow: Vec::new(), again: limits::WEBHOOK_BACKOFF_MIN }
+        Self { allow: Vec::new(), again: retry_limits::WEBHOOK_BACKOFF_MIN }
     }
 }
 

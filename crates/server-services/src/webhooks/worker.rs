@@ -4,9 +4,10 @@
 //! recorded its delivery: after a change of the leader it may be sent again with the same number.
 
 use super::{
-    Attempt, WEBHOOK_ATTEMPTS_MAX, Webhooks,
+    Attempt, Webhooks,
     message::{self, Prepared},
 };
+use crate::webhooks::retry_limits::{WEBHOOK_ATTEMPTS_MAX, WEBHOOK_BACKOFF_FACTOR_MAX};
 use holdfast_domain::{
     Actor, Command,
     state::Webhook,
@@ -21,8 +22,6 @@ use tokio_util::sync::CancellationToken;
 
 /// How long a delivery may remain unrecorded.
 const WEBHOOK_RECORD_INTERVAL: DurationMs = DurationMs::from_secs(2);
-/// The longest of those waits, as a multiple of the first. A webhook that is suspended is tried as often.
-const WEBHOOK_BACKOFF_FACTOR_MAX: u64 = 300;
 /// Pause after a failed write to the log, and before the worker restarts.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -47,12 +47,5 @@ pub use self::{
 };
 pub use holdfast_api::AuditType as Ended;
 
-use holdfast_types::DurationMs;
-
 /// Attempts queued for the journal; further ones are counted as lost, and the count is recorded.
 pub const AUDIT_QUEUE: usize = 1024;
-/// Tokens on one server; past that the oldest of the user with the most makes room.
-pub const CONFIRMATIONS: usize = 256;
-
-/// How long a confirmation token lives.
-pub const CONFIRMATION_TTL: DurationMs = DurationMs::from_secs(120);

@@ -1,22 +1,15 @@
 //! Routes as a manifest declares them.
 
 use super::{ClientRange, Manifest, Process, RedirectTarget, RouteRules, is_default, is_yes, yes};
-use crate::{ByteSize, DurationMs, HostName, HostPattern, Name, PathPrefix};
+use crate::{
+    ByteSize, DurationMs, HostName, HostPattern, Name, PathPrefix,
+    manifest::route_default_limits::{
+        HTTP_BODY, HTTP_CLIENT_WAIT, HTTP_RESPONSE_WAIT, HTTP_ROUTE_CONNECTIONS, HTTP_STREAM_IDLE,
+    },
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, de};
 use std::collections::BTreeSet;
-
-/// The largest request body, unless a route says otherwise.
-const HTTP_BODY: ByteSize = ByteSize::from_mib(100);
-/// Requests and WebSockets of one route in progress at one edge, unless the route says otherwise.
-const HTTP_ROUTE_CONNECTIONS: u32 = 4096;
-/// How long an app may take to begin a response, unless a route says otherwise (`proxy_read_timeout`: 60 s). Long polls
-/// of 60 seconds are common, so this is more.
-const HTTP_RESPONSE_WAIT: DurationMs = DurationMs::from_secs(120);
-/// How long a client may pause in a request body, unless a route says otherwise (`client_body_timeout`: 60 s).
-const HTTP_CLIENT_WAIT: DurationMs = DurationMs::from_secs(60);
-/// How long a response, WebSocket or gRPC call may be without data, unless a route says otherwise.
-const HTTP_STREAM_IDLE: DurationMs = DurationMs::from_secs(3600);
 
 /// A route to a process, or a redirect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

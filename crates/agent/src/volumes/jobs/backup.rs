@@ -3,7 +3,7 @@
 use super::{
     BACKGROUND, Failed, background, blocking, finish, progress, retention,
     schedule::{NOW, remaining},
-    snapshots, store,
+    snapshots_and_commands, store,
 };
 use crate::volumes::{Record, RecordError, Volume, jobs::inherited_backups};
 use holdfast_rt::{Clock, SystemClock};
@@ -252,7 +252,7 @@ async fn back_up(
     }
     // Before the upload, so that nothing can fail between that and its record.
     let listed = repository.list().await?;
-    let taken = snapshots::take_for_backup(volume).await?;
+    let taken = snapshots_and_commands::take_for_backup(volume).await?;
     let own = Arc::clone(volume);
     let plan = volume.plan.borrow().clone();
     let at = taken.at;

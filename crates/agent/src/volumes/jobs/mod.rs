@@ -13,12 +13,12 @@ mod inherited_backups;
 mod restore;
 mod retention;
 mod schedule;
-mod snapshots;
+mod snapshots_and_commands;
 mod store;
 mod verify;
 
 pub(crate) use restore::restore;
-pub(crate) use snapshots::snapshot_before_release;
+pub(crate) use snapshots_and_commands::snapshot_before_release;
 
 use super::{Record, RecordError, Volume, error_text};
 use crate::metrics::NamedCount;
@@ -31,7 +31,7 @@ use holdfast_types::{
     DurationMs, Timestamp,
     volume::{BackupStore, Failure, RepositoryAccess, Task, TaskResult, VolumePlan},
 };
-use schedule::{Job, NOW, Schedule, ScheduleInput};
+use schedule::{Job, NOW, Schedule, ScheduleInput, VOLUME_BACKUP_RETRY, VOLUME_BACKUP_WRITER_WAIT};
 use serde::{Deserialize, Serialize};
 use std::{
     sync::{
@@ -47,11 +47,6 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// How long a scheduled backup waits for a writer that is not ready.
-const VOLUME_BACKUP_WRITER_WAIT: DurationMs = DurationMs::from_secs(300);
-/// The first and the longest wait after a failed backup or verification. It is never longer than their interval.
-const VOLUME_BACKUP_RETRY: (DurationMs, DurationMs) =
-    (DurationMs::from_secs(10), DurationMs::from_secs(3600));
 /// How often an agent asks whether the backup store of a volume has changed.
 const VOLUME_STORE_REFRESH: DurationMs = DurationMs::from_secs(60);
 /// Restores that run at the same time on one node. One environment gets two.
@@ -82,7 +77,7 @@ static BACKGROUND: LazyLock<Runtime> = LazyLock::new(|| {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct State {
-    snapshots: snapshots::State,
+    snapshots: snapshots_and_commands::State,
     schedule: Schedule,
     repository: backup::Upkeep,
 }
@@ -225,7 +220,7 @@ pub(crate) async fn run(volume: Arc<Volume>, cancel: CancellationToken) {
     let cancel = cancel.child_token();
     // The threads also end if this is dropped.
     let _threads = cancel.clone().drop_guard();
-    tokio::join!(snapshots::run(&volume, &cancel), run_backups(&volume, &cancel));
+    tokio::join!(snapshots_and_commands::run(&volume, &cancel), run_backups(&volume, &cancel));
 }
 
 /// Removes what is kept of a volume outside the pool and its record.
@@ -368,7 +363,7 @@ impl Planner {
         let has_commands = !plan.snapshot.before.is_empty() || !plan.snapshot.after.is_empty();
         let is_first = volume.record().report.backups.is_empty();
         let is_starting = !volume.is_writer_ready()
-            && (snapshots::writer(volume).is_some()
+            && (snapshots_and_commands::writer(volume).is_some()
                 || is_first && (plan.writer.is_some() || !plan.sharers.is_empty()));
         let limit = Duration::from(VOLUME_BACKUP_WRITER_WAIT);
         (has_commands || is_first)

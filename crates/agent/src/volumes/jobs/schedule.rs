@@ -3,7 +3,6 @@
 //! Only the last attempt is remembered, so any number of missed runs is made up for by one. A time that lies in the
 //! future means that the clock was set back; the job is then due, which records a time of the new clock.
 
-use super::VOLUME_BACKUP_RETRY;
 use holdfast_types::{Backoff, DurationMs, Timestamp, manifest::BackupPolicy, volume::VolumeReport};
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +10,11 @@ use serde::{Deserialize, Serialize};
 const VOLUME_FIRST_BACKUP_DELAY: DurationMs = DurationMs::from_secs(60);
 /// The wait for a job that is due.
 pub(super) const NOW: DurationMs = DurationMs::from_ms(0);
+/// The first and the longest wait after a failed backup or verification. It is never longer than their interval.
+pub(super) const VOLUME_BACKUP_RETRY: (DurationMs, DurationMs) =
+    (DurationMs::from_secs(10), DurationMs::from_secs(3600));
+/// How long a scheduled backup waits for a writer that is not ready.
+pub(super) const VOLUME_BACKUP_WRITER_WAIT: DurationMs = DurationMs::from_secs(300);
 
 /// A job that reads or writes a whole volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use super::{
     backup::{self, Repository},
     finish, millis,
     restore::{fill, short},
-    snapshots,
+    snapshots_and_commands,
 };
 use crate::{
     config_files,
@@ -249,7 +249,7 @@ async fn check(
 fn writer(volume: &Volume) -> Option<Writer> {
     let plan = volume.context.plans.borrow().clone();
     let planned = |id: InstanceId| Some(Writer { id, spec: plan.as_ref()?.instances.get(&id)?.spec.clone() });
-    snapshots::writer(volume).and_then(planned).or_else(|| volume.record().writer.clone())
+    snapshots_and_commands::writer(volume).and_then(planned).or_else(|| volume.record().writer.clone())
 }
 
 /// Runs the app's command as its [`writer`] runs, with the copy in the place of the volume.

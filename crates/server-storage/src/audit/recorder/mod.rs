@@ -8,15 +8,17 @@
 //! Confirmed actions do not use this queue: see [`Audit::write`].
 
 use super::{
-    AUDIT_QUEUE, CONFIRMATIONS,
+    AUDIT_QUEUE,
     entry::{LogPosition, Note},
     flood::{Floods, Verdict},
     journal::{Files, Journal, JournalError},
 };
-use crate::audit::CONFIRMATION_TTL;
 use holdfast_api::{AuditMore, AuditRequest, AuditType, Outcome};
 use holdfast_server_core::Core;
-use holdfast_types::{DurationMs, NodeId, Timestamp, limits};
+use holdfast_types::{
+    DurationMs, NodeId, Timestamp,
+    limits::{self, CONFIRMATION_TTL, CONFIRMATIONS},
+};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::sync::{mpsc, oneshot};

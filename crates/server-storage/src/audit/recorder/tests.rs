@@ -1,9 +1,12 @@
 use super::*;
-use crate::audit::{CONFIRMATION_TTL, CONFIRMATIONS, FLOOD_LINES, FLOOD_WINDOW};
+use crate::audit::{FLOOD_LINES, FLOOD_WINDOW};
 use holdfast_golden::assert_wording;
 use holdfast_log::MemoryLog;
 use holdfast_rt::{Clock as _, Disk, Fault, Operation, OsRandom, SimClock, SimDisk};
-use holdfast_types::DurationMs;
+use holdfast_types::{
+    DurationMs,
+    limits::{CONFIRMATION_TTL, CONFIRMATIONS},
+};
 use std::path::Path;
 
 const DIR: &str = "/data";

@@ -3,7 +3,7 @@
 
 use super::{Source, Values, Written, kind};
 use crate::commands::config::parse_value::detect_kind;
-use holdfast_api::shell::variable;
+use holdfast_api::env_var_names::variable;
 use holdfast_formats::{Fault, Format, Unwritable, dotenv};
 use holdfast_types::ValueKind;
 

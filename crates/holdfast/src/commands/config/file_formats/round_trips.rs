@@ -136,14 +136,14 @@ fn exported_variables_map_back_to_original_values() {
     let source = map_variables(read(&path, None, Keys::Whole).expect("lines"), &rows(&all));
     let variables = render::variables(&document(&all)).expect("variables");
     for (key, body) in &all {
-        let given = variables[&holdfast_api::shell::variable(key.as_str())].as_bytes();
+        let given = variables[&holdfast_api::env_var_names::variable(key.as_str())].as_bytes();
         assert_eq!(given, &*Side::from(body).bytes(), "exec: {key}");
     }
     assert!(
         !rendered.left_out.is_empty() && all.keys().all(|key| source.has(key)),
         "--delete would take it away"
     );
-    all.retain(|key, _| !rendered.left_out.contains(&holdfast_api::shell::variable(key.as_str())));
+    all.retain(|key, _| !rendered.left_out.contains(&holdfast_api::env_var_names::variable(key.as_str())));
     same("dotenv, import", &of(&source.values), &of(&all));
     // A single line is read without its line end.
     all.retain(|_, body| match &body.value {

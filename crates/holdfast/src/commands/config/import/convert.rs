@@ -8,7 +8,7 @@ use crate::commands::config::{
 use holdfast_api::{
     ValueBody, ValueRow,
     config_display::{self, Side},
-    shell::variable,
+    env_var_names::variable,
 };
 use holdfast_formats::Respelled;
 use holdfast_types::{ConfigKey, ValueKind};

@@ -1,0 +1,59 @@
+//! How much output of instances a host keeps, and for how long.
+
+use holdfast_types::{ByteSize, DurationMs, Name, Timestamp};
+use std::{collections::BTreeMap, path::PathBuf};
+
+/// The size at which an instance's log file is rotated.
+pub const LOG_ROTATE_BYTES: ByteSize = ByteSize::from_mib(4);
+/// The minimum of an instance's newest output that its host keeps.
+pub const INSTANCE_LOG_RETAINED_BYTES: ByteSize = ByteSize::from_mib(10);
+/// How long the output of instances that are gone is kept.
+const LOG_RETENTION: DurationMs = DurationMs::from_secs(7 * 24 * 3600);
+/// Compressed logs of removed instances that a host keeps per environment.
+const ENV_LOG_ARCHIVE_BYTES: ByteSize = ByteSize::from_mib(64);
+/// Compressed logs of removed instances that a host keeps in total.
+const HOST_LOG_ARCHIVE_BYTES: ByteSize = ByteSize::from_mib(1024);
+/// Logs of removed instances that a host keeps per process or task. A schedule would leave thousands.
+pub(crate) const PROCESS_LOGS_KEPT: usize = 200;
+
+/// The log of a deleted instance.
+#[derive(Clone, Debug)]
+pub(crate) struct ArchivedLog {
+    pub env: String,
+    pub process: Option<Name>,
+    pub path: PathBuf,
+    pub size: u64,
+    pub ended: Timestamp,
+}
+
+/// The logs to delete: those that are too old or too many, and while the rest is too large, the oldest of the environment with the
+/// largest logs. So an instance that writes a lot does not evict the logs of other environments.
+pub(crate) fn surplus(mut logs: Vec<ArchivedLog>, now: Timestamp, share: u64) -> Vec<PathBuf> {
+    logs.sort_by_key(|log| std::cmp::Reverse(log.ended));
+    let oldest = now.minus(LOG_RETENTION);
+    let mut envs = BTreeMap::<String, Vec<ArchivedLog>>::new();
+    let mut surplus = Vec::new();
+    let mut counts = BTreeMap::<(String, Option<Name>), usize>::new();
+    for log in logs {
+        let count = counts.entry((log.env.clone(), log.process.clone())).or_default();
+        *count += 1;
+        if log.ended < oldest || *count > PROCESS_LOGS_KEPT {
+            surplus.push(log.path)
+        } else {
+            envs.entry(log.env.clone()).or_default().push(log)
+        }
+    }
+    let sum = |logs: &Vec<ArchivedLog>| logs.iter().map(|log| log.size).sum::<u64>();
+    loop {
+        let total: u64 = envs.values().map(sum).sum();
+        let Some((size, largest)) =
+            envs.values_mut().map(|env| (sum(env), env)).max_by_key(|(size, _)| *size)
+        else {
+            return surplus;
+        };
+        if total <= HOST_LOG_ARCHIVE_BYTES.bytes() / share && size <= ENV_LOG_ARCHIVE_BYTES.bytes() / share {
+            return surplus;
+        }
+        surplus.extend(largest.pop().map(|log| log.path));
+    }
+}

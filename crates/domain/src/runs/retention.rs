@@ -1,0 +1,29 @@
+//! How many ended runs are kept.
+
+use crate::{runs::NewRun, state::State};
+
+/// Ended runs that are kept of one task or process, for each kind of cause.
+pub const RUNS_KEPT: usize = 10;
+/// Ended runs that are kept of one environment.
+const ENV_RUNS_KEPT: usize = 200;
+
+impl State {
+    /// Forgets the oldest runs to make room for a new one. An unknown migration stays until it is confirmed.
+    pub(super) fn prune_runs(&mut self, new: &NewRun) {
+        let mut alike = 1;
+        let mut all = 1;
+        let mut gone = Vec::new();
+        for (id, run) in self.runs.of(new.env).rev() {
+            if run.end.is_none() || run.is_unconfirmed() || self.instances.contains_key(&id) {
+                continue;
+            }
+            alike += usize::from(run.is_like(new));
+            all += 1;
+            if all > ENV_RUNS_KEPT || (alike > RUNS_KEPT && run.is_like(new)) {
+                gone.push(id);
+            }
+        }
+        gone.iter().for_each(|id| drop(self.runs.all.remove(id)));
+        self.runs.history(new.env).runs.retain(|id| !gone.contains(id));
+    }
+}
