@@ -6,7 +6,7 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::{Stream, StreamExt, stream};
-use holdfast_types::{VolumeId, limits};
+use holdfast_types::{DurationMs, VolumeId, limits};
 use serde::{Deserialize, Serialize};
 use std::{
     fmt::Display,
@@ -19,6 +19,8 @@ use tokio::{sync::mpsc, time::timeout};
 const VOLUME_COPY_CHUNK_BYTES: usize = 256 << 10;
 /// The media type of frames.
 pub const MEDIA: &str = "application/octet-stream";
+/// A copy that makes no progress for this long fails.
+pub const VOLUME_COPY_STALL: DurationMs = DurationMs::from_secs(300);
 
 /// The parameters of a copy into or out of a volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -140,10 +142,10 @@ pub async fn next_frame<E: Display>(
                 });
             }
         }
-        match timeout(limits::VOLUME_COPY_STALL.into(), bytes.next()).await {
+        match timeout(VOLUME_COPY_STALL.into(), bytes.next()).await {
             Ok(Some(piece)) => buffer.extend_from_slice(&piece.map_err(|error| error.to_string())?),
             Ok(None) => return Err("the stream ended unexpectedly".into()),
-            Err(_) => return Err(format!("no data received for {}", limits::VOLUME_COPY_STALL)),
+            Err(_) => return Err(format!("no data received for {VOLUME_COPY_STALL}")),
         }
     }
 }

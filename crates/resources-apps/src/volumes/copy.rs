@@ -18,7 +18,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, stream};
 use holdfast_api::{
     Code,
-    volume_copy::{self, CopyAsk, CopyQuery, CopySource, Direction, Frame},
+    volume_copy::{self, CopyAsk, CopyQuery, CopySource, Direction, Frame, VOLUME_COPY_STALL},
 };
 use holdfast_server_cluster::Forwarded;
 use holdfast_server_http::{
@@ -249,7 +249,7 @@ impl Producer for RelayedPieces {
     /// The next piece; none when the sender has ended, the server stops, or the credential is no longer valid.
     async fn next(&mut self) -> Option<Bytes> {
         tokio::select! {
-            piece = timeout(limits::VOLUME_COPY_STALL.into(), self.pieces.recv()) => {
+            piece = timeout(VOLUME_COPY_STALL.into(), self.pieces.recv()) => {
                 piece.ok()?.filter(|_| self.caller.lives(&self.http))
             }
             () = self.stopping.stopped() => None,

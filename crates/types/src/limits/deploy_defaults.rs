@@ -1,0 +1,10 @@
+//! When a deploy succeeds or fails, unless its manifest says otherwise.
+
+use crate::DurationMs;
+
+/// How long new instances must stay healthy before a deploy relies on them, unless the manifest says otherwise.
+pub const DEPLOY_MIN_HEALTHY_TIME: DurationMs = DurationMs::from_secs(10);
+/// How long a deploy may take before it fails, unless the manifest says otherwise.
+pub const DEPLOY_DEADLINE: DurationMs = DurationMs::from_secs(300);
+/// How often instances of a deploy may fail before the deploy does.
+pub const DEPLOY_ATTEMPTS: u32 = 3;

@@ -1,0 +1,16 @@
+//! How large a volume may be, and how many snapshots, backups and tasks it may have.
+
+use crate::ByteSize;
+
+pub const VOLUME_MIN: ByteSize = ByteSize::from_mib(16);
+pub const VOLUME_MAX: ByteSize = ByteSize::from_mib(8 << 20);
+/// Volumes of one process.
+pub const PROCESS_VOLUMES: usize = 8;
+/// Snapshots that users take of one volume.
+pub const VOLUME_SNAPSHOTS: usize = 16;
+/// The most backups that a manifest may keep of one volume, and what is kept of a volume without a policy.
+pub const VOLUME_BACKUPS: u32 = 400;
+/// Tasks that may wait for one volume, and results that are kept.
+pub const VOLUME_TASKS: usize = 16;
+/// Bytes of an error text in the report of a volume.
+pub const VOLUME_ERROR_BYTES: usize = 1000;
