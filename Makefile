@@ -11,7 +11,7 @@ CARGO ?= cargo
 SEEDS ?= 2000
 ROOT := $(if $(filter 0,$(shell id -u)),,sudo -E)
 # With the features of the whole workspace, so that the tests reuse the dependencies.
-BUILD := $(CARGO) build --workspace --bin holdfast --bin demo-run --bin demo-app
+BUILD := env RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/scripts/compile.sh $(CARGO) build --workspace --bin holdfast --bin demo-run --bin demo-app
 
 .PHONY: help setup build laptop demo up check test test-system test-kvm test-long verify fix package package-test bench pictures upgrade-test sim fuzz contract
 

@@ -136,7 +136,7 @@ impl State {
     /// Applies one event. Events must come in order, each exactly once. An event about something unknown
     /// changes nothing.
     pub fn apply(&mut self, envelope: &Envelope) {
-        debug_assert_eq!(envelope.id, self.head.next(), "gapless_order");
+        assert_eq!(envelope.id, self.head.next(), "gapless_order");
         self.head = envelope.id;
         self.at = self.at.max(envelope.at);
         self.plan_history.note_epoch(envelope);

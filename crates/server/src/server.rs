@@ -204,7 +204,7 @@ impl Server {
             let address = port.local_addr().map_err(listen_error)?;
             let listener = Arc::new(Listener::with_socket(port).map_err(listen_error)?);
             let cluster = open(&config, address, Arc::clone(&listener), stop).await?;
-            let peers = listen_for_members(&cluster, &config).await?;
+            let peers = listen_for_members(&cluster).await?;
             let stop_peers = CancellationToken::new();
             if let Some(peers) = peers {
                 let cluster = cluster.clone();
@@ -598,9 +598,8 @@ pub(crate) async fn with_core<T>(
 }
 
 /// Opens the port for other members, if one is configured.
-async fn listen_for_members(cluster: &Cluster, config: &Config) -> Result<Option<TcpListener>, ServerError> {
+async fn listen_for_members(cluster: &Cluster) -> Result<Option<TcpListener>, ServerError> {
     let Some(address) = cluster.settings().listen else { return Ok(None) };
-    debug_assert_ne!(address, config.listen);
     TcpListener::bind(address).await.map(Some).map_err(|source| ServerError::Listen { address, source })
 }
 

@@ -55,6 +55,14 @@ fn libraries_without_a_test_build_contain_no_tests() {
 }
 
 #[test]
+fn assertions_hold_in_every_build() {
+    let macros = ["!", "_eq!", "_ne!"].map(|suffix| format!("debug_assert{suffix}"));
+    let has_one = |source: &Source| macros.iter().any(|name| source.text.contains(name));
+    let offenders: Vec<String> = rust().into_iter().filter(has_one).map(|source| source.path).collect();
+    none(&offenders, "debug assertions are off, also in tests; use `assert!`");
+}
+
+#[test]
 fn one_binding_per_line() {
     let mut offenders = Vec::new();
     for source in rust() {

@@ -68,7 +68,7 @@ pub(super) fn encode(
     put: impl FnOnce(&mut Vec<u8>),
 ) {
     let start = buffer.len();
-    debug_assert!(start.is_multiple_of(ALIGN), "records are aligned");
+    assert!(start.is_multiple_of(ALIGN), "records are aligned");
     buffer.resize(start + FRAME, 0);
     put(buffer);
     let end = buffer.len();

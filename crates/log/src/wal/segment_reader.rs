@@ -45,7 +45,7 @@ pub(super) struct Reader {
 impl Reader {
     /// Reads from `offset` up to `limit`.
     pub(super) fn new(source: Source, offset: u64, limit: u64, check: Check) -> Self {
-        debug_assert!(offset >= SEGMENT_HEADER as u64, "records begin after the header");
+        assert!(offset >= SEGMENT_HEADER as u64, "records begin after the header");
         let buffer = match &source {
             Source::File(_) => Bytes::new(),
             Source::Memory(all) => {

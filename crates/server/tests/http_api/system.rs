@@ -42,7 +42,6 @@ async fn panic_config_view(api: &TestServer) {
 }
 
 #[tokio::test]
-#[cfg_attr(not(debug_assertions), ignore = "needs overflow checks")]
 async fn panicked_view_is_quarantined_and_others_continue() {
     let api = TestServer::start().await;
     config::create_namespace(&api, "shop").await;
