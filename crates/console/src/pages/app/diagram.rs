@@ -244,7 +244,8 @@ mod tests {
 
     #[test]
     fn boxes_stand_beside_what_they_are_joined_to() {
-        let boxes = [vec![], vec![3, 4], vec![0], vec![0]].map(|joined| (joined, Markup::default()));
+        let boxes = [vec![], vec![3, 4], vec![0], vec![0]]
+            .map(|joined| OuterBox { joined, content: Markup::default() });
         let rows = align(boxes.into());
         assert_eq!(joints(&rows), [(0, 0), (1, 0), (3, 3), (3, 4)]);
         assert!(rows[2].is_none() && rows[4].is_some(), "a redirect comes last");
