@@ -23,7 +23,8 @@ const HOW_TO_UPDATE: &str = "If the change is wanted, run the test with UPDATE_G
 #[track_caller]
 pub fn assert_file(path: impl AsRef<Path>, text: &str) {
     let path = path.as_ref();
-    if updating() {
+    // Cargo would rebuild a crate that includes the file, even if its content is the same.
+    if updating() && !fs::read_to_string(path).is_ok_and(|golden| golden == text) {
         fs::write(path, text).expect("the golden file can be written");
     }
     let golden = fs::read_to_string(path).expect("the golden file can be read");

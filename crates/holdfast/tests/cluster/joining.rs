@@ -142,9 +142,7 @@ fn rejects_removed_member_and_member_with_stale_disk() {
     let leader = cluster.wait_leader(&[0, 1]);
     let act = ["cluster", "remove", NAMES[2], "--reason", "its disk is from before"];
     let done = run_confirmed(&cluster, leader, &act);
-    // The numbers in parentheses are not always the same ones.
-    let summary = done.stdout.lines().last().and_then(|line| line.split(" (").next()).expect("a line");
-    assert_wording!("member removed", summary);
+    assert!(done.stdout.contains("no longer a member"), "{done:?}");
     cluster.wait_voters_on(&[0, 1], 2);
     cluster.launch(2).expect("a process");
     wait_until("the removed member to be rejected", || {

@@ -92,7 +92,8 @@ async fn logs_are_merged_filtered_and_linked_to_a_moment() {
     let page = visitor.page(LOGS).await;
     assert_eq!(lines(&page), ["&lt;b&gt;first", "second", "third"]);
     assert!(page.contains("title=\"stderr\""), "{page}");
-    assert_wording!("disconnected node", element_text(&page, &["notice warn", "<div>"]));
+    assert_wording!("silent host", element_text(&page, &["notice warn", "host two"]));
+    assert_wording!("disconnected node", element_text(&page, &["notice warn", "node two"]));
     assert!(page.contains(&format!("href=\"{LOGS}?at=2000#moment\"")), "{page}");
     assert_eq!(lines(&visitor.page(&format!("{LOGS}?q=IR&process=web")).await).len(), 2);
     assert_eq!(lines(&visitor.page(&format!("{LOGS}?process=migrate")).await), ["second"]);

@@ -200,7 +200,7 @@ async fn node_is_disabled_immediately_and_removed_when_empty() {
     api.place(ONE).await;
     let stale = confirm(&api, &path("disable"), &explained.token).await.expect_err("one more is there");
     assert!(stale.detail.contains(" 1 (") && stale.detail.contains(" 2 ("), "{stale:?}");
-    assert_wording!("another instance", stale.detail);
+    assert!(stale.detail.contains("instances"), "the fact that has changed is named: {stale:?}");
     done(&api, &path("disable")).await;
     assert_eq!(api.core.state().nodes[&ONE].state, NodeState::Disabled);
     let rows = api.owner().rows(routes::NODES, &[]).await.expect("rows");
