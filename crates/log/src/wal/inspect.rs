@@ -264,8 +264,8 @@ fn check_file(
         stop if is_last => {
             let mut segment = Segment::new(header.before, path, file);
             segment.cut(used, checked.end);
-            match recover::classify_tail(&segment, stop) {
-                Ok((dropped, _)) => checked.torn_tail = dropped,
+            match classify_live_tail(&segment, stop) {
+                Ok(dropped) => checked.torn_tail = dropped,
                 Err(OpenError::Damaged { offset, why, .. }) => checked.problem = Some((offset, why)),
                 Err(OpenError::Disk(error)) => return Err(error),
                 Err(error) => checked.problem = Some((used, error.to_string())),
@@ -274,6 +274,19 @@ fn check_file(
         _ => {}
     }
     Ok(checked)
+}
+
+/// [`recover::classify_tail`] for a log that may be in use. Entries that a server has appended since `segment` was read
+/// look like entries behind a gap, so the segment is read again before that counts as damage.
+fn classify_live_tail(segment: &Segment, stop: Stop) -> Result<Option<Dropped>, OpenError> {
+    match recover::classify_tail(segment, stop) {
+        Err(damage @ OpenError::Damaged { .. }) => {
+            let mut again = Segment::new(segment.before, segment.path.clone(), Arc::clone(&segment.file));
+            recover::scan_segment(&mut again, Check::Full)?;
+            if again.used > segment.used { Ok(None) } else { Err(damage) }
+        }
+        other => other.map(|(dropped, _)| dropped),
+    }
 }
 
 fn check_archived(
@@ -383,7 +396,7 @@ pub fn scan(
             _ if position + 1 < live.len() => {}
             _ => {
                 let walked = recover::scan_segment(&mut segment, Check::Full)?;
-                recover::classify_tail(&segment, walked.stop)?;
+                classify_live_tail(&segment, walked.stop)?;
             }
         }
     }
@@ -425,4 +438,33 @@ fn scan_records(
         }
     });
     Ok(stop?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        fixtures::{DIR, create_member, id, share},
+        wal::{Options, RawEntry, Wal},
+    };
+    use holdfast_types::Term;
+
+    #[test]
+    fn entries_appended_while_reading_are_no_damage() {
+        let disk = create_member(1, id(1));
+        let dir = Path::new(DIR);
+        let (mut wal, _) = Wal::open(share(&disk), dir, Options::default()).expect("opens");
+        let log_id = recover::read_format(&disk, dir).expect("a format").log_id();
+        let path = segment_path(dir, Index::new(1));
+        let mut segment = recover::open_segment(&disk, path, log_id, NOTHING).expect("a segment");
+        recover::scan_segment(&mut segment, Check::Full).expect("reads");
+
+        for _ in 0..2 {
+            let entry =
+                RawEntry { kind: Kind::Blank, term: Term::new(1), leader: id(1), payload: Bytes::new() };
+            wal.append(&[entry]).expect("appends");
+        }
+        assert!(matches!(recover::classify_tail(&segment, Stop::Clean), Err(OpenError::Damaged { .. })));
+        assert_eq!(classify_live_tail(&segment, Stop::Clean).expect("no damage"), None);
+    }
 }
