@@ -44,7 +44,7 @@ pub fn assert_file(path: impl AsRef<Path>, text: &str) {
 /// The message is anything that implements `Display`. The snapshot of `writes.rs` is `writes.wording` beside it. The label
 /// says which cause the test expects; two checks in one file share a label if they expect the same words.
 ///
-/// A word with a digit or a slash is a value, such as a port, an id or a path, and is compared as `…`. A test that
+/// A word with a digit, a slash or an ellipsis is a value, such as a port, an id or a path, and is compared as `…`. A test that
 /// cares about a value asserts it separately.
 #[macro_export]
 macro_rules! assert_wording {

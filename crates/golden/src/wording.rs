@@ -4,7 +4,8 @@ use std::{
     collections::BTreeMap,
     fs::{self, File},
     io::{self, Read},
-    path::Path,
+    path::{Path, PathBuf},
+    sync::Mutex,
 };
 
 use crate::{HOW_TO_UPDATE, updating};
@@ -14,6 +15,9 @@ const INDENT: &str = "    ";
 /// The indented lines of each message, by label.
 type Snapshot = BTreeMap<String, String>;
 
+/// The entries that this process has written, by snapshot and label.
+static WRITTEN: Mutex<BTreeMap<(PathBuf, String), String>> = Mutex::new(BTreeMap::new());
+
 /// The body of [`assert_wording!`](crate::assert_wording). `source` is relative to the workspace, as `file!()` gives it.
 #[track_caller]
 pub fn check(source: &str, label: &str, message: &str) {
@@ -21,7 +25,11 @@ pub fn check(source: &str, label: &str, message: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(&snapshot);
     let actual = without_values(message);
     assert!(!actual.is_empty(), "the message for `{label}` is empty");
+    // The test harness shows this line if the test fails.
+    println!("{label}: {message:?}");
     if updating() {
+        let earlier = WRITTEN.lock().expect("no panic").insert((snapshot, label.to_owned()), actual.clone());
+        assert!(earlier.is_none_or(|lines| lines == actual), "`{label}` is the label of different messages");
         return update(&path, label, actual).expect("the snapshot can be written");
     }
     let expected = parse(&fs::read_to_string(&path).unwrap_or_default()).remove(label).unwrap_or_default();
@@ -56,7 +64,8 @@ fn parse(text: &str) -> Snapshot {
 
 /// Returns the lines of `message` as a snapshot has them. Empty lines and the padding of tables are left out.
 fn without_values(message: &str) -> String {
-    let is_value = |word: &str| word.contains(|letter: char| letter.is_ascii_digit() || letter == '/');
+    let is_value =
+        |word: &str| word.contains(|letter: char| letter.is_ascii_digit() || ['/', '…'].contains(&letter));
     let mut lines = String::new();
     for line in message.lines().filter(|line| !line.trim().is_empty()) {
         let mut words: Vec<&str> =
@@ -74,8 +83,8 @@ mod tests {
 
     #[test]
     fn values_and_padding_are_left_out() {
-        let message = "Port 8080 of /run/app   is taken since 1m 5s\n\n  Stop it.";
-        assert_eq!(without_values(message), "    Port … of … is taken since …\n    Stop it.\n");
+        let message = "Port 8080 of /run/app   is taken by ins_…ABCDEF since 1m 5s\n\n  Stop it.";
+        assert_eq!(without_values(message), "    Port … of … is taken by … since …\n    Stop it.\n");
     }
 
     #[test]

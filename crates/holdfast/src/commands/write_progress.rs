@@ -423,8 +423,8 @@ mod tests {
             let done = Done::new(&receipt, None, None, 0);
             let full = outcome_text(&done);
             let brief = brief_text(&done).expect("a text");
-            assert_wording!("unfinished write", full);
-            assert_wording!("unfinished write in brief", brief);
+            assert_wording!(kind, full);
+            assert_wording!(format!("{kind} in brief"), brief);
             assert!(!full.contains("executed") && !brief.contains("executed"), "{full}\n{brief}");
             let json = serde_json::to_value(&done).expect("JSON");
             assert!(json["outcome"] == "executed" && json["pending"] == true, "{json}");

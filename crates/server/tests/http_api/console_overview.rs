@@ -233,9 +233,7 @@ async fn overview_shows_eight_faults_of_the_last_of_300_apps() {
     fixture.assert_recovers(visitor).await;
 
     fixture.report(fixture.web(), vec![Change::Unready { detail: "status 500".into() }]).await;
-    let reason = fixture.assert_shown(visitor, &[]).await;
-    assert!(reason.contains(" 0 "), "{reason}");
-    assert_wording!("no ready instance", reason);
+    fixture.assert_shown(visitor, &[">down<", "status 500"]).await;
     fixture.assert_recovers(visitor).await;
 
     fixture.kill_worker_of_web(&format!("a worker was {WORKERS_KILLED}")).await;

@@ -100,14 +100,14 @@ async fn environment_is_deleted_once_as_explained() {
 async fn deploy_after_explanation_makes_it_stale() {
     let api = TestServer::audited().await;
     api.apply(IMAGE).await;
-    for path in [ENV, APP] {
+    for (path, label) in [(ENV, "newer deploy of an environment"), (APP, "newer deploy of an app")] {
         let explained = explain(&api, path).await.expect("explained");
         api.apply(&format!("registry.test/shop:{}", path.len())).await;
         let head = api.head();
         let stale = confirm(&api, path, &explained.token).await.expect_err("stale");
         assert_eq!((stale.code, stale.code.exit_code()), (Code::ConfirmationStale, 5));
         assert!(stale.detail.contains("dep_"), "{stale:?}");
-        assert_wording!("newer deploy", stale.detail);
+        assert_wording!(label, stale.detail);
         assert_eq!(api.head(), head, "nothing was done");
     }
     // Instances placed meanwhile by the planner do not invalidate the confirmation.
