@@ -144,6 +144,7 @@ fn receipt_of(form: &FormData, receipt: &Receipt) -> Markup {
     let result = &receipt.result;
     html! {
         @if let Some(unchanged) = &result.unchanged { p { strong { "Nothing changed: " } (unchanged) } }
+        @for warning in &result.warnings { p .notice.warn { (warning) } }
         @if let Some(secret) = &result.secret {
             p { "The secret, shown only once:" }
             p { code .secret { (secret) } }
