@@ -132,6 +132,9 @@ impl fmt::Display for Role {
     }
 }
 
+/// The role on each scope.
+pub type Roles = std::collections::BTreeMap<holdfast_types::RoleScope, Role>;
+
 /// The aggregate an event belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -413,7 +416,7 @@ pub enum Event {
         person: PersonId,
         role: Role,
     },
-    /// A user got another password.
+    /// A user got another password. With an empty `hash`, a grant of roles has ended the password.
     UserPasswordChanged {
         person: PersonId,
         hash: String,
@@ -500,7 +503,7 @@ pub enum Event {
     /// A user or a token holds these roles, and no others.
     RolesSet {
         holder: Actor,
-        roles: crate::Roles,
+        roles: Roles,
     },
     /// An org, or its app of this name, has these limits from now on, and no others.
     QuotaSet {

@@ -36,6 +36,7 @@ mod cluster;
 pub mod codec;
 pub mod config;
 mod confirmation;
+mod credential_origins;
 mod decide;
 mod deploys;
 mod environments;
@@ -75,10 +76,11 @@ pub use apps::{AppCommand, decide::deletion_events};
 pub use cluster::{ClusterCommand, NewMember, SpentRequests};
 pub use config::decide::{approvals, author_of, can_approve};
 pub use confirmation::{Confirmation, Confirmed, Content};
+pub use credential_origins::ended_by_grant;
 pub use decide::{Command, Context, Decision, Handled, Rejection, decide, handle};
 pub use deploys::{DeployCommand, DeployFailure, release_draft::Draft};
 pub use event::DeployKind;
-pub use event::{Actor, Envelope, Event, Role, Subject};
+pub use event::{Actor, Envelope, Event, Role, Roles, Subject};
 pub use feature_gates::Feature;
 pub use instances::InstanceCommand;
 pub use log_backups::BackupNote;
@@ -90,7 +92,7 @@ pub use nodes::{
     access::{JoinLimits, NodeEvent},
     decide::PARTIAL_VIEW_REMOVES_NOTHING,
 };
-pub use orgs_and_roles::{AccessCommand, Roles};
+pub use orgs_and_roles::AccessCommand;
 pub use requests::{Done, RequestCommand, Verdict};
 pub use routes::ports::Ports;
 pub use state::State;

@@ -8,8 +8,9 @@
 //! counts until it has expired.
 
 use crate::{
+    credential_origins::{check_token_grant, end_outgrown},
     decide::{Command, Context, Decision, Rejection, at_most, check_user_unchanged, done, missing},
-    event::{Actor, Event, Role, Subject},
+    event::{Actor, Event, Role, Roles, Subject},
     state::{Holder, Person, State, WRITERS},
 };
 use holdfast_types::{
@@ -17,7 +18,7 @@ use holdfast_types::{
     TokenId,
 };
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// Orgs of a cluster.
 const ORGS_MAX: usize = 500;
@@ -26,9 +27,6 @@ const ROLES_MAX: usize = 512;
 /// Users and tokens in the scopes of an admin of less than an org: a tenth of the users that an org can have.
 const HOLDERS_IN_PART_MAX: usize = 1000;
 const TOKEN_COUNTS_FOR: DurationMs = DurationMs::from_secs(24 * 3600);
-
-/// The role on each scope.
-pub type Roles = BTreeMap<RoleScope, Role>;
 
 /// The roles of a user or a token.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -105,6 +103,7 @@ pub(crate) fn decide(
     }
 }
 
+/// Creates an org. The caller's new role ends no credential, because an admin of the cluster can grant it to itself anyway.
 fn create_org(state: &State, name: &Name, context: &Context) -> Result<Decision, Rejection> {
     if state.org_names.contains_key(name) {
         return Err(Rejection::NameTaken { what: "org", name: name.clone() });
@@ -153,12 +152,21 @@ fn grant(
     }
     check_roles(state, &roles)?;
     keeps_owners(state, holder, &roles, context.now)?;
+    let mut events = Vec::new();
+    if roles != *before {
+        events.push(Event::RolesSet { holder, roles: roles.clone() });
+    }
+    match holder {
+        Actor::Person(id) => events.extend(end_outgrown(state, id, find_user(state, id)?, &roles, context)?),
+        Actor::Token(id) => check_token_grant(state, id, &roles, context.now)?,
+        Actor::System | Actor::Node(_) => {}
+    }
     let scopes = on.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     let summary = format!(
         "{who} has {} on {scopes}",
         role.map_or("no role".to_owned(), |role| format!("the role {role}"))
     );
-    Ok(done(Vec::from_iter((roles != *before).then_some(Event::RolesSet { holder, roles })), summary))
+    Ok(done(events, summary))
 }
 
 fn check_roles(state: &State, roles: &Roles) -> Result<(), Rejection> {

@@ -19,6 +19,7 @@ pub use crate::config::state::{
     Approval, Change, Config, Entry, EntryContent, Layer, Namespace, Policy, ProposedEdit, Reader,
     ReaderView, Rollout, Schedule, WRITERS, bucket, reached_in,
 };
+pub use crate::credential_origins::Origin;
 pub use crate::deploys::releases::{Release, ReleaseState};
 pub use crate::deploys::state::{Deploy, DeployState, Environment, Failure};
 pub use crate::instances::state::{Crash, Instance, InstanceState};

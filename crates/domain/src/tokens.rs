@@ -2,9 +2,9 @@
 
 use crate::{
     decide::{Context, Decision, Rejection, at_most, done, missing},
-    event::{Actor, Envelope, Event, Role},
-    orgs_and_roles::{Granted, Roles, check_role, find_user, keeps_owners},
-    state::{Holder, State},
+    event::{Actor, Envelope, Event, Role, Roles},
+    orgs_and_roles::{Granted, check_role, find_user, keeps_owners},
+    state::{Holder, Origin, State},
 };
 use holdfast_types::{Name, NodeId, OrgId, Timestamp, TokenId};
 use serde::{Deserialize, Serialize};
@@ -127,9 +127,11 @@ fn revoke(state: &State, id: TokenId, context: &Context) -> Result<Decision, Rej
     Ok(done(vec![Event::TokenRevoked { token: id }], summary).with_token(id))
 }
 
-/// Whether a join token of this role can still be used.
+/// Whether a join token of this role can still be used. Its creator must still have the role that creating it needs.
 pub(crate) fn usable(state: &State, join: TokenId, role: Role, now: Timestamp) -> Result<(), Rejection> {
+    let needed = if role == Role::MemberJoin { Role::Owner } else { Role::Operator };
     let token = state.tokens.get(&join).filter(|token| token.role == role && !token.dead);
+    let token = token.filter(|token| token.origin.has_cluster_role(state, needed, now));
     match token.ok_or(Rejection::TokenDead)?.expires {
         Some(end) if now >= end => Err(Rejection::JoinExpired { end, now }),
         _ => Ok(()),
@@ -153,6 +155,8 @@ pub struct Token {
     pub expires: Option<Timestamp>,
     /// The user or program that the token belongs to, if any.
     pub holder: Option<Holder>,
+    /// Who else may know the secret.
+    pub origin: Origin,
     /// Whether the token was revoked or used up.
     pub dead: bool,
     /// The number of events about this token so far.
@@ -192,8 +196,25 @@ impl State {
         let own_org = org.filter(|_| !matches!(holder, Some(Holder::Person(_))));
         let roles = own_org.map(|org| self.default_roles(org, role)).unwrap_or_default();
         let granted = Granted::new(roles, envelope.id);
-        let made =
-            Token { org, name, role, granted, node, hash, created, expires, holder, dead: false, sequence };
+        let user = match &holder {
+            Some(Holder::Person(person)) => Some(*person),
+            _ => None,
+        };
+        let origin = self.origin_of(envelope.actor, user);
+        let made = Token {
+            org,
+            name,
+            role,
+            granted,
+            node,
+            hash,
+            created,
+            expires,
+            holder,
+            origin,
+            dead: false,
+            sequence,
+        };
         self.tokens.insert(id, made);
         self.token_hashes.insert(hash, id);
     }

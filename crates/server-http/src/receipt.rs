@@ -36,6 +36,8 @@ pub(crate) async fn receipt(
     of_volume(&caused, &mut result);
     result.warnings =
         caused.iter().filter_map(|envelope| warnings(http, &state, &envelope.event)).flatten().collect();
+    let caused_events: Vec<&Event> = caused.iter().map(|envelope| &envelope.event).collect();
+    result.warnings.extend(holdfast_domain::ended_by_grant(&state, &caused_events));
     result.run = caused.iter().find_map(|envelope| match envelope.event {
         Event::Run(RunEvent::Created { run, .. }) => Some(run),
         _ => None,

@@ -40,7 +40,8 @@ pub(crate) static ACTIONS: &[Action] = &[
         .arguments(scope_flags),
     Action::new("grant-role", "Give a role on a scope", &routes::MEMBER_GRANT)
         .command("users grant {name} --role {role}")
-        .note("Replaces the user's role on that scope.")
+        .note("Replaces the user's role on that scope. A password, link or token ends if it was set by someone who \
+             could not give this role.")
         .fields(&[ROLE, SCOPE])
         .arguments(scope_flags),
     Action::new("revoke-role", "Take away the role on a scope", &routes::MEMBER_GRANT)
@@ -50,7 +51,8 @@ pub(crate) static ACTIONS: &[Action] = &[
         .arguments(scope_flags),
     Action::new("set-role", "Change the role", &routes::MEMBER_SET)
         .command("users set {name} --role {role}")
-        .note("Applies immediately, also to open pages and streams.")
+        .note("Applies immediately, also to open pages and streams. A password, link or token ends if it was set \
+             by someone who could not give this role.")
         .fields(&[ROLE]),
     Action::new("set-password", "Set the password", &routes::MEMBER_SET)
         .command("users set {name} --password")

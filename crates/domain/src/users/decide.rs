@@ -2,12 +2,13 @@
 
 use super::UserCommand;
 use crate::{
+    credential_origins::end_outgrown,
     decide::{Context, Decision, Rejection, at_most, check_user_unchanged, conflict, done},
-    event::{Actor, Event, Role},
-    orgs_and_roles::{Roles, check_role, find_user, keeps_owners},
+    event::{Actor, Event, Role, Roles},
+    orgs_and_roles::{check_role, find_user, keeps_owners},
     state::{Holder, Identity, State},
 };
-use holdfast_types::{Name, OrgId, PersonId, limits};
+use holdfast_types::{Name, OrgId, PersonId, RoleScope, limits};
 
 /// Users of one org.
 const USERS_MAX: usize = 10_000;
@@ -48,7 +49,7 @@ fn add(
 }
 
 /// Gives a user another role, another password, or both. A new password revokes the user's tokens: they may
-/// have been made by someone who knew the old one.
+/// have been made by someone who knew the old one. A higher role ends the credentials whose setters could not give it.
 fn set(
     state: &State,
     id: PersonId,
@@ -70,6 +71,13 @@ fn set(
     }
     let mut events = Vec::new();
     events.extend(role.map(|role| Event::UserRoleChanged { person: id, role }));
+    if let Some(role) = role {
+        let ended = end_outgrown(state, id, person, &person.with_role(role), context)?;
+        // A new password replaces the old one and all tokens, so only the link is left to end.
+        events.extend(
+            ended.into_iter().filter(|event| hash.is_none() || matches!(event, Event::UserUnlinked { .. })),
+        );
+    }
     if let Some(hash) = hash {
         events.push(Event::UserPasswordChanged { person: id, hash: hash.to_owned() });
         events.extend(revoke_tokens(state, id, context));
@@ -102,9 +110,13 @@ fn link(state: &State, id: PersonId, identity: &Identity, context: &Context) -> 
             return Ok(done(Vec::new(), format!("user {} is already linked to it", person.name)));
         }
         Some(linked) => {
-            let linked = state.people.get(linked).filter(|linked| linked.org == person.org);
+            // An admin of the cluster learns who has claimed the identity in another org, and can unlink that user.
+            let sees_all =
+                state.has_role(context.actor, &[Role::Owner, Role::Admin], Some(RoleScope::Cluster));
+            let linked = state.people.get(linked).filter(|linked| sees_all || linked.org == person.org);
+            let elsewhere = "in use in another org (an admin of the cluster can unlink it there)";
             let what = format!("this identity of {}", identity.issuer);
-            let is = linked.map_or("in use".to_owned(), |linked| format!("linked to user {}", linked.name));
+            let is = linked.map_or(elsewhere.to_owned(), |linked| format!("linked to user {}", linked.name));
             return Err(conflict(what, is, "be linked to another"));
         }
         None => {}

@@ -2,7 +2,7 @@
 
 use crate::{
     event::{Envelope, Event, Role},
-    state::{Granted, State},
+    state::{Granted, Origin, State},
 };
 use holdfast_types::{EventId, Name, OrgId, ParseError, PersonId, TokenId};
 use serde::{Deserialize, Serialize};
@@ -25,6 +25,8 @@ pub struct Person {
     pub hash: String,
     /// The event that last set its password. Sessions with an older one are closed.
     pub password: EventId,
+    /// Who else may know the password.
+    pub password_origin: Origin,
     /// The identity with which it can log in through a provider.
     pub link: Option<Link>,
     /// The event that last changed it.
@@ -68,6 +70,8 @@ pub struct Link {
     pub identity: Identity,
     /// The event that linked it. Sessions with an older one are closed.
     pub event: EventId,
+    /// Who chose the identity.
+    pub origin: Origin,
 }
 
 /// What a service principal may do besides what its role lets it: `confirm:cluster.promote` lets it
@@ -151,6 +155,13 @@ pub enum Holder {
 
 impl State {
     pub(crate) fn apply_person(&mut self, envelope: &Envelope, id: PersonId) {
+        let origin = match &envelope.event {
+            Event::UserAdded { hash, .. } | Event::UserPasswordChanged { hash, .. } if !hash.is_empty() => {
+                self.origin_of(envelope.actor, Some(id))
+            }
+            Event::UserLinked { .. } => self.origin_of(envelope.actor, Some(id)),
+            _ => Origin::default(),
+        };
         if let Event::UserAdded { org, name, role, hash, .. } = envelope.event.clone() {
             self.person_names.insert(name.clone(), id);
             let password = envelope.id;
@@ -159,7 +170,19 @@ impl State {
             let link = None;
             let removed = None;
             let granted = Granted::new(self.default_roles(org, role), envelope.id);
-            let made = Person { org, name, role, granted, hash, password, link, changed, removed, sequence };
+            let made = Person {
+                org,
+                name,
+                role,
+                granted,
+                hash,
+                password,
+                password_origin: origin,
+                link,
+                changed,
+                removed,
+                sequence,
+            };
             self.people.insert(id, made);
             return;
         }
@@ -177,9 +200,10 @@ impl State {
             Event::UserPasswordChanged { hash, .. } => {
                 person.hash = hash;
                 person.password = envelope.id;
+                person.password_origin = origin;
             }
             Event::UserLinked { identity, .. } => {
-                let link = Link { identity: identity.clone(), event: envelope.id };
+                let link = Link { identity: identity.clone(), event: envelope.id, origin };
                 let before = person.link.replace(link);
                 before.map(|before| self.identities.remove(&before.identity));
                 self.identities.insert(identity, id);

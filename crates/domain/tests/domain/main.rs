@@ -27,6 +27,7 @@ mod channels;
 mod clock_correction;
 mod codec;
 mod config;
+mod credential_origins;
 mod deletion;
 mod dependencies;
 mod generated_hosts;

@@ -32,6 +32,8 @@ pub enum TokensVerb {
         scope: Vec<String>,
     },
     /// Give a token a role on an org, an app, an environment, a namespace or the cluster
+    ///
+    /// The token's creator has seen its secret, so the token gets only roles that its creator could give.
     Grant {
         #[arg(id = "token_id", value_name = "TOKEN")]
         token: TokenId,

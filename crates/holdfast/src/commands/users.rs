@@ -26,6 +26,9 @@ pub enum UsersVerb {
         no_password: bool,
     },
     /// Give a user a role on an org, an app, an environment, a namespace or the cluster
+    ///
+    /// A password, link or token of the user ends if it was set by someone who could not give this role. The command says
+    /// what has ended, and how the user logs in again.
     Grant {
         name: Name,
         /// The role: owner, admin, operator, developer, viewer or auditor

@@ -145,6 +145,9 @@ fn special(event: &Event, name: &str, next: Option<&Envelope>) -> Option<String>
             format!("lost contact with host {name}")
         }
         Event::NodeHealthChanged { .. } => format!("reached host {name} again"),
+        Event::UserPasswordChanged { hash, .. } if hash.is_empty() => {
+            format!("ended the password of user {name}")
+        }
         Event::Run(RunEvent::Created { new, .. }) if new.command.is_empty() => format!("started task {name}"),
         Event::Run(RunEvent::Created { .. }) => format!("started a command as {name}"),
         Event::Run(RunEvent::AlertRaised { task, .. }) => format!("raised an alert for task {task}"),

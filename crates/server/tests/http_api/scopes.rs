@@ -2,8 +2,8 @@
 
 use crate::http_api::{certificates::certificate, pushed_images, test_server::*};
 use holdfast_api::{
-    Client, Code, GrantRequest, OrgRequest, PersonChange, PersonRequest, TokenRequest, TokenRole,
-    WriteRequest,
+    Client, Code, GrantRequest, LoginRequest, OrgRequest, Password, PersonChange, PersonRequest,
+    TokenRequest, TokenRole, WriteRequest,
     operation::{Answer, Declared, Reach},
     routes,
 };
@@ -340,6 +340,28 @@ async fn admin_of_an_app_cannot_disturb_other_users() {
         PersonRequest { on: scopes(&["env:main/shop/staging"]), ..user_request("ann", TokenRole::Viewer) };
     admin.write(routes::MEMBER_ADD, &[], api.id(), &own).await.expect("in its scope");
     admin.write(routes::MEMBER_GRANT, &[&"ann"], api.id(), &grant).await.expect("it manages this user");
+}
+
+#[tokio::test]
+async fn grant_ends_the_password_of_a_lower_admin_and_says_so() {
+    let api = TestServer::start().await;
+    let admin = client_on(&api, TokenRole::Admin, &["app:main/blog"]).await;
+    let ann = PersonRequest { on: scopes(&["app:main/blog"]), ..user_request("ann", TokenRole::Developer) };
+    admin.write(routes::MEMBER_ADD, &[], api.id(), &ann).await.expect("in its scope");
+    let login = LoginRequest { name: "ann".to_owned(), password: Password::new(PASSWORD) };
+    let grant = |on| GrantRequest { role: Some(TokenRole::Owner), on: scopes(&[on]) };
+
+    let receipt = api.write(routes::MEMBER_GRANT, &[&"ann"], &grant("org:main")).await.expect("granted");
+    assert_eq!(receipt.result.warnings.len(), 1);
+    assert_wording!("ended password", receipt.result.warnings[0]);
+    let refused = api.client("").login(&login, None).await.expect_err("the password has ended");
+    assert_eq!(refused.code(), Some(Code::Unauthenticated));
+
+    let change = PersonChange { role: None, password: Some(Password::new(PASSWORD)) };
+    api.write(routes::MEMBER_SET, &[&"ann"], &change).await.expect("changed");
+    let receipt = api.write(routes::MEMBER_GRANT, &[&"ann"], &grant("cluster")).await.expect("granted");
+    assert!(receipt.result.warnings.is_empty());
+    api.client("").login(&login, None).await.expect("an owner has set this password");
 }
 
 #[tokio::test]
