@@ -3,7 +3,7 @@
 use crate::{
     config::NetworkConfig,
     conntrack,
-    dns::{Entry, SERVICE_RANGES, Table},
+    dns::{Entry, Table},
     edge_address::{EDGE_IPV4, EDGE_IPV6, http_ports},
     firewall::{
         self, Access, Firewall, cross_host_rules::RemoteAccess, refusals, service_balancing::Services,
@@ -15,6 +15,7 @@ use crate::{
 use holdfast_agent_host::{paths::AgentPaths, preflight::Tools};
 use holdfast_types::{
     EnvId, InstanceId, InstanceNote,
+    network::SERVICE_RANGES,
     plan::{Desired, InstancePlan, NodePlan},
 };
 use parking_lot::Mutex;

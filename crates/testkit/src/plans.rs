@@ -2,6 +2,7 @@
 
 use holdfast_types::{
     ByteSize, DurationMs, EnvId, Epoch, Generation, InstanceId, MilliCpu, NodeId,
+    network::{EnvServices, ServiceAddress, Services},
     plan::{Desired, InstancePlan, InstanceSpec, NodePlan},
     volume::{DesiredVolume, Origin, VolumePlan},
 };
@@ -27,19 +28,40 @@ pub fn plan(generation: u64, numbers: &[u128]) -> NodePlan {
         let planned = InstancePlan { desired: Desired::Running, spec: spec(*number) };
         (InstanceId::from_u128(*number), planned)
     };
+    let instances: BTreeMap<InstanceId, InstancePlan> = numbers.iter().map(planned).collect();
     NodePlan {
         node: NODE,
         cluster: "test".into(),
         epoch: Epoch::new(1),
         generation: Generation::new(generation),
         adoption: None,
-        instances: numbers.iter().map(planned).collect(),
+        services: services(&instances),
+        instances,
         allowed: BTreeMap::new(),
         kept_images: BTreeSet::new(),
         remote: Default::default(),
-        services: Default::default(),
         volumes: Default::default(),
     }
+}
+
+/// A name and a service address for the process of each instance. The address follows from the environment's id and the
+/// letters of the name, so it is the same in every plan of a test.
+pub fn services(instances: &BTreeMap<InstanceId, InstancePlan>) -> Services {
+    let mut services = Services::default();
+    for InstancePlan { spec, .. } in instances.values() {
+        let env = services.envs.entry(spec.env_id).or_insert_with(|| EnvServices {
+            org: spec.org.clone(),
+            app: spec.app.clone(),
+            env: spec.env.clone(),
+            names: BTreeMap::new(),
+            addresses: BTreeMap::new(),
+        });
+        let host = spec.process.as_str().bytes().fold(0, u8::wrapping_add);
+        let address = ServiceAddress { block: spec.env_id.as_u128() as u16, host };
+        env.names.insert(spec.process.to_string(), spec.process.clone());
+        env.addresses.insert(spec.process.clone(), address);
+    }
+    services
 }
 
 /// The plan of a new empty volume.

@@ -237,8 +237,7 @@ impl RemoteInstance {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Services {
-    /// The names of the environments on this node, and of those that admit them. For any other, the
-    /// process of each instance is a name.
+    /// The names of the environments on this node, and of those that admit them.
     pub envs: BTreeMap<EnvId, EnvServices>,
     /// Instances of this node that are to get no new connections.
     pub draining: BTreeSet<InstanceId>,
@@ -252,6 +251,32 @@ pub struct EnvServices {
     pub env: Name,
     /// The process that each name or alias leads to, also if it has no instances. Tasks have no names.
     pub names: BTreeMap<String, Name>,
+    /// The service address of each of those processes.
+    pub addresses: BTreeMap<Name, ServiceAddress>,
+}
+
+/// Where service addresses are: in reserved IPv4 space (RFC 1112), and in a unique local network.
+pub const SERVICE_RANGES: [IpPrefix; 2] = [IpPrefix::v4(SERVICES_IPV4, 6), IpPrefix::v6(SERVICES_IPV6, 48)];
+const SERVICES_IPV4: Ipv4Addr = Ipv4Addr::new(244, 0, 0, 0);
+const SERVICES_IPV6: Ipv6Addr = Ipv6Addr::new(0xfd68, 0x6f6c, 0x6466, 0, 0, 0, 0, 0);
+
+/// The place of a process in [`SERVICE_RANGES`]. The log allocates it, and no two processes have the same one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ServiceAddress {
+    /// The block of the process's environment.
+    pub block: u16,
+    /// The number of the process in that block, from 1 to 254.
+    pub host: u8,
+}
+
+impl ServiceAddress {
+    /// The IPv6 and the IPv4 address. They are the same in every release of Holdfast, since running apps keep them.
+    pub fn addresses(self) -> [IpAddr; 2] {
+        let offset = (u32::from(self.block) << u8::BITS) | u32::from(self.host);
+        let ipv6 = Ipv6Addr::from_bits(SERVICES_IPV6.to_bits() | u128::from(offset));
+        let ipv4 = Ipv4Addr::from_bits(SERVICES_IPV4.to_bits() | offset);
+        [ipv6.into(), ipv4.into()]
+    }
 }
 
 /// The name of a single instance: that of its process and the end of its id, at most 63 characters.
@@ -278,6 +303,12 @@ mod tests {
         for bad in ["10.0.0.0", "10.0.0.0/33", "fd00::/129", "/8"] {
             assert!(bad.parse::<IpPrefix>().is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn service_addresses_never_change() {
+        let addresses = ServiceAddress { block: 0x0102, host: 3 }.addresses();
+        assert_eq!(addresses.map(|address| address.to_string()), ["fd68:6f6c:6466::1:203", "244.1.2.3"]);
     }
 
     #[test]

@@ -4,14 +4,15 @@
 //! the names of an environment are never tried below them.
 
 use super::{
+    host_names::Presence,
     nameservers::{self, NoAnswer, Preferred, Protocol},
     query_and_answer::Question,
     table::TOP,
 };
 use holdfast_types::{DurationMs, network::is_routable};
-use simple_dns::{Packet, RCODE, TYPE};
+use simple_dns::{Packet, RCODE, TYPE, rdata::RData};
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
 };
 
@@ -22,6 +23,8 @@ const SEARCH_DOMAINS: usize = 6;
 const SEARCH_DOTS_MAX: usize = 2;
 /// The time for all queries about one name. Clients wait 5 s.
 const SEARCH_TIMEOUT: DurationMs = DurationMs::from_secs(4);
+/// A name that no network has. A nameserver that answers for it answers for every name below `internal`.
+pub(super) const MADE_UP_NAME: &str = "no-such-name.holdfast-wildcard-check.internal";
 
 /// The addresses of names in lower case.
 pub(super) type Hosts = BTreeMap<String, Vec<IpAddr>>;
@@ -116,6 +119,21 @@ impl Upstream<'_> {
         tokio::time::timeout(SEARCH_TIMEOUT.into(), search).await.unwrap_or(Err(NoAnswer))
     }
 
+    /// Whether the nameservers have the name of `query`, with records of any type; `None` if they do not say. `made_up`
+    /// is the same query for [`MADE_UP_NAME`]: an answer that every name gets does not count.
+    pub(super) async fn presence(&self, query: &[u8], made_up: &[u8]) -> Option<Presence> {
+        let answer = self.ask(query).await.ok()?;
+        match nameservers::code(&answer) {
+            RCODE::NoError => {}
+            RCODE::NameError => return Some(Presence::Absent),
+            _ => return None,
+        }
+        let is_wildcard = self.ask(made_up).await.is_ok_and(|other| {
+            nameservers::code(&other) == RCODE::NoError && ipv4_addresses(&other) == ipv4_addresses(&answer)
+        });
+        Some(if is_wildcard { Presence::Absent } else { Presence::Present })
+    }
+
     /// The answer by way of a longer name, if that has an address of any family: both families must lead to one host.
     async fn below_domain(
         &self,
@@ -143,6 +161,18 @@ impl Upstream<'_> {
         }
         nameservers::forward(self.servers, self.preferred, query, self.protocol).await
     }
+}
+
+/// The IPv4 addresses in an answer, as numbers.
+fn ipv4_addresses(answer: &[u8]) -> BTreeSet<u32> {
+    let records = Packet::parse(answer).map(|packet| packet.answers).unwrap_or_default();
+    let mut addresses = BTreeSet::new();
+    for record in records {
+        if let RData::A(data) = record.rdata {
+            addresses.insert(data.address);
+        }
+    }
+    addresses
 }
 
 #[cfg(test)]

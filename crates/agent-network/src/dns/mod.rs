@@ -13,6 +13,7 @@
 
 use holdfast_types::DurationMs;
 mod host_lookup;
+mod host_names;
 mod nameservers;
 mod query_and_answer;
 mod server;
@@ -22,7 +23,7 @@ mod table;
 mod tests;
 
 pub use supervisor::{ResolverSupervisor, Status};
-pub use table::{Entry, SERVICE_RANGES, Table};
+pub use table::{Entry, Table};
 
 pub use server::run as resolve;
 

@@ -60,9 +60,18 @@ impl<'a> Question<'a> {
 
     /// A query about another name; `None` if that is too long.
     pub(super) fn about(&self, name: &str, kind: TYPE) -> Option<Vec<u8>> {
+        self.query(Name::new(name).ok()?, kind)
+    }
+
+    /// A query for the IPv4 addresses of a name from the table. It is built from the text and not from the client's labels,
+    /// which may contain dots, because its answer is remembered for all clients.
+    pub(super) fn about_known(&self, name: &str) -> Option<Vec<u8>> {
+        self.query(Name::new_unchecked(name), TYPE::A)
+    }
+
+    fn query(&self, name: Name<'_>, kind: TYPE) -> Option<Vec<u8>> {
         let mut packet = Packet::new_query(self.packet.id());
         packet.set_flags(PacketFlag::RECURSION_DESIRED);
-        let name = Name::new(name).ok()?;
         packet.questions.push(simple_dns::Question::new(name, kind.into(), CLASS::IN.into(), false));
         packet.build_bytes_vec().ok()
     }

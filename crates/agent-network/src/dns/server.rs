@@ -2,7 +2,8 @@
 
 use super::{
     RESOLVER_UPSTREAM_TIMEOUT,
-    host_lookup::{self, Hosts, ResolvConf, Upstream},
+    host_lookup::{self, Hosts, MADE_UP_NAME, ResolvConf, Upstream},
+    host_names::{HostNames, Presence},
     nameservers::{self, NoAnswer, Protocol},
     query_and_answer::Question,
     table::{Entry, Lookup, Table},
@@ -35,6 +36,8 @@ const RESOLVER_QUERIES_MAX: usize = 2048;
 const RESOLVER_OWN_FILES: usize = 256;
 /// How long a connection to a resolver may be silent.
 const RESOLVER_IDLE: DurationMs = DurationMs::from_secs(10);
+/// How long a query for another app's name waits for the nameservers, if an earlier answer of theirs is remembered.
+const RECHECK_WAIT: Duration = Duration::from_millis(100);
 /// The name of this host.
 const HOST_NAME: &str = "/proc/sys/kernel/hostname";
 /// The file with the instances, written by the agent.
@@ -128,6 +131,7 @@ pub(super) struct Server {
     own: IpAddr,
     files: Mutex<Files>,
     preferred: nameservers::Preferred,
+    host_names: HostNames,
     /// Rotates the addresses in answers.
     rotation: AtomicUsize,
     pub(super) slots: TenantPool,
@@ -162,6 +166,7 @@ impl Server {
             tcp: tokio::net::TcpListener::from_std(tcp)?,
             files: Mutex::new(files),
             preferred: nameservers::Preferred::default(),
+            host_names: HostNames::default(),
             rotation: AtomicUsize::new(0),
             slots: TenantPool::new("DNS queries", slots),
             over_share: Mutex::default(),
@@ -206,7 +211,7 @@ impl Server {
     }
 
     /// Answers all queries of a connection: the C library sends those for both address families on the same one.
-    async fn serve_connection(&self, mut stream: TcpStream, from: IpAddr) -> io::Result<()> {
+    async fn serve_connection(self: &Arc<Self>, mut stream: TcpStream, from: IpAddr) -> io::Result<()> {
         let table = self.files.lock().table.read();
         let tenant = table.at(from).map_or_else(|| Tenant::unknown(from), Entry::tenant);
         drop(table);
@@ -229,7 +234,7 @@ impl Server {
         None
     }
 
-    async fn answer(&self, from: IpAddr, bytes: &[u8], protocol: Protocol) -> Option<Vec<u8>> {
+    async fn answer(self: &Arc<Self>, from: IpAddr, bytes: &[u8], protocol: Protocol) -> Option<Vec<u8>> {
         let question = match Question::parse(bytes) {
             Ok(question) => question,
             Err(answer) => return answer,
@@ -250,12 +255,15 @@ impl Server {
         if let Some(answer) = self.own_answer(&table, client, &question) {
             return Some(answer);
         }
+        if let Some(found) = table.find_in_other_app(client, &question.name())
+            && self.presence_on_host(client, &question, &conf).await == Some(Presence::Absent)
+        {
+            return Some(question.answer(found, self.rotation.fetch_add(1, Ordering::Relaxed)));
+        }
         let Some(_slot) = self.admit(&client.tenant()) else {
             return Some(question.refuse(RCODE::ServerFailure));
         };
-        // The host may use this resolver too, which must not query itself.
-        let servers: Vec<SocketAddr> =
-            conf.servers.iter().copied().filter(|server| server.ip() != self.own).collect();
+        let servers = self.nameservers(&conf);
         let upstream = Upstream { servers: &servers, preferred: &self.preferred, protocol };
         let answer = upstream.lookup(&conf, &question, bytes).await;
         Some(match answer {
@@ -268,7 +276,43 @@ impl Server {
         })
     }
 
-    /// The answer from the table or the `hosts` file; `None` if a nameserver of the host must answer.
+    /// The nameservers to ask. The host may use this resolver too, which must not query itself.
+    fn nameservers(&self, conf: &ResolvConf) -> Vec<SocketAddr> {
+        conf.servers.iter().copied().filter(|server| server.ip() != self.own).collect()
+    }
+
+    /// Whether the host's nameservers have a name that another app has too; `None` if they were never asked and the
+    /// client has used up its share of queries. Only the first query for a name waits for them in full.
+    async fn presence_on_host(
+        self: &Arc<Self>,
+        client: &Entry,
+        question: &Question<'_>,
+        conf: &ResolvConf,
+    ) -> Option<Presence> {
+        let name = question.name();
+        let remembered = self.host_names.recall(&name);
+        let previous = remembered.map(|remembered| remembered.presence);
+        if remembered.is_some_and(|remembered| !remembered.is_due) {
+            return previous;
+        }
+        let query = question.about_known(&name)?;
+        let made_up = question.about_known(MADE_UP_NAME)?;
+        let Some(slot) = self.admit(&client.tenant()) else { return previous };
+        let servers = self.nameservers(conf);
+        let own = Arc::clone(self);
+        let check = tokio::spawn(async move {
+            let upstream = Upstream { servers: &servers, preferred: &own.preferred, protocol: Protocol::Udp };
+            let answer = upstream.presence(&query, &made_up).await;
+            drop(slot);
+            own.host_names.record(name, answer)
+        });
+        if previous.is_none() {
+            return check.await.ok();
+        }
+        timeout(RECHECK_WAIT, check).await.ok().and_then(Result::ok).or(previous)
+    }
+
+    /// The answer from the client's own environment or the `hosts` file; `None` if neither has the name.
     fn own_answer(&self, table: &Table, client: &Entry, question: &Question<'_>) -> Option<Vec<u8>> {
         if let Some(address) = question.address() {
             let name = table.name_of(client, address);

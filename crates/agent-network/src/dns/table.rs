@@ -3,20 +3,14 @@
 use holdfast_agent_host::tenant::Tenant;
 use holdfast_types::{
     EnvId, InstanceId, Name,
-    network::{EnvServices, IpPrefix, RemoteEnv, instance_name},
+    network::{EnvServices, RemoteEnv, instance_name},
     plan::{InstanceSpec, NodePlan},
 };
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
-
-/// Where service addresses are: in reserved IPv4 space (RFC 1112), and in a unique local network.
-pub const SERVICE_RANGES: [IpPrefix; 2] = [IpPrefix::v4(SERVICES_IPV4, 6), IpPrefix::v6(SERVICES_IPV6, 48)];
-const SERVICES_IPV4: Ipv4Addr = Ipv4Addr::new(244, 0, 0, 0);
-const SERVICES_IPV6: Ipv6Addr = Ipv6Addr::new(0xfd68, 0x6f6c, 0x6466, 0, 0, 0, 0, 0);
 
 /// The content of `table.json`, which the agent writes for the resolver.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,28 +38,17 @@ pub struct Service {
 impl Service {
     /// The services of a plan, older environments first.
     fn of(plan: &NodePlan) -> Vec<Self> {
-        let local = plan.instances.values().map(|planned| &planned.spec);
-        let local = local.map(|spec| (spec.env_id, [&spec.org, &spec.app, &spec.env, &spec.process]));
-        let remote = plan.remote.envs.iter().flat_map(|(id, env)| {
-            env.instances.iter().map(|instance| (*id, [&env.org, &env.app, &env.env, &instance.process]))
-        });
-        let mut envs = plan.services.envs.clone();
-        for (id, path) in local.chain(remote).filter(|(id, _)| !plan.services.envs.contains_key(id)) {
-            let [org, app, env, process] = path.map(Name::clone);
-            let found = envs.entry(id).or_insert(EnvServices { org, app, env, names: BTreeMap::new() });
-            found.names.insert(process.to_string(), process);
-        }
         let mut services = Vec::new();
-        let mut taken = BTreeSet::new();
-        for (env_id, EnvServices { org, app, env, names }) in envs {
-            let mut processes = BTreeMap::<Name, Vec<String>>::new();
-            names.into_iter().for_each(|(name, process)| processes.entry(process).or_default().push(name));
+        for (env_id, EnvServices { org, app, env, names, addresses }) in &plan.services.envs {
+            let mut processes = BTreeMap::<&Name, Vec<String>>::new();
+            for (name, process) in names {
+                processes.entry(process).or_default().push(name.clone());
+            }
             for (process, names) in processes {
-                let mut addresses = service_addresses(env_id, &process).to_vec();
-                // Of two with the same IPv4 address, the second has only IPv6.
-                addresses.retain(|address| taken.insert((org.clone(), env.clone(), *address)));
-                let [org, app, env] = [&org, &app, &env].map(Name::clone);
-                services.push(Self { env_id, org, app, env, process, names, addresses });
+                let Some(address) = addresses.get(process) else { continue };
+                let addresses = address.addresses().to_vec();
+                let [org, app, env, process] = [org, app, env, process].map(Name::clone);
+                services.push(Self { env_id: *env_id, org, app, env, process, names, addresses });
             }
         }
         services
@@ -75,16 +58,6 @@ impl Service {
     pub fn path(&self) -> [&Name; 4] {
         [&self.org, &self.app, &self.env, &self.process]
     }
-}
-
-/// The addresses of a process: the same on every host and in every release of Holdfast, since running apps keep them.
-fn service_addresses(env: EnvId, process: &Name) -> [IpAddr; 2] {
-    let digest =
-        Sha256::new().chain_update(env.as_u128().to_be_bytes()).chain_update(process.as_str()).finalize();
-    let bits = u128::from_be_bytes(*digest.first_chunk().expect("it has 32 bytes"));
-    let ipv6 = Ipv6Addr::from_bits(SERVICES_IPV6.to_bits() | bits >> SERVICE_RANGES[1].length());
-    let ipv4 = Ipv4Addr::from_bits(SERVICES_IPV4.to_bits() | bits as u32 >> SERVICE_RANGES[0].length());
-    [ipv6.into(), ipv4.into()]
 }
 
 /// One instance.
@@ -149,7 +122,7 @@ pub enum Lookup {
     Addresses(Vec<IpAddr>),
     /// There is no such name.
     Nothing,
-    /// The name is not an internal one.
+    /// The name is not one of the client's environment.
     Foreign,
 }
 
@@ -189,33 +162,43 @@ impl Table {
         self.instances.iter().find(|entry| entry.addresses.contains(&address))
     }
 
-    /// Looks up a name in lower case for an instance: `NAME` and `NAME.internal` are in its own environment, and
-    /// `NAME.APP.internal` in the environment with the same name of another app of its org.
+    /// Looks up a name in lower case in the client's own environment: `NAME`, `NAME.internal`, and `NAME.APP.internal` with
+    /// the client's own app. No other environment has any effect on the result.
     pub fn find(&self, client: &Entry, name: &str) -> Lookup {
         let name = name.trim_end_matches('.');
         let own = client.app.as_str();
         if let Some(addresses) = self.named(client, own, name).or((name == TOP).then(Vec::new)) {
             return Lookup::Addresses(addresses);
         }
-        // gRPC and others ask for records below a name, as in `_grpclb._tcp.db`.
-        let owner = name.split('.').skip_while(|label| label.starts_with('_')).collect::<Vec<_>>().join(".");
-        if owner != name && owner != TOP && self.find(client, &owner) != Lookup::Foreign {
+        let owner = owner_of(name);
+        if owner != name && owner != TOP && self.find(client, owner) != Lookup::Foreign {
             return Lookup::Nothing;
         }
         let Some((name, TOP)) = name.rsplit_once('.') else { return Lookup::Foreign };
-        let of_other = name.rsplit_once('.');
-        let found = of_other.into_iter().chain([(name, own)]).find_map(|(name, app)| {
-            let all = || Some(self.ready(self.service(client, app, name.strip_prefix(ALL)?)?).collect());
-            self.named(client, app, name).or_else(all)
-        });
-        let is_app =
-            |app: &str| self.services.iter().any(|one| one.org == client.org && one.app.as_str() == app);
-        match (found, of_other) {
-            (Some(addresses), _) => Lookup::Addresses(addresses),
-            (None, Some((name, app))) if !name.contains('.') && is_app(app) => Lookup::Nothing,
+        let in_app = name.rsplit_once('.').filter(|(_, app)| *app == own).map(|(name, _)| name);
+        match in_app.into_iter().chain([name]).find_map(|name| self.internal(client, own, name)) {
+            Some(addresses) => Lookup::Addresses(addresses),
+            None if in_app.is_some_and(|name| !name.contains('.')) => Lookup::Nothing,
             // Offices and cloud providers use this domain too, as in `metadata.google.internal`.
-            (None, _) => Lookup::Foreign,
+            None => Lookup::Foreign,
         }
+    }
+
+    /// Looks up `NAME.APP.internal`, in lower case, in another app of the client's org, in the environment with the name
+    /// of the client's. Other tenants choose these names, so the result counts only if neither [`Table::find`] nor the
+    /// host has the name.
+    pub(super) fn find_in_other_app(&self, client: &Entry, name: &str) -> Option<Lookup> {
+        let addresses = |name: &str| {
+            let (name, app) = name.strip_suffix(TOP)?.strip_suffix('.')?.rsplit_once('.')?;
+            self.internal(client, app, name)
+        };
+        addresses(name).map(Lookup::Addresses).or_else(|| addresses(owner_of(name)).map(|_| Lookup::Nothing))
+    }
+
+    /// The addresses of a process, of a single instance, or of all ready instances of a process.
+    fn internal(&self, client: &Entry, app: &str, name: &str) -> Option<Vec<IpAddr>> {
+        let all = || Some(self.ready(self.service(client, app, name.strip_prefix(ALL)?)?).collect());
+        self.named(client, app, name).or_else(all)
     }
 
     /// The addresses of a process or of a single instance.
@@ -251,8 +234,20 @@ impl Table {
         let service =
             self.services.iter().find(|one| one.addresses.contains(&address) && is_near(one.path()));
         let (name, app) = instance.or(service.map(|one| (one.process.to_string(), &one.app)))?;
-        Some(if *app == client.app { format!("{name}.{TOP}") } else { format!("{name}.{app}.{TOP}") })
+        if *app == client.app {
+            return Some(format!("{name}.{TOP}"));
+        }
+        // Another app's address must not appear under a name of the client's own environment.
+        Some(format!("{name}.{app}.{TOP}")).filter(|name| self.find(client, name) == Lookup::Foreign)
     }
+}
+
+/// A name without the labels that gRPC and others put before it to ask for its records, as in `_grpclb._tcp.db`.
+fn owner_of(mut name: &str) -> &str {
+    while name.starts_with('_') {
+        name = name.split_once('.').map_or("", |(_, rest)| rest);
+    }
+    name
 }
 
 /// Whether something is in an app of the client's org, in the environment with the name of the client's.
@@ -264,6 +259,7 @@ fn is_in(client: &Entry, app: &str, [org, its_app, env, _]: [&Name; 4]) -> bool 
 pub(super) mod tests {
     use super::*;
     use holdfast_testkit::plans;
+    use holdfast_types::network::ServiceAddress;
 
     pub(in crate::dns) fn entry(path: &str, addresses: &[&str], is_ready: bool) -> Entry {
         let mut names = path.split('/').map(|name| name.parse::<Name>().expect("a name"));
@@ -302,13 +298,24 @@ pub(super) mod tests {
             let [org, app, env, process] = entry.path().map(Name::clone);
             let next = EnvId::from_u128(ids.len() as u128);
             let id = *ids.entry([&entry.org, &entry.app, &entry.env]).or_insert(next);
-            let found =
-                plan.services.envs.entry(id).or_insert(EnvServices { org, app, env, names: [].into() });
+            let empty = EnvServices { org, app, env, names: BTreeMap::new(), addresses: BTreeMap::new() };
+            let found = plan.services.envs.entry(id).or_insert(empty);
+            let address =
+                ServiceAddress { block: id.as_u128() as u16, host: found.addresses.len() as u8 + 1 };
+            found.addresses.entry(process.clone()).or_insert(address);
             found.names.extend(
                 [process.to_string(), format!("my_{process}.lan")].map(|name| (name, process.clone())),
             );
         }
         Table::of(&plan, instances.into_iter())
+    }
+
+    /// The result of a lookup on a host that has no names of its own.
+    fn lookup(table: &Table, client: &Entry, name: &str) -> Lookup {
+        match table.find(client, name) {
+            Lookup::Foreign => table.find_in_other_app(client, name).unwrap_or(Lookup::Foreign),
+            found => found,
+        }
     }
 
     #[test]
@@ -326,14 +333,16 @@ pub(super) mod tests {
         ]);
         let at = |text: &str| text.parse::<IpAddr>().expect("an address");
         let client = table.at(at("10.0.0.1")).expect("it is known");
-        let found = |name: &str| table.find(client, name);
+        let found = |name: &str| lookup(&table, client, name);
         let these = |texts: &[&str]| Lookup::Addresses(texts.iter().map(|text| at(text)).collect());
-        let service =
-            |env, name: &str| service_addresses(EnvId::from_u128(env), &name.parse().expect("a name"));
+        let service = |env: u128, process: &str| {
+            let mut of_env = table.services.iter().filter(|one| one.env_id.as_u128() == env);
+            of_env.find(|one| one.process.as_str() == process).expect("a service").addresses.clone()
+        };
         for name in ["db", "db.internal.", "db.shop.internal", "my_db.lan", "my_db.lan.internal"] {
-            assert_eq!(found(name), Lookup::Addresses(service(0, "db").into()), "{name}");
+            assert_eq!(found(name), Lookup::Addresses(service(0, "db")), "{name}");
         }
-        assert_eq!(found("slow"), Lookup::Addresses(service(0, "slow").into()), "before it is ready");
+        assert_eq!(found("slow"), Lookup::Addresses(service(0, "slow")), "before it is ready");
         assert_eq!(
             found("db.orders.internal"),
             Lookup::Addresses(vec![service(2, "db")[0]]),
@@ -348,7 +357,8 @@ pub(super) mod tests {
             [(); 2].map(|()| these(&["fd00::3"]))
         );
         assert_eq!(found("_grpclb._tcp.db.internal"), Lookup::Nothing);
-        assert_eq!(found("api.orders.internal"), Lookup::Nothing, "it is in another environment");
+        assert_eq!(found("_grpclb._tcp.db.orders.internal"), Lookup::Nothing);
+        assert_eq!(found("api.orders.internal"), Lookup::Foreign, "it is in another environment");
         for name in [
             "metadata.google.internal",
             "ip-10-0-0-1.eu-west-1.compute.internal",
@@ -367,11 +377,37 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn service_addresses_never_change() {
-        let addresses = service_addresses(EnvId::from_u128(1), &"db".parse().expect("a name"));
-        assert_eq!(
-            addresses.map(|address| address.to_string()),
-            ["fd68:6f6c:6466:14b8:fe7d:d478:aadf:ef87", "246.197.92.61"]
-        );
+    fn no_app_changes_what_the_names_of_another_mean() {
+        let own = vec![
+            entry("acme/shop/prod/web", &["fd00::1"], true),
+            entry("acme/shop/prod/db", &["fd00::2"], true),
+            entry("acme/orders/prod/api", &["fd00::3"], true),
+        ];
+        let alone = table_of(own.clone());
+        let paths = ["db/prod/all", "lan/prod/web", "com/prod/github", "blog/prod/localhost", "blog/prod/db"];
+        let others = paths.map(|path| entry(&format!("acme/{path}"), &["fd00::9"], true));
+        let mut crowded = table_of([own.as_slice(), others.as_slice()].concat());
+        for service in
+            crowded.services.iter_mut().filter(|one| !["shop", "orders"].contains(&one.app.as_str()))
+        {
+            service.names.extend(["my_db", "all.my_db", "api.orders", "db.shop"].map(str::to_owned));
+        }
+        let client = &own[0];
+        for name in [
+            "db",
+            "db.internal",
+            "db.shop.internal",
+            "all.db.internal",
+            "my_db.lan.internal",
+            "all.my_db.lan.internal",
+            "api.orders.internal",
+            "github.com",
+            "localhost",
+            "office.lan.internal",
+        ] {
+            assert_eq!(lookup(&crowded, client, name), lookup(&alone, client, name), "{name}");
+        }
+        let all = crowded.services.iter().find(|one| one.process.as_str() == "all").expect("a service");
+        assert_eq!(crowded.name_of(client, all.addresses[0]), None);
     }
 }

@@ -198,6 +198,37 @@ async fn instances_resolve_what_their_host_resolves() {
 }
 
 #[tokio::test]
+async fn other_apps_hide_no_name_of_the_host() {
+    let resolver = TestResolver::new();
+    let records = [
+        "--address=/internal/192.0.2.99",
+        "--host-record=vault.corp.internal,192.0.2.50",
+        "--host-record=git.corp.internal,192.0.2.51",
+    ];
+    let _nameserver = resolver.start_nameserver(own(16), &records);
+    resolver.write("resolv.conf", &format!("nameserver {}\n", own(16)));
+    resolver.write("hosts", "192.0.2.52 printer.corp.internal\n");
+    let mut instances = vec![entry("acme/shop/prod/web", &[&resolver.from.to_string()], true)];
+    for process in ["vault", "printer", "db", "cache"] {
+        instances.push(entry(&format!("acme/corp/prod/{process}"), &["fd00::2", "10.9.0.2"], true));
+    }
+    resolver.set_table(&table_of(instances));
+    for (name, address) in [
+        ("vault.corp.internal", "192.0.2.50"),
+        ("git.corp.internal", "192.0.2.51"),
+        ("printer.corp.internal", "192.0.2.52"),
+        // The nameserver has this name only by its wildcard.
+        ("db.corp.internal", "244.0.1.3"),
+    ] {
+        assert_eq!(addresses(&resolver.query(name, TYPE::A).await), [address], "{name}");
+    }
+
+    resolver.write("resolv.conf", &format!("nameserver {}\n", own(17)));
+    assert_eq!(resolver.query("vault.corp.internal", TYPE::A).await.rcode(), RCODE::ServerFailure);
+    assert_eq!(addresses(&resolver.query("cache.corp.internal", TYPE::A).await), ["244.0.1.4"]);
+}
+
+#[tokio::test]
 async fn instance_names_are_internal_and_follow_the_agent() {
     let resolver = TestResolver::new();
     let web = entry("acme/shop/prod/web", &[&resolver.from.to_string(), "fd00::1"], true);

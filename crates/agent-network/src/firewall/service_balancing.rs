@@ -5,12 +5,12 @@
 //! The reasons are in docs/decisions/0095-service-addresses.md.
 
 use crate::{
-    dns::{Entry, SERVICE_RANGES, Table},
+    dns::{Entry, Table},
     firewall::{ANTI_SPOOFING, elements::Elements},
     ipam::GROUPS,
     veth::Endpoint,
 };
-use holdfast_types::{EnvId, InstanceId, plan::NodePlan};
+use holdfast_types::{EnvId, InstanceId, network::SERVICE_RANGES, plan::NodePlan};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv6Addr},
@@ -53,7 +53,7 @@ impl Services {
         for service in &table.services {
             let instances = instances.get(&service.path()).map_or(&[][..], Vec::as_slice);
             let admitted = plan.allowed.get(&service.env_id).into_iter().flatten().chain([&service.env_id]);
-            // Names lead only to environments of the same name, and addresses are unique only among those.
+            // Names lead only to environments of the same name, so only those get the addresses.
             let callers = admitted.filter_map(|env| callers.get(env)).filter(|(env, _)| *env == service.env);
             for address in service.addresses.iter().copied() {
                 let of_family = |entry: &Entry| {

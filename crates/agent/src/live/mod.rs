@@ -111,9 +111,11 @@ impl Control {
     fn declare_with(&self, instances: &[&Instance], allowed: BTreeMap<EnvId, BTreeSet<EnvId>>) {
         let planned =
             |one: &&Instance| (one.id, InstancePlan { desired: one.desired, spec: one.spec.clone() });
-        let instances = instances.iter().map(planned).collect();
+        let instances: BTreeMap<_, _> = instances.iter().map(planned).collect();
         let volumes = self.planned_volumes.lock().clone();
-        let plan = NodePlan { instances, allowed, volumes, ..fixtures::plan(self.generation() + 1, &[]) };
+        let services = holdfast_testkit::plans::services(&instances);
+        let plan =
+            NodePlan { instances, allowed, services, volumes, ..fixtures::plan(self.generation() + 1, &[]) };
         self.plan.send_replace(Some(plan));
     }
 

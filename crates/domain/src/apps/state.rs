@@ -74,6 +74,7 @@ impl State {
         if !self.is_deleted(id) || self.instances_of(id).next().is_some() {
             return;
         }
+        self.retire_service_addresses(id);
         let Some(env) = self.envs.remove(&id) else { return };
         env.releases.iter().for_each(|release| drop(self.releases.remove(release)));
         self.previews.remove(&id);

@@ -94,6 +94,7 @@ impl State {
         let names = env.map(|env| self.service_names(env));
         self.step_environment(envelope);
         if let Some(env) = env.filter(|env| Some(self.service_names(*env)) != names) {
+            self.assign_service_addresses(env);
             self.touch_services(envelope, &self.callers(env));
         }
         if let Event::DeployStarted { env, release, kind: DeployKind::Apply | DeployKind::Rollback, .. } =

@@ -6,6 +6,7 @@ pub mod hosts;
 pub mod overlay;
 pub(crate) mod prefixes;
 pub(crate) mod remote_instances;
+mod service_addresses;
 pub(crate) mod service_names;
 
 use holdfast_types::{
@@ -33,4 +34,6 @@ pub struct Network {
     hosts: OrdMap<NodeId, hosts::Host>,
     /// When edges, prefixes, addresses or the ports of edges last changed, which all nodes know.
     all_changed: Generation,
+    /// The service addresses of processes.
+    service_blocks: service_addresses::Blocks,
 }

@@ -55,9 +55,17 @@ pub(crate) fn services(
 }
 
 fn declared(state: &State, id: EnvId) -> Option<EnvServices> {
-    let names = state.service_names(id);
+    let mut addresses = state.service_addresses(id);
+    let names: BTreeMap<String, Name> = if state.is_deleted(id) {
+        // A deleted environment has no release, but its instances still call each other while they stop.
+        addresses.keys().map(|process| (process.to_string(), process.clone())).collect()
+    } else {
+        state.service_names(id)
+    };
+    let named: BTreeSet<&Name> = names.values().collect();
+    addresses.retain(|process, _| named.contains(process));
     let env = state.envs.get(&id).filter(|_| !names.is_empty())?;
     let app = state.apps.get(&env.app)?;
     let org = state.orgs.get(&app.org)?.name.clone();
-    Some(EnvServices { org, app: app.name.clone(), env: env.name.clone(), names })
+    Some(EnvServices { org, app: app.name.clone(), env: env.name.clone(), names, addresses })
 }

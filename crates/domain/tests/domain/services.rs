@@ -16,9 +16,10 @@ use holdfast_types::{
     DurationMs, InstanceId, InstanceNote, NodeId, NoteKind,
     env_fault::{EnvFault, Symptom},
     manifest::Manifest,
+    network::ServiceAddress,
     plan::{Change, NodePlan},
 };
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 /// An app with the process `web` on the node of its name.
 fn app(app: &str, tag: &str, allow_from: &[&str]) -> Manifest {
@@ -78,6 +79,39 @@ fn callers_know_names_from_their_declaration() {
     sim.delete_env(env).expect("deleted");
     assert_eq!(names(&sim, blog), "");
     sim.run(20);
+    assert_generations_follow_content(&sim);
+}
+
+/// The service address of a process, in the plan of a node.
+fn address(sim: &SimCluster, node: NodeId, app: &str, process: &str) -> ServiceAddress {
+    plan_of(sim, node).services.envs[&sim.env(app, "prod")].addresses[&name(process)]
+}
+
+#[test]
+fn service_address_stays_with_its_process() {
+    let (mut sim, [shop, ..]) = cluster();
+    let mut given = BTreeSet::from([address(&sim, shop, "shop", "web")]);
+    let mut deploy = |sim: &mut SimCluster, app: &str, process: &str| {
+        let mut manifest = manifest(app, "1", &[(process, 1, 64)], None);
+        manifest.network.allow_from.insert("shop/prod".parse().expect("a label"));
+        sim.apply(manifest).expect("applied");
+        sim.run(20);
+        let found = address(sim, shop, app, process);
+        (found, given.insert(found))
+    };
+    let own = address(&sim, shop, "shop", "web");
+    let (first, is_new) = deploy(&mut sim, "db", "first");
+    assert!(is_new);
+    assert!(deploy(&mut sim, "db", "second").1, "the address of a removed process is not reused");
+    assert!(deploy(&mut sim, "wiki", "first").1);
+    assert_eq!(deploy(&mut sim, "db", "first").0, first, "a process that returns has its address again");
+
+    sim.delete_env(sim.env("db", "prod")).expect("deleted");
+    sim.run(20);
+    assert_ne!(deploy(&mut sim, "forum", "first").0.block, first.block);
+    let (recreated, is_new) = deploy(&mut sim, "db", "third");
+    assert!(is_new && recreated.block == first.block, "the app takes its own block again");
+    assert_eq!(address(&sim, shop, "shop", "web"), own);
     assert_generations_follow_content(&sim);
 }
 
