@@ -28,6 +28,7 @@
 //! [`holdfast_types::limits::EVENT_FORMAT`], add a [`Feature`], and begin its decisions with [`State::require`].
 
 mod alert_kinds;
+pub mod allowances;
 mod apps;
 mod bytes;
 mod certificate_expiry;

@@ -124,6 +124,8 @@ pub struct State {
     pub runs: crate::runs::Runs,
     /// The limits of orgs, and of apps by name: deleting an app does not lift them.
     pub quotas: OrdMap<(OrgId, Option<Name>), holdfast_types::quota::Amounts>,
+    /// What orgs, apps and environments have used of their allowances, by name.
+    pub allowances: crate::allowances::Allowances,
     /// The requirements of orgs, and of environments by name: deleting an environment does not lift them.
     pub microvms: OrdMap<(OrgId, Option<holdfast_types::manifest::EnvLabel>), crate::microvms::Requirement>,
     pub overlay: crate::network::overlay::Overlay,
@@ -141,6 +143,7 @@ impl State {
         self.head = envelope.id;
         self.at = self.at.max(envelope.at);
         self.plan_history.note_epoch(envelope);
+        self.charge_allowances(envelope);
         self.alert(envelope);
         self.apply_scheduler(envelope);
         match &envelope.event {

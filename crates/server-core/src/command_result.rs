@@ -1,7 +1,7 @@
 //! The result of a command, and the channel that returns it.
 
 use holdfast_domain::{Done, Envelope};
-use holdfast_types::EventId;
+use holdfast_types::{DurationMs, EventId};
 use std::{any::Any, sync::Arc};
 use tokio::sync::oneshot;
 
@@ -32,6 +32,8 @@ pub enum Answer {
         event: Option<EventId>,
         /// The request had been refused before.
         replayed: bool,
+        /// The time after which the same command may succeed, if that is known.
+        retry_after: Option<DurationMs>,
     },
     /// Certainly not executed.
     Unavailable {

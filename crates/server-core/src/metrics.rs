@@ -110,6 +110,7 @@ mod tests {
                 path: None,
                 event: None,
                 replayed: false,
+                retry_after: None,
             });
         }
         let refusals = metrics.refusals();

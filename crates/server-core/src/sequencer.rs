@@ -184,6 +184,7 @@ fn refused(rejection: &Rejection, event: Option<EventId>) -> Answer {
         path: rejection.path(),
         event,
         replayed: false,
+        retry_after: rejection.retry_after(),
     }
 }
 
@@ -191,7 +192,7 @@ fn repeated(verdict: Verdict, event: EventId) -> Answer {
     match verdict {
         Verdict::Executed(done) => Answer::Executed { done, event, replayed: true, caused: Vec::new() },
         Verdict::Refused { code, text, path } => {
-            Answer::Refused { code, text, path, event: Some(event), replayed: true }
+            Answer::Refused { code, text, path, event: Some(event), replayed: true, retry_after: None }
         }
         Verdict::Voided => unreachable!("a voided request is unacceptable, never repeated"),
     }

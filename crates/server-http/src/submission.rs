@@ -117,8 +117,8 @@ impl Submission {
                 Answer::Executed { done, event, replayed, caused } => {
                     Ok(Executed { done, event, replayed, caused })
                 }
-                Answer::Refused { code, text, path, event, .. } => {
-                    let mut refused = refusal(known(&code), text, path, event);
+                Answer::Refused { code, text, path, event, retry_after, .. } => {
+                    let mut refused = with_wait(refusal(known(&code), text, path, event), retry_after);
                     add_clock_hint(http, &mut refused.problem);
                     // This copy did not run, but an earlier one may have.
                     if refused.problem.code == Code::RequestExpired
@@ -245,7 +245,7 @@ pub fn decide(
         let proposal = Proposal { command, actor, judged, request: None, cause: None };
         match tokio::time::timeout(VERDICT_WAIT.into(), http.core.propose(proposal)).await {
             Ok(Answer::Executed { event, .. }) => Ok(event),
-            Ok(Answer::Refused { code, text, .. }) => Err(refused(known(&code), text)),
+            Ok(Answer::Refused { code, text, retry_after, .. }) => Err(with_wait(refused(known(&code), text), retry_after)),
             Ok(Answer::Unavailable { storage_full, why }) => Err(unavailable(storage_full, why).into()),
             Ok(Answer::Unknown { why }) => Err(refused(Code::UnknownOutcome, why)),
             Err(_) => Err(refused(Code::UnknownOutcome, no_answer())),
@@ -266,6 +266,14 @@ fn refusal(code: Code, text: String, path: Option<String>, event: Option<EventId
     // These are final for every copy of the request; other refusals without an event may pass.
     let lasting = [Code::RequestIdReused, Code::RequestVoided, Code::RequestExpired, Code::Unauthenticated];
     ApiError { event, settled: event.is_some() || lasting.contains(&code), ..problem.into() }
+}
+
+/// Sets `Retry-After`, if the domain knows how long the caller has to wait.
+fn with_wait(mut error: ApiError, wait: Option<holdfast_types::DurationMs>) -> ApiError {
+    if let Some(wait) = wait {
+        error.problem.retry_after_s = Some(wait.as_ms().div_ceil(1000));
+    }
+    error
 }
 
 /// Says so if a request id is refused for its time because the log's time is wrong.
@@ -313,7 +321,8 @@ fn parse_schemas(state: &State, proposal: &Proposal, now: Timestamp, started: In
 
 /// The error of a command that the domain would refuse.
 pub fn would_be_refused(rejection: &Rejection) -> ApiError {
-    refusal(known(rejection.code()), rejection.to_string(), rejection.path(), None)
+    let error = refusal(known(rejection.code()), rejection.to_string(), rejection.path(), None);
+    with_wait(error, rejection.retry_after())
 }
 
 /// The problem code of a refusal.

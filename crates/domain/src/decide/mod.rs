@@ -74,8 +74,8 @@ pub enum Handled {
         /// The answer is sent once the events are durable.
         outcome: Result<Done, Rejection>,
     },
-    /// Nothing is written and nothing remembered: the id itself is not acceptable, or this server cannot decide the
-    /// command yet.
+    /// Nothing is written and nothing remembered: the id itself is not acceptable, this server cannot decide the
+    /// command yet, or an allowance is used up for now.
     Rejected(Rejection),
 }
 
@@ -109,6 +109,8 @@ pub fn handle(state: &State, command: &Command, context: &Context) -> Handled {
         Ok(Decision { events, done }) => (events, Ok(done)),
         // The same request may come again.
         Err(undecided) if undecided.is_undecided() => return Handled::Rejected(undecided),
+        // A verdict would let a tenant who has used up an allowance go on filling the log.
+        Err(exhausted @ Rejection::Exhausted(_)) => return Handled::Rejected(exhausted),
         Err(rejection) => (Vec::new(), Err(rejection)),
     };
     let verdict = match &outcome {
@@ -180,6 +182,7 @@ pub fn decide(state: &State, command: &Command, context: &Context) -> Result<Dec
     crate::microvms::check_planned(state, &decision.events, context)?;
     crate::images::check_deploy(state, &decision.events, context)?;
     check_quotas(state, &decision.events, context)?;
+    crate::allowances::check(state, &decision.events, context)?;
     Ok(decision)
 }
 

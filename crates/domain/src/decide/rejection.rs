@@ -54,6 +54,8 @@ pub enum Rejection {
         holdfast_types::limits::VERDICT_RETENTION_MIN
     )]
     Crowded,
+    #[error(transparent)]
+    Exhausted(#[from] crate::allowances::Exhausted),
     #[error("{what} is not valid: it {why}")]
     Invalid { what: String, why: &'static str },
     #[error("the token is no longer valid")]
@@ -126,7 +128,7 @@ impl Rejection {
             Self::RequestReused(_) => "request_id_reused",
             Self::RequestExpired { .. } => "request_expired",
             Self::RequestAhead { .. } => "request_ahead",
-            Self::Crowded => "rate_limited",
+            Self::Crowded | Self::Exhausted(_) => "rate_limited",
             Self::Invalid { .. } => "invalid_request",
             Self::TokenDead | Self::JoinExpired { .. } | Self::AuthorityMoved(_) => "unauthenticated",
             Self::JoinLimit { .. } | Self::Microvm(MicrovmRefusal::NotOperator(_)) => "forbidden",
@@ -151,6 +153,14 @@ impl Rejection {
             Self::Port(PortRefusal::Reserved { index, .. }) => Some(format!("routes[{index}].listen")),
             Self::Host(HostRefusal::Reserved { index, .. }) => Some(format!("routes[{index}].host")),
             Self::Config(ConfigRefusal::InvalidSchema(error)) => Some(error.location.clone()),
+            _ => None,
+        }
+    }
+
+    /// How long the caller has to wait until the same command may succeed, if that is known.
+    pub const fn retry_after(&self) -> Option<holdfast_types::DurationMs> {
+        match self {
+            Self::Exhausted(exhausted) => Some(exhausted.wait),
             _ => None,
         }
     }

@@ -1,0 +1,366 @@
+//! Allowances: how fast a tenant may add things that stay, such as releases and versions of secrets.
+//!
+//! Events are charged, not commands, so it does not matter which command makes them. An allowance may be used all at
+//! once, and it refills evenly within [`REFILL`] of the log's time. The reasons are in docs/decisions/0142-allowances.md.
+//!
+//! Invariants:
+//! - Allowances belong to names. An environment or an app that is deleted and created again has what it had before.
+//! - Everything is also charged to the org, so more apps or environments do not give more than the org has.
+//! - The platform itself is never charged or refused, so it always ends a failed deploy and restores its routes.
+
+use crate::{
+    config::ConfigEvent,
+    decide::{Context, Rejection, applied},
+    event::{Actor, DeployKind, Envelope, Event},
+    images::ImageEvent,
+    runs::RunEvent,
+    secret_versions::SecretEvent,
+    state::State,
+    volumes::VolumeEvent,
+};
+use holdfast_types::{
+    DurationMs, EnvId, Name, NamespaceId, NamespacePath, OrgId, Timestamp, limits, manifest::ValidationError,
+    volume::Task,
+};
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// The time in which an allowance that was used up is full again.
+pub const REFILL: DurationMs = DurationMs::from_secs(6 * 3600);
+/// The largest release as it is stored: its manifest with all files and defaults, and what its images supply.
+pub const RELEASE_BYTES_MAX: u64 = 3 * limits::MANIFEST_BYTES as u64;
+
+/// What an allowance is for. Each kind has its own, so that a loop of deploys does not prevent a rollback.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Kind {
+    /// Deploys of a manifest, and the bytes of their releases.
+    Releases,
+    /// Rollbacks of releases and of secrets.
+    Rollbacks,
+    /// Restarts, also those that roll out secrets, and changes of scale.
+    Restarts,
+    /// Versions of secrets.
+    Secrets,
+    /// Runs of tasks that users start.
+    Runs,
+    /// New volumes, restores, snapshots, backups and verifications that users ask for.
+    Volumes,
+    /// Namespaces, values, schemas, changes and comments.
+    Config,
+    /// Pushed images and their tags.
+    Pushes,
+    /// New tokens.
+    Tokens,
+}
+
+/// A number of things, and the bytes that they take in the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Amount {
+    pub count: u64,
+    pub bytes: u64,
+}
+
+impl Kind {
+    /// What one environment, namespace or user may make at once. Apps and orgs have multiples of it.
+    pub const fn allowance(self) -> Amount {
+        let (count, mebibytes) = match self {
+            Self::Releases => (1000, 48),
+            Self::Rollbacks | Self::Secrets | Self::Volumes => (1000, 16),
+            Self::Restarts => (2000, 16),
+            Self::Runs | Self::Pushes | Self::Tokens => (5000, 16),
+            Self::Config => (100_000, 256),
+        };
+        Amount { count, bytes: mebibytes << 20 }
+    }
+}
+
+impl fmt::Display for Kind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Releases => "releases",
+            Self::Rollbacks => "rollbacks",
+            Self::Restarts => "restarts and changes of scale",
+            Self::Secrets => "versions of secrets",
+            Self::Runs => "runs of tasks",
+            Self::Volumes => "volumes, snapshots and backups",
+            Self::Config => "changes of configuration",
+            Self::Pushes => "pushes of images",
+            Self::Tokens => "new tokens",
+        })
+    }
+}
+
+/// Whose allowance it is, within an org.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Holder {
+    /// An environment that is not a preview.
+    Env { app: Name, env: Name },
+    /// All previews of this app together, so that pull requests cannot use up what production needs.
+    Previews(Name),
+    /// An app with all its environments.
+    App(Name),
+    /// A namespace of configuration.
+    Namespace(NamespacePath),
+    /// A user with their tokens, or the token of a program.
+    User(Actor),
+    /// The whole org.
+    Org,
+}
+
+impl Holder {
+    /// What this holder may make at once. No holder can use up the allowance of the one that contains it.
+    pub const fn allowance(&self, kind: Kind) -> Amount {
+        let Amount { count, bytes } = kind.allowance();
+        match self {
+            Self::Env { .. } | Self::Previews(_) | Self::Namespace(_) | Self::User(_) => Amount { count, bytes },
+            Self::App(_) => Amount { count: 2 * count, bytes: 2 * bytes },
+            // A large org deploys many small apps at once.
+            Self::Org => Amount { count: 16 * count, bytes: 4 * bytes },
+        }
+    }
+}
+
+impl fmt::Display for Holder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Env { app, env } => write!(f, "{app}/{env}"),
+            Self::Previews(app) => write!(f, "the previews of {app}"),
+            Self::App(app) => write!(f, "the app {app}"),
+            Self::Namespace(path) => write!(f, "the namespace {path}"),
+            Self::User(_) => f.write_str("this user or token"),
+            Self::Org => f.write_str("this org"),
+        }
+    }
+}
+
+/// An allowance is used up for now.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the allowance of {holder} for {kind} is used up ({} of them or {} MiB, refilled within {REFILL}); try again in {}",
+    .holder.allowance(*.kind).count,
+    .holder.allowance(*.kind).bytes / MIB,
+    rounded_up(*.wait)
+)]
+pub struct Exhausted {
+    pub holder: Holder,
+    pub kind: Kind,
+    /// After this time the same command fits, unless others use the allowance meanwhile.
+    pub wait: DurationMs,
+}
+
+const MIB: u64 = 1 << 20;
+
+/// A wait in whole seconds or, if it is long, in whole minutes. It is never shorter than the real one.
+const fn rounded_up(wait: DurationMs) -> DurationMs {
+    let unit_ms = if wait.as_ms() > 120_000 { 60_000 } else { 1000 };
+    DurationMs::from_ms(wait.as_ms().div_ceil(unit_ms) * unit_ms)
+}
+
+/// The times at which the two parts of an allowance are full again.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct FullAt {
+    count: Timestamp,
+    bytes: Timestamp,
+}
+
+impl FullAt {
+    fn latest(self) -> Timestamp {
+        self.count.max(self.bytes)
+    }
+}
+
+/// The allowances that are not full.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Allowances {
+    used: OrdMap<(OrgId, Holder, Kind), FullAt>,
+    /// When those that are full again were last forgotten.
+    swept: Timestamp,
+}
+
+impl Allowances {
+    /// Takes an amount from an allowance. Returns how long it would have had to wait for that, which is zero if it fits.
+    fn take(&mut self, org: OrgId, holder: &Holder, kind: Kind, amount: Amount, now: Timestamp) -> DurationMs {
+        let allowance = holder.allowance(kind);
+        let refill = |used: u64, all: u64| DurationMs::from_ms((used * REFILL.as_ms()).div_ceil(all));
+        let key = (org, holder.clone(), kind);
+        let before = self.used.get(&key).copied().unwrap_or_default();
+        let after = FullAt {
+            count: before.count.max(now).plus(refill(amount.count, allowance.count)),
+            bytes: before.bytes.max(now).plus(refill(amount.bytes, allowance.bytes)),
+        };
+        self.used.insert(key, after);
+        after.latest().since(now.plus(REFILL))
+    }
+
+    /// Forgets the allowances that are full again, so that names which are no longer used take no memory.
+    fn sweep(&mut self, now: Timestamp) {
+        if now.since(self.swept) >= REFILL {
+            let in_use = self.used.iter().filter(|(_, full)| full.latest() > now);
+            self.used = in_use.map(|(key, full)| (key.clone(), *full)).collect();
+            self.swept = now;
+        }
+    }
+
+    /// Moves all times back with the log's time, so that a correction neither refills nor blocks an allowance.
+    fn set_back(&mut self, by: DurationMs) {
+        let moved = |full: &FullAt| FullAt { count: full.count.minus(by), bytes: full.bytes.minus(by) };
+        self.used = self.used.iter().map(|(key, full)| (key.clone(), moved(full))).collect();
+        self.swept = self.swept.minus(by);
+    }
+}
+
+/// What an event names of those who pay for it.
+#[derive(Clone, Copy)]
+enum Payer<'a> {
+    Env(EnvId),
+    Namespace(NamespaceId),
+    NewNamespace(OrgId, &'a NamespacePath),
+    /// The sender of the command, in this org.
+    Sender(OrgId),
+}
+
+/// Rejects events that are too large, or that exceed an allowance.
+///
+/// # Errors
+/// A release is too large; or [`Exhausted`], for the allowance with the longest wait.
+pub(crate) fn check(state: &State, events: &[Event], context: &Context) -> Result<(), Rejection> {
+    events.iter().try_for_each(check_size)?;
+    if !is_tenant(context.actor) {
+        return Ok(());
+    }
+    let creates = |event: &&Event| {
+        matches!(event, Event::AppCreated { .. } | Event::EnvironmentCreated { .. } | Event::ExpirySet { .. })
+    };
+    let created: Vec<Event> = events.iter().filter(creates).cloned().collect();
+    let with_new_env = (!created.is_empty()).then(|| applied(state, &created, context));
+    let state = with_new_env.as_ref().unwrap_or(state);
+    let mut allowances = state.allowances.clone();
+    let exceeded = events.iter().flat_map(|event| charge(&mut allowances, state, event, context.actor, context.now));
+    exceeded.max_by_key(|exhausted| exhausted.wait).map_or(Ok(()), |exhausted| Err(exhausted.into()))
+}
+
+/// Rejects a release that is too large. The size of a version of secrets is bounded where it is decided.
+fn check_size(event: &Event) -> Result<(), Rejection> {
+    let Event::ReleaseCreated { .. } = event else { return Ok(()) };
+    let bytes = stored_bytes(event);
+    if bytes <= RELEASE_BYTES_MAX {
+        return Ok(());
+    }
+    let problem = format!(
+        "the release is too large: {bytes} bytes (maximum {RELEASE_BYTES_MAX}); put large files and values in the image"
+    );
+    Err(ValidationError { path: "processes".to_owned(), problem }.into())
+}
+
+/// Whether an actor is a user or a token. Nodes have shares of the log of their own.
+const fn is_tenant(actor: Actor) -> bool {
+    matches!(actor, Actor::Token(_) | Actor::Person(_))
+}
+
+fn stored_bytes(event: &Event) -> u64 {
+    let bytes: usize = postcard::serialize_with_flavor(event, postcard::ser_flavors::Size::default())
+        .expect("an event has no type that postcard refuses");
+    bytes as u64
+}
+
+/// Charges an event to all its holders, and returns the allowances that it exceeds.
+fn charge(
+    allowances: &mut Allowances,
+    state: &State,
+    event: &Event,
+    actor: Actor,
+    now: Timestamp,
+) -> Vec<Exhausted> {
+    let Some((kind, payer)) = classify(state, event) else { return Vec::new() };
+    let Some((org, holders)) = holders(state, payer, actor) else { return Vec::new() };
+    // A release is counted with the deploy that follows it.
+    let count = u64::from(!matches!(event, Event::ReleaseCreated { .. }));
+    let amount = Amount { count, bytes: stored_bytes(event) };
+    let mut exceeded = Vec::new();
+    for holder in holders {
+        let wait = allowances.take(org, &holder, kind, amount, now);
+        if wait.as_ms() > 0 {
+            exceeded.push(Exhausted { holder, kind, wait });
+        }
+    }
+    exceeded
+}
+
+/// The allowance that an event is charged to. Events that stop or delete something are free.
+fn classify<'a>(state: &State, event: &'a Event) -> Option<(Kind, Payer<'a>)> {
+    Some(match event {
+        Event::ReleaseCreated { env, .. } | Event::DeployStarted { env, kind: DeployKind::Apply, .. } => {
+            (Kind::Releases, Payer::Env(*env))
+        }
+        Event::DeployStarted { env, kind: DeployKind::Rollback, .. }
+        | Event::Secrets(SecretEvent::VersionMade { env, back_to: Some(_), .. }) => {
+            (Kind::Rollbacks, Payer::Env(*env))
+        }
+        Event::DeployStarted { env, .. } | Event::ScaleSet { env, replicas: 1.., .. } => {
+            (Kind::Restarts, Payer::Env(*env))
+        }
+        Event::Secrets(SecretEvent::VersionMade { env, .. }) => (Kind::Secrets, Payer::Env(*env)),
+        Event::Run(RunEvent::Created { new, .. }) => (Kind::Runs, Payer::Env(new.env)),
+        Event::Volume(VolumeEvent::Created { env, .. }) => (Kind::Volumes, Payer::Env(*env)),
+        Event::Volume(VolumeEvent::RestoreStarted { restore, .. }) => (Kind::Volumes, Payer::Env(restore.env)),
+        Event::Volume(VolumeEvent::TaskRequested {
+            volume,
+            task: Task::Snapshot | Task::Backup | Task::Verify,
+            ..
+        }) => (Kind::Volumes, Payer::Env(state.volumes.get(*volume)?.env)),
+        Event::Config(ConfigEvent::NamespaceCreated { org, path, .. }) => {
+            (Kind::Config, Payer::NewNamespace(*org, path))
+        }
+        Event::Config(
+            ConfigEvent::NamespaceSet { namespace, .. }
+            | ConfigEvent::SchemaSet { namespace, .. }
+            | ConfigEvent::Written { namespace, .. }
+            | ConfigEvent::Drafted { namespace, .. }
+            | ConfigEvent::Edited { namespace, .. }
+            | ConfigEvent::Commented { namespace, .. },
+        ) => (Kind::Config, Payer::Namespace(*namespace)),
+        Event::Image(ImageEvent::Pushed { org, .. }) => (Kind::Pushes, Payer::Sender(*org)),
+        Event::TokenCreated { org: Some(org), .. } => (Kind::Tokens, Payer::Sender(*org)),
+        _ => return None,
+    })
+}
+
+/// The org of a payer, and the holders in it that are charged.
+fn holders(state: &State, payer: Payer<'_>, actor: Actor) -> Option<(OrgId, Vec<Holder>)> {
+    Some(match payer {
+        Payer::Env(id) => {
+            let env = state.envs.get(&id)?;
+            let app = state.apps.get(&env.app)?;
+            let own = if state.is_preview(id) {
+                Holder::Previews(app.name.clone())
+            } else {
+                Holder::Env { app: app.name.clone(), env: env.name.clone() }
+            };
+            (app.org, vec![own, Holder::App(app.name.clone()), Holder::Org])
+        }
+        Payer::Namespace(id) => {
+            let (org, path) = state.config.org_and_path(id)?;
+            (org, vec![Holder::Namespace(path), Holder::User(state.holder_of(actor)), Holder::Org])
+        }
+        Payer::NewNamespace(org, path) => {
+            (org, vec![Holder::Namespace(path.clone()), Holder::User(state.holder_of(actor)), Holder::Org])
+        }
+        Payer::Sender(org) => (org, vec![Holder::User(state.holder_of(actor)), Holder::Org]),
+    })
+}
+
+impl State {
+    /// Charges an event to its allowances. Called before the event is applied.
+    pub(crate) fn charge_allowances(&mut self, envelope: &Envelope) {
+        if let Event::ClockCorrected { from, to, .. } = &envelope.event {
+            self.allowances.set_back(from.since(*to));
+        }
+        if is_tenant(envelope.actor) && classify(self, &envelope.event).is_some() {
+            let mut allowances = std::mem::take(&mut self.allowances);
+            allowances.sweep(envelope.at);
+            charge(&mut allowances, self, &envelope.event, envelope.actor, envelope.at);
+            self.allowances = allowances;
+        }
+    }
+}
