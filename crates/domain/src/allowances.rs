@@ -113,7 +113,9 @@ impl Holder {
     pub const fn allowance(&self, kind: Kind) -> Amount {
         let Amount { count, bytes } = kind.allowance();
         match self {
-            Self::Env { .. } | Self::Previews(_) | Self::Namespace(_) | Self::User(_) => Amount { count, bytes },
+            Self::Env { .. } | Self::Previews(_) | Self::Namespace(_) | Self::User(_) => {
+                Amount { count, bytes }
+            }
             Self::App(_) => Amount { count: 2 * count, bytes: 2 * bytes },
             // A large org deploys many small apps at once.
             Self::Org => Amount { count: 16 * count, bytes: 4 * bytes },
@@ -135,13 +137,7 @@ impl fmt::Display for Holder {
 }
 
 /// An allowance is used up for now.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "the allowance of {holder} for {kind} is used up ({} of them or {} MiB, refilled within {REFILL}); try again in {}",
-    .holder.allowance(*.kind).count,
-    .holder.allowance(*.kind).bytes / MIB,
-    rounded_up(*.wait)
-)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Exhausted {
     pub holder: Holder,
     pub kind: Kind,
@@ -149,7 +145,21 @@ pub struct Exhausted {
     pub wait: DurationMs,
 }
 
-const MIB: u64 = 1 << 20;
+impl fmt::Display for Exhausted {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { holder, kind, wait } = self;
+        let Amount { count, bytes } = holder.allowance(*kind);
+        let mebibytes = bytes >> 20;
+        let wait = rounded_up(*wait);
+        write!(
+            f,
+            "{holder} made too many {kind} (the allowance is {count} of them and {mebibytes} MiB, and it refills within \
+             {REFILL}); try again in {wait}"
+        )
+    }
+}
+
+impl std::error::Error for Exhausted {}
 
 /// A wait in whole seconds or, if it is long, in whole minutes. It is never shorter than the real one.
 const fn rounded_up(wait: DurationMs) -> DurationMs {
@@ -180,7 +190,14 @@ pub struct Allowances {
 
 impl Allowances {
     /// Takes an amount from an allowance. Returns how long it would have had to wait for that, which is zero if it fits.
-    fn take(&mut self, org: OrgId, holder: &Holder, kind: Kind, amount: Amount, now: Timestamp) -> DurationMs {
+    fn take(
+        &mut self,
+        org: OrgId,
+        holder: &Holder,
+        kind: Kind,
+        amount: Amount,
+        now: Timestamp,
+    ) -> DurationMs {
         let allowance = holder.allowance(kind);
         let refill = |used: u64, all: u64| DurationMs::from_ms((used * REFILL.as_ms()).div_ceil(all));
         let key = (org, holder.clone(), kind);
@@ -236,7 +253,8 @@ pub(crate) fn check(state: &State, events: &[Event], context: &Context) -> Resul
     let with_new_env = (!created.is_empty()).then(|| applied(state, &created, context));
     let state = with_new_env.as_ref().unwrap_or(state);
     let mut allowances = state.allowances.clone();
-    let exceeded = events.iter().flat_map(|event| charge(&mut allowances, state, event, context.actor, context.now));
+    let exceeded =
+        events.iter().flat_map(|event| charge(&mut allowances, state, event, context.actor, context.now));
     exceeded.max_by_key(|exhausted| exhausted.wait).map_or(Ok(()), |exhausted| Err(exhausted.into()))
 }
 
@@ -303,7 +321,9 @@ fn classify<'a>(state: &State, event: &'a Event) -> Option<(Kind, Payer<'a>)> {
         Event::Secrets(SecretEvent::VersionMade { env, .. }) => (Kind::Secrets, Payer::Env(*env)),
         Event::Run(RunEvent::Created { new, .. }) => (Kind::Runs, Payer::Env(new.env)),
         Event::Volume(VolumeEvent::Created { env, .. }) => (Kind::Volumes, Payer::Env(*env)),
-        Event::Volume(VolumeEvent::RestoreStarted { restore, .. }) => (Kind::Volumes, Payer::Env(restore.env)),
+        Event::Volume(VolumeEvent::RestoreStarted { restore, .. }) => {
+            (Kind::Volumes, Payer::Env(restore.env))
+        }
         Event::Volume(VolumeEvent::TaskRequested {
             volume,
             task: Task::Snapshot | Task::Backup | Task::Verify,

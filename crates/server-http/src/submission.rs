@@ -245,7 +245,9 @@ pub fn decide(
         let proposal = Proposal { command, actor, judged, request: None, cause: None };
         match tokio::time::timeout(VERDICT_WAIT.into(), http.core.propose(proposal)).await {
             Ok(Answer::Executed { event, .. }) => Ok(event),
-            Ok(Answer::Refused { code, text, retry_after, .. }) => Err(with_wait(refused(known(&code), text), retry_after)),
+            Ok(Answer::Refused { code, text, retry_after, .. }) => {
+                Err(with_wait(refused(known(&code), text), retry_after))
+            }
             Ok(Answer::Unavailable { storage_full, why }) => Err(unavailable(storage_full, why).into()),
             Ok(Answer::Unknown { why }) => Err(refused(Code::UnknownOutcome, why)),
             Err(_) => Err(refused(Code::UnknownOutcome, no_answer())),

@@ -21,6 +21,7 @@ macro_rules! assert_refused {
 }
 
 mod adoption;
+mod allowances;
 mod backups;
 mod certificates;
 mod channels;
