@@ -315,6 +315,7 @@ impl Server {
                 let dir = cluster.data_dir().join("log");
                 parts.spawn(backups.run(core.clone(), log, dir, images.clone(), stop.clone()));
             }
+            parts.spawn(backups::preview_backups::run(core.clone(), stop.clone()));
             let pushed = cluster.pushed_images(images.clone());
             parts.spawn(pushed.run(core.clone(), stop.clone()));
             parts.spawn(graphs.clone().run(core.clone(), Arc::new(cluster.clone()), stop.clone()));

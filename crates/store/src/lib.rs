@@ -10,7 +10,7 @@ pub use probe::{Deletion, ProbeError};
 
 use holdfast_types::{DurationMs, Timestamp, limits};
 use object_store::{
-    BackoffConfig, ClientConfigKey, ClientOptions, ObjectStore, RetryConfig,
+    BackoffConfig, ClientConfigKey, ClientOptions, ObjectStore, ObjectStoreExt as _, RetryConfig,
     aws::{AmazonS3Builder, AmazonS3ConfigKey, S3ConditionalPut},
     local::LocalFileSystem,
     path::Path as Name,
@@ -154,6 +154,30 @@ impl Location {
     pub async fn folders(&self, folder: &str) -> object_store::Result<Vec<String>> {
         let listed = self.objects.list_with_delimiter(Some(&self.at(folder))).await?;
         Ok(listed.common_prefixes.iter().filter_map(|it| Some(it.filename()?.to_owned())).collect())
+    }
+
+    /// Removes a folder with everything in it. In a directory no symbolic link inside the folder is followed.
+    ///
+    /// # Errors
+    /// The store fails. Some of the objects may be gone then, and the next call removes the others.
+    pub async fn remove_folder(&self, folder: &str) -> io::Result<()> {
+        if let Some(dir) = &self.dir {
+            let dir = dir.join(folder);
+            let removed = tokio::task::spawn_blocking(move || fs::remove_dir_all(dir)).await;
+            return match removed.map_err(io::Error::other)? {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+                removed => removed,
+            };
+        }
+        let mut folders = vec![self.at(folder)];
+        while let Some(next) = folders.pop() {
+            let listed = self.objects.list_with_delimiter(Some(&next)).await.map_err(io::Error::other)?;
+            folders.extend(listed.common_prefixes);
+            for object in listed.objects {
+                self.objects.delete(&object.location).await.map_err(io::Error::other)?;
+            }
+        }
+        Ok(())
     }
 
     fn at(&self, name: &str) -> Name {

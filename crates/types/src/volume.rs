@@ -93,7 +93,7 @@ pub enum DesiredVolume {
     /// The volume was replaced by a restore. Its data and snapshots are kept, and nothing writes to it or backs it up
     /// again.
     Fenced,
-    /// The volume is removed from the node with its snapshots. Its backups stay.
+    /// The volume is removed from the node with its snapshots. The node leaves its backups alone.
     Deleted,
 }
 

@@ -41,7 +41,12 @@ fn delete_environment(
         }
     }
     let events = deletion(state, id, confirmed)?;
-    Ok(done(events, format!("deleted environment {label}")).with_env(env.app, id))
+    let summary = if state.is_preview(id) && state.volumes.of_env(id).next().is_some() {
+        format!("deleted environment {label}; its volumes and their backups are removed with it")
+    } else {
+        format!("deleted environment {label}")
+    };
+    Ok(done(events, summary).with_env(env.app, id))
 }
 
 /// Deletes an app with its environments.

@@ -2,7 +2,7 @@
 
 use super::{
     Loss, Rooms, Volume, VolumeCommand, VolumeEvent, VolumeRefusal, agent_reports, cluster_recovery,
-    microvm_trust, replica_name,
+    microvm_trust, preview_backups, replica_name,
 };
 use crate::{
     confirmation::{Confirmed, Content},
@@ -73,6 +73,12 @@ pub(crate) fn decide(
         }
         VolumeCommand::Recover { volume, node, found, failed, confirmed } => {
             cluster_recovery::recover(state, *volume, *node, (found.as_slice(), failed), confirmed, context)
+        }
+        VolumeCommand::ExpireBackups { volume } => preview_backups::expire(state, *volume, context),
+        VolumeCommand::RecordRemoval { volume, was_gone } => {
+            find(state, *volume)?;
+            let event = VolumeEvent::RepositoriesRemoved { volume: *volume, was_gone: *was_gone };
+            Ok(done(vec![Event::Volume(event)], "noted"))
         }
         VolumeCommand::Alert { volume, alert, text } => {
             let volume = *volume;

@@ -19,6 +19,7 @@ pub(crate) mod decide;
 mod default_backup_policy;
 mod microvm_trust;
 pub(crate) mod mounts;
+mod preview_backups;
 mod restore;
 pub(crate) mod state;
 
@@ -86,6 +87,9 @@ pub enum VolumeEvent {
     ClusterStoreSet { url: String, sealed: Sealed },
     /// This cluster is a copy of that one, made to try a recovery.
     RehearsalStarted { of: String },
+    /// The repositories of a deleted preview's volume were removed from the store. Unless the volume was gone from its
+    /// node before that began, they are removed once more when it is.
+    RepositoriesRemoved { volume: VolumeId, was_gone: bool },
 }
 
 /// The volume that a restore makes.
@@ -175,6 +179,7 @@ impl VolumeEvent {
             Self::Changed { volume, change, .. } => (change.kind(), volume),
             Self::Fenced { volume, .. } => ("volume.fenced", volume),
             Self::Deleted { volume, .. } => ("volume.deleted", volume),
+            Self::RepositoriesRemoved { volume, .. } => ("volume.repositories_removed", volume),
             Self::AlertRaised { volume, .. } => ("alert.raised", volume),
             Self::AlertCleared { volume, .. } => ("alert.cleared", volume),
             Self::StoreSet { org, .. } => return ("volume.store_set", Subject::Org(*org)),
@@ -228,6 +233,10 @@ pub enum VolumeCommand {
         failed: BTreeSet<String>,
         confirmed: Confirmed,
     },
+    /// From the leader, before it removes the repositories of one of [`crate::State::volumes_with_expired_backups`].
+    ExpireBackups { volume: VolumeId },
+    /// From the leader, after it has removed them. `was_gone` is [`Volume::is_gone`] from before it began.
+    RecordRemoval { volume: VolumeId, was_gone: bool },
     /// From a reconciler: raises an alert with this text, or clears it.
     Alert { volume: VolumeId, alert: Alert, text: Option<String> },
 }

@@ -26,8 +26,10 @@ pub struct Volume {
     pub org: OrgId,
     /// The volume's environment, which may be gone if the volume is deleted.
     pub env: EnvId,
-    /// That is a preview, so the volume is deleted with it.
-    is_of_preview: bool,
+    /// That is a preview, so the volume and its backups are deleted with it.
+    pub(super) is_of_preview: bool,
+    /// Whether its repositories were removed from the store, after its preview was deleted.
+    pub(super) repositories: Repositories,
     /// The name is unique in the environment.
     pub name: Name,
     /// The replica that it is for, from 0.
@@ -102,6 +104,17 @@ pub struct Volume {
     pub alerts: BTreeMap<Alert, RaisedAlert>,
     /// The number of events about this volume so far.
     pub sequence: u64,
+}
+
+/// What has become of the repositories of a volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Repositories {
+    /// The store has them, if the volume was ever backed up.
+    Present,
+    /// They were removed while the volume's node could still write to them.
+    Removed,
+    /// They were removed after the volume was gone from its node.
+    RemovedForGood,
 }
 
 impl Volume {
@@ -353,6 +366,10 @@ impl State {
                 self.volumes.names.insert(key, by);
             }
             (VolumeEvent::Deleted { .. }, Some(_)) => self.end_volume(envelope, id, DesiredVolume::Deleted),
+            (VolumeEvent::RepositoriesRemoved { was_gone, .. }, Some(volume)) => {
+                volume.repositories =
+                    if was_gone { Repositories::RemovedForGood } else { Repositories::Removed };
+            }
             (VolumeEvent::AlertRaised { alert, text, .. }, Some(volume)) => {
                 volume.alerts.insert(alert, RaisedAlert { at: envelope.at, text });
             }
@@ -383,6 +400,7 @@ impl State {
             org,
             env,
             is_of_preview: self.is_preview(env),
+            repositories: Repositories::Present,
             label: format!("{}/{}", self.env_label(env), replica_name(&name, replica)),
             name,
             replica,

@@ -1,6 +1,7 @@
 //! Volumes: lifecycle, agent reports, restores, and alerts.
 
 pub mod event_encoding;
+mod preview_backups;
 mod quotas;
 mod recovery;
 mod reports;

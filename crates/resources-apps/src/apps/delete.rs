@@ -84,7 +84,9 @@ fn explained(state: &State, envs: &Environments, content: &Content, after: Strin
         };
         irreversible.push(format!("{label}: {releases}; only applying a manifest recreates it"));
         if state.is_preview(*id) && state.volumes.of_env(*id).next().is_some() {
-            irreversible.push(format!("{label}: its volumes with their snapshots, since it is a preview"));
+            irreversible.push(format!(
+                "{label}: its volumes with their snapshots and backups, since it is a preview"
+            ));
         }
         let secrets = state.secrets.bundles.get(id).and_then(|bundle| bundle.current());
         let count = secrets.map_or(0, |current| current.values.len());
@@ -128,7 +130,13 @@ fn ends(state: &State, id: EnvId, env: &Environment, will: &mut Vec<String>) {
     if !routes.is_empty() {
         will.push(format!("{label}: these routes are removed and can be reused: {}", routes.join(", ")));
     }
-    if state.volumes.of_env(id).any(|(_, volume)| !volume.report.backups.is_empty()) {
+    let has_backups = state.volumes.of_env(id).any(|(_, volume)| !volume.report.backups.is_empty());
+    if has_backups && state.is_preview(id) {
+        will.push(format!(
+            "{label}: the backups of its volumes are removed from the store; if a volume of another environment was \
+             restored from them, they stay until that volume has a proven backup of its own"
+        ));
+    } else if has_backups {
         will.push(format!("{label}: the backups of its deleted volumes stay: holdfast volumes list --all"));
     }
     let wanted: Vec<String> =

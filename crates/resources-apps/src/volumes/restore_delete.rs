@@ -223,7 +223,9 @@ fn deleting(state: &State, id: VolumeId, volume: &Volume, loss: Loss) -> ActionP
         shown.will.push(format!("the restore is abandoned; volume {name} stays as it is"));
         return shown;
     }
-    if volume.replaced_by.is_some() && !volume.report.backups.is_empty() {
+    if state.is_preview(volume.env) && !volume.report.backups.is_empty() {
+        shown.will.push("its backups stay in the store until the preview expires or is deleted".to_owned());
+    } else if volume.replaced_by.is_some() && !volume.report.backups.is_empty() {
         shown.will.push(format!("its backups stay in the store until they expire with those of {name}"));
     } else if proven.is_some() || !volume.report.backups.is_empty() {
         shown.will.push(format!("its backups stay in the store: holdfast volumes restore {id}"));

@@ -115,6 +115,15 @@ pub async fn contents(store: &Store, url: &str) -> Result<Contents, Error> {
     spawn_blocking(work).await.unwrap_or(Err(Error::Cancelled))
 }
 
+/// Removes a repository that [`repositories`] has listed, with everything in it.
+pub(crate) async fn remove(store: &Store, url: &str) -> Result<(), String> {
+    let folder = url.strip_prefix(&store.url).and_then(|rest| rest.strip_prefix('/'));
+    let folder = folder.ok_or_else(|| format!("{url} is not in {}", store.url))?;
+    let location = open(store).await?;
+    let removed = location.remove_folder(folder).await;
+    removed.map_err(|error| format!("cannot remove {url}: {}", redacted(store, &error)))
+}
+
 /// A repository as a row of a list.
 pub async fn describe(store: &Store, repository: String) -> StoredVolume {
     let read = contents(store, &repository).await;

@@ -20,6 +20,7 @@
 pub mod catalog;
 mod drill_verification;
 pub mod images;
+pub mod preview_backups;
 mod scheduler;
 pub mod store_setting;
 mod worker;

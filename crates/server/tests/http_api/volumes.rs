@@ -3,6 +3,7 @@
 mod backup_passwords;
 mod images;
 mod microvms;
+mod preview_backups;
 mod store_check;
 
 use crate::http_api::test_server::*;

@@ -73,6 +73,7 @@ pub fn events() -> Vec<Event> {
         VolumeEvent::Fenced { volume: old, by: volume },
         VolumeEvent::Deleted { volume, forced: true, confirmed },
         VolumeEvent::StoreSet { org: OrgId::from_u128(2), url: "/store".into(), sealed: vec![1, 2].into() },
+        VolumeEvent::RepositoriesRemoved { volume, was_gone: true },
         VolumeEvent::AlertRaised { volume, alert: Alert::VolumeNodeLost, text: "why".into() },
         VolumeEvent::AlertCleared { volume, alert: Alert::VolumeBackupFailed },
     ];
