@@ -21,6 +21,10 @@ use tokio::{
 /// The user and group `nobody` on every Linux.
 pub const NOBODY: u32 = 65534;
 
+/// The group of helpers. Other programs run as `nobody` too, so it is one that neither Debian nor systemd gives out
+/// (Debian Policy 9.2.2, <https://systemd.io/UIDS-GIDS/>).
+const HELPER_GROUP: u32 = 65532;
+
 /// The file with the process id.
 const PID: &str = "pid";
 
@@ -34,13 +38,16 @@ pub struct Helper {
 }
 
 impl Helper {
-    /// Creates its directory, readable without root.
+    /// Creates its directory, which only root and the helper's group can read: its files name tenants.
     ///
     /// # Errors
     /// The directory cannot be created.
     pub fn prepare(&self) -> io::Result<()> {
         std::fs::create_dir_all(&self.directory)?;
-        std::fs::set_permissions(&self.directory, Permissions::from_mode(0o755))
+        if rustix::process::geteuid().is_root() {
+            std::os::unix::fs::chown(&self.directory, None, Some(HELPER_GROUP))?;
+        }
+        std::fs::set_permissions(&self.directory, Permissions::from_mode(0o750))
     }
 
     /// The running process, whichever agent started it.
@@ -100,7 +107,7 @@ pub fn enter(directory: &Path) -> io::Result<Runtime> {
         // SAFETY: plain calls; the C library applies them to all threads.
         let dropped = unsafe {
             libc::setgroups(0, std::ptr::null()) == 0
-                && libc::setgid(NOBODY) == 0
+                && libc::setgid(HELPER_GROUP) == 0
                 && libc::setuid(NOBODY) == 0
         };
         if !dropped {
