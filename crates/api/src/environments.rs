@@ -119,7 +119,8 @@ pub struct Explanation {
     pub summary: String,
     /// The reasons, the worst first.
     pub lines: Vec<ExplanationLine>,
-    /// For each process, node by node: what runs there, and whether the node can take another instance.
+    /// For each process, node by node: what runs there, and whether the node can take another instance. Empty for
+    /// a caller who may not list nodes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub placement: Vec<PlacementRow>,
 }

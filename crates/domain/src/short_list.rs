@@ -2,6 +2,8 @@
 
 /// Nodes that the text of one alert names; the rest is counted.
 pub(crate) const ALERT_LISTED_NODES_MAX: usize = 5;
+/// The most obstacles that one refusal lists.
+const LISTED_OBSTACLES_MAX: usize = 8;
 
 /// The first few texts as one; none if there are none.
 pub(crate) fn listed(mut texts: impl Iterator<Item = String>) -> Option<String> {
@@ -9,4 +11,18 @@ pub(crate) fn listed(mut texts: impl Iterator<Item = String>) -> Option<String> 
     let more = texts.count();
     named.extend((more > 0).then(|| format!("and {more} more")));
     (!named.is_empty()).then(|| named.join("; "))
+}
+
+/// The first few different obstacles of nodes, each as a sentence about *a node*: tenants may not list nodes.
+pub(crate) fn distinct_obstacles(obstacles: impl IntoIterator<Item = String>) -> Vec<String> {
+    let mut distinct: Vec<String> = Vec::new();
+    for obstacle in obstacles {
+        if !distinct.contains(&obstacle) {
+            distinct.push(obstacle);
+        }
+        if distinct.len() == LISTED_OBSTACLES_MAX {
+            break;
+        }
+    }
+    distinct.iter().map(|obstacle| format!("a node {obstacle}")).collect()
 }

@@ -19,6 +19,7 @@ pub(crate) mod spare_host;
 use crate::{
     nodes::NodeHealth,
     observed::{Observed, RoleStatus, fresh, microvm_obstacle},
+    short_list::distinct_obstacles,
     state::{Instance, Node, NodeState, State},
 };
 use holdfast_types::{
@@ -32,9 +33,6 @@ use std::{
     collections::{BTreeMap, BinaryHeap},
     sync::Arc,
 };
-
-/// Reasons named in one refusal; the rest is counted.
-const LISTED_REASONS_MAX: usize = 8;
 
 /// Instances that want a place.
 #[derive(Clone, Debug)]
@@ -80,27 +78,18 @@ pub struct Assignment {
     pub unplaced: Option<Unplaced>,
 }
 
-/// The reasons why no node takes an instance.
+/// The reasons why no node takes an instance. Every tenant reads them, so they name only a node that the environment is
+/// bound to, and never say how much is free.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unplaced {
-    /// Node by node, cut at a few.
+    /// Each reason once, cut at a few.
     pub reasons: Vec<String>,
 }
 
 impl Unplaced {
-    /// Sums up one reason for each node.
-    pub(crate) fn of(mut reasons: Vec<String>) -> Self {
-        let all = reasons.len();
-        reasons.truncate(LISTED_REASONS_MAX);
-        Self::among(reasons, all)
-    }
-
-    /// Sums up the first reasons of this many nodes.
-    fn among(mut reasons: Vec<String>, nodes: usize) -> Self {
-        let more = nodes - reasons.len();
-        if more > 0 {
-            reasons.push(format!("and {more} more nodes"));
-        }
+    /// Sums up one obstacle for each node. An obstacle is a sentence without its subject: `has not reported recently`.
+    pub(crate) fn of(obstacles: impl IntoIterator<Item = String>) -> Self {
+        let mut reasons = distinct_obstacles(obstacles);
         if reasons.is_empty() {
             reasons.push("no node has joined as an agent".to_owned());
         }
@@ -172,14 +161,14 @@ impl Slot {
                 format!("lacks the required {}", labels_text(ask.rules.missing_required(&self.node.labels)))
             }
             Obstacle::OnePerHost => "already has an instance (one_per_host)".to_owned(),
-            Obstacle::Memory => {
-                format!(
-                    "has {} of memory left and {} is required",
-                    ByteSize::from_bytes(self.free),
-                    ask.memory
-                )
-            }
+            Obstacle::Memory => format!("has less than {} of memory left", ask.memory),
         })
+    }
+
+    /// The same with the node's free memory, for those who may list nodes.
+    fn obstacle_with_figures(&self, ask: &Ask, kept: u32) -> Option<String> {
+        let Some(Obstacle::Memory) = self.obstacle(ask, kept) else { return self.obstacle_text(ask, kept) };
+        Some(format!("has {} of memory left and {} is required", ByteSize::from_bytes(self.free), ask.memory))
     }
 }
 
@@ -233,8 +222,8 @@ pub struct Fleet {
     pub(crate) slots: Vec<Slot>,
     /// Nodes without a zone form one together.
     zones: BTreeMap<Option<LabelValue>, usize>,
-    /// Agents that take nothing, with their names and why.
-    refusals: BTreeMap<NodeId, (Name, String)>,
+    /// Agents that take nothing, and why.
+    refusals: BTreeMap<NodeId, String>,
     /// Those among them that still take instances whose volumes they have.
     bound_only: BTreeMap<NodeId, Slot>,
 }
@@ -259,7 +248,7 @@ impl Fleet {
                     continue;
                 }
             };
-            fleet.refusals.insert(*id, (node.name.clone(), refusal));
+            fleet.refusals.insert(*id, refusal);
             if node.health == NodeHealth::Reachable && node.state != NodeState::Disabled && fresh(agent, now)
             {
                 let mut slot = Slot::new(*id, node, 0);
@@ -345,7 +334,7 @@ impl Fleet {
         let name = state.node_name(node);
         let ask = Ask { rules: Placement::default(), ..ask.clone() };
         let Some(slot) = self.any_slot(node) else {
-            let why = self.refusals.get(&node).map_or("has no agent", |(_, why)| why.as_str());
+            let why = self.refusals.get(&node).map_or("has no agent", String::as_str);
             return (Vec::new(), Some(format!("{name} {why}")));
         };
         let mut nodes = Vec::new();
@@ -395,6 +384,7 @@ impl Fleet {
     }
 
     /// Every agent, with why it cannot take another instance, or none if it can: those first, the best one in front.
+    /// A lack of memory comes with the node's free memory, which tenants must not see.
     pub(crate) fn verdicts(&self, state: &State, ask: &Ask) -> Vec<(NodeId, Option<String>)> {
         let tallies = self.tallies(state, ask);
         let mut offers = Vec::new();
@@ -403,25 +393,16 @@ impl Fleet {
         }
         offers.sort_unstable();
         let open = offers.into_iter().map(|(_, _, rank)| (self.slots[rank.index].id, None));
-        open.chain(self.excluded(ask, &tallies).map(|(id, _, why)| (id, Some(why)))).collect()
-    }
-
-    fn excluded<'a>(
-        &'a self,
-        ask: &'a Ask,
-        tallies: &'a [Tally],
-    ) -> impl Iterator<Item = (NodeId, &'a Name, String)> {
-        let slots = self.slots.iter().zip(tallies);
-        slots
-            .filter_map(|(slot, tally)| {
-                Some((slot.id, &slot.node.name, slot.obstacle_text(ask, tally.kept)?))
-            })
-            .chain(self.refusals.iter().map(|(id, (name, why))| (*id, name, why.clone())))
+        let slots = self.slots.iter().zip(&tallies);
+        let full =
+            slots.filter_map(|(slot, tally)| Some((slot.id, slot.obstacle_with_figures(ask, tally.kept)?)));
+        let closed = self.refusals.iter().map(|(id, why)| (*id, why.clone()));
+        open.chain(full.chain(closed).map(|(id, why)| (id, Some(why)))).collect()
     }
 
     fn unplaced(&self, ask: &Ask, tallies: &[Tally]) -> Unplaced {
-        let named = self.excluded(ask, tallies).take(LISTED_REASONS_MAX);
-        let reasons = named.map(|(_, name, why)| format!("{name} {why}")).collect();
-        Unplaced::among(reasons, self.slots.len() + self.refusals.len())
+        let slots = self.slots.iter().zip(tallies);
+        let full = slots.filter_map(|(slot, tally)| slot.obstacle_text(ask, tally.kept));
+        Unplaced::of(full.chain(self.refusals.values().cloned()))
     }
 }

@@ -121,17 +121,16 @@ impl<'a> Inventory<'a> {
         });
         let mut reasons = Vec::new();
         for (node, excluded) in verdicts {
-            let name = state.node_name(node);
             let needed = users.memory(state, &replicas, node);
             let left = ByteSize::from_bytes(free(fleet, node));
             let memory = ByteSize::from_bytes(needed);
             reasons.push(match excluded {
-                Some(why) => format!("{name} {why}"),
+                Some(why) => why,
                 None if left < memory => {
-                    format!("{name} has {left} of memory left, and all that share it need {memory}")
+                    format!("has less memory left than the {memory} of all that share the volume")
                 }
                 None => match placer.reserve(state, node, missing) {
-                    Err(rejection) => text(rejection),
+                    Err(rejection) => Rooms::obstacle(&rejection),
                     Ok(()) => {
                         // So that what else is placed in this round leaves it to them.
                         fleet.place_on(state, &Ask { memory, ..ask }, node);
@@ -170,7 +169,7 @@ impl Fleet {
             }
             Err(rejection) => (Vec::new(), Some(rejection.to_string())),
         };
-        Assignment { nodes, unplaced: why.map(|why| Unplaced::of(vec![why])) }
+        Assignment { nodes, unplaced: why.map(|why| Unplaced { reasons: vec![why] }) }
     }
 }
 

@@ -8,7 +8,7 @@ use crate::{
     decide::Rejection,
     instances::volume_handover::{ReplicaSlot, VolumeAffinity, check_node},
     placement::{Ask, Fleet, Unplaced},
-    short_list::ALERT_LISTED_NODES_MAX,
+    short_list::distinct_obstacles,
     state::State,
     volumes::{Rooms, VolumeRefusal, decide::may_create},
 };
@@ -74,7 +74,8 @@ impl VolumePlacer {
             let blockers = replica_slot.blockers(state).map_err(text)?;
             check_agent(inventory, node, &blockers, &ask).map_err(bound)?;
             let pending = PendingReplica { replica_slot, affinity: &affinity, blockers: &blockers };
-            return self.reserve_on(state, fleet, pending, node).map_err(bound);
+            let reserved = self.reserve_on(state, fleet, pending, node);
+            return reserved.map_err(|why| bound(format!("{} {why}", state.node_name(node))));
         }
         let blockers = replica_slot.blockers(state).map_err(text)?;
         let mut kept: BTreeMap<u32, NodeId> = chosen.iter().copied().collect();
@@ -88,8 +89,7 @@ impl VolumePlacer {
         let pending = PendingReplica { replica_slot, affinity: &affinity, blockers: &blockers };
         let mut reasons = Vec::new();
         for (node, excluded) in fleet.verdicts(state, &ask) {
-            let excluded = excluded.map(|why| Err(format!("{} {why}", state.node_name(node))));
-            match excluded.unwrap_or_else(|| self.reserve_on(state, fleet, pending, node)) {
+            match excluded.map_or_else(|| self.reserve_on(state, fleet, pending, node), Err) {
                 Ok(node) => return Ok(node),
                 Err(why) => reasons.push(why),
             }
@@ -97,7 +97,7 @@ impl VolumePlacer {
         Err(Unplaced::of(reasons).to_string())
     }
 
-    /// Takes the memory and the room that a replica needs on a node.
+    /// Takes the memory and the room that a replica needs on a node. The error is a sentence without its subject.
     fn reserve_on(
         &mut self,
         state: &State,
@@ -111,9 +111,9 @@ impl VolumePlacer {
         let memory = replica_slot.charge(state, &replica_slot.predecessors(state, blockers, node));
         let free = slot.map_or(found.free(), |slot| ByteSize::from_bytes(fleet.slots[slot].free));
         if free < memory {
-            return Err(format!("{} has {free} of memory left and {memory} is required", found.name));
+            return Err(format!("has less than {memory} of memory left"));
         }
-        self.reserve(state, node, affinity.missing).map_err(|rejection| rejection.to_string())?;
+        self.reserve(state, node, affinity.missing).map_err(|rejection| Rooms::obstacle(&rejection))?;
         if let Some(slot) = slot {
             let ask = Ask::new(
                 state,
@@ -251,12 +251,12 @@ impl VolumePlacer {
         for (id, _) in nodes.filter(|_| missing.bytes() > 0) {
             match self.reserve(state, *id, missing) {
                 Err(refusal) if observed.agent(*id).is_some() || !state.is_reachable(*id) => {
-                    refusals.push(refusal.to_string());
+                    refusals.push(Rooms::obstacle(&refusal));
                 }
                 _ => return Ok(()),
             }
         }
-        refusals.truncate(ALERT_LISTED_NODES_MAX);
+        let refusals = distinct_obstacles(refusals);
         if refusals.is_empty() {
             Ok(())
         } else {

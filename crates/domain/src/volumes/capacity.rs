@@ -4,7 +4,7 @@ use super::VolumeRefusal;
 use crate::{
     decide::{Rejection, missing},
     observed::{Observed, RoleStatus},
-    short_list::ALERT_LISTED_NODES_MAX,
+    short_list::distinct_obstacles,
     state::{Node, State},
 };
 use holdfast_types::{
@@ -95,6 +95,17 @@ impl Rooms {
         Err(VolumeRefusal::Node { node: node.name.clone(), why }.into())
     }
 
+    /// A refusal of [`Self::takes`] as a sentence without its subject. It has neither the node's name nor its room.
+    pub(crate) fn obstacle(refusal: &Rejection) -> String {
+        match refusal {
+            Rejection::Volume(VolumeRefusal::NoRoom { wanted, .. }) => {
+                format!("has less than {wanted} of room for volumes")
+            }
+            Rejection::Volume(VolumeRefusal::Node { why, .. }) => format!("cannot take volumes: {why}"),
+            _ => "cannot take volumes".to_owned(),
+        }
+    }
+
     /// The node for a new volume that no instance waits for. Volumes of one replica stay together, since one process
     /// may mount them all; other replicas are avoided; then the most room wins.
     pub(super) fn choose(
@@ -113,10 +124,10 @@ impl Rooms {
             };
             match self.takes(state, *id, wanted) {
                 Ok(room) => fitting.push((has(true), !has(false), room, *id)),
-                Err(refusal) => refusals.push(refusal.to_string()),
+                Err(refusal) => refusals.push(Self::obstacle(&refusal)),
             }
         }
-        refusals.truncate(ALERT_LISTED_NODES_MAX);
+        let refusals = distinct_obstacles(refusals);
         let why = if refusals.is_empty() { "no node has an agent".to_owned() } else { refusals.join(". ") };
         let best = fitting.into_iter().max().map(|(.., id)| id);
         best.ok_or_else(|| VolumeRefusal::NoNode { wanted, why }.into())

@@ -250,7 +250,7 @@ fn placement_is_explained_host_by_host() {
     settle(&mut sim);
     let why = explained(&sim, env);
     assert_wording!("each node has its reason", why);
-    assert!(why.contains("32Mi"), "{why}");
+    assert!(why.contains("64Mi") && !why.contains("32Mi"), "{why}");
 }
 
 #[test]
@@ -341,7 +341,7 @@ fn stuck_drain_reports_reason_and_blocks_no_other_process() {
     sim.ok(Command::Node(NodeCommand::Drain { node: a }));
     settle(&mut sim);
     assert_eq!((hosts(&sim, pinned), hosts(&sim, free)), (vec!["a"], vec!["b"]));
-    let why = "db/prod web: no node has room: b lacks the required disk=ssd; a takes no instances (draining)";
+    let why = "db/prod web: no node has room: a node lacks the required disk=ssd; a node takes no instances (draining)";
     assert_eq!(drain(&sim, a), plan::Drain { left: 1, stuck: vec![why.to_owned()] });
     sim.ok(configure(b, "disk=ssd", &[], None));
     sim.plan();

@@ -138,7 +138,7 @@ fn deploy_without_capacity_reports_it_and_times_out() {
     let lines = sim.explain(env);
     let why = &lines.iter().find(|line| line.fault.subject() == "web").expect("a difference").fault.why();
     assert_wording!("no room for the surge", why);
-    assert!(why.contains("448Mi") && why.contains("1Gi"), "{why}");
+    assert!(!why.contains("448Mi") && why.contains("1Gi"), "{why}");
     let wake = plan::next_wake(&sim.state, env, &sim.observed, sim.now).expect("a deadline");
     assert!(wake <= sim.now.plus(DurationMs::from_secs(60)));
     sim.run(62);
@@ -309,7 +309,9 @@ fn placement_refuses_with_a_reason_per_node() {
     sim.node("edge", &[NodeRole::Edge], ByteSize::from_mib(512));
     let text = place(&sim, &[ask]).remove(0).unplaced.expect("no room").to_string();
     assert_wording!("each node has its reason", text);
-    assert!(text.contains("8Mi"), "{text}");
+    for hidden in ["8Mi", "tiny", "silent"] {
+        assert!(!text.contains(hidden), "tenants see neither names nor free memory of nodes: {text}");
+    }
     assert!(!text.contains("edge"), "an edge takes no instances: {text}");
 }
 

@@ -447,7 +447,7 @@ fn run_without_room_or_quota_fails_with_the_reason() {
     it.sim.run(61);
     let detail = &it.runs()[0].1.end.as_ref().expect("it has ended").detail;
     assert_wording!("no room for a run", detail);
-    assert!(detail.contains("896Mi"), "{detail}");
+    assert!(detail.contains("2Gi") && !detail.contains("896Mi"), "{detail}");
     let limits = [(Resource::Memory, Some(ByteSize::from_mib(150).bytes()))].into();
     it.sim.ok(Command::Quota(QuotaCommand { org: it.sim.org, app: None, limits }));
     assert_rejected!(

@@ -387,12 +387,12 @@ fn volumes_are_created_only_on_eligible_nodes() {
     let app = Manifest { volumes: vec![volume("data", 100), volume("wal", 100)], ..db("1", 1) };
     let refusal = fixture.refusal(&app);
     assert_wording!("no eligible node", refusal);
-    assert!(refusal.contains("150Mi") && refusal.contains("200Mi"), "{refusal}");
+    assert!(!refusal.contains("150Mi") && refusal.contains("200Mi"), "{refusal}");
     fixture.sim.apply(app).expect("the log does not know");
     fixture.seconds(5);
     let message = fixture.explained();
     assert_wording!("waiting for an eligible node", message);
-    assert!(message.contains("150Mi"), "{message}");
+    assert!(!message.contains("150Mi"), "{message}");
     assert!(fixture.sim.state.volumes.all.is_empty());
     let SimCluster { state, observed, now, .. } = &fixture.sim;
     let wake = plan::next_wake(state, fixture.env(), observed, *now);
@@ -410,7 +410,7 @@ fn space_reserved_in_one_pass_is_not_reallocated() {
     app.processes.values_mut().for_each(|process| process.memory = mib(64));
     let message = fixture.refusal(&app);
     assert_wording!("no room for all replicas", message);
-    assert!(message.contains("250Mi"), "{message}");
+    assert!(!message.contains("250Mi"), "{message}");
     assert_eq!((fixture.deploy(app), fixture.sim.state.volumes.all.len()), (DeployState::Failed, 2));
 }
 

@@ -5,7 +5,7 @@ use crate::{
     instances, manifest_diff, microvms, releases, routes,
     volumes::to_api::Rows,
 };
-use holdfast_api::{EnvStatus, Explanation, ExplanationLine, ProcessStatus};
+use holdfast_api::{EnvStatus, Explanation, ExplanationLine, ProcessStatus, operation::Permission};
 use holdfast_domain::{
     NodeHealth,
     microvms::placed_before_warning,
@@ -14,7 +14,7 @@ use holdfast_domain::{
     state::{Instance, InstanceState},
 };
 use holdfast_server_http::{Read, Result, lookup::EnvironmentRef, missing};
-use holdfast_types::{Generation, InstanceId, Name, env_fault::EnvFault, manifest::EnvLabel};
+use holdfast_types::{Generation, InstanceId, Name, RoleScope, env_fault::EnvFault, manifest::EnvLabel};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -179,6 +179,9 @@ pub(crate) fn explanation(read: &Read, env: &EnvironmentRef) -> Result<Explanati
         why,
     };
     let candidates = plan::candidates(&snapshot.state, env.id, &snapshot.observed, snapshot.now);
-    let placement = candidates.into_iter().filter(|_| read.http.core.leads()).map(row).collect();
+    // The rows name all nodes, with what is free on each.
+    let may_list_nodes = read.caller.may(&read.state, Permission::ReadServer, &RoleScope::Cluster);
+    let placement =
+        candidates.into_iter().filter(|_| may_list_nodes && read.http.core.leads()).map(row).collect();
     Ok(Explanation { placement, ..to_api(env, verdict(read, snapshot, env)?) })
 }

@@ -57,6 +57,15 @@ async fn plan_shows_a_new_key() {
 }
 
 #[tokio::test]
+async fn explain_lists_nodes_only_to_those_who_may_list_them() {
+    let api = TestServer::with_shop().await;
+    api.place(ONE).await;
+    assert!(!api.owner().read(routes::EXPLAIN, SHOP_PROD).await.expect("explained").placement.is_empty());
+    let viewer = api.client(VIEWER);
+    assert!(viewer.read(routes::EXPLAIN, SHOP_PROD).await.expect("explained").placement.is_empty());
+}
+
+#[tokio::test]
 async fn a_stuck_drain_is_listed_explained_and_counted() {
     let api = TestServer::with_shop().await;
     let instance = api.place(TWO).await;

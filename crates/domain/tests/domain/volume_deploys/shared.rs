@@ -89,7 +89,7 @@ fn volumes_pull_their_users_to_a_node_with_memory_for_all() {
     let volume = lines.iter().find(|it| it.fault.subject() == "volume data").expect("it waits");
     let why = volume.fault.why();
     assert_wording!("no room for all that share", why);
-    assert!(why.contains("512Mi") && why.contains("900Mi"), "{why}");
+    assert!(!why.contains("512Mi") && why.contains("900Mi"), "{why}");
 }
 
 #[test]
