@@ -1,11 +1,15 @@
-//! Metrics on a loopback port, in the Prometheus text format. Read-only, bounded, optional.
+//! Metrics on a loopback port, in the Prometheus text format. Read-only, bounded, optional. The series of
+//! instances name their tenants, so only a request with the token gets them.
 
 use holdfast_agent_host::disk_pressure::Space;
 use holdfast_agent_images::Pulls;
 use holdfast_agent_logs::Delivery;
 use holdfast_agent_network::dns;
 use holdfast_api::graphs::HostUsage;
-use holdfast_rt::{Clock, SystemClock, metrics::Page};
+use holdfast_rt::{
+    Clock, SystemClock,
+    metrics::{Audience, Page, TokenFile},
+};
 use holdfast_types::{Backoff, ByteSize, InstanceId, InstanceUsage, Name, Timestamp, volume::Condition};
 use std::{
     net::SocketAddr,
@@ -56,7 +60,12 @@ pub(crate) struct RunningInstance {
 }
 
 /// The metrics of the agent.
-pub(crate) fn render(counts: &Counts, gauges: Gauges, deliveries: &[Arc<Delivery>]) -> String {
+pub(crate) fn render(
+    counts: &Counts,
+    gauges: Gauges,
+    deliveries: &[Arc<Delivery>],
+    audience: Audience,
+) -> String {
     let mut page = Page::new("holdfast_agent", None);
     page.gauge("instances_running", "Running instances.", gauges.running);
     page.gauge("instances_supervised", "Supervised instances.", gauges.supervised);
@@ -105,7 +114,11 @@ pub(crate) fn render(counts: &Counts, gauges: Gauges, deliveries: &[Arc<Delivery
     let help = "Seconds since the last control plane response, or since startup if there was none.";
     page.gauge("control_age_seconds", help, format_args!("{:.3}", gauges.control_silent.as_secs_f64()));
     host(&mut page, gauges.host);
-    usage(&mut page, &gauges);
+    let instances: &[RunningInstance] = match audience {
+        Audience::Operator => &gauges.usage,
+        Audience::Anyone => &[],
+    };
+    usage(&mut page, instances);
     volumes(&mut page, &gauges);
     logs(&mut page, deliveries);
     page.into_text()
@@ -126,10 +139,10 @@ fn host(page: &mut Page, usage: Option<HostUsage>) {
 }
 
 /// The metrics of each running instance. Prometheus itself sets the label `instance`.
-fn usage(page: &mut Page, gauges: &Gauges) {
+fn usage(page: &mut Page, instances: &[RunningInstance]) {
     let mut add = |name: &str, help, value: fn(&InstanceUsage) -> f64| {
         page.head(name, if name.ends_with("_total") { "counter" } else { "gauge" }, help);
-        for RunningInstance { id, names, usage } in &gauges.usage {
+        for RunningInstance { id, names, usage } in instances {
             let [org, app, env, process] = names.each_ref().map(Name::as_str);
             let id = id.to_string();
             let labels = [("org", org), ("app", app), ("env", env), ("process", process), ("id", &id)];
@@ -188,16 +201,17 @@ fn logs(page: &mut Page, deliveries: &[Arc<Delivery>]) {
 pub(crate) struct Metrics {
     address: SocketAddr,
     listener: Option<TcpListener>,
+    token: TokenFile,
 }
 
 impl Metrics {
     /// Binds the address if it is free.
-    pub(crate) async fn at(address: SocketAddr) -> Self {
+    pub(crate) async fn at(address: SocketAddr, token: TokenFile) -> Self {
         let listener = TcpListener::bind(address).await;
         if let Err(error) = &listener {
             tracing::error!(%address, %error, "cannot serve metrics; retrying");
         }
-        Self { address, listener: listener.ok() }
+        Self { address, listener: listener.ok(), token }
     }
 
     /// Where they are served, once they are.
@@ -206,7 +220,7 @@ impl Metrics {
     }
 
     /// Serves the text until dropped, once the address is free.
-    pub(crate) async fn serve(self, text: impl Fn() -> String + Send + Sync + 'static) {
+    pub(crate) async fn serve(self, text: impl Fn(Audience) -> String + Send + Sync + 'static) {
         let mut backoff = Backoff::link();
         let mut bound = self.listener;
         let listener = loop {
@@ -219,7 +233,7 @@ impl Metrics {
                 tracing::info!(address = %self.address, "serving metrics");
             }
         };
-        holdfast_rt::metrics::serve(listener, text).await;
+        holdfast_rt::metrics::serve(listener, self.token, text).await;
     }
 }
 
@@ -249,9 +263,25 @@ mod tests {
     use super::*;
 
     #[test]
+    fn instances_are_named_only_with_the_token() {
+        let instance = RunningInstance {
+            id: InstanceId::from_u128(1),
+            names: ["acme", "shop", "prod", "web"].map(|name| name.parse().expect("a name")),
+            usage: InstanceUsage::default(),
+        };
+        let gauges = Gauges { usage: vec![instance], ..Gauges::default() };
+        let page = |audience| render(&Counts::default(), gauges.clone(), &[], audience);
+        assert!(page(Audience::Operator).contains("org=\"acme\""));
+        assert_eq!(
+            page(Audience::Anyone),
+            render(&Counts::default(), Gauges::default(), &[], Audience::Anyone)
+        );
+    }
+
+    #[test]
     fn deliveries_are_labelled_by_their_receiver() {
         let delivery = Delivery::new("syslog+tcp://logs:514".parse().expect("a receiver"));
-        let page = render(&Counts::default(), Gauges::default(), &[delivery]);
+        let page = render(&Counts::default(), Gauges::default(), &[delivery], Audience::Anyone);
         assert!(page.contains("log_lines_delivered_total{to=\"syslog+tcp://logs:514\"} 0"), "{page}");
     }
 }

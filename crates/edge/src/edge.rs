@@ -22,7 +22,11 @@ use crate::{
     state::EdgeState,
     udp,
 };
-use holdfast_rt::{ConnectionPool, Disk, OsRandom, Random, SimRandom, plan_store::OpenError};
+use holdfast_rt::{
+    ConnectionPool, Disk, OsRandom, Random, SimRandom,
+    metrics::{Audience, TokenFile},
+    plan_store::OpenError,
+};
 use holdfast_types::{Generation, limits};
 use parking_lot::Mutex;
 use std::{
@@ -59,6 +63,8 @@ pub struct Edge {
     tls: Option<TcpListener>,
     link: Option<Arc<dyn ControlLink>>,
     certificates: Store,
+    /// `None` for an edge that serves no metrics.
+    metrics_token: Option<TokenFile>,
 }
 
 /// A view of a running edge.
@@ -77,6 +83,7 @@ impl Edge {
         link: Option<Arc<dyn ControlLink>>,
     ) -> Result<Self, StartError> {
         let store = plan_store::open(Arc::clone(&disk), &config.data_dir)?;
+        let metrics_token = config.metrics.map(|_| TokenFile::open(Arc::clone(&disk), &config.data_dir));
         let served = Arc::<Certificates>::default();
         let certificates = Store::open(disk, &config.data_dir, Arc::clone(&served));
         raise_open_files(config.max_connections);
@@ -114,7 +121,7 @@ impl Edge {
             config,
         });
         let follower = Follower::new(Arc::clone(&shared), store);
-        Ok(Self { shared, follower, tls, link, certificates })
+        Ok(Self { shared, follower, tls, link, certificates, metrics_token })
     }
 
     /// A view of this edge that outlives [`Edge::run`].
@@ -126,7 +133,7 @@ impl Edge {
     /// longer than [`Config::drain_wait`]. Leases are renewed until the end, so that the control plane knows which
     /// instances still have connections, unless the next edge of this node does that.
     pub async fn run(self, shutdown: CancellationToken) {
-        let Self { shared, mut follower, tls, link, certificates } = self;
+        let Self { shared, mut follower, tls, link, certificates, metrics_token } = self;
         let stop = CancellationToken::new();
         let tasks = TaskTracker::new();
         // Ends all tasks also if this future is dropped.
@@ -139,8 +146,8 @@ impl Edge {
         follower.open_ports();
         tasks.spawn(stop.clone().run_until_cancelled_owned(tick()));
         tasks.spawn(stop.clone().run_until_cancelled_owned(host_health::watch(Arc::clone(&shared))));
-        if let Some(address) = shared.config.metrics {
-            tasks.spawn(metrics::serve(Arc::clone(&shared), address, stop.clone()));
+        if let Some((address, token)) = shared.config.metrics.zip(metrics_token) {
+            tasks.spawn(metrics::serve(Arc::clone(&shared), address, token, stop.clone()));
         }
         if let Some(link) = link {
             let reopen = Arc::new(Notify::new());
@@ -227,8 +234,8 @@ impl Handle {
         self.0.slots.used()
     }
 
-    /// The metrics as Prometheus text.
+    /// All metrics as Prometheus text.
     pub fn metrics(&self) -> String {
-        metrics::render(&self.0)
+        metrics::render(&self.0, Audience::Operator)
     }
 }

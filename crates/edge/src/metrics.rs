@@ -3,6 +3,8 @@
 //! Labels are bounded: results are a closed set; routes and instances are those of the plan, with a
 //! bounded number of instances that left it (`METRICS_RETIRED_INSTANCES_MAX`), and of each only so many have
 //! lines of their own ([`METRICS_ROUTES_MAX`], [`METRICS_INSTANCES_MAX`]).
+//!
+//! Only a request with the token gets the series of routes, instances and clients.
 
 use crate::{
     backend::InstanceMetrics,
@@ -12,7 +14,7 @@ use crate::{
     routing_table::{Route, Table},
     state::EdgeState,
 };
-use holdfast_rt::metrics::Page;
+use holdfast_rt::metrics::{Audience, Page, TokenFile};
 use holdfast_types::manifest::RouteMode;
 use std::{
     collections::BTreeMap,
@@ -30,17 +32,18 @@ const METRICS_ROUTES_MAX: usize = 1024;
 const METRICS_INSTANCES_MAX: usize = 4096;
 
 /// Serves the metrics on an address until `stop`.
-pub async fn serve(shared: Arc<EdgeState>, address: SocketAddr, stop: CancellationToken) {
+pub async fn serve(shared: Arc<EdgeState>, address: SocketAddr, token: TokenFile, stop: CancellationToken) {
     let Some(listener) = listener::bind_with_retries(address, &stop, |_| ()).await else { return };
     if let Ok(bound) = listener.local_addr() {
         // Set once: this task is the only one that binds.
         let _ = shared.metrics_address.set(bound);
     }
-    stop.run_until_cancelled(holdfast_rt::metrics::serve(listener, move || render(&shared))).await;
+    let text = move |audience| render(&shared, audience);
+    stop.run_until_cancelled(holdfast_rt::metrics::serve(listener, token, text)).await;
 }
 
-/// All metrics of the edge.
-pub fn render(shared: &EdgeState) -> String {
+/// The metrics of the edge that an audience may see.
+pub fn render(shared: &EdgeState, audience: Audience) -> String {
     let mut page = Page::new("holdfast_edge", None);
     let meter = &shared.meter;
     let read = |counter: &AtomicU64| counter.load(Relaxed);
@@ -58,7 +61,7 @@ pub fn render(shared: &EdgeState) -> String {
     page.gauge("max_connections", "Limit on open_connections.", shared.config.max_connections);
     page.gauge("http_buffered_bytes", "Disk space that buffered bodies take.", shared.bodies.used());
     page.head("crowded_by", "gauge", "The client and environment that lose connections if the edge is full.");
-    if let Some((address, env)) = shared.slots.crowded_by() {
+    if let Some((address, env)) = shared.slots.crowded_by().filter(|_| audience == Audience::Operator) {
         let address = address.to_string();
         let env = env.map(|env| env.to_string()).unwrap_or_default();
         page.line("crowded_by", &[("address", address.as_str()), ("env", env.as_str())], 1);
@@ -77,23 +80,27 @@ pub fn render(shared: &EdgeState) -> String {
     let silent_ms = shared.active.now_ms().saturating_sub(read(&meter.answered_ms));
     let help = "Seconds since the control plane last answered, or since startup if it never did.";
     page.gauge("control_age_seconds", help, silent_ms as f64 / 1000.0);
-    routes(&mut page, &table);
+    let (routes_max, instances_max) = match audience {
+        Audience::Operator => (METRICS_ROUTES_MAX, METRICS_INSTANCES_MAX),
+        Audience::Anyone => (0, 0),
+    };
+    routes(&mut page, &table, routes_max);
     hosts(&mut page, meter, &table);
-    http(&mut page, shared, &table);
+    http(&mut page, shared, &table, routes_max);
     drop(table);
-    instances(&mut page, shared);
+    instances(&mut page, shared, instances_max);
     page.into_text()
 }
 
-fn routes(page: &mut Page, table: &Table) {
+fn routes(page: &mut Page, table: &Table, routes_max: usize) {
     let routes = table.routes();
     let without =
         routes.iter().filter(|route| route.backends.is_empty() && route.rules.redirect_to.is_none()).count();
     page.gauge("routes_without_backend", "Active routes without a backend.", without);
-    let left_out = routes.len().saturating_sub(METRICS_ROUTES_MAX);
+    let left_out = routes.len().saturating_sub(routes_max);
     page.gauge("routes_left_out", "Active routes omitted from the per-route metrics.", left_out);
     let mut add = |name, kind, help, value: fn(&Route) -> u64| {
-        let shown = routes.iter().take(METRICS_ROUTES_MAX);
+        let shown = routes.iter().take(routes_max);
         page.by(name, kind, help, "route", shown.map(|route| (route.id, value(route))));
     };
     add("route_backends", "gauge", "Backends of a route.", |route| route.backends.len() as u64);
@@ -124,7 +131,7 @@ fn hosts(page: &mut Page, meter: &Meter, table: &Table) {
     page.by("host_silent", "gauge", help, "address", remote.into_iter().take(METRICS_INSTANCES_MAX));
 }
 
-fn http(page: &mut Page, shared: &EdgeState, table: &Table) {
+fn http(page: &mut Page, shared: &EdgeState, table: &Table, routes_max: usize) {
     page.gauge("certificates", "Hosts that have a certificate.", shared.certificates.count());
     page.counter(
         "access_log_dropped_total",
@@ -137,7 +144,7 @@ fn http(page: &mut Page, shared: &EdgeState, table: &Table) {
     let routes = table.routes().into_iter().filter(|route| route.matches.mode() == RouteMode::Http);
     let named =
         |route: &'_ Route| (route.id.to_string(), route.matches.to_string(), Arc::clone(&route.counters));
-    let routes: Vec<_> = routes.take(METRICS_ROUTES_MAX).map(named).collect();
+    let routes: Vec<_> = routes.take(routes_max).map(named).collect();
     page.head("http_requests_total", "counter", "Requests of an HTTP route, by the class of their status.");
     for (id, host, counters) in &routes {
         for (class, count) in ["1xx", "2xx", "3xx", "4xx", "5xx"].iter().zip(&counters.responses) {
@@ -162,10 +169,10 @@ fn http(page: &mut Page, shared: &EdgeState, table: &Table) {
     }
 }
 
-fn instances(page: &mut Page, shared: &EdgeState) {
+fn instances(page: &mut Page, shared: &EdgeState, instances_max: usize) {
     let shown = shared.active.instance_metrics();
     let mut add = |name, kind, help, value: fn(&InstanceMetrics) -> u64| {
-        let shown = shown.iter().take(METRICS_INSTANCES_MAX);
+        let shown = shown.iter().take(instances_max);
         page.by(name, kind, help, "instance", shown.map(|shown| (shown.counters.instance, value(shown))));
     };
     add("backend_open", "gauge", "Connections open to an instance.", |shown| shown.counters.open());

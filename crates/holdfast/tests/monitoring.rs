@@ -131,7 +131,8 @@ fn test_alert(alert: &str, interval: &str, tests: &str) {
 
 #[test]
 fn alerts_fire_only_when_expected() {
-    passes(&["check", "config", "prometheus.yml"], "");
+    // The files with the tokens exist only where an operator has installed them.
+    passes(&["check", "config", "--syntax-only", "prometheus.yml"], "");
     passes(&["check", "rules", "holdfast.rules.yml"], "");
     for file in TESTS {
         let text = read(&format!("ops/prometheus/{file}"));

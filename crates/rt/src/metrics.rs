@@ -1,8 +1,14 @@
 //! Metrics in the Prometheus text format (version 0.0.4), as servers, agents and edges write and serve them.
+//!
+//! Any user of a machine can connect to its loopback ports. So agents and edges write the series of single tenants only
+//! for a request with the token in their data directory. They check it themselves, so that monitoring works without servers.
 
+use crate::{Disk, DiskError, OsRandom, Random as _, replace_file};
+use ring::digest::{SHA256, digest};
 use std::{
     fmt::{Display, Write},
     io,
+    path::{Path, PathBuf},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -24,6 +30,60 @@ pub const BUCKETS: [f64; 14] =
     [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 /// Maximum time for a request and its response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The file in the data directory of an agent or an edge that has the token for its metrics.
+pub const TOKEN_FILE: &str = "metrics-token";
+
+/// Who has asked for a page.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Audience {
+    /// A request without a token. It gets no series of a route, an instance or an environment.
+    Anyone,
+    /// A request with the token. It gets all series.
+    Operator,
+}
+
+/// The token for the metrics of an agent or an edge. Its file is read for each request, so an operator can replace it.
+#[derive(Clone, Debug)]
+pub struct TokenFile {
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+}
+
+impl TokenFile {
+    /// Writes a random token to [`TOKEN_FILE`] in an existing directory, unless that file exists. Only its owner can read it.
+    /// A failure is logged, because a role must start on a full disk; without the file no token is valid.
+    pub fn open(disk: Arc<dyn Disk>, data_dir: &Path) -> Self {
+        let file = Self { disk, path: data_dir.join(TOKEN_FILE) };
+        if let Err(error) = file.create() {
+            tracing::warn!(%error, "cannot create the token for metrics; they will lack the series of apps");
+        }
+        file
+    }
+
+    fn create(&self) -> Result<(), DiskError> {
+        if self.disk.exists(&self.path)? {
+            return Ok(());
+        }
+        let token = format!("{:032x}{:032x}\n", OsRandom.u128(), OsRandom.u128());
+        replace_file(self.disk.as_ref(), &self.path, token.as_bytes())
+    }
+
+    /// Who has sent this head of a request; `None` if it has a wrong token.
+    fn audience(&self, head: &str) -> Option<Audience> {
+        let mut headers = head.lines().filter_map(|line| line.split_once(':'));
+        let Some((_, value)) = headers.find(|(name, _)| name.eq_ignore_ascii_case("authorization")) else {
+            return Some(Audience::Anyone);
+        };
+        let (scheme, given) = value.trim().split_once(' ')?;
+        let stored = self.disk.read(&self.path).ok()?;
+        // Hashes are compared, so that the time of the comparison says nothing about the token.
+        let given = digest(&SHA256, given.trim().as_bytes());
+        let stored = digest(&SHA256, stored.trim_ascii());
+        (scheme.eq_ignore_ascii_case("bearer") && given.as_ref() == stored.as_ref())
+            .then_some(Audience::Operator)
+    }
+}
 
 /// A histogram of durations.
 #[derive(Debug, Default)]
@@ -127,8 +187,13 @@ impl Page {
     }
 }
 
-/// Answers `GET /metrics` on a port until it is dropped. It has no authentication, so the port must be a local one.
-pub async fn serve(listener: TcpListener, text: impl Fn() -> String + Send + Sync + 'static) {
+/// Answers `GET /metrics` on a port until it is dropped. A wrong token gets 401. There is no TLS, so the port should be
+/// a local one.
+pub async fn serve(
+    listener: TcpListener,
+    token: TokenFile,
+    text: impl Fn(Audience) -> String + Send + Sync + 'static,
+) {
     let text = Arc::new(text);
     let requests = Arc::new(Semaphore::new(METRICS_REQUESTS));
     loop {
@@ -138,14 +203,19 @@ pub async fn serve(listener: TcpListener, text: impl Fn() -> String + Send + Syn
             continue;
         };
         let text = Arc::clone(&text);
+        let token = token.clone();
         tokio::spawn(async move {
-            let _too_slow = tokio::time::timeout(REQUEST_TIMEOUT, answer(stream, &*text)).await;
+            let _too_slow = tokio::time::timeout(REQUEST_TIMEOUT, answer(stream, &token, &*text)).await;
             drop(permit);
         });
     }
 }
 
-async fn answer(mut stream: TcpStream, text: &(impl Fn() -> String + Sync)) -> io::Result<()> {
+async fn answer(
+    mut stream: TcpStream,
+    token: &TokenFile,
+    text: &(impl Fn(Audience) -> String + Sync),
+) -> io::Result<()> {
     let mut request = Vec::with_capacity(512);
     while !request.windows(4).any(|end| end == b"\r\n\r\n") {
         if request.len() > holdfast_types::limits::METRICS_REQUEST_BYTES
@@ -155,7 +225,15 @@ async fn answer(mut stream: TcpStream, text: &(impl Fn() -> String + Sync)) -> i
         }
     }
     let (status, body) = if request.starts_with(b"GET /metrics ") {
-        ("200 OK", text())
+        match token.audience(&String::from_utf8_lossy(&request)) {
+            Some(audience) => ("200 OK", text(audience)),
+            None => (
+                "401 Unauthorized",
+                format!(
+                    "wrong token: send the content of {TOKEN_FILE} in the data directory of this agent or edge\n"
+                ),
+            ),
+        }
     } else {
         ("404 Not Found", "not found: only GET /metrics is served here\n".to_owned())
     };
@@ -170,6 +248,24 @@ async fn answer(mut stream: TcpStream, text: &(impl Fn() -> String + Sync)) -> i
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_stored_token_makes_an_operator() {
+        use std::os::unix::fs::PermissionsExt as _;
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join(TOKEN_FILE);
+        TokenFile::open(Arc::new(crate::RealDisk), dir.path());
+        let token = std::fs::read_to_string(&path).expect("a token");
+        assert_eq!(std::fs::metadata(&path).expect("a file").permissions().mode() & 0o077, 0);
+        let reopened = TokenFile::open(Arc::new(crate::RealDisk), dir.path());
+        let audience =
+            |header: &str| reopened.audience(&format!("GET /metrics HTTP/1.1\r\n{header}\r\n\r\n"));
+        assert_eq!(audience("Host: localhost"), Some(Audience::Anyone));
+        assert_eq!(audience(&format!("authorization: Bearer {}", token.trim())), Some(Audience::Operator));
+        assert_eq!(audience("Authorization: Bearer guess"), None);
+        std::fs::write(&path, "\n").expect("written");
+        assert_eq!(audience("Authorization: Bearer  "), None, "an empty file is no token");
+    }
 
     #[test]
     fn label_values_are_escaped() {

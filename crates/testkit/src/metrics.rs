@@ -1,8 +1,17 @@
 //! The edge's metrics.
 
-use crate::{Outcome, http::get_plain};
-use std::{collections::BTreeMap, time::Duration};
+use crate::{Failure, Outcome};
+use std::{
+    collections::BTreeMap,
+    fs,
+    io::{self, Read as _, Write as _},
+    net::{Ipv4Addr, TcpStream},
+    path::Path,
+    time::Duration,
+};
 
+/// The longest wait for a part of the page.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// Connections that the backend closed before the client did, by instance.
 pub const CLOSED_FIRST: &str = "holdfast_edge_backend_closed_first_total";
 /// Open connections, by instance.
@@ -13,13 +22,17 @@ pub const OPEN: &str = "holdfast_edge_backend_open";
 pub struct Metrics(BTreeMap<String, f64>);
 
 impl Metrics {
-    /// Reads the page at a loopback port.
+    /// Reads the page at a loopback port, with the token in the edge's data directory.
     ///
     /// # Errors
-    /// The page does not answer.
-    pub fn read(port: u16) -> Outcome<Self> {
-        let answer = get_plain(&format!("127.0.0.1:{port}"), "/metrics", Duration::from_secs(5))?;
-        Ok(Self::parse(&String::from_utf8_lossy(&answer.body)))
+    /// The token cannot be read, or the page does not answer.
+    pub fn read(port: u16, data_dir: &Path) -> Outcome<Self> {
+        let response =
+            request(port, data_dir).map_err(|error| Failure::new("read the edge's metrics", error))?;
+        match response.split_once("\r\n\r\n") {
+            Some((head, body)) if head.starts_with("HTTP/1.1 200 ") => Ok(Self::parse(body)),
+            _ => Err(Failure::new("read the edge's metrics", response.as_str())),
+        }
     }
 
     /// Parses the text format. Comments and invalid lines are ignored.
@@ -41,6 +54,18 @@ impl Metrics {
         });
         matching.map(|(_, value)| *value as u64).sum()
     }
+}
+
+/// The whole response, with its head.
+fn request(port: u16, data_dir: &Path) -> io::Result<String> {
+    let token = fs::read_to_string(data_dir.join("metrics-token"))?;
+    let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
+    stream.set_read_timeout(Some(READ_TIMEOUT))?;
+    let head = format!("GET /metrics HTTP/1.1\r\nAuthorization: Bearer {}\r\n\r\n", token.trim());
+    stream.write_all(head.as_bytes())?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    Ok(response)
 }
 
 #[cfg(test)]

@@ -485,7 +485,7 @@ impl Platform {
     /// # Errors
     /// The edge does not answer.
     pub fn metrics(&self) -> Outcome<Metrics> {
-        Metrics::read(self.edge_metrics)
+        Metrics::read(self.edge_metrics, &self.data(Role::Edge))
     }
 
     /// Stops everything, with SIGKILL if necessary, and cleans up the host.

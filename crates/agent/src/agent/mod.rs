@@ -42,7 +42,10 @@ use holdfast_agent_logs::Delivery;
 use holdfast_agent_network::{
     Network, NetworkConfig, dns::ResolverSupervisor, ipam::RangeError, overlay::SilentHosts,
 };
-use holdfast_rt::{Clock, Disk, DiskError, DiskLock, SystemClock};
+use holdfast_rt::{
+    Clock, Disk, DiskError, DiskLock, SystemClock,
+    metrics::{Audience, TokenFile},
+};
 use holdfast_types::{
     Backoff, Generation, HostPattern, InstanceId, InstanceNote, InstanceUsage, limits,
     plan::{Change, NodePlan, Reason},
@@ -166,7 +169,7 @@ impl Agent {
         let secrets = Arc::new(Secrets::open(&disk, &paths, config.node, link.clone())?);
         let journal = Journal::open(Arc::clone(&disk), &config.data_dir, SystemClock.now())?;
         plan.iter().for_each(|plan| journal.report_to(plan, SystemClock.now()));
-        let metrics = bind_metrics(config.metrics).await?;
+        let metrics = bind_metrics(&config, Arc::clone(&disk)).await?;
         let pressure = watch::Sender::new(None);
         let network = open_network(&tools, &paths, &config, plan.clone()).await?;
         network.observe(|id| journal.is_ready(id), BTreeSet::new());
@@ -269,7 +272,7 @@ impl Agent {
         tasks.spawn(async move { files.config_files.run(plans, &files.paths).await });
         if let Some(metrics) = self.metrics {
             let shown = Arc::clone(&inner);
-            tasks.spawn(metrics.serve(move || shown.metrics()));
+            tasks.spawn(metrics.serve(move |audience| shown.metrics(audience)));
         }
         tokio::select! {
             () = shutdown.cancelled() => {}
@@ -304,11 +307,11 @@ fn lock_data_dir(
     })
 }
 
-async fn bind_metrics(address: Option<SocketAddr>) -> Result<Option<Metrics>, StartError> {
-    match address {
+async fn bind_metrics(config: &Config, disk: Arc<dyn Disk>) -> Result<Option<Metrics>, StartError> {
+    match config.metrics {
         None => Ok(None),
         Some(address) if !address.ip().is_loopback() => Err(StartError::Metrics(address)),
-        Some(address) => Ok(Some(Metrics::at(address).await)),
+        Some(address) => Ok(Some(Metrics::at(address, TokenFile::open(disk, &config.data_dir)).await)),
     }
 }
 
@@ -442,7 +445,7 @@ impl AgentState {
         self.plan.borrow().as_ref().map_or_else(none, |plan| plan.name())
     }
 
-    fn metrics(&self) -> String {
+    fn metrics(&self, audience: Audience) -> String {
         let shared = &self.shared;
         let network = &self.shared.network;
         let plan = self.plan.borrow().clone();
@@ -470,7 +473,7 @@ impl AgentState {
             resolver: shared.dns.status(),
             resolver_restarts: shared.dns.restarts.load(Ordering::Relaxed),
         };
-        metrics::render(&shared.counts, gauges, &self.deliveries)
+        metrics::render(&shared.counts, gauges, &self.deliveries, audience)
     }
 
     /// Compares the plan with the machine, whenever one of them changes, and executes the next steps.

@@ -110,3 +110,21 @@ async fn prefix_is_stripped_and_closed_paths_stay_closed() {
         assert!(output.contains(expected) && !output.contains("claimed"), "{path}: {output}");
     }
 }
+
+#[tokio::test]
+async fn metrics_name_routes_only_with_the_token() {
+    let serve_metrics = |config: &mut Config| config.metrics = Some((Ipv4Addr::LOCALHOST, 0).into());
+    let site = Site::with(vec![route(HOST, &[&mirror(1).await])], serve_metrics).await;
+    until("metrics are served", || site.edge.handle.metrics_address().is_some()).await;
+    let address = site.edge.handle.metrics_address().expect("served");
+    let get = async |header: &str| {
+        let request = format!("GET /metrics HTTP/1.1\r\n{header}\r\n\r\n");
+        String::from_utf8_lossy(&send_raw(address, request.as_bytes()).await).into_owned()
+    };
+    let open = get("Host: edge").await;
+    assert!(open.contains("\nholdfast_edge_plan_routes 1\n"), "{open}");
+    assert!([HOST, "{route=", "{instance="].iter().all(|label| !open.contains(label)), "{open}");
+    let token = std::fs::read_to_string(site.dir.path().join("metrics-token")).expect("a token");
+    assert!(get(&format!("Authorization: Bearer {}", token.trim())).await.contains(HOST));
+    assert!(get("Authorization: Bearer guess").await.starts_with("HTTP/1.1 401 "));
+}
