@@ -13,7 +13,6 @@ use holdfast_agent_host::{
 use holdfast_types::InstanceId;
 use rustix::net::{AddressFamily, SocketType, netdevice::name_to_index};
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 /// The metric of the *unreachable* route to each instance, with which connections fail immediately while it is down.
@@ -34,10 +33,9 @@ pub enum NetworkError {
     Tool(#[from] ToolError),
 }
 
-/// The name of the host's end. Names of interfaces have at most 15 bytes.
+/// The name of the host's end. Edges recognise instances by it.
 pub fn host_end(id: InstanceId) -> String {
-    let digest = Sha256::digest(id.as_u128().to_be_bytes());
-    format!("hf{}", holdfast_types::hex::encode(&digest[..6]))
+    holdfast_rt::instance_interface(id)
 }
 
 fn ipv6_is_on() -> bool {

@@ -318,7 +318,7 @@ pub struct LeaseAnswer {
     /// The host name of the console, whose TLS connections edges pass through to a server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub console_host: Option<holdfast_types::HostName>,
-    /// The networks that connections of instances may come from. Only for edges that trust proxies.
+    /// The networks that connections of instances may come from. Only for edges.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instance_sources: Option<BTreeSet<holdfast_types::network::IpPrefix>>,
     /// When to renew next, unless something changes. Absent in small clusters.

@@ -228,6 +228,10 @@ pub fn edge_plan(state: &State, identity: &str) -> EdgePlan {
         if backends.is_empty() && would_shadow(state, route) {
             continue;
         }
+        let own_instances = match route.rules.allow_from {
+            Some(_) => state.instances_of(route.env).map(|(id, instance)| (id, instance.address)).collect(),
+            None => BTreeMap::new(),
+        };
         let matches = route.matches.clone();
         routes.insert(
             *id,
@@ -238,6 +242,7 @@ pub fn edge_plan(state: &State, identity: &str) -> EdgePlan {
                 backends,
                 http: route.http,
                 rules: route.rules.clone(),
+                own_instances,
             },
         );
     }

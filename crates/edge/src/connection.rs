@@ -13,7 +13,7 @@
 use crate::{
     backend_connect::EDGE_CONNECT_TOTAL,
     certificates::ACME_PROTOCOL,
-    client_hello,
+    client_hello, closed_routes,
     connection_labels::{Outcome, Source},
     console, http,
     instance_counters::{Awaited, OpenConnection},
@@ -153,7 +153,7 @@ async fn dispatch(
         let Some(Hello { name, bytes, .. }) = hello else { return Outcome::NoRoute };
         return Box::pin(http::serve_tls(shared, client, peer, usage, Some(name), bytes)).await;
     };
-    if !route.rules.admits(peer.from.ip()) {
+    if !closed_routes::admits(shared, route, peer.from.ip(), peer.arrival()) {
         return Outcome::NotAllowed;
     }
     let connected = connect_any(shared, route, hello.is_some()).await;

@@ -31,6 +31,7 @@ mod body_buffer;
 mod certificates;
 mod client_hello;
 mod client_timeouts;
+mod closed_routes;
 mod config;
 mod connection;
 mod connection_labels;

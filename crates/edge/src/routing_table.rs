@@ -16,12 +16,13 @@ use holdfast_types::{
     EnvId, Generation, HostName, HostPattern, InstanceId, PathPrefix, RouteId,
     limits::HOLDFAST_UDP_PORTS,
     manifest::{HttpOptions, HttpVersion, ProxyProtocol, RouteMode, RouteRules},
-    plan::{Backend, EdgePlan, RouteMatch},
+    plan::{Backend, EdgePlan, EdgeRoute, RouteMatch},
     plan_lineage::PlanVersion,
 };
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     fmt,
+    net::IpAddr,
     sync::Arc,
 };
 use tokio::sync::Notify;
@@ -101,12 +102,32 @@ pub struct Route {
     pub options: HttpOptions,
     /// Which clients it serves, and where it redirects them.
     pub rules: RouteRules,
+    /// The instances that its ranges may admit.
+    pub own_instances: OwnInstances,
     /// All backends are of the route's environment.
     pub backends: Vec<RouteBackend>,
     /// The counters are shared with earlier and later tables.
     pub counters: Arc<RouteCounters>,
     /// For an HTTP route: the upper half of its `max_connections`; see [`crate::request_shares`].
     pub requests: SharedPool<ClientAddress>,
+}
+
+/// The instances of a route's environment, as the edge recognises them among clients. Empty for an open route.
+#[derive(Debug)]
+pub struct OwnInstances {
+    /// Their IPv6 addresses.
+    pub addresses: BTreeSet<IpAddr>,
+    /// The names of their interfaces, which their IPv4 addresses are routed to on their own machine.
+    pub interfaces: BTreeSet<String>,
+}
+
+impl OwnInstances {
+    fn of(route: &EdgeRoute) -> Self {
+        Self {
+            addresses: route.own_instances.values().copied().map(IpAddr::V6).collect(),
+            interfaces: route.own_instances.keys().copied().map(holdfast_rt::instance_interface).collect(),
+        }
+    }
 }
 
 /// A backend of a route.
@@ -240,6 +261,7 @@ impl Table {
                 matches,
                 options,
                 rules: route.rules.clone(),
+                own_instances: OwnInstances::of(route),
                 backends: own,
                 counters,
                 requests,

@@ -6,6 +6,7 @@
 //! one has, only loopback can be trusted. The reasons are in docs/decisions/0111-proxies.md.
 
 use crate::{
+    closed_routes::Arrival,
     connection_labels::{Outcome, Source},
     state::EdgeState,
 };
@@ -75,6 +76,11 @@ impl Peer {
             }
             _ => Ok(peer),
         }
+    }
+
+    /// Whether a PROXY header has named the client.
+    pub fn arrival(&self) -> Arrival {
+        if self.to.is_some() { Arrival::Proxied } else { Arrival::Direct }
     }
 
     /// The addresses for a PROXY header to a backend; `None` if the client has left.

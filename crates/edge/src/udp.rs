@@ -8,7 +8,12 @@
 //! - Nothing is queued: a datagram that finds a buffer full is lost.
 
 use crate::{
-    listener, load_balancer::Candidates, routing_table::Route, state::EdgeState, sticky_sessions::Affinity,
+    closed_routes::{self, Arrival},
+    listener,
+    load_balancer::Candidates,
+    routing_table::Route,
+    state::EdgeState,
+    sticky_sessions::Affinity,
     target_ejection::Target,
 };
 use holdfast_rt::{ConnectionPermit, Transport};
@@ -119,7 +124,7 @@ impl Sessions {
     /// Sends a client's datagram to the instance of its session.
     fn forward(&mut self, port: &Arc<Port>, flow: Flow, datagram: &[u8]) {
         let table = port.shared.active.table();
-        let Some(route) = table.by_udp_port(port.number).filter(|route| route.rules.admits(flow.address()))
+        let Some(route) = table.by_udp_port(port.number).filter(|route| flow.may_use(&port.shared, route))
         else {
             return;
         };
@@ -144,6 +149,10 @@ impl Sessions {
 impl Flow {
     fn address(&self) -> IpAddr {
         self.client.ip().to_canonical()
+    }
+
+    fn may_use(&self, shared: &EdgeState, route: &Route) -> bool {
+        closed_routes::admits(shared, route, self.address(), Arrival::Direct)
     }
 }
 
@@ -184,7 +193,7 @@ impl Session {
     fn answer(&self, port: &Port, buffer: &mut [u8]) -> io::Result<()> {
         let length = (&*SockRef::from(&self.socket)).read(buffer)?;
         let table = port.shared.active.table();
-        if table.by_id(self.route).is_some_and(|route| route.rules.admits(self.flow.address())) {
+        if table.by_id(self.route).is_some_and(|route| self.flow.may_use(&port.shared, route)) {
             self.used_ms.store(port.shared.active.now_ms(), Relaxed);
             self.is_answered.store(true, Relaxed);
             let to = SockAddr::from(self.flow.client);

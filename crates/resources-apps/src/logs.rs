@@ -12,7 +12,7 @@
 //! server-sent events get comments meanwhile.
 //!
 //! Invariants: a node answers only its own asks; an ask and its upload end when the client disconnects; logs are not stored
-//! here.
+//! here; only nodes that have had an instance of an environment are asked for its logs.
 
 use crate::remote_agents;
 use axum::{
@@ -31,9 +31,7 @@ use holdfast_server_http::{
     StreamPermit, agent_relay::AgentRequest, layers::forwarding, lookup::EnvironmentRef, missing, refused,
     streams,
 };
-use holdfast_types::{
-    ByteSize, DurationMs, EnvId, EventId, InstanceId, Name, NodeId, limits, plan::NodeRole,
-};
+use holdfast_types::{ByteSize, DurationMs, EnvId, EventId, InstanceId, Name, NodeId, limits};
 use std::{collections::BTreeMap, time::Duration};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -57,11 +55,13 @@ pub(crate) async fn logs(
     let org = caller.org(&state, &org)?;
     let not_found = || missing(format_args!("instance {id}"));
     let instance: InstanceId = id.parse().map_err(|_| not_found())?;
-    let found = state.instances.get(&instance).map(|found| (found.env, found.node));
-    // The log of a deleted instance still exists. The list of logs has its node.
-    let found = found.or_else(|| query.env.zip(query.node));
     let is_in_scope = |env| state.org_of(env) == Some(org) && caller.reaches(&state, state.env_scope(env));
-    let (env, node) = found.filter(|(env, _)| is_in_scope(*env)).ok_or_else(not_found)?;
+    let existing = state.instances.get(&instance).map(|found| (found.env, found.node));
+    // The log of a deleted instance still exists. The list of logs has its node.
+    let listed = query.env.zip(query.node).filter(|(env, node)| has_hosted(&state, *node, *env));
+    // An instance of another tenant is treated like one that does not exist. The agent finds it in no other environment.
+    let (env, node) =
+        existing.into_iter().chain(listed).find(|(env, _)| is_in_scope(*env)).ok_or_else(not_found)?;
     let node_name = state.nodes.get(&node).map_or_else(|| node.to_string(), |node| node.name.to_string());
     let form = if query.follow && streams::wants_events(&parts.headers) { Form::Events } else { Form::Text };
     let LogsQuery { lines, previous, since, until, stream, .. } = query;
@@ -132,8 +132,8 @@ async fn send_to_agent(
     Ok(read)
 }
 
-/// `GET …/envs/{env}/logs`: asks all agents, since any may have the log of a deleted instance. Agents that are connected to
-/// other servers are asked by those.
+/// `GET …/envs/{env}/logs`: asks all agents that have had an instance of the environment, since they keep the logs of
+/// deleted ones. Agents that are connected to other servers are asked by those.
 pub(crate) async fn list(
     State(http): State<Http>,
     caller: Caller,
@@ -144,16 +144,18 @@ pub(crate) async fn list(
     let state = http.core.state();
     let env = EnvironmentRef::find(&state, &caller, &path)?.id;
     let _permit = http.streams.take(&state, &caller)?;
-    let agents = state.nodes.iter().filter(|(_, node)| node.roles.contains(&NodeRole::Agent));
+    let agents = state.nodes.iter().filter(|(id, _)| has_hosted(&state, **id, env));
     let mut silent: BTreeMap<NodeId, Name> = agents.map(|(id, node)| (*id, node.name.clone())).collect();
     let requests = silent.keys().map(|node| rows_of(&http, &stopping, *node, env));
     let (own, others) = tokio::join!(join_all(requests), lists_of_other_members(&http, parts));
+    // An instance may have been placed while the agents answered.
+    let state = http.core.state();
     let mut list = LogList::default();
     let found: Vec<_> = silent.clone().into_iter().zip(own).collect();
     for ((node, name), rows) in found.into_iter().filter_map(|(node, rows)| Some((node, rows?))) {
         silent.remove(&node);
         list.nodes.push(name);
-        list.rows.extend(rows.into_iter().map(|row| LogRow { node: Some(node), ..row }));
+        list.rows.extend(rows.into_iter().filter_map(|row| checked_row(&state, env, node, row)));
     }
     for other in others {
         silent.retain(|_, name| !other.nodes.contains(name));
@@ -168,6 +170,24 @@ pub(crate) async fn list(
     list.rows.sort_by_key(|row| row.instance);
     list.silent = silent.into_values().collect();
     Ok(Json(list))
+}
+
+/// Whether a node has or once had an instance of an environment.
+fn has_hosted(state: &holdfast_domain::State, node: NodeId, env: EnvId) -> bool {
+    state.envs.get(&env).is_some_and(|found| found.past_hosts.contains(&node))
+}
+
+/// A row of a node's answer, corrected by what the log knows. `None` if it is about another environment or node.
+fn checked_row(state: &holdfast_domain::State, env: EnvId, node: NodeId, row: LogRow) -> Option<LogRow> {
+    if row.env != env {
+        return None;
+    }
+    let row = LogRow { node: Some(node), ..row };
+    let Some(instance) = state.instances.get(&row.instance) else {
+        return Some(LogRow { gone: true, running: false, ..row });
+    };
+    (instance.env == env && instance.node == node)
+        .then(|| LogRow { process: instance.process.clone(), ..row })
 }
 
 /// The logs of an environment on a node; none if the agent does not answer.

@@ -1,6 +1,7 @@
-//! The addresses of this machine.
+//! The addresses and interfaces of this machine.
 
-use holdfast_types::limits;
+use holdfast_types::{InstanceId, hex, limits};
+use ring::digest::{SHA256, digest};
 use std::{
     collections::BTreeSet,
     ffi::CStr,
@@ -10,6 +11,12 @@ use std::{
 /// One address of each family that only a default route leads to. Both are reserved for documentation.
 const DEFAULT_ROUTE_PROBES: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(203, 0, 113, 113)), IpAddr::V6(Ipv6Addr::new(0x3fff, 0xfff, 0, 0, 0, 0, 0, 1))];
+
+/// The name of the host's end of an instance's interface. Names of interfaces have at most 15 bytes.
+pub fn instance_interface(id: InstanceId) -> String {
+    let hash = digest(&SHA256, &id.as_u128().to_be_bytes());
+    format!("hf{}", hex::encode(&hash.as_ref()[..6]))
+}
 
 /// The source addresses of this machine's default routes, IPv4 first. No packet is sent.
 pub fn own_addresses() -> Vec<IpAddr> {

@@ -35,7 +35,7 @@ pub use crate::precise_timer::PreciseTimer;
 pub use atomic_replace::replace_file;
 pub use clock::{Clock, SimClock, SystemClock, since_boot};
 pub use disk::{Disk, DiskError, DiskFile, DiskLock, Operation, if_exists};
-pub use interfaces::{host_addresses, own_addresses};
+pub use interfaces::{host_addresses, instance_interface, own_addresses};
 pub use jitter::jittered;
 #[cfg(target_os = "linux")]
 pub use listeners::{Listener, Transport, in_network_of, listeners, parse_socket_row};

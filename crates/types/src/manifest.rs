@@ -25,7 +25,7 @@ mod volume;
 pub use check::ValidationError;
 pub use placement::Placement;
 pub use route::{HttpOptions, ProxyProtocol, Route, RouteMatch, RouteMode};
-pub use route_rules::{ClientRange, RedirectTarget, RouteRules};
+pub use route_rules::{ClientKind, ClientRange, RedirectTarget, RouteRules};
 pub use schedule::Schedule;
 pub use secrets::SecretFormat;
 pub use string_values::{EnvLabel, StatusCodes};

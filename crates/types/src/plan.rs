@@ -281,6 +281,10 @@ pub struct EdgeRoute {
     /// Which clients it serves, and where it redirects them.
     #[serde(default, skip_serializing_if = "is_default")]
     pub rules: RouteRules,
+    /// All instances of the route's environment with their addresses, if the route has `allow_from`. Its ranges admit
+    /// no other instances.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub own_instances: BTreeMap<InstanceId, Ipv6Addr>,
 }
 
 impl EdgeRoute {
@@ -288,7 +292,8 @@ impl EdgeRoute {
     pub fn new(env: EnvId, matches: RouteMatch, backends: Vec<Backend>) -> Self {
         let http = HttpOptions::default();
         let rules = RouteRules::default();
-        Self { env, matches, proxy_protocol: ProxyProtocol::Off, backends, http, rules }
+        let own_instances = BTreeMap::new();
+        Self { env, matches, proxy_protocol: ProxyProtocol::Off, backends, http, rules, own_instances }
     }
 }
 

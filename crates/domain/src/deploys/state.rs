@@ -10,9 +10,14 @@ use crate::{
     event::{DeployKind, Envelope, Event},
     state::State,
 };
-use holdfast_types::{AppId, DeployId, EnvId, EventId, InstanceId, Name, ReleaseId, Timestamp, plan::Reason};
+use holdfast_types::{
+    AppId, DeployId, EnvId, EventId, InstanceId, Name, NodeId, ReleaseId, Timestamp, plan::Reason,
+};
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -115,6 +120,8 @@ pub struct Environment {
     pub scale: BTreeMap<Name, u32>,
     /// For each volume name: the release of the last apply or rollback that had it.
     pub volume_releases: BTreeMap<Name, ReleaseId>,
+    /// The nodes that have or once had an instance of it. Only they can have its logs.
+    pub past_hosts: BTreeSet<NodeId>,
     /// Failures in a row of instances that were to replace others, and the last one's time.
     pub failed_in_a_row: u32,
     /// The time at which the last of those deploys failed.
@@ -152,6 +159,7 @@ impl State {
                     promoted: Vec::new(),
                     scale: BTreeMap::new(),
                     volume_releases: BTreeMap::new(),
+                    past_hosts: BTreeSet::new(),
                     failed_in_a_row: 0,
                     last_failed: Timestamp::default(),
                     changed: envelope.id,

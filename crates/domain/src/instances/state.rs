@@ -22,7 +22,7 @@ use holdfast_types::{
     plan::{Change, Reason},
 };
 use serde::{Deserialize, Serialize};
-use std::{net::Ipv6Addr, sync::Arc};
+use std::{collections::BTreeSet, net::Ipv6Addr, sync::Arc};
 
 /// A crashed instance counts as healthy again when it has been ready for twice as long as before the crash,
 /// or for this long.
@@ -250,6 +250,8 @@ impl State {
         self.env_instances.insert((env, instance));
         self.node_instances.insert((node, instance));
         self.add_hosted(envelope, env, node);
+        self.note_past_host(envelope, env, node);
+        self.touch_closed_routes(envelope, env);
         self.touch_node(envelope, node);
         self.charge(node, self.memory_of(instance), cpu, Charge::Take);
         self.touch_env(env, envelope);
@@ -398,6 +400,23 @@ impl State {
         }
     }
 
+    /// Notes that an environment has gained or lost an instance. Edges know all of them if a route has `allow_from`.
+    fn touch_closed_routes(&mut self, envelope: &Envelope, env: EnvId) {
+        if self.routes_of(env).any(|(_, route)| route.rules.allow_from.is_some()) {
+            self.edge_generation = self.generation_of(envelope.id);
+        }
+    }
+
+    /// Adds a node to [`Environment::past_hosts`](crate::state::Environment::past_hosts), and drops removed nodes.
+    fn note_past_host(&mut self, envelope: &Envelope, env: EnvId, node: NodeId) {
+        let Some(found) = self.envs.get(&env).filter(|found| !found.past_hosts.contains(&node)) else {
+            return;
+        };
+        let kept = found.past_hosts.iter().copied().filter(|id| self.nodes.contains_key(id));
+        let past_hosts: BTreeSet<NodeId> = kept.chain([node]).collect();
+        self.with_env(env, envelope, |found| found.past_hosts = past_hosts);
+    }
+
     pub(crate) fn forget_instance(&mut self, envelope: &Envelope, id: InstanceId) {
         if let Some(gone) = self.instances.remove(&id) {
             self.lose_run(envelope, id);
@@ -406,6 +425,7 @@ impl State {
             self.follow_instance(envelope, id);
             self.end_waits(envelope, id);
             self.remove_hosted(envelope, gone.env, gone.node);
+            self.touch_closed_routes(envelope, gone.env);
             self.touch_node(envelope, gone.node);
             self.touch_env(gone.env, envelope);
             self.forget_env(gone.env);

@@ -325,6 +325,28 @@ fn ranges_close_before_a_deploy_and_open_after_it() {
 }
 
 #[test]
+fn edges_know_every_instance_of_a_closed_routes_environment() {
+    let mut sim = sim();
+    let mut closed = app("shop", RouteMode::Http, "shop.example");
+    closed.routes[0].allow_from = only_from("10.0.0.0/8");
+    sim.apply(closed).expect("applied");
+    sim.apply(app("blog", RouteMode::Http, "blog.example")).expect("applied");
+    settle(&mut sim, |_, _| ());
+    let shop = sim.env("shop", "prod");
+    let before = edge_plan(&sim.state, "test");
+    let instances_before = sim.state.instances_of(shop).count();
+    sim.ok(scale(shop, "web", instances_before as u32 + 1));
+    sim.plan();
+    let plan = edge_plan(&sim.state, "test");
+    assert!(plan.generation > before.generation, "edges learn of an instance before it is ready");
+    for route in plan.routes.values() {
+        let expected = if route.env == shop { instances_before + 1 } else { 0 };
+        assert_eq!(route.own_instances.len(), expected);
+        assert!(route.own_instances.keys().all(|id| sim.state.instances[id].env == shop));
+    }
+}
+
+#[test]
 fn closed_path_is_closed_at_once_and_after_a_failed_deploy() {
     let mut sim = sim();
     let open = app("shop", RouteMode::Http, "shop.example");

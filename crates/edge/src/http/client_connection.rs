@@ -6,6 +6,7 @@ use super::{
     websocket_upgrade::Tunnel,
 };
 use crate::{
+    closed_routes::Arrival,
     http::head_limits::HTTP_HEAD_BYTES,
     state::EdgeState,
     trusted_proxies::{self, Peer},
@@ -33,6 +34,8 @@ use tokio::{
 /// A client on a connection. That of a trusted proxy has another for each request.
 pub struct Client {
     pub address: IpAddr,
+    /// Whether a proxy has named the address.
+    pub arrival: Arrival,
     /// How it has reached the edge or the proxy.
     pub scheme: Scheme,
     /// The origin of its last request. Most connections have only one.
@@ -98,14 +101,27 @@ impl Client {
             tunnel: Mutex::default(),
         });
         let scheme = if peer.has_tls { Scheme::Https } else { Scheme::Http };
-        Some(Arc::new(Self { address: peer.from.ip(), scheme, origin: Mutex::default(), connection }))
+        Some(Arc::new(Self {
+            address: peer.from.ip(),
+            arrival: peer.arrival(),
+            scheme,
+            origin: Mutex::default(),
+            connection,
+        }))
     }
 
     /// The client that this one, a trusted proxy, names in a request.
     pub fn visitor(&self, headers: &HeaderMap) -> Arc<Self> {
         let trusts = |address| trusted_proxies::trusts(&self.shared, address);
         let (address, scheme) = behind_proxy::visitor(self.address, self.scheme, headers, trusts);
-        Arc::new(Self { address, scheme, origin: Mutex::default(), connection: Arc::clone(&self.connection) })
+        let arrival = if address == self.address { self.arrival } else { Arrival::Proxied };
+        Arc::new(Self {
+            address,
+            arrival,
+            scheme,
+            origin: Mutex::default(),
+            connection: Arc::clone(&self.connection),
+        })
     }
 
     /// Whether it has used HTTPS.

@@ -10,6 +10,7 @@ use super::{
     request_validation::{has_parent_segment, normalized},
 };
 use crate::{
+    closed_routes,
     routing_table::{Paths, Route},
     sticky_sessions::Affinity,
     target_ejection::Target,
@@ -42,7 +43,9 @@ pub fn check(
     if routes.has_ranges() {
         // Some apps, such as those of Express, take `/Admin` for `/admin`.
         let lenient = routes.by_path_in_any_case(&normalized(path));
-        if !lenient.into_iter().chain([route]).all(|route| route.rules.admits(client.address)) {
+        let admits =
+            |route: &Route| closed_routes::admits(&client.shared, route, client.address, client.arrival);
+        if !lenient.into_iter().chain([route]).all(admits) {
             return Err(Refusal::NotAllowed);
         }
         // An app that does not resolve dots stays in the closed path that they seem to leave.

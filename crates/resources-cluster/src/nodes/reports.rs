@@ -43,9 +43,7 @@ pub(crate) async fn lease(
     let reserved = is_edge.then(|| http.core.heartbeats().reserved_on(&state, node)).flatten();
     let server_names = is_edge.then(|| http.core.heartbeats().with_leases(|all| all.server_names.clone()));
     let renew_in = http.core.heartbeats().renew_in(&state, node, lease.role, now);
-    let has_proxies = lease.ports.http.as_ref().is_some_and(|http| !http.trusted_proxies.is_empty());
-    let instance_sources =
-        (is_edge && has_proxies).then(|| hosts::instance_sources(&state, &lease.ports.addresses));
+    let instance_sources = is_edge.then(|| hosts::instance_sources(&state, &lease.ports.addresses));
     let answer = LeaseAnswer {
         generation,
         server_time: now,

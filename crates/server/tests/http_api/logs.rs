@@ -1,12 +1,14 @@
 //! Log streaming from an agent through the server to a reader, which stops when either side disconnects.
 
-use crate::http_api::test_server::*;
+use crate::http_api::{scopes::secret_on, test_server::*};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
-use holdfast_api::{ClientError, Code, LogsAsk, LogsQuery, NodeMessage, TokenRole};
+use holdfast_api::{ClientError, Code, LogsAsk, LogsQuery, NodeMessage, TokenRole, routes};
+use holdfast_domain::{Command, InstanceCommand};
 use holdfast_golden::assert_wording;
-use holdfast_types::{Generation, InstanceId};
-use std::{pin::Pin, time::Duration};
+use holdfast_types::{EnvId, Generation, InstanceId};
+use serde_json::json;
+use std::{collections::BTreeMap, pin::Pin, time::Duration};
 
 pub type Messages = Pin<Box<dyn Stream<Item = Result<NodeMessage, ClientError>> + Send>>;
 
@@ -130,4 +132,65 @@ async fn log_error_names_unresponsive_node() {
     assert_eq!(error.expect_err("no agent").code(), Some(Code::Unavailable));
     let foreign = api.client(FOREIGN).logs(&name("other"), instance, LogsQuery::default()).await.map(drop);
     assert_eq!(foreign.expect_err("not theirs").code(), Some(Code::NotFound));
+}
+
+#[tokio::test]
+async fn node_without_instances_of_an_environment_is_not_asked_for_its_logs() {
+    let api = TestServer::with_shop().await;
+    api.place(TWO).await;
+    let _messages = agent_messages(&api).await;
+    let list = api.owner().read(routes::ENV_LOGS, SHOP_PROD).await.expect("a list");
+    assert!(list.nodes.is_empty());
+    assert_eq!(list.silent, [name("two")]);
+    let query = LogsQuery { env: Some(api.env()), node: Some(ONE), ..LogsQuery::default() };
+    let log = api.owner().logs(&name("main"), InstanceId::from_u128(77), query).await.map(drop);
+    assert_eq!(refusal(log).code, Code::NotFound);
+}
+
+#[tokio::test]
+async fn node_lists_no_logs_of_other_nodes_or_environments() {
+    let (api, own) = placed().await;
+    let elsewhere = api.place(TWO).await;
+    let mut messages = agent_messages(&api).await;
+    let removed = InstanceId::from_u128(77);
+    let rows = [
+        (own, api.env()),
+        (elsewhere, api.env()),
+        (removed, api.env()),
+        (InstanceId::from_u128(78), EnvId::from_u128(78)),
+    ];
+    let rows = rows.map(|(instance, env)| {
+        json!({ "instance": instance, "env": env, "process": "web", "began": START, "runs": 1, "running": true })
+    });
+    let agent = async {
+        let request = log_request(&mut messages).await;
+        let body = futures_util::stream::iter([Bytes::from(json!(rows).to_string())]);
+        api.node(NODE_ONE).answer_logs(request.ask, body).await.expect("read");
+    };
+    let owner = api.owner();
+    let (list, ()) = tokio::join!(owner.read(routes::ENV_LOGS, SHOP_PROD), agent);
+    let list = list.expect("a list");
+    let listed: BTreeMap<InstanceId, bool> = list.rows.iter().map(|row| (row.instance, row.gone)).collect();
+    assert_eq!(listed, BTreeMap::from([(own, false), (removed, true)]));
+}
+
+#[tokio::test]
+async fn instance_of_another_tenant_looks_like_one_that_does_not_exist() {
+    let (api, foreign) = placed().await;
+    let mut request = shop(IMAGE);
+    request.env = name("staging");
+    request.manifest.routes.clear();
+    api.write(routes::APPLY, MAIN_ORG, &request).await.expect("applied");
+    let state = api.core.state();
+    let (env, staging) = state.envs.iter().find(|(_, env)| env.name == name("staging")).expect("created");
+    let deploy = staging.target().expect("a deploy");
+    let allocate = InstanceCommand::Allocate { env: *env, process: name("web"), deploy, node: ONE };
+    api.submit(Command::Instance(allocate)).await;
+    let tenant = api.client(&secret_on(&api, TokenRole::Developer, &["env:main/shop/staging"]).await);
+    let query = LogsQuery { env: Some(*env), node: Some(ONE), ..LogsQuery::default() };
+    for instance in [foreign, InstanceId::from_u128(77)] {
+        // Both requests get as far as the agent, which is not connected.
+        let log = tenant.logs(&name("main"), instance, query).await.map(drop);
+        assert_eq!(refusal(log).code, Code::Unavailable);
+    }
 }

@@ -29,7 +29,8 @@ pub struct Route {
     /// are appended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub redirect_to: Option<RedirectTarget>,
-    /// The addresses and networks of the clients that it serves; absent means all.
+    /// The addresses and networks of the clients that it serves; absent means all. A range admits no instances of other
+    /// environments.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allow_from: Option<BTreeSet<ClientRange>>,
     /// The name or number of its port; absent means the process's only port, else the only TCP port that its image

@@ -28,11 +28,35 @@ pub struct RouteRules {
     pub redirect_to: Option<RedirectTarget>,
 }
 
+/// What an edge knows about the sender behind a client's address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClientKind {
+    /// A client that is no instance, or an instance of the route's own environment.
+    Ordinary,
+    /// A host of the cluster. The instances of all its environments have this address when they leave it.
+    SharedHost,
+    /// An instance of another environment.
+    ForeignInstance,
+}
+
 impl RouteRules {
-    /// Whether a client with this address is served.
-    pub fn admits(&self, client: IpAddr) -> bool {
-        let is_in = |range: &ClientRange| range.0.contains(client.to_canonical());
-        self.allow_from.as_ref().is_none_or(|ranges| ranges.iter().any(is_in))
+    /// Whether a client with this address is served. `kind` is called only if the address is in a range.
+    ///
+    /// A range admits no instance of another environment, unless it is the whole internet (`0.0.0.0/0`, `::/0`). A host
+    /// that masks such instances is admitted only if its address is listed singly.
+    pub fn admits(&self, client: IpAddr, kind: impl FnOnce() -> ClientKind) -> bool {
+        let Some(ranges) = &self.allow_from else { return true };
+        let client = client.to_canonical();
+        let matching = || ranges.iter().map(|range| range.0).filter(|range| range.contains(client));
+        match matching().map(IpPrefix::length).min() {
+            None => false,
+            Some(0) => true,
+            Some(_) => match kind() {
+                ClientKind::Ordinary => true,
+                ClientKind::SharedHost => matching().any(|range| range == IpPrefix::from(client)),
+                ClientKind::ForeignInstance => false,
+            },
+        }
     }
 }
 
@@ -203,8 +227,25 @@ mod tests {
         let ranges = json!({ "allow_from": ["192.0.2.0/24", "2001:db8::7"] });
         let rules: RouteRules = serde_json::from_value(ranges).expect("valid");
         let clients = ["192.0.2.9", "::ffff:192.0.2.9", "2001:db8::7", "192.0.3.9", "2001:db8::8"];
-        let admitted = clients.map(|client| rules.admits(client.parse().expect("an address")));
+        let admitted =
+            clients.map(|client| rules.admits(client.parse().expect("an address"), || ClientKind::Ordinary));
         assert_eq!(admitted, [true, true, true, false, false]);
+    }
+
+    #[test]
+    fn ranges_admit_no_foreign_instance_and_only_named_hosts() {
+        let kinds = [ClientKind::Ordinary, ClientKind::SharedHost, ClientKind::ForeignInstance];
+        for (range, client, expected) in [
+            ("10.0.0.0/8", "10.0.0.2", [true, false, false]),
+            ("fc00::/7", "fd00::2", [true, false, false]),
+            ("10.0.0.2", "::ffff:10.0.0.2", [true, true, false]),
+            ("0.0.0.0/0", "10.0.0.2", [true, true, true]),
+            ("::/0", "10.0.0.2", [false, false, false]),
+        ] {
+            let rules: RouteRules = serde_json::from_value(json!({ "allow_from": [range] })).expect("valid");
+            let client: IpAddr = client.parse().expect("an address");
+            assert_eq!(kinds.map(|kind| rules.admits(client, || kind)), expected, "{range}");
+        }
     }
 
     #[test]

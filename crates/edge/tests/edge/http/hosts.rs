@@ -277,3 +277,55 @@ async fn instances_are_not_trusted_inside_a_trusted_network() {
         "an instance that comes through the proxy"
     );
 }
+
+#[tokio::test]
+async fn private_range_admits_no_instance_of_another_environment() {
+    let _network = Network::new();
+    let own_id = holdfast_types::InstanceId::from_u128(7);
+    let interface = holdfast_rt::instance_interface(own_id);
+    // Local routes let the test connect from addresses that no interface of this machine has.
+    let setup = format!(
+        "route add local 10.0.0.0/8 dev lo table local
+        link add {interface} type veth peer name peer7
+        link set peer7 up
+        link set {interface} up
+        address add 10.0.0.1/32 dev peer7
+        route add unreachable 10.200.16.0/20 metric 8192
+        route add 10.200.16.7/32 dev {interface}\n"
+    );
+    run("ip", &["-batch", "-"], &setup);
+    let mut closed = route(HOST, &[&mirror(1).await]);
+    let ranges = ["10.0.0.0/8", "10.0.0.3"].map(|range| range.parse().expect("a range"));
+    closed.rules.allow_from = Some(ranges.into());
+    closed.own_instances = [(own_id, "fd00:1::7".parse().expect("an address"))].into();
+    let trust = |config: &mut Config| {
+        config.listen_tls = "127.0.0.1:0".parse().ok();
+        config.trusted_proxies = vec!["127.0.0.1/32".parse().expect("a network")];
+    };
+    let site = Site::with(vec![closed], trust).await;
+    let status = async |from: [u8; 4], visitor: &str| {
+        let stream = connect_from(from, site.edge.tls()).await;
+        let mut stream = tls_over(stream, HOST, TlsOptions::default()).await.expect("a handshake");
+        let request = format!("GET / HTTP/1.0\r\nHost: {HOST}\r\nX-Forwarded-For: {visitor}\r\n\r\n");
+        stream.write_all(request.as_bytes()).await.expect("written");
+        read_all(&mut stream).await.split(' ').nth(1).expect("a status").to_owned()
+    };
+    let proxy = [127, 0, 0, 1];
+    assert_eq!(status(proxy, "10.0.0.9").await, "403", "no server has named the hosts yet");
+    let sources = ["10.0.0.1/32", "10.0.0.2/32", "10.0.0.3/32", "10.64.0.0/22"];
+    let sources = sources.map(|source| source.parse().expect("a network"));
+    *site.control.instance_sources.lock().expect("not poisoned") = Some(sources.into());
+    soon(async { while status(proxy, "10.0.0.9").await != "200" {} }).await;
+    for (visitor, expected, who) in [
+        ("10.200.16.7", "200", "an own instance on this machine"),
+        ("10.200.16.5", "403", "another instance on this machine"),
+        ("10.64.0.5", "403", "an instance in the prefix of a node"),
+        ("10.0.0.2", "403", "another host"),
+        ("10.0.0.3", "200", "a host that is listed singly"),
+        ("10.0.0.1", "403", "an instance that has left this machine and comes back through a proxy"),
+    ] {
+        assert_eq!(status(proxy, visitor).await, expected, "{who}");
+    }
+    assert_eq!(status([10, 0, 0, 1], "10.0.0.2").await, "200", "a program of this machine");
+    assert_eq!(status([10, 0, 0, 2], "10.0.0.9").await, "403", "another host that names the office");
+}
