@@ -68,7 +68,8 @@ impl Kind {
             Self::Releases => (1000, 48),
             Self::Rollbacks | Self::Secrets | Self::Volumes => (1000, 16),
             Self::Restarts => (2000, 16),
-            Self::Runs | Self::Pushes | Self::Tokens => (5000, 16),
+            Self::Runs | Self::Pushes => (5000, 16),
+            Self::Tokens => (100_000, 32),
             Self::Config => (100_000, 256),
         };
         Amount { count, bytes: mebibytes << 20 }
