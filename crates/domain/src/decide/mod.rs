@@ -273,8 +273,9 @@ fn charged_env(state: &State, event: &Event) -> Option<EnvId> {
     }
 }
 
-/// Rejects events that exceed a quota of the environment that they are charged to.
+/// Rejects events that exceed a quota, by the instances that they create or by what they declare.
 pub(crate) fn check_quotas(state: &State, events: &[Event], context: &Context) -> Result<(), Rejection> {
+    crate::quotas::admit(state, events, context)?;
     let env = events.iter().find_map(|event| charged_env(state, event));
     env.map_or(Ok(()), |env| crate::quotas::check(state, env, events, context))
 }

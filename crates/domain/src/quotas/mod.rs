@@ -1,12 +1,14 @@
 //! Quotas and ceilings of orgs and apps, and shares of what the cluster has only so many of.
 //!
-//! Quotas bound what is declared. `check` sees the events of every command, applies them to a copy of the state, and
-//! compares the two, so no way to ask for more can miss it. Planners declare nothing, so they are never refused: a
-//! rolling deploy, a move and a hand-over work at the quota. Runs of tasks count while they last.
+//! Quotas are checked twice, both times on the events of a command, so that no command can miss them. `check` refuses a
+//! command that declares too much, while its user waits for the answer. `admit` sees every instance that is created,
+//! whatever has caused it. Runs of tasks count while they wait and while they last.
 
+mod admission;
 pub(crate) mod shares;
 mod usage;
 
+pub(crate) use admission::admit;
 pub use usage::usage;
 
 use crate::{
@@ -137,7 +139,7 @@ pub(crate) fn check(
     }
     let after = applied(before, events, context);
     let Some(owner) = after.envs.get(&env).and_then(|env| after.apps.get(&env.app)) else { return Ok(()) };
-    let starts_deploy = events.iter().any(|event| matches!(event, Event::DeployStarted { .. }));
+    let adds_instances = events.iter().any(|event| adds_instances(before, event));
     for app in [Some(&owner.name), None] {
         for (resource, limit) in before.limits(owner.org, app) {
             if resource == Resource::ImageSpace {
@@ -158,18 +160,30 @@ pub(crate) fn check(
                 return Err(QuotaRefusal::Exceeded { holder, resource, limit, used, needed }.into());
             }
             if grows && after.is_preview(env) {
-                let needed = usage::of_previews(&after, owner.org, app, resource);
-                let share = limit.saturating_sub(is.counted.saturating_sub(needed)) / 2;
+                let (needed, share) = usage::of_previews_and_share(&after, owner.org, app, resource, limit);
                 if needed > share {
                     return Err(QuotaRefusal::Previews { holder, resource, share, needed }.into());
                 }
             }
-            if (grows || starts_deploy) && is.held > limit.max(was.declared).saturating_mul(HELD_FACTOR) {
+            if (grows || adds_instances) && is.held > limit.max(was.declared).saturating_mul(HELD_FACTOR) {
                 return Err(QuotaRefusal::StillHeld { holder, resource, limit, held: is.held }.into());
             }
         }
     }
     Ok(())
+}
+
+/// Whether an event leads to new instances. It need not raise what is declared: during a deploy only the larger release
+/// counts, and the smaller one can be scaled up.
+fn adds_instances(before: &State, event: &Event) -> bool {
+    match event {
+        Event::DeployStarted { .. } => true,
+        Event::ScaleSet { env, process, replicas } => {
+            let demands = before.demands(*env);
+            demands.iter().filter_map(|demand| demand.counts.get(process)).any(|count| count < replicas)
+        }
+        _ => false,
+    }
 }
 
 /// A process that is above a ceiling, with what it declares, unless it had as much for as many instances before.

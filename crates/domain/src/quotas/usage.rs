@@ -47,11 +47,25 @@ pub(super) fn total(state: &State, org: OrgId, app: Option<&Name>, resource: Res
     })
 }
 
-/// The part of that total which previews use.
-pub(super) fn of_previews(state: &State, org: OrgId, app: Option<&Name>, resource: Resource) -> u64 {
+/// The part of that total which previews use, and the part of `limit` that they may use: half of what the other
+/// environments leave.
+pub(super) fn of_previews_and_share(
+    state: &State,
+    org: OrgId,
+    app: Option<&Name>,
+    resource: Resource,
+    limit: u64,
+) -> (u64, u64) {
     let own = envs_of(state, org)
         .filter(|(name, id, _)| state.is_preview(*id) && app.is_none_or(|app| app == *name));
-    own.map(|(_, id, env)| of_env(state, id, env, resource).counted).fold(0, u64::saturating_add)
+    let used = own.map(|(_, id, env)| of_env(state, id, env, resource).counted).fold(0, u64::saturating_add);
+    let of_others = total(state, org, app, resource).counted.saturating_sub(used);
+    (used, limit.saturating_sub(of_others) / 2)
+}
+
+/// What one instance with this much memory takes of the quota for memory, or of that for instances.
+pub(super) fn cost_of(resource: Resource, memory: ByteSize) -> u64 {
+    if resource == Resource::Memory { memory.bytes() } else { 1 }
 }
 
 /// The environments of an org with the names of their apps, also deleted ones whose instances still stop.
@@ -66,7 +80,7 @@ fn of_env(state: &State, id: EnvId, env: &Environment, resource: Resource) -> Us
     if resource == Resource::VolumeSpace {
         return volume_space(state, id);
     }
-    let cost = |memory: ByteSize| if resource == Resource::Memory { memory.bytes() } else { 1 };
+    let cost = |memory: ByteSize| cost_of(resource, memory);
     let required = state.required_microvm(id);
     let sum = |demand: &Demand<'_>| -> u64 {
         let processes = &demand.manifest.processes;
@@ -96,8 +110,11 @@ fn of_env(state: &State, id: EnvId, env: &Environment, resource: Resource) -> Us
             left += cost(instance.memory);
         }
     }
-    // Runs count from their creation to their end.
-    let runs = state.runs.of(id).filter(|(_, run)| run.end.is_none());
+    // Runs count from their creation to their end. A run whose host was silent counts again when that host is back.
+    let runs = state.runs.of(id).filter(|(run_id, run)| {
+        let instance = state.instances.get(run_id);
+        run.end.is_none() || instance.is_some_and(|it| it.is_live() && state.is_reachable(it.node))
+    });
     let runs: u64 =
         runs.filter_map(|(_, run)| Some(cost(state.workload_of(run)?.host_memory(required)))).sum();
     Usage { declared: declared + runs, counted: declared.max(left) + runs, held }

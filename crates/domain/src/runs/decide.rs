@@ -29,7 +29,7 @@ pub(crate) fn decide(state: &State, command: &RunCommand, context: &Context) -> 
         RunCommand::Confirm { run, outcome } => return confirm(state, *run, *outcome),
         RunCommand::Migrate { deploy, task } => migrate(state, *deploy, task, context)?,
         RunCommand::Schedule { env, task } => schedule(state, *env, task, context)?,
-        RunCommand::Place { run, node } => place_run(state, *run, *node)?,
+        RunCommand::Place { run, node } => place_run(state, *run, *node, context)?,
         RunCommand::Withdraw { run, why } => {
             Vec::from_iter(find(state, *run)?.may_start().then(|| withdrawn(*run, why)))
         }
@@ -258,13 +258,24 @@ fn schedule(state: &State, env: EnvId, name: &Name, context: &Context) -> Result
     Ok(events)
 }
 
-fn place_run(state: &State, id: InstanceId, node: NodeId) -> Result<Vec<Event>, Rejection> {
+/// Places a run. A run that a quota has no room for any more fails, so that users learn of it.
+fn place_run(
+    state: &State,
+    id: InstanceId,
+    node: NodeId,
+    context: &Context,
+) -> Result<Vec<Event>, Rejection> {
     let run = find(state, id)?;
     let target = state.target_of(run).filter(|_| run.is_pending() && state.blocking_run(id, run).is_none());
     let Some((deploy, release)) = target else {
         return Err(conflict(format!("run {id}"), "not waiting for a node", "be placed"));
     };
-    place(state, Placement { instance: id, env: run.of.env, process: &run.of.name, release, deploy, node })
+    let placement = Placement { instance: id, env: run.of.env, process: &run.of.name, release, deploy, node };
+    let events = place(state, placement)?;
+    match check_quotas(state, &events, context) {
+        Ok(()) => Ok(events),
+        Err(refusal) => Ok(vec![withdrawn(id, &refusal.to_string())]),
+    }
 }
 
 fn alert(state: &State, env: EnvId, task: &Name) -> Vec<Event> {

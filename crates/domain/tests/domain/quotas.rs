@@ -2,7 +2,7 @@
 
 use crate::sim_cluster::{SimCluster, apply_command, crashed, manifest, name, pins, scale};
 use holdfast_domain::{
-    Actor, Command, DeployCommand, Event, NodeCommand, Ports, Rejection, Role,
+    Actor, Command, DeployCommand, Event, InstanceCommand, NodeCommand, Ports, Rejection, Role,
     quotas::QuotaRefusal,
     quotas::{QuotaCommand, usage},
     state::Org,
@@ -165,6 +165,35 @@ fn stopping_instances_cannot_pile_up() {
     );
     sim.run(20);
     sim.ok(restart(env));
+}
+
+#[test]
+fn scaling_the_smaller_release_piles_up_nothing() {
+    let (mut sim, env) = serving(1, 256);
+    set(&mut sim, Memory, 256 * MIB);
+    // No agent reports, so the deploy never ends, and no instance stops.
+    sim.apply(manifest("shop", "2", &[("api", 1, 64), ("slow", 1, 64)], None)).expect("accepted");
+    let scaled = [3, 0].into_iter().cycle().take(16).try_for_each(|replicas| {
+        sim.plan();
+        sim.submit(scale(env, "api", replicas)).map(drop)
+    });
+    assert_rejected!(scaled, Rejection::Quota(QuotaRefusal::StillHeld { .. }));
+}
+
+#[test]
+fn instance_that_is_no_longer_declared_must_fit() {
+    let (mut sim, env) = serving(1, 64);
+    set(&mut sim, Instances, 1);
+    let deploy = sim.state.envs[&env].serving.expect("it serves");
+    let node = sim.node_named("one");
+    let planned = Command::Instance(InstanceCommand::Allocate { env, process: name("web"), deploy, node });
+    sim.clone().submit(planned.clone()).expect("a replacement of what is declared");
+    sim.ok(scale(env, "web", 0));
+    sim.apply(web("blog", "1", 1, 64)).expect("the quota is free");
+    assert_rejected!(
+        sim.submit(planned),
+        Rejection::Quota(QuotaRefusal::Exceeded { limit: 1, used: 1, needed: 2, .. })
+    );
 }
 
 #[test]

@@ -459,6 +459,40 @@ fn run_without_room_or_quota_fails_with_the_reason() {
 }
 
 #[test]
+fn waiting_run_must_fit_the_quota_when_it_is_placed() {
+    let sized = |mib| Task::new(Process::new(ByteSize::from_mib(mib)));
+    // The first host has no room for the run. While it waits, its release grows or its quota shrinks.
+    for (task_mib, quota_mib, expected) in
+        [(1000, 1200, None), (1500, 1200, Some(Outcome::Failed)), (1000, 1100, Some(Outcome::Failed))]
+    {
+        let mut it = Fixture::new(sized(1000));
+        crate::quotas::set(&mut it.sim, Resource::Memory, ByteSize::from_mib(1200).bytes());
+        it.sim.ok(it.start("job", &[]));
+        it.apply(shop("1", sized(task_mib)));
+        crate::quotas::set(&mut it.sim, Resource::Memory, ByteSize::from_mib(quota_mib).bytes());
+        assert_eq!(it.outcomes(), [None]);
+        it.sim.add_agent("two", 4096);
+        it.sim.run(5);
+        assert_eq!(it.outcomes(), [expected], "{task_mib} MiB of {quota_mib} MiB");
+        assert_eq!(it.runs()[0].1.node.is_some(), expected.is_none());
+        if let Some(end) = it.runs()[0].1.end.as_ref().filter(|_| task_mib == 1500) {
+            assert_wording!("waiting run over the quota", &end.detail);
+        }
+    }
+}
+
+#[test]
+fn task_above_a_lowered_ceiling_runs_once_at_a_time() {
+    let mut it = Fixture::new(Task { overlap: true, ..task() });
+    crate::quotas::set(&mut it.sim, Resource::PidsLimit, 100);
+    for _ in 0..2 {
+        it.sim.ok(it.start("job", &[]));
+        it.sim.run(5);
+    }
+    assert_eq!(it.outcomes(), [None, Some(Outcome::Failed)]);
+}
+
+#[test]
 fn invalid_schedules_are_refused() {
     let zone = |zone: &str| Task { timezone: Some(zone.to_owned()), ..scheduled("@daily") };
     for (task, label, value) in [
