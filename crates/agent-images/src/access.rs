@@ -8,7 +8,7 @@ use holdfast_oci::{Login, Trust, repository_of};
 use holdfast_types::{
     Digest, Name,
     plan::{InstanceSpec, PinnedImage},
-    registry::{Credential, login_name},
+    registry::{Credential, Repository, login_name},
 };
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -43,6 +43,20 @@ impl Access {
     /// The rights with which the image of an instance is pulled.
     pub fn of(spec: &InstanceSpec) -> Self {
         if spec.restricted_pull { Self::restricted(&spec.org, &spec.image) } else { Self::MACHINE }
+    }
+
+    /// The rights for the layer that an image has in this blob.
+    ///
+    /// Previews share the cluster's repository of their app with production, and their configuration can name the hash of
+    /// any unpacked layer. The server has checked only the blobs of their manifest. So a cached layer of a pushed image
+    /// counts only if the same blob has delivered it.
+    pub fn for_layer(&self, blob: &Digest) -> Self {
+        match &self.0 {
+            Some(Origin { org, repository }) if Repository::of(repository).is_some() => {
+                Self(Some(Origin { org: org.clone(), repository: format!("{repository}@{blob}") }))
+            }
+            _ => self.clone(),
+        }
     }
 
     pub fn is_restricted(&self) -> bool {
@@ -86,5 +100,28 @@ impl Origins {
 
     pub fn all(&self) -> BTreeSet<Origin> {
         self.0.lock().clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn layer_of_a_pushed_image_needs_the_same_blob() {
+        let blob = Digest::from_sha256([1; 32]);
+        let other = Digest::from_sha256([2; 32]);
+        let org: Name = "main".parse().expect("a name");
+        for (reference, is_shared) in
+            [("holdfast.internal/main/shop:1", false), ("registry.test/shop:1", true)]
+        {
+            let image = PinnedImage { reference: reference.to_owned(), digest: Digest::from_sha256([3; 32]) };
+            let access = Access::restricted(&org, &image);
+            let origins = Origins::default();
+            origins.add(access.origin());
+            origins.add(access.for_layer(&blob).origin());
+            assert!(access.for_layer(&blob).may_use(&origins), "{reference}");
+            assert_eq!(access.for_layer(&other).may_use(&origins), is_shared, "{reference}");
+        }
     }
 }

@@ -51,8 +51,11 @@ pub async fn pull(
     for diff_id in &config.diff_ids {
         chains.push(layer::chain_id(chains.last(), diff_id));
     }
-    let mut layers: Vec<Arc<Layer>> =
-        chains.iter().map_while(|chain| usable_layer(store, access, chain)).collect();
+    let mut layers: Vec<Arc<Layer>> = chains
+        .iter()
+        .zip(&manifest.layers)
+        .map_while(|(chain, blob)| usable_layer(store, &access.for_layer(&blob.digest), chain))
+        .collect();
     let packed: u64 = manifest.layers.iter().skip(layers.len()).map(|layer| layer.size).sum();
     // Checked before the download, which would be wasted. The unpacked layers need even more.
     if store.free().is_ok_and(|free| free.bytes() < packed) {
@@ -72,7 +75,8 @@ pub async fn pull(
     let downloads = missing.iter().map(|layer| (&*layer.download, layer.blob.size));
     store.track_pull(&image.digest, PullProgress::of(downloads));
     for layer in &missing {
-        match unpack_layer(store, access, layer, &layers).await {
+        let layer_access = access.for_layer(&layer.blob.digest);
+        match unpack_layer(store, &layer_access, layer, &layers).await {
             Ok(unpacked) => layers.push(unpacked),
             Err(error) => {
                 let error = in_layer(error, layers.len(), &layer.blob).for_layers(packed);

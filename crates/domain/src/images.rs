@@ -3,8 +3,11 @@
 //!
 //! Invariants:
 //! - An image runs only in the app for which it was pushed.
-//! - A tag is deployed only within the scopes of the user who set it, and moved only by a role that covers them,
-//!   previews aside. So a token for previews cannot put its image where production looks for one.
+//! - A tag is deployed only within the scopes of the user who set it. So a token for previews cannot put its image where
+//!   production looks for one.
+//! - A tag is moved only by a role that covers those scopes, with two exceptions: a tag of previews blocks no other role,
+//!   and a tag that `prod` may not deploy blocks no role that may deploy there.
+//! - A role on only previews pulls what such a role has pushed, and what a preview has a release of.
 //! - No image is removed that an environment runs, or is about to run.
 
 use crate::{
@@ -33,6 +36,8 @@ const IMAGES: usize = 4096;
 const IMAGES_OF_ORG: usize = 4 * IMAGES;
 /// Tags of one app. Beyond them the scope with the most loses its oldest.
 const TAGS: usize = 1024;
+/// The default environment. Roles that may not deploy to it must not keep it from getting its next image.
+const PRODUCTION: &str = "prod";
 
 /// A pushed manifest or index.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -126,6 +131,27 @@ pub struct Image {
     pub by: Actor,
     pub at: Timestamp,
     children: Vec<Digest>,
+    /// Whether a role on only previews has pushed it, and so has shown that it has all of its content.
+    is_of_previews: bool,
+}
+
+/// The pushed images of an app that an actor may pull.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Pullable {
+    /// Every image of the app.
+    All,
+    /// Only these manifests and indexes, because the actor may deploy only to previews.
+    Only(BTreeSet<Digest>),
+}
+
+impl Pullable {
+    /// Whether the actor may pull the manifest or the index with this digest.
+    pub fn contains(&self, digest: &Digest) -> bool {
+        match self {
+            Self::All => true,
+            Self::Only(digests) => digests.contains(digest),
+        }
+    }
 }
 
 /// A name for an image.
@@ -183,7 +209,14 @@ pub(crate) fn decide(
                 at_most("images of an app", known.images.len() + 1, IMAGES / part)?;
                 at_most("images of an org", of_org.sum::<usize>() + 1, IMAGES_OF_ORG / part)?;
             }
-            is_news(&known, push, context.now)?.then(|| ImageEvent::Pushed { org, app, push: push.clone() })
+            let pullable = state.pullable_images(context.actor, repository);
+            let is_usable = |child: &Digest| known.images.contains_key(child) && pullable.contains(child);
+            if let Some(child) = push.children.iter().find(|child| !is_usable(child)) {
+                return Err(missing(format!("manifest {child}")));
+            }
+            let opens_image = !pullable.contains(&push.digest);
+            let writes = is_news(&known, push, context.now)? || opens_image;
+            writes.then(|| ImageEvent::Pushed { org, app, push: push.clone() })
         }
         ImageCommand::Remove(_, name) => {
             let digest =
@@ -206,19 +239,28 @@ pub(crate) fn decide(
 
 /// Checks a push. One that repeats a recent one writes nothing.
 fn is_news(known: &AppImages, push: &Push, now: Timestamp) -> Result<bool, Rejection> {
-    if let Some(child) = push.children.iter().find(|child| !known.images.contains_key(*child)) {
-        return Err(missing(format!("manifest {child}")));
-    }
     let image = known.images.get(&push.digest);
     let is_recent = image.is_some_and(|image| now.since(image.at).as_ms() < PUSH_GRACE.as_ms() / 2);
     let Some((name, scopes)) = &push.tag else { return Ok(!is_recent) };
     let Some(tag) = known.tags.get(name) else { return Ok(true) };
     // A preview must not block the name that production pushes next, such as that of the same commit.
     let mut protected = tag.scopes.iter().filter(|its| !matches!(its, RoleScope::Previews(..)));
-    if !protected.all(|its| scopes.iter().any(|own| own.contains(its))) {
+    let is_covered = protected.all(|its| scopes.iter().any(|own| own.contains(its)));
+    // Nor must staging. Production could neither deploy such a tag nor replace it.
+    let is_outranked = scopes.iter().any(covers_production) && !tag.scopes.iter().any(covers_production);
+    if !is_covered && !is_outranked {
         return Err(ImageRefusal::TagTaken { tag: name.clone(), scopes: tag.scopes_text() }.into());
     }
     Ok(!is_recent || tag.digest != push.digest || tag.scopes != *scopes)
+}
+
+/// Whether a scope that overlaps an app contains the app's `prod`.
+fn covers_production(scope: &RoleScope) -> bool {
+    match scope {
+        RoleScope::Org(_) | RoleScope::App(..) => true,
+        RoleScope::Env(_, _, env) => env.as_str() == PRODUCTION,
+        _ => false,
+    }
 }
 
 /// Rejects a deploy of pushed images that its environment may not run, or that are gone.
@@ -272,18 +314,74 @@ impl State {
         self.needed_images(repository, |env| self.images_kept(env))
     }
 
-    /// By what an actor's limits for images are divided: a role on only previews leaves half of them to production.
+    /// By what an actor's limits for images are divided. A role on only previews leaves half of them to production. So
+    /// does any role that may not deploy to `prod`, if the app has that environment.
     pub fn image_share(&self, actor: Actor, repository: &Repository) -> u64 {
         let app = repository.scope();
-        let mut own = self
-            .roles_of(actor)
-            .filter(|(held, role)| held.overlaps(&app) && WRITERS.contains(role))
-            .peekable();
-        if own.peek().is_some() && own.all(|(held, _)| matches!(held, RoleScope::Previews(..))) {
-            2
-        } else {
-            1
+        let own = self.deploy_scopes(actor, &app);
+        let has_production =
+            self.envs_of_repository(repository).any(|id| self.envs[&id].name.as_str() == PRODUCTION);
+        let is_beside_production =
+            has_production && !own.is_empty() && !own.into_iter().any(covers_production);
+        if is_beside_production || self.deploys_only_previews(actor, &app) { 2 } else { 1 }
+    }
+
+    /// Whether an actor may deploy to previews within an org or an app, and to nothing else there.
+    pub fn deploys_only_previews(&self, actor: Actor, within: &RoleScope) -> bool {
+        let own = self.deploy_scopes(actor, within);
+        !own.is_empty() && own.iter().all(|held| matches!(held, RoleScope::Previews(..)))
+    }
+
+    /// The scopes of the roles by which an actor may deploy within an org or an app.
+    fn deploy_scopes(&self, actor: Actor, within: &RoleScope) -> Vec<&RoleScope> {
+        let mut scopes = Vec::new();
+        for (held, role) in self.roles_of(actor) {
+            if held.overlaps(within) && WRITERS.contains(&role) && !matches!(held, RoleScope::Namespace(..)) {
+                scopes.push(held);
+            }
         }
+        scopes
+    }
+
+    /// The pushed images of an app that an actor may pull, provided that it may deploy to some part of the app.
+    pub fn pullable_images(&self, actor: Actor, repository: &Repository) -> Pullable {
+        if !self.deploys_only_previews(actor, &repository.scope()) {
+            return Pullable::All;
+        }
+        let mut digests = BTreeSet::new();
+        let Some(known) = self.images.get(repository) else { return Pullable::Only(digests) };
+        digests.extend(
+            known.images.iter().filter(|(_, it)| it.is_of_previews).map(|(digest, _)| digest.clone()),
+        );
+        for env in self.envs_of_repository(repository).filter(|env| self.is_preview(*env)) {
+            for image in self.images_of_env(env) {
+                if Repository::of(&image.reference).is_some() {
+                    digests.insert(image.digest.clone());
+                    digests.extend(known.index_of(image).cloned());
+                }
+            }
+        }
+        Pullable::Only(digests)
+    }
+
+    /// Whether environments of an org have a release with this image, and the actor may deploy to none of them.
+    pub fn is_image_of_others(&self, actor: Actor, org: OrgId, digest: &Digest) -> bool {
+        let mut is_released = false;
+        for env in self.envs.keys().copied().filter(|env| self.org_of(*env) == Some(org)) {
+            if self.images_of_env(env).any(|image| image.digest == *digest) {
+                if self.may_deploy(actor, env) {
+                    return false;
+                }
+                is_released = true;
+            }
+        }
+        is_released
+    }
+
+    /// The images of all releases of an environment.
+    fn images_of_env(&self, env: EnvId) -> impl Iterator<Item = &PinnedImage> {
+        let releases = self.envs.get(&env).into_iter().flat_map(|env| &env.releases);
+        releases.filter_map(|id| self.releases.get(id)).flat_map(pinned_of)
     }
 
     /// Those that are in use, and those of the last `keep` releases that served.
@@ -382,7 +480,9 @@ impl State {
                 known
                     .tags
                     .extend(tag.map(|(name, scopes)| (name, Tag { digest: digest.clone(), scopes, at })));
-                known.images.insert(digest, Image { size, by, at, children });
+                let is_of_previews = self.deploys_only_previews(by, &repository.scope())
+                    || known.images.get(&digest).is_some_and(|image| image.is_of_previews);
+                known.images.insert(digest, Image { size, by, at, children, is_of_previews });
                 if known.tags.len() > TAGS {
                     let mut tags: Vec<_> =
                         known.tags.iter().map(|(name, it)| (&it.scopes, it.at, name)).collect();

@@ -55,6 +55,7 @@ mod observed;
 mod orgs_and_roles;
 pub mod placement;
 pub mod plan;
+mod preview_roles;
 pub mod previews;
 pub mod quotas;
 pub mod registries;

@@ -12,12 +12,9 @@ use crate::{
     event::{Actor, Envelope, Event},
     plan::{PLAN_STEPS, Step},
     secrets::SecretsCommand,
-    state::{State, WRITERS},
+    state::State,
 };
-use holdfast_types::{
-    DurationMs, EnvId, EventId, Name, OrgId, RoleScope, Timestamp,
-    manifest::{EnvLabel, Manifest},
-};
+use holdfast_types::{DurationMs, EnvId, EventId, Name, OrgId, RoleScope, Timestamp, manifest::EnvLabel};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -81,6 +78,16 @@ pub enum PreviewRefusal {
          apply this"
     )]
     Claim { path: String, what: &'static str },
+    #[error(
+        "your role is on previews only, so you cannot change which other environments route a host name; ask a \
+         developer of the app"
+    )]
+    Grant,
+    #[error(
+        "your role is on previews only, and {0} is not an image of a preview; build and push your own, or have a \
+         developer of the app deploy it to a preview"
+    )]
+    Image(String),
 }
 
 impl PreviewRefusal {
@@ -89,7 +96,12 @@ impl PreviewRefusal {
         match self {
             Self::Permanent(_) => "conflict",
             Self::Reserved | Self::Lifetime(_) => "invalid_request",
-            Self::NotPreview(_) | Self::Admitted(_) | Self::Promised(_) | Self::Claim { .. } => "forbidden",
+            Self::NotPreview(_)
+            | Self::Admitted(_)
+            | Self::Promised(_)
+            | Self::Claim { .. }
+            | Self::Grant
+            | Self::Image(_) => "forbidden",
         }
     }
 }
@@ -106,8 +118,8 @@ pub(crate) fn decide(
     }
 }
 
-/// The org, the environment and the manifest of a command that applies one.
-fn target(command: &Command) -> Option<(OrgId, EnvLabel, &Manifest)> {
+/// The org and the environment of a command that applies a manifest.
+fn target(command: &Command) -> Option<(OrgId, EnvLabel)> {
     let deploy = match command {
         Command::Preview(PreviewCommand::Apply { apply, .. }) => return target(apply),
         Command::Secrets(SecretsCommand::Prepare(preparation)) => preparation.apply.as_ref()?,
@@ -115,7 +127,7 @@ fn target(command: &Command) -> Option<(OrgId, EnvLabel, &Manifest)> {
         _ => return None,
     };
     let DeployCommand::Apply { org, env, manifest, .. } = deploy else { return None };
-    Some((*org, EnvLabel { app: manifest.app.clone(), env: env.clone() }, &**manifest))
+    Some((*org, EnvLabel { app: manifest.app.clone(), env: env.clone() }))
 }
 
 fn apply_with_expiry(
@@ -124,7 +136,7 @@ fn apply_with_expiry(
     lifetime: DurationMs,
     context: &Context,
 ) -> Result<Decision, Rejection> {
-    let (org, label, _) = target(apply).ok_or_else(|| missing("the manifest"))?;
+    let (org, label) = target(apply).ok_or_else(|| missing("the manifest"))?;
     if !(LIFETIME_MIN..=LIFETIME_MAX).contains(&lifetime) {
         return Err(PreviewRefusal::Lifetime(lifetime).into());
     }
@@ -168,52 +180,6 @@ fn age(
     }
     let left = DurationMs::from_ms(preview.left.as_ms() - passed.as_ms());
     Ok(done(vec![Event::ExpirySet { env, left }], "noted"))
-}
-
-/// Keeps an apply within previews if only a role on previews allows it. The server has checked the name before, but
-/// another environment may have it by now.
-pub(crate) fn check_role(state: &State, command: &Command, context: &Context) -> Result<(), PreviewRefusal> {
-    let Some((org, label, manifest)) = target(command) else { return Ok(()) };
-    let may = |scope| state.has_role(context.actor, &WRITERS, scope);
-    let named = state.named_env_scope(org, &label.app, &label.env);
-    if !may(state.previews_scope(org, &label.app)) || may(named.clone()) {
-        return Ok(());
-    }
-    let env = state.env_of(org, &label);
-    if !env.map_or(matches!(command, Command::Preview(_)), |env| state.is_preview(env)) {
-        return Err(PreviewRefusal::NotPreview(label));
-    }
-    let admits = |other: &EnvId| state.org_of(*other) == Some(org) && state.allows(*other).contains(&label);
-    if env.is_none() && state.envs.keys().any(admits) {
-        return Err(PreviewRefusal::Admitted(label));
-    }
-    // The environment's deployer would put secrets and data into an environment that this role reads, and that expires.
-    if env.is_none() && named.is_some_and(|scope| has_deployer(state, &scope, context.now)) {
-        return Err(PreviewRefusal::Promised(label));
-    }
-    // The deploy may keep what the preview has. A route without a key gets a generated host.
-    let routed: Vec<_> =
-        env.into_iter().flat_map(|env| state.routes_of(env)).map(|(_, it)| &it.matches).collect();
-    if let Some(index) =
-        manifest.routes.iter().position(|it| it.key().is_some_and(|key| !routed.contains(&&key)))
-    {
-        return Err(PreviewRefusal::Claim {
-            path: format!("routes[{index}]"),
-            what: "a host name or a port",
-        });
-    }
-    let allowed = env.map(|env| state.allows(env)).unwrap_or_default();
-    if manifest.network.allow_from.iter().any(|client| !allowed.contains(client)) {
-        return Err(PreviewRefusal::Claim { path: "network.allow_from".to_owned(), what: "an environment" });
-    }
-    Ok(())
-}
-
-/// Whether a user or a token may deploy by a role on exactly this scope.
-fn has_deployer(state: &State, scope: &RoleScope, now: Timestamp) -> bool {
-    let tokens = state.tokens.values().filter(|it| it.lives(now)).map(|it| &it.granted);
-    let users = state.people.values().filter(|it| it.is_present()).map(|it| &it.granted);
-    tokens.chain(users).any(|granted| granted.roles.get(scope).is_some_and(|role| WRITERS.contains(role)))
 }
 
 /// Measures the lifetimes of previews on one server, by its steady clock.

@@ -13,7 +13,7 @@ use futures_util::StreamExt as _;
 use holdfast_api::{Code, PushedImageRow, UPLOAD_OFFSET, UPLOAD_STALL, routes};
 use holdfast_domain::{
     Command, State,
-    images::{ImageCommand, Push},
+    images::{ImageCommand, Pullable, Push},
 };
 use holdfast_oci::{ClusterImages as _, Platform, References, digest_of};
 use holdfast_server_cluster::Forwarded;
@@ -33,6 +33,7 @@ use holdfast_server_storage::images::{
 use holdfast_types::{ByteSize, Digest, DurationMs, Name, OrgId, quota::Resource, registry::Repository};
 use serde::Deserialize;
 use serde_json::json;
+use std::collections::BTreeSet;
 
 /// What the images of an app may take on each server, unless it has a quota.
 const DEFAULT_QUOTA: ByteSize = ByteSize::from_mib(20 << 10);
@@ -83,23 +84,26 @@ pub(crate) async fn list(read: Read, repository: Repository) -> Result<holdfast_
     let released = state.released_images(&repository);
     let org = read.caller.org(state, org.as_str())?;
     let is_visible = |env: &&&Name| read.caller.reaches(state, state.named_env_scope(org, app, env));
-    let rows = known.images.iter().map(|(digest, image)| PushedImageRow {
-        digest: digest.clone(),
-        tags: known
-            .tags
-            .iter()
-            .filter(|(_, tag)| tag.digest == *digest)
-            .map(|(name, _)| name.clone())
-            .collect(),
-        size: image.size,
-        environments: released
-            .get(digest)
-            .into_iter()
-            .flatten()
-            .filter(is_visible)
-            .map(|env| (*env).clone())
-            .collect(),
-        pushed: image.at,
+    let pullable = state.pullable_images(read.caller.actor(), &repository);
+    let rows = known.images.iter().filter(|(digest, _)| pullable.contains(digest)).map(|(digest, image)| {
+        PushedImageRow {
+            digest: digest.clone(),
+            tags: known
+                .tags
+                .iter()
+                .filter(|(_, tag)| tag.digest == *digest)
+                .map(|(name, _)| name.clone())
+                .collect(),
+            size: image.size,
+            environments: released
+                .get(digest)
+                .into_iter()
+                .flatten()
+                .filter(is_visible)
+                .map(|env| (*env).clone())
+                .collect(),
+            pushed: image.at,
+        }
     });
     let mut images: Vec<PushedImageRow> = rows.collect();
     images.sort_by_key(|row| std::cmp::Reverse(row.pushed));
@@ -125,8 +129,9 @@ pub(crate) async fn ping() -> Response {
 /// `GET /v2/…/tags/list`
 pub(crate) async fn tags(call: RegistryRequest) -> Response {
     let state = call.http.core.state();
-    let tags: Vec<_> =
-        state.images.get(&call.repository).into_iter().flat_map(|known| known.tags.keys()).collect();
+    let pullable = call.pullable();
+    let all = state.images.get(&call.repository).into_iter().flat_map(|known| known.tags.iter());
+    let tags: Vec<_> = all.filter(|(_, tag)| pullable.contains(&tag.digest)).map(|(name, _)| name).collect();
     Json(json!({ "name": call.repository.to_string(), "tags": tags })).into_response()
 }
 
@@ -134,6 +139,10 @@ pub(crate) async fn tags(call: RegistryRequest) -> Response {
 pub(crate) async fn blob(method: Method, call: RegistryRequest) -> Result<Response> {
     let RegistryRequest { images, repository, .. } = &call;
     let digest = parsed::<Digest>(&call.path["digest"])?;
+    // The client of a push then sends the blob, and so shows that it has the content.
+    if !call.closed_blobs([digest.clone()].into()).await.is_empty() {
+        return Err(call.unknown(RegistryContent::Blob, digest.as_str()));
+    }
     let (size, body) = if method == Method::HEAD {
         (images.with_store(repository, &digest, Store::keep).await, Body::empty())
     } else {
@@ -150,6 +159,7 @@ pub(crate) async fn manifest(call: RegistryRequest) -> Result<Response> {
     let state = call.http.core.state();
     let reference = &call.path["reference"];
     let digest = state.images.get(&call.repository).and_then(|known| known.find(reference));
+    let digest = digest.filter(|digest| call.pullable().contains(digest));
     let digest = digest.ok_or_else(|| call.unknown(RegistryContent::Manifest, reference))?;
     // Clients push a manifest only if it is not found.
     let found = call.images.manifest(&call.repository, digest).await;
@@ -210,7 +220,11 @@ pub(crate) async fn upload(
         (Method::PUT, Some(digest)) => {
             let upload = receive(upload, &headers, body).await?;
             let location = call.created("blobs", &digest);
-            blocking(move || upload.finish(&digest)).await?;
+            let blob = digest.clone();
+            blocking(move || upload.finish(&blob)).await?;
+            if call.pullable() != Pullable::All {
+                call.images.with_store(&call.repository, &digest, Store::note_sent).await?;
+            }
             Ok(location)
         }
         (Method::PUT, None) => Err(refused(Code::InvalidRequest, "the query has no digest")),
@@ -346,6 +360,15 @@ pub(crate) async fn of_node(
 }
 
 impl RegistryRequest {
+    fn pullable(&self) -> Pullable {
+        self.http.core.state().pullable_images(self.caller.actor(), &self.repository)
+    }
+
+    /// Those of some blobs that do not exist for this caller, even if the server has them.
+    async fn closed_blobs(&self, blobs: BTreeSet<Digest>) -> BTreeSet<Digest> {
+        self.images.closed_blobs(&self.repository, self.pullable(), blobs).await
+    }
+
     fn quota(&self) -> Option<Quota> {
         let state = self.http.core.state();
         let Quota { app, org } = quota(&state, &self.repository);
@@ -387,10 +410,14 @@ impl RegistryRequest {
         references: &References,
     ) -> Result<()> {
         let Self { images, repository, .. } = self;
+        let named: BTreeSet<Digest> = references.blobs.iter().map(|blob| blob.digest.clone()).collect();
+        let closed = self.closed_blobs(named).await;
         for blob in &references.blobs {
             // Behind a load balancer, another server may have got it.
             let _missing = images.ensure(repository, &blob.digest).await;
-            if images.with_store(repository, &blob.digest, Store::keep).await != Some(blob.size) {
+            let is_open =
+                !closed.contains(&blob.digest) || images.was_sent_elsewhere(repository, &blob.digest).await;
+            if !is_open || images.with_store(repository, &blob.digest, Store::keep).await != Some(blob.size) {
                 let detail = format!("{repository} has no {} of {} bytes", blob.digest, blob.size);
                 return Err(RegistryContent::Blob
                     .unknown(Code::ImageInvalid, &detail)

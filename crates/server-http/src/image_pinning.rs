@@ -8,6 +8,7 @@ use crate::{
 };
 use futures_util::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
 use holdfast_api::{Code, Problem};
+use holdfast_domain::{images::Pullable, previews::PreviewRefusal};
 use holdfast_oci::{Login, Platform, RegistryAccess, Trust};
 use holdfast_types::{
     Digest, Name, OrgId,
@@ -101,17 +102,42 @@ pub async fn resolve(
                 format!("you have no role on {repository}, whose image this is"),
             ));
         }
-        return pushed(http, &repository, name, (reference, pinned)).await.map(Arc::new);
+        let pullable = http.core.state().pullable_images(caller.actor(), &repository);
+        return pushed(http, &repository, &pullable, name, (reference, pinned)).await.map(Arc::new);
     }
     let trust = trust(http, caller, org, &registry_of(reference).unwrap_or_default());
     let login = login(http, http.core.state().operates_cluster(caller.actor()), org, reference).await?;
-    ask(http, ImageQuery { reference: reference.to_owned(), pinned, trust, login }).await
+    let has_login = matches!(login, Login::User(_));
+    let image = ask(http, ImageQuery { reference: reference.to_owned(), pinned, trust, login }).await?;
+    if has_login && is_closed_to_previews(http, caller, org, &image.pinned.digest) {
+        // A public image, such as that of a database, is not production's own.
+        let pinned = Some(image.pinned.digest.clone());
+        let anonymous = ImageQuery { reference: reference.to_owned(), pinned, trust, login: Login::None };
+        if let Err(error) = ask(http, anonymous).await {
+            let is_unknown = error.problem.code == Code::ImageUnavailable;
+            return Err(if is_unknown { error } else { not_of_previews(reference) });
+        }
+    }
+    Ok(image)
+}
+
+/// Whether the caller may deploy only to previews, and only other environments of the org run this image.
+fn is_closed_to_previews(http: &Http, caller: &Caller, org: OrgId, digest: &Digest) -> bool {
+    let state = http.core.state();
+    let actor = caller.actor();
+    state.org_scope(org).is_some_and(|scope| state.deploys_only_previews(actor, &scope))
+        && state.is_image_of_others(actor, org, digest)
+}
+
+fn not_of_previews(reference: &str) -> ApiError {
+    refused(Code::Forbidden, PreviewRefusal::Image(reference.to_owned()).to_string())
 }
 
 /// Resolves the tag or digest `name` of an image that was pushed to the cluster.
 async fn pushed(
     http: &Http,
     repository: &Repository,
+    pullable: &Pullable,
     name: &str,
     (reference, pinned): (&str, Option<Digest>),
 ) -> Result<ResolvedImage> {
@@ -124,6 +150,9 @@ async fn pushed(
         let hint = format!("push it; holdfast images --pushed --app {} lists what there is", repository.app);
         refused(Code::ImageNotFound, format!("the servers do not have {reference}")).with_hint(hint)
     })?;
+    if !pullable.contains(digest) {
+        return Err(not_of_previews(reference));
+    }
     let registries = http.registries.clone().with_cluster(Arc::new(http.pushed_images()?.clone()));
     let access = RegistryAccess { registries: &registries, trust: Trust::Trusted, login: Login::None };
     let found = holdfast_oci::resolve(&repository.reference(digest), None, &Platform::host(), access).await;

@@ -171,7 +171,6 @@ pub(crate) fn check_user_unchanged(person: &Person, context: &Context) -> Result
 /// # Errors
 /// The rule that forbids it. Nothing has happened then.
 pub fn decide(state: &State, command: &Command, context: &Context) -> Result<Decision, Rejection> {
-    crate::previews::check_role(state, command, context)?;
     let decision = dispatch(state, command, context)?;
     // One command fits into a batch of the log.
     at_most("events that one command may cause", decision.events.len(), limits::COMMAND_EVENTS)?;
@@ -179,6 +178,7 @@ pub fn decide(state: &State, command: &Command, context: &Context) -> Result<Dec
     if matches!(command, Command::Volume(crate::volumes::VolumeCommand::Recover { .. })) {
         return Ok(decision);
     }
+    crate::preview_roles::check(state, &decision, context)?;
     crate::microvms::check_planned(state, &decision.events, context)?;
     crate::images::check_deploy(state, &decision.events, context)?;
     check_quotas(state, &decision.events, context)?;

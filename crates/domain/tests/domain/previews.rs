@@ -11,7 +11,11 @@ use holdfast_domain::{
     previews::{Countdown, PREVIEWS_MAX, PreviewCommand},
     quotas::QuotaRefusal,
 };
-use holdfast_types::{DurationMs, EnvId, Timestamp, manifest::Manifest, quota::Resource};
+use holdfast_types::{
+    DurationMs, EnvId, Timestamp,
+    manifest::{Manifest, Route, RouteMode},
+    quota::Resource,
+};
 
 const MINUTE: DurationMs = DurationMs::from_secs(60);
 const HOURS_3: DurationMs = DurationMs::from_secs(3 * 3600);
@@ -46,6 +50,19 @@ pub fn delete(sim: &SimCluster, env: EnvId) -> Command {
         shown: Content::of_env(&sim.state, env),
         confirmed: None,
     })
+}
+
+/// Creates a token with the role of a developer on one scope. Each token of a test needs its own number.
+pub fn developer_on(sim: &mut SimCluster, number: u8, scope: &str) -> Actor {
+    let org = sim.org;
+    let role = Role::Developer;
+    let create = Box::new(Command::Token(TokenCommand::Create { org, role, token: new_token(number) }));
+    let roles = [(scope.parse().expect("a scope"), role)].into();
+    let created = sim.ok(Command::Access(AccessCommand::Scoped { create, roles }));
+    match created[1] {
+        Event::RolesSet { holder, .. } => holder,
+        _ => panic!("{created:?}"),
+    }
 }
 
 /// A cluster with the preview `shop/pr-1`, and the steady clock of its leader.
@@ -183,18 +200,8 @@ fn previews_leave_half_of_a_quota() {
 #[test]
 fn role_on_previews_takes_nothing_else() {
     let mut sim = SimCluster::new();
-    let org = sim.org;
-    let role = Role::Developer;
-    let create = Box::new(Command::Token(TokenCommand::Create { org, role, token: new_token(9) }));
-    let roles = [("previews:acme/shop".parse().expect("a scope"), role)].into();
-    let created = sim.ok(Command::Access(AccessCommand::Scoped { create, roles }));
-    let ci: Actor = match created[1] {
-        Event::RolesSet { holder, .. } => holder,
-        _ => panic!("{created:?}"),
-    };
-    let create = Box::new(Command::Token(TokenCommand::Create { org, role, token: new_token(10) }));
-    let roles = [("env:acme/shop/live".parse().expect("a scope"), role)].into();
-    sim.ok(Command::Access(AccessCommand::Scoped { create, roles }));
+    let ci = developer_on(&mut sim, 9, "previews:acme/shop");
+    developer_on(&mut sim, 10, "env:acme/shop/live");
     let admitting = |label: &str| {
         let mut manifest = shop(None);
         manifest.network.allow_from.insert(label.parse().expect("a label"));
@@ -220,4 +227,48 @@ fn role_on_previews_takes_nothing_else() {
     assert!(!sim.state.may_deploy(ci, sim.env("shop", "prod")));
     sim.ok(apply(&sim, "pr-1", shop(Some("pr.example"))));
     sim.submit_by(ci, apply(&sim, "pr-1", shop(Some("pr.example")))).expect("it keeps its host");
+}
+
+#[test]
+fn role_on_previews_gets_nothing_back_by_a_rollback() {
+    let mut admitting = shop(None);
+    admitting.network.allow_from.insert("blog/prod".parse().expect("a label"));
+    for (first, expected) in [(shop(Some("pr.example")), "routes[0]"), (admitting, "network.allow_from")] {
+        let mut sim = SimCluster::new();
+        sim.add_host("one", 1024);
+        let ci = developer_on(&mut sim, 9, "previews:acme/shop");
+        for manifest in [first, shop(None)] {
+            sim.ok(preview(&sim, "pr-1", manifest));
+            sim.run(40);
+        }
+        let env = sim.env("shop", "pr-1");
+        let release = sim.state.envs[&env].releases.first().copied();
+        let back = Command::Deploy(DeployCommand::Rollback { env, release, ports: Ports::default() });
+        assert_rejected!(
+            sim.submit_by(ci, back.clone()),
+            Rejection::Preview(PreviewRefusal::Claim { ref path, .. }) if path == expected
+        );
+        sim.ok(back);
+    }
+}
+
+#[test]
+fn role_on_previews_is_checked_for_every_command() {
+    let mut sim = SimCluster::new();
+    let ci = developer_on(&mut sim, 9, "previews:acme/shop");
+    sim.apply(shop(None)).expect("accepted");
+    let mut site = shop(None);
+    site.routes.push(Route::new(RouteMode::Http, name("web"), name("http")));
+    sim.submit_by(ci, preview(&sim, "pr-1", site)).expect("a generated host name");
+    for (env, is_allowed) in [(sim.env("shop", "pr-1"), true), (sim.env("shop", "prod"), false)] {
+        let restart = Command::Deploy(DeployCommand::Restart { env, ports: Ports::default() });
+        for command in [scale(env, "web", 2), restart] {
+            let outcome = sim.submit_by(ci, command);
+            if is_allowed {
+                outcome.expect("its own preview");
+            } else {
+                assert_rejected!(outcome, Rejection::Preview(PreviewRefusal::NotPreview(_)));
+            }
+        }
+    }
 }

@@ -1,11 +1,14 @@
 //! Pushed images: who may deploy them, and which are kept.
 
-use crate::sim_cluster::{SimCluster, kinds, manifest, name};
+use crate::{
+    previews::developer_on,
+    sim_cluster::{SimCluster, kinds, manifest, name},
+};
 use holdfast_domain::{
     Command, DeployCommand, Event, Ports, Rejection,
     images::ImageRefusal,
     images::{ImageCommand, ImageEvent, PUSH_GRACE, Push},
-    previews::PreviewCommand,
+    previews::{PreviewCommand, PreviewRefusal},
 };
 use holdfast_types::{ByteSize, Digest, DurationMs, OrgId, plan::PinnedImage, registry::Repository};
 
@@ -98,6 +101,50 @@ fn tag_of_previews_does_not_reach_production() {
     sim.ok(apply(&sim, ("shop", "prod"), 3, Some("next")));
     push(&mut sim, image(4, Some(("commit", PREVIEWS)))).expect("a free tag");
     push(&mut sim, image(5, Some(("commit", "env:acme/shop/prod")))).expect("previews block no tag");
+}
+
+#[test]
+fn staging_blocks_no_push_of_production() {
+    const STAGING: &str = "env:acme/shop/staging";
+    const PROD: &str = "env:acme/shop/prod";
+    let mut sim = SimCluster::new();
+    push(&mut sim, image(1, Some(("v2", STAGING)))).expect("a free tag");
+    push(&mut sim, image(2, Some(("v2", PROD)))).expect("production takes the tag");
+    sim.ok(apply(&sim, ("shop", "prod"), 2, Some("v2")));
+    assert_rejected!(
+        push(&mut sim, image(1, Some(("v2", STAGING)))),
+        Rejection::Image(ImageRefusal::TagTaken { .. })
+    );
+    let staging = developer_on(&mut sim, 9, STAGING);
+    let prod = developer_on(&mut sim, 10, PROD);
+    assert_eq!([staging, prod].map(|actor| sim.state.image_share(actor, &shop())), [2, 1]);
+}
+
+#[test]
+fn role_on_previews_deploys_only_images_of_previews() {
+    let mut sim = SimCluster::new();
+    let ci = developer_on(&mut sim, 9, PREVIEWS);
+    let preview = |sim: &SimCluster, env: &str, number: u8| {
+        let command = Box::new(apply(sim, ("shop", env), number, None));
+        Command::Preview(PreviewCommand::Apply { apply: command, lifetime: DurationMs::from_secs(60) })
+    };
+    let pushing = |push: Push| Command::Image(ImageCommand::Push(shop(), push));
+    for number in 1..=2 {
+        sim.ok(pushing(image(number, None)));
+    }
+    sim.ok(apply(&sim, ("shop", "prod"), 1, None));
+    assert_rejected!(
+        sim.submit_by(ci, preview(&sim, "pr-1", 1)),
+        Rejection::Preview(PreviewRefusal::Image(_))
+    );
+    let index = Push { children: vec![digest(1)], ..image(3, None) };
+    assert_rejected!(sim.submit_by(ci, pushing(index)), Rejection::NotFound { .. });
+
+    sim.submit_by(ci, pushing(image(2, None))).expect("it has built the same image");
+    sim.submit_by(ci, preview(&sim, "pr-1", 2)).expect("its own image");
+    sim.ok(preview(&sim, "pr-2", 1));
+    sim.submit_by(ci, preview(&sim, "pr-1", 1)).expect("a developer has given it to a preview");
+    sim.assert_replays();
 }
 
 #[test]

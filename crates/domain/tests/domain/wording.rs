@@ -111,6 +111,8 @@ fn of_apps() -> Vec<Rejection> {
         ImageRefusal::TagTaken { tag: "latest".into(), scopes: "shop".into() }.into(),
         MicrovmRefusal::NotOperator("trust a volume").into(),
         PreviewRefusal::Reserved.into(),
+        PreviewRefusal::Grant.into(),
+        PreviewRefusal::Image("shop:1".into()).into(),
         PreviewRefusal::Lifetime(DurationMs::from_secs(0)).into(),
         RunRefusal::NoCommand { name: name("web") }.into(),
         RunRefusal::Overlap { task: name("report"), run }.into(),

@@ -18,7 +18,10 @@ pub use store::Store;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, future::BoxFuture, stream};
 use holdfast_api::IMAGE_COPY_TIMEOUT;
-use holdfast_domain::{Actor, Command, State, images::ImageCommand};
+use holdfast_domain::{
+    Actor, Command, State,
+    images::{ImageCommand, Pullable},
+};
 use holdfast_oci::{Chunks, ClusterImages, FetchError, References};
 use holdfast_server_core::{Core, STALE_AFTER};
 use holdfast_types::{Digest, DurationMs, NodeId, limits, registry::Repository};
@@ -62,6 +65,8 @@ pub enum PeerRequest {
     Copy(Repository, Digest),
     /// Send a byte for each of these images: 1 if you lack a part of it.
     Missing(Repository, Vec<Digest>),
+    /// Answer with an empty chunk if a role on only previews has sent you this blob lately.
+    Sent(Repository, Digest),
 }
 
 /// The size of a blob and a chunk of it; none if the server lacks it, and for a copy.
@@ -150,6 +155,46 @@ impl PushedImages {
             .ok_or_else(|| FetchError::not_in_cluster(digest))
     }
 
+    /// Those of `blobs` that are closed to a caller who may pull these images. A digest is no secret, so a role on only
+    /// previews gets a blob only if one of its images has it, or if such a role has sent the content to this server.
+    pub async fn closed_blobs(
+        &self,
+        repository: &Repository,
+        pullable: Pullable,
+        mut blobs: BTreeSet<Digest>,
+    ) -> BTreeSet<Digest> {
+        let Pullable::Only(images) = pullable else { return BTreeSet::new() };
+        let store = self.store.clone();
+        let repository = repository.clone();
+        blocking(move || {
+            blobs.retain(|blob| !images.contains(blob) && !store.was_sent(&repository, blob));
+            for image in &images {
+                if blobs.is_empty() {
+                    break;
+                }
+                let Some((_, references)) = read_manifest(&store, &repository, image) else { continue };
+                for blob in &references.blobs {
+                    blobs.remove(&blob.digest);
+                }
+            }
+            blobs
+        })
+        .await
+    }
+
+    /// Whether a role on only previews has sent a blob to another server lately. A server that is silent counts as no.
+    pub async fn was_sent_elsewhere(&self, repository: &Repository, digest: &Digest) -> bool {
+        let Some(cluster) = &self.cluster else { return false };
+        for peer in cluster.others() {
+            let request = PeerRequest::Sent(repository.clone(), digest.clone());
+            let _turn = READS.acquire().await;
+            if matches!(cluster.ask_for_images(peer, request, CHUNK_TIMEOUT.into()).await, Ok(Some(_))) {
+                return true;
+            }
+        }
+        false
+    }
+
     /// Copies what this server lacks of an image.
     async fn complete(&self, repository: &Repository, digest: &Digest) -> Result<(), FetchError> {
         let (_, references) = self.manifest(repository, digest).await?;
@@ -232,6 +277,10 @@ impl PushedImages {
                     )
                 };
                 Ok(Some((0, blocking(move || digests.iter().map(is_missing).collect()).await)))
+            }
+            PeerRequest::Sent(repository, digest) => {
+                let was_sent = self.with_store(&repository, &digest, Store::was_sent).await;
+                Ok(was_sent.then(|| (0, Bytes::new())))
             }
             PeerRequest::Copy(repository, digest) => {
                 // First, so that a blob that was about to be swept is either kept or copied again.

@@ -3,6 +3,7 @@
 //! ```text
 //! registry/ORG/APP/<sha256>       a manifest, a configuration or a layer
 //! registry/ORG/APP/upload-<id>    the start of one
+//! registry/ORG/APP/sent-<sha256>  empty: a role on only previews has sent this blob lately
 //! ```
 //!
 //! Invariants:
@@ -129,6 +130,32 @@ impl Store {
         let _not_swept = self.0.used.lock();
         let (file, size) = self.blob(repository, digest)?;
         file.set_modified(SystemTime::now()).ok().map(|()| size)
+    }
+
+    /// Notes for [`PUSH_GRACE`] that a role on only previews has sent the whole content of a blob.
+    ///
+    /// # Errors
+    /// The disk does not take the note.
+    pub fn note_sent(&self, repository: &Repository, digest: &Digest) -> Result<(), StoreError> {
+        let mut used = self.0.used.lock();
+        let path = self.sent_path(repository, digest);
+        let is_new = !path.exists();
+        File::create(path)?.set_modified(SystemTime::now())?;
+        if is_new {
+            *used.entry(repository.clone()).or_default() += FILE_BYTES;
+        }
+        Ok(())
+    }
+
+    /// Whether a blob has the note of [`Self::note_sent`], which is then kept for [`PUSH_GRACE`] at least.
+    pub fn was_sent(&self, repository: &Repository, digest: &Digest) -> bool {
+        let _not_swept = self.0.used.lock();
+        let note = File::open(self.sent_path(repository, digest));
+        note.and_then(|note| note.set_modified(SystemTime::now())).is_ok()
+    }
+
+    fn sent_path(&self, repository: &Repository, digest: &Digest) -> PathBuf {
+        self.dir(repository).join(format!("sent-{}", digest.hex()))
     }
 
     /// Deletes a blob that is damaged.

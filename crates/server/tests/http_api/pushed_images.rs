@@ -2,9 +2,9 @@
 
 use crate::http_api::test_server::*;
 use futures_util::{TryStreamExt as _, stream};
-use holdfast_api::{Code, QuotaRequest, routes};
+use holdfast_api::{ApplyRequest, Code, QuotaRequest, TokenRequest, TokenRole, routes};
 use holdfast_oci::{Descriptor, ImageManifest, Platform, digest_of};
-use holdfast_types::{Digest, quota::Resource, registry::Repository};
+use holdfast_types::{Digest, DurationMs, quota::Resource, registry::Repository};
 use serde_json::{Value, json};
 use std::{fs, path::PathBuf};
 
@@ -102,6 +102,50 @@ async fn layer_is_present_only_for_the_app_that_pushed_it() {
 }
 
 #[tokio::test]
+async fn token_for_previews_pulls_only_what_it_has_sent() {
+    const REFERENCE: &str = "holdfast.internal/main/shop:1";
+    let api = TestServer::start().await;
+    push(&api, "1", "private").await;
+    api.apply(REFERENCE).await;
+    let on = vec!["previews:main/shop".parse().expect("a scope")];
+    let token = TokenRequest { on, ..token_request(TokenRole::Developer) };
+    let token = api.write(routes::TOKEN_CREATE, &[], &token).await.expect("created");
+    let secret = token.result.secret.expect("a secret");
+    let ci = api.client(&secret);
+    let own = repository("shop");
+    let (manifest, config) = image("private", &Platform::host().architecture);
+    let digest = digest_of(&manifest);
+    let paths =
+        ["manifests/1".to_owned(), format!("manifests/{digest}"), format!("blobs/{}", digest_of(b"private"))];
+    let assert_pulls = async |expected: u16| {
+        for path in &paths {
+            let answer = api.bare("GET", &format!("/v2/main/shop/{path}")).bearer_auth(&secret).fetch().await;
+            assert_eq!(answer.status().as_u16(), expected, "{path}");
+        }
+    };
+    let expires = Some(DurationMs::from_secs(3600));
+    let mut preview = ApplyRequest { env: name("pr-1"), expires, ..shop(REFERENCE) };
+    preview.manifest.routes.clear();
+
+    assert_pulls(404).await;
+    let tags: Value = api.bare("GET", "/v2/main/shop/tags/list").bearer_auth(&secret).fetch_json().await;
+    assert_eq!(tags["tags"], json!([]));
+    assert_eq!(code(ci.plan(&name("main"), &preview).await), Code::Forbidden);
+    assert_eq!(code(ci.push_manifest(&own, &digest, manifest.clone()).await), Code::ImageInvalid);
+
+    for content in [b"private".to_vec(), config.into_bytes()] {
+        let blob = digest_of(&content);
+        let size = content.len() as u64;
+        assert!(!ci.has_blob(&own, &blob).await.expect("an answer"));
+        let (path, _) = ci.start_upload(&own, &blob, size).await.expect("started");
+        ci.finish_upload(&path, &blob, 0..size, stream::iter([Ok(content.into())])).await.expect("sent");
+    }
+    ci.push_manifest(&own, &digest, manifest).await.expect("it has all of the content");
+    assert_pulls(200).await;
+    ci.plan(&name("main"), &preview).await.expect("its own image");
+}
+
+#[tokio::test]
 async fn upload_goes_on_where_it_ended_and_only_right_content_is_stored() {
     let api = TestServer::start().await;
     let owner = api.owner();
@@ -113,7 +157,7 @@ async fn upload_goes_on_where_it_ended_and_only_right_content_is_stored() {
         request.body("0123").fetch().await.status().as_u16()
     };
     assert_eq!((patch("0-3").await, patch("0-3").await), (202, 416));
-    let other = api.create_token(holdfast_api::TokenRole::Developer).await;
+    let other = api.create_token(TokenRole::Developer).await;
     assert_eq!(api.bare("DELETE", &path).bearer_auth(other.secret).fetch().await.status(), 404);
     assert!(!owner.has_blob(&shop, &digest).await.expect("an answer"));
     assert_eq!(owner.start_upload(&shop, &digest, 10).await.ok(), Some((path, 4)));

@@ -1,0 +1,161 @@
+//! What a role on previews may bring about.
+//!
+//! The check looks at the events of a decision and at the state after them, never at the command. So a rollback, or a
+//! command that is added later, cannot do what an apply may not.
+
+use crate::{
+    decide::{Context, Decision, applied},
+    event::{Actor, Event, Subject},
+    previews::PreviewRefusal,
+    routes::owners::GrantEvent,
+    state::{State, WRITERS},
+};
+use holdfast_types::{
+    EnvId, OrgId, RoleScope, Timestamp, manifest::EnvLabel, plan::RouteMatch, registry::Repository,
+};
+use std::collections::BTreeSet;
+
+/// An environment that a decision is about.
+struct Affected {
+    id: EnvId,
+    org: OrgId,
+    label: EnvLabel,
+    is_preview: bool,
+}
+
+/// Rejects a decision that only a role on previews allows, if it changes another environment than a preview, or gives a
+/// preview something of other environments: a name, a host name, a port, their connections or their images.
+pub(crate) fn check(before: &State, decision: &Decision, context: &Context) -> Result<(), PreviewRefusal> {
+    let actor = context.actor;
+    let events = &decision.events;
+    if !before.roles_of(actor).any(|(scope, _)| matches!(scope, RoleScope::Previews(..))) {
+        return Ok(());
+    }
+    // What an operator does to nodes and keys affects every environment, but it deploys nothing.
+    let deploys = events
+        .iter()
+        .any(|event| matches!(event, Event::EnvironmentCreated { .. } | Event::DeployStarted { .. }));
+    if before.operates_cluster(actor) && !deploys {
+        return Ok(());
+    }
+    let after = applied(before, events, context);
+    let all = affected([before, &after], decision);
+    let may = |scope: Option<RoleScope>| before.has_role(actor, &WRITERS, scope);
+    let is_by_previews = all.iter().any(|env| may(before.previews_scope(env.org, &env.label.app)));
+    let is_by_name =
+        all.iter().any(|env| may(before.named_env_scope(env.org, &env.label.app, &env.label.env)));
+    if !is_by_previews || is_by_name {
+        return Ok(());
+    }
+    // Only the withdrawal of a grant reaches a second environment: it removes routes there.
+    if all.len() > 1 || events.iter().any(|event| matches!(event, Event::Grant(GrantEvent::Given(_)))) {
+        return Err(PreviewRefusal::Grant);
+    }
+    for env in &all {
+        if !env.is_preview {
+            return Err(PreviewRefusal::NotPreview(env.label.clone()));
+        }
+        if !before.envs.contains_key(&env.id) {
+            check_name(before, env, context.now)?;
+        }
+        check_routes(&after, env.id, events)?;
+        if !after.allows(env.id).is_subset(&before.allows(env.id)) {
+            let path = "network.allow_from".to_owned();
+            return Err(PreviewRefusal::Claim { path, what: "an environment" });
+        }
+    }
+    check_images(before, &after, events, actor)
+}
+
+/// The environments of a decision. What it creates is only in the later state, what it removes only in the earlier one.
+fn affected(states: [&State; 2], decision: &Decision) -> Vec<Affected> {
+    let mut ids: BTreeSet<EnvId> = decision.done.env.into_iter().collect();
+    for event in &decision.events {
+        ids.extend(states.iter().find_map(|state| env_of(state, event.subject())));
+    }
+    ids.into_iter().filter_map(|id| states.iter().find_map(|state| describe(state, id))).collect()
+}
+
+fn env_of(state: &State, subject: Subject) -> Option<EnvId> {
+    match subject {
+        Subject::Environment(id) | Subject::Secrets(id) => Some(id),
+        Subject::Release(id) => state.releases.get(&id).map(|release| release.env),
+        Subject::Deploy(id) => state.deploys.get(&id).map(|deploy| deploy.env),
+        Subject::Route(id) => state.routes.get(&id).map(|route| route.env),
+        Subject::Volume(id) => state.volumes.get(id).map(|volume| volume.env),
+        Subject::Instance(id) => match state.runs.get(id) {
+            Some(run) => Some(run.of.env),
+            None => state.instances.get(&id).map(|instance| instance.env),
+        },
+        _ => None,
+    }
+}
+
+fn describe(state: &State, id: EnvId) -> Option<Affected> {
+    let env = state.envs.get(&id)?;
+    let app = state.apps.get(&env.app)?;
+    let label = EnvLabel { app: app.name.clone(), env: env.name.clone() };
+    Some(Affected { id, org: app.org, label, is_preview: state.is_preview(id) })
+}
+
+/// Rejects a new preview under a name that is meant for another environment.
+fn check_name(before: &State, env: &Affected, now: Timestamp) -> Result<(), PreviewRefusal> {
+    let label = &env.label;
+    let admits =
+        |other: &EnvId| before.org_of(*other) == Some(env.org) && before.allows(*other).contains(label);
+    if before.envs.keys().any(admits) {
+        return Err(PreviewRefusal::Admitted(label.clone()));
+    }
+    // The environment's deployer would put secrets and data into an environment that this role reads, and that expires.
+    let named = before.named_env_scope(env.org, &label.app, &label.env);
+    if named.is_some_and(|scope| has_deployer(before, &scope, now)) {
+        return Err(PreviewRefusal::Promised(label.clone()));
+    }
+    Ok(())
+}
+
+/// Whether a user or a token may deploy by a role on exactly this scope.
+fn has_deployer(state: &State, scope: &RoleScope, now: Timestamp) -> bool {
+    let tokens = state.tokens.values().filter(|it| it.lives(now)).map(|it| &it.granted);
+    let users = state.people.values().filter(|it| it.is_present()).map(|it| &it.granted);
+    tokens.chain(users).any(|granted| granted.roles.get(scope).is_some_and(|role| WRITERS.contains(role)))
+}
+
+/// Rejects a new route, unless it has a generated host. The routes that a preview already has cause no such event.
+fn check_routes(after: &State, env: EnvId, events: &[Event]) -> Result<(), PreviewRefusal> {
+    for event in events {
+        let Event::RouteRequested { matches, .. } = event else { continue };
+        if is_generated(after, matches) {
+            continue;
+        }
+        let release = after.envs.get(&env).and_then(|env| after.release_of(env.target()));
+        let index = release.and_then(|release| {
+            release.manifest.routes.iter().position(|route| route.key().as_ref() == Some(matches))
+        });
+        let path = index.map_or_else(|| "routes".to_owned(), |index| format!("routes[{index}]"));
+        return Err(PreviewRefusal::Claim { path, what: "a host name or a port" });
+    }
+    Ok(())
+}
+
+/// Whether a route has a name directly below the domain. Every deploy has checked that such a name is its own.
+fn is_generated(state: &State, matches: &RouteMatch) -> bool {
+    let RouteMatch::Http { host, .. } = matches else { return false };
+    state.reserved_label(host).is_some_and(|label| host.as_str() == format!("{label}.{}", state.domain()))
+}
+
+/// Rejects a deploy of a pushed image that the actor may not pull.
+fn check_images(before: &State, after: &State, events: &[Event], actor: Actor) -> Result<(), PreviewRefusal> {
+    for event in events {
+        let Event::DeployStarted { release, .. } = event else { continue };
+        let Some(release) = after.releases.get(release) else { continue };
+        for image in release.images.all() {
+            let pinned = &image.pinned;
+            let Some((repository, _)) = Repository::of(&pinned.reference) else { continue };
+            if !before.pullable_images(actor, &repository).contains(&pinned.digest) {
+                return Err(PreviewRefusal::Image(pinned.reference.clone()));
+            }
+        }
+    }
+    Ok(())
+}
