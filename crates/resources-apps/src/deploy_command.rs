@@ -3,7 +3,7 @@
 use crate::routes::ports;
 use holdfast_api::{ApplyRequest, Code, Problem};
 use holdfast_domain::{Command, DeployCommand, Ports, State as Decided, state::Environment};
-use holdfast_server_http::{Caller, Http, Result, image_access, refused, submission};
+use holdfast_server_http::{Caller, Http, Result, image_access, instance_access, refused, submission};
 use holdfast_types::{EnvId, OrgId, image::Pins, limits, manifest::Manifest};
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ pub(crate) fn check_volumes(http: &Http, org: OrgId, request: &ApplyRequest) -> 
         .map_err(|rejection| submission::would_be_refused(&rejection))
 }
 
-/// Refuses volumes that would give developers an image that they may not pull.
+/// Refuses volumes that would give developers an image that they may not pull, or configuration that they may not read.
 pub(crate) async fn check_volume_images(
     http: &Http,
     caller: &Caller,
@@ -39,7 +39,7 @@ pub(crate) async fn check_volume_images(
         let restricted = state.restricted_images(caller.actor(), env, images);
         return image_access::check_fallback(http, env, &request.manifest, images, &restricted).await;
     }
-    image_access::check_manifest(http, caller, env, &request.manifest, images).await
+    instance_access::check_manifest(http, caller, env, &request.manifest, images).await
 }
 
 /// Validates a manifest by itself, before a registry is asked.

@@ -17,20 +17,20 @@ use holdfast_api::{
 use holdfast_domain::{
     NodeHealth, State as Decided,
     runs::Run,
-    state::{Instance, InstanceState, Release},
+    state::{Instance, InstanceState},
 };
 use holdfast_server_cluster::Forwarded;
 use holdfast_server_http::{
-    ApiError, Caller, FromPath as _, Http, Path, PathParams, Permission, Result, Stopping,
+    ApiError, Caller, FromPath as _, Http, Path, PathParams, Result, Stopping,
     agent_relay::AgentRequest,
-    image_access,
+    instance_access::{self, Through},
     layers::{audit, forwarding},
     lookup::EnvironmentRef,
     missing, refused,
     sessions::shells,
     websocket::{Socket, Upgrade},
 };
-use holdfast_types::{DurationMs, InstanceId, Name, NodeId, OrgId, limits};
+use holdfast_types::{DurationMs, InstanceId, Name, NodeId, limits};
 use std::sync::Arc;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_websockets::Message;
@@ -187,10 +187,8 @@ impl Session {
         }
         let state = self.http.core.state();
         let (id, instance) = choose(&state, &self.env, request)?;
-        if !matches!(action, Action::Port(_)) {
-            let release = state.releases.get(&instance.release).ok_or_else(|| missing("its release"))?;
-            check_files(&self.http, &self.caller, self.env.org, release).await?;
-        }
+        let release = state.releases.get(&instance.release).ok_or_else(|| missing("its release"))?;
+        instance_access::check(&self.http, &self.caller, self.env.id, Through::Instance(release)).await?;
         let process = instance.process.clone();
         let user = self.caller.share_holder(&state).to_string();
         Ok((Grant { instance: id, process, user, action, terminal }, instance.node))
@@ -249,16 +247,6 @@ impl Session {
     fn name_of(&self, node: NodeId) -> String {
         self.http.core.state().nodes.get(&node).map_or_else(|| node.to_string(), |node| node.name.to_string())
     }
-}
-
-/// Fails unless the caller may see what a command in an instance of a release can read: its image and its configuration.
-pub(crate) async fn check_files(http: &Http, caller: &Caller, org: OrgId, release: &Release) -> Result<()> {
-    let state = http.core.state();
-    for path in &release.manifest.config.namespaces {
-        let scope = state.named_namespace_scope(org, path).ok_or_else(|| missing("the org"))?;
-        caller.must(&state, Permission::Read, &scope)?;
-    }
-    image_access::check_release(http, caller, org, release).await
 }
 
 /// The instance that a request names. Otherwise the newest of its process that runs: a ready one if there is one.

@@ -19,7 +19,7 @@ use holdfast_domain::{
 use holdfast_server_core::encryption::{AssociatedData, DataKey};
 use holdfast_server_http::{
     Caller, FromPath as _, Http, Order, Prepared, Query, RawRequest, Read, Result, Versioned, Write,
-    layers::forwarding, lookup::EnvironmentRef, missing, page, refused,
+    instance_access, layers::forwarding, lookup::EnvironmentRef, missing, page, refused,
 };
 use holdfast_server_services::actor_names::name_of;
 use holdfast_types::{
@@ -116,6 +116,7 @@ pub(crate) async fn set(write: Write<SecretsRequest>, org: OrgId) -> Result<Prep
         return Ok((preparation, lock).into());
     }
     let EnvironmentRef { id: env, record, .. } = found?;
+    instance_access::check_variables(&state, &write.caller, env)?;
     write.precondition.check(Some(record.changed))?;
     let next = NextVersion::open(&http, &state, org, Some(env)).await?;
     if let Some(current) = state.secrets.bundles.get(&env).and_then(|bundle| bundle.current()) {

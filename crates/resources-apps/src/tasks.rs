@@ -7,8 +7,10 @@ use holdfast_domain::{
     runs::{Cause, NewRun, Run, RunCommand},
 };
 use holdfast_server_http::{
-    Caller, FromPath, Order, PathParams, Permission, Read, Result, Write, lookup::EnvironmentRef, missing,
-    page,
+    Caller, FromPath, Order, PathParams, Read, Result, Write,
+    instance_access::{self, Through},
+    lookup::EnvironmentRef,
+    missing, page,
 };
 use holdfast_types::{
     InstanceId, Name,
@@ -76,12 +78,10 @@ pub(crate) async fn start(write: Write<RunRequest>, env: EnvironmentRef) -> Resu
     let RunRequest { name, command, timeout, attached, terminal } = write.body;
     let name = name.map_or_else(|| exec::process_of(state, &env, None), Ok)?;
     if attached || !command.is_empty() {
-        let caller = Caller { permission: Permission::Exec, ..write.caller };
-        caller.must_reach(state, state.env_scope(env.id))?;
         // The one that rolls out may serve by the time this is decided.
         for deploy in [state.deploy_for(env.id, Cause::Request), env.record.rolling] {
             let Some(release) = state.release_of(deploy) else { continue };
-            exec::check_files(&write.http, &caller, env.org, release).await?;
+            instance_access::check(&write.http, &write.caller, env.id, Through::Instance(release)).await?;
         }
     }
     let attached = attached.then_some(if terminal { Attached::Terminal } else { Attached::Pipes });

@@ -49,14 +49,9 @@ pub async fn check_images(
     Err(refused(Code::Forbidden, detail).with_hint("ask an owner, admin or operator to do it"))
 }
 
-/// Fails unless the caller may pull the images that a volume was last deployed with.
-pub async fn check_volume(http: &Http, caller: &Caller, env: EnvId, volume: &Name) -> Result<()> {
-    let Some((org, last)) = last_release(http, env, volume) else { return Ok(()) };
-    check_images(http, caller, org, &last, mounting(&last.manifest, &last.images, volume)).await
-}
-
-/// Checks each volume that a manifest gives to an image of another repository, as [`check_volume`] does.
-pub async fn check_manifest(
+/// Fails if a manifest gives a volume to an image of another repository, and the caller may not pull the images that the
+/// volume was last deployed with.
+pub(crate) async fn check_manifest(
     http: &Http,
     caller: &Caller,
     env: EnvId,
@@ -120,7 +115,11 @@ pub async fn check_fallback(
 }
 
 /// The images of the processes and tasks that mount a volume.
-fn mounting<'a>(manifest: &Manifest, images: &'a Pins, volume: &Name) -> BTreeSet<&'a PinnedImage> {
+pub(crate) fn mounting<'a>(
+    manifest: &Manifest,
+    images: &'a Pins,
+    volume: &Name,
+) -> BTreeSet<&'a PinnedImage> {
     let mounts = |name: &&Name| manifest.mounts_of(name).any(|(mounted, _)| mounted.name == *volume);
     manifest.workloads().map(|(name, _)| name).filter(mounts).map(|name| images.of(name)).collect()
 }

@@ -23,6 +23,7 @@ pub mod image_access;
 pub mod image_pinning;
 pub mod image_resolver;
 mod inflight_requests;
+pub mod instance_access;
 mod known_devices;
 pub mod layers;
 mod listener;

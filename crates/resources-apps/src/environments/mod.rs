@@ -14,7 +14,7 @@ use holdfast_domain::{
     state::{InstanceState, Release},
 };
 use holdfast_server_http::{
-    FromPath as _, Read, Result, Write, image_access, image_pinning,
+    FromPath as _, Read, Result, Write, image_access, image_pinning, instance_access,
     lookup::{AppRef, EnvironmentRef},
     missing, refused,
 };
@@ -123,7 +123,7 @@ pub(crate) async fn rollback(write: Write<RollbackRequest>, env: EnvironmentRef)
     let ports = ports::now(&write.http);
     // The release is fixed here, so that the one that is checked is deployed.
     let (id, to) = rollback_target(&write.state, &env, write.body.release.as_deref())?;
-    image_access::check_manifest(http, &write.caller, env.id, &to.manifest, &to.images).await?;
+    instance_access::check_manifest(http, &write.caller, env.id, &to.manifest, &to.images).await?;
     image_access::check_fallback(http, env.id, &to.manifest, &to.images, &to.restricted).await?;
     Ok(Command::Deploy(DeployCommand::Rollback { env: env.id, release: Some(id), ports }))
 }

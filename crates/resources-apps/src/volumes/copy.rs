@@ -23,7 +23,10 @@ use holdfast_api::{
 use holdfast_server_cluster::Forwarded;
 use holdfast_server_http::{
     Caller, FromPath as _, Http, Path, PathParams, Producer, Query, Result, Stopping, StreamPermit,
-    agent_relay::AgentRequest, image_access, missing, refused, streams, submission::would_be_refused,
+    agent_relay::AgentRequest,
+    instance_access::{self, Through},
+    missing, refused, streams,
+    submission::would_be_refused,
 };
 use holdfast_types::{EnvId, Name, NodeId, VolumeId, limits};
 use std::convert::Infallible;
@@ -54,7 +57,7 @@ pub(crate) async fn out(
     if let Some(Forwarded { by }) = parts.extensions.get().copied() {
         return copy.forward_to_agent(&http, by, &parts);
     }
-    image_access::check_volume(&http, &caller, copy.env, &copy.name).await?;
+    instance_access::check(&http, &caller, copy.env, Through::Volume(&copy.name)).await?;
     let permit = http.streams.take(&http.core.state(), &caller)?;
     let pieces = copy.begin(&http, parts).await?;
     Ok(respond(RelayedPieces { http, caller, stopping, pieces, _permit: permit }))
@@ -75,7 +78,7 @@ pub(crate) async fn into(
     if let Some(Forwarded { by }) = parts.extensions.get().copied() {
         return copy.forward_to_agent(&http, by, &parts);
     }
-    image_access::check_volume(&http, &caller, copy.env, &copy.name).await?;
+    instance_access::check(&http, &caller, copy.env, Through::Volume(&copy.name)).await?;
     let _permit = http.streams.take(&http.core.state(), &caller)?;
     let (input, _withdraw) = http.log_relay.offer_input(copy.ask.ask, copy.node);
     let answer = copy.begin(&http, parts).await?;

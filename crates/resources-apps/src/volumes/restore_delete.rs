@@ -13,7 +13,10 @@ use holdfast_domain::{
     volumes::{self, Loss, Restoration, Restore, Restored, Source, Volume, VolumeCommand, replica_name},
 };
 use holdfast_server_http::{
-    ActionPreview, GuardedAction, Result, Write, bound, lookup, proof, refused, submission::would_be_refused,
+    ActionPreview, GuardedAction, Result, Write, bound,
+    instance_access::{self, Through},
+    lookup, proof, refused,
+    submission::would_be_refused,
 };
 use holdfast_types::{RoleScope, Timestamp, VolumeId, volume::Origin};
 use serde_json::json;
@@ -33,6 +36,7 @@ pub(crate) async fn restore(write: Write<VolumeRestoreRequest>, volume: VolumeNa
         // pull the image that filled its volumes.
         write.caller.must_reach(state, Some(RoleScope::Cluster))?;
     }
+    instance_access::check(&write.http, &write.caller, env.id, Through::Volume(&name)).await?;
     let from = source(request, write.http.core.cluster_id())?;
     let to = request.to.as_ref().map(|text| lookup::node_named(state, text)).transpose()?;
     let restore = Restore { env: env.id, name, replica, of: id, from, to, size: request.size };

@@ -119,8 +119,11 @@ async fn needs_access_to_the_configuration_of_the_instance() {
     let on = vec!["env:main/shop/prod".parse().expect("a scope")];
     let token = holdfast_api::TokenRequest { on, ..token_request(TokenRole::Developer) };
     let token = api.write(routes::TOKEN_CREATE, &[], &token).await.expect("created").result.secret;
-    let problem = refusal(api.client(&token.expect("a secret")).exec(SHOP_PROD, request(&["id"])).await);
-    assert!(problem.code == Code::Forbidden && problem.detail.contains("payroll"), "{problem:?}");
+    let developer = api.client(&token.expect("a secret"));
+    for action in [request(&["id"]).action, Action::Shell, Action::Port(80)] {
+        let problem = refusal(developer.exec(SHOP_PROD, Request { action, ..request(&[]) }).await);
+        assert!(problem.code == Code::Forbidden && problem.detail.contains("payroll"), "{problem:?}");
+    }
 }
 
 #[tokio::test]

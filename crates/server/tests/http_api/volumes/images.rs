@@ -1,7 +1,7 @@
 //! Releases with several images: their pins, who may use them, and warnings about their data.
 
 use super::*;
-use holdfast_api::{DeployRequest, RollbackQuery, ScaleRequest};
+use holdfast_api::{DeployRequest, RollbackQuery, ScaleRequest, TokenRequest};
 use holdfast_domain::{DeployCommand, DeployFailure};
 use holdfast_golden::assert_wording;
 
@@ -93,6 +93,37 @@ async fn developer_gets_no_closed_image_of_another_process() {
     let exposed = refusal(api.write(routes::DEPLOY, SHOP_PROD, &deploy(CLOSED, Some("db"))).await);
     assert_wording!("volume would be exposed", exposed.detail);
     api.write(routes::DEPLOY, SHOP_PROD, &deploy(CLOSED, None)).await.expect("web has no volume");
+}
+
+#[tokio::test]
+async fn volume_gives_nothing_of_a_closed_namespace() {
+    let fixture = VolumeFixture::start().await;
+    fixture.report_data(ready()).await;
+    let api = &fixture.api;
+    let namespace = serde_json::from_value(json!({ "path": "payroll" })).expect("a request");
+    api.write(routes::NAMESPACE_CREATE, MAIN_ORG, &namespace).await.expect("created");
+    let unbound = shop_with(IMAGE, data("web", "/data"));
+    let mut bound = shop_with(IMAGE, data("web", "/data"));
+    bound.manifest.config.namespaces.push("payroll".parse().expect("a path"));
+    api.write(routes::APPLY, MAIN_ORG, &bound).await.expect("applied");
+    let on = vec!["env:main/shop/prod".parse().expect("a scope")];
+    let token = TokenRequest { on, ..token_request(TokenRole::Operator) };
+    let token = api.write(routes::TOKEN_CREATE, &[], &token).await.expect("created");
+    let secret = token.result.secret.expect("a secret");
+    let env = DATA.trim_end_matches("/volumes/data");
+    for (path, body) in [
+        (format!("{DATA}/copy-in"), Value::Null),
+        (format!("{DATA}/copy-out"), Value::Null),
+        (format!("{DATA}/restore"), json!({ "snapshot": 1 })),
+        (format!("{env}/runs"), json!({ "name": "web", "command": ["id"] })),
+        (format!("{env}/secrets"), json!({ "secrets": { "KEY": "value" } })),
+        ("/v1/orgs/main/apply".to_owned(), json!(unbound)),
+    ] {
+        let request = api.bare("POST", &path).bearer_auth(&secret).request_id(api.id());
+        let request = request.header("content-type", "application/json").body(body.to_string());
+        let (status, refused) = problem(request).await;
+        assert!(status == 403 && refused.detail.contains("payroll"), "{path}: {refused:?}");
+    }
 }
 
 #[tokio::test]
