@@ -1,5 +1,5 @@
 # The app of holdfast.toml as a Compose file:
-#   DB_PASSWORD=… SECRET_KEY=… holdfast apply -f compose.yaml
+#   DB_PASSWORD=… SECRET_KEY=… holdfast apply -f compose.yaml --allow DB_PASSWORD --allow SECRET_KEY
 name: shop
 
 x-django: &django

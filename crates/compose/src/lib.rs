@@ -44,12 +44,12 @@ const ADDED_BYTES_MAX: usize = 32 << 20;
 /// Different notes, and different errors, that are kept.
 const MESSAGES_MAX: usize = 500;
 
-/// The folder of a project, and the variables of the user's shell.
+/// The folder of a project, and the variables of the user's shell. It decides what needs the user's consent.
 pub trait Folder {
-    /// What is at a path relative to the folder. The path has no `..`.
+    /// What is at a path relative to the folder. A path outside the folder begins with `..`, `/` or `~`.
     ///
     /// # Errors
-    /// Why it cannot be read: it is a link that leaves the folder, or has more than [`FILE_BYTES`].
+    /// Why it cannot be read: it is no regular file, or has more than [`FILE_BYTES`].
     fn read(&self, path: &str) -> Result<Entry, String>;
 
     /// The value of a variable of the shell.

@@ -5,7 +5,7 @@ use crate::{
     Entry, Translator, name_of,
     passwords::{MARK, has_word, is_password_name, reference, secret_name},
     pasted,
-    project::{Project, inside, outside, text_of},
+    project::{Project, inside, resolve, text_of},
     toml_tree::{Key, Toml},
     translated_service::{Mount, Service, Source},
     untranslated_keys::POWER,
@@ -69,7 +69,8 @@ impl Extras {
 
 /// The rest of a path that is this directory or below it.
 pub(crate) fn below<'a>(path: &'a str, directory: &str) -> Option<&'a str> {
-    let rest = if directory == "." && path != "." { Some(path) } else { None };
+    let is_outside = path == ".." || path.starts_with("../");
+    let rest = if directory == "." && path != "." && !is_outside { Some(path) } else { None };
     rest.or_else(|| {
         path.strip_prefix(directory).and_then(|rest| rest.strip_prefix('/').or(rest.is_empty().then_some("")))
     })
@@ -260,7 +261,7 @@ impl Translator<'_> {
         } else if self.is_pasted {
             self.refuse(at, pasted::no_mount(source));
         } else if !source.starts_with(['/', '~']) {
-            self.refuse(at, outside(source));
+            return self.bind(project, item, resolve(&at.directory, source), context, extras);
         } else {
             let way = "use a named volume for data, or copy files into the project's folder";
             self.refuse(at, format!("{source} is a path of the host, outside the project's folder; {way}"));
@@ -391,11 +392,7 @@ impl Translator<'_> {
                     .iter()
                     .filter(|name| !name.starts_with(".git") && !has_word("__pycache__ .DS_Store", name))
                 {
-                    self.collect(
-                        &inside("", &format!("{path}/{name}")).unwrap_or_default(),
-                        depth + 1,
-                        found,
-                    )?;
+                    self.collect(&resolve("", &format!("{path}/{name}")), depth + 1, found)?;
                 }
             }
         }

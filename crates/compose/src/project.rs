@@ -27,7 +27,7 @@ pub(crate) struct Project {
     pub root: Node,
 }
 
-/// A path of a file as one relative to the folder; none if it leads out of the folder.
+/// A path without `.` and `..`; none if it leads out of the folder.
 pub(crate) fn inside(directory: &str, path: &str) -> Option<String> {
     let mut parts = Vec::new();
     for part in directory.split('/').chain(path.split('/')) {
@@ -41,10 +41,25 @@ pub(crate) fn inside(directory: &str, path: &str) -> Option<String> {
     Some(if path.is_empty() { ".".to_owned() } else { path })
 }
 
-pub(crate) fn outside(path: &str) -> String {
-    format!(
-        "{path} is outside the project's folder; copy it there, or name a folder that has both with --folder"
-    )
+/// A path of a file as one relative to the folder. A path outside the folder begins with `..`, `/` or `~`.
+pub(crate) fn resolve(directory: &str, path: &str) -> String {
+    let is_whole = directory.is_empty() || path.starts_with('/') || path == "~" || path.starts_with("~/");
+    let whole = if is_whole { path.to_owned() } else { format!("{directory}/{path}") };
+    let mut parts: Vec<&str> = Vec::new();
+    for part in whole.split('/').filter(|part| !matches!(*part, "" | ".")) {
+        if part == ".." && parts.last().is_some_and(|last| !matches!(*last, ".." | "~")) {
+            parts.pop();
+        } else {
+            parts.push(part);
+        }
+    }
+    if whole.starts_with('/') {
+        format!("/{}", parts.join("/"))
+    } else if parts.is_empty() {
+        ".".to_owned()
+    } else {
+        parts.join("/")
+    }
 }
 
 impl Translator<'_> {
@@ -67,7 +82,7 @@ impl Translator<'_> {
     }
 
     fn read_dot_env(&mut self, directory: &str) {
-        let Some(path) = inside(directory, ".env") else { return };
+        let path = resolve(directory, ".env");
         let at = At::new(&path, directory);
         let entry = self.read(&path);
         // A directory of that name is a virtual environment of Python.
@@ -92,7 +107,7 @@ impl Translator<'_> {
         if self.is_pasted {
             return self.accept(&node.at, Err(pasted::no_file(&text)));
         }
-        self.accept(&node.at, inside(&node.at.directory, &text).ok_or_else(|| outside(&text)))
+        Some(resolve(&node.at.directory, &text))
     }
 
     /// The text of a file that must exist.

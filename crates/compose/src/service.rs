@@ -187,7 +187,7 @@ impl Translator<'_> {
         Some(context)
     }
 
-    /// A path that the builder reads. No link may lead it out of the folder.
+    /// A path that the builder reads. The folder learns of it, so that it can ask for consent.
     fn build_path(&mut self, node: &Node) -> Option<String> {
         let path = self.path(node)?;
         let entry = self.read(&path);

@@ -9,6 +9,7 @@
 mod args;
 mod cli;
 mod commands;
+mod consent;
 mod context;
 mod failure;
 mod files;

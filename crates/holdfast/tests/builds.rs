@@ -41,11 +41,15 @@ impl Project {
             .current_dir(&self.dir)
             .envs(self.builder.env())
             .env("XDG_CACHE_HOME", self.dir.join("../cache"));
+        // A proxy changes the hint of a failed build.
+        for name in ["HTTP_PROXY", "HTTPS_PROXY", "FTP_PROXY", "ALL_PROXY", "NO_PROXY"] {
+            command.env_remove(name).env_remove(name.to_ascii_lowercase());
+        }
         run(command.env("KEY", "12345").envs(variables.iter().copied()).args(arguments))
     }
 
     fn apply(&self, variables: &[(&str, &str)]) -> Cli {
-        self.run(PROGRAM, &["apply", "--yes"], variables)
+        self.run(PROGRAM, &["apply", "--yes", "--allow", "KEY", "--allow", "local:other"], variables)
     }
 
     fn get(&self, path: &str) -> String {
@@ -60,13 +64,13 @@ impl Project {
     /// None of it changes what is stored or what serves.
     fn refuses_bad_input(&self, build: &str) {
         let stored = self.stored();
-        self.run(PROGRAM, &["apply", "--plan"], &[]).fails(5, &["$KEY"]);
+        self.run(PROGRAM, &["apply", "--yes"], &[]).fails(5, &["--allow KEY"]);
         let refused = self.apply(&[("PATH", "/nowhere")]).fails(1, &["apt install buildah"]);
         assert_wording!("no builder", refused.error());
         self.declare(&build.replace("'web'", "'unused'"));
         assert_wording!("failed build", self.apply(&[]).fails(1, &["buildah build"]).hint());
-        self.declare("image.build = '..'");
-        assert_wording!("context outside the project", self.apply(&[]).exits(1).error());
+        self.declare("image.build = { context = '..', dockerfile = 'shop/Dockerfile' }");
+        self.apply(&[]).exits(5).has_code(Code::ConfirmationRequired);
         self.declare(&build.replace("'KEY'", "'HOLDFAST_TOKEN'"));
         assert_wording!("token as a build secret", self.apply(&[]).exits(1).error());
         self.declare("image = 'local:other'");

@@ -6,6 +6,7 @@ mod builds;
 mod cli_outcomes;
 mod cluster;
 mod config;
+mod consent;
 mod error_hints;
 mod exec;
 mod hosts;

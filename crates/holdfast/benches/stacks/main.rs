@@ -169,7 +169,8 @@ impl Fixture {
 
         let text = format!("release {release}.");
         let page = Page { host: HOST, port: 80, name: "shop.localhost", text: &text };
-        let ours = self.measure([self.holdfast("release", &["apply", "--yes"])], &page);
+        let allowed = format!("local:{image}");
+        let ours = self.measure([self.holdfast("release", &["apply", "--yes", "--allow", &allowed])], &page);
         let commands = [
             self.podman(&["push", "--quiet", "--tls-verify=false", &image, &remote]),
             self.on_peer("podman", &["pull", "--quiet", "--tls-verify=false", &remote]),

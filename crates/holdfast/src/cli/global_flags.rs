@@ -29,6 +29,7 @@ const USES: &[(&[&str], &str)] = &[
     (&[LOCAL, "context token timeout"], "up"),
     (&[LOCAL, "server token timeout"], "join"),
     (&[LOCAL], "contexts, contexts list, contexts use, contexts rename, contexts remove, contexts share"),
+    (&[LOCAL], "consent, consent list, consent give, consent withdraw"),
     (&[LOCAL, "server token"], "contexts add"),
     (&[LOCAL, "server context timeout request-id"], "login"),
     (&[WRITE], "logout"),

@@ -1,7 +1,8 @@
 //! `apply`, `deploy` and `rollback`: show the difference, ask, send, wait, print the receipt
 
 use super::{
-    init_from_compose::{self, Consent, Secrets},
+    consent::{AllowArgs, settle, settle_loaded},
+    init_from_compose::{self, PortConsent, Secrets},
     preview_manifest,
     registries::with_import,
     urls::{self, Serving, WithUrls},
@@ -9,10 +10,12 @@ use super::{
 };
 use crate::{
     args::{Global, YesArgs},
+    consent::Consent,
     context::{Context, EnvironmentName},
     failure::Failure,
-    images,
-    manifest::{self, Loaded, Target},
+    files,
+    images::{self, Sources},
+    manifest::{self, Target},
     output::{self, Form},
     prompt::{ask, confirm, has_terminal, not_confirmed},
 };
@@ -27,6 +30,7 @@ use serde::Serialize;
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
+    rc::Rc,
 };
 
 #[derive(Debug, Args)]
@@ -50,6 +54,8 @@ pub struct ApplyArgs {
     #[command(flatten)]
     pub compose: init_from_compose::ComposeArgs,
     #[command(flatten)]
+    pub allow: AllowArgs,
+    #[command(flatten)]
     pub yes: YesArgs,
 }
 
@@ -67,39 +73,50 @@ pub struct DeployArgs {
 
 /// Brings an environment to the manifest.
 pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Result<(), Failure> {
-    let file = args.file.first().map(PathBuf::as_path);
-    let consent = if args.plan || args.yes.yes { Consent::FlagsOnly } else { Consent::Ask };
+    let file = args.file.first().map_or(Path::new(manifest::HERE), PathBuf::as_path);
+    let ports = if args.plan || args.yes.yes { PortConsent::FlagsOnly } else { PortConsent::Ask };
+    let grants = args.allow.grants();
     let env = context.env.as_str();
     let target = if args.expires.is_some() { Target::Preview(env) } else { Target::Env(env) };
-    let (loaded, mut secrets) =
-        match init_from_compose::translated(context, &args.file, &args.compose, global, consent, target)
-            .await?
-        {
-            Some(translated) => translated,
-            None => (manifest::read(file, target)?, Secrets::new()),
-        };
+    let translated =
+        init_from_compose::translated(context, &args.file, &args.compose, global, &grants, ports, target)
+            .await?;
+    let (loaded, mut secrets) = match translated {
+        Some(translated) => translated,
+        None => {
+            let consent = Rc::new(Consent::new(files::parent(file), &grants));
+            let loaded = manifest::read(file, target, &consent).map_err(Failure::from);
+            (settle_loaded(context, &consent, loaded)?, Secrets::new())
+        }
+    };
     for name in args.secret {
         let value = std::env::var(name.as_str()).ok().filter(|value| !value.is_empty());
         let value =
             value.ok_or_else(|| Failure::usage(format!("the variable {name} is not set"), "export it"))?;
         secrets.insert(name, SecretText::new(value));
     }
-    let Loaded { mut manifest, builds, home, .. } =
-        preview_manifest::manifest_for(context, loaded, target).await?;
-    if let Some(app) = global.app.as_ref().filter(|app| **app != manifest.app) {
-        let named = file.unwrap_or(Path::new(manifest::HERE));
+    let loaded = preview_manifest::manifest_for(context, loaded, target).await?;
+    if let Some(app) = global.app.as_ref().filter(|app| **app != loaded.manifest.app) {
         return Err(Failure::usage(
-            format!("--app is {app}, and {} is the manifest of {}", named.display(), manifest.app),
+            format!("--app is {app}, and {} is the manifest of {}", file.display(), loaded.manifest.app),
             "leave --app out, or name the other manifest with -f",
         ));
     }
-    images::send_all(context, &mut manifest, &builds, &home, args.yes).await?;
+    // The manifest of a preview may need more than the first question has named.
+    let sources = Sources::find(context, &loaded)?;
+    settle(&loaded.consent)?;
+    let manifest = sources.send_all(context, loaded).await?;
     let mode = if args.plan { ApplyMode::PlanOnly } else { ApplyMode::Apply(args.yes) };
     let take_ports = args.take_port.into_iter().collect();
     let expires = args.expires;
     let request =
         ApplyRequest { take_ports, expires, secrets, ..ApplyRequest::new(context.env.clone(), manifest) };
-    apply_manifest(context, request, mode).await
+    apply_manifest(context, request, mode).await.map_err(|failure| match sources.flags_to_send() {
+        Some(flags) if failure.problem.code == Code::ImageNotFound => {
+            failure.with_hint(format!("to send the image from this machine, the same command with {flags}"))
+        }
+        _ => failure,
+    })
 }
 
 /// Whether the apply follows after the difference.
@@ -227,7 +244,7 @@ fn confirm_port(yes: YesArgs, port: u16) -> Result<(), Failure> {
 /// Deploys an image with the current manifest or, for a new app, with a minimal one.
 pub async fn deploy(context: &Context, args: DeployArgs) -> Result<(), Failure> {
     let env = context.environment()?;
-    let image = images::send(context, &env.app, &args.image, None, Path::new(".")).await?;
+    let image = images::send_typed(context, &env.app, &args.image).await?;
     let before = match context.client.read(routes::ENV, &env.names()).await {
         Ok(status) => status.release,
         Err(ClientError::Problem(problem)) if problem.code == Code::NotFound => None,

@@ -14,7 +14,7 @@ const GROUPS: [(&str, &str); 5] = [
         "init apply deploy status open explain ps top logs exec shell run port-forward scale restart rollback releases tasks wait apps envs routes domain dns certs",
     ),
     ("Data", "config secrets volumes backups"),
-    ("Access", "login logout whoami contexts orgs users tokens registries"),
+    ("Access", "login logout whoami contexts consent orgs users tokens registries"),
     (
         "Operate",
         "cluster nodes quotas microvms images events audit webhooks channels requests log views doctor version completion schema help",

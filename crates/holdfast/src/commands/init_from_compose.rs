@@ -1,7 +1,9 @@
 //! `init`, and what `apply` does first with a Compose file or a Dockerfile: translate, and ask which ports become public.
 
+use super::consent::{AllowArgs, settle, settle_loaded};
 use crate::{
     args::Global,
+    consent::Grants,
     context::Context,
     failure::Failure,
     manifest::{
@@ -33,7 +35,7 @@ pub struct ComposeArgs {
     /// The variables for a Compose file. Can be repeated [default: .env]
     #[arg(long, value_name = "PATH")]
     env_file: Vec<PathBuf>,
-    /// The folder that a Compose file may take files from [default: its directory]
+    /// The project's folder, whose files a Compose file reads without consent [default: its directory]
     #[arg(long, value_name = "DIR")]
     folder: Option<PathBuf>,
 }
@@ -49,11 +51,13 @@ pub struct InitArgs {
     print_secrets: bool,
     #[command(flatten)]
     compose: ComposeArgs,
+    #[command(flatten)]
+    allow: AllowArgs,
 }
 
 /// Whether the user is asked about ports that `--publish` does not name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Consent {
+pub enum PortConsent {
     Ask,
     FlagsOnly,
 }
@@ -67,7 +71,8 @@ pub async fn translated(
     files: &[PathBuf],
     args: &ComposeArgs,
     global: &Global,
-    consent: Consent,
+    grants: &Grants,
+    consent: PortConsent,
     target: Target<'_>,
 ) -> Result<Option<(Loaded, Secrets)>, Failure> {
     if !compose::is_wanted(files) {
@@ -77,14 +82,15 @@ pub async fn translated(
         }
         return Ok(None);
     }
-    let project = open(files, args)?;
+    let project = open(files, args, grants)?;
     let mut input = input_of(&project, args, global)?;
     if input.files.is_empty() && !project.home.join("Dockerfile").exists() {
         let next = "add a Dockerfile; or run holdfast init, and name an image in holdfast.toml";
         return Err(Failure::usage("a Procfile has only commands, and no image to run them in", next));
     }
     // The errors of the files come before those of the server.
-    let app = translate(&project, &input, target)?.1.manifest.app;
+    let loaded = translate(&project, &input, target).map(|(_, loaded)| loaded);
+    let app = settle_loaded(context, &project.consent, loaded)?.manifest.app;
     input.deployed = match context.client.read(routes::ENV, &[&context.org, &app, &context.env]).await {
         Ok(status) => deployed(status),
         // The plan creates it, or says which role is missing.
@@ -99,15 +105,18 @@ pub async fn translated(
 
 /// Writes `holdfast.toml`. Contacts no server.
 pub fn init(args: &InitArgs, global: &Global) -> Result<(), Failure> {
-    let project = open(&args.file, &args.compose)?;
+    let project = open(&args.file, &args.compose, &args.allow.grants())?;
     let path = project.home.join(manifest::HERE);
     let exists =
         || Failure::usage(format!("{} exists; nothing was written", path.display()), "move it away first");
     if !args.print_secrets && path.symlink_metadata().is_ok() {
         return Err(exists());
     }
-    let consent = if args.print_secrets { Consent::FlagsOnly } else { Consent::Ask };
+    let consent = if args.print_secrets { PortConsent::FlagsOnly } else { PortConsent::Ask };
     let input = input_of(&project, &args.compose, global)?;
+    let translated = translate(&project, &input, "prod".into());
+    settle(&project.consent)?;
+    translated?;
     let (translation, _) = with_consent(&project, input, consent, "prod".into())?;
     if args.print_secrets {
         output::value(&secret_file::render(
@@ -143,14 +152,15 @@ pub fn init(args: &InitArgs, global: &Global) -> Result<(), Failure> {
     Ok(())
 }
 
-fn open(files: &[PathBuf], args: &ComposeArgs) -> Result<Project, Failure> {
+fn open(files: &[PathBuf], args: &ComposeArgs, grants: &Grants) -> Result<Project, Failure> {
     let unusable = |what: String| Failure::usage(what, "name a Compose file with -f");
-    Project::open(files, args.folder.as_deref()).map_err(unusable)
+    Project::open(files, args.folder.as_deref(), grants).map_err(unusable)
 }
 
 /// What is translated, with the user's options.
 fn input_of<'a>(project: &'a Project, args: &ComposeArgs, global: &Global) -> Result<Input<'a>, Failure> {
     let mut input = project.input();
+    args.env_file.iter().for_each(|path| project.consent.want_named(path));
     let env_files: Result<_, String> = args.env_file.iter().map(|path| compose::named_file(path)).collect();
     input.env_files = env_files.map_err(|what| Failure::usage(what, "check --env-file"))?;
     input.app = global.app.clone();
@@ -166,7 +176,7 @@ fn translate(
 ) -> Result<(Translation, Loaded), Failure> {
     let refused = |all: Vec<Message>| Failure::of_manifest(all.iter().map(ToString::to_string).collect());
     let translation = holdfast_compose::translate(input).map_err(refused)?;
-    let loaded = manifest::load(manifest::HERE, &translation.text, &project.home, target);
+    let loaded = manifest::load(manifest::HERE, &translation.text, &project.home, target, &project.consent);
     let loaded = loaded.map_err(|errors| refused(at_origins(&translation, &errors)))?;
     Ok((translation, loaded))
 }
@@ -175,7 +185,7 @@ fn translate(
 fn with_consent(
     project: &Project,
     mut input: Input<'_>,
-    consent: Consent,
+    consent: PortConsent,
     target: Target<'_>,
 ) -> Result<(Translation, Loaded), Failure> {
     // Errors come before questions.
@@ -189,7 +199,7 @@ fn with_consent(
             "leave it out; the notes then name the ports that can become public",
         ));
     }
-    if consent == Consent::FlagsOnly || !input.publish.is_empty() || !has_terminal() {
+    if consent == PortConsent::FlagsOnly || !input.publish.is_empty() || !has_terminal() {
         return Ok((translation, loaded));
     }
     // Several services may have one number.

@@ -13,6 +13,7 @@ mod cluster;
 mod config;
 pub mod confirm;
 mod confirm_text;
+mod consent;
 mod contexts;
 mod delete;
 mod deploy_progress;
@@ -224,6 +225,9 @@ pub enum Daily {
     Channels(OptionalVerb<channels::ChannelsVerb>),
     /// Manage saved contexts
     Contexts(OptionalVerb<contexts::ContextsVerb>),
+    /// Show, give or withdraw consent for what projects read outside their folders
+    #[command(after_help = example("consent withdraw DB_PASSWORD"))]
+    Consent(OptionalVerb<consent::ConsentVerb>),
     /// Log in with name and password, and save the token
     #[command(after_help = example("login ann --server https://holdfast.example:7070"))]
     Login(login::LoginArgs),
@@ -282,6 +286,7 @@ pub fn run(command: Daily, global: Global, cli: fn() -> clap::Command) -> Result
     // Reads files of this machine only: it needs no server and no context.
     let command = match command {
         Daily::Contexts(OptionalVerb { verb }) => return contexts::run(verb, &global),
+        Daily::Consent(OptionalVerb { verb }) => return consent::run(verb, &global),
         Daily::Init(args) => return init_from_compose::init(&args, &global),
         Daily::Help { topic } => return help::run(cli(), &topic),
         Daily::Completion { shell } => {
@@ -416,6 +421,7 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Log(_) => unreachable!("it was run offline"),
         Daily::Init(_)
         | Daily::Completion { .. }
+        | Daily::Consent(_)
         | Daily::Contexts(_)
         | Daily::Manual { .. }
         | Daily::Schema

@@ -18,7 +18,8 @@ pub async fn manifest_for(
         if !is_preview(context, &loaded.manifest.app).await? {
             return Ok(loaded);
         }
-        loaded = manifest::load(&loaded.name, &loaded.text, &loaded.home, Target::Preview(env))?;
+        loaded =
+            manifest::load(&loaded.name, &loaded.text, &loaded.home, Target::Preview(env), &loaded.consent)?;
     }
     context.form.note(
         "note: a preview takes host names, ports, schedules, backups, namespaces and allow_from only from \

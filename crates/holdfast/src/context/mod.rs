@@ -12,6 +12,7 @@ pub mod sudo_user;
 
 use crate::{
     args::{Global, TypedScope},
+    consent::{Grants, Store},
     failure::Failure,
     manifest,
     output::{self, Form},
@@ -118,7 +119,9 @@ impl Context {
     pub fn new(global: &Global) -> Result<Self, Failure> {
         let path = saved_path();
         let mut saved = SavedContexts::load(path.as_deref())?;
-        let here = manifest::here().ok().and_then(|text| app_of(&text)).or_else(manifest::compose::app_here);
+        let grants = Grants { typed: Vec::new(), store: path.as_deref().map(Store::beside) };
+        let here = manifest::here().ok().and_then(|text| app_of(&text));
+        let here = here.or_else(|| manifest::compose::app_here(&grants));
         let all = saved.clone();
         saved.choose(global)?;
         let file = path.and_then(|path| AnnouncedServers::of(&saved, &path));

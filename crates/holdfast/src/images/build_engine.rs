@@ -1,17 +1,17 @@
 //! Docker, Podman and Buildah: which one is there, and its command for a build.
 //!
-//! The manifest may come from a stranger's repository. So a build gets no file from outside the project, and none of
-//! Holdfast's own variables.
+//! The manifest may come from a stranger's repository. So a builder gets copies of the context and the Dockerfile, and
+//! what it would pass to a build by itself is turned off.
 
-use super::push::Target;
+use super::{base_images, build_context, build_inputs::Inputs, push::Target};
 use crate::{
+    consent::{Consent, OWN_VARIABLES, Thing},
     failure::Failure,
-    manifest::{Build, BuildSecret},
 };
 use holdfast_api::Code;
 use std::{
     io::Write as _,
-    path::{Path, PathBuf},
+    path::PathBuf,
     process::{Command, Stdio},
 };
 
@@ -23,6 +23,11 @@ const REGISTRIES: &str = "CONTAINERS_REGISTRIES_CONF";
 const ENGINES: [Engine; 3] = [Engine("docker"), Engine("podman"), Engine::BUILDAH];
 /// Lines of a tool's output that an error repeats.
 const ERROR_LINES: usize = 20;
+/// The variables that builders pass to a build by themselves, in upper and in lower case. They often hold a password.
+const PROXY_VARIABLES: [&str; 5] = ["HTTP_PROXY", "HTTPS_PROXY", "FTP_PROXY", "ALL_PROXY", "NO_PROXY"];
+/// The ways in which `FROM` makes Podman and Buildah read an image from a path of this machine, or from Docker.
+const LOCAL_TRANSPORTS: [&str; 8] =
+    ["dir", "oci", "oci-archive", "docker-archive", "docker-daemon", "tarball", "sif", "ostree"];
 
 /// A program that builds and keeps images.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,7 +88,7 @@ impl Engine {
     fn finish(self, command: &mut Command, verb: &str) -> Result<Vec<u8>, Failure> {
         let own = std::env::vars_os()
             .map(|(name, _)| name)
-            .filter(|name| name.to_string_lossy().starts_with("HOLDFAST_"));
+            .filter(|name| name.to_string_lossy().starts_with(OWN_VARIABLES));
         own.for_each(|name| _ = command.env_remove(name));
         let output = command.stdin(Stdio::null()).output();
         let output = output.map_err(|error| {
@@ -100,9 +105,51 @@ impl Engine {
         Err(failed(what, "correct what its output says; nothing was deployed"))
     }
 
+    /// Notes the images of a Dockerfile that were built on this machine, and so need consent.
+    pub(super) fn want_base_images(self, inputs: &Inputs, consent: &Consent) {
+        let names = base_images::names(&inputs.dockerfile, &inputs.build.args);
+        if names.is_empty() {
+            return;
+        }
+        let name_field = if self == Self::BUILDAH { "{{.Name}}" } else { "{{.Repository}}" };
+        let format = ["{{.ID}}", name_field, "{{.Digest}}"].join(" ");
+        // An engine that cannot list its store cannot build from it either.
+        let listing = self.run(&["images", "--all", "--digests", "--format", &format]).unwrap_or_default();
+        let listing = String::from_utf8_lossy(&listing);
+        for name in names.into_iter().filter(|name| base_images::may_be_private(name, &listing)) {
+            consent.want(Thing::Image(name));
+        }
+    }
+
+    /// The flags that give a build only the proxy variables that are allowed.
+    fn proxy_flags(self, consent: &Consent) -> Vec<String> {
+        let mut flags = Vec::new();
+        if self.shares_storage() {
+            flags.push("--http-proxy=false".to_owned());
+        }
+        for upper in PROXY_VARIABLES {
+            let spellings = [upper.to_owned(), upper.to_ascii_lowercase()];
+            let is_allowed = spellings.iter().any(|name| consent.allows(&Thing::Variable(name.clone())));
+            for name in spellings {
+                if is_allowed && std::env::var_os(&name).is_some() {
+                    flags.push(format!("--build-arg={name}"));
+                } else if !is_allowed && !self.shares_storage() {
+                    // Docker takes the proxies from its own settings, unless they have a value.
+                    flags.push(format!("--build-arg={name}="));
+                }
+            }
+        }
+        flags
+    }
+
     /// Builds an image for the hosts, and returns its name in the engine.
-    pub(super) fn build(self, target: &Target<'_>, build: &Build, home: &Path) -> Result<String, Failure> {
-        let context = inside(&home.join(&build.context), home)?;
+    pub(super) fn build(
+        self,
+        target: &Target<'_>,
+        inputs: &Inputs,
+        consent: &Consent,
+    ) -> Result<String, Failure> {
+        let Inputs { build, context, .. } = inputs;
         let form = target.context.form;
         // One name for each build, so that builds do not take each other's, and the engine keeps their cache.
         let key = holdfast_oci::digest_of(format!("{context:?} {build:?}").as_bytes());
@@ -117,6 +164,7 @@ impl Engine {
         };
         command.arg(format!("--platform={}", target.platform)).arg(format!("--tag={name}"));
         command.args(build.target.iter().map(|stage| format!("--target={stage}")));
+        command.args(self.proxy_flags(consent));
         command.args(build.args.iter().map(|(name, value)| format!("--build-arg={name}={value}")));
         let scratch = super::layers::scratch()?;
         let write = |name: &str, text: &[u8]| {
@@ -126,19 +174,27 @@ impl Engine {
                 .map(|()| path)
                 .map_err(|error| Failure::local(format!("cannot write a temporary file: {error}")))
         };
-        for (id, secret) in &build.secrets {
-            command.arg(format!("--secret=id={id},{}", secret_source(id, secret, home)?));
-        }
+        command.args(inputs.secrets.iter().map(|secret| format!("--secret={secret}")));
         if let Some(settings) = registry_settings().and_then(|settings| with_docker_hub(&settings)) {
             command.env(REGISTRIES, write("registries.conf", settings.as_bytes())?);
         }
-        let dockerfile = match (&build.dockerfile_inline, &build.dockerfile) {
-            (Some(text), _) => write("Dockerfile", text.as_bytes())?,
-            (None, Some(path)) => inside(&context.join(path), home)?,
-            (None, None) => inside(&context.join("Dockerfile"), home)
-                .or_else(|none| inside(&context.join("Containerfile"), home).or(Err(none)))?,
-        };
-        command.arg("--file").arg(dockerfile).arg(&context);
+        if self.shares_storage()
+            && let Some(policy) = image_policy().and_then(|policy| without_local_transports(&policy))
+        {
+            command.arg("--signature-policy").arg(write("policy.json", policy.as_bytes())?);
+        }
+        // Under a name that ends in `.in`, Buildah would let the Dockerfile include any file of this machine.
+        let dockerfile = write("Dockerfile", inputs.dockerfile.as_bytes())?;
+        if let Some(text) = &inputs.own_ignore_file {
+            write("Dockerfile.dockerignore", text.as_bytes())?;
+        }
+        let copy = scratch.path().join("context");
+        let ignored = inputs.own_ignore_file.as_ref().unwrap_or(&inputs.ignore_file);
+        build_context::copy(context, &copy, ignored, consent).map_err(|error| {
+            let what = format!("the context of the build cannot be copied: {error}");
+            failed(what, "name what the build does not need in .dockerignore, or set TMPDIR for more room")
+        })?;
+        command.arg("--file").arg(dockerfile).arg(&copy);
         form.note(&crate::output::plain(&format!(
             "building {} for {} with {}",
             context.display(),
@@ -148,8 +204,43 @@ impl Engine {
         if form.is_text() {
             command.stdout(std::io::stderr()).stderr(Stdio::inherit());
         }
-        self.finish(&mut command, "build").map(|_| name)
+        self.finish(&mut command, "build").map(|_| name).map_err(|failure| with_proxy_hint(failure, consent))
     }
+}
+
+/// A build may have failed because it did not get the proxy of this machine.
+fn with_proxy_hint(failure: Failure, consent: &Consent) -> Failure {
+    let mut flags = Vec::new();
+    for upper in PROXY_VARIABLES {
+        let spellings = [upper.to_owned(), upper.to_ascii_lowercase()];
+        let is_set = spellings.iter().any(|name| std::env::var_os(name).is_some());
+        if is_set && !spellings.iter().any(|name| consent.allows(&Thing::Variable(name.clone()))) {
+            flags.push(Thing::Variable(upper.to_owned()).flag());
+        }
+    }
+    if flags.is_empty() {
+        return failure;
+    }
+    failure
+        .with_hint(format!("correct what its output says; if it needs your proxy, add {}", flags.join(" ")))
+}
+
+/// The `policy.json` that Podman and Buildah would read.
+fn image_policy() -> Option<String> {
+    let own = std::env::home_dir().map(|home| home.join(".config/containers/policy.json"));
+    let shared = ["/etc/containers/policy.json", "/usr/share/containers/policy.json"].map(PathBuf::from);
+    own.into_iter().chain(shared).find_map(|path| std::fs::read_to_string(path).ok())
+}
+
+/// That policy with [`LOCAL_TRANSPORTS`] rejected. Its rules for registries stay.
+fn without_local_transports(policy: &str) -> Option<String> {
+    let mut policy: serde_json::Value = serde_json::from_str(policy).ok()?;
+    let transports =
+        policy.as_object_mut()?.entry("transports").or_insert(serde_json::json!({})).as_object_mut()?;
+    for name in LOCAL_TRANSPORTS {
+        transports.insert(name.to_owned(), serde_json::json!({ "": [{ "type": "reject" }] }));
+    }
+    Some(policy.to_string())
 }
 
 /// The `registries.conf` that Podman and Buildah would read.
@@ -168,49 +259,26 @@ fn with_docker_hub(settings: &str) -> Option<String> {
         .then(|| format!("{KEY} = ['docker.io']\n{settings}"))
 }
 
-/// Where a builder finds a secret, as its option says it.
-fn secret_source(id: &str, secret: &BuildSecret, home: &Path) -> Result<String, Failure> {
-    let refused = |why: String, next| Err(failed(format!("the build secret {id} {why}"), next));
-    match secret {
-        BuildSecret::File(path) => match inside(&home.join(path), home)?.display().to_string() {
-            path if path.contains([',', '"']) => {
-                refused(format!("is in {path}"), "use a path without commas and quotes")
-            }
-            path => Ok(format!("src={path}")),
-        },
-        BuildSecret::Env(name) if name.starts_with("HOLDFAST_") => {
-            refused(format!("asks for {name}, which no build gets"), "use another variable")
-        }
-        BuildSecret::Env(name) if std::env::var_os(name).is_none() => {
-            refused(format!("needs the variable {name}"), "export it")
-        }
-        BuildSecret::Env(name) => Ok(format!("env={name}")),
-    }
-}
-
-/// The real path of a file or directory, if it is in `home` or in the current directory, and not in `.git`.
-pub(super) fn inside(path: &Path, home: &Path) -> Result<PathBuf, Failure> {
-    let real = path
-        .canonicalize()
-        .map_err(|error| failed(format!("{}: {error}", path.display()), "check the path"))?;
-    let is_in = |dir: &Path| {
-        let below = dir.canonicalize().ok().and_then(|dir| real.strip_prefix(dir).ok());
-        below.is_some_and(|below| below.iter().all(|part| part != ".git"))
-    };
-    // The home directory, and what contains it, is no project.
-    let is_project = |dir: &PathBuf| {
-        !std::env::home_dir().is_some_and(|own| own.starts_with(dir)) && dir.parent().is_some()
-    };
-    if is_in(home) || std::env::current_dir().ok().filter(is_project).is_some_and(|dir| is_in(&dir)) {
-        return Ok(real);
-    }
-    let what = format!("{} leads out of the project, to {}", path.display(), real.display());
-    Err(failed(what, "run holdfast in a directory that contains it, and name the manifest with -f"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn policy_rejects_paths_and_keeps_the_rules_for_registries() {
+        let own =
+            r#"{ "default": [], "transports": { "docker": { "a.example": [] }, "oci": { "/srv": [] } } }"#;
+        let policy = without_local_transports(own).expect("a policy");
+        let policy: serde_json::Value = serde_json::from_str(&policy).expect("JSON");
+        assert_eq!(policy["transports"]["docker"], serde_json::json!({ "a.example": [] }));
+        assert_eq!(policy["transports"]["oci"], serde_json::json!({ "": [{ "type": "reject" }] }));
+    }
+
+    #[test]
+    fn builders_pass_on_no_proxy_by_themselves() {
+        let consent = Consent::new(std::path::Path::new("."), &crate::consent::Grants::default());
+        assert_eq!(Engine::BUILDAH.proxy_flags(&consent), ["--http-proxy=false"]);
+        assert!(Engine("docker").proxy_flags(&consent).contains(&"--build-arg=https_proxy=".to_owned()));
+    }
 
     #[test]
     fn short_names_mean_docker_hub_unless_the_machine_says_otherwise() {

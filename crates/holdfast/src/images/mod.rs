@@ -4,19 +4,24 @@
 //!   build ─► engine ─ export ─┐
 //!                      oci: ──┴─► a configuration and layers ─ what the cluster lacks ─► holdfast.internal/ORG/APP@sha256:…
 //! ```
+//!
+//! [`Sources::find`] comes first. It notes all that needs the user's consent, and neither builds nor sends.
 
+mod base_images;
+mod build_context;
 mod build_engine;
+mod build_inputs;
 mod layers;
 mod push;
 
 use crate::{
-    args::YesArgs,
+    consent::{Consent, Thing},
     context::Context,
     failure::Failure,
-    manifest::{Build, Builds, LOCAL, absolute_reference},
-    prompt::confirm,
+    manifest::{LOCAL, Loaded, absolute_reference},
 };
 use build_engine::Engine;
+use build_inputs::Inputs;
 use holdfast_api::{Code, routes};
 use holdfast_oci::{FetchError, ImageConfig, Login, Platform, Reference, RegistryAccess, Trust};
 use holdfast_types::{
@@ -25,75 +30,176 @@ use holdfast_types::{
     registry::{CLUSTER_REGISTRY, Repository},
 };
 use push::{Blob, Target};
-use std::{collections::BTreeMap, path::Path};
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, UdpSocket},
+    path::{Path, PathBuf},
+};
 
-/// Sends the images of a manifest that are on this machine, and gives it their references in the cluster.
-pub async fn send_all(
-    context: &Context,
-    manifest: &mut Manifest,
-    builds: &Builds,
-    home: &Path,
-    yes: YesArgs,
-) -> Result<(), Failure> {
-    let mut sent = BTreeMap::new();
-    for (_, reference) in manifest.images() {
-        if !sent.contains_key(reference) {
-            for name in builds.get(reference).into_iter().flat_map(Build::variables) {
-                // The manifest may be a stranger's, and the build runs before the plan is shown.
-                context.form.note(&format!("a build asks for ${name} of this machine"));
-                confirm(yes, "give it?")?;
-            }
-            let new = send(context, &manifest.app, reference, builds.get(reference), home).await?;
-            sent.insert(reference.to_owned(), new);
-        }
-    }
-    let own =
-        |reference: &str| sent.get(reference).cloned().unwrap_or_else(|| absolute_reference(reference, home));
-    manifest.image.reference = own(&manifest.image.reference);
-    for image in manifest.workloads_mut().filter_map(|(_, workload)| workload.image.as_mut()) {
-        *image = own(image);
-    }
-    Ok(())
+/// Where the images of a manifest are.
+pub struct Sources {
+    /// By the reference in the manifest.
+    images: BTreeMap<String, Source>,
+    /// The layouts with absolute paths that this machine has too, and that would be sent if they were allowed.
+    unsent: Vec<Thing>,
 }
 
-/// The reference by which the cluster finds an image, which is built and sent first if it is on this machine.
-pub async fn send(
-    context: &Context,
-    app: &Name,
-    reference: &str,
-    build: Option<&Build>,
-    home: &Path,
-) -> Result<String, Failure> {
-    let absolute = absolute_reference(reference, home);
-    let local = reference.strip_prefix(LOCAL);
-    let layout = match absolute.parse() {
-        // An absolute path may mean the disks of the server and the hosts.
-        Ok(Reference::Layout(layout)) if absolute != reference => Some(layout.path),
-        Ok(Reference::Layout(layout)) if !context.client.is_local() && layout.path.exists() => {
-            Some(layout.path)
+/// Where one image is.
+enum Source {
+    /// The cluster finds the image by this reference.
+    Cluster(String),
+    /// In an OCI layout on this machine.
+    Layout { reference: String, dir: PathBuf },
+    /// In the container engine, under this name.
+    Engine(String),
+    /// The image is built, by this engine if one was found.
+    Build(Box<Inputs>, Result<Engine, Failure>),
+}
+
+impl Sources {
+    /// Finds the images of a manifest, and notes in its [`Consent`] all that they read outside the project.
+    ///
+    /// # Errors
+    /// `build_failed`: a build lacks a file or a variable.
+    pub fn find(context: &Context, loaded: &Loaded) -> Result<Self, Failure> {
+        let consent: &Consent = &loaded.consent;
+        let mut sources = Self { images: BTreeMap::new(), unsent: Vec::new() };
+        for (_, reference) in loaded.manifest.images() {
+            if sources.images.contains_key(reference) {
+                continue;
+            }
+            let source = if let Some(build) = loaded.builds.get(reference) {
+                let inputs = Inputs::find(build, consent)?;
+                let engine = Engine::for_builds();
+                if let Ok(engine) = &engine {
+                    engine.want_base_images(&inputs, consent);
+                }
+                Source::Build(Box::new(inputs), engine)
+            } else {
+                sources.with_consent(reference, Source::of(context, reference, &loaded.home), consent)
+            };
+            sources.images.insert(reference.to_owned(), source);
         }
-        _ => None,
-    };
-    if build.is_none() && local.is_none() && layout.is_none() {
-        return Ok(as_cluster_names_it(context, absolute));
+        Ok(sources)
     }
-    let repository = Repository { org: context.org.clone(), app: app.clone() };
-    let pushed = context.client.read(routes::PUSHED_IMAGES, &[&repository.org, app]).await;
+
+    /// Notes what an image that is not built needs. An absolute path that is not allowed means the server's disk.
+    fn with_consent(&mut self, written: &str, source: Source, consent: &Consent) -> Source {
+        match &source {
+            Source::Engine(name) => consent.want(Thing::Image(name.clone())),
+            Source::Layout { reference, dir } => {
+                // A layout that does not exist is reported when it is sent.
+                let Ok(layout) = dir.canonicalize().map(Thing::Path) else { return source };
+                if reference == written && !consent.allows(&layout) {
+                    self.unsent.push(layout);
+                    return Source::Cluster(reference.clone());
+                }
+                consent.want(layout);
+            }
+            Source::Cluster(_) | Source::Build(..) => {}
+        }
+        source
+    }
+
+    /// The flags with which the layouts that the server is left to find on its own disk are sent from this machine.
+    pub fn flags_to_send(&self) -> Option<String> {
+        let flags: Vec<String> = self.unsent.iter().map(Thing::flag).collect();
+        (!flags.is_empty()).then(|| flags.join(" "))
+    }
+
+    /// Sends the images that are on this machine, and returns the manifest with their references in the cluster.
+    ///
+    /// # Errors
+    /// A build or an upload has failed.
+    ///
+    /// # Panics
+    /// The project lacks consent for something.
+    pub async fn send_all(&self, context: &Context, loaded: Loaded) -> Result<Manifest, Failure> {
+        let Loaded { mut manifest, home, consent, .. } = loaded;
+        assert!(consent.missing().is_empty(), "consent is settled before anything is built or sent");
+        for layout in &self.unsent {
+            let note = format!("note: {layout} is read on the server; {} sends it from here", layout.flag());
+            context.form.note(&crate::output::plain(&note));
+        }
+        let mut sent = BTreeMap::new();
+        for (reference, source) in &self.images {
+            sent.insert(reference.clone(), source.send(context, &manifest.app, &consent).await?);
+        }
+        let own = |reference: &str| {
+            sent.get(reference).cloned().unwrap_or_else(|| absolute_reference(reference, &home))
+        };
+        manifest.image.reference = own(&manifest.image.reference);
+        for image in manifest.workloads_mut().filter_map(|(_, workload)| workload.image.as_mut()) {
+            *image = own(image);
+        }
+        Ok(manifest)
+    }
+}
+
+/// The reference by which the cluster finds an image that the user has typed, which is consent. The image is sent first
+/// if it is on this machine.
+pub async fn send_typed(context: &Context, app: &Name, reference: &str) -> Result<String, Failure> {
+    let here = Path::new(".");
+    let consent = Consent::new(here, &crate::consent::Grants::default());
+    Source::of(context, reference, here).send(context, app, &consent).await
+}
+
+impl Source {
+    /// The source of a reference whose relative path begins in `home`.
+    fn of(context: &Context, reference: &str, home: &Path) -> Self {
+        if let Some(name) = reference.strip_prefix(LOCAL) {
+            return Self::Engine(name.to_owned());
+        }
+        let absolute = absolute_reference(reference, home);
+        match absolute.parse::<Reference>() {
+            // An absolute path may mean the disks of the server and the hosts.
+            Ok(Reference::Layout(layout))
+                if absolute != reference || (layout.path.exists() && !is_server_here(context)) =>
+            {
+                Self::Layout { reference: absolute, dir: layout.path }
+            }
+            _ => Self::Cluster(as_cluster_names_it(context, absolute)),
+        }
+    }
+
+    /// The reference by which the cluster finds the image, which is built and sent first if it is on this machine.
+    async fn send(&self, context: &Context, app: &Name, consent: &Consent) -> Result<String, Failure> {
+        let repository = Repository { org: context.org.clone(), app: app.clone() };
+        let digest = match self {
+            Self::Cluster(reference) => return Ok(reference.clone()),
+            Self::Layout { reference, dir } => {
+                send_layout(&target_of(context, &repository).await?, reference, dir).await?
+            }
+            Self::Engine(name) => {
+                let target = target_of(context, &repository).await?;
+                layers::send(&target, Engine::with_image(name)?, name).await?
+            }
+            Self::Build(inputs, engine) => {
+                let target = target_of(context, &repository).await?;
+                let engine = engine.clone()?;
+                let name = engine.build(&target, inputs, consent)?;
+                layers::send(&target, engine, &name).await?
+            }
+        };
+        Ok(repository.reference(&digest))
+    }
+}
+
+/// Asks the server for the architecture of its hosts.
+async fn target_of<'a>(context: &'a Context, repository: &Repository) -> Result<Target<'a>, Failure> {
+    let pushed = context.client.read(routes::PUSHED_IMAGES, &[&repository.org, &repository.app]).await;
     let architecture = pushed.map_err(Failure::of_read)?.architecture;
-    let target = Target { context, repository, platform: Platform { os: "linux".to_owned(), architecture } };
-    let digest = match (layout, build) {
-        (Some(dir), _) => send_layout(&target, &absolute, &dir).await?,
-        (None, Some(build)) => {
-            let engine = Engine::for_builds()?;
-            let name = engine.build(&target, build, home)?;
-            layers::send(&target, engine, &name).await?
-        }
-        (None, None) => {
-            let name = local.unwrap_or(reference);
-            layers::send(&target, Engine::with_image(name)?, name).await?
-        }
-    };
-    Ok(target.repository.reference(&digest))
+    let platform = Platform { os: "linux".to_owned(), architecture };
+    Ok(Target { context, repository: repository.clone(), platform })
+}
+
+/// Whether the server's URL has an address of this machine.
+fn is_server_here(context: &Context) -> bool {
+    // A socket can be bound only to an address that this machine has.
+    let is_own = |address: IpAddr| UdpSocket::bind((address, 0)).is_ok();
+    let url = reqwest::Url::parse(&context.client.server()).ok();
+    let address = url.and_then(|url| url.host_str()?.trim_matches(['[', ']']).parse::<IpAddr>().ok());
+    context.client.is_local() || address.is_some_and(is_own)
 }
 
 /// `SERVER/ORG/APP:TAG`, as it was given to `docker push`, is an image in the cluster.
@@ -125,11 +231,26 @@ async fn send_layout(target: &Target<'_>, reference: &str, dir: &Path) -> Result
     check(target, reference, &config, manifest.layers.len())?;
     let mut blobs = Vec::new();
     for descriptor in manifest.layers.into_iter().chain([manifest.config]) {
-        // A link in a stranger's layout must not send other files of this machine.
-        let below = Path::new("blobs/sha256").join(descriptor.digest.hex());
-        blobs.push(Blob { descriptor, path: build_engine::inside(&dir.join(below), dir)? });
+        let path = blob_in(dir, &descriptor.digest)?;
+        blobs.push(Blob { descriptor, path });
     }
     target.push(&blobs, bytes).await
+}
+
+/// The real path of a blob. A link in a stranger's layout must not send other files of this machine.
+fn blob_in(layout: &Path, digest: &Digest) -> Result<PathBuf, Failure> {
+    let path = layout.join("blobs/sha256").join(digest.hex());
+    let invalid = |why: String| {
+        Failure::new(Code::ImageInvalid, format!("{}: {why}", path.display()), "copy the layout with cp -rL")
+    };
+    let real_layout = layout.canonicalize().map_err(|error| invalid(error.to_string()))?;
+    let real = path.canonicalize().map_err(|error| invalid(error.to_string()))?;
+    // A layout may be the project's own folder, so a blob must be among the blobs.
+    if real.starts_with(real_layout.join("blobs")) {
+        Ok(real)
+    } else {
+        Err(invalid(format!("it is a link that leads out of the layout's blobs, to {}", real.display())))
+    }
 }
 
 /// Refuses an image that the hosts cannot run, before it is sent.

@@ -1,11 +1,11 @@
 //! Finds the Compose files or the Dockerfile that stand in for a manifest, and gives the translation their folder.
 //!
-//! The folder may be a stranger's repository, so only files that the user names are read from outside it.
+//! The folder may be a stranger's repository, so all its reads go through its [`Consent`].
 
 use super::HERE;
-use crate::files::{
-    self,
-    directory::{self, Directory},
+use crate::{
+    consent::{Consent, Grants, Thing},
+    files::{self, directory},
 };
 use holdfast_compose::{Entry, FILE_BYTES, FILE_NAMES, File, Folder, Input};
 use holdfast_types::Name;
@@ -13,6 +13,7 @@ use std::{
     io::{self, ErrorKind},
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
+    rc::Rc,
 };
 
 /// What describes an app in a folder without a Compose file.
@@ -22,7 +23,8 @@ const PLAIN_NAMES: [&str; 2] = ["Dockerfile", "Procfile"];
 pub struct Project {
     /// The folder. Paths in the manifest are relative to it.
     pub home: PathBuf,
-    folder: Directory,
+    /// What it may read outside the folder, and what it has asked for.
+    pub consent: Rc<Consent>,
     files: Vec<File>,
     /// The directory of the first file: its path in the folder, and its name.
     directory: (String, String),
@@ -39,10 +41,27 @@ pub fn is_wanted(named: &[PathBuf]) -> bool {
     }
 }
 
-/// The app of the current directory, if that has no manifest.
-pub fn app_here() -> Option<Name> {
-    let project = is_wanted(&[]).then(|| Project::open(&[], None))?.ok()?;
-    Some(holdfast_compose::app_name(&project.input()))
+/// The app of the current directory, if that has no manifest. Every command sends this name, so there is none if it
+/// depends on something that the project has no consent for.
+pub fn app_here(grants: &Grants) -> Option<Name> {
+    let project = is_wanted(&[]).then(|| Project::open(&[], None, grants))?.ok()?;
+    project.allowed_app()
+}
+
+/// A project that finds nothing where it has no consent.
+struct OnlyAllowed<'a>(&'a Project);
+
+impl Folder for OnlyAllowed<'_> {
+    fn read(&self, path: &str) -> Result<Entry, String> {
+        let real = self.0.consent.resolve(Path::new(path));
+        let is_allowed = real.is_ok_and(|real| self.0.consent.allows(&Thing::Path(real)));
+        if is_allowed { self.0.read(path) } else { Ok(Entry::Missing) }
+    }
+
+    fn variable(&self, name: &str) -> Option<String> {
+        let value = self.0.variable(name)?;
+        (!self.0.consent.missing().contains(&Thing::Variable(name.to_owned()))).then_some(value)
+    }
 }
 
 /// Reads a file that the user names.
@@ -54,7 +73,7 @@ pub fn named_file(path: &Path) -> Result<File, String> {
 
 impl Project {
     /// Opens the named Compose files, or those of the current directory. `home` defaults to the directory of the first.
-    pub fn open(named: &[PathBuf], home: Option<&Path>) -> Result<Self, String> {
+    pub fn open(named: &[PathBuf], home: Option<&Path>, grants: &Grants) -> Result<Self, String> {
         let first = named.first().map_or(Path::new("."), |path| files::parent(path));
         let home = home.unwrap_or(first);
         let files = named.iter().map(|path| named_file(path)).collect::<Result<_, _>>()?;
@@ -65,12 +84,28 @@ impl Project {
             real.strip_prefix(real_home).map_err(|_| format!("{} is not in --folder", first.display()))?;
         let name = real.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let directory = (below.display().to_string(), name);
-        let folder = Directory::open(home).map_err(failed)?;
-        let mut project = Self { home: home.to_owned(), folder, files, directory };
+        let consent = Rc::new(Consent::new(home, grants));
+        named.iter().for_each(|path| consent.want_named(path));
+        let mut project = Self { home: home.to_owned(), consent, files, directory };
         if named.is_empty() {
             project.find_files()?;
         }
         Ok(project)
+    }
+
+    /// The name of the app, unless it depends on something that has no consent.
+    pub(super) fn allowed_app(&self) -> Option<Name> {
+        // The Compose file itself is a link to another folder.
+        if !self.consent.missing().is_empty() {
+            return None;
+        }
+        let name = holdfast_compose::app_name(&self.input());
+        if self.consent.missing().is_empty() {
+            return Some(name);
+        }
+        let allowed = OnlyAllowed(self);
+        let other = holdfast_compose::app_name(&Input { folder: &allowed, ..self.input() });
+        (other == name).then_some(name)
     }
 
     /// Takes the first Compose file that exists, and its override file.
@@ -116,7 +151,7 @@ impl Project {
 
 impl Folder for Project {
     fn read(&self, path: &str) -> Result<Entry, String> {
-        let entry = self.folder.entry(Path::new(path)).and_then(|entry| match entry {
+        let entry = self.consent.open(Path::new(path)).and_then(|entry| match entry {
             directory::Entry::Directory(_, names) => {
                 Ok(Entry::Directory(names.iter().map(|name| name.to_string_lossy().into_owned()).collect()))
             }
@@ -136,6 +171,6 @@ impl Folder for Project {
     }
 
     fn variable(&self, name: &str) -> Option<String> {
-        std::env::var(name).ok()
+        self.consent.variable(name)
     }
 }

@@ -1,6 +1,7 @@
 //! Translations through the parser of manifests, from real folders.
 
 use super::compose::Project;
+use crate::consent::{Grants, Thing};
 use holdfast_compose::{File, Message, Translation};
 use holdfast_golden::assert_wording;
 use holdfast_manifest::at_origins;
@@ -15,14 +16,14 @@ use std::{
 /// Translates a file with these variables, and makes all its ports public.
 fn translate(path: &Path, variables: &str) -> Result<(Translation, Manifest), Vec<String>> {
     let texts = |all: Vec<Message>| all.iter().map(ToString::to_string).collect::<Vec<_>>();
-    let project = Project::open(&[path.to_owned()], None).expect("a folder");
+    let project = Project::open(&[path.to_owned()], None, &Grants::default()).expect("a folder");
     let mut input = project.input();
     let own = fs::read_to_string(project.home.join(".env")).unwrap_or_default();
     input.env_files.push(File { name: ".env".into(), text: format!("{variables}{own}\n{variables}") });
     input.publish =
         holdfast_compose::translate(&input).map_err(texts)?.ports.iter().map(|it| it.number).collect();
     let translation = holdfast_compose::translate(&input).map_err(texts)?;
-    match super::load("compose", &translation.text, &project.home, "prod".into()) {
+    match super::load("compose", &translation.text, &project.home, "prod".into(), &project.consent) {
         Ok(loaded) => Ok((translation, loaded.manifest)),
         Err(errors) => Err(texts(at_origins(&translation, &errors))),
     }
@@ -82,14 +83,65 @@ fn compose_error_of_the_manifest_has_the_compose_line() {
     assert!(errors[0].contains("compose.yaml:4:"), "{}", errors[0]);
 }
 
+/// What a project lacks consent for, if its service `web` has these lines. `PATH` is a variable of the test.
+fn missing_consent(path: &Path, lines: &str) -> Vec<Thing> {
+    fs::write(path, format!("services:\n  web:\n    image: shop:1\n{lines}\n")).expect("written");
+    let project = Project::open(&[path.to_owned()], None, &Grants::default()).expect("a folder");
+    let _valid_or_not = holdfast_compose::translate(&project.input());
+    project.consent.missing()
+}
+
 #[test]
-fn compose_link_out_of_the_folder_is_refused() {
-    let (dir, path) = folder("services:\n  web:\n    image: shop:1\n    volumes: ['./app.ini:/app.ini']\n");
-    fs::write(dir.path().join("private"), "").expect("written");
+fn compose_files_outside_the_folder_need_consent() {
+    let (dir, path) = folder("");
+    let private = dir.path().canonicalize().expect("a real path").join("private");
+    fs::write(&private, "").expect("written");
     std::os::unix::fs::symlink("../private", path.with_file_name("app.ini")).expect("linked");
-    let errors = translate(&path, "").map(drop).expect_err("refused");
-    assert_wording!("link out of the directory", errors[0]);
-    assert!(errors[0].contains(":4:"), "{}", errors[0]);
+    for lines in [
+        "    volumes: ['./app.ini:/app.ini']",
+        "    volumes: ['../private:/app.ini']",
+        "    volumes: ['.:/etc/app:ro']",
+        "    env_file: ../private",
+        "    build: { dockerfile: ../private }",
+        "    extends: { file: ../private, service: a }",
+        "include: [app.ini]",
+        "    secrets: [a]\nsecrets: { a: { file: ../private } }",
+        "    configs: [a]\nconfigs: { a: { file: app.ini } }",
+    ] {
+        assert_eq!(missing_consent(&path, lines), [Thing::Path(private.clone())], "{lines}");
+    }
+}
+
+#[test]
+fn compose_variables_of_the_shell_need_consent() {
+    let (_dir, path) = folder("");
+    fs::write(path.with_file_name(".env"), "OWN_OF_PROJECT=1").expect("written");
+    fs::write(path.with_file_name("app.env"), "PATH").expect("written");
+    for lines in [
+        "    command: echo $PATH",
+        "    command: echo ${PATH:+set}",
+        "    environment: [PATH]",
+        "    env_file: app.env",
+        "    build: { args: [PATH] }",
+        "    build: { dockerfile_inline: 'LABEL a=${PATH}' }",
+        "    secrets: [a]\nsecrets: { a: { environment: PATH } }",
+    ] {
+        assert_eq!(missing_consent(&path, lines), [Thing::Variable("PATH".into())], "{lines}");
+    }
+    assert!(
+        missing_consent(&path, "    command: echo $OWN_OF_PROJECT ${NO_SHELL_HAS_THIS:-1} $PWD").is_empty()
+    );
+}
+
+#[test]
+fn name_of_the_app_reveals_no_variable() {
+    let app = |text: &str| {
+        let (_dir, path) = folder(text);
+        let project = Project::open(&[path], None, &Grants::default()).expect("a folder");
+        project.allowed_app().map(|name| name.to_string())
+    };
+    assert_eq!(app("name: a${PATH}"), None);
+    assert_eq!(app("name: blog\nx-other: ${PATH}").as_deref(), Some("blog"));
 }
 
 /// Values for the variables that errors ask for. Missing files of variables are created.

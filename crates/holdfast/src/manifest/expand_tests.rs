@@ -248,7 +248,7 @@ processes.web.memroy = '1Gi'
 }
 
 #[test]
-fn sources_stay_in_the_directory_of_the_manifest() {
+fn sources_outside_the_directory_need_consent() {
     let outside = tempfile::tempdir().expect("a directory");
     let home = outside.path().join("repo");
     let private = outside.path().join("private");
@@ -266,19 +266,22 @@ fn sources_stay_in_the_directory_of_the_manifest() {
     }
     std::os::unix::fs::symlink(&private, home.join("out")).expect("linked");
     std::os::unix::fs::symlink("a.ini", home.join("in")).expect("linked");
-    let content = |source: &str| {
+    let load_with = |source: &str| {
         let text = app(&format!("processes.web.files = [{{ path = '/a', source = '{source}' }}]"));
         std::fs::write(home.join(HERE), text).expect("written");
-        match read(Some(&home.join(HERE)), Target::Env("prod")).map(|loaded| loaded.manifest) {
-            Ok(manifest) => workload(&manifest, "web").files[0].content.clone(),
-            Err(errors) => errors.to_string(),
-        }
+        let consent = Rc::new(Consent::new(&home, &crate::consent::Grants::default()));
+        read(&home.join(HERE), Target::Env("prod"), &consent)
+    };
+    let content = |source: &str| match load_with(source) {
+        Ok(loaded) => workload(&loaded.manifest, "web").files[0].content.clone(),
+        Err(errors) => errors.to_string(),
     };
     assert_eq!([content("a.ini"), content("in")], ["a=1", "a=1"]);
+    assert!(load_with("in").expect("valid").consent.missing().is_empty());
     for source in ["../private", "out", ".git/config", private.to_str().expect("UTF-8")] {
-        let error = content(source);
-        assert!(error.contains(":3:"), "{error}");
-        assert_wording!("source outside the directory", error.lines().next().expect("a line"));
+        let real = home.join(source).canonicalize().expect("it exists");
+        let missing = load_with(source).expect("valid").consent.missing();
+        assert_eq!(missing, [crate::consent::Thing::Path(real)], "{source}");
     }
     for (source, label) in [
         ("bin", "binary source"),

@@ -8,14 +8,18 @@ pub use holdfast_manifest::ManifestError;
 pub use holdfast_manifest::{Build, BuildSecret, Builds, LOCAL, ManifestErrors, Target, absolute_reference};
 pub use schema::file_schema;
 
-use crate::files::{
-    self,
-    directory::{self, Directory, Entry},
+use crate::{
+    consent::Consent,
+    files::{
+        self,
+        directory::{self, Entry},
+    },
 };
 use holdfast_types::{limits, manifest::Manifest};
 use std::{
     io::{self, ErrorKind},
     path::{Path, PathBuf},
+    rc::Rc,
 };
 
 /// The default manifest.
@@ -31,19 +35,21 @@ pub struct Loaded {
     pub builds: Builds,
     /// The directory in which its paths begin.
     pub home: PathBuf,
+    /// What it may read outside that directory, and what it has asked for.
+    pub consent: Rc<Consent>,
     /// The name of its file in errors.
     pub name: String,
     /// What it was read from.
     pub text: String,
 }
 
-/// Reads and checks the manifest in this file or, without a path, in the current directory, for an environment.
+/// Reads and checks the manifest in this file for an environment. `consent` is that of the file's directory.
 ///
 /// # Errors
 /// Its errors, with their positions.
-pub fn read(path: Option<&Path>, env: Target<'_>) -> Result<Loaded, ManifestErrors> {
-    let content = path.map_or_else(here, read_file);
-    let path = path.unwrap_or(Path::new(HERE));
+pub fn read(path: &Path, env: Target<'_>, consent: &Rc<Consent>) -> Result<Loaded, ManifestErrors> {
+    consent.want_named(path);
+    let content = read_file(path);
     let name = if path == Path::new("-") { "standard input".to_owned() } else { path.display().to_string() };
     let not_utf8 = |error| io::Error::new(ErrorKind::InvalidData, error);
     let text = content.and_then(|bytes| String::from_utf8(bytes).map_err(not_utf8)).map_err(|error| {
@@ -54,39 +60,47 @@ pub fn read(path: Option<&Path>, env: Target<'_>) -> Result<Loaded, ManifestErro
             ErrorKind::NotFound => {
                 ("there is no such file".into(), "holdfast apply -f PATH/TO/holdfast.toml")
             }
-            ErrorKind::CrossesDevices => {
-                (error.to_string(), "holdfast apply -f holdfast.toml uses it anyway")
-            }
             ErrorKind::FileTooLarge => (error.to_string(), "is this the right file?"),
             ErrorKind::InvalidData => (error.to_string(), "save it as UTF-8"),
             _ => (format!("it cannot be read: {error}"), "check its permissions"),
         };
         ManifestErrors::of_file(&name, what, next)
     })?;
-    load(&name, &text, files::parent(path), env)
+    load(&name, &text, files::parent(path), env, consent)
 }
 
 /// The same for a text whose paths begin in `home`; `name` is its file name in errors.
 ///
 /// # Errors
 /// As [`read`].
-pub fn load(name: &str, text: &str, home: &Path, env: Target<'_>) -> Result<Loaded, ManifestErrors> {
-    let (manifest, builds) = holdfast_manifest::parse(name, text, env, &|source| read_source(home, source))?;
-    Ok(Loaded { manifest, builds, home: home.to_owned(), name: name.to_owned(), text: text.to_owned() })
+pub fn load(
+    name: &str,
+    text: &str,
+    home: &Path,
+    env: Target<'_>,
+    consent: &Rc<Consent>,
+) -> Result<Loaded, ManifestErrors> {
+    let (manifest, builds) =
+        holdfast_manifest::parse(name, text, env, &|source| read_source(consent, source))?;
+    let consent = Rc::clone(consent);
+    Ok(Loaded {
+        manifest,
+        builds,
+        home: home.to_owned(),
+        consent,
+        name: name.to_owned(),
+        text: text.to_owned(),
+    })
 }
 
-/// The text of a `source`. The manifest may come from a stranger's repository, so it reads nothing outside its directory.
-fn read_source(home: &Path, source: &str) -> Result<String, String> {
-    let content = Directory::open(home).and_then(|home| match home.entry(Path::new(source))? {
+/// The text of a `source`.
+fn read_source(consent: &Consent, source: &str) -> Result<String, String> {
+    let content = consent.open(Path::new(source)).and_then(|entry| match entry {
         Entry::File(file) => files::read_to_limit(file, MAX_BYTES),
         Entry::Directory(..) => Err(io::Error::other("it is a directory; name each file")),
     });
     let bytes = content.map_err(|error| match error.kind() {
-        ErrorKind::NotFound => format!("no such file in {}", home.display()),
-        ErrorKind::CrossesDevices => {
-            "leads out of the directory of the manifest, or into .git; copy the file beside the manifest"
-                .to_owned()
-        }
+        ErrorKind::NotFound => format!("no such file in {}", consent.folder().display()),
         _ => format!("cannot be read: {error}"),
     })?;
     String::from_utf8(bytes).map_err(|_| "is not UTF-8; put binary files into the image".to_owned())

@@ -31,7 +31,9 @@ fn parse(name: &str, text: &str) -> Result<Manifest, ManifestErrors> {
 }
 
 fn read(path: Option<&Path>) -> Result<Manifest, ManifestErrors> {
-    super::read(path, Target::Env("prod")).map(|loaded| loaded.manifest)
+    let path = path.unwrap_or(Path::new(HERE));
+    let consent = Rc::new(Consent::new(files::parent(path), &crate::consent::Grants::default()));
+    super::read(path, Target::Env("prod"), &consent).map(|loaded| loaded.manifest)
 }
 
 /// What a person sees when `from` in the good manifest is `to` instead.

@@ -166,6 +166,7 @@ fn deploy(hosts: &Hosts, mirror: &Registry, stack: &Stack) -> String {
 
     let mut apply = hosts.on_client(&folder).expect("a context");
     apply.args(["apply", "--yes"]).args(stack.flags).envs(builder.env());
+    apply.args(["--allow", "DB_PASSWORD", "--allow", "SECRET_KEY"]).env_remove("PORT");
     let output =
         run(apply.env("DB_PASSWORD", PASSWORD).env("SECRET_KEY", "also-only-for-this-test")).success();
     println!("{}:\n{}{}", stack.folder, output.stderr, output.stdout);

@@ -1,0 +1,174 @@
+//! `consent`, and the question that `apply` and `init` ask before a project gets anything from outside its folder.
+
+use crate::{
+    args::Global,
+    consent::{Consent, Grants, Store, Thing},
+    context::{Context, saved::saved_path},
+    failure::Failure,
+    images::Sources,
+    manifest::Loaded,
+    output,
+    prompt::{ask, has_terminal, not_confirmed},
+};
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use std::path::{Path, PathBuf};
+
+/// The things that one question lists. A longer list would push its first lines off the screen.
+const QUESTION_THINGS_MAX: usize = 40;
+
+#[derive(Debug, Args)]
+pub struct AllowArgs {
+    /// Let the project read this for one command: a variable of the shell as NAME, a file or folder outside the project
+    /// as ../PATH, an image as local:NAME, or .git for builds. Can be repeated; --yes does not include this
+    #[arg(long, value_name = "THING")]
+    allow: Vec<String>,
+}
+
+impl AllowArgs {
+    /// The consent of these flags, and the consent that is remembered.
+    pub fn grants(&self) -> Grants {
+        Grants { typed: self.allow.clone(), store: store() }
+    }
+}
+
+#[derive(Debug, Subcommand)]
+pub enum ConsentVerb {
+    /// List what each project may read outside its folder
+    List,
+    /// Let a project read these things from now on
+    Give {
+        /// A variable as NAME, a file or folder as ../PATH, an image as local:NAME, or .git for builds
+        #[arg(required = true, value_name = "THING")]
+        things: Vec<String>,
+        /// The folder of the project
+        #[arg(long, value_name = "DIR", default_value = ".")]
+        folder: PathBuf,
+    },
+    /// Withdraw consent from a project, which then has to ask again
+    Withdraw {
+        /// The things, as they are listed [default: all]
+        #[arg(value_name = "THING")]
+        things: Vec<String>,
+        /// The folder of the project
+        #[arg(long, value_name = "DIR", default_value = ".")]
+        folder: PathBuf,
+    },
+}
+
+/// One thing that one project may read.
+#[derive(Serialize)]
+struct Row {
+    project: String,
+    allowed: String,
+}
+
+/// Runs one verb. Contacts no server.
+pub fn run(verb: Option<ConsentVerb>, global: &Global) -> Result<(), Failure> {
+    let store = store().ok_or_else(|| {
+        Failure::usage("there is no place to save consent in", "name a file with HOLDFAST_CONFIG")
+    })?;
+    let saved = match verb.unwrap_or(ConsentVerb::List) {
+        ConsentVerb::List => Ok(()),
+        ConsentVerb::Give { things, folder } => {
+            let folder = real_folder(&folder)?;
+            let mut all = store.load(&folder);
+            all.extend(things.iter().map(|text| Thing::parse(text, &folder)));
+            store.save(&folder, all)
+        }
+        ConsentVerb::Withdraw { things, folder } => {
+            let folder = real_folder(&folder)?;
+            let mut all = store.load(&folder);
+            if things.is_empty() {
+                all.clear();
+            }
+            for text in &things {
+                if !all.remove(&Thing::parse(text, &folder)) {
+                    let what = format!("the project in {} has no consent for {text}", folder.display());
+                    return Err(Failure::usage(what, "holdfast consent list"));
+                }
+            }
+            store.save(&folder, all)
+        }
+    };
+    saved.map_err(|error| Failure::local(format!("the consent cannot be saved: {error}")))?;
+    let mut rows = Vec::new();
+    for (folder, things) in store.all() {
+        let project = folder.display().to_string();
+        rows.extend(things.iter().map(|thing| Row { project: project.clone(), allowed: thing.to_string() }));
+    }
+    let none = "No project may read anything outside its folder.";
+    output::list(global.form(), &rows, &["PROJECT", "MAY READ"], none, |row| {
+        vec![row.project.clone(), row.allowed.clone()]
+    });
+    Ok(())
+}
+
+fn store() -> Option<Store> {
+    saved_path().map(|contexts| Store::beside(&contexts))
+}
+
+fn real_folder(folder: &Path) -> Result<PathBuf, Failure> {
+    folder
+        .canonicalize()
+        .map_err(|error| Failure::usage(format!("{}: {error}", folder.display()), "check --folder"))
+}
+
+/// Asks for all that a project and its images need. The question comes before the project's errors, because an error may
+/// quote a value that the project must not have.
+///
+/// # Errors
+/// As for [`settle`], or the error of `loaded`.
+pub fn settle_loaded(
+    context: &Context,
+    consent: &Consent,
+    loaded: Result<Loaded, Failure>,
+) -> Result<Loaded, Failure> {
+    let found = loaded.and_then(|loaded| Sources::find(context, &loaded).map(|_| loaded));
+    settle(consent)?;
+    found
+}
+
+/// Returns when the project has consent for all that it has asked for so far.
+///
+/// # Errors
+/// `confirmation_required`, with the flags that give the consent: the user has declined, or there is no terminal.
+pub fn settle(consent: &Consent) -> Result<(), Failure> {
+    loop {
+        let missing = consent.missing();
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let folder = consent.folder().display();
+        if !has_terminal() {
+            let things: Vec<String> = missing.iter().map(Thing::description).collect();
+            let what = format!(
+                "the project in {folder} needs your consent to read {}; nothing was built or sent",
+                things.join(", ")
+            );
+            return Err(not_confirmed(&what, &with_flags(&missing)));
+        }
+        let shown = &missing[..missing.len().min(QUESTION_THINGS_MAX)];
+        output::note(&output::plain(&format!("The project in {folder} wants to read:")));
+        for thing in shown {
+            output::note(&output::plain(&format!("  {}", thing.description())));
+        }
+        output::note("Its builds and its app can send what they read anywhere.");
+        let answer = ask("Allow this, and remember it for this project? [y/N] ")?;
+        if !matches!(answer.to_ascii_lowercase().as_str(), "y" | "yes") {
+            return Err(not_confirmed(
+                "consent was not given; nothing was built or sent",
+                &with_flags(&missing),
+            ));
+        }
+        match consent.give(shown) {
+            Ok(()) => output::note("To see or withdraw your consent: holdfast consent"),
+            Err(error) => output::note(&format!("warning: your consent cannot be remembered: {error}")),
+        }
+    }
+}
+
+fn with_flags(things: &[Thing]) -> String {
+    let flags: Vec<String> = things.iter().map(Thing::flag).collect();
+    format!("if you trust the project, the same command with {}", flags.join(" "))
+}

@@ -1,0 +1,190 @@
+//! What a project may read on this machine. The project may be a stranger's repository.
+//!
+//! A project reads its own folder freely. A file or an image outside that folder, and a variable of the shell, need the
+//! user's consent. Every read on a project's behalf goes through [`Consent`], which lists the things that lack consent.
+//! `commands::consent::settle` then asks for all of them at once. A command must call it before it builds, sends, writes
+//! or prints anything that it has read, and that includes errors.
+
+mod store;
+mod thing;
+
+pub use store::Store;
+pub use thing::Thing;
+
+use crate::files::directory::{Directory, Entry};
+use std::{
+    cell::RefCell,
+    collections::BTreeSet,
+    io,
+    path::{Path, PathBuf},
+};
+
+/// The prefix of Holdfast's own variables, which no project gets. One of them is the token of this very command.
+pub const OWN_VARIABLES: &str = "HOLDFAST_";
+/// Variables that need no consent. The first two are settings of Compose itself, and `PWD` is always read as `.`.
+const FREE_VARIABLES: [&str; 3] = ["COMPOSE_PROJECT_NAME", "COMPOSE_PROFILES", "PWD"];
+
+/// Where a command finds the user's consent.
+#[derive(Clone, Debug, Default)]
+pub struct Grants {
+    /// The values of `--allow`.
+    pub typed: Vec<String>,
+    /// The consent that was given earlier; none if the user has no place for settings.
+    pub store: Option<Store>,
+}
+
+/// One project's access to this machine during one command.
+#[derive(Debug)]
+pub struct Consent {
+    /// The real path of the project's folder.
+    folder: PathBuf,
+    /// The real path of the user's home directory.
+    user_home: Option<PathBuf>,
+    store: Option<Store>,
+    allowed: RefCell<BTreeSet<Thing>>,
+    /// What the project has asked for without having consent.
+    wanted: RefCell<BTreeSet<Thing>>,
+}
+
+impl Consent {
+    /// The access of the project in this folder.
+    pub fn new(folder: &Path, grants: &Grants) -> Self {
+        let folder = real_or_absolute(folder);
+        let mut allowed = grants.store.as_ref().map(|store| store.load(&folder)).unwrap_or_default();
+        allowed.extend(grants.typed.iter().map(|text| Thing::parse(text, &folder)));
+        Self {
+            folder,
+            user_home: std::env::home_dir().map(|home| real_or_absolute(&home)),
+            store: grants.store.clone(),
+            allowed: RefCell::new(allowed),
+            wanted: RefCell::default(),
+        }
+    }
+
+    /// The real path of the project's folder.
+    pub fn folder(&self) -> &Path {
+        &self.folder
+    }
+
+    /// Whether the project may have a thing. A path must be real, which means absolute and without links.
+    pub fn allows(&self, thing: &Thing) -> bool {
+        let is_own = matches!(thing, Thing::Path(real) if self.is_own(real));
+        is_own || self.allowed.borrow().iter().any(|allowed| allowed.covers(thing))
+    }
+
+    fn is_own(&self, real: &Path) -> bool {
+        thing::is_below(real, &self.folder) && !self.is_setting_of_user(real)
+    }
+
+    /// A manifest that was saved in the home directory does not make `~/.ssh` a part of its project.
+    fn is_setting_of_user(&self, real: &Path) -> bool {
+        let home = self.user_home.as_ref().filter(|home| home.starts_with(&self.folder));
+        let first = home.and_then(|home| real.strip_prefix(home).ok()?.iter().next());
+        first.map(|name| name.to_string_lossy()).is_some_and(|name| {
+            name.starts_with('.') && !name.starts_with(".env") && !name.ends_with("ignore")
+        })
+    }
+
+    /// Notes that the project needs a thing.
+    pub fn want(&self, thing: Thing) {
+        if !self.allows(&thing) {
+            self.wanted.borrow_mut().insert(thing);
+        }
+    }
+
+    /// The value of a variable of the shell, which is noted as needed if it is set.
+    pub fn variable(&self, name: &str) -> Option<String> {
+        let value = std::env::var_os(name).filter(|_| !name.starts_with(OWN_VARIABLES))?;
+        if !FREE_VARIABLES.contains(&name) {
+            self.want(Thing::Variable(name.to_owned()));
+        }
+        value.into_string().ok()
+    }
+
+    /// The real path of what the project names. The path begins at the project's folder, at `/` or at `~`.
+    ///
+    /// # Errors
+    /// Nothing is there, or the path leads into `/proc`, which has the variables of this process.
+    pub fn resolve(&self, path: &Path) -> io::Result<PathBuf> {
+        let whole = match (path.strip_prefix("~"), &self.user_home) {
+            (Ok(rest), Some(home)) => home.join(rest),
+            _ => self.folder.join(path),
+        };
+        let real = whole.canonicalize()?;
+        if real.starts_with("/proc") {
+            return Err(io::Error::other("it leads into /proc, which no project may read"));
+        }
+        Ok(real)
+    }
+
+    /// The same, and notes that the project needs it.
+    ///
+    /// # Errors
+    /// As for [`Self::resolve`].
+    pub fn want_path(&self, path: &Path) -> io::Result<PathBuf> {
+        let real = self.resolve(path)?;
+        self.want(Thing::Path(real.clone()));
+        Ok(real)
+    }
+
+    /// Opens what the project names, and notes that the project needs it.
+    ///
+    /// # Errors
+    /// As for [`Self::resolve`] and [`Directory::entry`].
+    pub fn open(&self, path: &Path) -> io::Result<Entry> {
+        let real = self.want_path(path)?;
+        match (real.strip_prefix(&self.folder), real.parent().zip(real.file_name())) {
+            (Ok(below), _) if self.is_own(&real) => Directory::open(&self.folder)?.entry(below),
+            (_, Some((parent, name))) => Directory::open(parent)?.entry(Path::new(name)),
+            (_, None) => Directory::open(&real)?.entry(Path::new(".")),
+        }
+    }
+
+    /// Takes note of a file that the user names, such as `compose.yaml`. Naming a file is consent to read it, but not if
+    /// a link of the project leads that name elsewhere.
+    pub fn want_named(&self, path: &Path) {
+        let is_stream = path == Path::new("-") || path.starts_with("/dev") || path.starts_with("/proc");
+        if !is_stream
+            && thing::passes_link_of(&self.folder, path)
+            && let Ok(real) = path.canonicalize()
+        {
+            self.want(Thing::Path(real));
+        }
+    }
+
+    /// What the project needs and has no consent for. A folder stands for all that is in it.
+    ///
+    /// An image whose name has the value of one of these variables is listed only when that variable is allowed, because
+    /// the list may end up in a public log.
+    pub fn missing(&self) -> Vec<Thing> {
+        let wanted = self.wanted.borrow();
+        let open: Vec<&Thing> = wanted.iter().filter(|thing| !self.allows(thing)).collect();
+        let hides = |other: &Thing, thing: &Thing| match (other, thing) {
+            (Thing::Variable(variable), Thing::Image(name)) => {
+                std::env::var(variable).is_ok_and(|value| !value.is_empty() && name.contains(&value))
+            }
+            _ => other != thing && other.covers(thing),
+        };
+        open.iter().copied().filter(|thing| !open.iter().any(|other| hides(other, thing))).cloned().collect()
+    }
+
+    /// Allows things for this command, and remembers them for the project.
+    ///
+    /// # Errors
+    /// They cannot be remembered. They are allowed for this command all the same.
+    pub fn give(&self, things: &[Thing]) -> io::Result<()> {
+        self.allowed.borrow_mut().extend(things.iter().cloned());
+        let store = self.store.as_ref().ok_or_else(|| io::Error::other("this user has no home directory"))?;
+        let mut all = store.load(&self.folder);
+        all.extend(things.iter().cloned());
+        store.save(&self.folder, all)
+    }
+}
+
+/// The real path or, if there is none, the absolute one.
+fn real_or_absolute(path: &Path) -> PathBuf {
+    path.canonicalize().or_else(|_| std::path::absolute(path)).unwrap_or_else(|_| path.to_owned())
+}
+
+#[cfg(test)]
+mod tests;
