@@ -17,6 +17,20 @@ pub fn unmount(at: &Path) -> io::Result<()> {
     }
 }
 
+/// Unmounts and removes the mount points in a directory.
+pub fn unmount_all_in(dir: &Path) -> io::Result<()> {
+    let entries = match fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        entries => entries?,
+    };
+    for entry in entries {
+        let path = entry?.path();
+        unmount(&path)?;
+        fs::remove_dir(path)?;
+    }
+    Ok(())
+}
+
 /// Deletes directories on a thread for blocking work: an instance can leave millions of files, which must not delay the
 /// lease. Continues if the caller is cancelled.
 pub async fn remove_trees(dirs: Vec<PathBuf>) -> io::Result<()> {

@@ -40,6 +40,8 @@ pub struct AgentPaths {
     pub pool: PathBuf,
     /// The IPv4 range of instances.
     pub instance_range: PathBuf,
+    /// Which environment has which range of user ids.
+    pub id_ranges: PathBuf,
     /// State of `runc`.
     pub runtime: PathBuf,
     /// Name of the control group and of the nftables table of this agent.
@@ -67,6 +69,7 @@ impl AgentPaths {
             volumes: data.join("volumes"),
             pool: data.join(holdfast_pool::DIRECTORY),
             instance_range: data.join("instance-range"),
+            id_ranges: data.join("id-ranges"),
             runtime: Path::new("/run/holdfast").join(&id).join("runc"),
             name: format!("holdfast-{id}"),
             seed: u32::from_str_radix(&id[..7], 16).expect("the id is hexadecimal"),
@@ -89,6 +92,11 @@ impl AgentPaths {
         InstancePaths::new(self.instances.join(id.to_string()))
     }
 
+    /// Where the runtime finds the root file system of a container in a user namespace while it creates the container.
+    pub fn exposed_root(&self, id: InstanceId) -> PathBuf {
+        self.runtime.with_extension("roots").join(id.to_string()).join("root")
+    }
+
     /// The directory of a helper process.
     pub fn helper(&self, role: &str) -> PathBuf {
         self.runtime.with_file_name(role)
@@ -104,6 +112,8 @@ pub struct InstancePaths {
     pub spec: PathBuf,
     /// The instance's IPv4 address and interface group.
     pub endpoint: PathBuf,
+    /// Holds the range of user ids of its environment.
+    pub id_range: PathBuf,
     /// The ports on which it listens with IPv4 only.
     pub ipv4_only: PathBuf,
     /// The OCI bundle of the current run, and files of `conmon`.
@@ -114,8 +124,9 @@ pub struct InstancePaths {
     pub root: PathBuf,
     /// Mount point of the tmpfs with its secrets and files; see `crates/agent/src/runtime/files.rs`.
     pub secrets: PathBuf,
-    /// Has the mount points of subdirectories of shared volumes until the container exists.
-    pub subdirs: PathBuf,
+    /// Has mounts from which the container is made, until it exists: idmapped layers and volumes, and subdirectories of
+    /// shared volumes. They must be unmounted before the directory of the instance is deleted.
+    pub staged_mounts: PathBuf,
     /// Mount point of its scratch file system; a plain directory on a host that cannot make one.
     pub disk: PathBuf,
     /// Files that the current run has written over its image.
@@ -136,12 +147,13 @@ impl InstancePaths {
         Self {
             spec: dir.join("spec.json"),
             endpoint: dir.join("endpoint"),
+            id_range: dir.join("id-range"),
             ipv4_only: dir.join("ipv4-only"),
             exit: bundle.join("exit"),
             bundle,
             root: dir.join("root"),
             secrets: dir.join("secrets"),
-            subdirs: dir.join("subdirs"),
+            staged_mounts: dir.join("mounts"),
             disk: dir.join("disk"),
             scratch: dir.join("disk/scratch"),
             scratch_work: dir.join("disk/scratch.work"),

@@ -4,9 +4,11 @@
 
 use crate::{disk_share::Room, error::PullError};
 use bytes::Bytes;
+use holdfast_agent_host::user_namespace::{LARGE_IDS_MAX, is_large};
 use holdfast_types::{ByteSize, Digest, limits};
 use sha2::{Digest as _, Sha256};
 use std::{
+    collections::BTreeSet,
     io::{self, BufRead, BufReader, Read},
     sync::{
         Arc,
@@ -29,6 +31,8 @@ pub struct Budget {
     pub(crate) room: Option<Arc<Room>>,
     /// At most this much disk space was taken so far.
     written: u64,
+    /// The owners in this layer that need a line of their own in a user namespace.
+    pub(crate) large_ids: BTreeSet<u32>,
 }
 
 /// The usual block size of file systems, to estimate the disk space.
@@ -45,6 +49,13 @@ impl Budget {
     /// Counts the disk space of a file or directory.
     pub fn stored(&mut self, size: u64) {
         self.disk += size.div_ceil(DISK_BLOCK) * DISK_BLOCK;
+    }
+
+    /// Notes the user or the group of an entry.
+    pub fn owner(&mut self, id: u32) {
+        if is_large(id) && self.large_ids.len() < LARGE_IDS_MAX {
+            self.large_ids.insert(id);
+        }
     }
 
     /// The estimated disk space.

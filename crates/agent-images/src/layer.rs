@@ -9,6 +9,7 @@ use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use sha2::{Digest as _, Sha256};
 use std::{
+    collections::BTreeSet,
     fs::{self, File},
     io::{self, Write},
     path::{Path, PathBuf},
@@ -54,6 +55,9 @@ pub struct Marker {
     pub app: Option<String>,
     /// Whether it hides all layers below it.
     pub is_opaque: bool,
+    /// The users and groups of its files that need a line of their own in a user namespace.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub large_ids: BTreeSet<u32>,
     /// The boot in which it was made, until it is durable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     boot: Option<String>,
@@ -65,7 +69,9 @@ impl Marker {
         let entries = budget.files();
         let disk = budget.disk();
         let app = budget.room.as_ref().map(|room| room.app.clone());
-        Self { version: VERSION, chain, unpacked, entries, disk, app, is_opaque, boot: Some(boot_id()) }
+        let large_ids = budget.large_ids.clone();
+        let boot = Some(boot_id());
+        Self { version: VERSION, chain, unpacked, entries, disk, app, is_opaque, large_ids, boot }
     }
 
     /// Marks the layer in `dir` as complete.

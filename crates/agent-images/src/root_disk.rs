@@ -47,7 +47,7 @@ pub(crate) fn make(image: &UnpackedImage, tmp: &Path) -> Result<(), PullError> {
             .map_err(io::Error::from)?;
         let private = MountPropagationFlags::REC | MountPropagationFlags::DOWNSTREAM;
         rustix::mount::mount_change("/", private).map_err(io::Error::from)?;
-        rootfs::mount(&paths, &image.layers)?;
+        rootfs::mount(&paths, &image.layers, None)?;
         let made = mkfs(&new, &paths.root);
         unmount(&paths.root)?;
         made?;

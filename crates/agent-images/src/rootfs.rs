@@ -1,20 +1,48 @@
 //! The root file system of an instance: the read-only layers of its image, and an own scratch layer on top.
 //!
 //! Each run starts with an empty scratch layer. No path inside the image is followed here.
+//!
+//! For a user namespace the layers are idmapped, so all environments share them. The scratch layer is not: the overlay
+//! would silently be read-only. So its files have the host's ids, and so has everything that the agent sees in the root.
 
 use crate::overlayfs::{self, Upper};
 use holdfast_agent_host::{
     cleanup::{remove_tree, unmount},
     paths::InstancePaths,
+    user_namespace::{MountAccess, UserNamespace},
+};
+use rustix::{
+    mount::{MountFlags, MountPropagationFlags},
+    thread::UnshareFlags,
 };
 use std::{
-    fs, io,
-    os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt},
-    path::PathBuf,
+    fs::{self, File},
+    io,
+    os::{
+        fd::{AsRawFd, OwnedFd},
+        unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown},
+    },
+    path::{Path, PathBuf},
 };
 
-/// Mounts the root file system with an empty scratch layer. `layers`: those of the image, lowest first.
-pub fn mount(paths: &InstancePaths, layers: &[PathBuf]) -> io::Result<()> {
+/// The files of an image with the image's own ids, for reading. No mount point has them.
+#[derive(Debug)]
+pub struct View {
+    /// The root directory of the image, as long as this value exists.
+    pub root: PathBuf,
+    _dir: OwnedFd,
+}
+
+/// Combines layers, lowest first, for an instance whose root is not mounted.
+pub fn view(paths: &InstancePaths, layers: &[PathBuf]) -> io::Result<View> {
+    fs::create_dir_all(&paths.root)?;
+    let dir = overlayfs::view(layers, &paths.root)?;
+    Ok(View { root: format!("/proc/self/fd/{}", dir.as_raw_fd()).into(), _dir: dir })
+}
+
+/// Mounts the root file system with an empty scratch layer. `layers`: those of the image, lowest first. With a namespace
+/// this leaves a mount in [`InstancePaths::staged_mounts`], which is no longer needed.
+pub fn mount(paths: &InstancePaths, layers: &[PathBuf], namespace: Option<&UserNamespace>) -> io::Result<()> {
     unmount(&paths.root)?;
     let scratch = &paths.scratch;
     let work = &paths.scratch_work;
@@ -22,16 +50,54 @@ pub fn mount(paths: &InstancePaths, layers: &[PathBuf]) -> io::Result<()> {
         remove_tree(dir)?;
         fs::DirBuilder::new().recursive(true).mode(0o755).create(dir)?;
     }
+    let on_host = |id: u32| Some(namespace.map_or(id, |it| it.map().on_host(id)));
     // The merged root directory has the mode and owner of the uppermost layer.
     let uppermost = layers.last().ok_or_else(|| io::Error::other("the image has no layer"))?;
     let of = fs::metadata(uppermost)?;
     fs::set_permissions(scratch, fs::Permissions::from_mode(of.permissions().mode() & 0o7777))?;
-    std::os::unix::fs::chown(scratch, Some(of.uid()), Some(of.gid()))?;
-    overlayfs::attach(layers, Upper { dir: scratch, work }, &paths.root)?;
+    chown(scratch, on_host(of.uid()), on_host(of.gid()))?;
+    let layers = match namespace {
+        Some(namespace) => idmap(layers, &paths.staged_mounts.join("layers"), namespace)?,
+        None => layers.to_vec(),
+    };
+    overlayfs::attach(&layers, Upper { dir: scratch, work }, &paths.root)?;
     let tmp = paths.root.join("tmp");
     match fs::create_dir(&tmp) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         Err(error) => Err(error),
-        Ok(()) => fs::set_permissions(&tmp, fs::Permissions::from_mode(0o1777)),
+        Ok(()) => {
+            chown(&tmp, on_host(0), on_host(0))?;
+            fs::set_permissions(&tmp, fs::Permissions::from_mode(0o1777))
+        }
     }
+}
+
+/// Tries whether layers that are stored in `dir` can be mounted for a user namespace. Leaves nothing behind.
+pub fn check_idmap(dir: &Path, namespace: &UserNamespace) -> io::Result<()> {
+    let check = || {
+        // The mounts are in a namespace that ends with this thread.
+        // SAFETY: the table of open files stays shared.
+        unsafe { rustix::thread::unshare_unsafe(UnshareFlags::FS | UnshareFlags::NEWNS) }?;
+        rustix::mount::mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::DOWNSTREAM)?;
+        let source = File::open(dir)?;
+        rustix::mount::mount("tmpfs", "/run", "tmpfs", MountFlags::empty(), None)?;
+        let [layer, other, root] = ["/run/layer", "/run/other", "/run/root"].map(PathBuf::from);
+        [&layer, &other, &root].into_iter().try_for_each(fs::create_dir)?;
+        let source = format!("/proc/self/fd/{}", source.as_raw_fd());
+        namespace.mount_idmapped(source.as_ref(), &layer, MountAccess::ReadOnly)?;
+        overlayfs::view(&[layer, other], &root).map(drop)
+    };
+    std::thread::scope(|scope| scope.spawn(check).join().expect("it does not panic"))
+}
+
+/// Mounts the directory that has all layers at `at`, and returns their paths there. Linux 6.1 takes no layer from a mount
+/// without a mount point.
+fn idmap(layers: &[PathBuf], at: &Path, namespace: &UserNamespace) -> io::Result<Vec<PathBuf>> {
+    let layers = layers.iter().map(fs::canonicalize).collect::<io::Result<Vec<_>>>()?;
+    let has_all = |dir: &&Path| layers.iter().all(|layer| layer.starts_with(dir));
+    let parent =
+        layers.first().and_then(|first| first.ancestors().find(has_all)).ok_or(io::ErrorKind::NotFound)?;
+    fs::create_dir_all(at)?;
+    namespace.mount_idmapped(parent, at, MountAccess::ReadOnly)?;
+    Ok(layers.iter().map(|layer| at.join(layer.strip_prefix(parent).expect("it has all layers"))).collect())
 }

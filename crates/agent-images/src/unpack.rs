@@ -32,6 +32,8 @@ pub fn layer(
     let mut members = Members::new(Stream::new(packed, budget)?);
     while let Some(member) = members.next()? {
         members.budget().file()?;
+        members.budget().owner(member.attributes.uid);
+        members.budget().owner(member.attributes.gid);
         unpack(&tree, &member, &mut members)?;
     }
     members.into_stream().finish(diff_id)?;

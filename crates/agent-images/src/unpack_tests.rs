@@ -481,3 +481,23 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn large_owners_are_noted_for_the_user_namespace() {
+    let mut archive = tar::Builder::new(Vec::new());
+    for (name, uid, gid) in [("usual", 70_000, 71), ("large", 1_000_650_000, 2_000_000)] {
+        let mut header = tar::Header::new_gnu();
+        header.set_uid(uid);
+        header.set_gid(gid);
+        header.set_mode(0o600);
+        header.set_mtime(0);
+        header.set_size(0);
+        archive.append_data(&mut header, name, std::io::empty()).expect("added");
+    }
+    let layer = archive.into_inner().expect("complete");
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut budget = Budget::default();
+    let tree = Tree::open(dir.path(), None).expect("opened");
+    unpack::layer(tree, Cursor::new(layer.clone()), &digest(&layer), &mut budget).expect("unpacked");
+    assert_eq!(budget.large_ids, [2_000_000, 1_000_650_000].into());
+}

@@ -51,6 +51,11 @@ impl UnpackedImage {
         }
     }
 
+    /// The users and groups of its files that need a line of their own in a user namespace, from the top layer down.
+    pub fn large_ids(&self) -> impl Iterator<Item = u32> {
+        self.pinned_layers.iter().rev().flat_map(|layer| layer.marker.large_ids.iter().copied())
+    }
+
     pub fn disk_bytes(&self) -> u64 {
         self.disk_bytes.load(Ordering::Relaxed)
     }

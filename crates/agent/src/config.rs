@@ -33,6 +33,8 @@ pub struct Config {
     pub logs_to: Vec<Receiver>,
     /// The program with the role `resolver`. `None`: instances resolve no names.
     pub program: Option<PathBuf>,
+    /// What happens to containers if the host has no user namespaces for them.
+    pub without_user_namespaces: crate::WithoutUserNamespaces,
     /// How microVMs run.
     pub microvms: crate::MicroVmConfig,
 }

@@ -12,7 +12,7 @@ use holdfast_types::{
     DurationMs, Epoch, EventId, Generation, InstanceId, Labels, Name, NodeId, Timestamp, limits,
     microvm::Support,
     named_enum,
-    plan::{Capacity, NodePlan, NodeRole, Reason, Transition},
+    plan::{Capacity, NoUserNamespaces, NodePlan, NodeRole, Reason, Transition},
     plan_lineage::PlanVersion,
 };
 use schemars::JsonSchema;
@@ -54,6 +54,9 @@ pub struct NodeRow {
     /// said so.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub microvms: Option<Support>,
+    /// Present if the node cannot put containers into user namespaces.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub no_user_namespaces: Option<NoUserNamespaces>,
     /// The reason why the node gets no plans: it holds a plan that this log did not produce.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub apart: Option<String>,
@@ -377,6 +380,14 @@ impl NodeRow {
         })
     }
 
+    /// Whether the node's containers get user namespaces, for people. `None` if it has no agent that has said so.
+    pub fn user_namespaces_text(&self) -> Option<String> {
+        match &self.no_user_namespaces {
+            Some(missing) => Some(format!("no: it {missing}")),
+            None => self.acknowledged.map(|_| "yes".to_owned()),
+        }
+    }
+
     /// Whether the node is active, and all its roles run.
     pub fn is_ready(&self) -> bool {
         self.state == NodeState::Active && self.apart.is_none() && self.silent_roles().next().is_none()
@@ -417,6 +428,7 @@ impl Listed for NodeRow {
             Cell::maybe(Some(holdfast_types::labels_text(&node.labels)).filter(|text| !text.is_empty()))
         }),
         ("Id", |node, _| Cell::id(node.id)),
+        ("User namespaces", |node, _| Cell::maybe(node.user_namespaces_text())),
         ("MicroVMs", |node, _| Cell::maybe(node.microvms_text())),
     ];
 }

@@ -231,6 +231,7 @@ proptest! {
             throttled: None,
             silent: vec![NodeRole::Edge],
             microvms: seed.maybe(holdfast_types::microvm::Support::Unavailable(seed.text.clone())),
+            no_user_namespaces: seed.maybe(holdfast_types::plan::NoUserNamespaces { why: seed.text.clone(), is_allowed: true }),
             id: NodeId::from_u128(seed.bits), name: seed.name.clone(), state: NodeState::Suspected,
             roles: vec![NodeRole::Agent, NodeRole::Edge], capacity: seed.capacity(), used: seed.capacity(),
             last_seen: seed.maybe(Timestamp::from_ms(seed.n)), generation: Generation::new(seed.n),

@@ -4,7 +4,7 @@ use crate::state::State;
 use holdfast_types::{
     DurationMs, Generation, HostName, InstanceId, NodeId, PortRange, Timestamp, limits,
     microvm::{MicroVm, Support},
-    plan::{Listening, NodeRole, Reason},
+    plan::{Listening, NoUserNamespaces, NodeRole, Reason},
     volume::NodeVolumes,
 };
 use std::{
@@ -72,6 +72,8 @@ pub struct RoleStatus {
     pub volumes: Option<Arc<NodeVolumes>>,
     /// Whether it can run microVMs; `None` if it has not said. Only new instances depend on it.
     pub microvms: Option<Arc<Support>>,
+    /// Present if it cannot put containers into user namespaces. Only new instances depend on it.
+    pub no_user_namespaces: Option<Arc<NoUserNamespaces>>,
 }
 
 /// Whether the leader hears from a role of a node.
@@ -96,6 +98,12 @@ pub(crate) fn microvm_obstacle(support: Option<&Support>, microvm: MicroVm) -> O
         None => "has not found out yet whether it can run microVMs",
     };
     Some(why.to_owned())
+}
+
+/// Why an agent cannot start a container, to follow the name of its node.
+pub(crate) fn container_obstacle(agent: Option<&RoleStatus>) -> Option<String> {
+    let missing = agent?.no_user_namespaces.as_deref()?;
+    (!missing.is_allowed).then(|| missing.to_string())
 }
 
 impl NodeStatus {

@@ -365,5 +365,6 @@ fn lease(shared: &EdgeState, [others, others_udp]: &[BTreeSet<u16>; 2]) -> Lease
         images: None,
         volumes: None,
         microvms: None,
+        no_user_namespaces: None,
     }
 }

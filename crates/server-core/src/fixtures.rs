@@ -87,6 +87,7 @@ pub fn empty_lease(role: NodeRole) -> Lease {
         images: None,
         volumes: None,
         microvms: None,
+        no_user_namespaces: None,
     }
 }
 

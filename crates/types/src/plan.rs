@@ -508,6 +508,29 @@ pub struct Lease {
     /// Whether it can run microVMs. Agents only; absent while one finds out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub microvms: Option<Support>,
+    /// Present if the host cannot put containers into user namespaces. Agents only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub no_user_namespaces: Option<NoUserNamespaces>,
+}
+
+/// A host cannot put containers into user namespaces. Its text follows the name of the host.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NoUserNamespaces {
+    /// Why it cannot, and what to do.
+    pub why: String,
+    /// Whether its operator has allowed containers without them. Otherwise the host starts no containers.
+    pub is_allowed: bool,
+}
+
+impl std::fmt::Display for NoUserNamespaces {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let effect = if self.is_allowed {
+            "runs containers without user namespaces, so their root is the host's root"
+        } else {
+            "starts no containers, because it has no user namespaces"
+        };
+        write!(f, "{effect}: {}", self.why)
+    }
 }
 
 /// The images on a node.

@@ -230,6 +230,7 @@ impl AgentState {
             images,
             volumes: Some(self.shared.volumes.measured()),
             microvms: self.shared.volumes.context.one_offs.hypervisor.support(),
+            no_user_namespaces: self.user_namespaces.missing(),
         }
     }
 

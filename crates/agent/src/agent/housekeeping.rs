@@ -1,7 +1,9 @@
 //! Regular work on the host: resolver data, firewall, disk space and the image cache.
 
 use super::AgentState;
-use holdfast_agent_host::{disk_pressure, start_and_reconcile_limits::AGENT_RECONCILE, usage::Meter};
+use holdfast_agent_host::{
+    blocking::blocking, disk_pressure, start_and_reconcile_limits::AGENT_RECONCILE, usage::Meter,
+};
 use holdfast_agent_images::Evict;
 use holdfast_agent_network::firewall::{AddressMonitor, RulesetMonitor};
 use holdfast_rt::{Clock, SystemClock};
@@ -148,6 +150,17 @@ impl AgentState {
     pub(super) async fn watch_microvms(self: Arc<Self>) {
         let one_offs = &self.shared.volumes.context.one_offs;
         one_offs.hypervisor.watch(one_offs, || self.renew_lease.notify_one()).await;
+    }
+
+    /// Notices when an operator has mended a host that had no user namespaces.
+    pub(super) async fn watch_user_namespaces(self: Arc<Self>) {
+        loop {
+            sleep(Duration::from(AGENT_RECONCILE)).await;
+            if self.user_namespaces.missing().is_some() {
+                let namespaces = Arc::clone(&self.user_namespaces);
+                blocking(move || namespaces.check()).await;
+            }
+        }
     }
 
     /// Checks how much data instances have written over their images: a restart deletes it.

@@ -17,7 +17,7 @@ use crate::{
         supervisor::Supervisor,
     },
     metrics::{self, Counts, Metrics},
-    runtime::{Containers, MicroVms, Runtimes},
+    runtime::{Containers, MicroVms, Runtimes, UserNamespaces},
     secrets::Secrets,
     state::{
         journal::{Journal, JournalError},
@@ -124,6 +124,7 @@ struct AgentState {
     is_reconciled: watch::Sender<bool>,
     pressure: watch::Sender<Option<Reason>>,
     reserve: Arc<Reserve>,
+    user_namespaces: Arc<UserNamespaces>,
     /// Renews the lease immediately.
     renew_lease: Notify,
     /// Opens a new plan stream immediately.
@@ -157,7 +158,8 @@ impl Agent {
         // Checked before anything is created: a user who is not root gets only that error.
         let tools = preflight::check(&config.data_dir)?;
         let paths = AgentPaths::new(&config.data_dir);
-        let containers = Containers::new(tools.clone(), paths.clone())?;
+        let user_namespaces = Arc::new(UserNamespaces::new(&paths, config.without_user_namespaces));
+        let containers = Containers::new(tools.clone(), paths.clone(), Arc::clone(&user_namespaces))?;
         let reserve = Reserve::new(&config.data_dir);
         let disk = reserve.back(disk);
         let lock = lock_data_dir(disk.as_ref(), &config, &paths)?;
@@ -210,6 +212,7 @@ impl Agent {
             is_reconciled: watch::Sender::new(false),
             pressure,
             reserve,
+            user_namespaces,
             renew_lease: Notify::new(),
             reopen_stream: Notify::new(),
             silent_hosts: SilentHosts::default(),
@@ -243,6 +246,7 @@ impl Agent {
         tasks.spawn(Arc::clone(&inner).enforce_firewall());
         tasks.spawn(Arc::clone(&inner).watch_addresses());
         tasks.spawn(Arc::clone(&inner).watch_microvms());
+        tasks.spawn(Arc::clone(&inner).watch_user_namespaces());
         tasks.spawn(Arc::clone(&inner).check_scratch());
         tasks.spawn(Arc::clone(&inner).measure_usage());
         tasks.spawn(Arc::clone(&inner).balance_shares());

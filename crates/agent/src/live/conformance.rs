@@ -3,7 +3,7 @@
 use super::*;
 use crate::runtime::{
     Containers, Exec, Execution, ExitCode, InstanceAddresses, MicroVms, Parts, Runtime, StartError, Streams,
-    Transport,
+    Transport, UserNamespaces,
     bind_mounts::{Access, Bind},
 };
 use futures_util::FutureExt as _;
@@ -32,7 +32,8 @@ pub(super) struct Fixture {
 /// Opens a runtime, as an agent does when it starts.
 async fn open(paths: AgentPaths, images: &ImageStore) -> Arc<dyn Runtime> {
     let tools = preflight::check(&paths.instances).expect("the tools are installed");
-    let containers = Containers::new(tools, paths).expect("control groups");
+    let namespaces = Arc::new(UserNamespaces::new(&paths, crate::WithoutUserNamespaces::Refuse));
+    let containers = Containers::new(tools, paths, namespaces).expect("control groups");
     let runtimes = MicroVms::open(containers, super::microvms::config(), images.clone()).await;
     tokio::spawn(async move { runtimes.one_offs.hypervisor.watch(&runtimes.one_offs, || {}).await });
     runtimes.instances

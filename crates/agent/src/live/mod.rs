@@ -26,6 +26,7 @@ mod recovery;
 mod registry;
 mod secrets;
 mod services;
+mod user_namespaces;
 mod volume_jobs;
 mod volumes;
 
@@ -312,6 +313,7 @@ struct Host {
     range: Option<ipnet::Ipv4Net>,
     small_disk: Option<SmallDisk>,
     microvms: crate::MicroVmConfig,
+    without_user_namespaces: crate::WithoutUserNamespaces,
 }
 
 /// A small file system over a host's data directory.
@@ -353,6 +355,7 @@ impl Host {
             range: None,
             small_disk: None,
             microvms: microvms::config(),
+            without_user_namespaces: crate::WithoutUserNamespaces::Refuse,
         }
     }
 
@@ -377,6 +380,7 @@ impl Host {
             registries: holdfast_egress::Policy::default().into(),
             logs_to: Vec::new(),
             program: None,
+            without_user_namespaces: self.without_user_namespaces,
             microvms: self.microvms.clone(),
         };
         self.add_image();
@@ -491,6 +495,8 @@ impl Drop for Host {
             {
                 run("ip", &["-6", "route", "del", "unreachable", &format!("{}/128", spec.spec.address)]);
             }
+            let _ = holdfast_agent_host::cleanup::unmount_all_in(&own.staged_mounts);
+            let _ = unmount(&paths.exposed_root(id));
             let _ = unmount(&own.secrets);
             let _ = unmount(&own.root);
             let _ = holdfast_pool::Scratch::remove(&own.disk);

@@ -119,6 +119,8 @@ fn spawn(
         .arg(bundle.join("pid"))
         .args(streams)
         .args(["--log-size-max", &max_size, "--no-sync-log", "--full-attach"])
+        // A user may have 200 keys, which would be the limit of containers of one environment. They cannot use keys.
+        .arg("--no-new-keyring")
         .args(["--runtime-arg", "--root", "--runtime-arg"])
         .arg(&paths.runtime)
         .args(["--runtime-arg", "--log", "--runtime-arg"])

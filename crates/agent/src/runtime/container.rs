@@ -2,7 +2,8 @@
 //!
 //! ```text
 //!  images ──▶ rootfs ─┐
-//!  spec, seccomp ─────┼──▶ container ──▶ monitor (conmon) ──▶ runc
+//!  spec, seccomp ─────┼──▶ bundle ──▶ container ──▶ monitor (conmon) ──▶ runc
+//!  user namespace ────┤
 //!  cgroup ────────────┘
 //! ```
 
@@ -10,47 +11,40 @@ use super::{
     Created, Exec, Execution, Exit, ExitCode, InstanceAddresses, Namespace, Parts, Ports, Runtime,
     StartError, Streams, Transport, Usage,
     attach::Attachment,
-    bind_mounts,
+    bundle::{self, Bundle, Wrap},
     conmon::{self, CreateError},
     daemon_hints,
     exec::RuncExec,
     exit_reason::{self, Run},
     files,
-    oci_spec::{self, SpecInput},
     orphans::{self, DAEMONIZE_DETECTION_WINDOW, Survivors},
     scratch,
     session::{self, Session},
-    user::{self, Identity},
+    user_namespaces::{self, UserNamespaces},
 };
-use crate::runtime::{
-    disk_and_pid_shares::Shares,
-    secrets_file::{self, SecretsFile},
-};
+use crate::runtime::disk_and_pid_shares::Shares;
 use async_trait::async_trait;
 use holdfast_agent_host::{
     cgroup::{self, Cgroups},
-    cleanup::{remove_tree, remove_trees, unmount},
+    cleanup::{remove_tree, remove_trees, unmount, unmount_all_in},
     command::{self, AGENT_COMMAND_TIMEOUT, ToolError},
     paths::{AgentPaths, InstancePaths},
     pidfd::Process,
     preflight::{PreflightError, Tools},
     started::Started,
 };
-use holdfast_agent_images::{UnpackedImage, rootfs};
 use holdfast_api::exec::Size;
-use holdfast_guest::shared::{self, program_check, programs};
+use holdfast_guest::shared::{self, programs};
 use holdfast_types::{
     ByteSize, DurationMs, InstanceId, InstanceNote, StopSignal, VolumeId, limits,
     plan::{InstanceSpec, Reason},
 };
 use parking_lot::Mutex;
 use serde::Deserialize;
-use serde_json::Value;
 use std::{
     collections::BTreeMap,
     io,
     net::SocketAddr,
-    os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
     process::Stdio,
     sync::{
@@ -78,6 +72,7 @@ pub(crate) struct Containers {
     cgroups: Cgroups,
     /// The limits of scratch space and process ids.
     shares: Arc<Shares>,
+    user_namespaces: Arc<UserNamespaces>,
     /// The containers that were created or adopted, until they are removed.
     containers: Arc<Mutex<BTreeMap<InstanceId, Arc<Container>>>>,
     /// The highest limit of open files that a process of an instance can get.
@@ -149,10 +144,6 @@ pub(super) struct Stop {
     pub(super) programs: Vec<String>,
 }
 
-/// Makes the specification of a container from that of its app and from the app's user. May block.
-pub(super) trait Wrap: FnOnce(Value, &Identity) -> Result<Value, StartError> + Send + 'static {}
-impl<F: FnOnce(Value, &Identity) -> Result<Value, StartError> + Send + 'static> Wrap for F {}
-
 #[derive(Deserialize)]
 struct Listed {
     id: String,
@@ -165,7 +156,11 @@ impl Containers {
     ///
     /// # Errors
     /// It cannot limit memory.
-    pub(crate) fn new(tools: Tools, paths: AgentPaths) -> Result<Self, PreflightError> {
+    pub(crate) fn new(
+        tools: Tools,
+        paths: AgentPaths,
+        user_namespaces: Arc<UserNamespaces>,
+    ) -> Result<Self, PreflightError> {
         let cgroups = Cgroups::detect(paths.name.clone())?;
         let features = cgroups.features();
         tracing::info!(abilities = ?features, "control groups");
@@ -179,6 +174,7 @@ impl Containers {
             tools,
             paths,
             cgroups,
+            user_namespaces,
             containers: Arc::default(),
             max_open_files: max_open_files(),
             log_limit: LOG_FORCE_ROTATE_BYTES,
@@ -199,6 +195,17 @@ impl Containers {
         };
         let cgroups = self.cgroups.below(ONE_OFFS);
         Self { paths, cgroups, containers: Arc::default(), log_limit: ONE_OFF_LOG_BYTES, ..self.clone() }
+    }
+
+    fn host(&self) -> bundle::Host<'_> {
+        bundle::Host {
+            tools: &self.tools,
+            paths: &self.paths,
+            cgroups: &self.cgroups,
+            shares: &self.shares,
+            user_namespaces: &self.user_namespaces,
+            max_open_files: self.max_open_files,
+        }
     }
 
     async fn runc(&self, args: &[&str]) -> Result<String, ToolError> {
@@ -288,8 +295,8 @@ impl Containers {
         let own = self.clone();
         let keeps_files = !parts.spec.secret_names.is_empty() || parts.spec.microvm.is_some();
         let attached = parts.spec.attached();
-        let prepared = tokio::task::spawn_blocking(move || own.write_bundle(id, parts, wrap)).await;
-        let is_complete =
+        let prepared = tokio::task::spawn_blocking(move || own.host().write_bundle(id, parts, wrap)).await;
+        let Bundle { is_complete, namespace, ids } =
             prepared.unwrap_or_else(|error| Err(StartError::new(Reason::RuntimeFailed, &error)))?;
         let created = conmon::create(&self.tools, &self.paths, id, self.log_limit, attached).await;
         let pid = created.map_err(|error| {
@@ -302,11 +309,16 @@ impl Containers {
             StartError::new(reason, &error)
         })?;
         self.insert(id, Process::hold(pid).map_err(|error| StartError::io("its process", &error))?);
+        if namespace.is_some() {
+            user_namespaces::give_streams(pid, ids.uid)
+                .map_err(|error| StartError::io("its output", &error))?;
+            unmount(&self.paths.exposed_root(id)).map_err(|error| StartError::io("its root", &error))?;
+        }
         // The container has its own mounts of the files now, but `runc exec` needs `config.json`, and a shim has its status there.
         if !keeps_files {
             unmount(&self.paths.instance(id).secrets).map_err(|error| files::failed(&error))?;
         }
-        let unmounted = bind_mounts::shared::unmount_subdirs(&self.paths.instance(id));
+        let unmounted = unmount_all_in(&self.paths.instance(id).staged_mounts);
         unmounted.map_err(|error| StartError::io("its volumes", &error))?;
         Ok(Created { is_complete })
     }
@@ -331,91 +343,6 @@ impl Containers {
         let replaced = started.as_ref().map(|run| run.replaced.as_slice()).unwrap_or_default();
         let survivors = if started.is_some() { survivors } else { &[] };
         exit_reason::classify(Run { code, oom_kills, survived, survivors, replaced })
-    }
-
-    /// Writes the files of a run and mounts its root file system. Returns [`Created::is_complete`]. Blocks on the disk.
-    fn write_bundle(&self, id: InstanceId, parts: Parts, wrap: impl Wrap) -> Result<bool, StartError> {
-        let Parts { spec, image, secrets, config, mut volumes, access, network, on_prepared } = parts;
-        let spec = &*spec;
-        let image = &*image;
-        let own = self.paths.instance(id);
-        let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&own.dir);
-        let mut limited = made
-            .and_then(|()| self.shares.admit(id, spec, &own, &self.cgroups))
-            .map_err(|error| StartError::io("its root", &error))?;
-        rootfs::mount(&own, &image.layers).map_err(|error| StartError::io("its root", &error))?;
-        let identity = user::of_instance(&own.root, spec, &image.config)?;
-        // A guest prepares its own.
-        if spec.microvm.is_none() {
-            let (shared, exclusive) = volumes.into_iter().partition(|it| it.mount.sharing.is_some());
-            volumes = bind_mounts::prepare(exclusive, access, &own.root, spec, &identity)?;
-            volumes.extend(bind_mounts::shared::prepare(shared, access, &own, spec, &identity)?);
-        }
-        expand(&mut limited, image, secrets.as_ref())?;
-        let staged = files::prepare(&own, &limited, secrets.as_ref(), &identity)?;
-        let input = SpecInput {
-            id,
-            spec: &limited,
-            image: &image.config,
-            identity: &identity,
-            root: &own.root,
-            files: &own.bundle,
-            secrets: secrets.is_some().then(|| files::source(&own, secrets_file::FILES)),
-            staged: &staged,
-            volumes: &volumes,
-            cgroup: self.cgroups.path(id),
-            features: self.cgroups.features(),
-            config,
-            init: self.needs_init(id, spec, image)?.then_some(&self.tools.init),
-            max_open_files: self.max_open_files,
-        };
-        let config =
-            oci_spec::render(&input).map_err(|error| StartError::new(Reason::CommandInvalid, &error))?;
-        let written = || -> io::Result<()> {
-            let bundle = &own.bundle;
-            remove_tree(bundle)?;
-            std::fs::DirBuilder::new().mode(0o700).create(bundle)?;
-            for (name, text) in oci_spec::etc_files(id, spec, network) {
-                std::fs::write(bundle.join(name), text)?;
-            }
-            let started = Started {
-                spec: spec.clone(),
-                stop_signal: image.config.stop_signal.clone(),
-                replaced: replaced(spec, image).to_vec(),
-            };
-            std::fs::write(&own.spec, serde_json::to_vec(&started)?)?;
-            on_prepared(&own)
-        };
-        written().map_err(|error| StartError::io("its files", &error))?;
-        let config = wrap(config, &identity)?.to_string();
-        files::write_config(&own, spec, &config).map_err(|error| StartError::io("its files", &error))?;
-        Ok(volumes.len() == spec.volumes.len())
-    }
-
-    /// Whether process 1 of an instance is an init. Then its program is checked here: an init reports a program that
-    /// cannot run only in the log.
-    fn needs_init(
-        &self,
-        id: InstanceId,
-        spec: &InstanceSpec,
-        image: &UnpackedImage,
-    ) -> Result<bool, StartError> {
-        let invalid = |error: &dyn std::fmt::Display| StartError::new(Reason::CommandInvalid, error);
-        let command = oci_spec::command(spec, &image.config).map_err(|error| invalid(&error))?;
-        // The init may have been removed from the host. Its instances then run without one and have a note about it.
-        let has_init = spec.init && !programs::is_init(&command[0]) && self.tools.init.exists();
-        // Without one `runc` checks it. The client of a run gets the init's report, and the exit code of a shell.
-        if !has_init && spec.microvm.is_none() || spec.attached().is_some() {
-            return Ok(has_init);
-        }
-        let env = oci_spec::environment(id, spec, &image.config);
-        let path = env.get("PATH").map_or("", String::as_str);
-        let cwd = Path::new(oci_spec::working_dir(spec, &image.config));
-        program_check::check(&self.paths.instance(id).root, &command[0], cwd, path).map_err(|error| {
-            let hint = exit_reason::replaces(replaced(spec, image)).unwrap_or_default();
-            invalid(&format!("{error}{hint}"))
-        })?;
-        Ok(has_init)
     }
 
     /// Records for a while which processes still run when the first process ends.
@@ -550,7 +477,9 @@ impl Runtime for Containers {
         self.cgroups.remove(id).map_err(|error| ToolError::new("control group", &error))?;
         let own = self.paths.instance(id);
         unmount(&own.secrets).map_err(|error| ToolError::new("secrets", &error))?;
-        bind_mounts::shared::unmount_subdirs(&own).map_err(|error| ToolError::new("volumes", &error))?;
+        unmount_all_in(&own.staged_mounts).map_err(|error| ToolError::new("volumes", &error))?;
+        let exposed = user_namespaces::remove_exposed_root(&self.paths.exposed_root(id));
+        exposed.map_err(|error| ToolError::new("unmount", &error))?;
         unmount(&own.root).map_err(|error| ToolError::new("unmount", &error))?;
         self.shares.release(&own).await.map_err(|error| ToolError::new("scratch space", &error))?;
         let left = vec![own.root, own.bundle];
@@ -708,35 +637,6 @@ async fn kill_processes(cgroups: &Cgroups, id: InstanceId) {
         }
     };
     let _ = tokio::time::timeout(AGENT_COMMAND_TIMEOUT.into(), kill).await;
-}
-
-/// Puts the values of its secrets into a specification.
-fn expand(
-    spec: &mut InstanceSpec,
-    image: &UnpackedImage,
-    secrets: Option<&SecretsFile>,
-) -> Result<(), StartError> {
-    let Some(secrets) = secrets else {
-        return if spec.secret_names.is_empty() {
-            Ok(())
-        } else {
-            Err(files::failed(&"the secrets are missing"))
-        };
-    };
-    let program =
-        |spec: &InstanceSpec| oci_spec::command(spec, &image.config).ok().map(|mut all| all.swap_remove(0));
-    let declared = program(spec);
-    secrets.expand(spec).map_err(|error| files::failed(&error))?;
-    // Errors of the runtime name the program.
-    if program(spec) != declared {
-        return Err(StartError::new(Reason::CommandInvalid, &"the name of the program cannot hold a secret"));
-    }
-    Ok(())
-}
-
-/// The entry point of the image, if the command of the manifest replaces it.
-fn replaced<'a>(spec: &InstanceSpec, image: &'a UnpackedImage) -> &'a [String] {
-    if spec.command.is_empty() { &[] } else { &image.config.entrypoint }
 }
 
 /// The highest possible limit of open files: the kernel's maximum if the agent may raise limits, else its own limit.

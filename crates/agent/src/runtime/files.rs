@@ -5,7 +5,7 @@
 
 use super::{StartError, user::Identity};
 use crate::runtime::secrets_file::SecretsFile;
-use holdfast_agent_host::paths::InstancePaths;
+use holdfast_agent_host::{paths::InstancePaths, user_namespace::IdMap};
 use holdfast_guest::shared::open_in;
 use holdfast_types::{
     manifest::File,
@@ -23,7 +23,7 @@ use std::{
     io::{self, ErrorKind, Write as _},
     os::{
         fd::AsRawFd as _,
-        unix::fs::{PermissionsExt as _, fchown, symlink},
+        unix::fs::{PermissionsExt as _, chown, fchown, symlink},
     },
     path::{Path, PathBuf},
 };
@@ -36,6 +36,23 @@ pub(super) struct Staged {
     pub(super) is_executable: bool,
 }
 
+/// The host's ids for the files that the agent makes for a container. With other ids they would belong to nobody there.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct HostIds {
+    /// The user and group of the container's root.
+    pub(super) root: u32,
+    /// The user and group of its program.
+    pub(super) uid: u32,
+    pub(super) gid: u32,
+}
+
+impl HostIds {
+    pub(super) fn new(user: &Identity, map: Option<&IdMap>) -> Self {
+        let on_host = |id| map.map_or(id, |map| map.on_host(id));
+        Self { root: on_host(0), uid: on_host(user.uid), gid: on_host(user.gid) }
+    }
+}
+
 /// Mounts the tmpfs if it is needed, and writes the files. The image must be mounted. Blocks.
 ///
 /// # Errors
@@ -44,7 +61,7 @@ pub(super) fn prepare(
     own: &InstancePaths,
     spec: &InstanceSpec,
     secrets: Option<&SecretsFile>,
-    user: &Identity,
+    ids: HostIds,
 ) -> Result<Vec<Staged>, StartError> {
     if secrets.is_none() && spec.files.is_empty() && spec.microvm.is_none() {
         return Ok(Vec::new());
@@ -52,12 +69,12 @@ pub(super) fn prepare(
     mount(&own.secrets).map_err(|error| failed(&error))?;
     if let Some(secrets) = secrets {
         let file = File { path: secret_file::PATH.into(), content: secrets.text(), executable: false };
-        write(&source(own, &file.path), &file, user).map_err(|error| failed(&error))?;
+        write(&source(own, &file.path), &file, ids).map_err(|error| failed(&error))?;
     }
     let stage = |file: &File| {
-        let staged = mount_point(&own.root, spec, file).and_then(|path| {
+        let staged = mount_point(&own.root, spec, file, ids).and_then(|path| {
             let source = source(own, &path);
-            write(&source, file, user).map(|()| Staged { source, path, is_executable: file.executable })
+            write(&source, file, ids).map(|()| Staged { source, path, is_executable: file.executable })
         });
         staged.map_err(|error| {
             let what = format!("the file {}", file.path);
@@ -109,15 +126,15 @@ fn mount(dir: &Path) -> io::Result<()> {
     }
 }
 
-fn write(to: &Path, file: &File, user: &Identity) -> io::Result<()> {
+fn write(to: &Path, file: &File, ids: HostIds) -> io::Result<()> {
     for dir in to.ancestors().skip(1).take_while(|dir| !dir.exists()).collect::<Vec<_>>().into_iter().rev() {
-        make_dir(dir)?;
+        make_dir(dir, ids)?;
     }
     let mut made = fs::File::create_new(to)?;
     made.write_all(file.content.as_bytes())?;
-    fchown(&made, Some(user.uid), Some(user.gid))?;
+    fchown(&made, Some(ids.uid), Some(ids.gid))?;
     // Most servers that start as root switch to another user.
-    let readers = if user.uid == 0 { 0o777 } else { 0o700 };
+    let readers = if ids.uid == ids.root { 0o777 } else { 0o700 };
     made.set_permissions(Permissions::from_mode(mode(file) & readers))
 }
 
@@ -125,14 +142,15 @@ fn mode(file: &File) -> u32 {
     if file.executable { 0o555 } else { 0o444 }
 }
 
-fn make_dir(dir: &Path) -> io::Result<()> {
+fn make_dir(dir: &Path, ids: HostIds) -> io::Result<()> {
     fs::create_dir(dir)?;
+    chown(dir, Some(ids.root), Some(ids.root))?;
     fs::set_permissions(dir, Permissions::from_mode(0o755))
 }
 
 /// Makes an empty file for a file to be bound over, and returns its path in the container. Links to directories are
 /// followed within the image, as the program will follow them. A link at the path itself is replaced.
-fn mount_point(root: &Path, spec: &InstanceSpec, file: &File) -> io::Result<String> {
+fn mount_point(root: &Path, spec: &InstanceSpec, file: &File, ids: HostIds) -> io::Result<String> {
     let invalid = |why: String| io::Error::new(ErrorKind::InvalidInput, why);
     File::path_problem(&file.path).map_or(Ok(()), |problem| Err(invalid(problem)))?;
     let (parent, name) = file.path.rsplit_once('/').expect("the path is absolute");
@@ -143,7 +161,7 @@ fn mount_point(root: &Path, spec: &InstanceSpec, file: &File) -> io::Result<Stri
         declared.extend(["/", part]);
         dir = match directory(root, &declared)? {
             Some(found) => found,
-            None => make_dir(&dir.join(part)).map(|()| dir.join(part))?,
+            None => make_dir(&dir.join(part), ids).map(|()| dir.join(part))?,
         };
     }
     let target = dir.join(name);
@@ -192,7 +210,8 @@ mod tests {
         symlink(&host, root.join("out")).expect("a link");
         let at = |path: &str| {
             let file = File { path: path.into(), content: String::new(), executable: false };
-            mount_point(&root, &crate::fixtures::spec(1), &file).map_err(|error| error.kind())
+            mount_point(&root, &crate::fixtures::spec(1), &file, HostIds::new(&Identity::default(), None))
+                .map_err(|error| error.kind())
         };
         assert_eq!(at("/var/new/a"), Ok("/run/new/a".to_owned()));
         assert!(root.join("run/new/a").is_file());

@@ -12,6 +12,7 @@
 
 mod attach;
 pub(crate) mod bind_mounts;
+mod bundle;
 mod conmon;
 mod container;
 mod daemon_hints;
@@ -31,6 +32,7 @@ pub(crate) mod secrets_file;
 mod session;
 pub(crate) mod timed_command;
 pub(crate) mod user;
+mod user_namespaces;
 
 pub(crate) use container::Containers;
 pub(crate) use exit_reason::{Exit, ExitCode};
@@ -39,6 +41,8 @@ pub(crate) use listening_ports::{InstanceAddresses, Ports};
 pub use microvm::MicroVmConfig;
 pub(crate) use microvm::MicroVms;
 pub(crate) use namespace::Namespace;
+pub(crate) use user_namespaces::UserNamespaces;
+pub use user_namespaces::{WithoutUserNamespaces, check_user_namespaces};
 
 use crate::runtime::secrets_file::SecretsFile;
 use async_trait::async_trait;

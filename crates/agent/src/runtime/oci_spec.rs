@@ -6,7 +6,7 @@
 
 use super::{CONFIG_DIR, NetworkSettings, bind_mounts::Bind, files::Staged, seccomp, user::Identity};
 use crate::runtime::secrets_file;
-use holdfast_agent_host::cgroup::CgroupFeatures;
+use holdfast_agent_host::{cgroup::CgroupFeatures, user_namespace::UserNamespace};
 use holdfast_agent_images::ImageConfig;
 use holdfast_agent_network::edge_address::{EDGE_IPV4, EDGE_IPV6, http_ports};
 use holdfast_guest::shared::programs::INIT;
@@ -24,6 +24,9 @@ const SHM: ByteSize = ByteSize::from_mib(64);
 /// The default soft and hard limits of open files for a process of an instance, as for systemd services.
 const OPEN_FILES: (u64, u64) = (1024, 524_288);
 
+/// The highest group that `ping_group_range` takes in all kernels.
+const PING_GROUP_MAX: u32 = i32::MAX.cast_unsigned();
+
 /// Neither the plan nor the image has a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("neither the manifest nor the image has a command; set processes.NAME.command")]
@@ -35,6 +38,8 @@ pub(crate) struct SpecInput<'a> {
     pub(crate) spec: &'a InstanceSpec,
     pub(crate) image: &'a ImageConfig,
     pub(crate) identity: &'a Identity,
+    /// `None` for a microVM, and on a host without user namespaces.
+    pub(crate) namespace: Option<&'a UserNamespace>,
     pub(crate) root: &'a Path,
     /// The directory with `hosts`, `hostname` and `resolv.conf`.
     pub(crate) files: &'a Path,
@@ -61,7 +66,9 @@ const CAPABILITIES: [&str; 12] = [
     "CAP_SETPCAP", "CAP_NET_BIND_SERVICE", "CAP_SYS_CHROOT", "CAP_KILL", "CAP_AUDIT_WRITE",
 ];
 
-const MASKED: [&str; 11] = [
+/// What Podman masks, and the other places where the kernel lists block devices and their file systems. Loop devices
+/// name the files behind them, which are the volumes of other tenants.
+const MASKED: [&str; 19] = [
     "/proc/asound",
     "/proc/acpi",
     "/proc/interrupts",
@@ -72,7 +79,15 @@ const MASKED: [&str; 11] = [
     "/proc/timer_stats",
     "/proc/sched_debug",
     "/proc/scsi",
+    "/sys/block",
+    "/sys/class/block",
+    "/sys/dev/block",
+    "/sys/devices/virtual/block",
+    "/sys/devices/virtual/powercap",
     "/sys/firmware",
+    "/sys/fs/btrfs",
+    "/sys/fs/ext4",
+    "/sys/fs/selinux",
 ];
 
 const READ_ONLY: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
@@ -164,11 +179,15 @@ pub(crate) fn render(input: &SpecInput<'_>) -> Result<Value, NoCommand> {
     let namespaces: Vec<Value> = namespaces.iter().map(|kind| json!({"type": kind})).collect();
     // Low ports need no protection in a separate network namespace.
     let mut sysctl = json!({"net.ipv4.ip_unprivileged_port_start": "0"});
-    if input.features.groups {
-        // Allows `ping` without raw sockets.
-        sysctl["net.ipv4.ping_group_range"] = json!("0 2147483647");
+    // Allows `ping` without raw sockets. The kernel refuses a group that the container does not have.
+    let highest_group = match input.namespace {
+        Some(namespace) => Some(namespace.map().highest_up_to(PING_GROUP_MAX)),
+        None => input.features.groups.then_some(PING_GROUP_MAX),
+    };
+    if let Some(highest) = highest_group {
+        sysctl["net.ipv4.ping_group_range"] = json!(format!("0 {highest}"));
     }
-    Ok(json!({
+    let mut config = json!({
         "ociVersion": "1.0.2",
         "hostname": host_name(input.id, input.spec),
         "root": {"path": input.root, "readonly": false},
@@ -179,11 +198,34 @@ pub(crate) fn render(input: &SpecInput<'_>) -> Result<Value, NoCommand> {
             "namespaces": namespaces,
             "resources": resources(input),
             "seccomp": seccomp::profile(),
-            "maskedPaths": MASKED,
+            "maskedPaths": masked(),
             "readonlyPaths": READ_ONLY,
             "sysctl": sysctl,
         }
-    }))
+    });
+    if let Some(namespace) = input.namespace {
+        join(&mut config["linux"], namespace);
+    }
+    Ok(config)
+}
+
+/// Makes the runtime join a user namespace. It wants the map as well, to know the host's id of the container's root. It
+/// creates the other namespaces inside that one, as `/sys` and the sysctls need it.
+fn join(linux: &mut Value, namespace: &UserNamespace) {
+    let extents = namespace.map().extents();
+    let map: Vec<Value> =
+        extents.map(|it| json!({"containerID": it.inside, "hostID": it.outside, "size": it.count})).collect();
+    linux["uidMappings"] = json!(map);
+    linux["gidMappings"] = json!(map);
+    let namespaces = linux["namespaces"].as_array_mut().expect("it was made as one");
+    namespaces.push(json!({"type": "user", "path": namespace.path()}));
+}
+
+/// [`MASKED`], and each processor's counters of throttling, which tell how hard other tenants work.
+fn masked() -> Vec<PathBuf> {
+    let processors = std::fs::read_dir("/sys/devices/system/cpu").into_iter().flatten().flatten();
+    let throttling = processors.map(|entry| entry.path().join("thermal_throttle")).filter(|dir| dir.exists());
+    MASKED.iter().map(PathBuf::from).chain(throttling).collect()
 }
 
 fn process(input: &SpecInput<'_>) -> Result<Value, NoCommand> {
@@ -319,6 +361,7 @@ mod tests {
             spec,
             image: &image,
             identity,
+            namespace: None,
             root: Path::new("/r"),
             files: Path::new("/f"),
             secrets: None,

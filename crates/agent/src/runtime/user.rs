@@ -50,6 +50,12 @@ pub(crate) fn resolve(root: &Path, user: &str) -> Result<Identity, UnknownUser> 
     find(user, &read(root, "etc/passwd"), &read(root, "etc/group"))
 }
 
+/// The ids of all users and groups that the image with this root has accounts for.
+pub(super) fn account_ids(root: &Path) -> Vec<u32> {
+    let accounts = [read(root, "etc/passwd"), read(root, "etc/group")].join("\n");
+    rows(&accounts).flat_map(|row| [field(&row, 2), field(&row, 3)]).flatten().collect()
+}
+
 fn find(configured: &str, passwd: &str, group: &str) -> Result<Identity, UnknownUser> {
     let unknown = |file| UnknownUser { user: configured.to_owned(), file };
     let (user, own_group) = match configured.split_once(':') {

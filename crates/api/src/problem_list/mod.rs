@@ -13,7 +13,7 @@ use holdfast_types::{
     env_fault::{DeployFault, EnvFault},
     manifest::EnvLabel,
     microvm::Support,
-    plan::{NodeRole, Reason},
+    plan::{NoUserNamespaces, NodeRole, Reason},
     run::Outcome,
 };
 use schemars::JsonSchema;
@@ -319,6 +319,8 @@ pub enum NodeFault {
     },
     /// The node emulates microVMs, without KVM.
     EmulatesMicrovms,
+    /// The node cannot put containers into user namespaces.
+    NoUserNamespaces(NoUserNamespaces),
 }
 
 /// What is wrong with a certificate.
@@ -477,7 +479,10 @@ impl Fault {
             | Self::NoHosts { has_apps: false }
             | Self::Host {
                 state:
-                    NodeFault::OutsideOverlay | NodeFault::ConnectionsRefused { .. } | NodeFault::EmulatesMicrovms,
+                    NodeFault::OutsideOverlay
+                    | NodeFault::ConnectionsRefused { .. }
+                    | NodeFault::EmulatesMicrovms
+                    | NodeFault::NoUserNamespaces(NoUserNamespaces { is_allowed: true, .. }),
                 ..
             } => Severity::Advice,
             Self::Environment { health: EnvHealth::Deploying, .. } => Severity::Waiting,

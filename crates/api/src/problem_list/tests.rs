@@ -37,7 +37,9 @@ fn cluster_faults() -> Vec<Value> {
         { "silent": "agent" }, { "silent": "edge" }, { "under_pressure": "disk_full" },
         { "drain_stuck": { "left": 1, "parallel": 4, "stuck": ["DETAIL"] } }, { "unknown_volumes": "DETAIL" },
         "outside_overlay", { "no_overlay": "DETAIL" }, { "link_down": { "peer": "b", "detail": "DETAIL" } },
-        { "connections_refused": connections }, { "connections_limited": connections }, "emulates_microvms"]);
+        { "connections_refused": connections }, { "connections_limited": connections }, "emulates_microvms",
+        { "no_user_namespaces": { "why": "WHY", "is_allowed": false } },
+        { "no_user_namespaces": { "why": "WHY", "is_allowed": true } }]);
     add("host", "a", hosts);
     add(
         "certificate",

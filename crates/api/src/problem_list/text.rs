@@ -201,6 +201,12 @@ fn of_host(name: &Name, state: &NodeFault) -> FaultText {
         NodeFault::EmulatesMicrovms => {
             text("no KVM").with_next("holdfast agent without --emulate-microvms, on a host with KVM")
         }
+        NodeFault::NoUserNamespaces(missing) => {
+            let next = "mend that on the host; or, if all its apps are trusted, start Holdfast there with \
+                        --allow-without-user-namespaces";
+            let text = text("no user namespaces").with_line(format!("{name} {missing}"));
+            if missing.is_allowed { text } else { text.with_next(next) }
+        }
     }
 }
 
@@ -280,6 +286,7 @@ impl fmt::Display for NodeFault {
                 write!(f, "{env}: {detail}")
             }
             Self::EmulatesMicrovms => f.write_str("emulated, which is slow and promises no isolation"),
+            Self::NoUserNamespaces(missing) => write!(f, "it {missing}"),
         }
     }
 }

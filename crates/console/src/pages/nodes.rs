@@ -311,6 +311,7 @@ fn facts(node: &NodeRow, now: Timestamp) -> Markup {
         dl {
             dt { "Last heartbeat" } dd { (maybe_time(node.last_seen, now, never)) }
             dt { "Labels" } dd { (or_dash(Some(holdfast_types::labels_text(&node.labels)).filter(|text| !text.is_empty()))) }
+            dt { "User namespaces" } dd { (or_dash(node.user_namespaces_text())) }
             dt { "MicroVMs" } dd { (or_dash(node.microvms_text())) }
             dt { "Overlay address" } dd { (or_dash(node.endpoint)) }
             dt { "Newest plan" } dd { (node.generation) }

@@ -18,7 +18,7 @@ pub(crate) mod spare_host;
 
 use crate::{
     nodes::NodeHealth,
-    observed::{Observed, RoleStatus, fresh, microvm_obstacle},
+    observed::{Observed, RoleStatus, container_obstacle, fresh, microvm_obstacle},
     short_list::distinct_obstacles,
     state::{Instance, Node, NodeState, State},
 };
@@ -110,6 +110,8 @@ pub(crate) struct Slot {
     /// Free memory in bytes.
     pub(crate) free: u64,
     microvms: Option<Arc<Support>>,
+    /// Why it cannot start a container.
+    container_obstacle: Option<String>,
     zone: usize,
     cpu_used: u64,
     /// The free share of processor time in thousandths, negative when more was promised than there is.
@@ -118,12 +120,22 @@ pub(crate) struct Slot {
 
 impl Slot {
     fn new(id: NodeId, node: &Arc<Node>, zone: usize) -> Self {
-        Self { id, node: Arc::clone(node), free: 0, microvms: None, zone, cpu_used: 0, share: 0 }
+        Self {
+            id,
+            node: Arc::clone(node),
+            free: 0,
+            microvms: None,
+            container_obstacle: None,
+            zone,
+            cpu_used: 0,
+            share: 0,
+        }
     }
 
     /// Notes what its agent can run.
     fn set_agent(&mut self, agent: Option<&RoleStatus>) {
         self.microvms = agent.and_then(|seen| seen.microvms.clone());
+        self.container_obstacle = container_obstacle(agent);
     }
 
     fn set(&mut self, free: u64, cpu_used: u64) {
@@ -140,10 +152,12 @@ impl Slot {
 
     /// The hard rule that forbids another instance here, beside `kept` of its process.
     pub(crate) fn obstacle(&self, ask: &Ask, kept: u32) -> Option<Obstacle> {
-        if let Some(microvm) = ask.microvm
-            && let Some(why) = microvm_obstacle(self.microvms.as_deref(), microvm)
-        {
-            Some(Obstacle::Microvm(why))
+        let of_runtime = match ask.microvm {
+            Some(microvm) => microvm_obstacle(self.microvms.as_deref(), microvm),
+            None => self.container_obstacle.clone(),
+        };
+        if let Some(why) = of_runtime {
+            Some(Obstacle::Runtime(why))
         } else if !ask.rules.require.is_empty() && !ask.rules.allows(&self.node.labels) {
             Some(Obstacle::Labels)
         } else if ask.rules.one_per_host && kept > 0 {
@@ -156,7 +170,7 @@ impl Slot {
     /// The same in words, to follow the node's name.
     fn obstacle_text(&self, ask: &Ask, kept: u32) -> Option<String> {
         Some(match self.obstacle(ask, kept)? {
-            Obstacle::Microvm(why) => why,
+            Obstacle::Runtime(why) => why,
             Obstacle::Labels => {
                 format!("lacks the required {}", labels_text(ask.rules.missing_required(&self.node.labels)))
             }
@@ -174,7 +188,7 @@ impl Slot {
 
 /// A hard rule that excludes a node.
 pub(crate) enum Obstacle {
-    Microvm(String),
+    Runtime(String),
     Labels,
     OnePerHost,
     Memory,

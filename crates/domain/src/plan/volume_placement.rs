@@ -149,15 +149,16 @@ fn check_agent(
 ) -> Result<(), String> {
     let agent = inventory.observed.agent(node);
     let name = inventory.state.node_name(node);
+    let of_runtime = match ask.microvm {
+        Some(microvm) => inventory.observed.microvm_obstacle(node, microvm),
+        None => crate::observed::container_obstacle(agent),
+    };
     match agent.and_then(|seen| seen.pressure) {
         _ if !fresh(agent, inventory.now) => Err(format!("{name} has not reported recently")),
         Some(pressure) if blockers.iter().any(|id| inventory.state.instances[id].is_live()) => {
             Err(format!("{name} is short of resources ({pressure})"))
         }
-        _ => match ask.microvm.and_then(|microvm| inventory.observed.microvm_obstacle(node, microvm)) {
-            Some(why) => Err(format!("{name} {why}")),
-            None => Ok(()),
-        },
+        _ => of_runtime.map_or(Ok(()), |why| Err(format!("{name} {why}"))),
     }
 }
 

@@ -18,7 +18,7 @@ use holdfast_types::{
     ByteSize, EnvId, InstanceId, NodeId, OrgId, VolumeId,
     manifest::{Manifest, Process, Runtime, Strategy, Task},
     microvm::{MicroVm, Support, host_memory},
-    plan::InstanceSpec,
+    plan::{InstanceSpec, NoUserNamespaces},
     quota::Resource,
 };
 use std::collections::BTreeMap;
@@ -119,6 +119,22 @@ fn runtime_replaces_only_its_process_and_counts_overhead() {
         InstanceCommand::Allocate { env, process: name("web"), deploy: sim.latest_deploy(env), node };
     assert_rejected!(sim.submit(Command::Instance(allocate)), Rejection::NoMemory { wanted, .. } if wanted == ByteSize::from_mib(340));
     sim.assert_replays();
+}
+
+#[test]
+fn host_without_user_namespaces_gets_microvms_and_no_containers_until_they_are_allowed() {
+    let mut sim = SimCluster::new();
+    let node = host(&mut sim, "one", Some(Support::Kvm));
+    let missing = |is_allowed| Some(NoUserNamespaces { why: "its kernel has none".into(), is_allowed });
+    sim.machine(node).no_user_namespaces = missing(false);
+    sim.lease(node);
+    sim.apply(in_microvm(shop(), "web")).expect("accepted");
+    let env = sim.env("shop", "prod");
+    sim.run(5);
+    assert_eq!(runtimes(&sim, node), [ANY]);
+    assert_wording!("no host with user namespaces", reasons(&sim, env));
+    sim.machine(node).no_user_namespaces = missing(true);
+    assert_eq!(finish(&mut sim, env), DeployState::Succeeded);
 }
 
 #[test]

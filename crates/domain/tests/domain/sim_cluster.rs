@@ -30,6 +30,7 @@ pub struct Machine {
     pub generation: Generation,
     /// What its leases say of microVMs.
     pub microvms: Option<Support>,
+    pub no_user_namespaces: Option<holdfast_types::plan::NoUserNamespaces>,
     reports: BTreeMap<InstanceId, (u64, Life)>,
 }
 
@@ -170,7 +171,15 @@ impl SimCluster {
         let generation = Generation::ZERO;
         self.machines.insert(
             node,
-            Machine { roles, up: true, lag: 0, generation, microvms: None, reports: BTreeMap::new() },
+            Machine {
+                roles,
+                up: true,
+                lag: 0,
+                generation,
+                microvms: None,
+                no_user_namespaces: None,
+                reports: BTreeMap::new(),
+            },
         );
         self.lease(node);
         node
@@ -190,7 +199,9 @@ impl SimCluster {
         let has = |role| machine.roles.contains(&role).then(|| seen.clone());
         let generation = self.state.plan_generation(id).unwrap_or_default();
         let microvms = machine.microvms.clone().map(Into::into);
-        let agent = has(NodeRole::Agent).map(|seen| RoleStatus { generation, microvms, ..seen });
+        let no_user_namespaces = machine.no_user_namespaces.clone().map(Into::into);
+        let agent =
+            has(NodeRole::Agent).map(|seen| RoleStatus { generation, microvms, no_user_namespaces, ..seen });
         let seen = NodeStatus { agent, edge: has(NodeRole::Edge), apart: None };
         self.observed.nodes.insert(id, seen);
     }

@@ -60,6 +60,11 @@ pub async fn run(args: AgentArgs, global: Global) -> Result<(), Failure> {
         services: args.instances.services,
         registries: args.egress.registries()?,
         logs_to: args.instances.logs_to,
+        without_user_namespaces: if args.instances.allow_without_user_namespaces {
+            holdfast_agent::WithoutUserNamespaces::Allow
+        } else {
+            holdfast_agent::WithoutUserNamespaces::Refuse
+        },
         microvms: holdfast_agent::MicroVmConfig {
             dir: std::path::absolute(&args.instances.microvm_dir).unwrap_or(args.instances.microvm_dir),
             emulate: args.instances.emulate_microvms,

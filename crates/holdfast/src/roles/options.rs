@@ -180,6 +180,10 @@ pub struct InstancesArgs {
     /// Run microVMs by software emulation instead of KVM. For trying them: it is slow, and QEMU promises no isolation
     #[arg(long)]
     pub emulate_microvms: bool,
+    /// Run containers even if this machine cannot give them user namespaces. Root in a container is then root on the
+    /// host. It changes nothing on a machine that can
+    #[arg(long)]
+    pub allow_without_user_namespaces: bool,
 }
 
 /// The addresses of an edge in DNS. `up` has this flag among those of its server, and passes it to both.

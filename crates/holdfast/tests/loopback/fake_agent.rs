@@ -73,6 +73,7 @@ async fn renew_lease(agent: NodeClient, volumes: Option<NodeVolumes>) {
         images: None,
         volumes,
         microvms: None,
+        no_user_namespaces: None,
     };
     loop {
         let _again_soon = agent.renew(&lease).await;

@@ -145,6 +145,7 @@ fn row(state: &Decided, id: NodeId, node: &Node, observed: &Observed, now: Times
         silent: node.roles.iter().copied().filter(is_silent).collect(),
         pressure: agent.and_then(|role| role.pressure),
         microvms: agent.and_then(|role| role.microvms.as_deref()).cloned(),
+        no_user_namespaces: agent.and_then(|role| role.no_user_namespaces.as_deref()).cloned(),
         held: None,
         throttled: None,
         unknown: None,

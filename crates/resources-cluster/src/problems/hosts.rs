@@ -34,6 +34,7 @@ pub(super) fn add(read: &Read, list: &mut ProblemList) {
             faults.extend(overlay_faults(row, &offline));
             faults.extend(firewall_faults(state, &observed, row.id));
         }
+        faults.extend(row.no_user_namespaces.clone().map(NodeFault::NoUserNamespaces));
         faults.extend((row.microvms == Some(Support::Emulated)).then_some(NodeFault::EmulatesMicrovms));
         list.problems
             .extend(faults.into_iter().map(|state| Fault::Host { name: row.name.clone(), state }.into()));

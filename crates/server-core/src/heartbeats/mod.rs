@@ -22,7 +22,7 @@ use holdfast_types::{
     DurationMs, EventId, Generation, HostName, InstanceId, InstanceNote, InstanceUsage, NodeId, NoteKind,
     PortRange, Timestamp, limits,
     microvm::Support,
-    plan::{HttpListeners, Lease, Listening, NodeRole, StoredImages},
+    plan::{HttpListeners, Lease, Listening, NoUserNamespaces, NodeRole, StoredImages},
     plan_lineage::PlanVersion,
     volume::{NodeVolumes, Usage},
 };
@@ -354,6 +354,7 @@ impl Heartbeats {
                 ports: Arc::new(limit_ports(&lease.ports)),
                 volumes: lease.volumes.as_ref().map(|all| Arc::new(limit_volumes(all, node, log_ref.state))),
                 microvms: lease.microvms.as_ref().map(|support| Arc::new(limit_support(support))),
+                no_user_namespaces: lease.no_user_namespaces.as_ref().map(limit_no_user_namespaces),
             };
             let slot: &mut NodeStatus = known.observed.nodes.entry(node).or_default();
             let slot = match lease.role {
@@ -366,6 +367,7 @@ impl Heartbeats {
                     != (fresh.generation, fresh.pressure, &fresh.running, &fresh.draining)
                     || old.draining_requests != fresh.draining_requests
                     || old.microvms != fresh.microvms
+                    || old.no_user_namespaces != fresh.no_user_namespaces
             });
             *slot = Some(fresh);
             changed || was_recorded != is_recorded
@@ -492,6 +494,12 @@ fn limit_support(support: &Support) -> Support {
         Support::Unavailable(why) => Support::Unavailable(why.chars().take(limits::DETAIL_CHARS).collect()),
         other => other.clone(),
     }
+}
+
+/// Limits the text of a node that has no user namespaces, for the same reason.
+fn limit_no_user_namespaces(missing: &NoUserNamespaces) -> Arc<NoUserNamespaces> {
+    let why = missing.why.chars().filter(|letter| !letter.is_control()).take(limits::DETAIL_CHARS).collect();
+    Arc::new(NoUserNamespaces { why, is_allowed: missing.is_allowed })
 }
 
 /// Keeps the usage of the node's own volumes and of the first unknown ones, and limits the texts.

@@ -599,6 +599,7 @@ pub fn lease(role: NodeRole, generation: Generation) -> Lease {
         images: None,
         volumes: None,
         microvms: None,
+        no_user_namespaces: None,
     }
 }
 

@@ -9,10 +9,7 @@
 
 use super::{Access, Bind, OTHER_MOUNTS, unavailable, volume_root};
 use crate::runtime::{StartError, secrets_file, user::Identity};
-use holdfast_agent_host::{
-    cleanup::{remove_tree, unmount},
-    paths::InstancePaths,
-};
+use holdfast_agent_host::{cleanup::remove_tree, paths::InstancePaths};
 use holdfast_guest::shared::{
     ownership::Role,
     volume_root::{Owner, UNFINISHED, VolumeRoot, copy_tree},
@@ -42,53 +39,42 @@ const EMPTY_DIRS_MAX: usize = 64;
 /// Steps of the resolution of one path in an image.
 const PATH_STEPS_MAX: usize = 256;
 
-/// Prepares the shared volumes of an instance whose image is mounted, and returns those that are prepared. Call
-/// [`unmount_subdirs`] when the container has them. Blocks.
+/// Prepares the shared volumes of an instance whose image has this root, and returns those that are prepared.
+/// Subdirectories are mounted in [`InstancePaths::staged_mounts`]. Blocks.
 ///
 /// # Errors
 /// The manifest does not fit the image, or a volume cannot be written.
 pub(crate) fn prepare(
     binds: Vec<Bind>,
     access: Access,
+    root: &Path,
     paths: &InstancePaths,
     spec: &InstanceSpec,
     user: &Identity,
 ) -> Result<Vec<Bind>, StartError> {
     if !binds.is_empty() {
-        check_apart(&paths.root, spec).map_err(|why| StartError::new(Reason::ImageInvalid, &why))?;
+        check_apart(root, spec).map_err(|why| StartError::new(Reason::ImageInvalid, &why))?;
     }
     let mut prepared = Vec::new();
     for (index, mut bind) in binds.into_iter().enumerate() {
         let Some(sharing) = bind.mount.sharing.clone() else { continue };
         // A reader changes no owner, so its image need not know that user.
         bind.mount.owner.take_if(|_| sharing.read_only);
-        let top = volume_root(&bind, &paths.root, spec, user)?;
+        let top = volume_root(&bind, root, spec, user)?;
         if access == Access::Waiting {
             continue;
         }
         let failed = |error: io::Error| unavailable(&bind.mount.path, &error);
         let Some(dir) = prepare_shared(&top, &sharing, access).map_err(failed)? else { continue };
         let source = match sharing.subdir {
-            Some(_) => mount_dir(&dir, paths.subdirs.join(index.to_string())).map_err(failed)?,
+            Some(_) => {
+                mount_dir(&dir, paths.staged_mounts.join(format!("subdir-{index}"))).map_err(failed)?
+            }
             None => bind.source.clone(),
         };
         prepared.push(Bind { source, ..bind });
     }
     Ok(prepared)
-}
-
-/// Removes the mounts of subdirectories from the directory of an instance. Until then that must not be deleted.
-pub(crate) fn unmount_subdirs(paths: &InstancePaths) -> io::Result<()> {
-    let entries = match fs::read_dir(&paths.subdirs) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        entries => entries?,
-    };
-    for entry in entries {
-        let path = entry?.path();
-        unmount(&path)?;
-        fs::remove_dir(path)?;
-    }
-    Ok(())
 }
 
 fn mount_dir(dir: &File, at: PathBuf) -> io::Result<PathBuf> {

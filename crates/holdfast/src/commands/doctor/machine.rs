@@ -19,6 +19,7 @@ pub(super) fn check(data_dir: &Path) -> Vec<Finding> {
     let data_dir = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
     let mut findings =
         vec![programs(&data_dir), firewall(&data_dir), cgroups(Path::new("/sys/fs/cgroup")), disk(&data_dir)];
+    findings.push(user_namespaces(&data_dir));
     findings.extend(network(&data_dir));
     findings.extend(ports());
     findings
@@ -62,6 +63,25 @@ fn firewall(data_dir: &Path) -> Finding {
             "firewall",
             "the firewall rules are missing, so instances may not be isolated; a running agent loads them within seconds, or logs why not",
             format!("holdfast agent --data-dir {}", data_dir.display()),
+        ),
+    }
+}
+
+/// Whether root in a container can be kept from being root on this machine.
+fn user_namespaces(data_dir: &Path) -> Finding {
+    const CHECK: &str = "user ids";
+    if !rustix::process::geteuid().is_root() {
+        return Finding::skipped(CHECK, "only root can try user namespaces: sudo holdfast doctor");
+    }
+    let images = agents(data_dir).map(|dir| dir.join("images")).into_iter().rfind(|dir| dir.exists());
+    match holdfast_agent::check_user_namespaces(images.as_deref().unwrap_or(data_dir)) {
+        Ok(()) => {
+            Finding::ok(CHECK, "containers get user namespaces, so their root is not this machine's root")
+        }
+        Err(why) => Finding::attention(
+            CHECK,
+            format!("this machine has no user namespaces for containers: {why}"),
+            "mend that; or, if all apps are trusted, start Holdfast with --allow-without-user-namespaces",
         ),
     }
 }

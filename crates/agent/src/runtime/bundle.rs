@@ -1,0 +1,220 @@
+//! Prepares all that `runc` makes a container of: its user namespace, root file system, volumes, files and specification.
+//!
+//! The order matters. The user and the volumes are prepared from a view with the image's own ids. They decide which ids the
+//! user namespace needs. Only with that namespace can the root and the volumes be mounted.
+
+use super::{
+    Parts, StartError,
+    bind_mounts::{self, Bind},
+    disk_and_pid_shares::Shares,
+    exit_reason,
+    files::{self, HostIds},
+    oci_spec::{self, SpecInput},
+    secrets_file::{self, SecretsFile},
+    user::{self, Identity},
+    user_namespaces::{self, UserNamespaces},
+};
+use holdfast_agent_host::{
+    cgroup::Cgroups,
+    cleanup::remove_tree,
+    paths::{AgentPaths, InstancePaths},
+    preflight::Tools,
+    started::Started,
+    user_namespace::UserNamespace,
+};
+use holdfast_agent_images::{UnpackedImage, rootfs};
+use holdfast_guest::shared::{program_check, programs};
+use holdfast_types::{
+    InstanceId,
+    plan::{InstanceSpec, Reason},
+};
+use serde_json::Value;
+use std::{
+    fs, io,
+    os::unix::fs::{DirBuilderExt, PermissionsExt, chown},
+    path::{Path, PathBuf},
+};
+
+/// Makes the specification of a container from that of its app and from the app's user. May block.
+pub(super) trait Wrap: FnOnce(Value, &Identity) -> Result<Value, StartError> + Send + 'static {}
+impl<F: FnOnce(Value, &Identity) -> Result<Value, StartError> + Send + 'static> Wrap for F {}
+
+/// What a bundle needs of its host.
+pub(super) struct Host<'a> {
+    pub(super) tools: &'a Tools,
+    pub(super) paths: &'a AgentPaths,
+    pub(super) cgroups: &'a Cgroups,
+    pub(super) shares: &'a Shares,
+    pub(super) user_namespaces: &'a UserNamespaces,
+    pub(super) max_open_files: u64,
+}
+
+/// A bundle that is ready for the runtime.
+pub(super) struct Bundle {
+    /// See [`super::Created::is_complete`].
+    pub(super) is_complete: bool,
+    /// It must exist until the runtime has joined it.
+    pub(super) namespace: Option<UserNamespace>,
+    pub(super) ids: HostIds,
+}
+
+/// Where the runtime finds the directories that it mounts.
+struct Sources {
+    root: PathBuf,
+    volumes: Vec<Bind>,
+    config: Option<PathBuf>,
+}
+
+impl Host<'_> {
+    /// Writes the files of a run and mounts its root file system. Blocks on the disk.
+    pub(super) fn write_bundle(
+        &self,
+        id: InstanceId,
+        parts: Parts,
+        wrap: impl Wrap,
+    ) -> Result<Bundle, StartError> {
+        let Parts { spec, image, secrets, config, mut volumes, access, network, on_prepared } = parts;
+        let spec = &*spec;
+        let image = &*image;
+        let own = self.paths.instance(id);
+        let root_failed = |error: io::Error| StartError::io("its root", &error);
+        let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(&own.dir);
+        let mut limited =
+            made.and_then(|()| self.shares.admit(id, spec, &own, self.cgroups)).map_err(root_failed)?;
+        let view = rootfs::view(&own, &image.layers).map_err(root_failed)?;
+        let identity = user::of_instance(&view.root, spec, &image.config)?;
+        expand(&mut limited, image, secrets.as_ref())?;
+        let mut namespace = None;
+        // A guest prepares its own volumes, and its users are those of its own kernel.
+        if spec.microvm.is_none() {
+            let (shared, exclusive) = volumes.into_iter().partition(|it| it.mount.sharing.is_some());
+            volumes = bind_mounts::prepare(exclusive, access, &view.root, spec, &identity)?;
+            volumes.extend(bind_mounts::shared::prepare(shared, access, &view.root, &own, spec, &identity)?);
+            let variables = oci_spec::environment(id, &limited, &image.config);
+            let wanted = user_namespaces::wanted_ids(&identity, &volumes, &variables, image, &view.root);
+            namespace = self.user_namespaces.create(spec.env_id, &own, wanted)?;
+        }
+        rootfs::mount(&own, &image.layers, namespace.as_ref()).map_err(root_failed)?;
+        let ids = HostIds::new(&identity, namespace.as_ref().map(UserNamespace::map));
+        let staged = files::prepare(&own, &limited, secrets.as_ref(), ids)?;
+        let mut sources = Sources { root: own.root.clone(), volumes, config };
+        if let Some(namespace) = &namespace {
+            self.stage(id, &mut sources, namespace).map_err(|error| StartError::io("its mounts", &error))?;
+        }
+        let input = SpecInput {
+            id,
+            spec: &limited,
+            image: &image.config,
+            identity: &identity,
+            namespace: namespace.as_ref(),
+            root: &sources.root,
+            files: &own.bundle,
+            secrets: secrets.is_some().then(|| files::source(&own, secrets_file::FILES)),
+            staged: &staged,
+            volumes: &sources.volumes,
+            cgroup: self.cgroups.path(id),
+            features: self.cgroups.features(),
+            config: sources.config,
+            init: self.needs_init(id, spec, image)?.then_some(&self.tools.init),
+            max_open_files: self.max_open_files,
+        };
+        let config =
+            oci_spec::render(&input).map_err(|error| StartError::new(Reason::CommandInvalid, &error))?;
+        let started = Started {
+            spec: spec.clone(),
+            stop_signal: image.config.stop_signal.clone(),
+            replaced: replaced(spec, image).to_vec(),
+        };
+        let written = write_files(&own, &started, oci_spec::etc_files(id, spec, network), ids);
+        written.and_then(|()| on_prepared(&own)).map_err(|error| StartError::io("its files", &error))?;
+        let config = wrap(config, &identity)?.to_string();
+        files::write_config(&own, spec, &config).map_err(|error| StartError::io("its files", &error))?;
+        Ok(Bundle { is_complete: sources.volumes.len() == spec.volumes.len(), namespace, ids })
+    }
+
+    /// Replaces each source by a mount that serves a container in this namespace.
+    fn stage(&self, id: InstanceId, sources: &mut Sources, namespace: &UserNamespace) -> io::Result<()> {
+        let own = self.paths.instance(id);
+        for (index, bind) in sources.volumes.iter_mut().enumerate() {
+            bind.source = user_namespaces::stage(namespace, &own, &bind.source, &format!("volume-{index}"))?;
+        }
+        if let Some(config) = &mut sources.config {
+            *config = user_namespaces::stage(namespace, &own, config, "config")?;
+        }
+        sources.root = self.paths.exposed_root(id);
+        user_namespaces::expose_root(&own, &sources.root, namespace.map())
+    }
+
+    /// Whether process 1 of an instance is an init. Then its program is checked here: an init reports a program that
+    /// cannot run only in the log.
+    fn needs_init(
+        &self,
+        id: InstanceId,
+        spec: &InstanceSpec,
+        image: &UnpackedImage,
+    ) -> Result<bool, StartError> {
+        let invalid = |error: &dyn std::fmt::Display| StartError::new(Reason::CommandInvalid, error);
+        let command = oci_spec::command(spec, &image.config).map_err(|error| invalid(&error))?;
+        // The init may have been removed from the host. Its instances then run without one and have a note about it.
+        let has_init = spec.init && !programs::is_init(&command[0]) && self.tools.init.exists();
+        // Without one `runc` checks it. The client of a run gets the init's report, and the exit code of a shell.
+        if !has_init && spec.microvm.is_none() || spec.attached().is_some() {
+            return Ok(has_init);
+        }
+        let env = oci_spec::environment(id, spec, &image.config);
+        let path = env.get("PATH").map_or("", String::as_str);
+        let cwd = Path::new(oci_spec::working_dir(spec, &image.config));
+        program_check::check(&self.paths.instance(id).root, &command[0], cwd, path).map_err(|error| {
+            let hint = exit_reason::replaces(replaced(spec, image)).unwrap_or_default();
+            invalid(&format!("{error}{hint}"))
+        })?;
+        Ok(has_init)
+    }
+}
+
+/// Makes the directory of the bundle anew, with the container's files in `/etc`, and stores what the run starts with.
+fn write_files(
+    own: &InstancePaths,
+    started: &Started,
+    etc: [(&str, String); 3],
+    ids: HostIds,
+) -> io::Result<()> {
+    remove_tree(&own.bundle)?;
+    fs::DirBuilder::new().mode(0o700).create(&own.bundle)?;
+    for (name, text) in etc {
+        let path = own.bundle.join(name);
+        fs::write(&path, text)?;
+        chown(&path, Some(ids.root), Some(ids.root))?;
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o644))?;
+    }
+    fs::write(&own.spec, serde_json::to_vec(started)?)
+}
+
+/// Puts the values of its secrets into a specification.
+fn expand(
+    spec: &mut InstanceSpec,
+    image: &UnpackedImage,
+    secrets: Option<&SecretsFile>,
+) -> Result<(), StartError> {
+    let Some(secrets) = secrets else {
+        return if spec.secret_names.is_empty() {
+            Ok(())
+        } else {
+            Err(files::failed(&"the secrets are missing"))
+        };
+    };
+    let program =
+        |spec: &InstanceSpec| oci_spec::command(spec, &image.config).ok().map(|mut all| all.swap_remove(0));
+    let declared = program(spec);
+    secrets.expand(spec).map_err(|error| files::failed(&error))?;
+    // Errors of the runtime name the program.
+    if program(spec) != declared {
+        return Err(StartError::new(Reason::CommandInvalid, &"the name of the program cannot hold a secret"));
+    }
+    Ok(())
+}
+
+/// The entry point of the image, if the command of the manifest replaces it.
+fn replaced<'a>(spec: &InstanceSpec, image: &'a UnpackedImage) -> &'a [String] {
+    if spec.command.is_empty() { &[] } else { &image.config.entrypoint }
+}

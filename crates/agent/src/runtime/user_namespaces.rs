@@ -1,0 +1,192 @@
+//! Puts containers into user namespaces, and knows whether this host can do that.
+//!
+//! Each container has a namespace of its own, with the ids of its environment's range. A host that cannot make one starts
+//! containers only if its operator has allowed that. A failure for one container is never a reason to start it without.
+
+use super::{StartError, bind_mounts::Bind, user};
+use holdfast_agent_host::{
+    cleanup::{remove_tree, unmount},
+    id_ranges::{self, IdRanges},
+    paths::{AgentPaths, InstancePaths},
+    user_namespace::{IdMap, MountAccess, UserNamespace},
+};
+use holdfast_agent_images::{UnpackedImage, rootfs};
+use holdfast_types::{
+    EnvId,
+    plan::{NoUserNamespaces, Reason},
+};
+use parking_lot::Mutex;
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, Uid};
+use std::{
+    collections::BTreeMap,
+    fs::{self, Permissions},
+    io,
+    os::unix::fs::{MetadataExt, PermissionsExt, chown},
+    path::{Path, PathBuf},
+};
+
+/// The owners of so many entries at the top of a volume get an id in the container.
+const VOLUME_ENTRIES_MAX: usize = 256;
+
+/// What an agent does with containers if its host has no user namespaces for them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum WithoutUserNamespaces {
+    /// It starts none.
+    #[default]
+    Refuse,
+    /// It starts them with the host's ids, so that root in a container is the host's root.
+    Allow,
+}
+
+/// The user namespaces of one agent.
+#[derive(Debug)]
+pub(crate) struct UserNamespaces {
+    ranges: IdRanges,
+    images: PathBuf,
+    fallback: WithoutUserNamespaces,
+    /// Why the last check has failed.
+    obstacle: Mutex<Option<String>>,
+}
+
+impl UserNamespaces {
+    /// Checks the host. Blocks for some milliseconds, and changes nothing.
+    pub(crate) fn new(paths: &AgentPaths, fallback: WithoutUserNamespaces) -> Self {
+        let ranges = IdRanges::new(paths.clone());
+        let new = Self { ranges, images: paths.images.clone(), fallback, obstacle: Mutex::default() };
+        new.check();
+        new
+    }
+
+    /// `None` if containers get user namespaces.
+    pub(crate) fn missing(&self) -> Option<NoUserNamespaces> {
+        let is_allowed = self.fallback == WithoutUserNamespaces::Allow;
+        self.obstacle.lock().clone().map(|why| NoUserNamespaces { why, is_allowed })
+    }
+
+    /// Checks the host again. Blocks.
+    pub(crate) fn check(&self) {
+        let found = check_user_namespaces(&self.images).err();
+        if std::mem::replace(&mut *self.obstacle.lock(), found.clone()) != found {
+            match self.missing() {
+                Some(missing) => tracing::warn!("this host {missing}"),
+                None => tracing::info!("new containers get user namespaces"),
+            }
+        }
+    }
+
+    /// Creates the namespace of a container whose directory exists. `ids`: those that it may need, the most important
+    /// first. `None` if the host has no user namespaces and may do without. Blocks.
+    pub(super) fn create(
+        &self,
+        env: EnvId,
+        own: &InstancePaths,
+        ids: Vec<u32>,
+    ) -> Result<Option<UserNamespace>, StartError> {
+        match self.missing() {
+            Some(missing) if missing.is_allowed => return Ok(None),
+            Some(missing) => {
+                return Err(StartError::new(Reason::RuntimeFailed, &format!("its host {missing}")));
+            }
+            None => {}
+        }
+        let first = self.ranges.hold(env, own).map_err(|error| StartError::io("its user ids", &error))?;
+        let created = UserNamespace::create(IdMap::new(first, ids)).inspect_err(|_| self.check());
+        created.map(Some).map_err(|error| StartError::io("its user namespace", &error))
+    }
+}
+
+/// Tries whether containers whose images are stored at this path can run in user namespaces. The path need not exist yet.
+/// Needs root, and changes nothing.
+///
+/// # Errors
+/// They cannot. The text says why, and what to do.
+pub fn check_user_namespaces(images: &Path) -> Result<(), String> {
+    let first = *id_ranges::usable().first().ok_or(
+        "it has no free user ids above 600 million; it may be a container itself, or /etc/subuid may give them all away",
+    )?;
+    let namespace = UserNamespace::create(IdMap::new(first, [])).map_err(|error| match error.kind() {
+        io::ErrorKind::StorageFull => {
+            "the kernel allows no more of them; raise the limit with: sysctl user.max_user_namespaces=65536"
+                .into()
+        }
+        _ => format!("the kernel refuses to create one ({error})"),
+    })?;
+    let existing = images.ancestors().find(|dir| dir.exists()).unwrap_or(images);
+    rootfs::check_idmap(existing, &namespace).map_err(|_| {
+        "its images cannot be mounted with mapped ids; that needs Linux 5.19 or later, and a data directory on ext4, \
+         XFS or btrfs"
+            .to_owned()
+    })
+}
+
+/// The ids that a container may need, the most important first: those of its user, of the owners in its volumes, of
+/// variables such as `PUID` by which entry points choose a user, and of the accounts and files of its image.
+pub(super) fn wanted_ids(
+    identity: &user::Identity,
+    volumes: &[Bind],
+    variables: &BTreeMap<String, String>,
+    image: &UnpackedImage,
+    image_root: &Path,
+) -> Vec<u32> {
+    let mut ids = vec![identity.uid, identity.gid];
+    ids.extend(&identity.groups);
+    for bind in volumes {
+        let entries = fs::read_dir(&bind.source).into_iter().flatten().flatten().take(VOLUME_ENTRIES_MAX);
+        let found = [fs::metadata(&bind.source)].into_iter().chain(entries.map(|entry| entry.metadata()));
+        ids.extend(found.flatten().flat_map(|file| [file.uid(), file.gid()]));
+    }
+    let names_an_id =
+        |name: &str| ["UID", "GID", "USER_ID", "GROUP_ID"].iter().any(|end| name.ends_with(end));
+    let values = variables.iter().filter(|(name, _)| names_an_id(name));
+    ids.extend(values.filter_map(|(_, value)| value.parse::<u32>().ok()));
+    ids.extend(user::account_ids(image_root));
+    ids.extend(image.large_ids());
+    ids
+}
+
+/// Mounts a directory of the host for the runtime to bind, so that the container sees the ids that the files have on disk.
+/// `runc` ignores a map in the specification of a mount.
+pub(super) fn stage(
+    namespace: &UserNamespace,
+    own: &InstancePaths,
+    source: &Path,
+    name: &str,
+) -> io::Result<PathBuf> {
+    let at = own.staged_mounts.join(name);
+    fs::create_dir_all(&at)?;
+    namespace.mount_idmapped(source, &at, MountAccess::ReadWrite)?;
+    Ok(at)
+}
+
+/// Mounts the root file system of a container also at `at`, where only its own root can reach it. The runtime resolves
+/// that path as the container's root, to which the data directory is closed.
+pub(super) fn expose_root(own: &InstancePaths, at: &Path, map: &IdMap) -> io::Result<()> {
+    fs::create_dir_all(at)?;
+    let private = at.parent().expect("it is in the directory of one instance");
+    chown(private, Some(0), Some(map.root()))?;
+    fs::set_permissions(private, Permissions::from_mode(0o710))?;
+    for dir in private.ancestors().skip(1).take_while(|dir| *dir != Path::new("/run")) {
+        fs::set_permissions(dir, Permissions::from_mode(fs::metadata(dir)?.mode() | 0o011))?;
+    }
+    Ok(rustix::mount::mount_bind(&own.root, at)?)
+}
+
+/// Removes what [`expose_root`] has made. The empty directory is needed until then: `runc exec` begins in it.
+pub(super) fn remove_exposed_root(at: &Path) -> io::Result<()> {
+    unmount(at)?;
+    at.parent().map_or(Ok(()), remove_tree)
+}
+
+/// Gives the pipes of a created container's standard streams to its user, who could not open `/dev/stdout` otherwise. The
+/// runtime tries that too, but from inside the namespace, where the monitor's pipes belong to nobody.
+pub(super) fn give_streams(pid: i32, user_on_host: u32) -> io::Result<()> {
+    for number in 0..3 {
+        let path = format!("/proc/{pid}/fd/{number}");
+        let stream = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+        // The others are the container's own terminal, and the host's `/dev/null`.
+        if FileType::from_raw_mode(rustix::fs::fstat(&stream)?.st_mode) == FileType::Fifo {
+            rustix::fs::chownat(&stream, c"", Some(Uid::from_raw(user_on_host)), None, AtFlags::EMPTY_PATH)?;
+        }
+    }
+    Ok(())
+}
