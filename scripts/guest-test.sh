@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs Holdfast in a machine of its own with Debian's kernel, whatever this machine has. The argument names the steps in
-# scripts/guest: `package` (the default), `kernel` or `microvm`. As root; needs `make setup`, and the packages mmdebstrap and
-# qemu-system-x86. With PROGRAM=path it takes that program. Takes some minutes without KVM.
+# scripts/guest: `package` (the default), `kernel`, `microvm` or `user-namespaces`. As root; needs `make setup`, and the
+# packages mmdebstrap, dpkg-dev and qemu-system-x86. With PROGRAM=path it takes that program. Takes some minutes without KVM.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -23,6 +23,7 @@ umoci new --image "$layout:web"
 umoci insert --image "$layout:web" /bin/busybox /bin/sh
 umoci insert --image "$layout:web" /bin/busybox /bin/httpd
 umoci config --image "$layout:web" --config.cmd httpd --config.cmd -f --config.cmd -p --config.cmd 8080
+[ "$steps" != user-namespaces ] || scripts/guest/user-namespaces-image.sh "$layout"
 
 cp "scripts/guest/$steps.sh" "$root/root/steps.sh"
 cat >"$root/root/test.sh" <<'END'
@@ -61,7 +62,7 @@ mke2fs -q -t ext4 -d "$root" "$work/disk"
 rm -rf --one-file-system "$root"
 
 # Where /dev/kvm is there and does not work, it waits for ever; so it is only taken if asked for.
-timeout 1200 qemu-system-x86_64 -accel "${ACCEL:-tcg,thread=multi}" -cpu max -m 2048 -smp 2 -net none -display none -no-reboot \
+timeout 2400 qemu-system-x86_64 -accel "${ACCEL:-tcg,thread=multi}" -cpu max -m 2048 -smp 2 -net none -display none -no-reboot \
     -kernel "$work/kernel" -initrd "$work/initrd" -append "root=/dev/vda rw console=ttyS0 quiet systemd.mask=serial-getty@ttyS0.service" \
     -drive "file=$work/disk,if=virtio,format=raw,cache=unsafe" -serial stdio </dev/null | tee "$work/said"
 grep -q "all of it holds" "$work/said"

@@ -1,14 +1,14 @@
 //! A real host with its firewall and many instances: CPU at rest, the time to deploy 20 apps at once, the cost of a
-//! request to an app on `0.0.0.0`, service addresses, `exec` and `run`. CPU is that of all of Holdfast's processes.
-//! Writes `workloads.json`. An argument selects the rows whose names contain it.
+//! request to an app on `0.0.0.0`, service addresses, `exec` and `run`, and the start of a container. CPU is that of all of
+//! Holdfast's processes. Writes `workloads.json`. An argument selects the rows whose names contain it.
 //!
-//! With `HOLDFAST_BEFORE=PROGRAM`, the first two are also measured with that older build.
+//! With `HOLDFAST_BEFORE=PROGRAM`, the first two and the start are also measured with that older build.
 
 #[allow(dead_code, reason = "shared with the benchmark of the edge")]
 #[path = "edge/loads.rs"]
 mod loads;
 
-use holdfast_testkit::{Authority, Cli, Platform, Process, Programs, Target, free_ports, get_blocking};
+use holdfast_testkit::{Authority, Cli, Platform, Process, Programs, Role, Target, free_ports, get_blocking};
 use loads::Load;
 use serde_json::{Map, Value, json};
 use std::{
@@ -202,6 +202,52 @@ fn commands(platform: &Platform, dir: &Path) -> Value {
     json!({ "exec": exec, "run": run })
 }
 
+/// Deploys a new app, and returns the milliseconds from the agent's first file for its instance until its program has run.
+fn start_ms(platform: &Platform, app: &str, image: &str) -> f64 {
+    let text = format!(
+        "app = \"{app}\"\nimage = \"{image}\"\ndeploy.stable = \"100ms\"\n[processes.web]\nmemory = \"32Mi\"\n\
+         command = [\"sh\", \"-c\", \": > /{app}; exec sleep 1d\"]\n"
+    );
+    platform.run_with_input(&["apply", "-f", "-", "--yes"], &text);
+    let instances = fs::read_dir(platform.data(Role::Agent).join("instances")).expect("a directory");
+    let took = instances.flatten().find_map(|dir| {
+        let ran = fs::metadata(dir.path().join("root").join(app)).ok()?.modified().ok()?;
+        ran.duration_since(dir.metadata().ok()?.created().ok()?).ok()
+    });
+    took.expect("its program has run").as_secs_f64() * 1000.0
+}
+
+/// The start of a container in a new environment, in turns with an older build, and the disk space that images gain by
+/// all environments after the first.
+fn container_start(programs: &[&PathBuf], dir: &Path, image: &str) -> Value {
+    let start = |(nth, program): (usize, &&PathBuf)| host(program, &dir.join(format!("start-{nth}")));
+    let mut platforms: Vec<Platform> = programs.iter().enumerate().map(start).collect();
+    let round = |number: usize| -> Vec<f64> {
+        platforms.iter().map(|platform| start_ms(platform, &format!("app{number}"), image)).collect()
+    };
+    let images_kib = || {
+        let mut du = Command::new("du");
+        let output = Cli::run(du.arg("-sk").arg(platforms[0].data(Role::Agent).join("images")), "")
+            .expect("du starts");
+        output.stdout.split_whitespace().next().and_then(|kib| kib.parse::<i64>().ok()).expect("a size")
+    };
+    let _pulls_the_image = round(0);
+    let first_kib = images_kib();
+    let rounds: Vec<Vec<f64>> = (1..=COMMANDS).map(round).collect();
+    let ms: Vec<f64> =
+        (0..programs.len()).map(|nth| median(rounds.iter().map(|it| it[nth]).collect())).collect();
+    let row = json!({
+        "ms": ms[0],
+        "ms before": ms.get(1),
+        "ratio": ms.get(1).map(|before| median(vec![ms[0] / before])),
+        "KiB of images for further environments": images_kib() - first_kib,
+    });
+    for platform in &mut platforms {
+        platform.stop().expect("it stops");
+    }
+    row
+}
+
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     // Do nothing under `cargo test --benches`.
@@ -241,6 +287,10 @@ fn main() {
             let [seconds, cores] = density(program, &dir.join(nth.to_string()), &image, instances);
             report.insert(name.into(), json!({ "seconds to deploy": seconds, "cores at rest": cores }));
         }
+    }
+    if is_selected("container start") {
+        let programs: Vec<&PathBuf> = [&program].into_iter().chain(&before).collect();
+        report.insert("container start".into(), container_start(&programs, dir, &image));
     }
     if ["https requests", "service address", "commands"].into_iter().any(is_selected) {
         let mut platform = host(&program, &dir.join("site"));
