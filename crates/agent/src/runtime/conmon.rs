@@ -9,7 +9,7 @@
 //!                    conmon ◀── output, exit status
 //! ```
 
-use super::ExitCode;
+use super::{ExitCode, user_namespaces};
 use holdfast_agent_host::{
     command::{AGENT_COMMAND_TIMEOUT, detail},
     detached,
@@ -130,6 +130,7 @@ fn spawn(
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::null());
+    user_namespaces::allow_setting_limits(&mut command, &paths.exposed_root(id));
     let keep_open = move || {
         // SAFETY of the descriptor: `pipe` is alive in the parent until after the fork.
         if unsafe { libc::fcntl(number, libc::F_SETFD, 0) } == 0 {

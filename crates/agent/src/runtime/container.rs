@@ -490,6 +490,7 @@ impl Runtime for Containers {
         let Exec { name, command, streams } = exec;
         let mut runc = tokio::process::Command::new(&self.tools.runc);
         runc.arg("--root").arg(&self.paths.runtime).arg("exec");
+        user_namespaces::allow_setting_limits(&mut runc, &self.paths.exposed_root(id));
         match streams {
             Streams::Pipes { stdin, stdout, stderr } => {
                 self.check_started(id)?;
@@ -642,8 +643,6 @@ async fn kill_processes(cgroups: &Cgroups, id: InstanceId) {
 /// The highest possible limit of open files: the kernel's maximum if the agent may raise limits, else its own limit.
 fn max_open_files() -> u64 {
     let own = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum.unwrap_or(u64::MAX);
-    let can_raise = rustix::thread::capabilities(None)
-        .is_ok_and(|sets| sets.effective.contains(rustix::thread::CapabilitySet::SYS_RESOURCE));
     let all = std::fs::read_to_string("/proc/sys/fs/nr_open").ok().and_then(|text| text.trim().parse().ok());
-    if can_raise { all.unwrap_or(own) } else { own }
+    if user_namespaces::can_raise_limits() { all.unwrap_or(own) } else { own }
 }

@@ -16,7 +16,10 @@ use holdfast_types::{
     plan::{NoUserNamespaces, Reason},
 };
 use parking_lot::Mutex;
-use rustix::fs::{AtFlags, FileType, Mode, OFlags, Uid};
+use rustix::{
+    fs::{AtFlags, FileType, Gid, Mode, OFlags, Uid},
+    thread::CapabilitySet,
+};
 use std::{
     collections::BTreeMap,
     fs::{self, Permissions},
@@ -175,6 +178,29 @@ pub(super) fn expose_root(own: &InstancePaths, at: &Path, map: &IdMap) -> io::Re
 pub(super) fn remove_exposed_root(at: &Path) -> io::Result<()> {
     unmount(at)?;
     at.parent().map_or(Ok(()), remove_tree)
+}
+
+/// Lets a command that runs `runc` set the limits of a container's processes, such as that of open files.
+///
+/// The kernel allows that with `CAP_SYS_RESOURCE`, which root lacks on some rented machines, or if the caller's real ids are
+/// those of the process. So on such a machine the command gets the real ids of the container's root. It stays root otherwise.
+pub(super) fn allow_setting_limits(command: &mut tokio::process::Command, exposed_root: &Path) {
+    let Some(private) = exposed_root.parent().and_then(|dir| fs::metadata(dir).ok()) else { return };
+    if can_raise_limits() {
+        return;
+    }
+    let root = private.gid();
+    let set_real_ids = move || {
+        rustix::thread::set_thread_res_gid(Gid::from_raw(root), Gid::ROOT, Gid::ROOT)?;
+        Ok(rustix::thread::set_thread_res_uid(Uid::from_raw(root), Uid::ROOT, Uid::ROOT)?)
+    };
+    // SAFETY: between fork and exec only two system calls are made.
+    unsafe { command.pre_exec(set_real_ids) };
+}
+
+/// Whether the agent has `CAP_SYS_RESOURCE`.
+pub(super) fn can_raise_limits() -> bool {
+    rustix::thread::capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::SYS_RESOURCE))
 }
 
 /// Gives the pipes of a created container's standard streams to its user, who could not open `/dev/stdout` otherwise. The

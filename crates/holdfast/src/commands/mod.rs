@@ -85,7 +85,7 @@ pub enum Daily {
     Init(init_from_compose::InitArgs),
     /// Deploy the app in a manifest, after showing the difference
     #[command(after_help = example("apply --file shop.toml --env staging"))]
-    Apply(apply_deploy_rollback::ApplyArgs),
+    Apply(Box<apply_deploy_rollback::ApplyArgs>),
     /// Deploy another image with the present manifest, or a new app without a manifest
     #[command(after_help = example("deploy --app shop --image registry.example/shop:1.4"))]
     Deploy(apply_deploy_rollback::DeployArgs),
@@ -364,7 +364,7 @@ fn is_about_one_server(command: &Daily) -> bool {
 
 async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<(), Failure> {
     match command {
-        Daily::Apply(args) => apply_deploy_rollback::apply(context, global, args).await,
+        Daily::Apply(args) => apply_deploy_rollback::apply(context, global, *args).await,
         Daily::Deploy(args) => apply_deploy_rollback::deploy(context, args).await,
         Daily::Status => envs_status::status(context).await,
         Daily::Open { process } => open_browser::open(context, process).await,
