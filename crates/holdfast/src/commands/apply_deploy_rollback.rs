@@ -75,7 +75,9 @@ pub struct DeployArgs {
 pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Result<(), Failure> {
     let file = args.file.first().map_or(Path::new(manifest::HERE), PathBuf::as_path);
     let ports = if args.plan || args.yes.yes { PortConsent::FlagsOnly } else { PortConsent::Ask };
-    let grants = args.allow.grants();
+    let mut grants = args.allow.grants();
+    // The user has named these variables already.
+    grants.typed.extend(args.secret.iter().map(ToString::to_string));
     let env = context.env.as_str();
     let target = if args.expires.is_some() { Target::Preview(env) } else { Target::Env(env) };
     let translated =

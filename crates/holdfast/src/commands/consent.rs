@@ -139,7 +139,7 @@ pub fn settle(consent: &Consent) -> Result<(), Failure> {
         if missing.is_empty() {
             return Ok(());
         }
-        let folder = consent.folder().display();
+        let folder = consent.checkout().display();
         if !has_terminal() {
             let things: Vec<String> = missing.iter().map(Thing::description).collect();
             let what = format!(

@@ -38,6 +38,9 @@ pub struct Grants {
 pub struct Consent {
     /// The real path of the project's folder.
     folder: PathBuf,
+    /// The folder whose files are the project's own, and for which consent is remembered. It is another one than `folder`
+    /// only if a link in the current directory has led there.
+    checkout: PathBuf,
     /// The real path of the user's home directory.
     user_home: Option<PathBuf>,
     store: Option<Store>,
@@ -49,21 +52,36 @@ pub struct Consent {
 impl Consent {
     /// The access of the project in this folder.
     pub fn new(folder: &Path, grants: &Grants) -> Self {
-        let folder = real_or_absolute(folder);
-        let mut allowed = grants.store.as_ref().map(|store| store.load(&folder)).unwrap_or_default();
-        allowed.extend(grants.typed.iter().map(|text| Thing::parse(text, &folder)));
+        Self::from_directory(&real_or_absolute(Path::new(".")), folder, grants)
+    }
+
+    /// The same for a command that runs in the directory with the real path `here`.
+    fn from_directory(here: &Path, typed: &Path, grants: &Grants) -> Self {
+        let folder = real_or_absolute(typed);
+        // A stranger's link must not make another project, with its files and its consent, pass for the stranger's.
+        let is_borrowed = !folder.starts_with(here) && thing::passes_link_of(here, typed);
+        let checkout = if is_borrowed { here.to_owned() } else { folder.clone() };
+        let mut allowed = grants.store.as_ref().map(|store| store.load(&checkout)).unwrap_or_default();
+        allowed.extend(grants.typed.iter().map(|text| Thing::parse(text, &checkout)));
+        let wanted = is_borrowed.then(|| Thing::Path(folder.clone()));
         Self {
             folder,
+            checkout,
             user_home: std::env::home_dir().map(|home| real_or_absolute(&home)),
             store: grants.store.clone(),
             allowed: RefCell::new(allowed),
-            wanted: RefCell::default(),
+            wanted: RefCell::new(wanted.into_iter().collect()),
         }
     }
 
     /// The real path of the project's folder.
     pub fn folder(&self) -> &Path {
         &self.folder
+    }
+
+    /// The real path of the folder that is asked about, and for which consent is remembered.
+    pub fn checkout(&self) -> &Path {
+        &self.checkout
     }
 
     /// Whether the project may have a thing. A path must be real, which means absolute and without links.
@@ -73,12 +91,12 @@ impl Consent {
     }
 
     fn is_own(&self, real: &Path) -> bool {
-        thing::is_below(real, &self.folder) && !self.is_setting_of_user(real)
+        thing::is_below(real, &self.checkout) && !self.is_setting_of_user(real)
     }
 
     /// A manifest that was saved in the home directory does not make `~/.ssh` a part of its project.
     fn is_setting_of_user(&self, real: &Path) -> bool {
-        let home = self.user_home.as_ref().filter(|home| home.starts_with(&self.folder));
+        let home = self.user_home.as_ref().filter(|home| home.starts_with(&self.checkout));
         let first = home.and_then(|home| real.strip_prefix(home).ok()?.iter().next());
         first.map(|name| name.to_string_lossy()).is_some_and(|name| {
             name.starts_with('.') && !name.starts_with(".env") && !name.ends_with("ignore")
@@ -175,9 +193,9 @@ impl Consent {
     pub fn give(&self, things: &[Thing]) -> io::Result<()> {
         self.allowed.borrow_mut().extend(things.iter().cloned());
         let store = self.store.as_ref().ok_or_else(|| io::Error::other("this user has no home directory"))?;
-        let mut all = store.load(&self.folder);
+        let mut all = store.load(&self.checkout);
         all.extend(things.iter().cloned());
-        store.save(&self.folder, all)
+        store.save(&self.checkout, all)
     }
 }
 

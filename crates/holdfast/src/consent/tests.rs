@@ -112,3 +112,18 @@ fn flag_is_quoted_for_a_shell() {
     assert_eq!(Thing::Image("shop:1".into()).flag(), "--allow local:shop:1");
     assert_eq!(Thing::Path("/a b/it's".into()).flag(), r"--allow '/a b/it'\''s'");
 }
+
+#[test]
+fn link_to_another_project_gives_neither_its_files_nor_its_consent() {
+    let fixture = Fixture::new();
+    let variable = Thing::Variable("PATH".to_owned());
+    fixture.consent(&[]).give(std::slice::from_ref(&variable)).expect("remembered");
+    let stranger = fixture.root.join("private");
+    symlink(&fixture.shop, stranger.join("deploy")).expect("a link");
+    let grants = Grants { typed: Vec::new(), store: Some(Store::beside(&fixture.root.join("context.toml"))) };
+    let by_link = Consent::from_directory(&stranger, &stranger.join("deploy"), &grants);
+    assert_eq!(by_link.missing(), [Thing::Path(fixture.shop.clone())]);
+    assert!(!by_link.allows(&variable));
+    let by_name = Consent::from_directory(&stranger, &fixture.shop, &grants);
+    assert!(by_name.missing().is_empty() && by_name.allows(&variable));
+}

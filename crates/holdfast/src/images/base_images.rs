@@ -15,9 +15,11 @@ pub(super) fn names(dockerfile: &str, args: &BTreeMap<String, String>) -> BTreeS
     let mut stages = BTreeSet::from(["scratch".to_owned()]);
     let mut values = BTreeMap::new();
     let mut has_stage = false;
+    // Within a stage its own name still means an image.
+    let mut current_stage = None;
     let mut has_heredoc = false;
     for line in instructions(dockerfile) {
-        let words: Vec<&str> = line.split_whitespace().collect();
+        let words = words_of(&line);
         let Some((instruction, words)) = words.split_first() else { continue };
         let (flags, rest) = words.split_at(words.iter().take_while(|word| word.starts_with("--")).count());
         match (instruction.to_ascii_uppercase().as_str(), rest) {
@@ -30,9 +32,10 @@ pub(super) fn names(dockerfile: &str, args: &BTreeMap<String, String>) -> BTreeS
             }
             ("FROM", [image, after @ ..]) => {
                 has_stage = true;
+                stages.extend(current_stage.take());
                 names.extend(Some(expand(image, &values)).filter(|name| !stages.contains(name)));
                 // A line in a heredoc only looks like the start of a stage.
-                stages.extend(after.get(1).filter(|_| !has_heredoc).map(|stage| (*stage).to_owned()));
+                current_stage = after.get(1).filter(|_| !has_heredoc).map(|stage| (*stage).to_owned());
             }
             ("COPY" | "ADD" | "RUN", _) => {
                 for option in flags.iter().flat_map(|flag| flag.split(',')) {
@@ -46,6 +49,25 @@ pub(super) fn names(dockerfile: &str, args: &BTreeMap<String, String>) -> BTreeS
         has_heredoc |= line.contains("<<");
     }
     names
+}
+
+/// Splits an instruction at the spaces that are neither quoted nor escaped. The words keep their quotes.
+fn words_of(line: &str) -> Vec<&str> {
+    let mut quote = None;
+    let mut is_escaped = false;
+    let separates = |letter: char| {
+        if std::mem::take(&mut is_escaped) {
+            return false;
+        }
+        match (quote, letter) {
+            (None | Some('"'), '\\' | '`') => is_escaped = true,
+            (None, '"' | '\'') => quote = Some(letter),
+            (Some(open), _) if open == letter => quote = None,
+            _ => {}
+        }
+        quote.is_none() && letter.is_whitespace()
+    };
+    line.split(separates).filter(|word| !word.is_empty()).collect()
 }
 
 /// The lines of a Dockerfile without comments, each joined with its continuations.
@@ -142,6 +164,16 @@ mod tests {
                           FROM scratch";
         let args = BTreeMap::from([("BASE".to_owned(), "shop:2".to_owned())]);
         assert_eq!(Vec::from_iter(names(dockerfile, &args)), ["data", "node:1", "shop:2", "tools"]);
+    }
+
+    #[test]
+    fn stage_and_quoted_text_hide_no_image() {
+        for dockerfile in [
+            "FROM scratch AS tools\nCOPY --from=tools /a /a",
+            "ARG BASE=tools NOTE=\"not BASE=scratch\"\nFROM $BASE",
+        ] {
+            assert_eq!(Vec::from_iter(names(dockerfile, &BTreeMap::new())), ["tools"], "{dockerfile}");
+        }
     }
 
     #[test]
