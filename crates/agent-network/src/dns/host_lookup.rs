@@ -24,7 +24,7 @@ const SEARCH_DOTS_MAX: usize = 2;
 /// The time for all queries about one name. Clients wait 5 s.
 const SEARCH_TIMEOUT: DurationMs = DurationMs::from_secs(4);
 /// A name that no network has. A nameserver that answers for it answers for every name below `internal`.
-pub(super) const MADE_UP_NAME: &str = "no-such-name.holdfast-wildcard-check.internal";
+const MADE_UP_NAME: &str = "no-such-name.holdfast-wildcard-check.internal";
 
 /// The addresses of names in lower case.
 pub(super) type Hosts = BTreeMap<String, Vec<IpAddr>>;
@@ -81,6 +81,26 @@ impl ResolvConf {
         names.insert(own, None);
         names
     }
+
+    /// The queries that tell whether a lookup of a name would find something on the host; `None` if one cannot be made.
+    pub(super) fn presence_queries(&self, question: &Question<'_>) -> Option<Vec<PresenceQuery>> {
+        let name = question.name();
+        let query = |candidate: Option<String>| {
+            let candidate = candidate.unwrap_or_else(|| name.clone());
+            let made_up = format!("{MADE_UP_NAME}{}", &candidate[name.len()..]);
+            Some(PresenceQuery {
+                real: question.about_known(&candidate)?,
+                made_up: question.about_known(&made_up)?,
+            })
+        };
+        self.candidates(&name).into_iter().map(query).collect()
+    }
+}
+
+/// A query for a name, and the same for [`MADE_UP_NAME`]: an answer that every name gets does not count.
+pub(super) struct PresenceQuery {
+    real: Vec<u8>,
+    made_up: Vec<u8>,
 }
 
 /// The nameservers of the host, for one query.
@@ -119,10 +139,18 @@ impl Upstream<'_> {
         tokio::time::timeout(SEARCH_TIMEOUT.into(), search).await.unwrap_or(Err(NoAnswer))
     }
 
-    /// Whether the nameservers have the name of `query`, with records of any type; `None` if they do not say. `made_up`
-    /// is the same query for [`MADE_UP_NAME`]: an answer that every name gets does not count.
-    pub(super) async fn presence(&self, query: &[u8], made_up: &[u8]) -> Option<Presence> {
-        let answer = self.ask(query).await.ok()?;
+    /// Whether the nameservers have one of these names, with records of any type; `None` if they do not say.
+    pub(super) async fn presence(&self, queries: &[PresenceQuery]) -> Option<Presence> {
+        for query in queries {
+            if self.presence_of(query).await? == Presence::Present {
+                return Some(Presence::Present);
+            }
+        }
+        Some(Presence::Absent)
+    }
+
+    async fn presence_of(&self, PresenceQuery { real, made_up }: &PresenceQuery) -> Option<Presence> {
+        let answer = self.ask(real).await.ok()?;
         match nameservers::code(&answer) {
             RCODE::NoError => {}
             RCODE::NameError => return Some(Presence::Absent),

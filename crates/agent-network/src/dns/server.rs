@@ -2,7 +2,7 @@
 
 use super::{
     RESOLVER_UPSTREAM_TIMEOUT,
-    host_lookup::{self, Hosts, MADE_UP_NAME, ResolvConf, Upstream},
+    host_lookup::{self, Hosts, ResolvConf, Upstream},
     host_names::{HostNames, Presence},
     nameservers::{self, NoAnswer, Protocol},
     query_and_answer::Question,
@@ -295,14 +295,13 @@ impl Server {
         if remembered.is_some_and(|remembered| !remembered.is_due) {
             return previous;
         }
-        let query = question.about_known(&name)?;
-        let made_up = question.about_known(MADE_UP_NAME)?;
+        let queries = conf.presence_queries(question)?;
         let Some(slot) = self.admit(&client.tenant()) else { return previous };
         let servers = self.nameservers(conf);
         let own = Arc::clone(self);
         let check = tokio::spawn(async move {
             let upstream = Upstream { servers: &servers, preferred: &own.preferred, protocol: Protocol::Udp };
-            let answer = upstream.presence(&query, &made_up).await;
+            let answer = upstream.presence(&queries).await;
             drop(slot);
             own.host_names.record(name, answer)
         });

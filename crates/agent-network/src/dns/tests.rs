@@ -204,12 +204,14 @@ async fn other_apps_hide_no_name_of_the_host() {
         "--address=/internal/192.0.2.99",
         "--host-record=vault.corp.internal,192.0.2.50",
         "--host-record=git.corp.internal,192.0.2.51",
+        "--host-record=wiki.corp.internal.office.test,192.0.2.53",
+        "--local=/office.test/",
     ];
     let _nameserver = resolver.start_nameserver(own(16), &records);
     resolver.write("resolv.conf", &format!("nameserver {}\n", own(16)));
     resolver.write("hosts", "192.0.2.52 printer.corp.internal\n");
     let mut instances = vec![entry("acme/shop/prod/web", &[&resolver.from.to_string()], true)];
-    for process in ["vault", "printer", "db", "cache"] {
+    for process in ["vault", "printer", "db", "cache", "wiki"] {
         instances.push(entry(&format!("acme/corp/prod/{process}"), &["fd00::2", "10.9.0.2"], true));
     }
     resolver.set_table(&table_of(instances));
@@ -222,6 +224,9 @@ async fn other_apps_hide_no_name_of_the_host() {
     ] {
         assert_eq!(addresses(&resolver.query(name, TYPE::A).await), [address], "{name}");
     }
+
+    resolver.write("resolv.conf", &format!("nameserver {}\nsearch office.test\noptions ndots:5\n", own(16)));
+    assert_eq!(addresses(&resolver.query("wiki.corp.internal", TYPE::A).await), ["192.0.2.53"]);
 
     resolver.write("resolv.conf", &format!("nameserver {}\n", own(17)));
     assert_eq!(resolver.query("vault.corp.internal", TYPE::A).await.rcode(), RCODE::ServerFailure);
