@@ -157,6 +157,9 @@ impl Agent {
         config.data_dir = std::path::absolute(&config.data_dir).unwrap_or(config.data_dir);
         // Checked before anything is created: a user who is not root gets only that error.
         let tools = preflight::check(&config.data_dir)?;
+        // Containers and the resolver are other users, and must reach their control groups and files. What is private has
+        // a mode of its own.
+        rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
         let paths = AgentPaths::new(&config.data_dir);
         let user_namespaces = Arc::new(UserNamespaces::new(&paths, config.without_user_namespaces));
         let containers = Containers::new(tools.clone(), paths.clone(), Arc::clone(&user_namespaces))?;

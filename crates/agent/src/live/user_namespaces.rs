@@ -85,12 +85,13 @@ async fn volumes_and_layers_keep_their_ids_on_disk() {
     for path in [seed.join("seed"), seed.clone()] {
         chown(path, Some(LARGE), Some(71)).expect("the test runs as root");
     }
-    let mut app = with_volume(app("exec sleep 1000"));
+    let mut app = with_volume(app("busybox chown 2000000000 /tmp; exec sleep 1000"));
     app.spec.variables.insert("PUID".into(), "1234567".into());
     let id = fixture.start(&app).await;
     let script =
         "cd /data; touch root chosen; busybox chown $PUID:70000 chosen; stat -c %u seed; rm /bin/tail";
     assert_eq!(fixture.output(id, script).await, format!("{LARGE}\n"));
+    fixture.output(id, "busybox chown 2000000000 /tmp").await;
     let owner =
         |path: PathBuf| std::fs::symlink_metadata(path).map(|it| (it.uid(), it.gid())).expect("it exists");
     let on_disk = ["seed", "root", "chosen"].map(|name| owner(fixture.volume().join(name)));
@@ -106,6 +107,7 @@ async fn block_devices_of_the_host_are_hidden() {
     let list =
         "busybox find /sys/block /sys/class/block /sys/dev/block /sys/devices/virtual/block -mindepth 1";
     assert_eq!(fixture.output(id, list).await, "");
+    assert_eq!(fixture.output(id, "cat /proc/partitions /proc/diskstats").await, "");
 }
 
 #[tokio::test]
@@ -133,6 +135,16 @@ async fn host_without_user_namespaces_says_so_and_runs_containers_only_if_allowe
     host.control.wait_ready(app.id).await;
     host.control.wait_lease("it is allowed", says(true)).await;
     assert_eq!(user_on_host(&host, app.id), 0);
+}
+
+#[tokio::test]
+async fn containers_start_under_a_strict_umask() {
+    let mut host = Host::new();
+    host.add_image();
+    rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
+    let app = sleeper(1, "70000");
+    host.start_instances(&[&app]).await;
+    host.wait_output(app.id, "F up").await;
 }
 
 #[tokio::test]

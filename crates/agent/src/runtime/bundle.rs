@@ -91,7 +91,8 @@ impl Host<'_> {
             volumes = bind_mounts::prepare(exclusive, access, &view.root, spec, &identity)?;
             volumes.extend(bind_mounts::shared::prepare(shared, access, &view.root, &own, spec, &identity)?);
             let variables = oci_spec::environment(id, &limited, &image.config);
-            let wanted = user_namespaces::wanted_ids(&identity, &volumes, &variables, image, &view.root);
+            let wanted =
+                user_namespaces::wanted_ids(&identity, &volumes, &variables, spec, image, &view.root);
             namespace = self.user_namespaces.create(spec.env_id, &own, wanted)?;
         }
         rootfs::mount(&own, &image.layers, namespace.as_ref()).map_err(root_failed)?;

@@ -67,14 +67,18 @@ const CAPABILITIES: [&str; 12] = [
 ];
 
 /// What Podman masks, and the other places where the kernel lists block devices and their file systems. Loop devices
-/// name the files behind them, which are the volumes of other tenants.
-const MASKED: [&str; 19] = [
+/// are the volumes of other tenants, and show their files, sizes and traffic.
+const MASKED: [&str; 24] = [
     "/proc/asound",
     "/proc/acpi",
+    "/proc/diskstats",
+    "/proc/fs/ext4",
+    "/proc/fs/jbd2",
     "/proc/interrupts",
     "/proc/kcore",
     "/proc/keys",
     "/proc/latency_stats",
+    "/proc/partitions",
     "/proc/timer_list",
     "/proc/timer_stats",
     "/proc/sched_debug",
@@ -82,6 +86,7 @@ const MASKED: [&str; 19] = [
     "/sys/block",
     "/sys/class/block",
     "/sys/dev/block",
+    "/sys/devices/virtual/bdi",
     "/sys/devices/virtual/block",
     "/sys/devices/virtual/powercap",
     "/sys/firmware",

@@ -13,7 +13,7 @@ use holdfast_agent_host::{
 use holdfast_agent_images::{UnpackedImage, rootfs};
 use holdfast_types::{
     EnvId,
-    plan::{NoUserNamespaces, Reason},
+    plan::{InstanceSpec, NoUserNamespaces, Reason},
 };
 use parking_lot::Mutex;
 use rustix::{
@@ -123,11 +123,13 @@ pub fn check_user_namespaces(images: &Path) -> Result<(), String> {
 }
 
 /// The ids that a container may need, the most important first: those of its user, of the owners in its volumes, of
-/// variables such as `PUID` by which entry points choose a user, and of the accounts and files of its image.
+/// variables such as `PUID` by which entry points choose a user, of the accounts and files of its image, and the numbers
+/// in its command, which may be a `chown`.
 pub(super) fn wanted_ids(
     identity: &user::Identity,
     volumes: &[Bind],
     variables: &BTreeMap<String, String>,
+    spec: &InstanceSpec,
     image: &UnpackedImage,
     image_root: &Path,
 ) -> Vec<u32> {
@@ -144,6 +146,9 @@ pub(super) fn wanted_ids(
     ids.extend(values.filter_map(|(_, value)| value.parse::<u32>().ok()));
     ids.extend(user::account_ids(image_root));
     ids.extend(image.large_ids());
+    let numbers =
+        spec.command.iter().chain(&spec.args).flat_map(|word| word.split(|it: char| !it.is_ascii_digit()));
+    ids.extend(numbers.filter_map(|number| number.parse::<u32>().ok()));
     ids
 }
 
