@@ -49,7 +49,7 @@ pub(crate) async fn apply(
         let expires = request.expires;
         let given = request.secrets.clone();
         let prepared =
-            secrets::with_generated(&http, command(&http, org, request, images).await, given).await;
+            secrets::with_generated(&http, &caller, command(&http, org, request, images).await, given).await;
         prepared.map(|prepared| prepared.map(|apply| previews::with_expiry(apply, expires)))
     });
     Ok(receipt.await?.into_response())

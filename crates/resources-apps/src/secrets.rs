@@ -138,7 +138,12 @@ pub(crate) async fn set(write: Write<SecretsRequest>, org: OrgId) -> Result<Prep
 
 /// Adds values to an apply: those of its request that differ, and random ones for the secrets that its manifest generates
 /// and its environment lacks.
-pub(crate) async fn with_generated(http: &Http, command: Command, given: Values) -> Result<Prepared> {
+pub(crate) async fn with_generated(
+    http: &Http,
+    caller: &Caller,
+    command: Command,
+    given: Values,
+) -> Result<Prepared> {
     let Command::Deploy(apply @ DeployCommand::Apply { org, env: name, manifest, .. }) = &command else {
         return Ok(command.into());
     };
@@ -157,6 +162,10 @@ pub(crate) async fn with_generated(http: &Http, command: Command, given: Values)
     let mut values = changed(http, &state, *org, env, &given).await?;
     if names.is_empty() && values.is_empty() {
         return Ok(command.into());
+    }
+    // The values stay if the deploy fails, and the release that serves gets them with its next restart.
+    if let Some(env) = env.filter(|_| !values.is_empty()) {
+        instance_access::check_variables(&state, caller, env)?;
     }
     let next = NextVersion::open(http, &state, *org, env).await?;
     for name in names.into_iter().filter(|name| !given.contains_key(*name)) {
@@ -345,6 +354,7 @@ async fn opened(http: &Http, env: EnvId, key: &Wrapped) -> Result<DataKey> {
 
 /// `POST …/secrets/rollback`
 pub(crate) async fn rollback(write: Write<SecretsRollbackRequest>, env: EnvironmentRef) -> Result<Prepared> {
+    instance_access::check_variables(&write.state, &write.caller, env.id)?;
     // Otherwise values that are encrypted for the next version at the same time would be refused.
     let lock = write.http.core.keyring().map_err(Problem::from)?.lock().await;
     let command = SecretsCommand::RollBack { env: env.id, to: write.body.version };

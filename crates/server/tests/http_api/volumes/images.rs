@@ -111,13 +111,19 @@ async fn volume_gives_nothing_of_a_closed_namespace() {
     let token = api.write(routes::TOKEN_CREATE, &[], &token).await.expect("created");
     let secret = token.result.secret.expect("a secret");
     let env = DATA.trim_end_matches("/volumes/data");
+    let mut without_volume = unbound.clone();
+    without_volume.manifest.volumes.clear();
+    let mut with_secret = json!(without_volume);
+    with_secret["secrets"] = json!({ "KEY": "value" });
     for (path, body) in [
         (format!("{DATA}/copy-in"), Value::Null),
         (format!("{DATA}/copy-out"), Value::Null),
         (format!("{DATA}/restore"), json!({ "snapshot": 1 })),
         (format!("{env}/runs"), json!({ "name": "web", "command": ["id"] })),
         (format!("{env}/secrets"), json!({ "secrets": { "KEY": "value" } })),
+        (format!("{env}/secrets/rollback"), json!({ "version": 1 })),
         ("/v1/orgs/main/apply".to_owned(), json!(unbound)),
+        ("/v1/orgs/main/apply".to_owned(), with_secret),
     ] {
         let request = api.bare("POST", &path).bearer_auth(&secret).request_id(api.id());
         let request = request.header("content-type", "application/json").body(body.to_string());
