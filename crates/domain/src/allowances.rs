@@ -12,7 +12,7 @@ use crate::{
     config::ConfigEvent,
     decide::{Context, Rejection, applied},
     event::{Actor, DeployKind, Envelope, Event},
-    images::ImageEvent,
+    images::{ImageEvent, PRODUCTION},
     runs::RunEvent,
     secret_versions::SecretEvent,
     state::State,
@@ -30,6 +30,10 @@ use std::fmt;
 pub const REFILL: DurationMs = DurationMs::from_secs(6 * 3600);
 /// The largest release as it is stored: its manifest with all files and defaults, and what its images supply.
 pub const RELEASE_BYTES_MAX: u64 = 3 * limits::MANIFEST_BYTES as u64;
+
+/// An event of no kind of its own is free up to this size. Every request leaves a verdict of about that size anyway, and
+/// what stops, deletes or revokes something is never larger.
+const SMALL_EVENT_BYTES: u64 = 512;
 
 /// What an allowance is for. Each kind has its own, so that a loop of deploys does not prevent a rollback.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -52,6 +56,8 @@ pub enum Kind {
     Pushes,
     /// New tokens.
     Tokens,
+    /// All other events that are not small, such as long lists of roles, rules of routes, and certificates.
+    Other,
 }
 
 /// A number of things, and the bytes that they take in the log.
@@ -69,7 +75,7 @@ impl Kind {
             Self::Rollbacks | Self::Secrets | Self::Volumes => (1000, 16),
             Self::Restarts => (2000, 16),
             Self::Runs | Self::Pushes => (5000, 16),
-            Self::Tokens => (100_000, 32),
+            Self::Tokens | Self::Other => (100_000, 32),
             Self::Config => (100_000, 256),
         };
         Amount { count, bytes: mebibytes << 20 }
@@ -88,6 +94,7 @@ impl fmt::Display for Kind {
             Self::Config => "changes of configuration",
             Self::Pushes => "pushes of images",
             Self::Tokens => "new tokens",
+            Self::Other => "large changes, such as those of roles, routes and certificates",
         })
     }
 }
@@ -99,7 +106,7 @@ pub enum Holder {
     Env { app: Name, env: Name },
     /// All previews of this app together, so that pull requests cannot use up what production needs.
     Previews(Name),
-    /// An app with all its environments.
+    /// All environments of an app except `prod`, so that they cannot use up what production needs.
     App(Name),
     /// A namespace of configuration.
     Namespace(NamespacePath),
@@ -129,7 +136,7 @@ impl fmt::Display for Holder {
         match self {
             Self::Env { app, env } => write!(f, "{app}/{env}"),
             Self::Previews(app) => write!(f, "the previews of {app}"),
-            Self::App(app) => write!(f, "the app {app}"),
+            Self::App(app) => write!(f, "the environments of {app} beside {PRODUCTION}"),
             Self::Namespace(path) => write!(f, "the namespace {path}"),
             Self::User(_) => f.write_str("this user or token"),
             Self::Org => f.write_str("this org"),
@@ -291,7 +298,7 @@ fn charge(
     actor: Actor,
     now: Timestamp,
 ) -> Vec<Exhausted> {
-    let Some((kind, payer)) = classify(state, event) else { return Vec::new() };
+    let Some((kind, payer)) = classify(state, event, actor) else { return Vec::new() };
     let Some((org, holders)) = holders(state, payer, actor) else { return Vec::new() };
     // A release is counted with the deploy that follows it.
     let count = u64::from(!matches!(event, Event::ReleaseCreated { .. }));
@@ -307,7 +314,7 @@ fn charge(
 }
 
 /// The allowance that an event is charged to. Events that stop or delete something are free.
-fn classify<'a>(state: &State, event: &'a Event) -> Option<(Kind, Payer<'a>)> {
+fn classify<'a>(state: &State, event: &'a Event, actor: Actor) -> Option<(Kind, Payer<'a>)> {
     Some(match event {
         Event::ReleaseCreated { env, .. } | Event::DeployStarted { env, kind: DeployKind::Apply, .. } => {
             (Kind::Releases, Payer::Env(*env))
@@ -343,8 +350,32 @@ fn classify<'a>(state: &State, event: &'a Event) -> Option<(Kind, Payer<'a>)> {
         ) => (Kind::Config, Payer::Namespace(*namespace)),
         Event::Image(ImageEvent::Pushed { org, .. }) => (Kind::Pushes, Payer::Sender(*org)),
         Event::TokenCreated { org: Some(org), .. } => (Kind::Tokens, Payer::Sender(*org)),
-        _ => return None,
+        _ if is_free(state, event, actor) => return None,
+        _ => (Kind::Other, Payer::Sender(home_org(state, actor)?)),
     })
+}
+
+/// Whether an event of no kind of its own costs nothing. Operators of the cluster answer for its disks themselves.
+fn is_free(state: &State, event: &Event, actor: Actor) -> bool {
+    match event {
+        // The command was checked without it, so it could only run up a debt.
+        Event::RequestDecided { .. } => true,
+        Event::RolesSet { holder, roles }
+            if state.granted(*holder).is_some_and(|it| roles.len() < it.roles.len()) =>
+        {
+            true
+        }
+        _ => stored_bytes(event) <= SMALL_EVENT_BYTES || state.operates_cluster(actor),
+    }
+}
+
+/// The org in which a user or a token was created.
+fn home_org(state: &State, actor: Actor) -> Option<OrgId> {
+    match state.holder_of(actor) {
+        Actor::Person(id) => Some(state.people.get(&id)?.org),
+        Actor::Token(id) => state.tokens.get(&id)?.org,
+        Actor::System | Actor::Node(_) => None,
+    }
 }
 
 /// The org of a payer, and the holders in it that are charged.
@@ -358,7 +389,8 @@ fn holders(state: &State, payer: Payer<'_>, actor: Actor) -> Option<(OrgId, Vec<
             } else {
                 Holder::Env { app: app.name.clone(), env: env.name.clone() }
             };
-            (app.org, vec![own, Holder::App(app.name.clone()), Holder::Org])
+            let of_app = (env.name.as_str() != PRODUCTION).then(|| Holder::App(app.name.clone()));
+            (app.org, [own, Holder::Org].into_iter().chain(of_app).collect())
         }
         Payer::Namespace(id) => {
             let (org, path) = state.config.org_and_path(id)?;
@@ -377,7 +409,7 @@ impl State {
         if let Event::ClockCorrected { from, to, .. } = &envelope.event {
             self.allowances.set_back(from.since(*to));
         }
-        if is_tenant(envelope.actor) && classify(self, &envelope.event).is_some() {
+        if is_tenant(envelope.actor) && classify(self, &envelope.event, envelope.actor).is_some() {
             let mut allowances = std::mem::take(&mut self.allowances);
             allowances.sweep(envelope.at);
             charge(&mut allowances, self, &envelope.event, envelope.actor, envelope.at);

@@ -37,7 +37,7 @@ const IMAGES_OF_ORG: usize = 4 * IMAGES;
 /// Tags of one app. Beyond them the scope with the most loses its oldest.
 const TAGS: usize = 1024;
 /// The default environment. Roles that may not deploy to it must not keep it from getting its next image.
-const PRODUCTION: &str = "prod";
+pub(crate) const PRODUCTION: &str = "prod";
 
 /// A pushed manifest or index.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,12 +5,12 @@ use crate::{
     sim_cluster::{SimCluster, apply_command, manifest, name, scale},
 };
 use holdfast_domain::{
-    Actor, Command, DeployCommand, DeployFailure, Event, Handled, Ports, Rejection, Role,
+    AccessCommand, Actor, Command, DeployCommand, DeployFailure, Event, Handled, Ports, Rejection, Role,
     allowances::{Exhausted, Holder, Kind, REFILL},
     secrets::{KeyName, Preparation, Sealed, SecretsCommand, Wrapped},
 };
 use holdfast_types::{
-    DurationMs, EnvId, RequestId, SecretKey, Timestamp, limits,
+    DurationMs, EnvId, RequestId, RoleScope, SecretKey, Timestamp, limits,
     manifest::{File, Manifest},
 };
 
@@ -121,8 +121,9 @@ fn new_environments_and_apps_share_an_allowance() {
     let mut fixture = Fixture::new();
     let (of_app, refusal) = fixture.exhaust(|it, nth| it.set_secrets("shop", &format!("env-{nth}")));
     assert_eq!((of_app, refusal.holder), (31, Holder::App(name("shop"))));
+    fixture.set_secrets("shop", "prod").expect("the others leave production its own");
     let (of_others, refusal) = fixture.exhaust(|it, nth| it.set_secrets(&format!("app-{nth}"), "prod"));
-    assert_eq!((of_app + of_others, refusal.holder), (63, Holder::Org));
+    assert_eq!((of_app + 1 + of_others, refusal.holder), (63, Holder::Org));
 }
 
 #[test]
@@ -166,6 +167,21 @@ fn scaling_is_bounded_but_an_app_can_always_be_stopped() {
     let restart = Command::Deploy(DeployCommand::Restart { env, ports: Ports::default() });
     assert_rejected!(fixture.submit(restart), Rejection::Exhausted(_));
     fixture.submit(scale(env, "web", 0)).expect("stopped");
+}
+
+#[test]
+fn large_events_of_no_kind_are_bounded_but_a_role_can_be_taken_away() {
+    let mut fixture = Fixture::new();
+    fixture.tenant = Actor::Token(fixture.sim.create_token(10, Role::Developer, None));
+    let holder = Actor::Token(fixture.sim.create_token(11, Role::Viewer, None));
+    let org = fixture.sim.state.orgs[&fixture.sim.org].name.clone();
+    let scope = |nth: u32| RoleScope::Env(org.clone(), name(&"a".repeat(60)), name(&format!("e{nth:060}")));
+    let grant = |role, on| Command::Access(AccessCommand::Grant { holder, role, on });
+    fixture.sim.ok(grant(Some(Role::Viewer), (0..500).map(scope).collect()));
+    let role = |nth: usize| Some([Role::Developer, Role::Viewer][nth % 2]);
+    let (_, refusal) = fixture.exhaust(|it, nth| it.submit(grant(role(nth), vec![scope(0)])));
+    assert_eq!((refusal.kind, refusal.holder), (Kind::Other, Holder::User(fixture.tenant)));
+    fixture.submit(grant(None, vec![scope(0)])).expect("taken away");
 }
 
 #[test]
