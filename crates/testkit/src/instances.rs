@@ -180,6 +180,8 @@ fn remove_state(id: &str) {
         let mut runc = Command::new("runc");
         runc.arg("--root").arg(&one_offs).args(["delete", "--force"]).arg(entry.file_name()).output().ok();
     }
+    // An agent that ends while it creates a container leaves the root of that container mounted here.
+    disk::release(|path| path.starts_with(&runtime)).ok();
     fs::remove_dir_all(&runtime).ok();
     let root = Path::new("/sys/fs/cgroup");
     let mut roots = vec![root.to_owned()];

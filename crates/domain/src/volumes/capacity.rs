@@ -99,7 +99,9 @@ impl Rooms {
     pub(crate) fn obstacle(refusal: &Rejection) -> String {
         match refusal {
             Rejection::Volume(VolumeRefusal::NoRoom { wanted, .. }) => {
-                format!("has less than {wanted} of room for volumes")
+                format!(
+                    "has less than {wanted} of room for volumes (delete snapshots or volumes, or free its disk)"
+                )
             }
             Rejection::Volume(VolumeRefusal::Node { why, .. }) => format!("cannot take volumes: {why}"),
             _ => "cannot take volumes".to_owned(),

@@ -69,7 +69,10 @@ async fn decided(cluster: &Arc<SimCluster>, era: Era, command: Command) -> Optio
     let mut body = [0; 32];
     body[..16].copy_from_slice(&random.u128().to_le_bytes());
     let fresh = || Some((RequestId::from_parts(cluster.now(), random.u128()), body));
-    let mut proposal = Proposal { command, actor: operator(), judged: None, request: fresh(), cause: None };
+    // A join token needs a creator with a role, which the simulated operator does not have in the log.
+    let creates_join = matches!(command, Command::Cluster(ClusterCommand::CreateJoin { .. }));
+    let actor = if creates_join { Actor::System } else { operator() };
+    let mut proposal = Proposal { command, actor, judged: None, request: fresh(), cause: None };
     for _ in 0..TRIES {
         tokio::time::sleep(Duration::from_millis(20 + random.below(80))).await;
         let Some(leader) = cluster.leader_of(era) else { continue };
