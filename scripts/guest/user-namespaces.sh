@@ -46,7 +46,7 @@ apply data <<'TOML'
 memory = "256Mi"
 user = "postgres"
 ports = [5432]
-variables = { PATH = "/usr/lib/postgresql/15/bin:/usr/bin", PGDATA = "/var/lib/postgresql/data" }
+env = { PATH = "/usr/lib/postgresql/15/bin:/usr/bin", PGDATA = "/var/lib/postgresql/data" }
 command = ["sh", "-ec", "[ -e $PGDATA ] || initdb --no-sync --auth trust; exec postgres -h '*' -k /tmp"]
 health = { type = "tcp", grace = "15m" }
 [processes.mariadb]
@@ -59,7 +59,7 @@ name = "postgres"
 process = "postgres"
 path = "/var/lib/postgresql"
 size = "256Mi"
-backup = { every = "24h", keep = 2, verify = { command = ["sh", "-ec", "pg_ctl start -t 300 -o '-k /tmp'; psql -h /tmp -c 'table kept'"], timeout = "10m" } }
+backup = { every = "24h", keep = 2, verify = ["sh", "-ec", "pg_ctl start -t 300 -o '-k /tmp'; psql -h /tmp -c 'table kept'"] }
 [[volumes]]
 name = "mariadb"
 process = "mariadb"
@@ -75,6 +75,6 @@ holdfast volumes backup postgres --app data
 holdfast volumes verify postgres --app data
 
 # The real user id of every process of every instance, as the host sees it.
-users=$(grep -ls '/ins_' /proc/[0-9]*/cgroup | sed 's/cgroup$/status/' | xargs awk '/^Uid:/ { print $2 }' | sort -nu)
+users=$({ grep -ls '/ins_' /proc/[0-9]*/cgroup || :; } | sed 's/cgroup$/status/' | xargs awk '/^Uid:/ { print $2 }' | sort -nu)
 expect "the lowest user id on the host" "$(( $(head -1 <<<"$users") >= 600000000 ))" 1
 expect "the number of ranges" "$(awk '{ print int($1 / 262144) }' <<<"$users" | uniq | wc -l)" 2
