@@ -2,7 +2,7 @@
 
 use crate::pagination::{Cell, Column, Listed};
 use crate::state_label::{StateClass, StateLabel};
-use holdfast_types::{DurationMs, InstanceId, Name, Timestamp, named_enum};
+use holdfast_types::{DurationMs, InstanceId, Name, Timestamp, named_enum, run::RunVolumes};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -155,6 +155,9 @@ pub struct RunRequest {
     /// Whether an `attached` run has a terminal instead of pipes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub terminal: bool,
+    /// Whether `command` gets the volumes that the process has to itself. Required if there are such volumes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volumes: Option<RunVolumes>,
 }
 
 /// Confirm how an unknown run ended.

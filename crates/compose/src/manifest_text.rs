@@ -47,7 +47,10 @@ impl Workload<'_> {
             "image" | "image.build" | "tmpfs" | "extra_hosts" => self.keys.contains(key),
             name => has_word(NOT_INHERITED, name) || has(&self.keys, key),
         };
-        other.keys.iter().all(is_kept)
+        // A task would get the volumes of the process that it is like, and in Compose it has only its own.
+        let takes_volumes = self.service.is_task && !other.service.mounts.is_empty();
+        !takes_volumes
+            && other.keys.iter().all(is_kept)
             && other.env.iter().all(|key| has(&self.env, key))
             && other.env.iter().filter(|key| self.env.contains(key)).count() >= SHARED_VARIABLES_MIN
     }

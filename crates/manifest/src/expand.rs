@@ -27,6 +27,8 @@ const ENVIRONMENTS_MAX: usize = 32;
 const WORKLOADS_MAX: usize = 160;
 /// The tables whose entries run something.
 const WORKLOADS: [&str; 2] = ["processes", "tasks"];
+/// The key of a task that names the process whose volumes it gets.
+const VOLUMES_FROM: &str = "volumes_from";
 
 /// Removes `[environments]`, and returns what each one changes.
 pub(super) fn take_environments<'a>(
@@ -68,7 +70,14 @@ pub(super) fn expand<'a>(
     if let Some(overlay) = overlay {
         merge(&mut root, overlay);
     }
+    let sources = volume_sources(&root);
     inherit(&mut root, report);
+    for (task, process) in sources {
+        pass_volumes(&mut root, &task, &process, report);
+    }
+    for task in entries(get(&mut root, "tasks")) {
+        retain(task, |key, value| key.get_ref() != VOLUMES_FROM || value.get_ref().as_bool() != Some(false));
+    }
     let mut builds = Builds::default();
     if let Some(image) = get(&mut root, "image") {
         expand_image(image, &mut builds, report);
@@ -159,6 +168,76 @@ fn merge<'a>(base: &mut Value<'a>, over: Value<'a>) {
             Some(known) => merge(known, value),
             None => drop(table.insert(key, value)),
         }
+    }
+}
+
+/// The process whose volumes a task is to see.
+struct VolumeSource {
+    name: String,
+    /// Whether a `volumes_from` names it, and not only a `like`.
+    is_explicit: bool,
+}
+
+/// The source of each task that has one, by the name of the task.
+fn volume_sources(root: &Value<'_>) -> BTreeMap<String, VolumeSource> {
+    let tasks = root.get_ref().get("tasks").and_then(|tasks| tasks.get_ref().as_table());
+    let tasks = tasks.filter(|tasks| tasks.len() <= WORKLOADS_MAX).into_iter().flatten();
+    tasks.filter_map(|(name, task)| Some((name.get_ref().to_string(), volume_source(root, task)?))).collect()
+}
+
+/// Follows the `like` of a task through other tasks, up to a `volumes_from` or the first process.
+fn volume_source(root: &Value<'_>, task: &Value<'_>) -> Option<VolumeSource> {
+    let tasks = root.get_ref().get("tasks")?;
+    let mut like = match task.get_ref().get(VOLUMES_FROM) {
+        Some(named) => return explicit_source(named),
+        None => text_at(task, "like")?,
+    };
+    // A cycle ends here, and is reported with the other errors of `like`.
+    for _ in 0..WORKLOADS_MAX {
+        let Some(other) = tasks.get_ref().get(like) else {
+            return Some(VolumeSource { name: like.to_owned(), is_explicit: false });
+        };
+        if let Some(named) = other.get_ref().get(VOLUMES_FROM) {
+            return explicit_source(named);
+        }
+        like = text_at(other, "like")?;
+    }
+    None
+}
+
+/// The source that the value of a `volumes_from` names; none for `false`.
+fn explicit_source(named: &Value<'_>) -> Option<VolumeSource> {
+    Some(VolumeSource { name: named.get_ref().as_str()?.to_owned(), is_explicit: true })
+}
+
+/// Lets a task see the volumes of a process, so that it never works on a copy that is thrown away. The task joins the
+/// shared volumes, and gets a `volumes_from` for the others.
+fn pass_volumes(root: &mut Value<'_>, name: &str, source: &VolumeSource, report: &mut Report<'_>) {
+    let process = source.name.as_str();
+    let mut has_own = false;
+    let mut has_shared = false;
+    for volume in elements(get(root, "volumes")) {
+        has_own |= text_at(volume, "process") == Some(process);
+        let Some(DeValue::Array(mounts)) = get(volume, "mounts").map(Value::get_mut) else { continue };
+        let of_process = mounts.iter().filter(|mount| text_at(mount, "process") == Some(process));
+        let mut copies: Vec<Value<'_>> = of_process.take(limits::PROCESS_VOLUMES).cloned().collect();
+        has_shared |= !copies.is_empty();
+        if !copies.is_empty() && mounts.iter().all(|mount| text_at(mount, "process") != Some(name)) {
+            copies.iter_mut().for_each(|mount| insert_text(mount, "process", name));
+            *mounts = mounts.iter().cloned().chain(copies).collect();
+        }
+    }
+    let Some(task) = get(root, "tasks").and_then(|tasks| get(tasks, name)) else { return };
+    if has_own && !source.is_explicit && task.get_ref().get("schedule").is_some() {
+        let problem = format!(
+            "{name} is like {process}, which has a volume; write volumes_from = \"{process}\" to stop {process} for \
+             each run and use its volumes, or volumes_from = false to run without them"
+        );
+        report.at(&task.span(), problem);
+    } else if has_own && task.get_ref().get(VOLUMES_FROM).is_none() {
+        insert_text(task, VOLUMES_FROM, process);
+    } else if !has_own && has_shared {
+        take(task, VOLUMES_FROM);
     }
 }
 

@@ -25,6 +25,16 @@ pub enum Attached {
     Terminal,
 }
 
+/// Whether a user's command gets the volumes that a process has to itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum RunVolumes {
+    /// The process stops and hands its volumes to the run. It starts again when the run has ended.
+    With,
+    /// The process keeps running. What the command writes to the paths of the volumes is thrown away.
+    Without,
+}
+
 /// The verdict on a run. Stored: a new one is added at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]

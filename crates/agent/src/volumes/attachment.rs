@@ -195,8 +195,8 @@ impl Attachment {
         if self.writer.spec.microvm.is_some() { context.pool.image_path(*id) } else { claim.data() }
     }
 
-    /// The last step before the program starts: snapshots for a new release or the first guest, and the record of the
-    /// writer.
+    /// The last step before the program starts: snapshots for a new release, a run or the first guest, and the record
+    /// of the writer.
     ///
     /// # Errors
     /// A volume cannot be used any more. A full pool or disk does not keep the instance from starting.
@@ -206,7 +206,11 @@ impl Attachment {
         for claim @ Claim { volume, is_shared, .. } in &self.claims {
             // An operator's requirement brings the first guest without a new release.
             let is_new = |last: &Writer| {
-                spec.release > last.spec.release || (spec.microvm.is_some() && last.spec.microvm.is_none())
+                // Migrations that follow one another share a snapshot, so that it undoes them all.
+                let needs_own = spec.run.is_some_and(|run| run.attached.is_some() || last.spec.run.is_none());
+                needs_own
+                    || spec.release > last.spec.release
+                    || (spec.microvm.is_some() && last.spec.microvm.is_none())
             };
             // Others may be writing to a shared volume, so a snapshot would not be from before this release.
             let record = volume.record();

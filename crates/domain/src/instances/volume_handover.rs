@@ -152,7 +152,8 @@ pub(crate) fn common_node(
     Err(VolumeRefusal::Busy { volume, is, instead }.into())
 }
 
-/// The instances of an environment that `blocks` names and that may run. Rejects one on an offline node.
+/// The instances of an environment that `blocks` names and that may run. Rejects one on an offline node, and a
+/// run that has the volumes of a process: no hand-over interrupts that.
 pub(super) fn blockers(
     state: &State,
     env: EnvId,
@@ -167,6 +168,10 @@ pub(super) fn blockers(
             let node = state.node_name(other.node);
             let cannot = "be replaced; if the host is off, confirm that with holdfast nodes confirm-lost";
             return Err(conflict(format!("instance {id}"), format!("on the offline node {node}"), cannot));
+        }
+        if other.is_run && state.replica_of(id).is_some() {
+            let is = format!("lent to run {id} (to end it: holdfast tasks stop {id})");
+            return Err(conflict("the volume", is, "be mounted until that run has ended"));
         }
         blockers.push(id);
     }
@@ -310,7 +315,7 @@ pub(super) fn allocate(
     context: &Context,
 ) -> Result<Vec<Event>, Rejection> {
     let Allocation { instance, deploy, node } = allocation;
-    let ReplicaSlot { env, manifest, process, replica } = replica_slot;
+    let ReplicaSlot { process, replica, .. } = replica_slot;
     replica_slot.check_mounts(state)?;
     check_node(state, replica_slot.rules(), &replica_slot.affinity(state)?, node)?;
     let blockers = replica_slot.blockers(state)?;
@@ -331,8 +336,25 @@ pub(super) fn allocate(
     if free < wanted {
         return Err(Rejection::NoMemory { node: state.node_name(node), free, wanted });
     }
+    let mut events = attach_own(state, replica_slot, instance, node, context)?;
+    let last = last_attached(&events);
+    let shared = replica_slot.sharer().volumes(state).into_iter();
+    events.extend(shared.map(|(volume, _)| VolumeEvent::Attached { volume, instance }));
+    let queued = last.filter(|_| !predecessors.awaited.is_empty());
+    events.extend(queued.map(|volume| VolumeEvent::Queued { volume, instance, predecessors }));
+    Ok(events.into_iter().map(Event::Volume).collect())
+}
+
+/// The events that give an instance the volumes that a replica has to itself, and create those that are missing.
+pub(super) fn attach_own(
+    state: &State,
+    replica_slot: ReplicaSlot<'_>,
+    instance: InstanceId,
+    node: NodeId,
+    context: &Context,
+) -> Result<Vec<VolumeEvent>, Rejection> {
+    let ReplicaSlot { env, manifest, process, replica } = replica_slot;
     let mut events = Vec::new();
-    let mut last = None;
     for (declared, nth) in manifest.volumes_of(process).zip(1..) {
         let volume = match state.volumes.named(env, &declared.name, replica) {
             Some((volume, _)) => volume,
@@ -346,19 +368,27 @@ pub(super) fn allocate(
             }
         };
         events.push(VolumeEvent::Attached { volume, instance });
-        last = Some(volume);
     }
-    let shared = replica_slot.sharer().volumes(state).into_iter();
-    events.extend(shared.map(|(volume, _)| VolumeEvent::Attached { volume, instance }));
-    let queued = last.filter(|_| !predecessors.awaited.is_empty());
-    events.extend(queued.map(|volume| VolumeEvent::Queued { volume, instance, predecessors }));
-    Ok(events.into_iter().map(Event::Volume).collect())
+    Ok(events)
+}
+
+/// The volume that the last of these events attaches.
+pub(super) fn last_attached(events: &[VolumeEvent]) -> Option<VolumeId> {
+    match events.last() {
+        Some(VolumeEvent::Attached { volume, .. }) => Some(*volume),
+        _ => None,
+    }
 }
 
 /// Why the predecessors of an instance may not be stopped for it now; none if they may.
 pub(crate) fn obstacle(state: &State, id: InstanceId, instance: &Instance) -> Option<String> {
     let env = state.envs.get(&instance.env)?;
-    if !instance.is_live() || !state.placed_for(env).is_some_and(|target| state.is_as_of(instance, target)) {
+    let borrower = state.runs.get(id).filter(|_| state.replica_of(id).is_some());
+    let is_wanted = match borrower {
+        Some(run) => run.may_start(),
+        None => state.placed_for(env).is_some_and(|target| state.is_as_of(instance, target)),
+    };
+    if !instance.is_live() || !is_wanted {
         return Some("it is no longer wanted".to_owned());
     }
     if let Some((_, volume)) =
@@ -370,7 +400,8 @@ pub(crate) fn obstacle(state: &State, id: InstanceId, instance: &Instance) -> Op
         return Some("it is not prepared".to_owned());
     }
     // What has only shared volumes is no replica, and is rolled as any other instance.
-    state.replica_of(id)?;
+    // A run borrows only from a process with one replica.
+    state.replica_of(id).filter(|_| borrower.is_none())?;
     let is_ready = |found: &Instance| found.state == InstanceState::Ready;
     state.awaited(id).find(|(_, other)| is_ready(other))?;
     let own =

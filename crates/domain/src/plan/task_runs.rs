@@ -6,10 +6,13 @@ use super::{
     environment_inventory::{Inventory, Mode},
     node_liveness::is_offline,
     rollout::Pass,
+    volume_placement::VolumePlacer,
 };
 use crate::{
+    InstanceCommand,
     decide::Command,
     deploys::DeployFailure,
+    instances::{lent_volumes::Loan, volume_handover::obstacle},
     placement::{Ask, Fleet},
     runs::{Cause, Run, RunCommand, deploy_tasks::Migration},
     state::State,
@@ -169,9 +172,16 @@ impl Pass<'_, '_> {
             } else if run.is_pending() {
                 let fleet =
                     self.round.fleet.get_or_insert_with(|| Fleet::new(state, inventory.observed, now));
-                if let Ok(node) = choose_node(state, fleet, now, id, run) {
+                if let Ok(node) = choose_node(state, inventory.observed, fleet, now, id, run) {
                     self.push_run(RunCommand::Place { run: id, node }, format!("{} is to run", run.of.name));
                 }
+            } else if is_due_for_hand_over(state, id) {
+                let command = Command::Instance(InstanceCommand::HandOver { instance: id });
+                self.push(
+                    command,
+                    inventory.env.changed,
+                    "it is prepared, and waits for the volumes of its process",
+                );
             }
         }
         for (task, _) in state.scheduled(env) {
@@ -195,9 +205,17 @@ impl Pass<'_, '_> {
     }
 }
 
+/// Whether a run that borrows volumes is prepared, so that the process which has them can stop.
+fn is_due_for_hand_over(state: &State, id: InstanceId) -> bool {
+    state.is_queued(id)
+        && state.replica_of(id).is_some()
+        && state.instances.get(&id).is_some_and(|instance| obstacle(state, id, instance).is_none())
+}
+
 /// The node for a pending run, or why there is none now.
 fn choose_node(
     state: &State,
+    observed: &Observed,
     fleet: &mut Fleet,
     now: Timestamp,
     id: InstanceId,
@@ -217,6 +235,12 @@ fn choose_node(
     let release = state.target_of(run).and_then(|(_, release)| state.releases.get(&release));
     let manifest = &release.ok_or("it is not declared")?.manifest;
     let workload = manifest.workload(&run.of.name).ok_or("it is not declared")?;
+    if let Some(loan) = Loan::of(&run.of, manifest) {
+        // The process gets the volumes back, so the node is the one that the process would get.
+        let inventory = Inventory::new(state, run.of.env, observed, now).ok_or("it is not declared")?;
+        let node = VolumePlacer::new(observed).take(&inventory, fleet, loan.lender, &[])?;
+        return loan.predecessors(state, node).map(|_| node).map_err(|rejection| rejection.to_string());
+    }
     let ask = Ask::new(state, run.of.env, &run.of.name, workload, 1);
     let placed = fleet.place_workload(state, manifest, &ask);
     placed.nodes.first().copied().ok_or_else(|| placed.unplaced.map(|it| it.to_string()).unwrap_or_default())
@@ -227,6 +251,6 @@ pub fn run_wait(state: &State, observed: &Observed, now: Timestamp, id: Instance
     let run = state.runs.get(id).filter(|run| run.started.is_none() && run.end.is_none())?;
     match state.instances.get(&id) {
         Some(instance) => instance.reason.as_ref().map(|(reason, detail)| format!("{reason}: {detail}")),
-        None => choose_node(state, &mut Fleet::new(state, observed, now), now, id, run).err(),
+        None => choose_node(state, observed, &mut Fleet::new(state, observed, now), now, id, run).err(),
     }
 }

@@ -5,13 +5,16 @@ use crate::{
     decide::{Context, Decision, Rejection, at_most, check_quotas, conflict, done, missing},
     environments::find_env,
     event::Event,
-    instances::decide::{Placement, place},
+    instances::{
+        decide::{Placement, place},
+        lent_volumes::Loan,
+    },
     state::{InstanceState, State},
 };
 use holdfast_types::{
     DeployId, DurationMs, EnvId, InstanceId, Name, NodeId, ReleaseId, limits,
     manifest::Task,
-    run::{Attached, Outcome, RunEnd},
+    run::{Attached, Outcome, RunEnd, RunVolumes},
 };
 
 /// Runs of one environment that wait or run at once, besides that of a deploy.
@@ -22,8 +25,9 @@ const COMMAND_BYTES: usize = 16 << 10;
 /// Decides a command about runs.
 pub(crate) fn decide(state: &State, command: &RunCommand, context: &Context) -> Result<Decision, Rejection> {
     let events = match command {
-        RunCommand::Start { env, name, command, timeout, attached } => {
-            return start(state, *env, name, (command, *timeout, *attached), context);
+        RunCommand::Start { env, name, command, timeout, attached, volumes } => {
+            let options = StartOptions { command, timeout: *timeout, attached: *attached, volumes: *volumes };
+            return start(state, *env, name, options, context);
         }
         RunCommand::Stop { run, why } => return stop(state, *run, why),
         RunCommand::Confirm { run, outcome } => return confirm(state, *run, *outcome),
@@ -131,7 +135,18 @@ fn first<'a>(
     let name = name.clone();
     let command = Vec::new();
     Ok((
-        NewRun { env, name, release, cause, attempt: 1, command, attached: None, timeout, start_within },
+        NewRun {
+            env,
+            name,
+            release,
+            cause,
+            attempt: 1,
+            command,
+            attached: None,
+            volumes: None,
+            timeout,
+            start_within,
+        },
         task,
     ))
 }
@@ -146,13 +161,22 @@ fn create(state: &State, new: NewRun, context: &Context) -> Vec<Event> {
     events
 }
 
+/// What a user has chosen for a run.
+struct StartOptions<'a> {
+    command: &'a [String],
+    timeout: Option<DurationMs>,
+    attached: Option<Attached>,
+    volumes: Option<RunVolumes>,
+}
+
 fn start(
     state: &State,
     env: EnvId,
     name: &Name,
-    (command, timeout, attached): (&[String], Option<DurationMs>, Option<Attached>),
+    options: StartOptions<'_>,
     context: &Context,
 ) -> Result<Decision, Rejection> {
+    let StartOptions { command, timeout, attached, volumes } = options;
     let (new, task) = first(state, env, name, Cause::Request)?;
     if task.is_none() && command.is_empty() {
         return Err(RunRefusal::NoCommand { name: name.clone() }.into());
@@ -166,7 +190,21 @@ fn start(
         return Err(Rejection::Invalid { what: "the timeout".to_owned(), why: "must be 1s to 7d" });
     }
     state.check_open_runs(env, name, task.filter(|_| command.is_empty()))?;
-    let new = NewRun { command: command.to_vec(), attached, timeout: timeout.unwrap_or(new.timeout), ..new };
+    let volumes = volumes.filter(|_| !command.is_empty());
+    let new = NewRun {
+        command: command.to_vec(),
+        attached,
+        volumes,
+        timeout: timeout.unwrap_or(new.timeout),
+        ..new
+    };
+    if let Some(loan) = Loan::of(&new, &state.releases[&new.release].manifest) {
+        // Stopping the process and losing what the command writes would both be a surprise.
+        if !command.is_empty() && volumes.is_none() {
+            return Err(RunRefusal::VolumesUndecided { process: loan.lender.process.clone() }.into());
+        }
+        loan.check_replicas(state)?;
+    }
     let run = InstanceId::from_parts(context.now, context.random_bits(0));
     let decision = done(vec![Event::Run(RunEvent::Created { run, new })], format!("started {name} as {run}"));
     Ok(decision.with_env(state.envs[&env].app, env))
@@ -271,7 +309,10 @@ fn place_run(
         return Err(conflict(format!("run {id}"), "not waiting for a node", "be placed"));
     };
     let placement = Placement { instance: id, env: run.of.env, process: &run.of.name, release, deploy, node };
-    let events = place(state, placement)?;
+    let events = match Loan::of(&run.of, &state.releases[&release].manifest) {
+        Some(loan) => loan.place(state, placement, context)?,
+        None => place(state, placement)?,
+    };
     match check_quotas(state, &events, context) {
         Ok(()) => Ok(events),
         Err(refusal) => Ok(vec![withdrawn(id, &refusal.to_string())]),

@@ -23,7 +23,7 @@ pub use state::{Run, Runs};
 use crate::{alert_kinds::Alert, event::Subject};
 use holdfast_types::{
     DeployId, DurationMs, EnvId, InstanceId, Name, NodeId, ReleaseId, Timestamp,
-    run::{Attached, Outcome, RunEnd},
+    run::{Attached, Outcome, RunEnd, RunVolumes},
 };
 use serde::{Deserialize, Serialize};
 
@@ -54,6 +54,9 @@ pub struct NewRun {
     /// See [`holdfast_types::run::RunSpec::attached`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attached: Option<Attached>,
+    /// Whether its `command` gets the volumes of the process. None for a task, which declares that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volumes: Option<RunVolumes>,
     /// The longest time that the program may run.
     pub timeout: DurationMs,
     /// How long after its creation it may still start.
@@ -111,6 +114,8 @@ pub enum RunCommand {
         command: Vec<String>,
         timeout: Option<DurationMs>,
         attached: Option<Attached>,
+        /// A command needs this choice if the process has volumes of its own.
+        volumes: Option<RunVolumes>,
     },
     /// Withdraws a run, and stops its program.
     Stop { run: InstanceId, why: String },
@@ -137,6 +142,14 @@ pub enum RunCommand {
 pub enum RunRefusal {
     #[error("{name} is a process, not a task; to run it once, give it a command")]
     NoCommand { name: Name },
+    #[error(
+        "{process} has a volume that only one instance can use. To use it while {process} runs: holdfast exec {process} -- COMMAND. To stop {process} while the command has the volume, add --with-volumes. If the command does not need the volume, add --without-volumes"
+    )]
+    VolumesUndecided { process: Name },
+    #[error(
+        "each of the {replicas} replicas of {process} has its own volumes, and a run could change only those of one; use holdfast exec in each instance, or scale {process} to 1"
+    )]
+    SeveralReplicas { process: Name, replicas: u32 },
     #[error(
         "task {task} does not overlap, and its run {run} has not ended; wait, or: holdfast tasks stop {run}; if its host is off: holdfast nodes confirm-lost NODE"
     )]

@@ -61,7 +61,10 @@ pub(crate) struct MountedVolume<'a> {
 pub(crate) fn mounted<'a>(manifest: &'a Manifest, process: &Name) -> BTreeMap<&'a str, MountedVolume<'a>> {
     let mut all = BTreeMap::new();
     for volume in &manifest.volumes {
-        for (nth, (_, path)) in volume.users().enumerate().filter(|(_, (user, _))| *user == process) {
+        let is_borrowed = manifest.borrows(process, volume);
+        for (nth, (_, path)) in
+            volume.users().enumerate().filter(|(_, (user, _))| is_borrowed || *user == process)
+        {
             let sharing = volume.mounts.get(nth).map(|mount| Sharing {
                 read_only: mount.read_only,
                 subdir: mount.subdir.clone(),

@@ -212,6 +212,7 @@ fn requirement_covers_tasks_and_runs() {
             command,
             timeout: None,
             attached: None,
+            volumes: None,
         }));
     }
     sim.plan();

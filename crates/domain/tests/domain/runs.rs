@@ -106,6 +106,7 @@ impl Fixture {
             command,
             timeout: None,
             attached: None,
+            volumes: None,
         })
     }
 
@@ -525,6 +526,7 @@ pub fn events() -> Vec<Event> {
         attempt: 1,
         command: vec!["date".to_owned()],
         attached: None,
+        volumes: None,
         timeout: MINUTE,
         start_within: MINUTE,
     };

@@ -1,5 +1,6 @@
 //! Deploys of processes with volumes: placement, hand-overs, failures, lost nodes.
 
+mod lent;
 mod microvms;
 mod previews;
 mod shared;

@@ -115,6 +115,8 @@ fn of_apps() -> Vec<Rejection> {
         PreviewRefusal::Image("shop:1".into()).into(),
         PreviewRefusal::Lifetime(DurationMs::from_secs(0)).into(),
         RunRefusal::NoCommand { name: name("web") }.into(),
+        RunRefusal::VolumesUndecided { process: name("web") }.into(),
+        RunRefusal::SeveralReplicas { process: name("web"), replicas: 2 }.into(),
         RunRefusal::Overlap { task: name("report"), run }.into(),
         RunRefusal::Unconfirmed { task: name("migrate"), run }.into(),
         RunRefusal::Unmigrated { task: name("migrate"), release: 2 }.into(),

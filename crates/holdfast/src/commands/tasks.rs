@@ -79,6 +79,7 @@ pub async fn run(context: &Context, verb: Option<TasksVerb>) -> Result<(), Failu
                 timeout: None,
                 attached: false,
                 terminal: false,
+                volumes: None,
             };
             return finish(context, &env, context.write(routes::RUN_START, &env.names(), &request).await?)
                 .await;

@@ -139,6 +139,34 @@ processes.web.env.A = 'staging'
 }
 
 #[test]
+fn task_sees_the_volumes_of_the_process_that_it_is_like() {
+    let volumes = "volumes = [
+    { name = 'db', process = 'web', path = '/db', size = '1Gi' },
+    { name = 'media', size = '1Gi', mounts = [{ process = 'web', path = '/media' }] },
+]
+processes.web.memory = '64Mi'
+";
+    let tasks = "tasks.migrate.like = 'web'
+tasks.again.like = 'migrate'
+tasks.ping = { like = 'web', volumes_from = false }
+tasks.nightly = { like = 'web', schedule = '0 0 * * *', volumes_from = 'web' }
+";
+    let manifest = good(&app(&format!("{volumes}{tasks}")), "prod");
+    for name in manifest.tasks.keys() {
+        let paths: Vec<&str> = manifest.mounts_of(name).map(|(_, path)| path).collect();
+        assert_eq!(paths, if name.as_str() == "ping" { vec![] } else { vec!["/db", "/media"] }, "{name}");
+    }
+    for refused in [
+        "tasks.job = { like = 'web', schedule = '0 0 * * *' }",
+        "tasks.job = { like = 'web', depends_on = ['web'] }",
+        "processes.web.replicas = 2\ntasks.job.like = 'web'",
+        "tasks.job.volumes_from = 'nothing'",
+    ] {
+        assert_eq!(errors(&format!("{volumes}{refused}")).len(), 1, "{refused}");
+    }
+}
+
+#[test]
 fn like_reports_cycles_and_unknown_names_once() {
     assert_errors(
         "[processes]\na.like = 'b'\nb.like = 'a'\nc.like = 'a'\nd.like = 'x'\ne.like = 'd'\nf.like = 1",

@@ -23,6 +23,10 @@ pub fn file_schema() -> Value {
     }
     if let Some(task) = keys["tasks"]["additionalProperties"]["properties"].as_object_mut() {
         task.retain(|key, _| !["replicas", "ports", "health", "unique", "aliases"].contains(&key.as_str()));
+        let description = "The process whose volumes each run gets; that process is stopped meanwhile. Absent means the \
+                           process that the task is `like`, and `false` means none.";
+        let forms = json!([{ "type": "string" }, { "const": false }]);
+        task.insert("volumes_from".to_owned(), json!({ "description": description, "anyOf": forms }));
     }
     let changeable = keys.as_object().into_iter().flat_map(Map::keys);
     let changeable = changeable.filter(|key| !NOT_PER_ENVIRONMENT.contains(&key.as_str()));

@@ -51,6 +51,10 @@ pub(crate) fn of_apply(
         warnings.extend(policy_change(state, id, before(name), volume));
     }
     warnings.extend(manifest.data_warnings(images, &replicas));
+    warnings.extend(manifest.tasks.iter().filter_map(|(name, task)| {
+        let process = task.volumes_from.as_ref()?;
+        Some(format!("{process} is stopped while task {name} runs, because the task gets its volumes"))
+    }));
     if creates {
         warnings.extend(unknown(state, observed));
     }

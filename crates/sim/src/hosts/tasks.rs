@@ -9,7 +9,7 @@ use holdfast_rt::SimRandom;
 use holdfast_types::{
     ByteSize, DurationMs,
     manifest::{Manifest, Process, Task, When},
-    run::Outcome,
+    run::{Outcome, RunVolumes},
 };
 
 /// Adds a migration, a task that runs every minute, both or none.
@@ -48,7 +48,8 @@ impl SimHosts {
                 let env = *pick(state.envs.keys(), random)?;
                 let what = pick(["migrate", "report", "web"], random)?;
                 let command = Vec::from_iter((what == "web").then(|| "true".to_owned()));
-                RunCommand::Start { env, name: name(what), command, timeout: None, attached: None }
+                let volumes = Some(RunVolumes::Without);
+                RunCommand::Start { env, name: name(what), command, timeout: None, attached: None, volumes }
             }
         };
         Some((format!("{command:?}"), Command::Run(command)))

@@ -90,6 +90,7 @@ impl Manifest {
         self.check_routes(&mut errors);
         self.check_route_references(&mut errors);
         self.check_volumes(&mut errors);
+        self.check_borrowed_volumes(&mut errors);
         self.check_tmpfs_over_volumes(&mut errors);
         self.check_files(&mut errors);
         self.check_secrets(&mut errors);

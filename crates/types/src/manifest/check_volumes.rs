@@ -1,7 +1,7 @@
 //! Checks of `[[volumes]]`.
 
 use super::{
-    BackupPolicy, Manifest, Runtime, ValidationError, Volume,
+    BackupPolicy, Manifest, Process, Runtime, ValidationError, Volume,
     check::{Errors, invalid},
 };
 use crate::{ByteSize, DurationMs, Name, limits};
@@ -42,10 +42,23 @@ impl Manifest {
         self.volumes.iter().filter(move |volume| volume.mounts.iter().any(|mount| mount.process == *name))
     }
 
-    /// The volumes of either kind that a process or a task mounts, each with its path there.
+    /// The process whose own volumes a run of this name can get: the process of that name, or the `volumes_from` of the
+    /// task. None if there are no such volumes.
+    pub fn volume_holder<'a>(&'a self, name: &'a Name) -> Option<&'a Name> {
+        let holder = self.tasks.get(name).map_or(Some(name), |task| task.volumes_from.as_ref())?;
+        self.volumes_of(holder).next().map(|_| holder)
+    }
+
+    /// Whether a task gets this volume by a hand-over from its process.
+    pub fn borrows(&self, task: &Name, volume: &Volume) -> bool {
+        volume.process.is_some() && self.tasks.get(task).is_some_and(|it| it.volumes_from == volume.process)
+    }
+
+    /// The volumes of either kind that a process or a task mounts or borrows, each with its path there.
     pub fn mounts_of<'a>(&'a self, name: &'a Name) -> impl Iterator<Item = (&'a Volume, &'a str)> {
         self.volumes.iter().flat_map(move |volume| {
-            volume.users().filter(move |(user, _)| *user == name).map(move |(_, path)| (volume, path))
+            let own = volume.users().filter(move |(user, _)| *user == name || self.borrows(name, volume));
+            own.map(move |(_, path)| (volume, path))
         })
     }
 
@@ -80,6 +93,48 @@ impl Manifest {
                 }
             }
         }
+    }
+
+    /// Checks the `volumes_from` of each task.
+    pub(super) fn check_borrowed_volumes(&self, errors: &mut Errors) {
+        for (name, task) in &self.tasks {
+            let holder = task.volumes_from.as_ref();
+            if let Some(problem) =
+                holder.and_then(|holder| self.borrowing_problem(name, &task.process, holder))
+            {
+                let way_on = "to run the task without those volumes, write volumes_from = false";
+                errors.add(format!("tasks.{name}.volumes_from"), format!("{problem}; {way_on}"));
+            }
+        }
+    }
+
+    /// Why a task cannot get the volumes of `holder`; none if it can.
+    fn borrowing_problem(&self, name: &Name, task: &Process, holder: &Name) -> Option<String> {
+        let Some(process) = self.processes.get(holder).filter(|_| self.volumes_of(holder).next().is_some())
+        else {
+            return Some(format!("there is no process {holder} with a volume of its own"));
+        };
+        if process.replicas > 1 {
+            return Some(format!(
+                "each replica of {holder} has its own volumes, and {name} could change only those of one"
+            ));
+        }
+        if self.dependencies(name).contains(&holder) {
+            return Some(format!(
+                "{name} depends on {holder}, which is stopped while {name} has its volumes"
+            ));
+        }
+        if task.runtime != process.runtime {
+            return Some(format!("{name} gets the volumes of {holder}, so both need the same runtime"));
+        }
+        let mut shared = self.mounts_of(name).filter(|(volume, _)| volume.is_shared());
+        let (volume, path) = shared.find(|(_, path)| {
+            self.volumes_of(holder).flat_map(Volume::users).any(|(_, own)| Volume::overlap(own, path))
+        })?;
+        Some(format!(
+            "{name} mounts volume {} at {path}, where it also gets a volume of {holder}",
+            volume.name
+        ))
     }
 
     fn check_user(&self, at: &str, volume: &Volume, user: &Name) -> Result<(), ValidationError> {

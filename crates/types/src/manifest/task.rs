@@ -39,6 +39,9 @@ pub struct Task {
     /// How late a run may still start, as after an outage or a wait for room; absent means an hour.
     #[serde(default, skip_serializing_if = "is_default")]
     pub start_within: Option<DurationMs>,
+    /// The process whose volumes each run gets. That process is stopped meanwhile.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub volumes_from: Option<Name>,
 }
 
 impl Task {
@@ -61,6 +64,7 @@ impl Task {
             retries: 0,
             overlap: false,
             start_within: None,
+            volumes_from: None,
         }
     }
 

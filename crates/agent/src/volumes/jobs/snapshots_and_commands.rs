@@ -118,7 +118,7 @@ pub(super) fn writer(volume: &Volume) -> Option<InstanceId> {
     if !volume.context.runtime.has_exclusive_writer(volume.id) {
         return sharers.into_iter().find(is_chosen);
     }
-    let last = volume.record().writer.as_ref()?.id;
+    let last = volume.record().writer.as_ref().filter(|last| last.spec.run.is_none())?.id;
     volume.context.runtime.has_processes(last).then_some(last)
 }
 

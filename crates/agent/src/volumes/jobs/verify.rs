@@ -293,7 +293,7 @@ async fn run_command(
         id: InstanceId::from_u128(volume.id.as_u128()),
         name: "the command `backup.verify`",
         config: config_files::mount_source(&context.paths.config, &spec).filter(|dir| dir.exists()),
-        spec: InstanceSpec { command, args: Vec::new(), microvm, ..spec.clone() },
+        spec: InstanceSpec { command, args: Vec::new(), microvm, run: None, ..spec.clone() },
         image: image.map_err(|error| not_run(&error))?,
         secrets,
         data,

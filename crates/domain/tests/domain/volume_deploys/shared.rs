@@ -5,7 +5,7 @@ use holdfast_domain::{runs::RunCommand, volumes::deletion};
 use holdfast_golden::assert_wording;
 use holdfast_types::{
     manifest::{Process, Task, VolumeMount, When},
-    run::{Outcome, RunEnd},
+    run::{Outcome, RunEnd, RunVolumes},
 };
 
 fn shared(text: &str, users: &[&str]) -> Volume {
@@ -188,6 +188,7 @@ fn runs_mount_only_shared_volumes_that_name_them() {
             command,
             timeout: None,
             attached: None,
+            volumes: Some(RunVolumes::Without),
         }));
     }
     fixture.seconds(5);

@@ -12,7 +12,7 @@ use holdfast_api::{
     exec::{Action, Frame, Request, Session},
     routes,
 };
-use holdfast_types::{DurationMs, InstanceId, Name};
+use holdfast_types::{DurationMs, InstanceId, Name, run::RunVolumes};
 use std::{io, os::fd::AsFd};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 
@@ -54,6 +54,12 @@ pub struct RunArgs {
     /// Use pipes, although there is a terminal
     #[arg(long, short = 'T', conflicts_with = "detach")]
     no_tty: bool,
+    /// Stop the process, and give its volumes to the command. The process starts again when the command has ended
+    #[arg(long)]
+    with_volumes: bool,
+    /// Run beside the process, without its volumes. What the command writes to their paths is thrown away
+    #[arg(long, conflicts_with = "with_volumes")]
+    without_volumes: bool,
     /// The program and its arguments; they are given to the entry point of the image, unless the process has a `command`
     #[arg(last = true, required = true, value_name = "CMD")]
     command: Vec<String>,
@@ -62,10 +68,11 @@ pub struct RunArgs {
 /// Runs `run`.
 pub async fn run(context: &Context, args: RunArgs) -> Result<(), Failure> {
     let env = context.environment()?;
-    let RunArgs { process, detach, no_tty, command } = args;
+    let RunArgs { process, detach, no_tty, with_volumes, without_volumes, command } = args;
+    let volumes = with_volumes.then_some(RunVolumes::With).or(without_volumes.then_some(RunVolumes::Without));
     let timeout = context.timeout.or((!detach).then_some(ATTACHED_TIMEOUT));
     let terminal = !detach && !no_tty && terminal::current().is_some();
-    let request = RunRequest { name: process, command, timeout, attached: !detach, terminal };
+    let request = RunRequest { name: process, command, timeout, attached: !detach, terminal, volumes };
     let done = context.write(routes::RUN_START, &env.names(), &request).await?;
     let Some(run) = done.receipt.result.run else {
         return Err(Failure::new(

@@ -1,0 +1,114 @@
+//! Runs that borrow the volumes which a process has to itself, such as a migration of its SQLite file.
+//!
+//! ```text
+//!   the run is placed and prepared ─▶ the process stops ─▶ snapshot ─▶ the run ─▶ its host reports the end ─▶ the process
+//! ```
+//! The first half is an ordinary [hand-over](super::volume_handover). There is no hand-over back: the process gets no
+//! instance while the run may be running, so nothing but its timeout or a user interrupts the run.
+
+use super::{
+    decide::{Placement, address_of},
+    shared_volumes::Sharer,
+    volume_handover::{self, Predecessors, ReplicaSlot},
+};
+use crate::{
+    decide::{Context, Rejection, conflict},
+    event::Event,
+    microvms,
+    runs::{Cause, NewRun, RunRefusal},
+    state::State,
+    volumes::VolumeEvent,
+};
+use holdfast_types::{ByteSize, Name, NodeId, manifest::Manifest, run::RunVolumes};
+
+/// The volumes that a run borrows from a process.
+#[derive(Clone, Copy)]
+pub(crate) struct Loan<'a> {
+    /// The only replica of the process.
+    pub(crate) lender: ReplicaSlot<'a>,
+    /// The task or the process whose workload the run has.
+    name: &'a Name,
+    cause: Cause,
+}
+
+impl<'a> Loan<'a> {
+    /// What a run borrows in a release with this manifest; none if it gets no volumes from a process.
+    pub(crate) fn of(run: &'a NewRun, manifest: &'a Manifest) -> Option<Self> {
+        let process =
+            manifest.volume_holder(&run.name).filter(|_| run.volumes != Some(RunVolumes::Without))?;
+        let lender = ReplicaSlot { env: run.env, manifest, process, replica: 0 };
+        Some(Self { lender, name: &run.name, cause: run.cause })
+    }
+
+    /// Rejects a process with several replicas: the run would change the data of only one.
+    pub(crate) fn check_replicas(self, state: &State) -> Result<(), RunRefusal> {
+        let ReplicaSlot { env, process, .. } = self.lender;
+        let replicas =
+            state.envs.get(&env).and_then(|env| state.wanted(env).get(process).copied()).unwrap_or(0);
+        if replicas > 1 {
+            return Err(RunRefusal::SeveralReplicas { process: process.clone(), replicas });
+        }
+        Ok(())
+    }
+
+    /// The instances that stop for the run on this node. Rejects a node or a moment at which it cannot get the volumes.
+    pub(crate) fn predecessors(self, state: &State, node: NodeId) -> Result<Predecessors, Rejection> {
+        let ReplicaSlot { env, manifest, process, .. } = self.lender;
+        // The run has the old release, and the deploy may have changed the data for the new one.
+        if self.cause != Cause::Deploy && state.envs.get(&env).is_some_and(|env| env.rolling.is_some()) {
+            return Err(conflict(format!("process {process}"), "being deployed", "lend its volumes yet"));
+        }
+        self.check_replicas(state)?;
+        self.lender.check_mounts(state)?;
+        for (_, volume) in self.lender.volumes(state) {
+            microvms::check_mount(state, manifest, self.name, volume)?;
+        }
+        volume_handover::check_node(state, self.lender.rules(), &self.lender.affinity(state)?, node)?;
+        if self.sharer().node(state)?.is_some_and(|other| other != node) {
+            let is = format!("not on the node of the volumes of {process}");
+            return Err(conflict(format!("a shared volume of {}", self.name), is, "be mounted with them"));
+        }
+        let mut blockers = [self.lender.blockers(state)?, self.sharer().blockers(state)?].concat();
+        // Instances from before the process had volumes keep serving.
+        blockers.retain(|id| state.has_volumes(*id));
+        blockers.sort();
+        blockers.dedup();
+        let memory_of = self.lender.predecessors(state, &blockers, node).memory_of;
+        let memory_of = memory_of.filter(|id| blockers.contains(id));
+        let credit = memory_of.map_or(0, |id| state.instances[&id].memory.bytes());
+        let memory =
+            manifest.workload(self.name).map_or(0, |it| it.host_memory(state.required_microvm(env)).bytes());
+        let wanted = ByteSize::from_bytes(memory.saturating_sub(credit));
+        let free = state.nodes[&node].free();
+        if free < wanted {
+            return Err(Rejection::NoMemory { node: state.node_name(node), free, wanted });
+        }
+        Ok(Predecessors { awaited: blockers, memory_of })
+    }
+
+    /// The events that place the run with its volumes. In a first deploy they create the volumes.
+    pub(crate) fn place(
+        self,
+        state: &State,
+        placement: Placement<'_>,
+        context: &Context,
+    ) -> Result<Vec<Event>, Rejection> {
+        let Placement { instance, env, process, release, deploy, node } = placement;
+        let predecessors = self.predecessors(state, node)?;
+        let mut attached = volume_handover::attach_own(state, self.lender, instance, node, context)?;
+        let queued = volume_handover::last_attached(&attached).filter(|_| !predecessors.awaited.is_empty());
+        let shared = self.sharer().volumes(state).into_iter();
+        attached.extend(shared.map(|(volume, _)| VolumeEvent::Attached { volume, instance }));
+        attached.extend(queued.map(|volume| VolumeEvent::Queued { volume, instance, predecessors }));
+        let mut events: Vec<Event> = attached.into_iter().map(Event::Volume).collect();
+        let process = process.clone();
+        let address = address_of(state.nodes[&node].prefix, instance);
+        events.push(Event::InstanceAllocated { instance, env, process, release, deploy, node, address });
+        Ok(events)
+    }
+
+    /// The run as a user of shared volumes.
+    fn sharer(self) -> Sharer<'a> {
+        Sharer { env: self.lender.env, manifest: self.lender.manifest, name: self.name }
+    }
+}
