@@ -2,14 +2,16 @@
 //!
 //! A replica that its environment has declared is always admitted: the declaration has counted against the quotas since
 //! it was accepted. So a rolling deploy, a restart and a move work at a quota, and above one that was lowered later.
+//! The same holds for the tasks of a deploy.
 //!
-//! Every other instance must fit at the moment when it is created. Those are the runs of tasks, whose release and whose
+//! Every other instance must fit at the moment when it is created. Those are the other runs, whose release and whose
 //! quota may both have changed while they waited, and replicas that were planned before their process was scaled down.
 
 use super::{QuotaRefusal, holder_text, usage};
 use crate::{
     decide::{Context, applied},
     event::Event,
+    runs::Cause,
     state::{Instance, State},
 };
 use holdfast_types::{DeployId, EnvId, InstanceId, Name, quota::Resource};
@@ -24,8 +26,11 @@ pub(crate) fn admit(before: &State, events: &[Event], context: &Context) -> Resu
     }
     for event in events {
         let Event::InstanceAllocated { instance, env, process, deploy, .. } = event else { continue };
-        let is_run = before.runs.get(*instance).is_some();
-        if is_run || !is_declared(before, *env, process, *deploy) {
+        let has_counted = match before.runs.get(*instance) {
+            Some(run) => run.of.cause == Cause::Deploy,
+            None => is_declared(before, *env, process, *deploy),
+        };
+        if !has_counted {
             check_room(&applied(before, events, context), *instance)?;
         }
     }

@@ -2,7 +2,8 @@
 //!
 //! Quotas are checked twice, both times on the events of a command, so that no command can miss them. `check` refuses a
 //! command that declares too much, while its user waits for the answer. `admit` sees every instance that is created,
-//! whatever has caused it. Runs of tasks count while they wait and while they last.
+//! whatever has caused it. Runs of tasks count while they wait and while they last, and the tasks of a deploy from its
+//! start.
 
 mod admission;
 pub(crate) mod shares;

@@ -2,6 +2,7 @@
 
 use crate::{
     placement::spare_host::Demand,
+    runs::Cause,
     state::{Environment, State},
 };
 use holdfast_types::{
@@ -115,9 +116,25 @@ fn of_env(state: &State, id: EnvId, env: &Environment, resource: Resource) -> Us
         let instance = state.instances.get(run_id);
         run.end.is_none() || instance.is_some_and(|it| it.is_live() && state.is_reachable(it.node))
     });
-    let runs: u64 =
-        runs.filter_map(|(_, run)| Some(cost(state.workload_of(run)?.host_memory(required)))).sum();
-    Usage { declared: declared + runs, counted: declared.max(left) + runs, held }
+    let mut deploy_runs = 0;
+    let mut other_runs = 0;
+    for (_, run) in runs {
+        let total = if run.of.cause == Cause::Deploy { &mut deploy_runs } else { &mut other_runs };
+        *total += state.workload_of(run).map_or(0, |workload| cost(workload.host_memory(required)));
+    }
+    // The tasks of a deploy run one at a time, in the room that a deploy has for its extra instances.
+    let declared = declared.max(deploy_runs).max(largest_deploy_task(state, id, env).map_or(0, cost));
+    Usage { declared: declared + other_runs, counted: declared.max(left) + other_runs, held }
+}
+
+/// The memory of the largest task that the deploy under way still waits for. It counts from the start of the deploy, so
+/// that the plan is refused if the task does not fit, and nothing else can take its room later.
+fn largest_deploy_task(state: &State, id: EnvId, env: &Environment) -> Option<ByteSize> {
+    let release = state.deploys.get(&env.rolling?)?.release;
+    let manifest = &state.releases.get(&release)?.manifest;
+    let required = state.required_microvm(id);
+    let tasks = state.unmigrated(id, release, manifest).into_iter();
+    tasks.filter_map(|name| Some(manifest.workload(name)?.host_memory(required))).max()
 }
 
 /// Volumes count from when a deploy declares them until they are deleted. A snapshot that a user took counts as much as

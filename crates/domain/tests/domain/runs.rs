@@ -455,8 +455,26 @@ fn run_without_room_or_quota_fails_with_the_reason() {
         it.sim.submit(it.start("web", &["date"])),
         Rejection::Quota(QuotaRefusal::Exceeded { .. } | QuotaRefusal::StillHeld { .. })
     );
-    it.apply(migrating("2"));
-    assert_wording!("task over the quota", it.deploy().1);
+}
+
+#[test]
+fn migration_runs_when_the_app_fills_its_quota() {
+    for (resource, limit) in [(Resource::Memory, ByteSize::from_mib(128).bytes()), (Resource::Instances, 2)] {
+        let mut it = Fixture::new(task());
+        crate::quotas::set(&mut it.sim, resource, limit);
+        it.apply(migrating("2"));
+        assert_eq!(it.outcomes(), [None], "{resource}");
+        assert!(it.runs()[0].1.node.is_some(), "{resource}");
+        assert_eq!(crate::quotas::used(&it.sim, resource), limit);
+    }
+}
+
+#[test]
+fn deploy_is_refused_if_its_migration_exceeds_the_quota() {
+    let mut it = Fixture::new(task());
+    crate::quotas::set(&mut it.sim, Resource::Memory, ByteSize::from_mib(128).bytes());
+    let large = Task { when: Some(When::Deploy), ..Task::new(Process::new(ByteSize::from_mib(256))) };
+    assert_rejected!(it.sim.apply(shop("2", large)), Rejection::Quota(QuotaRefusal::Exceeded { .. }));
 }
 
 #[test]
