@@ -147,7 +147,7 @@ impl<'a> Prober<'a> {
     async fn protocol_of(&self, port: u16, routed: &RoutedPort, tried: &[Protocol]) -> Option<Protocol> {
         for one in tried {
             if timeout(ROUTE_CHECK_TIMEOUT.into(), self.speaks(port, routed, *one)).await == Ok(Some(true)) {
-                return Some(if *one == Protocol::PostgresTls { Protocol::Tls } else { *one });
+                return Some(one.of_route());
             }
         }
         None
@@ -160,6 +160,9 @@ impl<'a> Prober<'a> {
         let host = host_of(routed)?;
         match tried {
             Protocol::Http(version) => return protocol::speaks_http(stream, version, &host).await.ok(),
+            Protocol::WebSocket(subprotocol) => {
+                return protocol::speaks_websocket(stream, subprotocol, &host).await.ok();
+            }
             Protocol::PostgresTls if !protocol::starts_postgres_tls(&mut stream).await.ok()? => {
                 return Some(false);
             }

@@ -13,6 +13,8 @@ pub(crate) enum Protocol {
     PostgresTls,
     /// Without TLS.
     Http(HttpVersion),
+    /// HTTP/1.1 from a server that answers only the handshake of a WebSocket, perhaps only for this subprotocol.
+    WebSocket(Option<&'static str>),
 }
 
 const HTTP1: Protocol = Protocol::Http(HttpVersion::Http1);
@@ -22,6 +24,9 @@ const HTTP2: Protocol = Protocol::Http(HttpVersion::Http2);
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 /// The acknowledgement of settings, and GOAWAY without an error.
 const SETTINGS_ACK_AND_GOAWAY: &[u8] = b"\0\0\0\x04\x01\0\0\0\0\0\0\x08\x07\0\0\0\0\0\0\0\0\0\0\0\0\0";
+/// The headers that open a WebSocket, with the sample key of RFC 6455, 1.3.
+const UPGRADE: &str = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
+                       Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
 const POSTGRES_PORT: u16 = 5432;
 const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
 
@@ -29,10 +34,20 @@ impl Protocol {
     /// What to try at a port that should speak this. Servers log what they do not expect, so the likely one is first.
     pub(crate) fn candidates(self, port: u16) -> &'static [Self] {
         match self {
-            HTTP1 => &[HTTP1, Self::Tls, HTTP2],
+            // MQTT brokers hang up on a WebSocket without their subprotocol.
+            HTTP1 => &[HTTP1, Self::WebSocket(None), Self::WebSocket(Some("mqtt")), Self::Tls, HTTP2],
             HTTP2 => &[HTTP2, Self::Tls, HTTP1],
             _ if port == POSTGRES_PORT => &[Self::PostgresTls, Self::Tls, HTTP1, HTTP2],
             _ => &[Self::Tls, HTTP1, HTTP2, Self::PostgresTls],
+        }
+    }
+
+    /// What a route must be set to for a port that speaks this.
+    pub(crate) const fn of_route(self) -> Self {
+        match self {
+            Self::PostgresTls => Self::Tls,
+            Self::WebSocket(_) => HTTP1,
+            Self::Tls | Self::Http(_) => self,
         }
     }
 }
@@ -41,7 +56,7 @@ impl fmt::Display for Protocol {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match *self {
             Self::Tls | Self::PostgresTls => "TLS",
-            HTTP1 => "plain HTTP/1.1",
+            HTTP1 | Self::WebSocket(_) => "plain HTTP/1.1",
             HTTP2 => "plain HTTP/2",
         })
     }
@@ -49,13 +64,37 @@ impl fmt::Display for Protocol {
 
 /// Whether the app answers in this version of HTTP.
 pub(crate) async fn speaks_http(
-    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    stream: impl AsyncRead + AsyncWrite + Unpin,
     version: HttpVersion,
     host: &str,
 ) -> std::io::Result<bool> {
-    let request =
-        format!("GET / HTTP/1.1\r\nHost: {host}\r\nUser-Agent: holdfast-probe\r\nConnection: close\r\n\r\n");
-    stream.write_all(if version == HttpVersion::Http1 { request.as_bytes() } else { PREFACE }).await?;
+    let request = get_request(host, "Connection: close\r\n");
+    answers(stream, version, if version == HttpVersion::Http1 { request.as_bytes() } else { PREFACE }).await
+}
+
+/// Whether the app answers the handshake of a WebSocket in HTTP/1.1. It need not accept it.
+pub(crate) async fn speaks_websocket(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    subprotocol: Option<&str>,
+    host: &str,
+) -> std::io::Result<bool> {
+    let offer = subprotocol.map(|name| format!("Sec-WebSocket-Protocol: {name}\r\n")).unwrap_or_default();
+    let request = get_request(host, &format!("{UPGRADE}{offer}"));
+    answers(stream, HttpVersion::Http1, request.as_bytes()).await
+}
+
+/// A request for `/`. Each line of `headers` ends with CRLF.
+fn get_request(host: &str, headers: &str) -> String {
+    format!("GET / HTTP/1.1\r\nHost: {host}\r\nUser-Agent: holdfast-probe\r\n{headers}\r\n")
+}
+
+/// Sends a request, and tells whether the answer is in this version of HTTP.
+async fn answers(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    version: HttpVersion,
+    request: &[u8],
+) -> std::io::Result<bool> {
+    stream.write_all(request).await?;
     // As long as the head of a frame, and as `HTTP/1.1 `.
     let mut first = [0; 9];
     stream.read_exact(&mut first).await?;
@@ -119,5 +158,18 @@ mod tests {
                 assert_eq!(speaks, expected, "{version:?}: {}", answer.escape_ascii());
             }
         }
+    }
+
+    #[tokio::test]
+    async fn port_that_serves_only_websockets_speaks_http() {
+        let mqtt = Protocol::WebSocket(Some("mqtt"));
+        assert!(HTTP1.candidates(9001).contains(&mqtt));
+        assert_eq!(mqtt.of_route(), HTTP1);
+        let mut sent = Vec::<u8>::new();
+        let app = tokio::io::join(&b"HTTP/1.1 101 Switching Protocols\r\n\r\n"[..], &mut sent);
+        assert!(speaks_websocket(app, Some("mqtt"), "shop.test").await.expect("an answer"));
+        let sent = String::from_utf8(sent).expect("text");
+        assert!(sent.contains("\r\nUpgrade: websocket\r\n"), "{sent}");
+        assert!(sent.ends_with("==\r\nSec-WebSocket-Protocol: mqtt\r\n\r\n"), "{sent}");
     }
 }
