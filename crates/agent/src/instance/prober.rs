@@ -40,6 +40,34 @@ const ROUTE_CHECK_INTERVAL: DurationMs = DurationMs::from_secs(60);
 const ROUTE_CHECK_INTERVAL_MAX: DurationMs = DurationMs::from_secs(3600);
 /// The minimum interval for checking whether a new instance listens. It grows with the startup time.
 const PROBE_LISTEN_MIN_INTERVAL: DurationMs = DurationMs::from_ms(5);
+/// How long an app gets to open its IPv6 socket after its IPv4 socket, before the port is translated.
+const SECOND_SOCKET_WAIT: DurationMs = DurationMs::from_ms(50);
+/// Translated ports are checked for IPv6 sockets after [`SECOND_SOCKET_WAIT`], and ever more rarely up to this interval.
+const TRANSLATION_CHECK_INTERVAL_MAX: DurationMs = DurationMs::from_secs(30);
+
+/// The ports of an instance that are translated to IPv4.
+struct Translated {
+    /// None before the first decision.
+    ports: Option<BTreeSet<u16>>,
+    /// When they were decided.
+    since: Instant,
+    /// When they were last compared with the app's sockets.
+    checked: Instant,
+}
+
+impl Translated {
+    fn now(ports: Option<BTreeSet<u16>>) -> Self {
+        let now = Instant::now();
+        Self { ports, since: now, checked: now }
+    }
+
+    /// When to look for IPv6 sockets next; never while no port is translated.
+    fn next_check(&self) -> Option<Instant> {
+        let age = self.checked.duration_since(self.since);
+        let pause = (age / 4).clamp(SECOND_SOCKET_WAIT.into(), TRANSLATION_CHECK_INTERVAL_MAX.into());
+        self.ports.as_ref().is_some_and(|ports| !ports.is_empty()).then_some(self.checked + pause)
+    }
+}
 
 /// The prober of one run of an instance.
 pub(crate) struct Prober<'a> {
@@ -188,7 +216,7 @@ impl<'a> Prober<'a> {
             if let (Some(stable), false) = (self.spec.stable, was_ready) {
                 sleep(stable.into()).await;
             }
-            let mut translated = None;
+            let mut translated = Translated::now(None);
             let mut result = self.translate(&mut translated).await;
             report(Change::Ready);
             // Readiness does not wait for a port that only a route names.
@@ -199,16 +227,24 @@ impl<'a> Prober<'a> {
             if let Err(why) = result {
                 tracing::warn!(instance = %self.id, "{why}");
             }
+            while let Some(due) = translated.next_check() {
+                sleep_until(due).await;
+                self.check_translations(&mut translated).await;
+            }
             return std::future::pending().await;
         }
         let mut tracker = HealthTracker::new(self.spec.health.as_ref(), was_ready, Instant::now());
         let mut next = Instant::now();
-        let mut translated = None;
+        let mut translated = Translated::now(None);
         let mut has_all_ports = false;
         // The address at which the last probe succeeded.
         let mut answered = None;
         loop {
             if has_all_ports {
+                while let Some(due) = translated.next_check().filter(|due| *due < next) {
+                    sleep_until(due).await;
+                    self.check_translations(&mut translated).await;
+                }
                 sleep_until(next).await
             } else {
                 self.wait(next).await
@@ -220,7 +256,7 @@ impl<'a> Prober<'a> {
                     if was_ready { Ok(true) } else { Err(why) }
                 }),
                 // The check may call the name of its own process over IPv6.
-                Err(why) if translated.is_none() && self.has_opened_ports() => {
+                Err(why) if translated.ports.is_none() && self.has_opened_ports() => {
                     let _ = self.translate(&mut translated).await;
                     Err(why)
                 }
@@ -298,7 +334,46 @@ impl<'a> Prober<'a> {
 
     /// Makes the open ports available on IPv6, which edges use, unless they are the `translated` ones. Returns whether
     /// all declared and routed ports are open.
-    async fn translate(&self, translated: &mut Option<BTreeSet<u16>>) -> Result<bool, String> {
+    async fn translate(&self, translated: &mut Translated) -> Result<bool, String> {
+        let mut found = self.ipv4_only_ports()?;
+        let is_new = |port: &u16| translated.ports.as_ref().is_none_or(|ports| !ports.contains(port));
+        if found.0.iter().any(is_new) {
+            // Many servers open one socket for each family, one right after the other.
+            sleep(SECOND_SOCKET_WAIT.into()).await;
+            found = self.ipv4_only_ports()?;
+        }
+        let (wanted, has_all_ports) = found;
+        self.set_translated(translated, wanted).await?;
+        Ok(has_all_ports)
+    }
+
+    /// Ends the translation of ports at which the app has opened an IPv6 socket since. Otherwise the moment of the first
+    /// look would decide which address the app sees its clients come from. Connections that are open go on.
+    async fn check_translations(&self, translated: &mut Translated) {
+        translated.checked = Instant::now();
+        let (Ok(tcp), Ok(udp)) = (self.tcp_ports(), self.ports(Transport::Udp)) else { return };
+        let ports = translated.ports.iter().flatten().copied();
+        let wanted: BTreeSet<u16> = ports.filter(|port| !tcp.has_gained_ipv6(&udp, *port)).collect();
+        if let Err(why) = self.set_translated(translated, wanted).await {
+            tracing::warn!(instance = %self.id, "{why}");
+        }
+    }
+
+    async fn set_translated(&self, translated: &mut Translated, wanted: BTreeSet<u16>) -> Result<(), String> {
+        if translated.ports.as_ref() != Some(&wanted) {
+            let done = self.shared.network.translate(self.id, self.spec.address, &wanted).await;
+            done.map_err(|error| {
+                format!(
+                    "IPv6 cannot be translated for its IPv4-only ports: {error}; let the app listen on [::]"
+                )
+            })?;
+            *translated = Translated::now(Some(wanted));
+        }
+        Ok(())
+    }
+
+    /// The ports that need a translation now, and whether all declared and routed ports are open.
+    fn ipv4_only_ports(&self) -> Result<(BTreeSet<u16>, bool), String> {
         let routed = self.spec.routed.keys().filter_map(|name| self.port(name));
         let ports = self.ports(Transport::TcpAndUdp)?;
         let declared = self.spec.ports.values().copied().chain(routed);
@@ -319,16 +394,8 @@ impl<'a> Prober<'a> {
             wanted.extend(datagrams.by_ipv4_only(udp.iter().copied()));
             wanted.extend(self.tcp_ports()?.by_ipv4_only(udp));
         }
-        if translated.as_ref() != Some(&wanted) {
-            let done = self.shared.network.translate(self.id, self.spec.address, &wanted).await;
-            done.map_err(|error| {
-                format!(
-                    "IPv6 cannot be translated for its IPv4-only ports: {error}; let the app listen on [::]"
-                )
-            })?;
-            *translated = Some(wanted);
-        }
-        Ok(has_udp && declared.into_iter().all(|port| ports.address_of(port).is_ok()))
+        let has_all_ports = has_udp && declared.into_iter().all(|port| ports.address_of(port).is_ok());
+        Ok((wanted, has_all_ports))
     }
 
     /// Runs the probe once, with its timeout. The ports are not listed while the app answers at the same address.
@@ -417,4 +484,19 @@ impl<'a> Prober<'a> {
 fn host_of(routed: &RoutedPort) -> Option<String> {
     let http = routed.http.as_ref().map(|(host, _)| host.as_str().replacen('*', "holdfast-probe", 1));
     routed.host.as_ref().map(ToString::to_string).or(http)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn translated_ports_are_checked_soon_and_for_ever() {
+        assert_eq!(Translated::now(Some(BTreeSet::new())).next_check(), None);
+        let mut translated = Translated::now(Some([5432].into()));
+        assert_eq!(translated.next_check(), Some(translated.since + Duration::from(SECOND_SOCKET_WAIT)));
+        translated.checked += Duration::from_secs(86_400);
+        let pause = Duration::from(TRANSLATION_CHECK_INTERVAL_MAX);
+        assert_eq!(translated.next_check(), Some(translated.checked + pause));
+    }
 }

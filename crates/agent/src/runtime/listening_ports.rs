@@ -129,6 +129,13 @@ impl Ports {
         let is_ipv4_only = |port: &u16| self.all.get(port).is_some_and(|reach| reach.ipv4 && !reach.ipv6);
         ports.into_iter().filter(is_ipv4_only).collect()
     }
+
+    /// Whether a translated port needs no translation any more: these TCP ports or the `udp` ports have it open for IPv6,
+    /// and neither only for IPv4. A port that is closed, as during a reload, still needs it.
+    pub(crate) fn has_gained_ipv6(&self, udp: &Self, port: u16) -> bool {
+        let both = [self, udp].map(|ports| ports.all.get(&port).copied().unwrap_or_default());
+        both.iter().any(|reach| reach.ipv6) && both.iter().all(|reach| reach.ipv6 || !reach.ipv4)
+    }
 }
 
 #[cfg(test)]
@@ -176,5 +183,23 @@ mod tests {
         assert!(!Ports::of_tcp(pid(), own()).expect("it lives").has_backlog(at.port()));
         let _waits = std::net::TcpStream::connect(at).expect("the kernel takes it");
         assert!(Ports::of_tcp(pid(), own()).expect("it lives").has_backlog(at.port()));
+    }
+
+    #[test]
+    fn late_ipv6_socket_ends_the_translation() {
+        let open = |addresses: &[&str]| {
+            let mut ports = Ports { own: own(), all: BTreeMap::new() };
+            for address in addresses {
+                ports.add(address.parse().expect("an address"), false);
+            }
+            ports
+        };
+        let closed = open(&[]);
+        let ipv4 = open(&["0.0.0.0:5432"]);
+        let both = open(&["0.0.0.0:5432", "[::]:5432"]);
+        assert!(both.has_gained_ipv6(&closed, 5432));
+        assert!(!ipv4.has_gained_ipv6(&closed, 5432));
+        assert!(!closed.has_gained_ipv6(&closed, 5432), "the app may be reloading");
+        assert!(!both.has_gained_ipv6(&ipv4, 5432), "UDP still needs it");
     }
 }
