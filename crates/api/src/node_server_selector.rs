@@ -18,7 +18,10 @@ use crate::{
 use holdfast_types::{DurationMs, limits};
 use reqwest::Method;
 use sha2::{Digest as _, Sha256};
-use std::time::Duration;
+use std::{
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
 use tokio::{sync::watch, time::Instant};
 
 /// Leases in a row that a server may refuse before a node asks another one.
@@ -29,12 +32,16 @@ const NODE_FAILBACK_INTERVAL: DurationMs = DurationMs::from_secs(20);
 const NODE_FAILBACK_CHECK_TIMEOUT: DurationMs = DurationMs::from_secs(1);
 /// How long a node that switches servers looks for one that is ready.
 const NODE_PROBE_TIMEOUT: DurationMs = DurationMs::from_secs(1);
+/// The most URLs that are tried in one search for a server that has moved.
+const MOVED_SERVER_GUESSES: usize = 16;
 
 /// The servers that a node knows.
 #[derive(Debug)]
 pub(crate) struct Servers {
     home: Wire,
     known: KnownServers,
+    /// Where a server that has moved was found last. Behind NAT it does not know that address, and never announces it.
+    moved: watch::Sender<Option<String>>,
     selection: watch::Sender<Selection>,
     /// Derived from the node, so that nodes do not all return to `home` at once.
     spread: u8,
@@ -77,6 +84,7 @@ impl Servers {
         let spread = Sha256::digest(credential.as_bytes())[0];
         Ok(Self {
             known: KnownServers::new(home.pinned_url(), named, Vec::new(), spread.into()),
+            moved: watch::Sender::new(None),
             selection: watch::Sender::new(Selection {
                 wire: home.clone(),
                 refused: 0,
@@ -111,7 +119,47 @@ impl Servers {
 
     /// Records the servers of the cluster.
     pub(crate) fn learn(&self, learned: &[String]) {
-        self.known.learn(self.home.usable(learned.iter().map(String::as_str)));
+        let moved = self.moved.borrow().clone().filter(|url| !learned.is_empty() && !learned.contains(url));
+        self.known.learn(self.home.usable(moved.iter().chain(learned).map(String::as_str)));
+    }
+
+    /// While the lease is not renewed, looks for a server of the cluster on these hosts, and adds it to the known ones.
+    pub(crate) async fn search(&self, hosts: &[IpAddr]) {
+        if !self.is_failing() {
+            return;
+        }
+        let guesses = self.guesses(hosts);
+        if let Some(found) = self.home.first_ready(&guesses, NODE_PROBE_TIMEOUT.into()).await {
+            self.record_moved(found.pinned_url());
+        }
+    }
+
+    /// The URLs that the known servers would have on these hosts. Only servers with a fingerprint are looked for: it
+    /// proves that what answers there belongs to the cluster, before that gets the node's credential.
+    fn guesses(&self, hosts: &[IpAddr]) -> Vec<String> {
+        let known = self.known.all();
+        let mut guesses = Vec::new();
+        for server in known.iter().filter_map(|server| server.parse::<ServerAddress>().ok()) {
+            let Some(port) = server.port().filter(|_| server.pin.is_some()) else { continue };
+            for host in hosts {
+                let url = format!("https://{}", SocketAddr::new(*host, port));
+                let guess = ServerAddress { url, pin: server.pin }.to_string();
+                if guesses.len() < MOVED_SERVER_GUESSES
+                    && !known.contains(&guess)
+                    && !guesses.contains(&guess)
+                {
+                    guesses.push(guess);
+                }
+            }
+        }
+        guesses
+    }
+
+    fn record_moved(&self, url: String) {
+        let mut learned = self.known.learned().borrow().clone();
+        learned.insert(0, url.clone());
+        self.moved.send_replace(Some(url));
+        self.learn(&learned);
     }
 
     /// Handles the result of a lease renewal: switches servers at once after a transport failure, and after repeated
@@ -430,5 +478,19 @@ mod tests {
         tokio::join!(servers.try_failback(), answer);
         assert_eq!(servers.current().pinned_url(), home);
         away.await;
+    }
+
+    #[tokio::test]
+    async fn node_finds_a_pinned_server_at_its_new_address() {
+        let at = |host: &str| format!("https://{host}:7070#sha256={}", "ab".repeat(32));
+        let hosts = [IpAddr::from([192, 0, 2, 30])];
+        assert!(servers("https://192.0.2.10:7070").guesses(&hosts).is_empty(), "nothing would prove it");
+        let node = servers(&at("192.0.2.10"));
+        assert_eq!(node.guesses(&hosts), [at("192.0.2.30")]);
+        node.record_moved(at("192.0.2.30"));
+        assert_eq!(after(&node, lost()), at("192.0.2.30"));
+        after(&node, renewed(&[at("10.0.0.1").as_str()]));
+        assert_eq!(*node.learned().borrow(), [at("192.0.2.30"), at("10.0.0.1")], "it is behind NAT");
+        assert!(node.guesses(&hosts).is_empty());
     }
 }

@@ -66,6 +66,11 @@ impl LinkState {
         }
     }
 
+    /// The endpoint at which the peer answers, if that is on another address than the `announced` one.
+    pub(super) fn moved_from(&self, announced: SocketAddr) -> Option<SocketAddr> {
+        self.working.filter(|working| working.ip() != announced.ip() && !self.is_down())
+    }
+
     /// Begins again with the announced endpoint, which is new.
     pub(super) fn forget_endpoint(&mut self) {
         self.working = None;
@@ -190,6 +195,7 @@ mod tests {
         assert_eq!(state.next_endpoint(announced, &[public, third]), public, "it was not probed yet");
         state.record(Some(Duration::ZERO));
         state.record_endpoint(Some(public));
+        assert_eq!([announced, public].map(|at| state.moved_from(at)), [Some(public), None]);
         assert!((1..OVERLAY_SEARCH_AFTER).all(|_| after_loss(&mut state) == public), "a short outage");
         assert_eq!([(); 3].map(|()| after_loss(&mut state)), [announced, public, third]);
     }

@@ -178,6 +178,9 @@ async fn maintain(
             continue;
         };
         tunnel.reconcile(&plan, &client.servers()).await;
+        // If the only server has moved, nothing but the tunnel knows its new address.
+        let moved = tunnel.moved_hosts(&plan);
+        client.search_servers(&moved).await;
         let next_check = Instant::now() + limits::OVERLAY_CHECK_INTERVAL.into();
         loop {
             reports.send_replace(tunnel.report(&plan));

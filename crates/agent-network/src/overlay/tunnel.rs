@@ -294,6 +294,15 @@ impl Tunnel {
         peers.map(|peer| peer.address).collect()
     }
 
+    /// The addresses of the peers that answer elsewhere than the plan says. WireGuard follows a peer that moves.
+    pub(super) fn moved_hosts(&self, plan: &OverlayPlan) -> Vec<IpAddr> {
+        let moved = self.links.iter().filter_map(|(id, link)| {
+            let announced = plan.peers.get(id)?.announced.as_ref()?;
+            link.moved_from(announced.endpoint)
+        });
+        moved.map(|endpoint| endpoint.ip().to_canonical()).collect()
+    }
+
     /// The state for the server. It has the key and endpoint only until they are in the plan.
     pub(super) fn report(&self, plan: &OverlayPlan) -> OverlayReport {
         let announcement = self.keys.as_ref().zip(self.endpoint).map(|(keys, endpoint)| Announcement {

@@ -54,8 +54,13 @@ impl NodeClient {
     /// Adds servers that an earlier client has learned: see [`Self::learned`].
     #[must_use]
     pub fn with_learned(self, learned: &[String]) -> Self {
-        self.servers.learn(learned);
+        self.learn(learned);
         self
+    }
+
+    /// Replaces the learned servers with those of another client of this node. An empty list changes nothing.
+    pub fn learn(&self, learned: &[String]) {
+        self.servers.learn(learned);
     }
 
     /// The servers learned from the cluster, as they change: to be saved for the next start.
@@ -66,6 +71,17 @@ impl NodeClient {
     /// The URLs of all known servers of the cluster, the current one first.
     pub fn servers(&self) -> Vec<String> {
         self.servers.all_from_current()
+    }
+
+    /// Whether the last renewal of the node's lease has failed.
+    pub fn is_failing(&self) -> bool {
+        self.servers.is_failing()
+    }
+
+    /// While [`Self::is_failing`], looks for a server of the cluster on these hosts, for about a second. One that proves
+    /// itself with a pinned fingerprint is added to [`Self::learned`].
+    pub async fn search_servers(&self, hosts: &[std::net::IpAddr]) {
+        self.servers.search(hosts).await;
     }
 
     /// Waits until the client switches to another server, and returns it.

@@ -1,7 +1,7 @@
 //! `holdfast edge`: routes connections, also while no server is reachable.
 
 use super::{
-    identity::{NewNode, NodeArgs},
+    identity::{NewNode, NodeArgs, follow_agent},
     options::{PublicArgs, RoutingArgs},
     overlay::{self, OverlayArgs},
     process, sd_notify,
@@ -48,6 +48,8 @@ pub async fn run(args: EdgeArgs, global: Global) -> Result<(), Failure> {
         .map_err(|error| start_failure(&error))?;
     let silent_hosts = holdfast_agent::SilentHosts::default();
     let config = args.overlay.config(identity.node, NodeRole::Edge, &data_dir, silent_hosts);
+    // `up` and `join` keep the directories of a machine's roles side by side.
+    holdfast_rt::spawn(follow_agent(client.clone(), data_dir.with_file_name("agent"), identity.node));
     overlay::start(config, client, shutdown.clone()).await;
     tracing::info!(node = %identity.node, tls = %args.routing.tls_listen, "the edge is running");
     sd_notify::ready("serving");

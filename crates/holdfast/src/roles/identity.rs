@@ -34,6 +34,8 @@ pub(super) const ENROL_WAIT: DurationMs = DurationMs::from_secs(30);
 /// The file with the announced servers, one per line below the node's id: after the machine has joined another cluster
 /// they must not get its credential.
 const SERVERS_FILE: &str = "servers";
+/// How often an edge without a server reads the servers that the agent of its node knows.
+const AGENT_SERVERS_INTERVAL: DurationMs = DurationMs::from_secs(5);
 
 /// How a node joins a cluster, and where it stores its identity.
 #[derive(Clone, Debug, Args)]
@@ -199,13 +201,31 @@ impl Identity {
             Failure::usage(error_chain(&error), "name the server with --server https://HOST:PORT#sha256=…")
         })?;
         let path = data_dir.join(SERVERS_FILE);
-        // Without this file a node starts with the servers that it was configured with.
-        let text = std::fs::read_to_string(&path).unwrap_or_default();
         let node = self.node.to_string();
-        let stored = text.split_once('\n').filter(|(of, _)| *of == node).map_or("", |(_, servers)| servers);
-        let client = client.with_learned(&stored.lines().map(str::to_owned).collect::<Vec<_>>());
+        // Without this file a node starts with the servers that it was configured with.
+        let client = client.with_learned(&stored_servers(&path, &node));
         holdfast_rt::spawn(store_servers(client.clone(), client.learned(), path, node));
         Ok(client)
+    }
+}
+
+/// The servers in a [`SERVERS_FILE`]; none if it cannot be read, or is another node's.
+fn stored_servers(path: &Path, node: &str) -> Vec<String> {
+    let text = std::fs::read_to_string(path).unwrap_or_default();
+    let stored = text.split_once('\n').filter(|(of, _)| *of == node).map_or("", |(_, servers)| servers);
+    stored.lines().map(str::to_owned).collect()
+}
+
+/// Gives an edge that has lost its server the servers that the agent in `agent_dir` knows. Only the agent has the tunnel,
+/// which finds a server that has moved.
+pub(super) async fn follow_agent(client: Arc<NodeClient>, agent_dir: PathBuf, node: NodeId) {
+    loop {
+        tokio::time::sleep(AGENT_SERVERS_INTERVAL.into()).await;
+        if client.is_failing() {
+            let path = agent_dir.join(SERVERS_FILE);
+            let stored = holdfast_rt::blocking(move || stored_servers(&path, &node.to_string())).await;
+            client.learn(&stored.unwrap_or_default());
+        }
     }
 }
 
