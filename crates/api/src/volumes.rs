@@ -269,7 +269,8 @@ pub struct VolumeRestoreRequest {
     /// The number of one of its snapshots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<u32>,
-    /// The id of a backup, or a prefix of it. With `repository`, absent means the latest.
+    /// The id of a backup, or a prefix of it. With `repository`, absent means its last proven backup, or else the
+    /// newest that was not found bad.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<String>,
     /// The URL of a repository that this cluster has no record of. It is opened with the secrets of the org's store.

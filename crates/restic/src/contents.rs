@@ -1,6 +1,11 @@
 //! What a repository says of itself to a cluster that has no record of it: its volume's name, its backups, and their proofs.
 
-use crate::{Repository, error::Result, objects::Kind, parallel};
+use crate::{
+    Repository,
+    error::{Error, Result},
+    objects::Kind,
+    parallel,
+};
 use holdfast_types::volume::{Backup, Proof};
 use rustic_core::Id;
 use serde::{Deserialize, Serialize};
@@ -59,6 +64,21 @@ impl Repository {
             .into_iter()
             .map(|(backup, _)| Backup { proof: proofs.get(&backup.id).copied().flatten(), ..backup });
         Ok(Contents { label, cluster, backups: backups.collect(), failed, damaged })
+    }
+
+    /// The backup to restore if none is named: the last proven one, or else the newest that was not found bad. With
+    /// `cluster`, that one must have made it.
+    ///
+    /// # Errors
+    /// [`Error::AllBad`], and those of [`Self::find`] for the latest backup.
+    pub fn find_preferred(&self, cluster: Option<&str>) -> Result<Backup> {
+        // This fails if there is no backup, or if a snapshot file that cannot be read may be a newer one.
+        self.find("latest", None)?;
+        let Contents { backups, failed, .. } = self.contents()?;
+        let proven = backups.iter().rfind(|backup| backup.proof.is_some());
+        let preferred = proven.or_else(|| backups.iter().rfind(|backup| !failed.contains(&backup.id)));
+        let preferred = preferred.ok_or_else(|| Error::AllBad { url: self.objects.url.clone() })?;
+        self.find(&preferred.id, cluster)
     }
 
     /// Stores the proof of the backup with this id; `None` says that it was found bad.

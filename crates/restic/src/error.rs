@@ -43,6 +43,12 @@ pub enum Error {
         /// What was asked for.
         id: String,
     },
+    /// No backup was named, and a verification has found each one bad.
+    #[error("every backup in {url} was found bad; to restore the newest anyway, add --backup latest")]
+    AllBad {
+        /// The repository.
+        url: String,
+    },
     /// Several backups have this prefix.
     #[error("several backups in {url} begin with {id}; give more of the id")]
     Ambiguous {

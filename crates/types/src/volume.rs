@@ -97,6 +97,9 @@ pub enum DesiredVolume {
     Deleted,
 }
 
+/// In the place of a backup's id: the last proven backup of a repository, or else the newest that was not found bad.
+pub const PREFERRED_BACKUP: &str = "preferred";
+
 /// The content that a new volume is filled with.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -111,7 +114,7 @@ pub enum Origin {
     Backup {
         /// The URL of its repository.
         repository: String,
-        /// [`Backup::id`], a prefix of it, or `latest`.
+        /// [`Backup::id`], a prefix of it, `latest`, or [`PREFERRED_BACKUP`].
         id: String,
         /// The cluster that must have made it, if any. For backups that the log does not know.
         cluster: Option<String>,

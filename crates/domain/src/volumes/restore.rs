@@ -13,7 +13,7 @@ use crate::{
 };
 use holdfast_types::{
     ByteSize, EnvId, Name, NodeId, Timestamp, VolumeId, limits,
-    volume::{Backup, Condition, DesiredVolume, Origin},
+    volume::{Backup, Condition, DesiredVolume, Origin, PREFERRED_BACKUP},
 };
 
 /// In the place of a backup's id: the newest one.
@@ -49,7 +49,7 @@ pub enum Source {
     /// A repository that the log need not know.
     Repository {
         url: String,
-        /// The backup in it; `None` for the latest.
+        /// The backup in it; `None` for the [preferred](PREFERRED_BACKUP) one.
         id: Option<String>,
         /// The cluster that must have made it; `None` accepts a foreign one.
         cluster: Option<String>,
@@ -268,7 +268,7 @@ impl Restore {
             }
             Source::Repository { url, id, cluster } => {
                 check_url("the repository's URL", url)?;
-                let id = id.clone().unwrap_or_else(|| LATEST.to_owned());
+                let id = id.clone().unwrap_or_else(|| PREFERRED_BACKUP.to_owned());
                 at_most("bytes of a backup's id", id.len(), 64)?;
                 let origin = Origin::Backup { repository: url.clone(), id, cluster: cluster.clone() };
                 Ok(ResolvedSource { origin, as_of: None, source: None, size: None, node: None })

@@ -79,7 +79,13 @@ fn origin(new: &Restored) -> String {
         }
         (Origin::Backup { id, repository, cluster }, None) => {
             let by = if cluster.is_some() { "if this cluster made it" } else { "whichever cluster made it" };
-            format!("backup {id} in {repository} (not proven), {by}")
+            if id == holdfast_types::volume::PREFERRED_BACKUP {
+                format!(
+                    "the last proven backup in {repository}, or else the newest that was not found bad, {by}"
+                )
+            } else {
+                format!("backup {id} in {repository} (not proven), {by}")
+            }
         }
     }
 }

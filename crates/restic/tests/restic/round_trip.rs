@@ -3,7 +3,7 @@
 use crate::fixture::*;
 use bytes::Bytes;
 use holdfast_restic::{Error, Source, content_hash};
-use holdfast_types::{ByteSize, VolumeId};
+use holdfast_types::{ByteSize, DurationMs, VolumeId, volume::Proof};
 use rustic_core::{
     BytesList, CheckOptions, Credentials, FileType, Id, ReadBackend, RepositoryBackends, RepositoryOptions,
     RusticResult, WriteBackend,
@@ -82,6 +82,26 @@ fn backup_of_another_volume_is_not_found() {
     let other = repository.back_up(&source, &|_, _| ()).unwrap();
     assert_eq!(repository.find("latest", None).unwrap(), own);
     assert!(matches!(repository.find(&other.id, None), Err(Error::NoBackup { .. })));
+}
+
+#[test]
+fn restore_never_prefers_a_bad_backup() {
+    let fixture = RepositoryFixture::new(MIB);
+    let repository = fixture.init().unwrap();
+    let source = fixture.source();
+    let [old, middle, new] = [0, 1, 2].map(|seconds| {
+        let at = source.at.plus(DurationMs::from_secs(seconds));
+        repository.back_up(&Source { at, ..source }, &|_, _| ()).unwrap()
+    });
+    assert_eq!(repository.find_preferred(None).unwrap().id, new.id);
+    repository.store_proof(&new.id, None).unwrap();
+    assert_eq!(repository.find_preferred(None).unwrap().id, middle.id);
+    let proof = Proof { at: old.at, restored_in: DurationMs::from_secs(1), with_command: true };
+    repository.store_proof(&old.id, Some(proof)).unwrap();
+    assert_eq!(repository.find_preferred(None).unwrap().id, old.id);
+    repository.store_proof(&old.id, None).unwrap();
+    repository.store_proof(&middle.id, None).unwrap();
+    assert!(matches!(repository.find_preferred(None), Err(Error::AllBad { .. })));
 }
 
 #[test]

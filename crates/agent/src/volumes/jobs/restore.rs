@@ -3,7 +3,10 @@
 use super::{Failed, backup::Repository, progress};
 use crate::volumes::Volume;
 use holdfast_agent_host::tenant::Tenant;
-use holdfast_types::{limits, volume::Backup};
+use holdfast_types::{
+    limits,
+    volume::{Backup, PREFERRED_BACKUP},
+};
 use std::{fs::File, os::fd::AsRawFd, path::Path, sync::Arc};
 use tokio_util::sync::CancellationToken;
 
@@ -34,7 +37,11 @@ pub(crate) async fn restore(
             Repository::open(volume, Some(repository), holdfast_restic::Repository::open, &cancel).await?;
         let id = id.to_owned();
         let cluster = cluster.map(str::to_owned);
-        let backup = repository.call(move |repository| repository.find(&id, cluster.as_deref())).await?;
+        let backup = repository.call(move |repository| match id.as_str() {
+            PREFERRED_BACKUP => repository.find_preferred(cluster.as_deref()),
+            id => repository.find(id, cluster.as_deref()),
+        });
+        let backup = backup.await?;
         fill(volume, &repository, &backup, image, "restoring").await
     };
     let restored = work.await;
