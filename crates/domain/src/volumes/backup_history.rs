@@ -70,6 +70,11 @@ impl State {
             predecessors.iter().flat_map(|(_, it)| &it.manual).chain(&volume.manual).cloned().collect();
         let expired = expired_backups(&all, volume.backup.as_ref(), &manual);
         let mut expired: BTreeSet<&str> = expired.into_iter().map(|backup| backup.id.as_str()).collect();
+        // The manual backups of a deleted volume would otherwise stay until users have made many more by hand.
+        if has_full_history(volume) {
+            let deleted = predecessors.iter().filter(|(_, it)| it.desired == DesiredVolume::Deleted);
+            expired.extend(deleted.flat_map(|(_, it)| &it.manual).map(String::as_str));
+        }
         for other in self
             .volumes
             .all
@@ -110,6 +115,16 @@ impl State {
         let reader = reader.filter(|reader| self.backup_history(*reader).contains(&(owner, backup)));
         reader.map(|reader| (reader, backup)).ok_or_else(|| busy(volume, "is deleted", restore))
     }
+}
+
+/// Whether a volume has as many backups of its own as the largest rule of its policy keeps, and one of them has passed
+/// every check that the policy asks for.
+fn has_full_history(volume: &Volume) -> bool {
+    let Some(policy) = &volume.backup else { return false };
+    let own = &volume.report.backups;
+    let mut proofs = own.iter().filter_map(|backup| backup.proof);
+    policy.counts().into_iter().all(|count| own.len() >= count as usize)
+        && proofs.any(|proof| proof.with_command || policy.verify.is_empty())
 }
 
 /// The backups of volumes that are given newest first, oldest first.

@@ -223,6 +223,31 @@ fn revoked_node_cannot_prevent_a_restore_by_a_false_size() {
 }
 
 #[test]
+fn manual_backups_of_a_deleted_predecessor_expire() {
+    let mut fixture = Fixture::new();
+    let old = fixture.data;
+    let manual = proven(1, fixture.sim.now);
+    fixture.request(Task::Backup).expect("requested");
+    fixture.report(old, |report| {
+        report.backups.push(manual.clone());
+        report.results.insert(1, TaskResult::Backup(manual.id.clone()));
+    });
+    let new = fixture.restore(fixture.restore_request(Source::LastProven, None));
+    fixture.ready(new);
+    fixture.seconds(10);
+    fixture.data = new;
+    let expired = |fixture: &Fixture| fixture.sim.state.expired_earlier_backups(new).len();
+    fixture.prove(2);
+    fixture.delete(old, false).expect("deleted");
+    assert_eq!(expired(&fixture), 0, "the new volume has too few backups");
+    let counts = fixture.volume(new).backup.as_ref().expect("a policy").counts();
+    for nth in 1..counts.into_iter().max().expect("four rules") {
+        fixture.prove(2 + u8::try_from(nth).expect("a small policy"));
+    }
+    assert_eq!(expired(&fixture), 1);
+}
+
+#[test]
 fn retention_follows_the_name_through_a_restore() {
     let mut fixture = Fixture::new();
     let old = fixture.data;
