@@ -38,7 +38,8 @@ pub(crate) async fn status(read: &Read) -> RecoveryStatus {
     let stores = state.volumes.stores.values().chain(&state.volumes.cluster_store);
     let urls: BTreeSet<String> = stores.map(|store| store.url.clone()).collect();
     for url in urls {
-        if let Some(what) = store_check::on_own_disk(http, &url).await {
+        if let Some(what) = store_check::on_own_machine(http, &url).await {
+            status.losses.push(format!("all backups in {url}, if it is the server's machine"));
             let hint = "set a store on another machine, with --replace".to_owned();
             status.problems.push(VolumeProblem { what, hint });
         }

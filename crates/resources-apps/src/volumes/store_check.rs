@@ -10,13 +10,34 @@ use holdfast_server_http::{Http, Result};
 use holdfast_server_storage::backups::{catalog, store_setting::Store};
 use holdfast_store::Deletion;
 use holdfast_types::{ByteSize, DurationMs, NodeId, OrgId, limits, volume::Origin};
-use std::os::unix::fs::MetadataExt as _;
+use std::{os::unix::fs::MetadataExt as _, path::Path};
 use tokio::time::{Instant, timeout_at};
 
 /// How long a store is tried: less than a client waits for the answer.
 const CHECK_TIMEOUT: DurationMs = DurationMs::from_secs(20);
 /// Repositories of other clusters that are opened, newest first.
 const OPENED_REPOSITORIES: usize = 16;
+/// File systems that keep their data in this machine. Others, such as NFS and most of FUSE, may keep it elsewhere.
+const LOCAL_FILE_SYSTEMS: &[&str] = &[
+    "bcachefs",
+    "btrfs",
+    "exfat",
+    "ext2",
+    "ext3",
+    "ext4",
+    "f2fs",
+    "fuse.mergerfs",
+    "fuseblk",
+    "jfs",
+    "ntfs",
+    "ntfs3",
+    "overlay",
+    "ramfs",
+    "tmpfs",
+    "vfat",
+    "xfs",
+    "zfs",
+];
 const SKIP: &str =
     "correct the URL or the AWS_… variables; if only the nodes reach the store, add --skip-check";
 
@@ -57,7 +78,7 @@ pub(super) async fn run(
         return Ok(warnings);
     }
     new.keeps_everything = deletion == Deletion::Forbidden;
-    warnings.extend(on_own_disk(http, &new.url).await);
+    warnings.extend(on_own_machine(http, &new.url).await);
     let is_new_url = old.is_none_or(|old| old.url != new.url);
     let is_new_password = old.is_none_or(|old| old.password != new.password);
     if org.is_none() {
@@ -143,12 +164,34 @@ fn wrong_password(url: &str, org: Option<OrgId>) -> holdfast_server_http::ApiErr
     invalid("password", format!("{url} holds backups that this {what} cannot open")).with_hint(hint)
 }
 
-/// Says that a store would be lost with this server, if it is a directory on the disk of its log.
-pub async fn on_own_disk(http: &Http, url: &str) -> Option<String> {
-    let dirs = [http.cluster.as_ref()?.data_dir(), holdfast_store::directory_of(url)?].map(ToOwned::to_owned);
-    let work = move || dirs.map(|dir| std::fs::metadata(dir).ok().map(|found| found.dev()));
-    let [own, other] = tokio::task::spawn_blocking(work).await.ok()?;
-    (own? == other?).then(|| format!("{url} is on the server's own disk, and is lost with it"))
+/// Says that a store would be lost with this server, if it is a directory on any disk of the server's machine.
+pub async fn on_own_machine(http: &Http, url: &str) -> Option<String> {
+    let data_dir = http.cluster.as_ref()?.data_dir().to_owned();
+    let store_dir = holdfast_store::directory_of(url)?.to_owned();
+    let url = url.to_owned();
+    let work = move || {
+        let [own, other] = [&data_dir, &store_dir].map(|dir| std::fs::metadata(dir).ok().map(|it| it.dev()));
+        if own? == other? {
+            return Some(format!("{url} is on the server's own disk, and is lost with it"));
+        }
+        let mounts = std::fs::read_to_string("/proc/self/mounts").ok()?;
+        is_on_local_disk(&mounts, &std::fs::canonicalize(&store_dir).ok()?).then(|| {
+            format!("{url} is on another disk of the server's machine, so it does not protect against losing the machine")
+        })
+    };
+    tokio::task::spawn_blocking(work).await.ok()?
+}
+
+/// Whether a path without links is on a file system of this machine. `mounts` has the format of `fstab(5)`.
+fn is_on_local_disk(mounts: &str, path: &Path) -> bool {
+    let above = mounts.lines().filter_map(|line| {
+        let mut fields = line.split(' ').skip(1);
+        let point = fields.next()?.replace("\\040", " ");
+        let kind = fields.next()?;
+        path.starts_with(&point).then_some((point.len(), kind))
+    });
+    // Of several mounts at one point, the last hides the others.
+    above.max_by_key(|(length, _)| *length).is_some_and(|(_, kind)| LOCAL_FILE_SYSTEMS.contains(&kind))
 }
 
 /// The volume that has this `ORG/APP/ENV/NAME` now.
@@ -204,4 +247,17 @@ pub(crate) async fn of_apply(http: &Http, state: &State, org: OrgId, request: &A
         ))
     };
     store.found.iter().filter_map(warning).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn second_disk_is_local_and_a_network_share_is_not() {
+        let mounts = "/dev/sda1 / ext4 rw 0 0\n/dev/sdb1 /mnt/disk xfs rw 0 0\n\
+                      nas:/backups /mnt/disk/my\\040nas nfs4 rw 0 0\n";
+        assert!(is_on_local_disk(mounts, Path::new("/mnt/disk/store")));
+        assert!(!is_on_local_disk(mounts, Path::new("/mnt/disk/my nas/store")));
+    }
 }
