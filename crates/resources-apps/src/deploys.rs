@@ -220,7 +220,7 @@ fn migrations(state: &State, deploy: &Deploy) -> impl Iterator<Item = DeployStep
 fn steps(state: &State, id: DeployId, deploy: &Deploy) -> Vec<DeployStep> {
     let of_env: Vec<&Arc<Instance>> = state.replicas_of(deploy.env).map(|(_, instance)| instance).collect();
     let new = of_env.iter().filter(|instance| instance.is_live() && state.is_as_of(instance, id));
-    let ready = new.clone().filter(|instance| instance.state == InstanceState::Ready).count() as u32;
+    let ready = new.clone().filter(|instance| state.counts_as_ready(instance)).count() as u32;
     let desired: u32 = deploy.scale.values().sum();
     let draining = of_env.iter().filter(|instance| instance.state == InstanceState::Draining).count() as u32;
     let mut steps = vec![DeployStep::Decided { at: deploy.started }];

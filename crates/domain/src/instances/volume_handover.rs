@@ -274,6 +274,11 @@ impl State {
         self.nodes.get(&node).is_some_and(|node| node.health == NodeHealth::Reachable)
     }
 
+    /// Whether an instance counts as ready for users. One on an offline node does not, though that was its last report.
+    pub fn counts_as_ready(&self, instance: &crate::state::Instance) -> bool {
+        instance.state == InstanceState::Ready && self.is_reachable(instance.node)
+    }
+
     /// The name of a node, or its id if it was removed.
     pub(crate) fn node_name(&self, id: NodeId) -> String {
         self.nodes.get(&id).map_or_else(|| id.to_string(), |node| node.name.to_string())

@@ -9,10 +9,7 @@ use holdfast_api::{
     ApplyRequest, Code, DeployRequest, EnvRow, EnvStatus, Explanation, Page, Problem, RestartRequest,
     RollbackPlan, RollbackQuery, RollbackRequest, ScaleRequest,
 };
-use holdfast_domain::{
-    Command, DeployCommand, State,
-    state::{InstanceState, Release},
-};
+use holdfast_domain::{Command, DeployCommand, State, state::Release};
 use holdfast_server_http::{
     FromPath as _, Read, Result, Write, image_access, image_pinning, instance_access,
     lookup::{AppRef, EnvironmentRef},
@@ -30,7 +27,7 @@ pub(crate) async fn list(read: Read, app: AppRef) -> Result<Page<EnvRow>> {
 fn row(state: &State, id: EnvId, app: &AppRef) -> Option<EnvRow> {
     let env = state.envs.get(&id)?;
     let latest = env.latest.and_then(|deploy| state.deploys.get(&deploy));
-    let ready = state.instances_of(id).filter(|(_, instance)| instance.state == InstanceState::Ready).count();
+    let ready = state.instances_of(id).filter(|(_, instance)| state.counts_as_ready(instance)).count();
     Some(EnvRow {
         id,
         app: app.name.clone(),

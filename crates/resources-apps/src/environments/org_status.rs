@@ -11,7 +11,6 @@ use holdfast_domain::{
     plan::{Contact, Difference, Severity},
     routes::ports::EdgePorts,
     runs::{Cause, Run},
-    state::InstanceState,
 };
 use holdfast_server_http::{
     Permission, Read, Result,
@@ -92,7 +91,7 @@ fn of_org(read: &Read, org: OrgId) -> OrgStatus {
             app: app.name.clone(),
             env: env.name.clone(),
             health: verdict.health,
-            ready: state.replicas_of(id).filter(|(_, it)| it.state == InstanceState::Ready).count() as u32,
+            ready: state.replicas_of(id).filter(|(_, it)| state.counts_as_ready(it)).count() as u32,
             desired: state.wanted(env).values().sum(),
             serving: deploys::serving(snapshot, id),
             usage: usage(read, id),

@@ -125,7 +125,7 @@ fn processes(
             let of_process = instances.iter().filter(|(_, instance)| instance.process == *name);
             of_process.filter(|(_, instance)| counts(instance)).count() as u32
         };
-        let is_ready = |instance: &Instance| instance.state == InstanceState::Ready;
+        let is_ready = |instance: &Instance| state.counts_as_ready(instance);
         let is_current =
             |instance: &Instance| env.record.target().is_some_and(|target| state.is_as_of(instance, target));
         let is_routed = state.is_routed(env.id, name);
@@ -142,7 +142,9 @@ fn processes(
             placed: count(&|instance| instance.state != InstanceState::Stopped && !is_given_up(instance)),
             ready: count(&is_ready),
             current: count(&|instance| is_ready(instance) && is_current(instance)),
-            starting: count(&|instance| instance.is_live() && !is_ready(instance) && !is_failing(instance)),
+            starting: count(&|instance| {
+                instance.is_live() && instance.state != InstanceState::Ready && !is_failing(instance)
+            }),
             draining: count(&|instance| instance.state == InstanceState::Draining),
             failing: count(&is_failing),
             routed: count(&|instance| {

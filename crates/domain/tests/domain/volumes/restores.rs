@@ -223,6 +223,18 @@ fn revoked_node_cannot_prevent_a_restore_by_a_false_size() {
 }
 
 #[test]
+fn instance_on_a_lost_node_does_not_count_as_ready() {
+    let mut fixture = Fixture::new();
+    let ready = |fixture: &Fixture| {
+        let state = &fixture.sim.state;
+        state.replicas_of(fixture.env).filter(|(_, it)| state.counts_as_ready(it)).count()
+    };
+    assert_eq!(ready(&fixture), 1);
+    fixture.power(fixture.home, false);
+    assert_eq!(ready(&fixture), 0);
+}
+
+#[test]
 fn manual_backups_of_a_deleted_predecessor_expire() {
     let mut fixture = Fixture::new();
     let old = fixture.data;
