@@ -186,13 +186,23 @@ impl Listed for RouteGrant {
     ];
 }
 
+impl RouteRow {
+    /// The state for people. A route that every edge has still answers nobody while its process has no ready instance.
+    fn state_label(&self) -> StateLabel {
+        if self.state == RouteState::Active && self.process.is_some() && self.backends.is_empty() {
+            return StateLabel { word: "no backends", class: StateClass::Warning };
+        }
+        self.state.into()
+    }
+}
+
 impl Listed for RouteRow {
     const EMPTY: &'static str = "no routes";
     const COLUMNS: &'static [Column<Self>] = &[
         ("Route", |route, _| Cell::text(route.label())),
         ("Environment", |route, _| Cell::Environments(vec![(route.app.clone(), route.env.clone())])),
         ("Port", |route, _| Cell::text(route.target())),
-        ("State", |route, _| Cell::state(route.state)),
+        ("State", |route, _| Cell::state(route.state_label())),
         ("Backends", |route, _| Cell::text(route.backends.len())),
         ("Shared", |route, _| Cell::text(route.sharing())),
         ("Why", |route, _| Cell::maybe(route.why.as_ref().or(route.warning.as_ref()))),

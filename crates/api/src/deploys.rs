@@ -266,6 +266,7 @@ impl fmt::Display for DeployStep {
                 write!(f, "{ready} of {desired} instances are ready, {placed} placed")
             }
             Self::Failures { failures, attempts } => write!(f, "{failures} of {attempts} attempts failed"),
+            Self::Draining { count: 1 } => write!(f, "1 old instance is draining"),
             Self::Draining { count } => write!(f, "{count} old instances are draining"),
             Self::HandedOver { volume, gap } => {
                 write!(f, "volume {volume} was handed over with a gap of {gap}")

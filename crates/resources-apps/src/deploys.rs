@@ -222,7 +222,8 @@ fn steps(state: &State, id: DeployId, deploy: &Deploy) -> Vec<DeployStep> {
     let new = of_env.iter().filter(|instance| instance.is_live() && state.is_as_of(instance, id));
     let ready = new.clone().filter(|instance| state.counts_as_ready(instance)).count() as u32;
     let desired: u32 = deploy.scale.values().sum();
-    let draining = of_env.iter().filter(|instance| instance.state == InstanceState::Draining).count() as u32;
+    let old = of_env.iter().filter(|instance| instance.deploy != id);
+    let draining = old.filter(|instance| instance.state == InstanceState::Draining).count() as u32;
     let mut steps = vec![DeployStep::Decided { at: deploy.started }];
     steps.extend(migrations(state, deploy));
     if deploy.state >= DeployState::Rolling {

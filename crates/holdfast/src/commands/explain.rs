@@ -7,7 +7,7 @@ use crate::{
     output,
 };
 use holdfast_api::{Code, EnvStatus, ExplanationLine, InstanceRow, PlacementRow, Problem, RouteRow, routes};
-use holdfast_types::manifest::RouteMode;
+use holdfast_types::{env_fault::EnvFault, manifest::RouteMode};
 
 /// Explains the environment, or the parts of it whose subject has `what` in it.
 pub async fn run(context: &Context, what: Option<&str>) -> Result<(), Failure> {
@@ -83,6 +83,11 @@ async fn states(
     let mut lines: Vec<ExplanationLine> = resources.iter().filter(|it| it.subject == what).cloned().collect();
     if lines.is_empty() {
         lines = resources.iter().filter(|it| it.subject.contains(what)).cloned().collect();
+    }
+    // After a failed first deploy no process is declared, and that deploy is the reason.
+    if lines.is_empty() && status.processes.is_empty() {
+        let all = status.verdict.lines.iter();
+        lines = all.filter(|line| matches!(line.fault, Some(EnvFault::Deploy { .. }))).cloned().collect();
     }
     if lines.is_empty() {
         let known: Vec<&str> = resources.iter().map(|it| it.subject.as_str()).collect();

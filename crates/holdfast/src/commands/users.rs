@@ -94,7 +94,11 @@ pub async fn run(context: &Context, global: &Global, verb: Option<UsersVerb>) ->
         }
         UsersVerb::Grant { name, role, on } => {
             let request = GrantRequest { role: Some(role), on: on.required(context, global).await? };
-            context.write(routes::MEMBER_GRANT, &[&name], &request).await?
+            let done = context.write(routes::MEMBER_GRANT, &[&name], &request).await?;
+            context.form.note(&format!(
+                "Earlier logins do not gain the role. To use it, {name} logs in again: holdfast login {name} --replace"
+            ));
+            done
         }
         UsersVerb::Revoke { name, on } => {
             let request = GrantRequest { role: None, on: on.required(context, global).await? };

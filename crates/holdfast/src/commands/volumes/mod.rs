@@ -248,9 +248,12 @@ impl<'a> Target<'a> {
         match row.problems.into_iter().next().filter(|_| is_bad) {
             Some(problem) => Err(executed(Code::VolumeFailed, problem.what, problem.hint)),
             None => {
+                // A volume is in use from when an instance is planned for it, which is before the app runs.
+                let state =
+                    if row.state == VolumeState::InUse { "ready".to_owned() } else { row.state.to_string() };
                 self.context
                     .form
-                    .note(&format!("volume {} ({}) is {} on {}", row.name, row.id, row.state, row.node));
+                    .note(&format!("volume {} ({}) is {state} on {}", row.name, row.id, row.node));
                 Ok(())
             }
         }
