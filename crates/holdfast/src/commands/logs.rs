@@ -14,7 +14,10 @@ use holdfast_api::{
     ClientError, Code, LogEnding, LogLine, LogList, LogRow, LogStream, LogsQuery, OpenLog, log_lines,
     merge_logs, routes,
 };
-use holdfast_types::{InstanceId, Name, Timestamp};
+use holdfast_types::{
+    InstanceId, Name, Timestamp,
+    env_fault::{DeployFault, EnvFault},
+};
 use serde::Serialize;
 use std::time::Duration;
 
@@ -261,9 +264,15 @@ async fn find(context: &Context, args: &LogsArgs) -> Result<Vec<Source>, Failure
                 let what = format!("it is not known whether {env} has such logs; {why}");
                 Err(Failure::new(Code::Unavailable, what, "the same command again, or holdfast nodes"))
             }
-            (None, None) => {
-                Err(Failure::new(Code::NotFound, format!("{env} has no such logs"), "holdfast ps --all"))
-            }
+            (None, None) => match deploy_failure(context, &env, args).await {
+                Some(note) => {
+                    output::note(&note);
+                    Ok(Vec::new())
+                }
+                None => {
+                    Err(Failure::new(Code::NotFound, format!("{env} has no such logs"), "holdfast ps --all"))
+                }
+            },
         };
     }
     if context.form.is_text() {
@@ -271,6 +280,21 @@ async fn find(context: &Context, args: &LogsArgs) -> Result<Vec<Source>, Failure
         explain(&list, &chosen, args, now);
     }
     Ok(chosen.into_iter().map(|row| source(args, since, row.instance, Some(row))).collect())
+}
+
+/// Why the release of `--release` has no logs, if its deploy has failed. Messages advise `logs --release` for every failed
+/// deploy, also if no program was started.
+async fn deploy_failure(context: &Context, env: &EnvironmentName, args: &LogsArgs) -> Option<String> {
+    let number = args.release.filter(|_| args.process.is_none())?;
+    let explanation = context.client.read(routes::EXPLAIN, &env.names()).await.ok()?;
+    explanation.lines.into_iter().find_map(|line| match line.fault? {
+        EnvFault::Deploy { state: DeployFault::Failed, release, detail, .. }
+            if u64::from(release) == number =>
+        {
+            Some(format!("Release {number} has left no output. Its deploy failed: {detail}"))
+        }
+        _ => None,
+    })
 }
 
 async fn is_readable(context: &Context, instance: InstanceId) -> bool {
