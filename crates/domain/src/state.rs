@@ -295,7 +295,7 @@ impl State {
         self.envs.get(&id).is_none_or(rests)
             && self.routes_of(id).next().is_none()
             && !self.secrets.bundles.contains_key(&id)
-            && self.env_has_no_volumes(id).is_ok()
+            && self.guarded_volumes(id).is_empty()
             && !self.instances_of(id).any(|(_, instance)| instance.holds_memory())
     }
 

@@ -137,6 +137,19 @@ impl Caller {
         Err(refused(Code::Forbidden, detail).with_hint(hint))
     }
 
+    /// Fails if it is a service principal that may not confirm `act`, such as `volumes delete`. An action asks this for
+    /// another one that it includes.
+    pub fn must_have_scope_of(&self, state: &Decided, act: &str) -> Result<()> {
+        let needed = Scope::of_act(act);
+        if self.scopes(state).is_none_or(|own| own.contains(&needed)) {
+            return Ok(());
+        }
+        let detail =
+            format!("this action includes {act}, so a service principal also needs the scope {needed}");
+        let hint = format!("create a token with its present scopes and --scope {needed}");
+        Err(refused(Code::Forbidden, detail).with_hint(hint))
+    }
+
     /// The scopes, if it is a service principal.
     fn scopes<'a>(&self, state: &'a Decided) -> Option<&'a BTreeSet<Scope>> {
         let Credential::Token(token) = self.by else { return None };

@@ -73,7 +73,7 @@ operations! {
     APPS: List<AppRow> = list("/v1/orgs/{org}/apps", Read).filtered();
     /// Get an app
     APP: One<AppRow> = one("/v1/orgs/{org}/apps/{app}").filtered();
-    /// Delete an app with its environments
+    /// Delete an app with its environments and their volumes
     APP_DELETE: Act = guarded("/v1/orgs/{org}/apps/{app}/delete");
     /// List the environments of an app
     ENVS: List<EnvRow> = list("/v1/orgs/{org}/apps/{app}/envs", Read).filtered();

@@ -15,7 +15,7 @@ use maud::html;
 
 pub(crate) static ACTIONS: &[Action] = &[Action::new("delete-app", "Delete an app", &routes::APP_DELETE)
     .command("apps delete {app} --reason {reason}")
-    .note("Deletes all its environments too.")
+    .note("Deletes all its environments and their volumes too. Backups stay, except those of previews.")
     .fields(&[Field::new("app", "App", Kind::Choice(&[])), REASON])
     .confirm("{app}")];
 

@@ -1,7 +1,8 @@
 //! Decisions about apps: an app or an environment is deleted with all it has.
 //!
 //! Names and routes are free with the event itself. What still runs is drained and stopped by the
-//! planner, as edges let go of it; the environment is forgotten with its last instance.
+//! planner, as edges let go of it; the environment is forgotten with its last instance. Each of its volumes is
+//! deleted when no instance has it any more.
 
 use super::{AppCommand, delete_preview::environments};
 use crate::{
@@ -33,13 +34,13 @@ fn delete_environment(
 ) -> Result<Decision, Rejection> {
     let env = find_env(state, id)?;
     let label = state.env_label(id);
-    state.env_has_no_volumes(id)?;
     if confirmed.is_some() || !state.is_preview(id) {
         check(&Content::of_env(state, id), shown, confirmed)?;
         if confirmed.is_none() && !state.is_idle(id) {
             return Err(Rejection::Unconfirmed { what: format!("environment {label}") });
         }
     }
+    state.check_volume_loss(id, confirmed)?;
     let events = deletion(state, id, confirmed)?;
     let summary = if state.is_preview(id) && state.volumes.of_env(id).next().is_some() {
         format!("deleted environment {label}; its volumes and their backups are removed with it")
@@ -62,10 +63,10 @@ fn delete(
     check(&Content::of_app(state, id), shown, confirmed)?;
     let mut events = Vec::new();
     for (env, _) in environments(state, id) {
-        state.env_has_no_volumes(env)?;
         if confirmed.is_none() {
             return Err(Rejection::Unconfirmed { what: format!("app {}", app.name) });
         }
+        state.check_volume_loss(env, confirmed)?;
         events.extend(deletion(state, env, confirmed)?);
     }
     events.push(Event::AppDeleted { app: id, org: app.org, confirmed: confirmed.cloned() });

@@ -7,7 +7,7 @@ use crate::{
 use holdfast_types::{AppId, DeployId, EnvId};
 
 impl Content {
-    /// Lists what an environment declares, serves and routes.
+    /// Lists what an environment declares, serves, routes and stores.
     pub fn of_env(state: &State, id: EnvId) -> Self {
         let mut content = Self::default();
         if let Some(env) = state.envs.get(&id) {
@@ -38,6 +38,7 @@ impl Content {
         for (process, replicas) in state.wanted(env) {
             add(&format!("instances of {process}"), replicas.to_string());
         }
+        self.add_volumes(state, before, id);
     }
 }
 

@@ -304,9 +304,7 @@ pub fn deletion(state: &State, id: VolumeId, force: bool) -> Result<Loss, Reject
     if let Some(restore) = state.volumes.replacement(id).map(|it| it.0).or_else(|| reader(state, id, None)) {
         return Err(restoring(volume, restore));
     }
-    let proven = volume.last_proven();
-    // Nothing has written to a restore that has not got its name.
-    if proven.is_none() && !force && !volume.is_pending {
+    if volume.lacks_proven_copy() && !force {
         let instead = if volume.is_current() {
             format!(
                 "run holdfast volumes backup {name} and holdfast volumes verify {name}, or lose its data with --force"
@@ -316,7 +314,7 @@ pub fn deletion(state: &State, id: VolumeId, force: bool) -> Result<Loss, Reject
         };
         return Err(VolumeRefusal::Unproven { volume: name, instead }.into());
     }
-    Ok(Loss::of(volume, proven.map(|backup| backup.at)))
+    Ok(volume.deletion_loss())
 }
 
 fn delete(
@@ -375,18 +373,6 @@ fn remaining<'a>(
 }
 
 impl State {
-    /// Rejects the deletion of an environment that has volumes, unless it is a preview: its volumes go with it.
-    ///
-    /// # Errors
-    /// One of its volumes is not deleted.
-    pub fn env_has_no_volumes(&self, env: EnvId) -> Result<(), Rejection> {
-        if self.is_preview(env) {
-            return Ok(());
-        }
-        let instead = "detach them, then delete them with holdfast volumes delete";
-        remaining(format!("environment {}", self.env_label(env)), self.volumes.of_env(env), instead)
-    }
-
     /// Rejects the removal of a node that has volumes. Fenced ones on an offline node go with it.
     ///
     /// # Errors

@@ -17,6 +17,7 @@ mod capacity;
 mod cluster_recovery;
 pub(crate) mod decide;
 mod default_backup_policy;
+mod env_deletion;
 mod microvm_trust;
 pub(crate) mod mounts;
 mod preview_backups;
@@ -25,6 +26,7 @@ pub(crate) mod state;
 
 pub use capacity::{Rooms, room};
 pub use decide::deletion;
+pub use env_deletion::HAS_PROVEN_COPY;
 pub use restore::{Loss, Restoration, Restore, Source};
 pub use state::{Store, Volume, Volumes};
 

@@ -26,7 +26,7 @@ pub struct Volume {
     pub org: OrgId,
     /// The volume's environment, which may be gone if the volume is deleted.
     pub env: EnvId,
-    /// That is a preview, so the volume and its backups are deleted with it.
+    /// That is a preview, so the volume's backups are deleted with it.
     pub(super) is_of_preview: bool,
     /// Whether its repositories were removed from the store, after its preview was deleted.
     pub(super) repositories: Repositories,
@@ -457,10 +457,10 @@ impl State {
         }
     }
 
-    /// Deletes a volume of a deleted preview, once no instance has it. On an offline node it does not wait: there the
+    /// Deletes a volume of a deleted environment, once no instance has it. On an offline node it does not wait: there the
     /// agent stops the instances first when it is back.
     fn discard_volume(&mut self, envelope: &Envelope, id: VolumeId) {
-        let Some(volume) = self.volumes.get(id).filter(|it| it.is_of_preview) else { return };
+        let Some(volume) = self.volumes.get(id) else { return };
         let node = volume.node;
         let is_free = volume.instances.is_empty() || volume.offline.is_some();
         if is_free && volume.desired != DesiredVolume::Deleted && self.is_deleted(volume.env) {

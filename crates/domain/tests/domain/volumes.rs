@@ -1,5 +1,6 @@
 //! Volumes: lifecycle, agent reports, restores, and alerts.
 
+mod env_deletion;
 pub mod event_encoding;
 mod preview_backups;
 mod quotas;
@@ -330,11 +331,6 @@ fn delete_needs_detached_verified_volume_and_keeps_backups() {
     fixture.deploy(bare());
     assert_eq!(fixture.plan(home).volumes[&data].desired, DesiredVolume::Active, "detaching deletes nothing");
     assert_rejected!(fixture.delete(data, false), Rejection::Volume(VolumeRefusal::Unproven { .. }));
-    assert_rejected!(fixture.sim.delete_env(env), Rejection::Volume(VolumeRefusal::Remaining { ref volumes, .. }) if volumes.starts_with("shop/prod/data"));
-    assert_rejected!(
-        fixture.sim.delete_app(fixture.sim.state.envs[&env].app),
-        Rejection::Volume(VolumeRefusal::Remaining { .. })
-    );
     let made = fixture.prove(1);
     let loss = holdfast_domain::volumes::deletion(&fixture.sim.state, data, false).expect("allowed");
     assert_eq!(loss.from, Some(made.at));

@@ -12,7 +12,7 @@ pub enum AppsVerb {
     List,
     /// Show an app
     Show { name: Name },
-    /// Delete an app with its environments, instances and routes
+    /// Delete an app with its environments, instances, routes and volumes; backups stay
     Delete(DeleteArgs),
 }
 

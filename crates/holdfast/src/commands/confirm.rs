@@ -85,6 +85,12 @@ impl Action {
         Self { command, path, resolve, body }
     }
 
+    /// Whether the server would refuse its confirmation: an action that overrides an invariant needs a reason.
+    fn lacks_reason(&self, explained: &Explained) -> bool {
+        !explained.overrides.is_empty()
+            && self.body["reason"].as_str().is_some_and(|text| text.trim().is_empty())
+    }
+
     fn acknowledge(&mut self, texts: &[String]) {
         if !texts.is_empty() {
             self.body["acknowledge"] = texts.into();
@@ -121,7 +127,14 @@ pub async fn act(
     }
     let explained = context.client.explain_act(&action.path, id, &action.body).await;
     // An explanation changes nothing.
-    let explained = explained.map_err(Failure::of_read)?;
+    let mut explained = explained.map_err(Failure::of_read)?;
+    if action.lacks_reason(&explained) && !args.explain && context.form.is_text() && has_terminal() {
+        let reason = ask_reason(&explained, &mut std::io::stdin().lock(), &mut std::io::stderr())?;
+        action.body["reason"] = reason.into();
+        // A token is bound to the reason that it was issued for.
+        let again = context.client.explain_act(&action.path, id, &action.body).await;
+        explained = again.map_err(Failure::of_read)?;
+    }
     holdfast_rt::Failpoint::CallExplained.reached();
     if explained.token.is_empty() && !args.explain {
         // The action destroys nothing, and needs no confirmation.
@@ -145,8 +158,7 @@ pub fn settle(
     command: impl FnOnce() -> String,
 ) -> Result<Option<Vec<String>>, Failure> {
     ignore_yes(args);
-    let has_terminal = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
-    if args.explain || !form.is_text() || !has_terminal {
+    if args.explain || !form.is_text() || !has_terminal() {
         match form {
             Form::Json => output::outcome_json(explained),
             Form::Text => output::outcome(&confirm_text::text(explained)),
@@ -159,6 +171,29 @@ pub fn settle(
     let answer = ask(explained, &mut std::io::stdin().lock(), &mut std::io::stderr());
     interrupt::clear_failure();
     answer.map(Some)
+}
+
+fn has_terminal() -> bool {
+    std::io::stdin().is_terminal() && std::io::stderr().is_terminal()
+}
+
+/// Asks a person for the reason of an action that overrides an invariant.
+fn ask_reason(
+    explained: &Explained,
+    from: &mut impl BufRead,
+    to: &mut impl Write,
+) -> Result<String, Failure> {
+    let question =
+        format!("{} needs a reason for the audit log. You confirm it afterwards. Reason: ", explained.act);
+    let mut answer = String::new();
+    output::ask(to, &question)
+        .and_then(|()| from.read_line(&mut answer))
+        .map_err(|error| Failure::local(format!("cannot ask for the reason: {error}")))?;
+    if answer.trim().is_empty() {
+        let what = "no reason was given; nothing was done".to_owned();
+        return Err(Failure::new(Code::ConfirmationRequired, what, "the same command with --reason TEXT"));
+    }
+    Ok(answer.trim().to_owned())
 }
 
 fn ignore_yes(args: &ConfirmArgs) {
@@ -176,6 +211,10 @@ fn confirmation_required(explained: &Explained, command: String) -> Failure {
 
 /// The command that confirms. The user has to add the acknowledgements.
 fn confirming_command(context: &Context, action: &Action, explained: &Explained) -> String {
+    if action.lacks_reason(explained) {
+        // This token is of no use, because it is bound to the empty reason.
+        return format!("holdfast {}{} --reason TEXT", action.command, context.context_flag());
+    }
     // Only the server that issued the token accepts it.
     let server = context.client.server();
     let mut command =

@@ -14,7 +14,7 @@ use holdfast_types::Timestamp;
 pub enum EnvsVerb {
     /// List the environments of the app
     List,
-    /// Delete an environment with its instances and routes; a preview without confirmation, and with its volumes
+    /// Delete an environment with its instances, routes and volumes; a preview without confirmation, and with its backups
     Delete(DeleteArgs),
 }
 

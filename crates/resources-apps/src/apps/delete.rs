@@ -1,9 +1,10 @@
-//! Deletes apps and environments with everything in them. Guarded, unless it is a preview, or nothing runs, is routed, or
-//! is being deployed.
+//! Deletes apps and environments with everything in them. Guarded, unless it is a preview, or nothing runs, is routed, is
+//! stored, or is being deployed. Volumes are deleted too, and their backups stay.
 //!
 //! The command has the content that was confirmed, and the sequencer compares it with the current one, so that a deploy
 //! between confirmation and decision is not lost.
 
+use super::deleted_volumes;
 use crate::instances;
 use holdfast_api::{ActRequest, Code};
 use holdfast_domain::{AppCommand, Command, Content, State, state::Environment};
@@ -11,7 +12,6 @@ use holdfast_server_http::{
     ActionPreview, Caller, Confirm, GuardedAction, Permission, Result, Write, bound,
     lookup::{AppRef, EnvironmentRef},
     proof, refused,
-    submission::would_be_refused,
 };
 use holdfast_types::{EnvId, Name, limits};
 use std::sync::Arc;
@@ -26,7 +26,7 @@ pub(crate) async fn app(write: Write<ActRequest>, app: AppRef) -> Result<Guarded
     let envs = of_app.filter_map(|(_, env)| Some((*env, state.envs.get(env)?.clone())));
     let envs = envs.collect::<Environments>();
     let shown = Content::of_app(state, id);
-    let explained = check_volumes(state, &envs)
+    let explained = check_volumes(state, &write.caller, &envs)
         .and_then(|()| check_size(state, &name, &envs))
         .map(|()| explained(state, &envs, &shown, format!("the name {name} is free at once")));
     let command = move |confirmed| Command::App(AppCommand::Delete { app: id, shown, confirmed });
@@ -34,10 +34,12 @@ pub(crate) async fn app(write: Write<ActRequest>, app: AppRef) -> Result<Guarded
     Ok(GuardedAction::with(confirm, format!("apps delete {name}"), explained, command))
 }
 
-/// Data is deleted only by an act of its own, unless it is a preview's.
-fn check_volumes(state: &State, envs: &Environments) -> Result<()> {
-    let checked = envs.iter().try_for_each(|(env, _)| state.env_has_no_volumes(*env));
-    checked.map_err(|rejection| would_be_refused(&rejection))
+/// A service principal deletes volumes only with the scope for that, also if they go with their environment.
+fn check_volumes(state: &State, caller: &Caller, envs: &Environments) -> Result<()> {
+    if envs.iter().all(|(env, _)| state.guarded_volumes(*env).is_empty()) {
+        return Ok(());
+    }
+    caller.must_have_scope_of(state, "volumes delete")
 }
 
 /// Fails if one command cannot delete so much.
@@ -66,7 +68,8 @@ pub(crate) async fn environment(write: Write<ActRequest>, env: EnvironmentRef) -
     let name = format!("envs delete {}", state.env_label(env));
     let after = format!("{app} stays, and the name {} is free in it at once", record.name);
     let envs = vec![(env, record)];
-    let explained = check_volumes(state, &envs).map(|()| explained(state, &envs, &shown, after));
+    let explained =
+        check_volumes(state, &write.caller, &envs).map(|()| explained(state, &envs, &shown, after));
     let command = move |confirmed| Command::App(AppCommand::DeleteEnvironment { env, shown, confirmed });
     let confirm = if state.is_preview(env) || state.is_idle(env) { Confirm::Never } else { Confirm::Always };
     Ok(GuardedAction::with(confirm, name, explained, command))
@@ -99,7 +102,7 @@ fn explained(state: &State, envs: &Environments, content: &Content, after: Strin
         irreversible.push("open connections are closed when their instance stops".to_owned());
     }
     let labels: Vec<String> = envs.iter().map(|(id, _)| state.env_label(*id)).collect();
-    ActionPreview {
+    let mut shown = ActionPreview {
         will,
         touches: vec![if labels.is_empty() {
             "no environment: it has none".to_owned()
@@ -117,7 +120,10 @@ fn explained(state: &State, envs: &Environments, content: &Content, after: Strin
         facts: instances::facts(state, envs.iter().flat_map(|(id, _)| state.instances_of(*id))),
         state: bound(content),
         ..ActionPreview::default()
-    }
+    };
+    let volumes: Vec<_> = envs.iter().flat_map(|(id, _)| state.guarded_volumes(*id)).collect();
+    deleted_volumes::explain(&volumes, &mut shown);
+    shown
 }
 
 /// What ends with an environment.
@@ -137,7 +143,10 @@ fn ends(state: &State, id: EnvId, env: &Environment, will: &mut Vec<String>) {
              restored from them, they stay until that volume has a proven backup of its own"
         ));
     } else if has_backups {
-        will.push(format!("{label}: the backups of its deleted volumes stay: holdfast volumes list --all"));
+        will.push(format!(
+            "{label}: the backups of its volumes stay, and an operator of the cluster can restore them; to find \
+             them: holdfast volumes list --all"
+        ));
     }
     let wanted: Vec<String> =
         state.wanted(env).iter().map(|(name, count)| format!("{count} of {name}")).collect();

@@ -10,7 +10,10 @@ use holdfast_api::{Code, Override, VolumeDeleteRequest, VolumeRestoreRequest};
 use holdfast_domain::{
     Command, Content, PARTIAL_VIEW_REMOVES_NOTHING, State,
     plan::Observed,
-    volumes::{self, Loss, Restoration, Restore, Restored, Source, Volume, VolumeCommand, replica_name},
+    volumes::{
+        self, HAS_PROVEN_COPY, Loss, Restoration, Restore, Restored, Source, Volume, VolumeCommand,
+        replica_name,
+    },
 };
 use holdfast_server_http::{
     ActionPreview, GuardedAction, Result, Write, bound,
@@ -22,7 +25,6 @@ use holdfast_types::{RoleScope, Timestamp, VolumeId, volume::Origin};
 use serde_json::json;
 
 const HAS_ONE_WRITER: &str = "one_writer";
-const HAS_PROVEN_COPY: &str = "volume_has_proven_copy";
 
 /// `POST …/volumes/{volume}/restore`
 pub(crate) async fn restore(write: Write<VolumeRestoreRequest>, volume: VolumeName) -> Result<GuardedAction> {
@@ -260,7 +262,8 @@ fn deleting(state: &State, id: VolumeId, volume: &Volume, loss: Loss) -> ActionP
     shown
 }
 
-fn deleted_writes(from: Option<Timestamp>, to: Option<Timestamp>) -> String {
+/// Says which writes the deletion of a volume loses.
+pub(crate) fn deleted_writes(from: Option<Timestamp>, to: Option<Timestamp>) -> String {
     match (from, to) {
         (None, _) => "lost: all its data, of which there is no proven copy".to_owned(),
         (Some(from), Some(to)) => format!("lost: all that was written from {from} to {to}"),

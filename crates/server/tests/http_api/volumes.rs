@@ -1,6 +1,7 @@
 //! Volumes: their lifecycle through the API, previews of guarded actions, and access to store secrets.
 
 mod backup_passwords;
+mod env_deletion;
 mod images;
 mod microvms;
 mod preview_backups;
@@ -449,15 +450,9 @@ async fn deleting_volume_without_verified_backup_requires_force() {
     let stays =
         disabled.will.iter().find(|line| line.contains("shop/prod/data")).expect("the volume is named");
     assert_wording!("volume of a disabled node", stays);
-    for (cause, path) in [
-        ("environment with a volume", "/v1/orgs/main/apps/shop/envs/prod/delete"),
-        ("app with a volume", "/v1/orgs/main/apps/shop/delete"),
-        ("node with a volume", "/v1/nodes/one/remove"),
-    ] {
-        let refused = fixture.explain(path, &json!({})).await.expect_err("it has a volume");
-        assert!(refused.detail.contains("shop/prod/data"), "{refused:?}");
-        assert_wording!(cause, refused.detail);
-    }
+    let refused = fixture.explain("/v1/nodes/one/remove", &json!({})).await.expect_err("it has a volume");
+    assert!(refused.detail.contains("shop/prod/data"), "{refused:?}");
+    assert_wording!("node with a volume", refused.detail);
     let path = format!("{DATA}/delete");
     assert_eq!(fixture.explain(&path, &json!({})).await.expect_err("no backup").code, Code::NoProvenBackup);
     let forced = fixture.act(&path, json!({ "force": true })).await;

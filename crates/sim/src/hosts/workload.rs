@@ -158,7 +158,8 @@ impl SimHosts {
             5 => ("rollback".to_owned(), DeployCommand::Rollback { env, release: None, ports }),
             _ => {
                 let shown = Content::of_env(state, env);
-                let confirmed = Some(self.control.confirmation());
+                // The operator keeps environments with volumes, so that there are writes for the invariants to check.
+                let confirmed = state.guarded_volumes(env).is_empty().then(|| self.control.confirmation());
                 let delete = AppCommand::DeleteEnvironment { env, shown, confirmed };
                 return Some((format!("delete {env}"), Command::App(delete)));
             }

@@ -37,7 +37,7 @@ pub(crate) static ACTIONS: &[Action] = &[
         .body(|form| json!({ "unset": [form.get("name")] })),
     Action::new("delete-env", "Delete an environment", &routes::ENV_DELETE)
         .command("envs delete {env} --app {app} --reason {reason}")
-        .note("Deletes its instances, routes and secrets too, and the volumes of a preview.")
+        .note("Deletes its instances, routes, secrets and volumes too. Backups stay, except those of a preview.")
         .fields(&[REASON])
         .confirm("{app}/{env}"),
 ];

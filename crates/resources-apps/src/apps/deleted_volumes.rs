@@ -1,0 +1,60 @@
+//! What the explanation of a deletion says about the volumes that go with an app or an environment.
+
+use crate::volumes::restore_delete::deleted_writes;
+use holdfast_api::Override;
+use holdfast_domain::volumes::{HAS_PROVEN_COPY, Volume};
+use holdfast_server_http::{ActionPreview, proof};
+use holdfast_types::{VolumeId, limits};
+
+/// The volumes that one explanation describes singly. The others are counted.
+const DESCRIBED_VOLUMES_MAX: usize = 32;
+
+/// Adds what each volume loses, and an acknowledgement for each one that has no proven backup.
+pub(super) fn explain(volumes: &[(VolumeId, &Volume)], shown: &mut ActionPreview) {
+    if volumes.is_empty() {
+        return;
+    }
+    shown.will.push("each volume is removed from its node when its instances have stopped".to_owned());
+    let (unproven, proven): (Vec<(VolumeId, &Volume)>, Vec<_>) =
+        volumes.iter().copied().partition(|(_, volume)| volume.lacks_proven_copy());
+    for (id, volume) in unproven.iter().chain(&proven).take(DESCRIBED_VOLUMES_MAX) {
+        let loss = volume.deletion_loss();
+        let lost = if volume.is_pending {
+            "its restore is abandoned".to_owned()
+        } else {
+            deleted_writes(loss.from, loss.to)
+        };
+        let label = &volume.label;
+        shown
+            .irreversible
+            .push(format!("volume {label} ({id}) of {} with its snapshots; {lost}", volume.size));
+    }
+    let more = volumes.len().saturating_sub(DESCRIBED_VOLUMES_MAX);
+    if more > 0 {
+        shown.irreversible.push(format!(
+            "{more} more volumes with their snapshots, and all that was written after their last proven backups"
+        ));
+    }
+    if unproven.is_empty() {
+        shown.invariants.push(proof(HAS_PROVEN_COPY, "a backup of each volume was restored and checked"));
+    }
+    let is_one_env = volumes.iter().all(|(_, volume)| volume.env == volumes[0].1.env);
+    let name = |(id, volume): &(VolumeId, &Volume)| match (volume.is_current(), is_one_env) {
+        (true, true) => volume.short_name(),
+        (true, false) => volume.label.clone(),
+        // A fenced volume has the same name as the one that replaced it.
+        (false, _) => id.to_string(),
+    };
+    shown.overrides.extend(acknowledgements(unproven.iter().map(name).collect()));
+}
+
+/// One acknowledgement for each name. If an action cannot have so many, the last one stands for the rest.
+fn acknowledgements(mut names: Vec<String>) -> Vec<Override> {
+    if names.len() > limits::ACKNOWLEDGEMENTS {
+        let rest = names.split_off(limits::ACKNOWLEDGEMENTS - 1);
+        names.push(format!("{} more volumes", rest.len()));
+    }
+    let lose =
+        |name: String| Override { invariant: HAS_PROVEN_COPY.to_owned(), type_this: format!("lose {name}") };
+    names.into_iter().map(lose).collect()
+}
