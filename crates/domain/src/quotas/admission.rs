@@ -11,7 +11,6 @@ use super::{QuotaRefusal, holder_text, usage};
 use crate::{
     decide::{Context, applied},
     event::Event,
-    runs::Cause,
     state::{Instance, State},
 };
 use holdfast_types::{DeployId, EnvId, InstanceId, Name, quota::Resource};
@@ -27,7 +26,7 @@ pub(crate) fn admit(before: &State, events: &[Event], context: &Context) -> Resu
     for event in events {
         let Event::InstanceAllocated { instance, env, process, deploy, .. } = event else { continue };
         let has_counted = match before.runs.get(*instance) {
-            Some(run) => run.of.cause == Cause::Deploy,
+            Some(run) => run.is_of_deploy(),
             None => is_declared(before, *env, process, *deploy),
         };
         if !has_counted {

@@ -2,7 +2,6 @@
 
 use crate::{
     placement::spare_host::Demand,
-    runs::Cause,
     state::{Environment, State},
 };
 use holdfast_types::{
@@ -119,7 +118,7 @@ fn of_env(state: &State, id: EnvId, env: &Environment, resource: Resource) -> Us
     let mut deploy_runs = 0;
     let mut other_runs = 0;
     for (_, run) in runs {
-        let total = if run.of.cause == Cause::Deploy { &mut deploy_runs } else { &mut other_runs };
+        let total = if run.is_of_deploy() { &mut deploy_runs } else { &mut other_runs };
         *total += state.workload_of(run).map_or(0, |workload| cost(workload.host_memory(required)));
     }
     // The tasks of a deploy run one at a time, in the room that a deploy has for its extra instances.

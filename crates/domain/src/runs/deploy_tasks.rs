@@ -27,6 +27,11 @@ pub(crate) enum Migration<'a> {
 }
 
 impl Run {
+    /// Whether a deploy has created it.
+    pub(crate) fn is_of_deploy(&self) -> bool {
+        self.of.cause == Cause::Deploy
+    }
+
     /// Whether it is the run of a deploy, and no other may follow before its host or a user tells how it ended.
     pub(crate) fn is_unconfirmed(&self) -> bool {
         self.of.cause == Cause::Deploy && self.outcome() == Some(Outcome::Unknown)
