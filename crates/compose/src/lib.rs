@@ -234,6 +234,8 @@ struct Translator<'a> {
     /// The process and the port behind each of Coolify's names for a route.
     addresses: BTreeMap<String, ports::Address>,
     ports: Vec<Port>,
+    /// Found when the first folder is mounted.
+    volume_folders: Option<mounts::VolumeFolders>,
     /// The files and directories that were read.
     reads: usize,
     spent_bytes: usize,
@@ -250,6 +252,7 @@ impl<'a> Translator<'a> {
             secrets: passwords::Secrets::default(),
             addresses: BTreeMap::new(),
             ports: Vec::new(),
+            volume_folders: None,
             reads: 0,
             spent_bytes: 0,
             notes: Vec::new(),

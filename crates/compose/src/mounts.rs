@@ -1,5 +1,9 @@
 //! What a service mounts: files, directories in memory, and what becomes a volume.
 
+mod folders;
+
+pub(crate) use folders::VolumeFolders;
+
 use crate::yaml::ValueProblem;
 use crate::{
     Entry, Translator, name_of,
@@ -14,21 +18,8 @@ use crate::{
 };
 use holdfast_types::{Name, secret_reference};
 
-/// The files of a directory that are sent, which is what a process may have.
-const FILES_MAX: usize = 32;
-/// The total size of those files, in bytes.
-const FILES_BYTES_MAX: usize = 128 << 10;
-/// Directories below a mounted one.
-const DEPTH_MAX: usize = 8;
-/// A folder with such a file has code or pages, which an app reads.
-const CODE: &str = "py js mjs jsx ts tsx vue svelte go rs rb php java cs ex html css sh";
-/// So has a folder of such a name that an image is built from, however deep its files are.
-const CODE_FOLDERS: &str = "src app apps lib packages";
-/// A folder of such a name has what an app wrote, also if some of it looks like code.
-const DATA_FOLDERS: &str = "data uploads media storage backups logs";
 /// A path with such an ending is that of a file.
-const FILE_ENDINGS: &str =
-    "conf cnf cfg ini yml yaml json toml xml env sql txt properties pem crt key db sqlite hcl template";
+const FILE_ENDINGS: &str = "conf cnf cfg ini yml yaml json toml xml env sql txt properties pem crt key db sqlite hcl template py js rb php sh html";
 /// Paths of the host that give power over it.
 const SYSTEM_PATHS: [&str; 8] =
     ["/dev", "/proc", "/sys", "/run", "/var/run", "/var/lib/docker", "/lib/modules", "/var/log"];
@@ -50,11 +41,22 @@ struct ProjectFile {
     is_executable: bool,
 }
 
-/// The files and the directories in memory of one service.
+/// The files, the folders and the directories in memory of one service.
 #[derive(Default)]
 struct Extras {
     files: Vec<(String, Key)>,
     tmpfs: Vec<(String, Toml)>,
+    /// The paths of the files that are mounted by themselves, and not as a part of a folder.
+    single_files: Vec<(String, At)>,
+    folders: Vec<Key>,
+    /// The paths of the service's writable mounts.
+    writable: Vec<String>,
+    /// The paths of the folders that fill volumes.
+    filling: Vec<String>,
+    /// How many files of its folders are in the manifest.
+    listed_files: usize,
+    /// The size of those files, in bytes.
+    listed_bytes: usize,
 }
 
 impl Extras {
@@ -63,6 +65,7 @@ impl Extras {
         let mut table = vec![("path", Toml::text(target)), content];
         table.extend(is_executable.then(|| ("executable", Toml::raw(true))));
         self.files.retain(|(path, _)| path != target);
+        self.single_files.push((target.to_owned(), at.clone()));
         self.files.push((target.to_owned(), Key::new("", Toml::table(table), at)));
     }
 }
@@ -116,6 +119,10 @@ impl Translator<'_> {
                 items.push(item);
             }
         }
+        let is_kept = |item: &&Item| !item.is_read_only && item.node.text_of("type") != Some("tmpfs");
+        extras.writable = items.iter().filter(is_kept).map(|item| item.target.clone()).collect();
+        // As in Compose, a mount inside a folder replaces what the folder has there.
+        items.sort_by_key(|item| item.target.matches('/').count());
         for item in items {
             service.targets.extend((!item.is_read_only).then(|| (item.target.clone(), item.node.at.clone())));
             let source = if item.node.text_of("type") == Some("tmpfs") {
@@ -148,6 +155,10 @@ impl Translator<'_> {
             for item in node.items_of(kind) {
                 self.config(project, kind, item, &mut extras);
             }
+        }
+        self.refuse_files_in_volumes(&extras);
+        if !extras.folders.is_empty() {
+            service.set("folders", Toml::Lines(extras.folders), &node.at);
         }
         if !extras.tmpfs.is_empty() {
             service.set("tmpfs", Toml::Table(extras.tmpfs), &node.at);
@@ -239,7 +250,7 @@ impl Translator<'_> {
             );
         } else if node.text_of("type").is_some_and(|kind| !has_word("bind volume", kind)) {
             self.refuse(at, "expected the type volume, bind or tmpfs");
-        } else if context.is_some() && target.ends_with("/node_modules") {
+        } else if context.is_some() && source.is_empty() && target.ends_with("/node_modules") {
             self.note(at, format!("{target} is not mounted: the image has it"));
         } else if source.is_empty() {
             return Some(Source::Anonymous(format!("{}{target}", item.owner)));
@@ -289,16 +300,11 @@ impl Translator<'_> {
             return None;
         }
         if self.is_pasted {
-            return self.accept(at, Err(pasted::no_mount(&item.source)));
+            return self.pasted_directory(project, item, path, extras);
         }
-        let names = match self.read(&path) {
-            Ok(Entry::Directory(names)) => names,
-            Ok(Entry::Missing)
-                if is_directory(&item.node)
-                    || !(has_ending(FILE_ENDINGS, &path) || has_ending(CODE, &path)) =>
-            {
-                Vec::new()
-            }
+        match self.read(&path) {
+            Ok(Entry::Directory(_)) => {}
+            Ok(Entry::Missing) if is_directory(&item.node) || !has_ending(FILE_ENDINGS, &path) => {}
             Ok(Entry::Missing) => {
                 return self
                     .accept(at, Err(format!("there is no file {path}; create it, or remove this line")));
@@ -315,96 +321,8 @@ impl Translator<'_> {
                 return None;
             }
             Err(problem) => return self.accept(at, Err(problem)),
-        };
-        self.directory(item, path, &names, context, extras)
-    }
-
-    /// A directory with these names is needless, or becomes files or a volume.
-    fn directory(
-        &mut self,
-        item: &Item,
-        path: String,
-        names: &[String],
-        context: Option<&str>,
-        extras: &mut Extras,
-    ) -> Option<Source> {
-        let Item { node: Node { at, .. }, target, is_read_only, .. } = item;
-        let is_built = context.is_some_and(|context| below(&path, context).is_some());
-        let is_data =
-            !is_read_only && (has_word(DATA_FOLDERS, last_part(&path)) || target.starts_with("/var/lib/"));
-        let has_code = !is_data
-            && (names.iter().any(|name| has_ending(CODE, name))
-                || (is_built && has_word(CODE_FOLDERS, last_part(&path))));
-        let built = format!("{path} is not mounted: the image is built from it, and must have its files");
-        if context.is_some_and(|context| below(context, &path).is_some()) {
-            self.note(at, built);
-            return None;
         }
-        if names.iter().all(|name| name.starts_with(".git") || name == ".keep") {
-            return Some(Source::Folder(path));
-        }
-        let is_config = target.starts_with("/etc/")
-            || target.starts_with("/docker-entrypoint")
-            || has_ending("d", target);
-        let mut found = Vec::new();
-        let why = match (*is_read_only || is_config || has_code).then(|| self.collect(&path, 0, &mut found)) {
-            Some(Ok(())) => {
-                if !is_read_only {
-                    self.note(at, format!("the files of {path} are sent, and are read-only; if the app writes there, use a named volume"));
-                }
-                for file in found {
-                    self.send(
-                        at,
-                        &format!("{target}/{}", below(&file.path, &path).unwrap_or_default()),
-                        file,
-                        extras,
-                    );
-                }
-                return None;
-            }
-            Some(Err(_)) if has_code && is_built => {
-                self.note(at, built);
-                return None;
-            }
-            Some(Err(problem)) if *is_read_only => return self.accept(at, Err(problem)),
-            Some(Err(problem)) => problem,
-            None => "to send them instead, mount it with :ro".to_owned(),
-        };
-        self.note(
-            at,
-            format!("{path} becomes a volume, and the files that it has here are not copied: {why}"),
-        );
-        Some(Source::Folder(path))
-    }
-
-    /// Adds the files at and below a path.
-    fn collect(&mut self, path: &str, depth: usize, found: &mut Vec<ProjectFile>) -> Result<(), String> {
-        match self.read(path)? {
-            Entry::Missing => {}
-            Entry::File { bytes, is_executable } => {
-                found.push(ProjectFile { path: path.to_owned(), text: text_of(path, bytes)?, is_executable })
-            }
-            Entry::Directory(_) if depth == DEPTH_MAX => {
-                return Err(format!("{path} is nested too deeply; put it into the image"));
-            }
-            Entry::Directory(names) => {
-                for name in names
-                    .iter()
-                    .filter(|name| !name.starts_with(".git") && !has_word("__pycache__ .DS_Store", name))
-                {
-                    self.collect(&resolve("", &format!("{path}/{name}")), depth + 1, found)?;
-                }
-            }
-        }
-        if found.len() > FILES_MAX
-            || found.iter().map(|file| file.text.len()).sum::<usize>() > FILES_BYTES_MAX
-        {
-            return Err(format!(
-                "a process gets at most {FILES_MAX} files with {} KiB; put more into the image",
-                FILES_BYTES_MAX >> 10
-            ));
-        }
-        Ok(())
+        self.directory(project, item, path, context, extras)
     }
 
     /// A file of the folder is part of the release, unless it holds passwords.

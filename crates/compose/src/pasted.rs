@@ -113,7 +113,7 @@ mod tests {
             ("    extends: { file: Cargo.toml, service: a }", 4),
             ("include: [Cargo.toml]", 4),
             ("    volumes: ['./Cargo.toml:/a:ro']", 4),
-            ("    volumes: ['./src:/a']", 4),
+            ("    volumes: ['./src:/a:ro']", 4),
             ("    volumes: ['../compose:/a']", 4),
             ("    volumes: ['~/.profile:/a']", 4),
             ("    volumes: [{ type: bind, source: /etc/hostname, target: /a }]", 4),
@@ -125,6 +125,12 @@ mod tests {
         }
         assert_eq!(first_error("    build: .", "").column, 5);
         assert!(!web("    label_file: Cargo.toml", "").expect("left out").text.contains("package"));
+    }
+
+    #[test]
+    fn pasted_data_folder_becomes_an_empty_volume() {
+        let text = web("    volumes: ['./data:/data']", "").expect("valid").text;
+        assert!(text.contains("[[volumes]]\nname = \"data\"") && !text.contains("source"), "{text}");
     }
 
     /// `PATH` is a variable of the test.

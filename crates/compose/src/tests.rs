@@ -234,10 +234,39 @@ fn anonymous_volume_of_an_anchor_is_not_shared() {
 }
 
 #[test]
-fn folders_of_code_and_of_data_are_known_by_name() {
-    let compose = web("build: .\n    volumes: ['./src:/app/src', './uploads:/app/uploads']");
+fn writable_folder_fills_a_volume_whatever_its_name() {
+    let compose = web("volumes: ['./src:/etc/app.d', './uploads:/uploads:ro']");
     let files = [("compose.yaml", &*compose), ("src/a/b.rb", ""), ("uploads/page.html", "")];
-    check(&output(&files, &[]), &["!name = \"src\"", "name = \"uploads\""]);
+    let wanted = [
+        "name = \"src\"",
+        "!name = \"uploads\"",
+        r#"{ path = "/etc/app.d" }"#,
+        r#"{ path = "/etc/app.d/a/b.rb", source = "src/a/b.rb" }"#,
+        r#"{ path = "/uploads" }"#,
+    ];
+    check(&output(&files, &[]), &wanted);
+}
+
+#[test]
+fn large_or_binary_folder_becomes_a_layer() {
+    let compose = web("volumes: ['./site:/site:ro']");
+    for content in ["a".repeat(200_000), "\0".to_owned()] {
+        let files = [("compose.yaml", &*compose), ("site/a", &*content)];
+        check(&output(&files, &[]), &[r#"{ path = "/site", source = "site" }"#, "!files =", "![[volumes]]"]);
+    }
+}
+
+#[test]
+fn reader_of_a_written_folder_shares_its_volume() {
+    let compose = web("volumes: ['./site:/site']\n  proxy: { image: a, volumes: ['./site:/www:ro'] }");
+    let files = [("compose.yaml", &*compose), ("site/index.html", "")];
+    check(&output(&files, &[]), &[r#"{ process = "proxy", path = "/www", read_only = true }"#]);
+}
+
+#[test]
+fn file_in_a_writable_folder_is_refused() {
+    let compose = web("volumes: ['./data:/data', './a.ini:/data/a.ini']");
+    assert!(run(&[("compose.yaml", &*compose), ("a.ini", "")], &[]).is_err());
 }
 
 #[test]
@@ -293,7 +322,7 @@ fn mounts_become_files_or_volumes() {
         "app is not mounted",
         r#"{ path = "/conf/a/b.ini", source = "conf/a/b.ini" }"#,
         r#"{ process = "job", path = "/in", subdir = "in", read_only = true }"#,
-        "the files that it has here are not copied",
+        r#"{ path = "/data/old.bin", source = "data/old.bin" }"#,
         "/data/cache gets no volume of its own",
         "size = \"20Gi\"",
         "unique = true",

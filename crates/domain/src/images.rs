@@ -442,7 +442,9 @@ impl State {
     /// The images of an app that a node may pull: of its instances, and of its volumes, whose backups are verified in them.
     pub fn images_of_node(&self, node: NodeId, repository: &Repository) -> BTreeSet<&Digest> {
         let running = self.instances_on(node).filter_map(|(_, instance)| {
-            Some(self.releases.get(&instance.release)?.image_of(&instance.process))
+            let release = self.releases.get(&instance.release)?;
+            let image = std::iter::once(release.image_of(&instance.process));
+            Some(image.chain(release.images.layers_of(&instance.process)))
         });
         let verifying = self.volumes.on_node(node).filter_map(|(_, volume)| {
             let release =
@@ -452,7 +454,7 @@ impl State {
         });
         let is_pushed =
             |image: &&PinnedImage| Repository::of(&image.reference).is_some_and(|(of, _)| of == *repository);
-        running.chain(verifying).filter(is_pushed).map(|image| &image.digest).collect()
+        running.flatten().chain(verifying).filter(is_pushed).map(|image| &image.digest).collect()
     }
 
     /// Also deleted ones whose instances still stop.

@@ -133,6 +133,7 @@ fn specification(
         secrets: instance.secrets.filter(|_| secret_names.is_none_or(|names| !names.is_empty())),
         secret_names: secret_names.cloned().unwrap_or_default(),
         files: process.files.clone(),
+        folders: process.folders.clone(),
         config: release.manifest.config.namespaces.clone(),
         release: Some(release.number),
         stop_signal: process.stop_signal,

@@ -175,6 +175,8 @@ pub struct Volume {
     pub path: String,
     /// Who gets its top directory.
     pub owners: Owners,
+    /// The directory in the guest that fills it while it is empty, instead of that of the image.
+    pub seed: Option<PathBuf>,
 }
 
 impl Volume {

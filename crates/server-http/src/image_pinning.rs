@@ -66,8 +66,25 @@ pub fn pin<'a>(
             }
             error
         })?;
+        check_layers(http, caller, org, manifest).await?;
         Ok(Pins::new(manifest, |name, reference| found[&wanted(name, reference)].clone()))
     })
+}
+
+/// Fails unless the `source` of each folder is a pushed image that the caller may deploy.
+async fn check_layers(http: &Http, caller: &Caller, org: OrgId, manifest: &Manifest) -> Result<()> {
+    let mut layers = BTreeSet::new();
+    for (name, workload) in manifest.workloads() {
+        for folder in workload.folders.iter().filter(|folder| folder.source.is_some()) {
+            let Some(PinnedImage { reference, digest }) = folder.layer() else {
+                let detail = format!("the files of the folder {} of {name} have not been sent", folder.path);
+                let hint = "run `holdfast apply` in the project's folder".to_owned();
+                return Err(refused(Code::ImageNotFound, detail).with_hint(hint));
+            };
+            layers.insert(WantedImage { reference, digest: Some(digest) });
+        }
+    }
+    resolve_all(http, caller, org, layers).await.map(drop).map_err(|(_, error)| error)
 }
 
 /// Resolves references concurrently. The error is that of the first one that fails.

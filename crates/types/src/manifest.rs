@@ -8,6 +8,7 @@ mod check_files;
 mod check_runtime;
 mod check_volumes;
 mod dependencies;
+mod folder;
 mod images;
 mod placement;
 mod route;
@@ -23,6 +24,7 @@ mod task;
 mod volume;
 
 pub use check::ValidationError;
+pub use folder::Folder;
 pub use placement::Placement;
 pub use route::{HttpOptions, ProxyProtocol, Route, RouteMatch, RouteMode};
 pub use route_rules::{ClientKind, ClientRange, RedirectTarget, RouteRules};
@@ -160,6 +162,9 @@ pub struct Process {
     /// Files that it gets, read-only.
     #[serde(default, skip_serializing_if = "is_default")]
     pub files: Vec<File>,
+    /// Directories that hide what the image has at their paths. They are read-only, unless a volume is there.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub folders: Vec<Folder>,
     /// `USER` or `USER:GROUP`, by name or number, instead of the image's.
     #[serde(default, skip_serializing_if = "is_default")]
     pub user: Option<String>,
@@ -280,6 +285,7 @@ impl Process {
             image: None,
             depends_on: BTreeSet::new(),
             files: Vec::new(),
+            folders: Vec::new(),
             user: None,
             working_dir: None,
             hostname: None,

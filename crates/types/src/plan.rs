@@ -7,7 +7,7 @@
 use crate::{
     ByteSize, Digest, DurationMs, EnvId, Epoch, EventId, Generation, HostName, HostPattern, InstanceId,
     MilliCpu, Name, NamespacePath, NodeId, RouteId, SecretKey, StopSignal, Timestamp, VolumeId,
-    manifest::{File, Health, HttpOptions, HttpVersion, ProxyProtocol, RouteRules, is_default},
+    manifest::{File, Folder, Health, HttpOptions, HttpVersion, ProxyProtocol, RouteRules, is_default},
     microvm::{MicroVm, Support},
     network::{Remote, Services},
     plan_lineage::{Adoption, PlanVersion},
@@ -136,6 +136,9 @@ pub struct InstanceSpec {
     /// Files that it gets, read-only.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub files: Vec<File>,
+    /// Directories that hide those of its image, or that fill its volumes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub folders: Vec<Folder>,
     /// Namespaces of the org whose values it finds below `/run/config`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub config: Vec<NamespacePath>,
@@ -633,6 +636,12 @@ pub struct Seen {
 }
 
 impl InstanceSpec {
+    /// The digests of its image and of the images that hold its folders.
+    pub fn image_digests(&self) -> Vec<Digest> {
+        let layers = self.folders.iter().filter_map(Folder::layer).map(|layer| layer.digest);
+        std::iter::once(self.image.digest.clone()).chain(layers).collect()
+    }
+
     /// The streams of an attached run; none for other instances.
     pub fn attached(&self) -> Option<Attached> {
         self.run?.attached

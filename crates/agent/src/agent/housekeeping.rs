@@ -224,12 +224,12 @@ impl AgentState {
     async fn evict_images(&self, extent: Evict) {
         let mut in_use: BTreeSet<Digest> = BTreeSet::new();
         if let Some(plan) = self.plan.borrow().as_ref() {
-            in_use.extend(plan.instances.values().map(|planned| planned.spec.image.digest.clone()));
+            in_use.extend(plan.instances.values().flat_map(|planned| planned.spec.image_digests()));
             in_use.extend(plan.kept_images.iter().cloned());
         }
         let supervised: Vec<InstanceId> = self.supervised.lock().keys().copied().collect();
         let started = supervised.into_iter().filter_map(|id| self.shared.started_with(id));
-        in_use.extend(started.map(|run| run.spec.image.digest));
+        in_use.extend(started.flat_map(|run| run.spec.image_digests()));
         let images = self.shared.images.clone();
         match tokio::task::spawn_blocking(move || images.evict_unused(&in_use, extent)).await {
             Ok(Ok(freed)) if freed.bytes() == 0 => {}

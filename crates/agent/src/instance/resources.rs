@@ -6,6 +6,7 @@ use crate::{
     runtime::{
         Created, NetworkSettings, Parts, StartError,
         bind_mounts::{Access, Bind},
+        folders::Layers,
         secrets_file::SecretsFile,
     },
 };
@@ -28,6 +29,7 @@ use std::{io, sync::Arc};
 pub(super) struct Inputs {
     pub(super) spec: Arc<InstanceSpec>,
     pub(super) image: Arc<UnpackedImage>,
+    pub(super) layers: Layers,
     pub(super) secrets: Option<SecretsFile>,
     pub(super) volumes: Vec<Bind>,
     pub(super) access: Access,
@@ -50,7 +52,7 @@ impl Subsystems {
 
     async fn try_create(&self, id: InstanceId, inputs: Inputs) -> Result<Created, StartError> {
         let no_network = |error: &dyn std::fmt::Display| StartError::new(Reason::NetworkFailed, error);
-        let Inputs { spec, image, secrets, volumes, access } = inputs;
+        let Inputs { spec, image, layers, secrets, volumes, access } = inputs;
         let endpoint = self.network.addresses.assign(id, spec.env_id).map_err(|error| no_network(&error))?;
         if let Err(error) = self.dns.add(Entry::of(id, &spec, Some(endpoint.address), false)).await {
             tracing::error!(instance = %id, %error, "names may not resolve for this instance at first");
@@ -61,6 +63,7 @@ impl Subsystems {
             config: config_files::mount_source(&self.paths.config, &spec),
             spec: Arc::clone(&spec),
             image,
+            layers,
             secrets,
             volumes,
             access,

@@ -26,7 +26,7 @@ use super::{
 use crate::{
     instance::{prober::Prober, subsystems::Subsystems},
     metrics::add_one,
-    runtime::{Created, Exit, StartError, bind_mounts::Access, secrets_file::SecretsFile},
+    runtime::{Created, Exit, StartError, bind_mounts::Access, folders::Layers, secrets_file::SecretsFile},
     volumes::Attachment,
 };
 use futures_util::future::OptionFuture;
@@ -333,10 +333,19 @@ impl Supervisor {
                 shared.image_too_large.notify_one();
             }
         })?;
+        let mut layers = Layers::new();
+        for folder in &spec.folders {
+            let Some(layer) = folder.layer() else { continue };
+            // The org proves that it has the layer, whoever has deployed the image of the instance.
+            let access = ImageAccess::restricted(&spec.org, &layer);
+            let pulled = images.ensure_as(&layer, access, std::future::ready(None)).await;
+            let pulled = pulled.inspect_err(|_| add_one(&shared.counts.image_failures))?;
+            layers.insert(folder.path.clone(), pulled);
+        }
         let secrets = shared.secrets.ensure(self.id, spec).await?;
         shared.config_files.ready(spec).await?;
         let volumes = shared.volumes.attach(self.id, spec, |why| self.waits(why)).await?;
-        Ok(Prepared { image, secrets, volumes })
+        Ok(Prepared { image, layers, secrets, volumes })
     }
 
     /// Creates the instance, and starts its program when it is the writer of its volumes. `None` if the goal
@@ -404,6 +413,7 @@ impl Supervisor {
         let inputs = Inputs {
             spec: Arc::clone(spec),
             image: Arc::clone(&prepared.image),
+            layers: prepared.layers.clone(),
             secrets: prepared.secrets.clone(),
             volumes: prepared.volumes.mount().await?,
             access: prepared.volumes.access_to_prepare(),
@@ -468,6 +478,7 @@ impl Supervisor {
 /// What a start needs besides the specification.
 struct Prepared {
     image: Arc<UnpackedImage>,
+    layers: Layers,
     secrets: Option<SecretsFile>,
     volumes: Attachment,
 }

@@ -78,6 +78,7 @@ impl Fixture {
     pub(super) async fn create(&self, app: &Instance) -> Result<(), StartError> {
         let bind = |mount: &Mount| Bind { source: self.volume(), mount: mount.clone() };
         let parts = Parts {
+            layers: crate::runtime::folders::Layers::new(),
             spec: Arc::new(self.spec(app)),
             image: self.images.ensure(&app.spec.image).await.expect("it is cached"),
             secrets: None,

@@ -4,6 +4,7 @@ pub(super) mod shared;
 
 use super::{
     CONFIG_DIR, StartError,
+    folders::{self, Seeds},
     user::{self, Identity},
 };
 use crate::runtime::secrets_file;
@@ -57,6 +58,7 @@ pub(crate) enum Access {
 /// The manifest does not fit the image, or a volume cannot be written.
 pub(crate) fn prepare(
     binds: Vec<Bind>,
+    seeds: &Seeds,
     access: Access,
     root: &Path,
     spec: &InstanceSpec,
@@ -65,7 +67,10 @@ pub(crate) fn prepare(
     let mut prepared = Vec::new();
     let is_disjoint = access != Access::Waiting || are_disjoint(&binds, root, spec);
     for bind in binds {
-        let top = volume_root(&bind, root, spec, user)?;
+        let top = VolumeRoot {
+            seed: seeds.get(&bind.mount.path).cloned(),
+            ..volume_root(&bind, root, spec, user)?
+        };
         let is_prepared = || match access {
             Access::Waiting => top.is_prepared(),
             Access::WriterWithoutSnapshot if top.exclusive_ownership()?.needs_snapshot()? => Ok(false),
@@ -81,7 +86,13 @@ pub(crate) fn prepare(
 /// Whether no mount of the container can lie in a volume. Otherwise the runtime, as root, would work in directories that
 /// the volume's writer changes at the same time.
 fn are_disjoint(binds: &[Bind], root: &Path, spec: &InstanceSpec) -> bool {
-    let others = || OTHER_MOUNTS.iter().copied().chain(spec.tmpfs.keys().map(String::as_str));
+    // The links in a layer are not those of the image.
+    if folders::mounted(spec).any(|folder| folder.source.is_some()) {
+        return false;
+    }
+    let declared = spec.tmpfs.keys().chain(folders::mounted(spec).map(|folder| &folder.path));
+    let declared: Vec<&str> = declared.map(String::as_str).collect();
+    let others = || OTHER_MOUNTS.iter().copied().chain(declared.iter().copied());
     let is_plain = |path: &str| open_in(root, path, OFlags::empty(), ResolveFlags::NO_SYMLINKS).is_ok();
     binds.iter().map(|bind| &bind.mount.path).all(|path| {
         is_plain(path) && others().all(|other| is_plain(other) && !Path::new(other).starts_with(path))
@@ -115,13 +126,16 @@ pub(super) fn volume_root<'a>(
         user: Owner { uid: user.uid, gid: user.gid },
         is_user_declared: spec.user.is_some(),
     };
-    Ok(VolumeRoot { dir: &bind.source, content, owners })
+    Ok(VolumeRoot { dir: &bind.source, content, seed: None, owners })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_types::VolumeId;
+    use holdfast_types::{
+        VolumeId,
+        manifest::{File, Folder},
+    };
     use std::{
         fs::{self, Permissions},
         os::unix::fs::{MetadataExt, PermissionsExt, lchown, symlink},
@@ -152,7 +166,7 @@ mod tests {
             let mount = Mount { owner: owner.map(Into::into), ..Mount::new(VolumeId::from_u128(1), path) };
             let binds = vec![Bind { source: self.at("volume/data"), mount }];
             let user = Identity { uid: 1000, gid: 1000, groups: Vec::new() };
-            prepare(binds, access, &self.at("image"), &crate::fixtures::spec(1), &user)
+            prepare(binds, &Seeds::new(), access, &self.at("image"), &crate::fixtures::spec(1), &user)
                 .map(|prepared| !prepared.is_empty())
         }
 
@@ -185,6 +199,30 @@ mod tests {
         assert_eq!(fixture.owner_and_mode("volume/data/conf/main"), (70, 71, 0o640));
         assert_eq!(fs::read_to_string(fixture.at("volume/data/conf/main")).expect("read"), "settings");
         assert_eq!(fs::metadata(fixture.at("volume/data/same")).expect("it exists").nlink(), 2);
+    }
+
+    #[test]
+    fn folder_fills_a_volume_once_and_hides_the_image() {
+        let fixture = BindFixture::new();
+        fixture.write("image/site/default", "of the image");
+        let start = |content: &str| {
+            let mut spec = crate::fixtures::spec(1);
+            let folder =
+                Folder { path: "/site".into(), source: None, directories: ["/site/uploads".into()].into() };
+            spec.folders = vec![folder];
+            spec.files =
+                vec![File { path: "/site/index".into(), content: content.into(), executable: false }];
+            let mount = Mount::new(VolumeId::from_u128(1), "/site");
+            let binds = vec![Bind { source: fixture.at("volume/data"), mount }];
+            let seeds = folders::seeds(&spec, &folders::Layers::new());
+            let user = Identity { uid: 1000, gid: 1000, groups: Vec::new() };
+            prepare(binds, &seeds, Access::Writer, &fixture.at("image"), &spec, &user).expect("prepared");
+        };
+        start("first");
+        start("second");
+        assert_eq!(fixture.names("volume/data"), ["index", "uploads"]);
+        assert_eq!(fs::read_to_string(fixture.at("volume/data/index")).expect("read"), "first");
+        assert_eq!(fixture.owner_and_mode("volume/data/index"), (1000, 1000, 0o644));
     }
 
     #[test]

@@ -8,7 +8,8 @@ use super::{
     bind_mounts::{self, Bind},
     disk_and_pid_shares::Shares,
     exit_reason,
-    files::{self, HostIds},
+    files::{self, HostIds, StagedFolder},
+    folders,
     oci_spec::{self, SpecInput},
     secrets_file::{self, SecretsFile},
     user::{self, Identity},
@@ -20,7 +21,7 @@ use holdfast_agent_host::{
     paths::{AgentPaths, InstancePaths},
     preflight::Tools,
     started::Started,
-    user_namespace::UserNamespace,
+    user_namespace::{MountAccess, UserNamespace},
 };
 use holdfast_agent_images::{UnpackedImage, rootfs};
 use holdfast_guest::shared::{program_check, programs};
@@ -62,6 +63,7 @@ pub(super) struct Bundle {
 struct Sources {
     root: PathBuf,
     volumes: Vec<Bind>,
+    folders: Vec<StagedFolder>,
     config: Option<PathBuf>,
 }
 
@@ -73,7 +75,7 @@ impl Host<'_> {
         parts: Parts,
         wrap: impl Wrap,
     ) -> Result<Bundle, StartError> {
-        let Parts { spec, image, secrets, config, mut volumes, access, network, on_prepared } = parts;
+        let Parts { spec, image, layers, secrets, config, mut volumes, access, network, on_prepared } = parts;
         let spec = &*spec;
         let image = &*image;
         let own = self.paths.instance(id);
@@ -84,12 +86,16 @@ impl Host<'_> {
         let view = rootfs::view(&own, &image.layers).map_err(root_failed)?;
         let identity = user::of_instance(&view.root, spec, &image.config)?;
         expand(&mut limited, image, secrets.as_ref())?;
+        folders::check(spec, &layers)?;
         let mut namespace = None;
         // A guest prepares its own volumes, and its users are those of its own kernel.
         if spec.microvm.is_none() {
             let (shared, exclusive) = volumes.into_iter().partition(|it| it.mount.sharing.is_some());
-            volumes = bind_mounts::prepare(exclusive, access, &view.root, spec, &identity)?;
-            volumes.extend(bind_mounts::shared::prepare(shared, access, &view.root, &own, spec, &identity)?);
+            let seeds = folders::seeds(&limited, &layers);
+            volumes = bind_mounts::prepare(exclusive, &seeds, access, &view.root, spec, &identity)?;
+            volumes.extend(bind_mounts::shared::prepare(
+                shared, &seeds, access, &view.root, &own, spec, &identity,
+            )?);
             let variables = oci_spec::environment(id, &limited, &image.config);
             let wanted =
                 user_namespaces::wanted_ids(&identity, &volumes, &variables, spec, image, &view.root);
@@ -98,7 +104,8 @@ impl Host<'_> {
         rootfs::mount(&own, &image.layers, namespace.as_ref()).map_err(root_failed)?;
         let ids = HostIds::new(&identity, namespace.as_ref().map(UserNamespace::map));
         let staged = files::prepare(&own, &limited, secrets.as_ref(), ids)?;
-        let mut sources = Sources { root: own.root.clone(), volumes, config };
+        let folders = files::prepare_folders(&own, spec, &layers, ids)?;
+        let mut sources = Sources { root: own.root.clone(), volumes, folders, config };
         if let Some(namespace) = &namespace {
             self.stage(id, &mut sources, namespace).map_err(|error| StartError::io("its mounts", &error))?;
         }
@@ -112,6 +119,7 @@ impl Host<'_> {
             files: &own.bundle,
             secrets: secrets.is_some().then(|| files::source(&own, secrets_file::FILES)),
             staged: &staged,
+            folders: &sources.folders,
             volumes: &sources.volumes,
             cgroup: self.cgroups.path(id),
             features: self.cgroups.features(),
@@ -139,6 +147,12 @@ impl Host<'_> {
         for (index, bind) in sources.volumes.iter_mut().enumerate() {
             bind.source = user_namespaces::stage(namespace, &own, &bind.source, &format!("volume-{index}"))?;
         }
+        for (index, folder) in sources.folders.iter_mut().filter(|folder| folder.is_layer).enumerate() {
+            let at = own.staged_mounts.join(format!("folder-{index}"));
+            fs::create_dir_all(&at)?;
+            namespace.mount_idmapped(&folder.source, &at, MountAccess::ReadOnly)?;
+            folder.source = at;
+        }
         if let Some(config) = &mut sources.config {
             *config = user_namespaces::stage(namespace, &own, config, "config")?;
         }
@@ -165,6 +179,9 @@ impl Host<'_> {
         let env = oci_spec::environment(id, spec, &image.config);
         let path = env.get("PATH").map_or("", String::as_str);
         let cwd = Path::new(oci_spec::working_dir(spec, &image.config));
+        if folders::may_have_program(spec, &command[0], cwd, path) {
+            return Ok(has_init);
+        }
         program_check::check(&self.paths.instance(id).root, &command[0], cwd, path).map_err(|error| {
             let hint = exit_reason::replaces(replaced(spec, image)).unwrap_or_default();
             invalid(&format!("{error}{hint}"))

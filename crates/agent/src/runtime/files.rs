@@ -3,7 +3,11 @@
 //! They are on a tmpfs beside its other files, and bound read-only into the container. The host keeps that mounted only for
 //! `config.json`, from which `runc exec` reads the variables. Otherwise it exists only in the container, and ends with it.
 
-use super::{StartError, user::Identity};
+use super::{
+    StartError,
+    folders::{self, Layers},
+    user::Identity,
+};
 use crate::runtime::secrets_file::SecretsFile;
 use holdfast_agent_host::{paths::InstancePaths, user_namespace::IdMap};
 use holdfast_guest::shared::open_in;
@@ -36,6 +40,15 @@ pub(super) struct Staged {
     pub(super) is_executable: bool,
 }
 
+/// A read-only folder of the manifest, ready to be bound.
+pub(super) struct StagedFolder {
+    pub(super) source: PathBuf,
+    /// The path in the container.
+    pub(super) path: String,
+    /// Whether `source` is a layer, whose files have the ids of the container and not those of the host.
+    pub(super) is_layer: bool,
+}
+
 /// The host's ids for the files that the agent makes for a container. With other ids they would belong to nobody there.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct HostIds {
@@ -63,7 +76,7 @@ pub(super) fn prepare(
     secrets: Option<&SecretsFile>,
     ids: HostIds,
 ) -> Result<Vec<Staged>, StartError> {
-    if secrets.is_none() && spec.files.is_empty() && spec.microvm.is_none() {
+    if secrets.is_none() && spec.files.is_empty() && spec.folders.is_empty() && spec.microvm.is_none() {
         return Ok(Vec::new());
     }
     mount(&own.secrets).map_err(|error| failed(&error))?;
@@ -72,7 +85,12 @@ pub(super) fn prepare(
         write(&source(own, &file.path), &file, ids).map_err(|error| failed(&error))?;
     }
     let stage = |file: &File| {
-        let staged = mount_point(&own.root, spec, file, ids).and_then(|path| {
+        // A folder hides the image, so the image needs no place for a file in one.
+        let path = match folders::around(spec, &file.path) {
+            Some(_) => Ok(file.path.clone()),
+            None => mount_point(&own.root, spec, file, ids),
+        };
+        let staged = path.and_then(|path| {
             let source = source(own, &path);
             write(&source, file, ids).map(|()| Staged { source, path, is_executable: file.executable })
         });
@@ -89,7 +107,55 @@ pub(super) fn prepare(
             }
         })
     };
-    spec.files.iter().map(stage).collect()
+    let mut mounted = Vec::new();
+    for file in &spec.files {
+        let staged = stage(file)?;
+        if !folders::carries(spec, file) {
+            mounted.push(staged);
+        }
+    }
+    Ok(mounted)
+}
+
+/// Makes the directories of the folders after [`prepare`], and returns the folders to mount. Blocks.
+///
+/// # Errors
+/// A directory cannot be made, or a layer has no plain place for a mount inside it.
+pub(super) fn prepare_folders(
+    own: &InstancePaths,
+    spec: &InstanceSpec,
+    layers: &Layers,
+    ids: HostIds,
+) -> Result<Vec<StagedFolder>, StartError> {
+    let volumes = spec.volumes.iter().map(|mount| &mount.path);
+    let mounts: Vec<&String> =
+        volumes.chain(spec.tmpfs.keys()).chain(spec.folders.iter().map(|it| &it.path)).collect();
+    for folder in &spec.folders {
+        // The runtime cannot make a mount point in a read-only folder.
+        let inner = mounts.iter().copied().filter(|path| folder.below(path).is_some());
+        for path in std::iter::once(&folder.path).chain(&folder.directories).chain(inner) {
+            make_dirs(&source(own, path), ids).map_err(|error| failed(&error))?;
+        }
+    }
+    let mut staged = Vec::new();
+    for folder in folders::mounted(spec) {
+        let path = folder.path.clone();
+        let Some(layer) = folders::layer_of(layers, folder) else {
+            staged.push(StagedFolder { source: source(own, &path), path, is_layer: false });
+            continue;
+        };
+        let inner = mounts.iter().copied().chain(spec.files.iter().map(|file| &file.path));
+        for rest in inner.filter_map(|inner| folder.below(inner)) {
+            if !matches!(open_in(layer, rest, OFlags::empty(), ResolveFlags::NO_SYMLINKS), Ok(Some(_))) {
+                let text = format!(
+                    "the folder {path} has no place for the mount at {rest}; choose a path beside it"
+                );
+                return Err(StartError::new(Reason::ImageInvalid, &text));
+            }
+        }
+        staged.push(StagedFolder { source: layer.clone(), path, is_layer: true });
+    }
+    Ok(staged)
 }
 
 /// Where the tmpfs has what the container gets at this path. So a file below `/run/secrets` is also in that directory,
@@ -127,9 +193,7 @@ fn mount(dir: &Path) -> io::Result<()> {
 }
 
 fn write(to: &Path, file: &File, ids: HostIds) -> io::Result<()> {
-    for dir in to.ancestors().skip(1).take_while(|dir| !dir.exists()).collect::<Vec<_>>().into_iter().rev() {
-        make_dir(dir, ids)?;
-    }
+    make_dirs(to.parent().unwrap_or(to), ids)?;
     let mut made = fs::File::create_new(to)?;
     made.write_all(file.content.as_bytes())?;
     fchown(&made, Some(ids.uid), Some(ids.gid))?;
@@ -140,6 +204,11 @@ fn write(to: &Path, file: &File, ids: HostIds) -> io::Result<()> {
 
 fn mode(file: &File) -> u32 {
     if file.executable { 0o555 } else { 0o444 }
+}
+
+fn make_dirs(innermost: &Path, ids: HostIds) -> io::Result<()> {
+    let missing: Vec<&Path> = innermost.ancestors().take_while(|dir| !dir.exists()).collect();
+    missing.into_iter().rev().try_for_each(|dir| make_dir(dir, ids))
 }
 
 fn make_dir(dir: &Path, ids: HostIds) -> io::Result<()> {

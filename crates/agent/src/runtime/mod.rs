@@ -20,6 +20,7 @@ mod disk_and_pid_shares;
 mod exec;
 mod exit_reason;
 mod files;
+pub(crate) mod folders;
 mod listening_ports;
 mod microvm;
 mod namespace;
@@ -226,6 +227,7 @@ pub(crate) struct Runtimes {
 pub(crate) struct Parts {
     pub(crate) spec: Arc<InstanceSpec>,
     pub(crate) image: Arc<UnpackedImage>,
+    pub(crate) layers: folders::Layers,
     pub(crate) secrets: Option<SecretsFile>,
     /// The directory with its configuration files.
     pub(crate) config: Option<PathBuf>,

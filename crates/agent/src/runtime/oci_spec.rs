@@ -4,7 +4,13 @@
 //! masked kernel paths. Resource limits use the names of cgroup version 1, which `runc` translates for version 2. Process
 //! limits never exceed those that the agent can set, because the start would fail.
 
-use super::{CONFIG_DIR, NetworkSettings, bind_mounts::Bind, files::Staged, seccomp, user::Identity};
+use super::{
+    CONFIG_DIR, NetworkSettings,
+    bind_mounts::Bind,
+    files::{Staged, StagedFolder},
+    seccomp,
+    user::Identity,
+};
 use crate::runtime::secrets_file;
 use holdfast_agent_host::{cgroup::CgroupFeatures, user_namespace::UserNamespace};
 use holdfast_agent_images::ImageConfig;
@@ -47,6 +53,8 @@ pub(crate) struct SpecInput<'a> {
     pub(crate) secrets: Option<PathBuf>,
     /// The files of its manifest.
     pub(super) staged: &'a [Staged],
+    /// The read-only folders of its manifest.
+    pub(super) folders: &'a [StagedFolder],
     /// The directory with its configuration, if it has any.
     pub(crate) config: Option<PathBuf>,
     pub(crate) volumes: &'a [Bind],
@@ -310,7 +318,11 @@ fn mounts(input: &SpecInput<'_>) -> Value {
         json!({"destination": at, "type": "tmpfs", "source": "tmpfs", "options":
                ["nosuid", "nodev", format!("size={}", size.bytes()), format!("uid={uid}"), format!("gid={gid}")]})
     });
-    let mut declared: Vec<Value> = tmpfs.chain(volumes).collect();
+    let folders = input.folders.iter().map(|folder| {
+        json!({"destination": folder.path, "type": "bind", "source": folder.source,
+               "options": ["bind", "ro", "nosuid", "nodev"]})
+    });
+    let mut declared: Vec<Value> = tmpfs.chain(volumes).chain(folders).collect();
     // First, and the outer before the inner, so that no mount hides another.
     declared.sort_by_key(|mount| mount["destination"].as_str().map(str::len));
     let list = all.as_array_mut().expect("it was made as one");
@@ -361,6 +373,7 @@ mod tests {
         let image = ImageConfig { env: vec!["MODE=slow".into(), "OWN=1".into()], ..ImageConfig::default() };
         let init = PathBuf::from("/usr/bin/tini-static");
         let input = SpecInput {
+            folders: &[],
             volumes: &[],
             id: InstanceId::from_u128(9),
             spec,

@@ -129,6 +129,7 @@ impl OneOffs {
         let spec = Arc::new(InstanceSpec { address: Ipv6Addr::LOCALHOST, init: true, run: None, ..spec });
         let bind = |mount: &Mount| Bind { source: data.clone(), mount: mount.clone() };
         let parts = Parts {
+            layers: super::folders::Layers::new(),
             volumes: spec.volumes.iter().map(bind).collect(),
             spec: Arc::clone(&spec),
             image,

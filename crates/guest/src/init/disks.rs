@@ -3,7 +3,10 @@
 use crate::{
     check, context,
     protocol::{Cause, Failure, Space, Volume},
-    shared::volume_root::{self, VolumeRoot},
+    shared::{
+        seed::Seed,
+        volume_root::{self, VolumeRoot},
+    },
 };
 use rustix::{
     fs::{Mode, OFlags, ResolveFlags},
@@ -151,7 +154,8 @@ pub(super) fn prepare_volume((index, volume): (usize, &Volume)) -> Result<Disk, 
         Cause::DamagedVolume.with(text)
     })?;
     let content = crate::shared::open_in(ROOT.as_ref(), path, OFlags::DIRECTORY, ResolveFlags::empty())?;
-    let top = VolumeRoot { dir: &at.join("data"), content, owners: volume.owners };
+    let seed = volume.seed.clone().map(Seed::Directory);
+    let top = VolumeRoot { dir: &at.join("data"), content, seed, owners: volume.owners };
     top.prepare().map_err(|error| Cause::Volume.with(volume_root::explain(path, &error)))?;
     Ok(disk)
 }

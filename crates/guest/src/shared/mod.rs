@@ -5,6 +5,7 @@ pub mod ownership;
 pub mod program_check;
 pub mod programs;
 pub mod scratch;
+pub mod seed;
 pub mod volume_root;
 
 pub use holdfast_archive as archive;

@@ -3,8 +3,13 @@
 //! As with Docker, an empty volume gets what the image has at its path, with owners and modes. That is copied beside
 //! the volume's directory and takes its place by one rename, so a crash leaves the volume empty or filled. A volume
 //! with content is never filled, and its mode is never changed: PostgreSQL sets 0700 once and insists on it.
+//!
+//! If the manifest has a folder at that path, the volume gets the files of the folder and none of the image.
 
-use super::ownership::{Ownership, Role};
+use super::{
+    ownership::{Ownership, Role},
+    seed::Seed,
+};
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, Timespec, Timestamps};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -53,6 +58,8 @@ pub struct VolumeRoot<'a> {
     pub dir: &'a Path,
     /// The directory that the image has at its path.
     pub content: Option<OwnedFd>,
+    /// What fills it instead of that directory.
+    pub seed: Option<Seed>,
     /// Who gets it.
     pub owners: Owners,
 }
@@ -139,7 +146,15 @@ impl VolumeRoot<'_> {
         let filled = || {
             fs::create_dir(&new)?;
             fs::set_permissions(&new, Permissions::from_mode(0o755))?;
-            content.map_or(Ok(()), |content| copy_tree(content, &new))?;
+            match (&self.seed, content) {
+                (Some(seed), _) => seed.write(&new, Owner { uid, gid })?,
+                (None, Some(content)) => copy_tree(content, &new)?,
+                (None, None) => {}
+            }
+            // An image may open its directory to the user that its entry point switches to.
+            if let (Some(_), Some(content)) = (&self.seed, content) {
+                fs::set_permissions(&new, fs::metadata(content)?.permissions())?;
+            }
             lchown(&new, Some(uid), Some(gid))?;
             let parent = File::open(new.parent().expect("it is in the volume's file system"))?;
             rustix::fs::syncfs(&parent)?;

@@ -29,7 +29,7 @@ const SCRATCH_AGE: Duration = Duration::from_secs(24 * 3600);
 /// How long the cache has a layer that is not sent.
 const CACHE_AGE: Duration = Duration::from_secs(90 * 24 * 3600);
 const LAYER: &str = "application/vnd.oci.image.layer.v1.tar";
-const CONFIG: &str = "application/vnd.oci.image.config.v1+json";
+pub(super) const CONFIG: &str = "application/vnd.oci.image.config.v1+json";
 
 /// Layers that the cluster has, by the digest of their files.
 type KnownLayers = BTreeMap<Digest, Descriptor>;
@@ -141,7 +141,7 @@ fn unpack(dir: &Path) -> io::Result<(Vec<u8>, Vec<PathBuf>)> {
 }
 
 /// The blob of a layer, which is written to `to` unless it is compressed already. Equal layers give equal blobs.
-fn compress(from: &Path, to: &Path) -> io::Result<Blob> {
+pub(super) fn compress(from: &Path, to: &Path) -> io::Result<Blob> {
     let mut layer = BufReader::new(File::open(from)?);
     let (path, suffix) = match layer.fill_buf()? {
         [0x1f, 0x8b, ..] => (from, "gzip"),

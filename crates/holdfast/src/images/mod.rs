@@ -11,6 +11,7 @@ mod base_images;
 mod build_context;
 mod build_engine;
 mod build_inputs;
+mod folder_layers;
 mod layers;
 mod push;
 
@@ -42,6 +43,8 @@ pub struct Sources {
     images: BTreeMap<String, Source>,
     /// The layouts with absolute paths that this machine has too, and that would be sent if they were allowed.
     unsent: Vec<Thing>,
+    /// The folders that are sent as layers.
+    folders: folder_layers::Layers,
 }
 
 /// Where one image is.
@@ -63,7 +66,8 @@ impl Sources {
     /// `build_failed`: a build lacks a file or a variable.
     pub fn find(context: &Context, loaded: &Loaded) -> Result<Self, Failure> {
         let consent: &Consent = &loaded.consent;
-        let mut sources = Self { images: BTreeMap::new(), unsent: Vec::new() };
+        let folders = folder_layers::Layers::find(&loaded.manifest, consent)?;
+        let mut sources = Self { images: BTreeMap::new(), unsent: Vec::new(), folders };
         for (_, reference) in loaded.manifest.images() {
             if sources.images.contains_key(reference) {
                 continue;
@@ -132,6 +136,7 @@ impl Sources {
         for image in manifest.workloads_mut().filter_map(|(_, workload)| workload.image.as_mut()) {
             *image = own(image);
         }
+        self.folders.send(context, &mut manifest, &consent).await?;
         Ok(manifest)
     }
 }

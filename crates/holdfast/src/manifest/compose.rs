@@ -164,7 +164,7 @@ impl Folder for Project {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Entry::Missing),
             // A database that ran under Docker owns its directory.
             Err(error) if error.kind() == ErrorKind::PermissionDenied && self.home.join(path).is_dir() => {
-                Ok(Entry::Directory(Vec::new()))
+                Err(format!("{error}; if it is the data of a local database, mount a named volume instead"))
             }
             entry => entry.map_err(|error| error.to_string()),
         }

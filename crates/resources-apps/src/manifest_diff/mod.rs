@@ -1,5 +1,6 @@
 //! What a manifest would change in an environment: a flat list in the order of the manifest.
 
+pub mod filled_volumes;
 pub mod leaves;
 
 use holdfast_api::Difference;
@@ -197,6 +198,7 @@ pub(crate) fn warnings(
         warnings.extend(range_warnings(&manifest.routes));
     }
     let (Some(env), Some(now)) = (env, now) else { return warnings };
+    warnings.extend(filled_volumes::warnings(&now.manifest, manifest));
     let pairs = manifest.workloads().map(|(name, _)| (now.image_of(name), images.of(name)));
     let moved = pairs.filter(|(old, new)| old.reference == new.reference && old.digest != new.digest);
     for reference in moved.map(|(old, _)| &old.reference).collect::<BTreeSet<_>>() {

@@ -4,7 +4,7 @@ mod defaults;
 
 use crate::{
     Digest, Name,
-    manifest::{Health, Manifest},
+    manifest::{Folder, Health, Manifest},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -58,12 +58,15 @@ pub struct Pins {
     /// The images of the processes and tasks that name their own.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     own: BTreeMap<Name, Arc<ResolvedImage>>,
+    /// The pushed images that hold folders, each with the process or task that gets it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    layers: Vec<(Name, Arc<ResolvedImage>)>,
 }
 
 impl From<PinnedImage> for Pins {
     /// For a manifest in which everything runs the app's image.
     fn from(pinned: PinnedImage) -> Self {
-        Self { main: Arc::new(pinned.into()), own: BTreeMap::new() }
+        Self { main: Arc::new(pinned.into()), own: BTreeMap::new(), layers: Vec::new() }
     }
 }
 
@@ -77,7 +80,17 @@ impl Pins {
             Some(first) if !manifest.runs_app_image() => first.clone(),
             _ => pin(None, &manifest.image.reference),
         };
-        Self { main, own }
+        let mut layers = Vec::new();
+        for (name, workload) in manifest.workloads() {
+            let pinned = workload.folders.iter().filter_map(Folder::layer);
+            layers.extend(pinned.map(|layer| (name.clone(), Arc::new(ResolvedImage::from(layer)))));
+        }
+        Self { main, own, layers }
+    }
+
+    /// The images that hold the folders of a process or task.
+    pub fn layers_of<'a>(&'a self, workload: &'a Name) -> impl Iterator<Item = &'a PinnedImage> {
+        self.layers.iter().filter(move |(name, _)| name == workload).map(|(_, layer)| &layer.pinned)
     }
 
     /// The image of a process or task or, without a name, the one that stands for the release.
@@ -100,9 +113,10 @@ impl Pins {
         self.own.is_empty()
     }
 
-    /// All images; one may come more than once.
+    /// All images, also those that hold folders; one may come more than once.
     pub fn all(&self) -> impl Iterator<Item = &ResolvedImage> {
-        std::iter::once(&self.main).chain(self.own.values()).map(Arc::as_ref)
+        let layers = self.layers.iter().map(|(_, layer)| layer);
+        std::iter::once(&self.main).chain(self.own.values()).chain(layers).map(Arc::as_ref)
     }
 
     /// The image of each process and task; empty if all run the app's.

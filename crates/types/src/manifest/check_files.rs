@@ -11,6 +11,7 @@ const FILES_BYTES: usize = 128 << 10;
 impl Manifest {
     pub(super) fn check_files(&self, errors: &mut Errors) {
         for (name, process) in self.workloads() {
+            self.check_folders(name, process, errors);
             let path = format!("{}.files", self.workload_path(name));
             let files = &process.files;
             if files.len() > FILES {
@@ -29,8 +30,13 @@ impl Manifest {
                     let earlier = files[..index].iter().find(|other| overlaps(&other.path))?;
                     Some(format!("an earlier file is at {}; choose another path", earlier.path))
                 });
+                // Such a file is not mounted: it is copied into the empty volume.
+                let fills = |at: &str| {
+                    let folder = process.folders.iter().find(|folder| folder.path == at);
+                    folder.is_some_and(|folder| folder.source.is_none() && folder.below(&file.path).is_some())
+                };
                 let problem = problem.or_else(|| {
-                    let (_, at) = self.mounts_of(name).find(|(_, at)| overlaps(at))?;
+                    let (_, at) = self.mounts_of(name).find(|(_, at)| overlaps(at) && !fills(at))?;
                     Some(format!("a volume is at {at}, and a file cannot be in one; choose a path beside it"))
                 });
                 if let Some(problem) = problem {

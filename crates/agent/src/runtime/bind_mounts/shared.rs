@@ -8,10 +8,16 @@
 //! that is not root mounts it.
 
 use super::{Access, Bind, OTHER_MOUNTS, unavailable, volume_root};
-use crate::runtime::{StartError, secrets_file, user::Identity};
+use crate::runtime::{
+    StartError,
+    folders::{self, Seeds},
+    secrets_file,
+    user::Identity,
+};
 use holdfast_agent_host::{cleanup::remove_tree, paths::InstancePaths};
 use holdfast_guest::shared::{
-    ownership::Role,
+    ownership::{Role, note_copy},
+    seed::Seed,
     volume_root::{Owner, UNFINISHED, VolumeRoot, copy_tree},
 };
 use holdfast_types::{
@@ -46,6 +52,7 @@ const PATH_STEPS_MAX: usize = 256;
 /// The manifest does not fit the image, or a volume cannot be written.
 pub(crate) fn prepare(
     binds: Vec<Bind>,
+    seeds: &Seeds,
     access: Access,
     root: &Path,
     paths: &InstancePaths,
@@ -60,7 +67,10 @@ pub(crate) fn prepare(
         let Some(sharing) = bind.mount.sharing.clone() else { continue };
         // A reader changes no owner, so its image need not know that user.
         bind.mount.owner.take_if(|_| sharing.read_only);
-        let top = volume_root(&bind, root, spec, user)?;
+        let top = VolumeRoot {
+            seed: seeds.get(&bind.mount.path).cloned(),
+            ..volume_root(&bind, root, spec, user)?
+        };
         if access == Access::Waiting {
             continue;
         }
@@ -89,6 +99,11 @@ fn prepare_shared(top: &VolumeRoot<'_>, sharing: &Sharing, access: Access) -> io
     let lock = File::open(top.dir.parent().expect("it is in the volume's file system"))?;
     rustix::fs::flock(&lock, FlockOperation::LockExclusive)?;
     let mut dir = open_dir(CWD, top.dir)?;
+    if let Some(seed) = &top.seed
+        && dirs_without_files(&dir)?.is_some()
+    {
+        fill_from_folder(top, seed, sharing, &dir)?;
+    }
     let mut is_new = false;
     for name in sharing.subdir.iter().flat_map(|subdir| subdir.split('/')) {
         (dir, is_new) = make_dir(&dir, name)?;
@@ -104,7 +119,7 @@ fn prepare_shared(top: &VolumeRoot<'_>, sharing: &Sharing, access: Access) -> io
         return Ok(None);
     }
     ownership.settle()?;
-    let content = top.content_path();
+    let content = top.content_path().filter(|_| top.seed.is_none());
     let current = owner_of(&dir)?;
     let wanted = top.owners.declared.unwrap_or(if is_unowned { top.usual_owner()? } else { current });
     if let Some(below) = empty_dirs {
@@ -124,6 +139,22 @@ fn prepare_shared(top: &VolumeRoot<'_>, sharing: &Sharing, access: Access) -> io
         fchown(&dir, Some(wanted.uid), Some(wanted.gid))?;
     }
     Ok(Some(dir))
+}
+
+/// Fills all of a volume from a folder. A reader does that too, because it may start first. Its files belong to root, and
+/// pass to the first writer like files that were copied in.
+fn fill_from_folder(top: &VolumeRoot<'_>, seed: &Seed, sharing: &Sharing, dir: &File) -> io::Result<()> {
+    let owner =
+        if sharing.read_only { Owner::ROOT } else { top.owners.declared.unwrap_or(top.usual_owner()?) };
+    let new = top.dir.with_file_name(UNFINISHED);
+    remove_tree(&new)?;
+    fs::create_dir(&new)?;
+    let filled = seed.write(&new, owner).and_then(|()| move_into(&new, dir));
+    remove_tree(&new).and(filled)?;
+    if owner == Owner::ROOT && dirs_without_files(dir)?.is_none() {
+        note_copy(dir);
+    }
+    Ok(())
 }
 
 fn open_dir(parent: impl AsFd, name: impl Arg) -> rustix::io::Result<File> {
@@ -181,6 +212,11 @@ fn fill(content: &Path, new: &Path, to: &File) -> io::Result<()> {
     remove_tree(new)?;
     fs::create_dir(new)?;
     copy_tree(content, new)?;
+    move_into(new, to)
+}
+
+/// Moves what `new` has and `to` does not have into `to`.
+fn move_into(new: &Path, to: &File) -> io::Result<()> {
     rustix::fs::syncfs(to)?;
     let mut pending = vec![(new.to_owned(), to.try_clone()?)];
     while let Some((from, to)) = pending.pop() {
@@ -242,13 +278,20 @@ fn check_apart(root: &Path, spec: &InstanceSpec) -> Result<(), String> {
     let files = spec
         .files
         .iter()
+        .filter(|file| !folders::carries(spec, file))
         .map(|file| file.path.as_str())
         .filter(|it| !Path::new(it).starts_with(secrets_file::FILES));
     let paths = volumes.chain(files).chain(OTHER_MOUNTS).chain(spec.tmpfs.keys().map(String::as_str));
+    let paths = paths.chain(folders::mounted(spec).map(|folder| folder.path.as_str()));
+    // Like a tmpfs, a folder without a layer has no links.
+    let has_no_links = |path: &str| {
+        spec.tmpfs.contains_key(path)
+            || folders::mounted(spec).any(|it| it.path == path && it.source.is_none())
+    };
     let all = paths.map(|path| Ok((path, resolve(root, path)?))).collect::<Result<Vec<_>, String>>()?;
     for (path, Resolved { passed, links, .. }) in &all {
         for (outer, Resolved { end, .. }) in &all {
-            let on_the_way = if spec.tmpfs.contains_key(*outer) { links } else { passed };
+            let on_the_way = if has_no_links(outer) { links } else { passed };
             if on_the_way.iter().any(|step| step.starts_with(end) && (step != end || path != outer)) {
                 return Err(format!(
                     "{path} lies in {outer}, and with a shared volume no mount may lie in another; choose a path beside it"

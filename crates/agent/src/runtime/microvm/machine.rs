@@ -100,7 +100,10 @@ impl Machine {
     pub(super) fn wrap(self, mut config: Value, user: &Identity) -> Result<Value, StartError> {
         let volume = |bind: &Bind| {
             let owners = bind_mounts::volume_root(bind, &self.own.root, &self.spec, user)?.owners;
-            Ok(Volume { id: bind.mount.volume.to_string(), path: bind.mount.path.clone(), owners })
+            let path = bind.mount.path.clone();
+            let has_folder = self.spec.folders.iter().any(|folder| folder.path == path);
+            let seed = has_folder.then(|| Path::new(protocol::FILES).join(path.trim_start_matches('/')));
+            Ok(Volume { id: bind.mount.volume.to_string(), path, owners, seed })
         };
         let volumes =
             self.volumes.iter().filter(|_| !self.is_tool).map(volume).collect::<Result<_, StartError>>()?;

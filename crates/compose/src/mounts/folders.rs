@@ -1,0 +1,238 @@
+//! What a mounted folder becomes. Its name and its content never decide whether it is a volume; only the mounts do.
+//!
+//! A folder that a service may write to is a volume, which its files fill once. Any other folder is read-only. A few small
+//! text files are listed in the manifest, where passwords in them become secrets. Anything else is sent as a layer.
+
+use super::{Extras, FILE_ENDINGS, Item, ProjectFile, below, has_ending, is_directory};
+use crate::{
+    Entry, Translator, name_of,
+    passwords::has_word,
+    pasted,
+    project::{Project, resolve, text_of},
+    toml_tree::{Key, Toml},
+    translated_service::Source,
+    yaml::Node,
+};
+use std::collections::BTreeSet;
+
+/// The files that the folders of one service list in the manifest. The rest of what a process may have is for single files.
+const FILES_MAX: usize = 24;
+/// The total size of those files, in bytes.
+const FILES_BYTES_MAX: usize = 96 << 10;
+/// The empty directories that one folder lists.
+const DIRECTORIES_MAX: usize = 32;
+/// The levels of directories in a folder that is listed.
+const DEPTH_MAX: usize = 8;
+/// The longest path within a folder that is listed, in bytes.
+const PATH_BYTES_MAX: usize = 128;
+/// A folder with only these files is empty. They keep it in a repository, and databases refuse to start beside them.
+const PLACEHOLDERS: &str = ".gitkeep .gitignore .keep";
+
+/// The mounted paths that are volumes if they are folders, relative to the project's folder.
+pub(crate) type VolumeFolders = BTreeSet<String>;
+
+/// The content of a small folder.
+#[derive(Default)]
+struct Listing {
+    files: Vec<ProjectFile>,
+    empty_directories: Vec<String>,
+}
+
+impl Listing {
+    fn bytes(&self) -> usize {
+        self.files.iter().map(|file| file.text.len()).sum()
+    }
+}
+
+impl Translator<'_> {
+    /// A directory becomes a read-only folder or a volume, unless the image is built from it.
+    pub(super) fn directory(
+        &mut self,
+        project: &Project,
+        item: &Item,
+        path: String,
+        context: Option<&str>,
+        extras: &mut Extras,
+    ) -> Option<Source> {
+        let at = &item.node.at;
+        if context.is_some_and(|context| below(context, &path).is_some()) {
+            let text = format!(
+                "{path} is not mounted: the image is built from it, and must have its files. What the app writes \
+                 there is lost at a restart; mount a volume for that"
+            );
+            self.note(at, text);
+            return None;
+        }
+        // All that mount a part of a volume bring the whole folder, because any of them may start first.
+        let whole = self.volume_folder(project, &path);
+        let root = whole.as_deref().unwrap_or(&path);
+        let mut listing = Listing::default();
+        let is_listed = self.list(root, 0, extras, &mut listing).is_some();
+        let is_empty = is_listed && listing.files.is_empty() && listing.empty_directories.is_empty();
+        if is_listed {
+            self.add_listed(item, root, listing, extras);
+        } else {
+            let text = format!(
+                "{root} is sent as a layer, because it is large or not only text; passwords in its files do not \
+                 become secrets"
+            );
+            self.note(at, text);
+            let table = Toml::table([("path", Toml::text(&item.target)), ("source", Toml::text(root))]);
+            extras.folders.push(Key::new("", table, at));
+        }
+        let root = whole?;
+        extras.filling.push(item.target.clone());
+        if !is_empty {
+            let text = format!(
+                "{root} becomes a volume, which its files fill once; if the app only reads them, mount it with :ro, \
+                 so that every apply delivers your changes"
+            );
+            self.note(at, text);
+        }
+        Some(Source::Folder(path))
+    }
+
+    /// Pasted text has no files, so its folders are empty volumes. A mount that only makes sense with files is refused.
+    pub(super) fn pasted_directory(
+        &mut self,
+        project: &Project,
+        item: &Item,
+        path: String,
+        extras: &mut Extras,
+    ) -> Option<Source> {
+        let at = &item.node.at;
+        let is_file = has_ending(FILE_ENDINGS, &path) && !is_directory(&item.node);
+        if is_file || path == "." || self.volume_folder(project, &path).is_none() {
+            return self.accept(at, Err(pasted::no_mount(&item.source)));
+        }
+        let text = format!(
+            "{path} becomes a volume that starts empty; if the folder has files that the app needs, {}",
+            pasted::USE_APPLY
+        );
+        self.note(at, text);
+        self.add_listed(item, &path, Listing::default(), extras);
+        extras.filling.push(item.target.clone());
+        Some(Source::Folder(path))
+    }
+
+    /// Refuses a file that is mounted into a folder which is a volume. It would pass for a file of that folder.
+    pub(super) fn refuse_files_in_volumes(&mut self, extras: &Extras) {
+        for (path, at) in &extras.single_files {
+            if let Some(volume) = extras.filling.iter().find(|volume| below(path, volume).is_some()) {
+                let text = format!(
+                    "a volume is at {volume}, and a file cannot be mounted in one; move the file into that folder, or \
+                     mount the folder with :ro"
+                );
+                self.refuse(at, text);
+            }
+        }
+    }
+
+    /// Puts the folder `root` into the manifest with its files.
+    fn add_listed(&mut self, item: &Item, root: &str, listing: Listing, extras: &mut Extras) {
+        let at = &item.node.at;
+        let target = &item.target;
+        let is_outer = |outer: &String| below(target, outer).is_some_and(|rest| !rest.is_empty());
+        let is_empty = listing.files.is_empty() && listing.empty_directories.is_empty();
+        // An outer volume keeps what the app writes here.
+        if is_empty && !item.is_read_only && extras.writable.iter().any(is_outer) {
+            return;
+        }
+        // This folder hides what an outer folder has at its path.
+        extras.files.retain(|(path, _)| below(path, target).is_none());
+        let mounted = |path: &str| format!("{target}/{}", below(path, root).unwrap_or_default());
+        let mut table = vec![("path", Toml::text(target))];
+        if !listing.empty_directories.is_empty() {
+            let paths = listing.empty_directories.iter().map(|path| Toml::Text(mounted(path)));
+            table.push(("directories", Toml::List(paths.collect())));
+        }
+        extras.folders.push(Key::new("", Toml::table(table), at));
+        extras.listed_files += listing.files.len();
+        extras.listed_bytes += listing.bytes();
+        let single_files = extras.single_files.len();
+        for file in listing.files {
+            let path = mounted(&file.path);
+            self.send(at, &path, file, extras);
+        }
+        extras.single_files.truncate(single_files);
+    }
+
+    /// Adds what is at and below a path. Returns `None` if the manifest cannot list it.
+    fn list(&mut self, path: &str, depth: usize, extras: &Extras, listing: &mut Listing) -> Option<()> {
+        match self.read(path).ok()? {
+            // As in Compose, a folder that does not exist is empty. Within a folder this is a link that leads nowhere.
+            Entry::Missing => return (depth == 0).then_some(()),
+            Entry::File { bytes, is_executable } => {
+                let text = text_of(path, bytes).ok().filter(|text| !text.contains('\0'))?;
+                listing.files.push(ProjectFile { path: path.to_owned(), text, is_executable });
+            }
+            Entry::Directory(names) if names.iter().all(|name| has_word(PLACEHOLDERS, name)) => {
+                listing.empty_directories.extend((depth > 0).then(|| path.to_owned()));
+            }
+            Entry::Directory(_) if depth == DEPTH_MAX => return None,
+            Entry::Directory(names) => {
+                for name in names.iter().filter(|name| *name != ".git") {
+                    let inner = resolve("", &format!("{path}/{name}"));
+                    if inner.len() > PATH_BYTES_MAX || name.contains(char::is_control) {
+                        return None;
+                    }
+                    self.list(&inner, depth + 1, extras, listing)?;
+                }
+            }
+        }
+        let fits = extras.listed_files + listing.files.len() <= FILES_MAX
+            && extras.listed_bytes + listing.bytes() <= FILES_BYTES_MAX
+            && listing.empty_directories.len() <= DIRECTORIES_MAX;
+        fits.then_some(())
+    }
+
+    /// The outermost folder at or above a path that is a volume.
+    fn volume_folder(&mut self, project: &Project, path: &str) -> Option<String> {
+        if self.volume_folders.is_none() {
+            self.volume_folders = Some(self.find_volume_folders(project));
+        }
+        let outer = self.volume_folders.iter().flatten().filter(|outer| below(path, outer).is_some());
+        outer.min_by_key(|outer| (*outer != ".", outer.len())).cloned()
+    }
+
+    /// Finds the paths that a service writes to, and those through which another service reads what is written.
+    fn find_volume_folders(&mut self, project: &Project) -> VolumeFolders {
+        let mut written = BTreeSet::new();
+        let mut read = BTreeSet::new();
+        for (index, (name, service)) in project.services.iter().enumerate() {
+            let context = service.get("build").map(build_context);
+            for node in service.items_of("volumes") {
+                let Some(item) = self.item(&name_of(name), node) else { continue };
+                let is_path = item.source.starts_with('.')
+                    || item.source.contains('/')
+                    || node.text_of("type") == Some("bind");
+                let path = resolve(&node.at.directory, &item.source);
+                if !is_path || context.as_ref().is_some_and(|context| below(context, &path).is_some()) {
+                    continue;
+                }
+                let paths = if item.is_read_only { &mut read } else { &mut written };
+                paths.insert((path, index));
+            }
+        }
+        let mut folders: VolumeFolders = written.iter().map(|(path, _)| path.clone()).collect();
+        for (path, reader) in read {
+            let prefix = format!("{path}/");
+            let mut inner =
+                written.range((prefix.clone(), 0)..).take_while(|(it, _)| it.starts_with(&prefix));
+            // A file that is mounted by itself is read-only, with or without `:ro`.
+            let is_written = inner.any(|(inner, writer)| {
+                *writer != reader && !matches!(self.read(inner), Ok(Entry::File { .. }))
+            });
+            if is_written {
+                folders.insert(path);
+            }
+        }
+        folders
+    }
+}
+
+/// The context of a `build`, relative to the project's folder.
+fn build_context(build: &Node) -> String {
+    let context = build.get("context").unwrap_or(build);
+    resolve(&context.at.directory, context.text().unwrap_or("."))
+}

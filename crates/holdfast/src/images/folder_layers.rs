@@ -1,0 +1,252 @@
+//! Sends each folder with a `source` as an image of one layer, which the cluster keeps and guards like any pushed image.
+//!
+//! The archive has no times and no owners, so an unchanged folder has the same digest and is not sent again. Links in a
+//! folder stay links and are never followed. `.git`, sockets and pipes are left out.
+
+use super::{
+    layers::{CONFIG, compress, scratch},
+    push::{Blob, Target},
+    target_of,
+};
+use crate::{
+    consent::{Consent, Thing},
+    context::Context,
+    failure::Failure,
+    files::directory::Entry,
+};
+use holdfast_oci::{Descriptor, ImageManifest, digest_of};
+use holdfast_types::{
+    Digest, Name,
+    manifest::{Folder, Manifest, Process},
+    registry::Repository,
+};
+use sha2::{Digest as _, Sha256};
+use std::{
+    collections::BTreeMap,
+    fs::{self, File},
+    io::{self, Read as _},
+    os::unix::fs::PermissionsExt as _,
+    path::{Path, PathBuf},
+};
+use tar::{EntryType, Header};
+
+/// The most files, links and directories in a folder.
+const ENTRIES_MAX: usize = 100_000;
+/// The largest total size of a folder's files, in bytes.
+const BYTES_MAX: u64 = 1 << 30;
+
+/// The real path of each folder that is on this machine, by its `source`.
+pub(super) struct Layers(BTreeMap<String, PathBuf>);
+
+/// What is at a path in a layer.
+#[derive(Debug, PartialEq, Eq)]
+enum Member {
+    Directory,
+    /// A file of the folder.
+    File,
+    /// An empty file over which a file of the manifest is mounted.
+    MountPoint,
+    Link(PathBuf),
+}
+
+/// The members of a layer, by their paths in it. A directory comes before what is in it.
+type Members = BTreeMap<PathBuf, Member>;
+
+impl Layers {
+    /// Finds the folders of a manifest, and notes those that need consent.
+    pub(super) fn find(manifest: &Manifest, consent: &Consent) -> Result<Self, Failure> {
+        let folders = manifest.workloads().flat_map(|(_, workload)| &workload.folders);
+        let mut paths = BTreeMap::new();
+        for source in folders.filter(|folder| folder.layer().is_none()).filter_map(|it| it.source.as_ref()) {
+            let real = consent.want_path(Path::new(source)).map_err(|error| unsent(source, &error))?;
+            paths.insert(source.clone(), real);
+        }
+        Ok(Self(paths))
+    }
+
+    /// Sends the folders, and replaces each `source` by the reference of its layer.
+    pub(super) async fn send(
+        &self,
+        context: &Context,
+        manifest: &mut Manifest,
+        consent: &Consent,
+    ) -> Result<(), Failure> {
+        if self.0.is_empty() {
+            return Ok(());
+        }
+        let repository = Repository { org: context.org.clone(), app: manifest.app.clone() };
+        let target = target_of(context, &repository).await?;
+        let declared = manifest.clone();
+        for (name, workload) in manifest.workloads_mut() {
+            let process = workload.clone();
+            for folder in &mut workload.folders {
+                let found = folder.source.as_ref().and_then(|source| self.0.get_key_value(source));
+                let Some((source, root)) = found else { continue };
+                let mut members = list(root, consent).map_err(|error| unsent(source, &error))?;
+                if declared.volume_filled_by(name, folder).is_none() {
+                    add_mount_points(&mut members, &declared, name, &process, folder);
+                }
+                let dir = scratch()?;
+                let packed = pack(root, &members, consent, &dir.path().join("layer.tar"));
+                let digest =
+                    push(&target, dir.path(), packed.map_err(|error| unsent(source, &error))?).await?;
+                folder.source = Some(repository.reference(&digest));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn unsent(source: &str, error: &io::Error) -> Failure {
+    Failure::usage(
+        format!("the folder {source} cannot be sent: {error}"),
+        "check its path and its permissions; if it has the data of a local run, mount a named volume instead",
+    )
+}
+
+/// Lists all that the project may read in the folder with this real path.
+fn list(root: &Path, consent: &Consent) -> io::Result<Members> {
+    let mut members = Members::new();
+    let mut waiting = vec![PathBuf::new()];
+    let mut bytes = 0;
+    while let Some(directory) = waiting.pop() {
+        for entry in fs::read_dir(root.join(&directory))? {
+            let entry = entry?;
+            if entry.file_name() == ".git" || !consent.allows(&Thing::Path(entry.path())) {
+                continue;
+            }
+            let path = directory.join(entry.file_name());
+            // In a layer such a name deletes another file.
+            if entry.file_name().to_string_lossy().starts_with(".wh.") {
+                return Err(io::Error::other(format!("a layer cannot have the name {}", path.display())));
+            }
+            // This does not follow links.
+            let found = entry.metadata()?;
+            if found.is_dir() {
+                waiting.push(path.clone());
+                members.insert(path, Member::Directory);
+            } else if found.is_symlink() {
+                members.insert(path, Member::Link(fs::read_link(entry.path())?));
+            } else if found.is_file() {
+                bytes += found.len();
+                members.insert(path, Member::File);
+            }
+            if members.len() > ENTRIES_MAX || bytes > BYTES_MAX {
+                let limit = format!("it has more than {ENTRIES_MAX} files or {} MiB", BYTES_MAX >> 20);
+                return Err(io::Error::other(limit));
+            }
+        }
+    }
+    Ok(members)
+}
+
+/// Adds a place for each mount inside a folder. The host cannot make one in a read-only layer.
+fn add_mount_points(
+    members: &mut Members,
+    manifest: &Manifest,
+    name: &Name,
+    process: &Process,
+    folder: &Folder,
+) {
+    let volumes = manifest.mounts_of(name).map(|(_, path)| path);
+    let others = process.tmpfs.keys().chain(process.folders.iter().map(|other| &other.path));
+    let directories = volumes.chain(others.map(String::as_str)).map(|path| (path, Member::Directory));
+    let files = process.files.iter().map(|file| (file.path.as_str(), Member::MountPoint));
+    for (path, member) in directories.chain(files) {
+        let Some(path) = folder.below(path).map(Path::new) else { continue };
+        members.retain(|other, _| !other.starts_with(path));
+        for parent in path.ancestors().skip(1).filter(|parent| !parent.as_os_str().is_empty()) {
+            members.insert(parent.to_owned(), Member::Directory);
+        }
+        members.insert(path.to_owned(), member);
+    }
+}
+
+/// Writes the archive of a folder to `to`, and returns its digest. Every user of the instance can read its files.
+fn pack(root: &Path, members: &Members, consent: &Consent, to: &Path) -> io::Result<Digest> {
+    let mut archive = tar::Builder::new(io::BufWriter::new(File::create(to)?));
+    for (path, member) in members {
+        let mut header = Header::new_gnu();
+        header.set_entry_type(EntryType::Regular);
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_mtime(0);
+        header.set_size(0);
+        header.set_mode(0o755);
+        match member {
+            Member::Directory => {
+                header.set_entry_type(EntryType::Directory);
+                archive.append_data(&mut header, path, io::empty())?;
+            }
+            Member::MountPoint => archive.append_data(&mut header, path, io::empty())?,
+            Member::Link(target) => {
+                header.set_entry_type(EntryType::Symlink);
+                archive.append_link(&mut header, path, target)?;
+            }
+            Member::File => {
+                let changed =
+                    || io::Error::other(format!("{} has changed while it was read", path.display()));
+                let Entry::File(file) = consent.open(&root.join(path))? else { return Err(changed()) };
+                let found = file.metadata()?;
+                header.set_size(found.len());
+                header.set_mode(if found.permissions().mode() & 0o100 == 0 { 0o644 } else { 0o755 });
+                let mut content = file.take(found.len());
+                archive.append_data(&mut header, path, &mut content)?;
+                if content.limit() > 0 {
+                    return Err(changed());
+                }
+            }
+        }
+    }
+    io::Write::flush(&mut archive.into_inner()?)?;
+    // A file may have become a link to another folder since it was listed.
+    if !consent.missing().is_empty() {
+        return Err(io::Error::other("it has changed while it was read"));
+    }
+    let mut hash = Sha256::new();
+    io::copy(&mut File::open(to)?, &mut hash)?;
+    Ok(Digest::from_sha256(hash.finalize().into()))
+}
+
+/// Pushes `layer.tar` of a temporary directory as an image, and returns the digest of that image.
+async fn push(target: &Target<'_>, dir: &Path, diff_id: Digest) -> Result<Digest, Failure> {
+    let failed = |error: io::Error| Failure::local(format!("cannot write to {}: {error}", dir.display()));
+    let layer = compress(&dir.join("layer.tar"), &dir.join("layer")).map_err(failed)?;
+    let config = serde_json::json!({
+        "architecture": target.platform.architecture,
+        "os": target.platform.os,
+        "config": {},
+        "rootfs": {"type": "layers", "diff_ids": [diff_id]},
+    });
+    let config = config.to_string().into_bytes();
+    let descriptor = Descriptor::new(CONFIG, digest_of(&config), config.len() as u64);
+    let path = dir.join("config");
+    fs::write(&path, config).map_err(failed)?;
+    let manifest = ImageManifest { config: descriptor.clone(), layers: vec![layer.descriptor.clone()] };
+    target.push(&[layer, Blob { descriptor, path }], manifest.to_json()).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::consent::Grants;
+
+    #[test]
+    fn layer_has_links_as_links_and_no_git() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let shop = dir.path().canonicalize().expect("a real path").join("shop");
+        fs::create_dir_all(shop.join(".git")).expect("made");
+        fs::write(shop.join("logo"), [0xff, 0]).expect("written");
+        std::os::unix::fs::symlink("../private", shop.join("link")).expect("linked");
+        let consent = Consent::new(&shop, &Grants::default());
+        let members = list(&shop, &consent).expect("listed");
+        let link = (PathBuf::from("link"), Member::Link("../private".into()));
+        assert_eq!(members, Members::from([link, (PathBuf::from("logo"), Member::File)]));
+        let digest = || pack(&shop, &members, &consent, &dir.path().join("layer.tar")).expect("packed");
+        let first = digest();
+        fs::write(shop.join("logo"), [0xff, 0]).expect("written");
+        assert_eq!(digest(), first);
+        fs::write(shop.join("logo"), [0xff, 1]).expect("written");
+        assert_ne!(digest(), first);
+    }
+}
