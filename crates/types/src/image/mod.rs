@@ -5,6 +5,7 @@ mod defaults;
 use crate::{
     Digest, Name,
     manifest::{Folder, Health, Manifest},
+    registry::Repository,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -20,6 +21,15 @@ pub struct PinnedImage {
     pub reference: String,
     /// The digest of the image manifest. What runs is this and nothing else.
     pub digest: Digest,
+}
+
+impl Folder {
+    /// The pushed image whose only layer has the files. There is none until `source` has been sent.
+    pub fn layer(&self) -> Option<PinnedImage> {
+        let reference = self.source.as_ref()?;
+        let (_, digest) = Repository::of(reference)?;
+        Some(PinnedImage { reference: reference.clone(), digest: digest.parse().ok()? })
+    }
 }
 
 /// What an image's configuration says about running it.

@@ -1,7 +1,7 @@
 //! `folders`: directories of the project that a process gets instead of those of its image.
 
 use super::{Manifest, Process, Runtime, Volume, check::Errors, is_default};
-use crate::{Name, image::PinnedImage, registry::Repository};
+use crate::Name;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, path::Path};
@@ -29,13 +29,6 @@ pub struct Folder {
 }
 
 impl Folder {
-    /// The pushed image whose only layer has the files. There is none until `source` has been sent.
-    pub fn layer(&self) -> Option<PinnedImage> {
-        let reference = self.source.as_ref()?;
-        let (_, digest) = Repository::of(reference)?;
-        Some(PinnedImage { reference: reference.clone(), digest: digest.parse().ok()? })
-    }
-
     /// The rest of an absolute path that lies in the folder. There is none for the folder's own path.
     pub fn below<'a>(&self, path: &'a str) -> Option<&'a str> {
         path.strip_prefix(self.path.as_str())?.strip_prefix('/')
