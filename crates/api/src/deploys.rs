@@ -390,8 +390,20 @@ pub struct FailedInstance {
 pub struct ScaleRequest {
     /// The process whose number of instances is set.
     pub process: Name,
-    /// The number of instances; 0 stops the process.
+    /// The number of instances. A stopped process gets them when it is started.
     pub replicas: u32,
+    /// The numbers of instances of other processes. All numbers are set together, or none is.
+    #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]
+    pub others: std::collections::BTreeMap<Name, u32>,
+}
+
+/// What to stop or to start.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ProcessSelection {
+    /// The processes. Without any, the request is about the whole environment with its schedules.
+    #[serde(default)]
+    pub processes: Vec<Name>,
 }
 
 /// Replace instances with new ones of the same release, one at a time.

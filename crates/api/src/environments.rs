@@ -85,6 +85,9 @@ pub struct ProcessStatus {
     pub process: Name,
     /// The number of instances that the process should have.
     pub desired: u32,
+    /// Whether a user has stopped the process, alone or with its environment.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stopped: bool,
     /// Instances that exist, in any state but stopped, without those that were given up on offline nodes.
     pub placed: u32,
     /// The number of its instances that are ready.
@@ -112,7 +115,7 @@ pub struct ProcessStatus {
 /// The verdict on an environment, with its reasons.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Explanation {
-    /// `healthy`, `deploying`, `degraded`, `down` or `unknown`.
+    /// `healthy`, `stopped`, `deploying`, `degraded`, `down` or `unknown`.
     #[serde(default)]
     pub health: EnvHealth,
     /// One sentence that sums up the explanation.
@@ -189,7 +192,10 @@ impl Listed for ProcessStatus {
     const EMPTY: &'static str = "no processes";
     const COLUMNS: &'static [Column<Self>] = &[
         ("Process", |process, _| Cell::text(&process.process)),
-        ("Desired", |process, _| Cell::text(process.desired)),
+        (
+            "Desired",
+            |process, _| if process.stopped { Cell::text("stopped") } else { Cell::text(process.desired) },
+        ),
         ("Ready", |process, _| Cell::text(process.ready)),
         ("Current", |process, _| Cell::text(process.current)),
         ("Starting", |process, _| Cell::text(process.starting)),

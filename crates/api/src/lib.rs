@@ -117,8 +117,8 @@ pub use config::watch::{AGE_UNKNOWN, ConfigNews, ConfigNewsPage, WatchQuery};
 pub use confirmation::{ActRequest, ConfirmedBy, Explained, InvariantProof, Override, UnknownConfirmedBy};
 pub use deploys::{
     DeployKind, DeployRequest, DeployRow, DeployState, DeployStep, DeployTimeline, Deployed, FailedInstance,
-    PhaseKind, ReleaseRow, ReleaseState, RestartRequest, RollbackPlan, RollbackQuery, RollbackRequest,
-    ScaleRequest, TimelineBar, TimelinePhase,
+    PhaseKind, ProcessSelection, ReleaseRow, ReleaseState, RestartRequest, RollbackPlan, RollbackQuery,
+    RollbackRequest, ScaleRequest, TimelineBar, TimelinePhase,
 };
 pub use dns::{DnsEdge, DnsName, DnsQuery, DnsStatus, TestConnection};
 pub use environments::{EnvRow, EnvStatus, Explanation, ExplanationLine, PlacementRow, ProcessStatus};
@@ -162,7 +162,9 @@ pub use state_label::{StateClass, StateLabel};
 pub use system::{
     Live, Ready, RebuildAnswer, VIEW_VERIFY_TIMEOUT, Version, ViewRow, ViewVerdict, ViewVerified, Whoami,
 };
-pub use tasks::{RunCause, RunConfirmRequest, RunRequest, RunRow, RunState, TaskRow, TaskTrigger};
+pub use tasks::{
+    RunCause, RunConfirmRequest, RunRequest, RunRow, RunState, ScheduleRequest, TaskRow, TaskTrigger,
+};
 pub use tokens::{OwnTokenRequest, TokenRequest, TokenRow};
 pub use users::{
     LoginAnswer, LoginRequest, Password, PasswordChange, PersonChange, PersonIdentity, PersonRequest,

@@ -1,6 +1,9 @@
 //! The status of all environments of an org, in one row each.
 
-use crate::Deployed;
+use crate::{
+    Deployed,
+    pagination::{Cell, Column, Listed},
+};
 use holdfast_types::{EnvHealth, Name};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -27,6 +30,17 @@ pub struct EnvSummary {
     /// The environment's first URL or, without one, the host name or port of its first route.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
+}
+
+impl Listed for EnvSummary {
+    const EMPTY: &'static str = "no apps; deploy one with: holdfast apply";
+    const COLUMNS: &'static [Column<Self>] = &[
+        ("Environment", |row, _| Cell::Environments(vec![(row.app.clone(), row.env.clone())])),
+        ("Status", |row, _| Cell::text(row.health)),
+        ("Ready", |row, _| Cell::text(format!("{}/{}", row.ready, row.desired))),
+        ("Release", |row, _| Cell::maybe(row.serving.as_ref().map(|serving| serving.release))),
+        ("Address", |row, _| Cell::maybe(row.address.as_ref())),
+    ];
 }
 
 /// What the instances of an environment use.

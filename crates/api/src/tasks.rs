@@ -13,12 +13,23 @@ pub struct TaskRow {
     pub name: Name,
     /// What starts it.
     pub trigger: TaskTrigger,
-    /// The next instant of its schedule.
+    /// The next instant of its schedule; absent while the schedule is paused or the environment is stopped.
     pub next: Option<Timestamp>,
+    /// Whether a user has paused its schedule.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub paused: bool,
     /// The newest run of the task, if it has one.
     pub last: Option<RunRow>,
     /// The name of the task's raised alert.
     pub alert: Option<String>,
+}
+
+/// The schedule to pause or to resume.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ScheduleRequest {
+    /// The task that has the schedule.
+    pub task: Name,
 }
 
 /// What starts a task.
@@ -170,16 +181,19 @@ pub struct RunConfirmRequest {
 
 impl Listed for TaskRow {
     const EMPTY: &'static str = "no tasks";
-    const COLUMNS: &'static [Column<Self>] = &[
-        ("Task", |task, _| Cell::text(&task.name)),
-        ("When", |task, _| Cell::text(&task.trigger)),
-        ("Next", |task, _| task.next.map_or(Cell::None, Cell::Time)),
-        ("Last run", |task, _| task.last.as_ref().map_or(Cell::None, |run| Cell::id(run.id))),
-        ("State", |task, _| task.last.as_ref().map_or(Cell::None, |run| Cell::state(run.state))),
-        ("Created", |task, _| task.last.as_ref().map_or(Cell::None, |run| Cell::Ago(run.created))),
-        ("Alert", |task, _| Cell::maybe(task.alert.as_ref())),
-        ("Why", |task, _| Cell::maybe(task.last.as_ref().and_then(|run| run.detail.as_ref()))),
-    ];
+    const COLUMNS: &'static [Column<Self>] =
+        &[
+            ("Task", |task, _| Cell::text(&task.name)),
+            ("When", |task, _| Cell::text(&task.trigger)),
+            ("Next", |task, _| {
+                if task.paused { Cell::text("paused") } else { task.next.map_or(Cell::None, Cell::Time) }
+            }),
+            ("Last run", |task, _| task.last.as_ref().map_or(Cell::None, |run| Cell::id(run.id))),
+            ("State", |task, _| task.last.as_ref().map_or(Cell::None, |run| Cell::state(run.state))),
+            ("Created", |task, _| task.last.as_ref().map_or(Cell::None, |run| Cell::Ago(run.created))),
+            ("Alert", |task, _| Cell::maybe(task.alert.as_ref())),
+            ("Why", |task, _| Cell::maybe(task.last.as_ref().and_then(|run| run.detail.as_ref()))),
+        ];
 }
 
 impl Listed for RunRow {

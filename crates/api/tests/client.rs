@@ -77,7 +77,7 @@ fn name(text: &str) -> Name {
 
 async fn scale(url: &str) -> Result<holdfast_api::Receipt, ClientError> {
     let client = Client::new(url, Some("secret".into())).expect("a client");
-    let request = ScaleRequest { process: name("web"), replicas: 3 };
+    let request = ScaleRequest { process: name("web"), replicas: 3, others: Default::default() };
     let [org, app, env] = ["main", "shop", "prod"].map(name);
     client.write(routes::SCALE, &[&org, &app, &env], RequestId::from_u128(7), &request).await
 }

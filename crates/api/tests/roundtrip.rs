@@ -163,7 +163,7 @@ proptest! {
             image: seed.image(), release_exists: seed.some, rolling: seed.maybe(DeployId::from_u128(seed.bits)),
             ports_in_use: [seed.small() as u16].into(), warnings: vec![seed.text.clone()],
         });
-        same(ScaleRequest { process: seed.name.clone(), replicas: seed.small() });
+        same(ScaleRequest { process: seed.name.clone(), replicas: seed.small(), others: Default::default() });
         same(RestartRequest { process: seed.maybe(seed.name.clone()) });
         same(RollbackRequest { release: seed.maybe(seed.text.clone()) });
         same(DeployRequest { image: seed.text.clone(), process: seed.maybe(seed.name.clone()) });
@@ -203,7 +203,7 @@ proptest! {
             release: seed.maybe(seed.release()), deploy: seed.maybe(seed.deploy()), expires: None,
             serving: None, depends_on: [(seed.name.clone(), vec![seed.name.clone()])].into(),
             processes: vec![ProcessStatus {
-                process: seed.name.clone(), desired: seed.small(), placed: 1, ready: 2, current: 3, starting: 4,
+                process: seed.name.clone(), desired: seed.small(), stopped: seed.some, placed: 1, ready: 2, current: 3, starting: 4,
                 draining: 5, failing: 6, routed: 7, why: seed.maybe(seed.text.clone()),
                 waits: vec![ProcessWait::Backoff { failures: 2, until: Timestamp::from_ms(seed.n) }],
                 microvm_overhead: seed.maybe(ByteSize::from_mib(212)),

@@ -11,6 +11,7 @@
 use crate::{
     config::ConfigEvent,
     decide::{Context, Rejection, applied},
+    deploys::stops::StopEvent,
     event::{Actor, DeployKind, Envelope, Event},
     images::{ImageEvent, PRODUCTION},
     runs::RunEvent,
@@ -323,7 +324,9 @@ fn classify<'a>(state: &State, event: &'a Event, actor: Actor) -> Option<(Kind, 
         | Event::Secrets(SecretEvent::VersionMade { env, back_to: Some(_), .. }) => {
             (Kind::Rollbacks, Payer::Env(*env))
         }
-        Event::DeployStarted { env, .. } | Event::ScaleSet { env, replicas: 1.., .. } => {
+        Event::DeployStarted { env, .. }
+        | Event::ScaleSet { env, replicas: 1.., .. }
+        | Event::Stop(StopEvent::Started { env, .. } | StopEvent::ScheduleResumed { env, .. }) => {
             (Kind::Restarts, Payer::Env(*env))
         }
         Event::Secrets(SecretEvent::VersionMade { env, .. }) => (Kind::Secrets, Payer::Env(*env)),

@@ -7,7 +7,7 @@ use crate::{
     certificates::CertificateEvent,
     config::ConfigEvent,
     confirmation::Confirmed,
-    deploys::DeployFailure,
+    deploys::{DeployFailure, stops::StopEvent},
     log_backups::BackupNote,
     node_loss::SchedulerEvent,
     nodes::{NodeHealth, access::NodeEvent},
@@ -541,6 +541,8 @@ pub enum Event {
         #[serde(with = "crate::codec::as_text")]
         rules: holdfast_types::manifest::RouteRules,
     },
+    /// Something was stopped or started, or a schedule was paused or resumed.
+    Stop(StopEvent),
 }
 
 impl Event {
@@ -625,6 +627,7 @@ impl Event {
             Self::RolesSet { holder, .. } => ("roles.set", holder.subject()),
             Self::Grant(event) => event.describe(),
             Self::Run(event) => event.describe(),
+            Self::Stop(event) => event.describe(),
             Self::Image(event) => event.describe(),
             Self::Certificate(event) => (event.kind(), event.subject()),
             Self::Registry(event) => (event.kind(), Subject::Org(event.org())),

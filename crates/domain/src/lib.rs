@@ -80,7 +80,11 @@ pub use config::decide::{approvals, author_of, can_approve};
 pub use confirmation::{Confirmation, Confirmed, Content};
 pub use credential_origins::ended_by_grant;
 pub use decide::{Command, Context, Decision, Handled, Rejection, decide, handle};
-pub use deploys::{DeployCommand, DeployFailure, release_draft::Draft};
+pub use deploys::{
+    DeployCommand, DeployFailure,
+    release_draft::Draft,
+    stops::{StopEvent, Stopped},
+};
 pub use event::DeployKind;
 pub use event::{Actor, Envelope, Event, Role, Roles, Subject};
 pub use feature_gates::Feature;

@@ -301,7 +301,11 @@ impl State {
 
     /// Whether an instance has to stop: its environment is deleted, or its node disabled.
     pub fn is_evicted(&self, instance: &Instance) -> bool {
-        self.is_deleted(instance.env) || self.is_disabled(instance.node)
+        // What a failed first deploy has left belongs to no release that a stop could scale down.
+        let is_stopped_leftover = self.envs.get(&instance.env).is_some_and(|env| {
+            !instance.is_run && env.stopped.contains(&instance.process) && self.placed_for(env).is_none()
+        });
+        self.is_deleted(instance.env) || self.is_disabled(instance.node) || is_stopped_leftover
     }
 
     /// Names an environment as `app/env`.

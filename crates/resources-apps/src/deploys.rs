@@ -221,7 +221,8 @@ fn steps(state: &State, id: DeployId, deploy: &Deploy) -> Vec<DeployStep> {
     let of_env: Vec<&Arc<Instance>> = state.replicas_of(deploy.env).map(|(_, instance)| instance).collect();
     let new = of_env.iter().filter(|instance| instance.is_live() && state.is_as_of(instance, id));
     let ready = new.clone().filter(|instance| state.counts_as_ready(instance)).count() as u32;
-    let desired: u32 = deploy.scale.values().sum();
+    let stopped = state.envs.get(&deploy.env).map(|env| env.stopped.clone()).unwrap_or_default();
+    let desired: u32 = stopped.limit(deploy.scale.clone()).values().sum();
     let old = of_env.iter().filter(|instance| instance.deploy != id);
     let draining = old.filter(|instance| instance.state == InstanceState::Draining).count() as u32;
     let mut steps = vec![DeployStep::Decided { at: deploy.started }];

@@ -1,9 +1,11 @@
 //! Tasks of an environment, and their runs.
 
 use crate::exec;
-use holdfast_api::{Page, RunCause, RunConfirmRequest, RunRequest, RunRow, RunState, TaskRow, TaskTrigger};
+use holdfast_api::{
+    Page, RunCause, RunConfirmRequest, RunRequest, RunRow, RunState, ScheduleRequest, TaskRow, TaskTrigger,
+};
 use holdfast_domain::{
-    Command, State, plan,
+    Command, DeployCommand, State, plan,
     runs::{Cause, NewRun, Run, RunCommand},
 };
 use holdfast_server_http::{
@@ -53,12 +55,23 @@ pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<Page<TaskRow
             name: name.clone(),
             trigger,
             next: state.next_instant(env.id, name),
+            paused: env.record.paused_schedules.contains(name),
             last: last.map(|(id, run)| row(&read, id, run)),
             alert: state.runs.alert(env.id, name).map(|alert| alert.name().to_owned()),
         };
         (name.to_string(), row)
     };
     Ok(read.page(release.into_iter().flat_map(|release| &release.manifest.tasks).map(task_row)))
+}
+
+/// `POST …/schedules/pause`
+pub(crate) async fn pause_schedule(write: Write<ScheduleRequest>, env: EnvironmentRef) -> Result<Command> {
+    Ok(Command::Deploy(DeployCommand::PauseSchedule { env: env.id, task: write.body.task }))
+}
+
+/// `POST …/schedules/resume`
+pub(crate) async fn resume_schedule(write: Write<ScheduleRequest>, env: EnvironmentRef) -> Result<Command> {
+    Ok(Command::Deploy(DeployCommand::ResumeSchedule { env: env.id, task: write.body.task }))
 }
 
 /// `GET …/runs`, newest first.

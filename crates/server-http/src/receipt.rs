@@ -158,8 +158,13 @@ fn of_volume(caused: &[Envelope], result: &mut ResultBody) {
 fn warnings(http: &Http, state: &State, event: &Event) -> Option<Vec<String>> {
     match event {
         Event::ScaleSet { env, process, replicas } => {
-            let release = state.release_of(state.envs.get(env)?.target())?;
-            Some(vec![release.manifest.scale_warning(process, *replicas)?])
+            let found = state.envs.get(env)?;
+            let release = state.release_of(found.target())?;
+            let stopped = found.stopped.contains(process).then(|| {
+                let start = state.start_command(*env, &[process]);
+                format!("{process} is stopped, and gets its instances after: {start}")
+            });
+            Some(release.manifest.scale_warning(process, *replicas).into_iter().chain(stopped).collect())
         }
         Event::ReleaseAvailable { release } => {
             let lost = |it: &Release| it.manifest.data_warnings(&it.images, &BTreeMap::new());

@@ -1,4 +1,4 @@
-//! The five words for how an environment is doing.
+//! The six words for how an environment is doing.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 pub enum EnvHealth {
     /// What is declared runs, and no fault is known.
     Healthy,
+    /// A user has stopped the environment, and it needs no attention.
+    Stopped,
     /// A change is under way, and nothing has gone wrong.
     Deploying,
     /// The environment serves, but something is broken.
@@ -24,6 +26,7 @@ impl std::fmt::Display for EnvHealth {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::Healthy => "healthy",
+            Self::Stopped => "stopped",
             Self::Deploying => "deploying",
             Self::Degraded => "degraded",
             Self::Unknown => "unknown",

@@ -83,8 +83,18 @@ operations! {
     ENV_MANIFEST: One<crate::ReleaseManifest> = one("/v1/orgs/{org}/apps/{app}/envs/{env}/manifest");
     /// Delete an environment and its contents (a developer: only a preview)
     ENV_DELETE: Act = guarded("/v1/orgs/{org}/apps/{app}/envs/{env}/delete").to(May(Deploy));
-    /// Scale a process
+    /// Scale one or several processes
     SCALE: Write<ScaleRequest> = write("/v1/orgs/{org}/apps/{app}/envs/{env}/scale", Deploy);
+    /// Stop an environment or some of its processes
+    STOP: Write<crate::ProcessSelection> = write("/v1/orgs/{org}/apps/{app}/envs/{env}/stop", Deploy);
+    /// Start a stopped environment or some of its processes
+    START: Write<crate::ProcessSelection> = write("/v1/orgs/{org}/apps/{app}/envs/{env}/start", Deploy);
+    /// Pause the schedule of a task
+    SCHEDULE_PAUSE: Write<crate::ScheduleRequest> =
+        write("/v1/orgs/{org}/apps/{app}/envs/{env}/schedules/pause", Deploy);
+    /// Resume the schedule of a task
+    SCHEDULE_RESUME: Write<crate::ScheduleRequest> =
+        write("/v1/orgs/{org}/apps/{app}/envs/{env}/schedules/resume", Deploy);
     /// Restart instances
     RESTART: Write<RestartRequest> = write("/v1/orgs/{org}/apps/{app}/envs/{env}/restart", Deploy);
     /// Show what a rollback would change

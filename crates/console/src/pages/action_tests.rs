@@ -32,6 +32,20 @@ fn action_maps_to_api_call_and_cli_command() {
             "holdfast restart --app shop --env prod",
         ),
         (
+            "stop",
+            &[("app", "shop"), ("env", "prod"), ("process", "")],
+            "/v1/orgs/main/apps/shop/envs/prod/stop",
+            json!({ "processes": [] }),
+            "holdfast stop --app shop --env prod",
+        ),
+        (
+            "start",
+            &[("app", "shop"), ("env", "prod"), ("process", "web")],
+            "/v1/orgs/main/apps/shop/envs/prod/start",
+            json!({ "processes": ["web"] }),
+            "holdfast start web --app shop --env prod",
+        ),
+        (
             "delete-env",
             &[("app", "shop"), ("env", "prod"), ("reason", "over")],
             "/v1/orgs/main/apps/shop/envs/prod/delete",

@@ -15,7 +15,7 @@ use crate::{
     certificates,
     cluster::{ClusterCommand, decide as cluster},
     config::decide as config,
-    deploys::decide as deploys,
+    deploys::{decide as deploys, stops::StopEvent},
     event::{Actor, Envelope, Event},
     instances::decide as instances,
     log_backups, node_loss,
@@ -262,6 +262,7 @@ fn charged_env(state: &State, event: &Event) -> Option<EnvId> {
     match event {
         Event::DeployStarted { env, .. }
         | Event::ScaleSet { env, .. }
+        | Event::Stop(StopEvent::Started { env, .. })
         | Event::Run(RunEvent::Created { new: NewRun { env, .. }, .. })
         | Event::Volume(VolumeEvent::Created { env, .. }) => Some(*env),
         Event::Volume(VolumeEvent::RestoreStarted { restore, .. }) => Some(restore.env),

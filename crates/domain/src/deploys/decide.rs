@@ -4,7 +4,7 @@
 //! new release changes or drops of existing routes happens at cutover, when its instances serve:
 //! until then the old ones answer as before.
 
-use super::{DeployCommand, DeployFailure, release_draft::Draft, requirements};
+use super::{DeployCommand, DeployFailure, release_draft::Draft, requirements, stops};
 use crate::{
     decide::{Context, Decision, Rejection, applied, at_most, conflict, done, missing},
     environments::{Target, find_env, resolve_target},
@@ -22,7 +22,7 @@ use crate::{
     state::{Deploy, DeployState, Environment, ReleaseState, RouteState, State},
 };
 use holdfast_types::{DeployId, EnvId, Name, OrgId, ReleaseId, RouteId, limits, manifest::Manifest};
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 /// Decides a command about deploys.
 pub(crate) fn decide(
@@ -36,6 +36,11 @@ pub(crate) fn decide(
             apply(state, ApplyRequest { org: *org, env_name: env, draft, ports }, context)
         }
         DeployCommand::Scale { env, process, replicas } => scale(state, *env, process, *replicas),
+        DeployCommand::ScaleTogether { env, counts } => scale_together(state, *env, counts, context),
+        DeployCommand::Stop { env, processes } => stops::stop(state, *env, processes),
+        DeployCommand::Start { env, processes } => stops::start(state, *env, processes, context),
+        DeployCommand::PauseSchedule { env, task } => stops::pause_schedule(state, *env, task),
+        DeployCommand::ResumeSchedule { env, task } => stops::resume_schedule(state, *env, task),
         DeployCommand::Restart { env, ports } => restart(state, *env, ports, context),
         DeployCommand::Rollback { env, release, ports } => rollback(state, *env, *release, ports, context),
         DeployCommand::StartRolling { deploy } => start_rolling(state, *deploy),
@@ -67,6 +72,7 @@ fn apply(state: &State, request: ApplyRequest<'_>, context: &Context) -> Result<
     requirements::secrets(state, env, env_name, manifest)?;
     let existing = state.envs.get(&env);
     let counts = state.replicas(existing.map(Arc::as_ref), manifest);
+    let counts = existing.map(|found| found.stopped.clone()).unwrap_or_default().limit(counts);
     // Only an environment that exists has its requirement of microVMs, and so their overhead.
     spare_host::check(&applied(state, &events, context), env, Demand { manifest, counts })?;
     let content = draft.content_hash();
@@ -109,6 +115,7 @@ fn apply(state: &State, request: ApplyRequest<'_>, context: &Context) -> Result<
         requirements::room(state, env, found, draft.spec(), DeployKind::Apply)?;
     }
     deploy_tasks::check(state, env, (release, manifest), DeployKind::Apply)?;
+    stops::check_tasks(state, env, release, manifest)?;
     let deploy = start(state, env, release, manifest, DeployKind::Apply, &mut events, context);
     events.extend(schedule(state, env, manifest, deploy));
     let summary = format!("deploying release {number} of {}{confirmed}{scaled}", manifest.app);
@@ -170,10 +177,10 @@ fn scale(state: &State, id: EnvId, process: &Name, replicas: u32) -> Result<Deci
     if let Some(manifest) = manifest {
         let mut counts = state.replicas(Some(env), manifest);
         before = counts.insert(process.clone(), replicas).unwrap_or_default();
-        spare_host::check(state, id, Demand { manifest, counts })?;
+        spare_host::check(state, id, Demand { manifest, counts: env.stopped.limit(counts) })?;
     }
     let is_same_scale = env.scale.get(process).is_none_or(|has| *has == replicas);
-    let is_unchanged = is_same_scale && state.wanted(env).get(process) == Some(&replicas);
+    let is_unchanged = is_same_scale && state.scale_of(env).get(process) == Some(&replicas);
     let decision = if is_unchanged {
         done(Vec::new(), format!("{process} is already at {replicas}"))
     } else {
@@ -185,6 +192,27 @@ fn scale(state: &State, id: EnvId, process: &Name, replicas: u32) -> Result<Deci
     Ok(decision.with_env(env.app, id))
 }
 
+/// Other numbers of instances of several processes. Those that shrink come first, since they make room for the others.
+fn scale_together(
+    state: &State,
+    id: EnvId,
+    counts: &BTreeMap<Name, u32>,
+    context: &Context,
+) -> Result<Decision, Rejection> {
+    let env = find_env(state, id)?;
+    let before = state.scale_of(env);
+    let mut order: Vec<(&Name, &u32)> = counts.iter().collect();
+    order.sort_by_key(|(process, replicas)| before.get(*process).is_some_and(|had| *replicas > had));
+    let mut events = Vec::new();
+    let mut summaries = Vec::new();
+    for (process, replicas) in order {
+        let decision = scale(&applied(state, &events, context), id, process, *replicas)?;
+        events.extend(decision.events);
+        summaries.push(decision.done.summary);
+    }
+    Ok(done(events, summaries.join("; ")).with_env(env.app, id))
+}
+
 /// Fresh instances of the release that is wanted: of the one under way, if there is one.
 fn restart(state: &State, id: EnvId, ports: &Ports, context: &Context) -> Result<Decision, Rejection> {
     let env = find_env(state, id)?;
@@ -192,6 +220,7 @@ fn restart(state: &State, id: EnvId, ports: &Ports, context: &Context) -> Result
         let what = format!("environment {}", state.env_label(id));
         return Err(conflict(what, "not deployed yet", "restart"));
     };
+    stops::check_not_stopped(state, id, "restart")?;
     redeploy(state, Redeploy { id, env, release: wanted.release, kind: DeployKind::Restart }, ports, context)
 }
 

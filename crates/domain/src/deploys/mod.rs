@@ -9,6 +9,7 @@ pub(crate) mod releases;
 mod replica_counts;
 pub(crate) mod requirements;
 pub(crate) mod state;
+pub(crate) mod stops;
 
 use crate::routes::ports::Ports;
 use holdfast_types::{
@@ -19,6 +20,7 @@ use holdfast_types::{
     run::{Outcome, RunEnd},
 };
 use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -75,6 +77,16 @@ pub enum DeployCommand {
     Apply { org: OrgId, env: Name, manifest: Box<Manifest>, images: Pins, ports: Ports },
     /// Sets the number of instances of one process.
     Scale { env: EnvId, process: Name, replicas: u32 },
+    /// Sets the numbers of instances of several processes: all of them, or none.
+    ScaleTogether { env: EnvId, counts: BTreeMap<Name, u32> },
+    /// Stops processes and keeps their scale. Without any it stops the environment, and its schedules too.
+    Stop { env: EnvId, processes: BTreeSet<Name> },
+    /// Starts stopped processes at their earlier scale. Without any it starts the environment and all its processes.
+    Start { env: EnvId, processes: BTreeSet<Name> },
+    /// Keeps the schedule of a task from firing.
+    PauseSchedule { env: EnvId, task: Name },
+    /// Lets a paused schedule go on with its next instant.
+    ResumeSchedule { env: EnvId, task: Name },
     /// Replaces all instances by new ones of the same release.
     Restart { env: EnvId, ports: Ports },
     /// Goes back to the named release; without one to what serves, if something newer is under way or has

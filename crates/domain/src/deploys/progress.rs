@@ -184,7 +184,11 @@ impl State {
     /// A deploy has succeeded: it is what its environment serves, and the one before is forgotten.
     fn serve(&mut self, envelope: &Envelope, env: EnvId, deploy: DeployId) {
         let mut replaced = None;
+        let release = self.release_of(Some(deploy)).cloned();
         self.with_env(env, envelope, |env| {
+            if let Some(release) = &release {
+                env.forget_undeclared(&release.manifest);
+            }
             replaced = env.serving.replace(deploy).filter(|old| *old != deploy);
             env.rolling = None;
             env.failed_in_a_row = 0;

@@ -39,8 +39,13 @@ impl State {
         manifest.processes.iter().map(one).collect()
     }
 
-    /// How many instances an environment is to have now, of each process that it is to run.
+    /// How many instances an environment is to have now, of each process that it is to run. A stopped process has 0.
     pub fn wanted(&self, env: &Environment) -> BTreeMap<Name, u32> {
+        env.stopped.limit(self.scale_of(env))
+    }
+
+    /// How many instances each process of an environment has whenever it is not stopped.
+    pub fn scale_of(&self, env: &Environment) -> BTreeMap<Name, u32> {
         let target = self.placed_for(env);
         let own = target.filter(|id| Some(*id) == env.rolling).and_then(|id| self.deploys.get(&id));
         let scale = own.map_or(&env.scale, |deploy| &deploy.scale);
@@ -63,7 +68,8 @@ impl State {
             let Some(release) = self.release_of(deploy) else { continue };
             let processes = release.manifest.processes.iter();
             let counts = processes.map(|(name, process)| (name.clone(), capped(process, scale.get(name))));
-            demands.push(Demand { manifest: &release.manifest, counts: counts.collect() });
+            let counts = env.stopped.limit(counts.collect());
+            demands.push(Demand { manifest: &release.manifest, counts });
         }
         demands
     }

@@ -5,7 +5,7 @@
 //!      └───────────┴───────────┴──────▶ failed      (never rolls back by itself)
 //! ```
 
-use super::DeployFailure;
+use super::{DeployFailure, stops::Stopped};
 use crate::{
     event::{DeployKind, Envelope, Event},
     state::State,
@@ -118,6 +118,10 @@ pub struct Environment {
     pub promoted: Vec<ReleaseId>,
     /// Instances wanted of each process by what serves. A deploy under way has its own numbers.
     pub scale: BTreeMap<Name, u32>,
+    /// What users have stopped. It has no instances, whatever its scale.
+    pub stopped: Stopped,
+    /// The tasks whose schedule a user has paused.
+    pub paused_schedules: BTreeSet<Name>,
     /// For each volume name: the release of the last apply or rollback that had it.
     pub volume_releases: BTreeMap<Name, ReleaseId>,
     /// The nodes that have or once had an instance of it. Only they can have its logs.
@@ -158,6 +162,8 @@ impl State {
                     latest: None,
                     promoted: Vec::new(),
                     scale: BTreeMap::new(),
+                    stopped: Stopped::default(),
+                    paused_schedules: BTreeSet::new(),
                     volume_releases: BTreeMap::new(),
                     past_hosts: BTreeSet::new(),
                     failed_in_a_row: 0,
@@ -178,6 +184,7 @@ impl State {
                     Arc::make_mut(deploy).scale.insert(process, replicas);
                 }
             }
+            Event::Stop(event) => self.apply_stop(envelope, id, &event),
             Event::ExpirySet { left, .. } => self.apply_expiry(envelope, id, left),
             Event::EnvironmentDeleted { .. } => self.delete_env(envelope, id),
             _ => {}

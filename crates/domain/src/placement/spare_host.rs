@@ -73,7 +73,7 @@ fn demand_of(state: &State, env: EnvId) -> Option<Demand<'_>> {
     let env = state.envs.get(&env).filter(|_| !state.is_deleted(env))?;
     let release = state.release_of(env.target())?;
     let rolling = env.rolling.and_then(|id| state.deploys.get(&id));
-    let counts = rolling.map_or_else(|| state.wanted(env), |deploy| deploy.scale.clone());
+    let counts = rolling.map_or_else(|| state.wanted(env), |deploy| env.stopped.limit(deploy.scale.clone()));
     Some(Demand { manifest: &release.manifest, counts })
 }
 

@@ -245,6 +245,7 @@ impl<'a> Inventory<'a> {
             group.unique = process.unique || group.blocker.is_some();
             group.desired = wanted.get(name).copied().unwrap_or(process.replicas);
             group.max = match mode {
+                _ if env.stopped.contains(name) => 0,
                 Mode::Rolling(_, deploy) if deploy.state != DeployState::Cutover && env.serving.is_some() => {
                     group.desired.max(env.scale.get(name).copied().unwrap_or(0))
                 }

@@ -221,6 +221,9 @@ pub fn rollback_hint(state: &State, id: DeployId) -> Option<String> {
 /// What answers now in an environment, by release.
 pub fn serves(state: &State, env_id: EnvId) -> String {
     let Some(env) = state.envs.get(&env_id) else { return "nothing serves".to_owned() };
+    if env.stopped.is_everything() {
+        return "the environment is stopped".to_owned();
+    }
     let serving = state.release_of(env.serving).map(|release| release.number);
     let wanted: u32 = state.wanted(env).values().sum();
     let mut ready = BTreeMap::<u32, u32>::new();

@@ -240,9 +240,16 @@ impl Pass<'_, '_> {
     }
 
     fn reconcile(&mut self, name: &Name, group: &Group<'_>) {
+        let is_stopped = self.inventory.env.stopped.contains(name);
         for replica in &group.evicted {
-            let deleted = self.inventory.state.is_deleted(self.inventory.env_id);
-            self.drain(replica, if deleted { "its environment is deleted" } else { "its node is disabled" });
+            let why = if self.inventory.state.is_deleted(self.inventory.env_id) {
+                "its environment is deleted"
+            } else if is_stopped {
+                "its process is stopped"
+            } else {
+                "its node is disabled"
+            };
+            self.drain(replica, why);
         }
         for replica in &group.useless {
             self.drain(replica, "its deploy did not succeed and it does not serve");
@@ -251,7 +258,7 @@ impl Pass<'_, '_> {
             Mode::Idle => return self.lose_left_over(group),
             Mode::Rolling(id, _) | Mode::Steady(id) => id,
         };
-        if group.awaits_task {
+        if group.awaits_task && !is_stopped {
             return self.keep_serving(name, group);
         }
         if group.has_volumes {

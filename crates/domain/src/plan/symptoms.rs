@@ -117,6 +117,9 @@ impl Network {
             return down(Unreachable::EdgesSilent);
         }
         let (name, group) = group_of(inventory, route)?;
+        if inventory.env.stopped.contains(name) {
+            return None;
+        }
         let process = name.clone();
         if group.desired == 0 {
             return down(Unreachable::ScaledToZero { process });

@@ -15,10 +15,10 @@ use super::{
     explain_placement::Shortfalls,
     symptoms::{self, Network},
 };
-use crate::state::State;
+use crate::{images::PRODUCTION, state::State};
 use holdfast_types::{
-    EnvHealth, EnvId, NodeId, Timestamp,
-    env_fault::{EnvFault, HostFault},
+    EnvHealth, EnvId, Name, NodeId, Timestamp,
+    env_fault::{DeployFault, EnvFault, HostFault},
 };
 use std::{
     cmp::Reverse,
@@ -82,6 +82,10 @@ impl<'a> Verdicts<'a> {
             reasons.retain(|reason| !matches!(reason.fault, EnvFault::Node { state: HostFault::Silent, .. }));
             reasons.insert(0, inventory.line(EnvHealth::Unknown, EnvFault::NotLeader));
         }
+        let is_stopped = is_stopped(&inventory);
+        if is_stopped {
+            reasons.retain(|reason| !is_about_serving(&reason.fault));
+        }
         let has_down = reasons.iter().any(|reason| reason.health == EnvHealth::Down);
         if has_down && (self.network.is_none() || serves(&inventory, &reasons)) {
             let down = reasons.iter_mut().filter(|reason| reason.health == EnvHealth::Down);
@@ -89,7 +93,46 @@ impl<'a> Verdicts<'a> {
         }
         reasons.sort_by_key(|reason| Reverse((reason.health, reason.severity)));
         let health = reasons.first().map_or(EnvHealth::Healthy, |worst| worst.health);
+        let health = if is_stopped { health.max(EnvHealth::Stopped) } else { health };
         Some(EnvVerdict { health, summary: summary(&inventory, health, &reasons), reasons })
+    }
+}
+
+/// Whether users have stopped all that would run: the environment, or each process while no schedule fires.
+fn is_stopped(inventory: &Inventory<'_>) -> bool {
+    let stopped = &inventory.env.stopped;
+    let has_only_stopped = inventory.release.is_some_and(|release| {
+        let processes = &release.manifest.processes;
+        !processes.is_empty() && processes.keys().all(|name| stopped.contains(name))
+    });
+    stopped.is_everything()
+        || (has_only_stopped && inventory.state.scheduled(inventory.env_id).next().is_none())
+}
+
+/// Whether a fault matters only to an environment that is meant to answer. Faults of volumes and backups always matter.
+fn is_about_serving(fault: &EnvFault) -> bool {
+    matches!(
+        fault,
+        EnvFault::Deploy { state: DeployFault::Failed, .. }
+            | EnvFault::RouteUnreachable { .. }
+            | EnvFault::RouteClosed { .. }
+            | EnvFault::EdgeSilent { .. }
+            | EnvFault::EdgeUnknown { .. }
+    )
+}
+
+/// The summary of an environment without faults of which some processes are stopped; none if no process is.
+fn partly_stopped_summary(inventory: &Inventory<'_>, label: &str) -> Option<String> {
+    let processes = inventory.release?.manifest.processes.keys();
+    let stopped: Vec<&Name> = processes.filter(|name| inventory.env.stopped.contains(name)).collect();
+    let start = inventory.state.start_command(inventory.env_id, &[]);
+    match stopped.as_slice() {
+        [] => None,
+        [one] => Some(format!("{label} is healthy, and {one} is stopped. Start it with: {start}")),
+        several => {
+            let count = several.len();
+            Some(format!("{label} is healthy, and {count} processes are stopped. Start them with: {start}"))
+        }
     }
 }
 
@@ -112,7 +155,20 @@ fn summary(inventory: &Inventory<'_>, health: EnvHealth, reasons: &[Difference])
     let worst: BTreeSet<String> = worst.map(|reason| reason.fault.subject()).collect();
     let more = if worst.len() > SUMMARY_SUBJECTS_MAX { ", …" } else { "" };
     let subjects = worst.into_iter().take(SUMMARY_SUBJECTS_MAX).collect::<Vec<_>>().join(", ");
+    if health == EnvHealth::Healthy
+        && let Some(summary) = partly_stopped_summary(inventory, &label)
+    {
+        return summary;
+    }
     match (health, inventory.release) {
+        (EnvHealth::Stopped, _) => {
+            let name = label
+                .split_once('/')
+                .filter(|(_, env)| *env == PRODUCTION)
+                .map_or(label.as_str(), |(app, _)| app);
+            let start = inventory.state.start_command(inventory.env_id, &[]);
+            format!("{name} is stopped. Start it with: {start}")
+        }
         (EnvHealth::Healthy, None) => format!("{label} is healthy: it declares nothing yet"),
         (EnvHealth::Healthy, Some(release)) => {
             let routed = if release.manifest.routes.is_empty() { "" } else { " and is routed" };

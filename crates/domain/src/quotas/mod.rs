@@ -179,6 +179,7 @@ pub(crate) fn check(
 fn adds_instances(before: &State, event: &Event) -> bool {
     match event {
         Event::DeployStarted { .. } => true,
+        Event::Stop(event) => event.is_start(),
         Event::ScaleSet { env, process, replicas } => {
             let demands = before.demands(*env);
             demands.iter().filter_map(|demand| demand.counts.get(process)).any(|count| count < replicas)

@@ -162,4 +162,6 @@ pub enum RunRefusal {
         "task {task} has not succeeded for release {release}, and a rollback does not run it; use holdfast apply"
     )]
     Unmigrated { task: Name, release: u32 },
+    #[error("{what} is stopped, so it cannot {cannot}. Start it with: {start}")]
+    Stopped { what: String, cannot: String, start: String },
 }

@@ -77,11 +77,14 @@ impl Runs {
 }
 
 impl State {
-    /// The tasks of the serving release that have a schedule. A rehearsal has none.
+    /// The tasks of the serving release whose schedule fires. A rehearsal and a stopped environment have none.
     pub(crate) fn scheduled(&self, env: EnvId) -> impl Iterator<Item = (&Name, &Task)> {
         let env = self.envs.get(&env).filter(|_| !self.volumes.is_rehearsal);
         let release = env.and_then(|env| self.release_of(env.serving));
-        release.into_iter().flat_map(|it| &it.manifest.tasks).filter(|(_, task)| task.schedule.is_some())
+        let tasks = release.into_iter().flat_map(|it| &it.manifest.tasks);
+        tasks.filter(move |(name, task)| {
+            task.schedule.is_some() && env.is_some_and(|env| !env.holds_schedule(name))
+        })
     }
 
     fn cursor(&self, env: EnvId, name: &Name) -> Option<(&Task, Schedule, &Cursor)> {
@@ -115,7 +118,7 @@ impl State {
     }
 
     /// Begins the schedules of a deploy that has succeeded. One that is unchanged goes on where it was.
-    pub(super) fn take_schedules(&mut self, deploy: DeployId, at: Timestamp) {
+    pub(crate) fn take_schedules(&mut self, deploy: DeployId, at: Timestamp) {
         let Some(env) = self.deploys.get(&deploy).map(|deploy| deploy.env) else { return };
         let old = self.runs.envs.get(&env).map(|history| &history.cursors);
         let cursor = |(name, task): (&Name, &Task)| {

@@ -385,6 +385,7 @@ fn of_platform() -> Vec<Event> {
         Event::DeployCutOver { deploy },
         Event::DeploySucceeded { deploy },
         Event::ScaleSet { env, process: process.clone(), replicas: 3 },
+        Event::Stop(holdfast_domain::StopEvent::Stopped { env, processes: [process.clone()].into() }),
         Event::InstanceAllocated { instance, env, process: process.clone(), release, deploy, node, address },
         Event::InstanceDraining { instance },
         Event::InstanceReleased { instance, forced: true },

@@ -57,6 +57,7 @@ mod runs;
 mod secrets;
 mod services;
 mod sim_cluster;
+mod stops;
 mod transcripts;
 mod users;
 mod verdict;

@@ -51,7 +51,9 @@ const SAMPLES: &[&str] = &[
     "shell --instance ins_01JD0000000000000000000002",
     "run web --detach -- date",
     "port-forward db 15432:5432",
-    "scale web=3",
+    "scale web=3 worker=2",
+    "stop web worker",
+    "start",
     "restart web",
     "rollback 2 --yes",
     "releases",
@@ -137,6 +139,8 @@ const SAMPLES: &[&str] = &[
     "tasks logs report --follow",
     "tasks start report",
     "tasks stop report",
+    "tasks pause report",
+    "tasks resume report",
     "tasks confirm ins_01JD0000000000000000000001 failed",
     "channels list",
     "channels create ops --kind slack --alert node.offline",
@@ -293,8 +297,12 @@ fn global_flags_go_before_and_after_the_command() {
 
 #[test]
 fn scale_takes_a_process_and_a_number() {
-    match parsed(&["scale", "web=3"]).command {
-        Command::Daily(Daily::Scale { to: (process, 3) }) => assert_eq!(process.as_str(), "web"),
+    match parsed(&["scale", "web=3", "worker=2"]).command {
+        Command::Daily(Daily::Scale { to }) => {
+            let counts: Vec<(&str, u32)> =
+                to.iter().map(|(process, count)| (process.as_str(), *count)).collect();
+            assert_eq!(counts, [("web", 3), ("worker", 2)]);
+        }
         other => panic!("{other:?}"),
     }
     for bad in ["web", "web=", "web=-1", "Web=1", "web=1001"] {

@@ -11,7 +11,7 @@ use holdfast_api::Code;
 const GROUPS: [(&str, &str); 5] = [
     (
         "Apps",
-        "init apply deploy status open explain ps top logs exec shell run port-forward scale restart rollback releases tasks wait apps envs routes domain dns certs",
+        "init apply deploy status open explain ps top logs exec shell run port-forward scale stop start restart rollback releases tasks wait apps envs routes domain dns certs",
     ),
     ("Data", "config secrets volumes backups"),
     ("Access", "login logout whoami contexts consent orgs users tokens registries"),

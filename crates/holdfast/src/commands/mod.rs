@@ -48,6 +48,7 @@ mod role_scopes;
 mod routes_and_grants;
 mod scale_restart;
 mod secrets;
+mod stop_start;
 mod tasks;
 mod tokens_whoami;
 mod urls;
@@ -129,12 +130,26 @@ pub enum Daily {
     /// Forward a port of this machine to an instance
     #[command(after_help = example("port-forward db 15432:5432"))]
     PortForward(exec::port_forward::PortForwardArgs),
-    /// Set the number of instances of a process
-    #[command(after_help = example("scale web=3"))]
+    /// Set the number of instances of one or several processes
+    #[command(after_help = example("scale web=3 worker=2"))]
     Scale {
-        /// The process and the number, as in web=3
-        #[arg(value_name = "PROCESS=N", value_parser = scale_restart::scale_of)]
-        to: (Name, u32),
+        /// Each process and its number, as in web=3
+        #[arg(value_name = "PROCESS=N", required = true, value_parser = scale_restart::scale_of)]
+        to: Vec<(Name, u32)>,
+    },
+    /// Stop an environment or some of its processes; volumes and backups stay
+    #[command(after_help = example("stop --env staging"))]
+    Stop {
+        /// The processes [default: the whole environment, with its schedules]
+        #[arg(value_name = "PROCESS")]
+        processes: Vec<Name>,
+    },
+    /// Start what was stopped, with as many instances as before
+    #[command(after_help = example("start worker"))]
+    Start {
+        /// The processes [default: the whole environment, with its schedules]
+        #[arg(value_name = "PROCESS")]
+        processes: Vec<Name>,
     },
     /// Restart an environment or a process, one instance at a time
     #[command(after_help = example("restart web"))]
@@ -150,7 +165,7 @@ pub enum Daily {
         #[command(flatten)]
         yes: YesArgs,
     },
-    /// List tasks and their runs; start, stop or confirm a run
+    /// List tasks and their runs; start, stop or confirm a run; pause a schedule
     #[command(after_help = example("tasks start report"))]
     Tasks(OptionalVerb<tasks::TasksVerb>),
     /// List releases
@@ -376,7 +391,9 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Run(args) => exec::run(context, args).await,
         Daily::Shell(args) => exec::shell(context, args).await,
         Daily::PortForward(args) => exec::port_forward::run(context, args).await,
-        Daily::Scale { to: (process, replicas) } => scale_restart::scale(context, process, replicas).await,
+        Daily::Scale { to } => scale_restart::scale(context, to).await,
+        Daily::Stop { processes } => stop_start::stop(context, processes).await,
+        Daily::Start { processes } => stop_start::start(context, processes).await,
         Daily::Restart { process } => scale_restart::restart(context, process).await,
         Daily::Rollback { release, yes } => apply_deploy_rollback::rollback(context, release, yes).await,
         Daily::Releases => context.list(routes::RELEASES, &context.environment()?.names()).await,

@@ -1,11 +1,16 @@
 //! `scale` and `restart`
 
 use crate::{
-    args::YesArgs, commands::write_progress, context::Context, failure::Failure, output, prompt::confirm,
+    args::YesArgs,
+    commands::{stop_start, write_progress},
+    context::Context,
+    failure::Failure,
+    output,
+    prompt::confirm,
 };
 use holdfast_api::{EnvStatus, RestartRequest, ScaleRequest, routes};
 use holdfast_types::Name;
-use std::io::IsTerminal as _;
+use std::{collections::BTreeMap, io::IsTerminal as _};
 
 /// Parses `PROCESS=N`.
 pub fn scale_of(text: &str) -> Result<(Name, u32), String> {
@@ -21,23 +26,25 @@ pub fn scale_of(text: &str) -> Result<(Name, u32), String> {
     Ok((process, replicas))
 }
 
-/// Sets how many instances of a process there are, and waits until there are as many.
-pub async fn scale(context: &Context, process: Name, replicas: u32) -> Result<(), Failure> {
+/// Sets how many instances of some processes there are, and waits until there are as many.
+pub async fn scale(context: &Context, counts: Vec<(Name, u32)>) -> Result<(), Failure> {
     let env = context.environment()?;
-    let request = ScaleRequest { process, replicas };
-    let done = context.write(routes::SCALE, &env.names(), &request).await?;
-    let receipt = &done.receipt;
-    if !context.wait || receipt.result.deploy.is_some() || done.unread.is_some() {
-        return write_progress::finish(context, Some(&env), done).await;
+    let mut others = BTreeMap::new();
+    for (process, replicas) in counts {
+        if others.insert(process.clone(), replicas).is_some() {
+            let what = format!("{process} is named twice; nothing was done");
+            return Err(Failure::usage(what, "the same command with one number for each process"));
+        }
     }
+    let (process, replicas) = others.pop_first().expect("the command line requires a process");
+    let request = ScaleRequest { process, replicas, others };
+    let done = context.write(routes::SCALE, &env.names(), &request).await?;
+    let is_named = |process: &Name| *process == request.process || request.others.contains_key(process);
     let is_scaled = |status: &EnvStatus| {
-        let mut own = status.processes.iter().filter(|row| row.process == request.process);
+        let mut own = status.processes.iter().filter(|row| is_named(&row.process));
         own.all(|row| row.ready == row.desired && row.placed == row.desired)
     };
-    let reached = write_progress::until(context, &env, receipt.event, "scaled", is_scaled).await;
-    let reached = reached.map(drop).map_err(|ended| ended.of_write(receipt, &env.wait_converged()));
-    write_progress::finish(context, Some(&env), done).await?;
-    reached
+    stop_start::finish(context, &env, done, "scaled", is_scaled).await
 }
 
 /// Replaces instances by new ones of the same release.

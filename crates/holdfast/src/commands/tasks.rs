@@ -7,7 +7,9 @@ use crate::{
     output::{self, Progress},
 };
 use clap::{Subcommand, ValueEnum};
-use holdfast_api::{Code, Outcome, Problem, RunConfirmRequest, RunRequest, RunRow, RunState, routes};
+use holdfast_api::{
+    Code, Outcome, Problem, RunConfirmRequest, RunRequest, RunRow, RunState, ScheduleRequest, routes,
+};
 use holdfast_types::{EventId, InstanceId, Name, limits};
 use tokio::time::Instant;
 
@@ -37,6 +39,16 @@ pub enum TasksVerb {
     Stop {
         /// A run (ins_…), or a task for its last run that has not ended
         run: String,
+    },
+    /// Pause the schedule of a task; runs that have begun go on
+    Pause {
+        /// The task
+        task: Name,
+    },
+    /// Resume a paused schedule with its next instant
+    Resume {
+        /// The task
+        task: Name,
     },
     /// Confirm how an unknown run ended, after checking what it did
     Confirm {
@@ -88,6 +100,12 @@ pub async fn run(context: &Context, verb: Option<TasksVerb>) -> Result<(), Failu
             let is_open = |row: &RunRow| !row.state.has_ended() || row.state == RunState::Unknown;
             let id = find(context, &env, &run, "has not ended", is_open).await?;
             context.write(routes::RUN_STOP, &[&env.org, &env.app, &env.env, &id], &()).await?
+        }
+        TasksVerb::Pause { task } => {
+            context.write(routes::SCHEDULE_PAUSE, &env.names(), &ScheduleRequest { task }).await?
+        }
+        TasksVerb::Resume { task } => {
+            context.write(routes::SCHEDULE_RESUME, &env.names(), &ScheduleRequest { task }).await?
         }
         TasksVerb::Confirm { run, outcome } => {
             let outcome = match outcome {

@@ -286,7 +286,12 @@ async fn call(client: &Client, trial: Trial, image: &str, prepared: &str) -> Res
     let gone = |receipt: Receipt| assert_eq!((receipt.request_id, receipt.outcome), (id, Outcome::Executed));
     match trial.verb {
         Verb::Scale => client
-            .write(routes::SCALE, params, id, &ScaleRequest { process: name("web"), replicas: number })
+            .write(
+                routes::SCALE,
+                params,
+                id,
+                &ScaleRequest { process: name("web"), replicas: number, others: Default::default() },
+            )
             .await
             .map(gone),
         Verb::Restart => {

@@ -1,4 +1,4 @@
-//! Environments: their status, and what changes them: scale, restart, rollback, another image.
+//! Environments: their status, and what changes them: scale, stop, start, restart, rollback, another image.
 
 mod status;
 
@@ -6,8 +6,8 @@ pub(crate) mod org_status;
 
 use crate::{deploy_command, deploys, manifest_diff, releases, routes::ports, volumes};
 use holdfast_api::{
-    ApplyRequest, Code, DeployRequest, EnvRow, EnvStatus, Explanation, Page, Problem, RestartRequest,
-    RollbackPlan, RollbackQuery, RollbackRequest, ScaleRequest,
+    ApplyRequest, Code, DeployRequest, EnvRow, EnvStatus, Explanation, Page, Problem, ProcessSelection,
+    RestartRequest, RollbackPlan, RollbackQuery, RollbackRequest, ScaleRequest,
 };
 use holdfast_domain::{Command, DeployCommand, State, state::Release};
 use holdfast_server_http::{
@@ -52,8 +52,26 @@ pub(crate) async fn explain(read: Read, env: EnvironmentRef) -> Result<Explanati
 
 /// `POST …/scale`
 pub(crate) async fn scale(write: Write<ScaleRequest>, env: EnvironmentRef) -> Result<Command> {
-    let ScaleRequest { process, replicas } = write.body;
-    Ok(Command::Deploy(DeployCommand::Scale { env: env.id, process, replicas }))
+    let ScaleRequest { process, replicas, others: mut counts } = write.body;
+    if counts.is_empty() {
+        return Ok(Command::Deploy(DeployCommand::Scale { env: env.id, process, replicas }));
+    }
+    if counts.insert(process.clone(), replicas).is_some() {
+        return Err(refused(Code::InvalidRequest, format!("{process} is named twice; give it one number")));
+    }
+    Ok(Command::Deploy(DeployCommand::ScaleTogether { env: env.id, counts }))
+}
+
+/// `POST …/stop`
+pub(crate) async fn stop(write: Write<ProcessSelection>, env: EnvironmentRef) -> Result<Command> {
+    let processes = write.body.processes.into_iter().collect();
+    Ok(Command::Deploy(DeployCommand::Stop { env: env.id, processes }))
+}
+
+/// `POST …/start`
+pub(crate) async fn start(write: Write<ProcessSelection>, env: EnvironmentRef) -> Result<Command> {
+    let processes = write.body.processes.into_iter().collect();
+    Ok(Command::Deploy(DeployCommand::Start { env: env.id, processes }))
 }
 
 /// `POST …/restart`

@@ -139,6 +139,7 @@ fn processes(
         ProcessStatus {
             process: name.clone(),
             desired: wanted.get(name).copied().unwrap_or(0),
+            stopped: env.record.stopped.contains(name),
             placed: count(&|instance| instance.state != InstanceState::Stopped && !is_given_up(instance)),
             ready: count(&is_ready),
             current: count(&|instance| is_ready(instance) && is_current(instance)),

@@ -55,10 +55,21 @@ pub(crate) fn between(before: &Release, after: &Release) -> Vec<Difference> {
     compare(&values(before), &values(after))
 }
 
+/// Says what a deploy of this manifest leaves stopped; none if nothing.
+fn stop_warning(state: &State, env: &Environment, manifest: &Manifest) -> Option<String> {
+    let id = *state.env_names.get(&(env.app, env.name.clone()))?;
+    let stopped = manifest.processes.keys().filter(|name| env.stopped.contains(name));
+    let stopped: Vec<&str> = stopped.map(Name::as_str).collect();
+    let subject = if env.stopped.is_everything() { state.env_label(id) } else { stopped.join(", ") };
+    let start = state.start_command(id, &[]);
+    (!subject.is_empty())
+        .then(|| format!("{subject} will stay stopped, and will run this release after: {start}"))
+}
+
 /// The scale of each process, after the current deploy if there is one.
 fn target_scale(state: &State, env: &Environment) -> BTreeMap<Name, u32> {
     let rolling = env.rolling.and_then(|id| state.deploys.get(&id));
-    rolling.map_or_else(|| state.wanted(env), |deploy| deploy.scale.clone())
+    rolling.map_or_else(|| state.scale_of(env), |deploy| deploy.scale.clone())
 }
 
 /// Removed paths are listed after the last remaining path before them.
@@ -193,6 +204,7 @@ pub(crate) fn warnings(
     if !state.nodes.values().any(|node| node.takes_instances()) {
         warnings.push("no node accepts instances now: the deploy waits for one".to_owned());
     }
+    warnings.extend(env.and_then(|env| stop_warning(state, env, manifest)));
     let now = env.and_then(|env| target(state, env));
     if now.is_none_or(|now| now.manifest.routes != manifest.routes) {
         warnings.extend(range_warnings(&manifest.routes));
@@ -210,7 +222,7 @@ pub(crate) fn warnings(
     for name in now.manifest.processes.keys().filter(|name| !manifest.processes.contains_key(*name)) {
         warnings.push(format!("process {name} is removed, and its instances stop"));
     }
-    let before = state.wanted(env);
+    let before = state.scale_of(env);
     let after = state.replicas(Some(env), manifest);
     for (name, process) in &manifest.processes {
         let declared = now.manifest.processes.get(name).map(|process| process.replicas);

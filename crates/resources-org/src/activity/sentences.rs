@@ -4,7 +4,7 @@
 use crate::{events, resource_names::Catalog};
 use holdfast_api::{ActivityRow, ResourceRef, config_display::Side};
 use holdfast_domain::{
-    DeployKind, Envelope, Event, NodeHealth, Verdict,
+    DeployKind, Envelope, Event, NodeHealth, StopEvent, Verdict,
     config::ConfigEvent,
     runs::RunEvent,
     secrets::SecretEvent,
@@ -123,6 +123,18 @@ pub(super) fn row(
     })
 }
 
+/// The sentence of a stop, a start, or a change of a schedule.
+fn stop_sentence(event: &StopEvent) -> String {
+    let (verb, processes) = match event {
+        StopEvent::Stopped { processes, .. } => ("stopped", processes),
+        StopEvent::Started { processes, .. } => ("started", processes),
+        StopEvent::SchedulePaused { task, .. } => return format!("paused the schedule of {task}"),
+        StopEvent::ScheduleResumed { task, .. } => return format!("resumed the schedule of {task}"),
+    };
+    let names: Vec<&str> = processes.iter().map(|name| name.as_str()).collect();
+    if names.is_empty() { format!("{verb} the environment") } else { format!("{verb} {}", names.join(", ")) }
+}
+
 /// The sentence of an event whose words depend on its fields.
 fn special(event: &Event, name: &str, next: Option<&Envelope>) -> Option<String> {
     Some(match event {
@@ -132,6 +144,7 @@ fn special(event: &Event, name: &str, next: Option<&Envelope>) -> Option<String>
             DeployKind::Restart => format!("restarted {name}"),
             DeployKind::Secrets => format!("restarted {name} with new secrets"),
         },
+        Event::Stop(event) => stop_sentence(event),
         // Only the verdict has the number before.
         Event::ScaleSet { process, replicas, .. } => match next.map(|next| &next.event) {
             Some(Event::RequestDecided { verdict: Verdict::Executed(done), .. })

@@ -52,7 +52,7 @@ async fn every_attempt_is_recorded_once_with_outcome() {
     let refused = api.id();
     let failed = api.id();
     let abandoned = api.id();
-    let unknown = ScaleRequest { process: name("nothing"), replicas: 2 };
+    let unknown = ScaleRequest { process: name("nothing"), replicas: 2, others: Default::default() };
     api.owner().write(routes::SCALE, SHOP_PROD, refused, &unknown).await.expect_err("no such process");
     scale(&api.client(VIEWER), api.id(), 2).await.expect_err("a viewer");
     scale(&api.client("hf_unknown"), api.id(), 2).await.expect_err("an unknown token");

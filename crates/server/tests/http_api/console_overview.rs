@@ -164,7 +164,7 @@ impl Fixture {
     }
 
     async fn scale(&self, replicas: u32) {
-        let request = ScaleRequest { process: name("web"), replicas };
+        let request = ScaleRequest { process: name("web"), replicas, others: Default::default() };
         self.api.write(routes::SCALE, &LAST_PROD, &request).await.expect("scaled");
     }
 

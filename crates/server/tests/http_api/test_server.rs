@@ -624,7 +624,14 @@ pub async fn all_events(client: &Client) -> Vec<EventRow> {
 
 /// Scales the process `web` of [`shop`].
 pub async fn scale(client: &Client, id: RequestId, replicas: u32) -> Result<Receipt, ClientError> {
-    client.write(routes::SCALE, SHOP_PROD, id, &ScaleRequest { process: name("web"), replicas }).await
+    client
+        .write(
+            routes::SCALE,
+            SHOP_PROD,
+            id,
+            &ScaleRequest { process: name("web"), replicas, others: Default::default() },
+        )
+        .await
 }
 
 /// The next message of an agent's stream, which must be a plan.

@@ -137,7 +137,7 @@ async fn expired_request_reports_unknown_outcome() {
 #[tokio::test]
 async fn rejection_is_logged_and_replayed() {
     let api = TestServer::with_shop().await;
-    let request = ScaleRequest { process: name("worker"), replicas: 1 };
+    let request = ScaleRequest { process: name("worker"), replicas: 1, others: Default::default() };
     let id = api.id();
     let first = refusal(api.owner().write(routes::SCALE, SHOP_PROD, id, &request).await);
     assert_eq!((first.code, first.outcome), (Code::NoSuchProcess, Outcome::NotExecuted));

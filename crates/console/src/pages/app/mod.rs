@@ -13,7 +13,7 @@ use crate::{
     Console,
     actions::Action,
     components::{self, time},
-    form_fields::{Field, Kind},
+    form_fields::{Field, FormData, Kind},
     forms::Forms,
     layout::{self, Refresh},
     page_context::{ApiResult, PageContext},
@@ -25,7 +25,9 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use holdfast_api::{EnvStatus, InstanceRow, ProcessStatus, operation::Declared, routes};
+use holdfast_types::EnvHealth;
 use maud::{Markup, html};
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
 /// The forms in the header.
@@ -39,7 +41,7 @@ pub(crate) static ACTIONS: &[Action] = &[
         ]),
     Action::new("scale", "Scale", &routes::SCALE)
         .command("scale {process}={replicas} --app {app} --env {env}")
-        .note("0 instances stop the process. Its routes then have no backends.")
+        .note("Sets the number of instances. A stopped process gets them when it is started.")
         .fields(&[
             Field::new("process", "Process", Kind::Choice(&[])),
             Field::new("replicas", "Instances", Kind::Number),
@@ -47,7 +49,29 @@ pub(crate) static ACTIONS: &[Action] = &[
     Action::new("restart", "Restart", &routes::RESTART)
         .command("restart --app {app} --env {env}")
         .note("Replaces all instances, one after the other."),
+    Action::new("stop", "Stop", &routes::STOP)
+        .command("stop {process} --app {app} --env {env}")
+        .note("Stops the instances until you start them again. Volumes and backups stay. A stopped environment fires no schedule.")
+        .fields(SELECTION)
+        .body(selection),
+    Action::new("start", "Start", &routes::START)
+        .command("start {process} --app {app} --env {env}")
+        .note("Starts what was stopped, with as many instances as before.")
+        .fields(SELECTION)
+        .body(selection),
 ];
+
+/// The field that chooses what is stopped or started.
+const SELECTION: &[Field] =
+    &[Field::new("process", "Process", Kind::Choice(&[("", "the whole environment")]))];
+
+/// The body of a stop or a start.
+fn selection(form: &FormData) -> Value {
+    match form.get("process") {
+        "" => json!({ "processes": [] }),
+        process => json!({ "processes": [process] }),
+    }
+}
 
 /// The tabs: path below the environment, title, and the operation that the page reads.
 static TABS: [(&str, &str, Declared); 7] = [
@@ -143,6 +167,8 @@ impl AppPage {
             .choices("process", status.processes.iter().map(|process| (&process.process, &process.process)))
             .value("replicas", status.processes.first().map_or(1, |process| process.desired))
             .value("image", status.release.as_ref().map_or("", |release| release.image.reference.as_str()));
+        let is_stopped = status.verdict.health == EnvHealth::Stopped;
+        let can_start = is_stopped || status.processes.iter().any(|process| process.desired == 0);
         html! {
             div .head {
                 div #app-status data-renewed {
@@ -167,7 +193,8 @@ impl AppPage {
                 div .toolbar #app-actions data-renewed {
                     (forms.folded(page, &ACTIONS[..2]))
                     @if page.may(&routes::ROLLBACK) { a .button #rollback-link href=(self.url("/rollback")) { "Roll back" } }
-                    (forms.folded(page, &ACTIONS[2..]))
+                    @if !is_stopped { (forms.folded(page, &ACTIONS[2..4])) }
+                    @if can_start { (forms.folded(page, &ACTIONS[4..])) }
                     (shell::button(self, None))
                 }
             }

@@ -30,6 +30,14 @@ pub(crate) static ACTIONS: &[Action] = &[
             "Result",
             Kind::Choice(&[("failed", "Failed"), ("succeeded", "Succeeded")]),
         )]),
+    Action::new("pause-schedule", "Pause", &routes::SCHEDULE_PAUSE)
+        .command("tasks pause {task} --app {app} --env {env}")
+        .note("The schedule does not fire until you resume it. Runs that have begun go on.")
+        .fields(&[Field::new("task", "Task", Kind::Text)]),
+    Action::new("resume-schedule", "Resume", &routes::SCHEDULE_RESUME)
+        .command("tasks resume {task} --app {app} --env {env}")
+        .note("The schedule goes on with its next instant.")
+        .fields(&[Field::new("task", "Task", Kind::Text)]),
 ];
 
 const EXAMPLE: &str =
@@ -76,7 +84,11 @@ fn tasks_table(app: &AppPage, tasks: &[TaskRow]) -> Markup {
             TaskTrigger::Request => html! { "on request" },
             schedule @ TaskTrigger::Schedule { .. } => html! { code { (schedule) } },
         }),
-        ("Next", &|task| task.next.map_or_else(|| or_dash(None::<u8>), |at| time(at, now))),
+        ("Next", &|task| match task.next {
+            Some(at) => time(at, now),
+            None if task.paused => html! { span .quiet { "paused" } },
+            None => or_dash(None::<u8>),
+        }),
         ("Last result", &|task| {
             html! {
                 @if let Some(run) = &task.last {
@@ -89,11 +101,20 @@ fn tasks_table(app: &AppPage, tasks: &[TaskRow]) -> Markup {
         }),
         ("Actions", &|task| {
             let button = app.forms().hidden("name", &task.name).button(&app.page, &ACTIONS[0], "Run now");
-            html! { div id={ "task-" (task.name) } { (button) } }
+            html! { div id={ "task-" (task.name) } { (button) " " (schedule_button(app, task)) } }
         }),
     ];
     let shown = columns.len() - usize::from(!app.page.may(&routes::RUN_START));
     table("", "Tasks", "none", tasks, &columns[..shown])
+}
+
+/// The button that pauses or resumes the schedule of a task; nothing if it has no schedule.
+fn schedule_button(app: &AppPage, task: &TaskRow) -> Markup {
+    if !matches!(task.trigger, TaskTrigger::Schedule { .. }) {
+        return Markup::default();
+    }
+    let action = if task.paused { &ACTIONS[4] } else { &ACTIONS[3] };
+    app.forms().hidden("task", &task.name).button(&app.page, action, action.title)
 }
 
 fn runs_table(app: &AppPage, runs: &Page<RunRow>) -> Markup {

@@ -149,7 +149,7 @@ async fn warns_of_data_outside_volumes_and_of_split_data() {
         assert_eq!(loses_data(&plan.warnings, "db").is_some(), is_lost, "{path}: {:?}", plan.warnings);
     }
     api.write(routes::APPLY, MAIN_ORG, &stack(POSTGRES, data("db", "/data"))).await.expect("applied");
-    let scale = ScaleRequest { process: name("db"), replicas: 2 };
+    let scale = ScaleRequest { process: name("db"), replicas: 2, others: Default::default() };
     let scaled = api.write(routes::SCALE, SHOP_PROD, &scale).await.expect("scaled");
     assert_wording!("replicas with a volume each", scaled.result.warnings.join("\n"));
     let notes = api.owner().read(routes::ENV, SHOP_PROD).await.expect("a status").notes;
