@@ -251,6 +251,6 @@ impl Lifecycle<'_> {
 fn waits_to_grow(size: ByteSize) -> String {
     format!(
         "this node cannot grow a volume that is in use; it grows to {size} at the next deploy or `holdfast restart`, or, \
-         if it is shared, when its processes are scaled to 0 for a moment"
+         if it is shared, when its processes are stopped for a moment"
     )
 }

@@ -196,8 +196,8 @@ impl Volume {
         let mut claim = self.claim();
         if !claim.take_if(Holder::Copy, |claim| !claim.has_rivals()) {
             return Err(
-                "the volume is in use by an instance or another copy; scale its process to 0 or detach it \
-                 first"
+                "the volume is in use by an instance or another copy; stop its process with `holdfast stop`, \
+                 or detach it first"
                     .into(),
             );
         }

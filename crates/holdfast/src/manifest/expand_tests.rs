@@ -267,7 +267,7 @@ processes.web.memroy = '1Gi'
         tables,
         &[
             "5: environments.staging.app: cannot differ between environments",
-            "6: processes.web.replicas: is 0; expected 1 to 1000 (to stop a process: holdfast scale web=0) (in \
+            "6: processes.web.replicas: is 0; expected 1 to 1000 (to stop a process: holdfast stop web) (in \
              environment staging)",
             "7: unknown key `memroy` in environments.staging.processes.web ^ did you mean `memory`?",
             "8: environments.Dev: \"Dev\" is not a valid name",

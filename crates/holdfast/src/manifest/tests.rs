@@ -203,7 +203,7 @@ fn broken_rules_point_at_the_value() {
         "replicas = 2",
         "replicas = 0",
         r#"
-holdfast.toml:11:12: processes.web.replicas: is 0; expected 1 to 1000 (to stop a process: holdfast scale web=0)
+holdfast.toml:11:12: processes.web.replicas: is 0; expected 1 to 1000 (to stop a process: holdfast stop web)
    |
 11 | replicas = 0
    |            ^
@@ -213,7 +213,7 @@ holdfast.toml:11:12: processes.web.replicas: is 0; expected 1 to 1000 (to stop a
         "replicas = 2",
         "replicas = 1_000_000",
         r#"
-holdfast.toml:11:12: processes.web.replicas: is 1000000; expected 1 to 1000 (to stop a process: holdfast scale web=0)
+holdfast.toml:11:12: processes.web.replicas: is 1000000; expected 1 to 1000 (to stop a process: holdfast stop web)
    |
 11 | replicas = 1_000_000
    |            ^^^^^^^^^

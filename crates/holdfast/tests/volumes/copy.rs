@@ -42,7 +42,7 @@ fn copy_out_allows_writer_and_copy_in_requires_none() -> Outcome {
     cluster.volumes(APP, &["copy-out", "data", "live"])?.executed()?;
     let mut files = fs::read_dir(dir.join("live")).expect("a copy").flatten();
     assert!(files.any(|file| fs::read(file.path()).is_ok_and(|bytes| bytes.starts_with(b"SQLite format 3"))));
-    assert_refused(&cluster.volumes(APP, &["copy-in", "in", "data:files"])?, &["scale its process to 0"]);
+    assert_refused(&cluster.volumes(APP, &["copy-in", "in", "data:files"])?, &["holdfast stop"]);
     assert_refused(&cluster.volumes(APP, &["copy-out", "data:none", "out"])?, &["none: No such file"]);
 
     scale(&cluster, "0")?;

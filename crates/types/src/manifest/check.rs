@@ -261,7 +261,7 @@ impl Process {
             errors.add(
                 path,
                 format!(
-                    "is {}; expected 1 to {} (to stop a process: holdfast scale {name}=0)",
+                    "is {}; expected 1 to {} (to stop a process: holdfast stop {name})",
                     self.replicas,
                     limits::REPLICAS
                 ),
