@@ -47,6 +47,7 @@ const SAMPLES: &[&str] = &[
     "ps --all",
     "top",
     "logs ins_01JD0000000000000000000002 --process web -n 5 --follow",
+    "logs web --previous",
     "exec web --no-tty -- ls -l",
     "shell --instance ins_01JD0000000000000000000002",
     "run web --detach -- date",

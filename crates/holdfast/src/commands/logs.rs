@@ -63,9 +63,33 @@ struct Row<'a> {
     partial: bool,
 }
 
+/// Whose logs the argument of `logs` asks for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Selector {
+    /// The instances of this process, or the runs of this task.
+    Process(Name),
+    /// Only this instance.
+    Instance(InstanceId),
+}
+
+/// Parses the id of an instance or the name of a process. No name has the underscore of an id.
+fn selector_of(text: &str) -> Result<Selector, String> {
+    let selector = match text.parse::<InstanceId>() {
+        Ok(instance) => Some(Selector::Instance(instance)),
+        Err(_) => text.parse::<Name>().ok().map(Selector::Process),
+    };
+    selector.ok_or_else(|| {
+        "must be the name of a process or the id of an instance; holdfast ps lists both".to_owned()
+    })
+}
+
 #[derive(Clone, Debug, Default, Args)]
 pub struct LogsArgs {
-    /// The instance [default: all that exist, or the last one]
+    /// A process or an instance (ins_…) [default: all instances that exist, or the last one]
+    #[arg(value_name = "PROCESS|INSTANCE", value_parser = selector_of)]
+    pub selector: Option<Selector>,
+    /// The instance that the selector names, or that another command has chosen.
+    #[arg(skip)]
     pub instance: Option<InstanceId>,
     /// Only print logs of this process
     #[arg(long)]
@@ -100,7 +124,16 @@ pub struct LogsArgs {
 }
 
 /// Prints the last lines and, with `--follow`, new ones.
-pub async fn run(context: &Context, args: LogsArgs) -> Result<(), Failure> {
+pub async fn run(context: &Context, mut args: LogsArgs) -> Result<(), Failure> {
+    match args.selector.take() {
+        Some(Selector::Instance(instance)) => args.instance = Some(instance),
+        Some(Selector::Process(process)) if args.process.as_ref().is_some_and(|other| *other != process) => {
+            let what = format!("--process names another process than {process}");
+            return Err(Failure::usage(what, "the same command without --process"));
+        }
+        Some(Selector::Process(process)) => args.process = Some(process),
+        None => {}
+    }
     let mut sources = find(context, &args).await?;
     if args.follow && args.instance.is_none() && !args.previous {
         return follow(context, &args, sources).await;

@@ -116,7 +116,7 @@ pub enum Daily {
     #[command(after_help = example("top --app shop"))]
     Top,
     /// Print the logs of instances; control sequences other than colours are escaped on a terminal
-    #[command(after_help = example("logs --process web --since 10m --follow"))]
+    #[command(after_help = example("logs web --since 10m --follow"))]
     Logs(logs::LogsArgs),
     /// Run a command in an instance, and exit with its code
     #[command(after_help = example("exec db -- pg_dump --username shop"))]
