@@ -30,9 +30,13 @@ pub async fn run(context: &Context, verb: Option<EnvsVerb>) -> Result<(), Failur
     }
 }
 
-/// Shows the status of the environment.
+/// Shows the status of the environment or, if no app is selected, a row for each environment of the org.
 pub async fn status(context: &Context) -> Result<(), Failure> {
-    let env = context.environment()?;
+    let Ok(env) = context.environment() else {
+        context.list(routes::STATUS, &[&context.org]).await?;
+        context.form.note("For the details of one: holdfast status --app APP --env ENV");
+        return Ok(());
+    };
     let status = context.read(routes::ENV, &env.names()).await?;
     context.form.print(&status, || print_status(&status, context.client.time()));
     Ok(())

@@ -90,7 +90,7 @@ pub enum Daily {
     /// Deploy another image with the present manifest, or a new app without a manifest
     #[command(after_help = example("deploy --app shop --image registry.example/shop:1.4"))]
     Deploy(apply_deploy_rollback::DeployArgs),
-    /// Show the status of an environment, and whether it is healthy
+    /// Show whether an environment is healthy; outside a project, all apps
     #[command(after_help = example("status --app shop --env prod"))]
     Status,
     /// Print the address of an app, and open it in a browser
