@@ -44,7 +44,7 @@ impl<'a> Loan<'a> {
     pub(crate) fn check_replicas(self, state: &State) -> Result<(), RunRefusal> {
         let ReplicaSlot { env, process, .. } = self.lender;
         let replicas =
-            state.envs.get(&env).and_then(|env| state.wanted(env).get(process).copied()).unwrap_or(0);
+            state.envs.get(&env).and_then(|env| state.scale_of(env).get(process).copied()).unwrap_or(0);
         if replicas > 1 {
             return Err(RunRefusal::SeveralReplicas { process: process.clone(), replicas });
         }
