@@ -3,7 +3,9 @@
 use crate::pagination::{Cell, Column, Listed};
 use crate::state_label::{StateClass, StateLabel};
 use holdfast_types::{
-    HostName, HostPattern, InstanceId, Name, PathPrefix, RouteId, manifest::RouteMode, named_enum,
+    HostName, HostPattern, InstanceId, Name, PathPrefix, RouteId,
+    manifest::{BasicAuth, RouteMode},
+    named_enum,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -53,6 +55,9 @@ pub struct RouteRow {
     /// The networks of the clients that it serves; absent means all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub allow_from: Vec<String>,
+    /// The user name that clients must give, and the name of the secret with their password; absent means none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub basic_auth: Option<BasicAuth>,
     /// How connections are matched to it.
     pub mode: RouteMode,
     /// The host name of an `http` or `tls` route.
@@ -156,11 +161,21 @@ impl RouteRow {
             Some((process, port)) => format!("{process}:{port}"),
             None => format!("{} (redirect)", self.redirect_to.as_deref().unwrap_or("-")),
         };
+        let target = match &self.basic_auth {
+            Some(BasicAuth { user, secret }) => format!("{target}, for {user} with the password in {secret}"),
+            None => target,
+        };
         match &self.allow_from[..] {
             [] => target,
             [one] => format!("{target}, only from {one}"),
             [first, more @ ..] => format!("{target}, only from {first} and {} more", more.len()),
         }
+    }
+
+    /// The command that prints the password of a preview's route, if it has one.
+    pub fn password_command(&self) -> Option<String> {
+        let secret = &self.basic_auth.as_ref()?.secret;
+        Some(format!("holdfast secrets show {secret} --app {} --env {}", self.app, self.env))
     }
 
     /// How it shares its host with other environments; empty if it does not.

@@ -116,6 +116,7 @@ impl Seed {
             env: self.name.clone(),
             process: self.maybe(self.name.clone()),
             port: self.maybe(self.name.clone()),
+            basic_auth: None,
             redirect_to: self.maybe(self.text.clone()),
             allow_from: self.maybe(self.text.clone()).into_iter().collect(),
             mode: if self.some { RouteMode::Tls } else { RouteMode::Tcp },

@@ -186,10 +186,10 @@ pub fn edge_plan_of(state: &State, identity: &str, id: NodeId) -> EdgePlan {
 
 /// Whether a new HTTP route would take requests from one that serves them now: from a shorter path, or a wildcard. Edges
 /// get it with its first backend. A route that has served stays without backends: its requests are not another app's.
-/// A redirect needs no backend, and allowed ranges wait for none.
+/// A redirect needs no backend, and allowed ranges and passwords wait for none.
 fn would_shadow(state: &State, route: &Route) -> bool {
-    let (RouteMatch::Http { .. }, Some(process), None) =
-        (&route.matches, &route.process, &route.rules.allow_from)
+    let (RouteMatch::Http { .. }, Some(process), false) =
+        (&route.matches, &route.process, route.rules.is_restricted())
     else {
         return false;
     };
@@ -244,6 +244,7 @@ pub fn edge_plan(state: &State, identity: &str) -> EdgePlan {
                 http: route.http,
                 rules: route.rules.clone(),
                 own_instances,
+                password: None,
             },
         );
     }

@@ -223,6 +223,12 @@ impl State {
         if self.has_secrets_of(instance, instance.release, newest) { newest } else { instance.secrets }
     }
 
+    /// Whether a route of an environment takes its password from this secret.
+    pub fn is_route_password(&self, env: EnvId, name: &SecretKey) -> bool {
+        self.routes_of(env)
+            .any(|(_, route)| route.rules.basic_auth.as_ref().is_some_and(|it| it.secret == *name))
+    }
+
     /// Whether an environment, if it exists, has a secret now.
     pub fn has_secret(&self, env: Option<EnvId>, name: &SecretKey) -> bool {
         let current = env.and_then(|env| self.secrets.bundles.get(&env)?.current());
@@ -247,6 +253,10 @@ impl State {
             SecretEvent::VersionMade { env, version, set, unset, back_to } => {
                 let new = NewVersion { number: *version, set, unset, back_to: *back_to };
                 self.make_version(envelope, *env, new);
+                // Edges follow the password of a route at once, whatever becomes of the rollout.
+                if self.routes_of(*env).any(|(_, route)| route.rules.basic_auth.is_some()) {
+                    self.edge_generation = self.generation_of(envelope.id);
+                }
             }
             SecretEvent::RolloutScheduled { env, version, deploy } => {
                 if let Some(deploy) = self.deploys.get_mut(deploy) {

@@ -46,6 +46,7 @@ mod load_balancer;
 mod local_instances;
 mod meter;
 mod metrics;
+mod password_guesses;
 mod plan_follower;
 mod plan_store;
 mod postgres;

@@ -1,7 +1,8 @@
 //! What an edge counts and learns about a route, across plans.
 
-use crate::relay::Side;
+use crate::{password_guesses::Guesses, relay::Side};
 use holdfast_rt::metrics::Histogram;
+use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};
 
 /// Who has sent the first bytes on the connections of a route.
@@ -38,6 +39,8 @@ pub struct RouteCounters {
     pub responses: [AtomicU64; 5],
     /// The time from the head of a request to that of its response.
     pub latency: Histogram,
+    /// The recent guesses at its password.
+    pub guesses: Mutex<Guesses>,
 }
 
 impl RouteCounters {

@@ -15,7 +15,7 @@ use holdfast_rt::{ClientAddress, SharedPool};
 use holdfast_types::{
     EnvId, Generation, HostName, HostPattern, InstanceId, PathPrefix, RouteId,
     limits::HOLDFAST_UDP_PORTS,
-    manifest::{HttpOptions, HttpVersion, ProxyProtocol, RouteMode, RouteRules},
+    manifest::{HttpOptions, HttpVersion, PasswordHash, ProxyProtocol, RouteMode, RouteRules},
     plan::{Backend, EdgePlan, EdgeRoute, RouteMatch},
     plan_lineage::PlanVersion,
 };
@@ -77,8 +77,8 @@ impl Paths {
     }
 
     /// Whether some route serves only some clients.
-    pub fn has_ranges(&self) -> bool {
-        self.0.iter().any(|(_, route)| route.rules.allow_from.is_some())
+    pub fn is_restricted(&self) -> bool {
+        self.0.iter().any(|(_, route)| route.rules.is_restricted())
     }
 
     /// The route with the shortest prefix.
@@ -102,6 +102,8 @@ pub struct Route {
     pub options: HttpOptions,
     /// Which clients it serves, and where it redirects them.
     pub rules: RouteRules,
+    /// The hash for `basic_auth` in its rules. Without one, such a route is closed.
+    pub password: Option<PasswordHash>,
     /// The instances that its ranges may admit.
     pub own_instances: OwnInstances,
     /// All backends are of the route's environment.
@@ -261,6 +263,7 @@ impl Table {
                 matches,
                 options,
                 rules: route.rules.clone(),
+                password: route.password.clone(),
                 own_instances: OwnInstances::of(route),
                 backends: own,
                 counters,

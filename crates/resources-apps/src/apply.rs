@@ -3,7 +3,7 @@
 use crate::{
     deploy_command::{check, check_volume_images, check_volumes, command, existing, existing_id},
     manifest_diff, microvms, previews,
-    routes::ports,
+    routes::{self, ports},
     secrets, volumes,
 };
 use axum::{
@@ -30,7 +30,8 @@ pub(crate) async fn apply(
     let org = caller.org(&http.core.state(), &org)?;
     let body = || {
         let state = http.core.state();
-        let body = request.json::<ApplyRequest>()?;
+        let mut body = request.json::<ApplyRequest>()?;
+        previews::generate_route_passwords(&state, org, &mut body);
         previews::must_apply(&state, &caller, org, &body).map(|()| body)
     };
     if query.plan {
@@ -117,6 +118,7 @@ async fn plan(
     changes.extend(expiry);
     warnings.extend(is_preview);
     warnings.extend(port_warnings);
+    warnings.extend(routes::missing_passwords(&state, env_id, &request));
     let image = images.main().clone();
     let images = images.by_workload(&manifest);
     let answer = PlanAnswer { changes, image, images, release_exists, rolling, ports_in_use, warnings };

@@ -3,7 +3,7 @@
 use holdfast_api::{ApplyRequest, Difference};
 use holdfast_domain::{Command, State, previews::PreviewCommand};
 use holdfast_server_http::{Caller, Result};
-use holdfast_types::{DurationMs, EnvId, OrgId};
+use holdfast_types::{DurationMs, EnvId, OrgId, manifest::EnvLabel};
 
 /// Fails unless the caller may apply to this name. What a role on previews may do there is decided with the command.
 pub(crate) fn must_apply(state: &State, caller: &Caller, org: OrgId, request: &ApplyRequest) -> Result<()> {
@@ -12,6 +12,18 @@ pub(crate) fn must_apply(state: &State, caller: &Caller, org: OrgId, request: &A
         return Ok(());
     }
     caller.must_reach(state, scope)
+}
+
+/// Has a preview generate the passwords of its routes, because it gets no secret of another environment.
+pub(crate) fn generate_route_passwords(state: &State, org: OrgId, request: &mut ApplyRequest) {
+    let label = EnvLabel { app: request.manifest.app.clone(), env: request.env.clone() };
+    if request.expires.is_none() && !state.env_of(org, &label).is_some_and(|env| state.is_preview(env)) {
+        return;
+    }
+    for name in request.manifest.route_passwords() {
+        request.manifest.secrets.required.remove(&name);
+        request.manifest.secrets.generate.insert(name);
+    }
 }
 
 /// The command of an apply that may create or renew a preview.

@@ -366,7 +366,10 @@ pub(crate) async fn reveal(write: Write<RevealRequest>, env: EnvironmentRef) -> 
     let http = &write.http;
     let state = &write.state;
     let RevealRequest { name } = write.body;
-    write.caller.must_reveal(state)?;
+    // The password of a preview's route is generated for the people who deploy and review it.
+    if !(state.is_preview(env.id) && state.is_route_password(env.id, &name)) {
+        write.caller.must_reveal(state)?;
+    }
     let org = env.org;
     let env = env.id;
     let not_found = || missing(format_args!("secret {name} of {}", state.env_label(env)));

@@ -16,6 +16,7 @@ mod jitter;
 #[cfg(target_os = "linux")]
 mod listeners;
 pub mod metrics;
+mod password_hash;
 pub mod plan_store;
 #[cfg(target_os = "linux")]
 mod precise_timer;
@@ -39,6 +40,7 @@ pub use interfaces::{host_addresses, instance_interface, own_addresses};
 pub use jitter::jittered;
 #[cfg(target_os = "linux")]
 pub use listeners::{Listener, Transport, in_network_of, listeners, parse_socket_row};
+pub use password_hash::hash_credentials;
 pub use random::{OsRandom, Random, SimRandom};
 pub use real_disk::{RealDisk, SpareSpace, open_files};
 pub use sealing_key::SealingKey;

@@ -3,6 +3,7 @@
 //! The text form is TOML (`holdfast.toml`), read strictly by the command line; on the wire and in
 //! the log it is this structure. [`Manifest::errors`] holds the rules that need no other state.
 
+mod basic_auth;
 mod check;
 mod check_files;
 mod check_runtime;
@@ -23,6 +24,7 @@ mod string_values;
 mod task;
 mod volume;
 
+pub use basic_auth::{BasicAuth, PasswordHash};
 pub use check::ValidationError;
 pub use folder::Folder;
 pub use placement::Placement;

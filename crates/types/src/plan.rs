@@ -7,7 +7,9 @@
 use crate::{
     ByteSize, Digest, DurationMs, EnvId, Epoch, EventId, Generation, HostName, HostPattern, InstanceId,
     MilliCpu, Name, NamespacePath, NodeId, RouteId, SecretKey, StopSignal, Timestamp, VolumeId,
-    manifest::{File, Folder, Health, HttpOptions, HttpVersion, ProxyProtocol, RouteRules, is_default},
+    manifest::{
+        File, Folder, Health, HttpOptions, HttpVersion, PasswordHash, ProxyProtocol, RouteRules, is_default,
+    },
     microvm::{MicroVm, Support},
     network::{Remote, Services},
     plan_lineage::{Adoption, PlanVersion},
@@ -288,6 +290,10 @@ pub struct EdgeRoute {
     /// no other instances.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub own_instances: BTreeMap<InstanceId, Ipv6Addr>,
+    /// The hash for `basic_auth`, which a server adds when it sends the plan to an edge. A route with `basic_auth` and
+    /// without a hash is closed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub password: Option<PasswordHash>,
 }
 
 impl EdgeRoute {
@@ -296,7 +302,16 @@ impl EdgeRoute {
         let http = HttpOptions::default();
         let rules = RouteRules::default();
         let own_instances = BTreeMap::new();
-        Self { env, matches, proxy_protocol: ProxyProtocol::Off, backends, http, rules, own_instances }
+        Self {
+            env,
+            matches,
+            proxy_protocol: ProxyProtocol::Off,
+            backends,
+            http,
+            rules,
+            own_instances,
+            password: None,
+        }
     }
 }
 

@@ -146,7 +146,7 @@ operations! {
     /// Roll secrets back to an earlier version
     SECRETS_ROLLBACK: Write<SecretsRollbackRequest> =
         write("/v1/orgs/{org}/apps/{app}/envs/{env}/secrets/rollback", Deploy);
-    /// Reveal a secret (needs the scope secrets:reveal)
+    /// Reveal a secret (needs the scope secrets:reveal, except for the password of a preview's route)
     SECRETS_REVEAL: Write<RevealRequest> =
         write("/v1/orgs/{org}/apps/{app}/envs/{env}/secrets/reveal", Deploy);
     /// List the volumes of an org

@@ -66,8 +66,10 @@ impl State {
 
 /// Gives a route without a mode the default one. Returns a warning if that is `http` and the port seems to speak TLS.
 fn fill_mode(manifest: &Manifest, route: &mut Route) -> Option<String> {
-    let has_http_keys =
-        !route.path.is_root() || route.http != Default::default() || route.redirect_to.is_some();
+    let has_http_keys = !route.path.is_root()
+        || route.http != Default::default()
+        || route.redirect_to.is_some()
+        || route.basic_auth.is_some();
     let could_be_tls = route.mode.is_none() && !has_http_keys && !speaks_http(manifest, route);
     let key = Route { mode: Some(RouteMode::Tls), ..route.clone() }.key();
     route.mode = Some(route.mode());

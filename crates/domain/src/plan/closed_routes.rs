@@ -40,9 +40,23 @@ pub(super) fn closures(state: &State, observed: &Observed, route: &Route) -> Vec
             } else {
                 certificates::lacking(state, observed, host)
             };
-            own.into_iter().chain(http_error(state, observed, host).map(of_edge)).collect()
+            let all = missing_password(state, route).into_iter().chain(own);
+            all.chain(http_error(state, observed, host).map(of_edge)).collect()
         }
     }
+}
+
+/// Says so if the secret with the password of a route is not set.
+fn missing_password(state: &State, route: &Route) -> Option<RouteClosure> {
+    let secret = &route.rules.basic_auth.as_ref()?.secret;
+    if state.has_secret(Some(route.env), secret) {
+        return None;
+    }
+    let env = state.envs.get(&route.env)?;
+    let app = &state.apps.get(&env.app)?.name;
+    let detail =
+        format!("its password is not set: holdfast secrets set {secret} --app {app} --env {}", env.name);
+    Some(RouteClosure { cause: ClosureCause::NoPassword, detail })
 }
 
 /// Why an edge does not open the port of a TCP or UDP route.

@@ -333,7 +333,7 @@ fn closed_health(inventory: &Inventory<'_>, route: &Route, causes: &[RouteClosur
     let has = |cause| causes.iter().any(|closure| closure.cause == cause);
     let edges = inventory.observed.nodes.values().filter(|seen| seen.edge.is_some()).count();
     match &route.matches {
-        _ if has(ClosureCause::ServerName) => Down,
+        _ if has(ClosureCause::ServerName) || has(ClosureCause::NoPassword) => Down,
         _ if has(ClosureCause::CertificateOrdered) => Deploying,
         _ if has(ClosureCause::NoCertificate) && route.http.redirect => Down,
         RouteMatch::Http { host, .. } if !host.is_local() => Degraded,

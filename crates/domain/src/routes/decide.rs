@@ -32,7 +32,7 @@ pub(crate) struct RouteRequest<'a> {
 }
 
 /// Takes the names and ports of a manifest that its environment does not have yet. Those that it has are not checked
-/// again, and get new allowed ranges at once: no new instance is to serve a client that its release excludes.
+/// again, and get new allowed ranges and passwords at once: no new instance is to serve a client that its release excludes.
 pub(crate) fn new_routes(
     state: &State,
     request: RouteRequest<'_>,
@@ -47,8 +47,12 @@ pub(crate) fn new_routes(
         let own = state.route_keys.get(&key).and_then(|id| Some((*id, state.routes.get(id)?)));
         let own = own.filter(|(_, own)| own.env == env);
         if let Some((route, own)) = own {
-            if declared.allow_from.is_some() && declared.allow_from != own.rules.allow_from {
-                let rules = RouteRules { allow_from: declared.allow_from.clone(), ..own.rules.clone() };
+            let rules = RouteRules {
+                allow_from: declared.allow_from.clone().or_else(|| own.rules.allow_from.clone()),
+                basic_auth: declared.basic_auth.clone().or_else(|| own.rules.basic_auth.clone()),
+                ..own.rules.clone()
+            };
+            if rules != own.rules {
                 events.push(Event::RouteRulesSet { route, rules });
             }
             continue;
@@ -133,25 +137,32 @@ pub(crate) fn changed_routes(state: &State, env: EnvId, manifest: &Manifest) -> 
 }
 
 /// What a failed deploy takes back: the routes that the `serving` release does not declare. Instances of both releases may
-/// be left, so the allowed ranges of both hold.
+/// be left, so the allowed ranges of both hold, and a password of either. If both have one, that of the serving
+/// release returns.
 pub(crate) fn reverted_routes(state: &State, env: EnvId, serving: &Manifest) -> Vec<Event> {
     let declared: BTreeMap<RouteMatch, &Declared> =
         serving.routes.iter().filter_map(|route| Some((route.key()?, route))).collect();
     let mut events = Vec::new();
     for (route, current) in state.routes_of(env) {
-        let is_open = current.rules.allow_from.is_none();
+        let is_open = !current.rules.is_restricted();
         let has_wider = || {
             declared
                 .iter()
                 .any(|(key, wider)| wider.process == current.process && key.covers(&current.matches))
         };
         match declared.get(&current.matches) {
-            Some(own) if is_open && own.allow_from.is_some() => {
-                let rules = RouteRules { allow_from: own.allow_from.clone(), ..current.rules.clone() };
-                events.push(Event::RouteRulesSet { route, rules });
+            Some(own) => {
+                let rules = RouteRules {
+                    allow_from: current.rules.allow_from.clone().or_else(|| own.allow_from.clone()),
+                    basic_auth: own.basic_auth.clone().or_else(|| current.rules.basic_auth.clone()),
+                    ..current.rules.clone()
+                };
+                if rules != current.rules {
+                    events.push(Event::RouteRulesSet { route, rules });
+                }
             }
             None if is_open || !has_wider() => events.push(Event::RouteRemoved { route }),
-            Some(_) | None => {}
+            None => {}
         }
     }
     events

@@ -121,6 +121,11 @@ impl<'a> Names<'a> {
                 let site = site.filter(|site| paths.insert((&site.process, &with_port.path)));
                 route.host = Some(site.map_or(own, |site| self.host(site, None)));
                 if !keys.insert(route.key()) {
+                    // In a preview, routes of several hosts become one. It must not be open if one of them had a password.
+                    let key = route.key();
+                    if let Some(kept) = manifest.routes.iter_mut().find(|kept| kept.key() == key) {
+                        kept.basic_auth = kept.basic_auth.take().or(route.basic_auth);
+                    }
                     continue;
                 }
             }

@@ -373,3 +373,24 @@ fn closed_path_is_closed_at_once_and_after_a_failed_deploy() {
     sim.run(60);
     assert!(!is_closed(&sim));
 }
+
+#[test]
+fn password_holds_from_the_start_of_a_deploy_to_the_end_of_the_next() {
+    let mut sim = sim();
+    let open = app("shop", RouteMode::Http, "shop.example");
+    let mut closed = open.clone();
+    let basic_auth = serde_json::json!({ "user": "team", "secret": "PASSWORD" });
+    closed.routes[0].basic_auth = serde_json::from_value(basic_auth).expect("a password");
+    let is_open = |sim: &SimCluster| {
+        edge_plan(&sim.state, "test").routes.values().all(|route| route.rules.basic_auth.is_none())
+    };
+    sim.apply(open.clone()).expect("applied");
+    settle(&mut sim, |_, _| ());
+    sim.apply(closed).expect("applied");
+    assert!(!is_open(&sim));
+    settle(&mut sim, |sim, _| assert!(!is_open(sim)));
+    sim.apply(open).expect("applied");
+    assert!(!is_open(&sim));
+    settle(&mut sim, |_, _| ());
+    assert!(is_open(&sim));
+}

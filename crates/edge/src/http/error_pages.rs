@@ -1,9 +1,10 @@
 //! Responses of the edge itself. They name the request id and nothing of the inside: no address, instance or error.
 
 use super::{body::Download, headers::REQUEST_ID, request_validation::Ambiguous};
+use crate::password_guesses::GUESS_WINDOW_MS;
 use hyper::{
     Response, StatusCode,
-    header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, RETRY_AFTER},
+    header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE},
     http::request::Parts,
 };
 
@@ -16,6 +17,12 @@ pub enum Refusal {
     NoRoute,
     #[error("This app is not open to your address.")]
     NotAllowed,
+    #[error("This app needs a user name and a password.")]
+    Unauthorized,
+    #[error("There were too many wrong passwords. Try again in a minute.")]
+    TooManyGuesses,
+    #[error("This app is closed until its owner sets its password.")]
+    NoPassword,
     #[error("This server is not a forward proxy.")]
     Connect,
     #[error("The request body did not arrive in time.")]
@@ -44,6 +51,9 @@ impl Refusal {
             Self::Malformed(_) => StatusCode::BAD_REQUEST,
             Self::NoRoute => StatusCode::NOT_FOUND,
             Self::NotAllowed => StatusCode::FORBIDDEN,
+            Self::Unauthorized => StatusCode::UNAUTHORIZED,
+            Self::TooManyGuesses => StatusCode::TOO_MANY_REQUESTS,
+            Self::NoPassword => StatusCode::SERVICE_UNAVAILABLE,
             Self::Connect => StatusCode::NOT_IMPLEMENTED,
             Self::SlowClient => StatusCode::REQUEST_TIMEOUT,
             Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
@@ -98,6 +108,13 @@ pub fn refusal(refusal: Refusal, id: &HeaderValue, form: Form) -> Response<Downl
     response.headers_mut().insert(REQUEST_ID, id.clone());
     if status == StatusCode::SERVICE_UNAVAILABLE {
         response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
+    }
+    if refusal == Refusal::Unauthorized {
+        let challenge = HeaderValue::from_static("Basic realm=\"Restricted\", charset=\"UTF-8\"");
+        response.headers_mut().insert(WWW_AUTHENTICATE, challenge);
+    }
+    if refusal == Refusal::TooManyGuesses {
+        response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(GUESS_WINDOW_MS / 1000));
     }
     response
 }

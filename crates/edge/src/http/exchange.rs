@@ -38,6 +38,8 @@ pub struct Exchange {
     pub id: HeaderValue,
     pub options: HttpOptions,
     pub rewrite: Option<Rewrite>,
+    /// Whether the request has the password of its route, which the app does not get.
+    pub has_password: bool,
     pub started: Instant,
     /// The body of the request, if it has one.
     pub upload: Option<UploadHandle>,
@@ -96,6 +98,7 @@ impl Exchange {
             request,
             id,
             options: route.options,
+            has_password: route.rules.basic_auth.is_some(),
             started: Instant::now(),
             upload: None,
             buffer_holders: (route.options.buffer_requests && has_http1).then_some(holders),

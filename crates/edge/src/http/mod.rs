@@ -12,6 +12,7 @@
 
 mod app_socket;
 mod backend_pool;
+mod basic_auth;
 mod behind_proxy;
 mod body;
 mod client_connection;

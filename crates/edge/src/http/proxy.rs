@@ -11,6 +11,7 @@
 
 use super::{
     backend_pool::Borrowed,
+    basic_auth,
     behind_proxy::Scheme,
     body::{self, Download, Progress, Source, Upload},
     client_connection::{Client, InProgress},
@@ -38,8 +39,8 @@ use hyper::{
     Method, Request, Response, StatusCode, Version,
     body::{Body, Incoming},
     header::{
-        CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, STRICT_TRANSPORT_SECURITY, TRANSFER_ENCODING,
-        UPGRADE,
+        AUTHORIZATION, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, STRICT_TRANSPORT_SECURITY,
+        TRANSFER_ENCODING, UPGRADE,
     },
     http::request::Parts,
     upgrade::OnUpgrade,
@@ -180,6 +181,8 @@ fn admit(mut request: InProgress, id: &HeaderValue, head: &Parts) -> Result<Admi
         return to_https();
     }
     let route = route.ok_or(Refusal::NoRoute)?;
+    // This comes after the redirect to HTTPS, so that no browser is asked to send a password in the clear.
+    basic_auth::check(client, route, &head.headers)?;
     Ok(Admitted::Routed(Exchange::new(request, id.clone(), route, head, &origin), origin))
 }
 
@@ -214,6 +217,9 @@ fn forward(
         head.extensions.remove::<OnUpgrade>().and_then(|on| Some((on, headers::upgrade(&head.headers)?)));
     let body = Upload::new(body, &head, &client, limit);
     headers::clean_request(&mut head.headers);
+    if exchange.has_password {
+        head.headers.remove(AUTHORIZATION);
+    }
     if let Some(rewrite) = &exchange.rewrite {
         rewrite.request(&mut head);
     }

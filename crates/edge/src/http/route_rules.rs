@@ -40,13 +40,19 @@ pub fn check(
     head: &Parts,
 ) -> Result<Option<Response<Download>>, Refusal> {
     let path = head.uri.path();
-    if routes.has_ranges() {
+    if routes.is_restricted() {
         // Some apps, such as those of Express, take `/Admin` for `/admin`.
         let lenient = routes.by_path_in_any_case(&normalized(path));
         let admits =
             |route: &Route| closed_routes::admits(&client.shared, route, client.address, client.arrival);
         if !lenient.into_iter().chain([route]).all(admits) {
             return Err(Refusal::NotAllowed);
+        }
+        // Only the password of the route that serves the request is asked for.
+        if lenient.is_some_and(|other| other.id != route.id && other.rules.basic_auth.is_some()) {
+            return Err(Refusal::Malformed(
+                "The path is ambiguous: in another spelling it needs a password.",
+            ));
         }
         // An app that does not resolve dots stays in the closed path that they seem to leave.
         if has_parent_segment(path) {

@@ -88,7 +88,7 @@ pub enum SecretsVerb {
         #[arg(id = "secrets_version", value_name = "VERSION")]
         version: Option<u32>,
     },
-    /// Print the value of a secret; needs a token with the scope secrets:reveal, and is logged
+    /// Print the value of a secret; is logged, and needs the scope secrets:reveal, except for the password of a preview's route
     Show { name: SecretKey },
     /// Encrypt all data keys with the newest master key, after it was added in front of the old one
     RotateKey,

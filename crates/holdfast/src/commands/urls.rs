@@ -43,7 +43,18 @@ pub struct WithUrls<'a, T> {
 /// Empty if it cannot be read. Neither that nor a bad verdict changes the outcome of a deploy.
 pub async fn read(context: &Context, env: &EnvironmentName) -> Serving {
     let Ok(status) = context.client.read(routes::ENV, &env.names()).await else { return Serving::default() };
-    Serving { urls: of(&status.routes), lines: verdict_lines(&status), verdict: Some(status.verdict) }
+    let mut lines = verdict_lines(&status);
+    if status.expires.is_some() {
+        lines.extend(status.routes.iter().filter_map(password_note));
+    }
+    Serving { urls: of(&status.routes), lines, verdict: Some(status.verdict) }
+}
+
+/// Says how to log in to a route of a preview, if that has a password.
+fn password_note(route: &RouteRow) -> Option<String> {
+    let user = &route.basic_auth.as_ref()?.user;
+    let command = route.password_command()?;
+    Some(format!("note: log in to {} as {user}; to see the password: {command}", route.address()))
 }
 
 /// Those of `web` come first, and of each process the shortest. Redirects are left out.

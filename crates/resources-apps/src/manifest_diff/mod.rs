@@ -160,16 +160,21 @@ fn entry(route: &Route) -> String {
     }
 }
 
-/// Routes with allowed ranges that an open route to the same port leads around.
+/// Routes with allowed ranges or a password that an open route to the same port leads around.
 pub fn range_warnings(routes: &[Route]) -> Vec<String> {
+    let mut warnings = bypass_warnings(routes, "allow_from", |route| route.allow_from.is_some());
+    warnings.extend(bypass_warnings(routes, "basic_auth", |route| route.basic_auth.is_some()));
+    warnings
+}
+
+/// The same for one key of a route, which `has_key` looks for.
+fn bypass_warnings(routes: &[Route], key: &str, has_key: fn(&Route) -> bool) -> Vec<String> {
     let is_udp = |route: &Route| matches!(route.key(), Some(RouteMatch::Udp { .. }));
     let warning = |closed: &Route| {
-        let process = closed.allow_from.as_ref().and(closed.process.as_ref())?;
+        let process = closed.process.as_ref().filter(|_| has_key(closed))?;
         let has_route_at = |open: &Route| {
             open.host.is_some()
-                && routes
-                    .iter()
-                    .any(|it| it.host == open.host && it.path == closed.path && it.allow_from.is_some())
+                && routes.iter().any(|it| it.host == open.host && it.path == closed.path && has_key(it))
         };
         let reaches_path = |open: &Route| {
             if closed.http.strip_path {
@@ -180,12 +185,13 @@ pub fn range_warnings(routes: &[Route]) -> Vec<String> {
         };
         let open = routes.iter().find(|&open| {
             open.allow_from.is_none()
+                && open.basic_auth.is_none()
                 && open.leads_to(process)
                 && (&open.port, is_udp(open)) == (&closed.port, is_udp(closed))
                 && (open.http.strip_path || reaches_path(open))
         })?;
         Some(format!(
-            "the route {} has allow_from, but all clients reach the same port of {process} through {}",
+            "the route {} has {key}, but all clients reach the same port of {process} through {}",
             closed.key()?,
             open.key()?
         ))

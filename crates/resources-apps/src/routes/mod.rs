@@ -3,7 +3,8 @@
 pub(crate) mod ports;
 
 use holdfast_api::{
-    AppDomain, BackendRow, Page, RouteGrant, RouteGrantWithdrawal, RouteRow, RouteState as ApiState,
+    AppDomain, ApplyRequest, BackendRow, Page, RouteGrant, RouteGrantWithdrawal, RouteRow,
+    RouteState as ApiState,
 };
 use holdfast_domain::{
     Command, State,
@@ -17,7 +18,7 @@ use holdfast_domain::{
 };
 use holdfast_server_http::{Read, Result, Write, lookup::EnvironmentRef};
 use holdfast_types::{
-    OrgId, RouteId,
+    EnvId, OrgId, RouteId, SecretKey,
     manifest::EnvLabel,
     plan::{EdgePlan, RouteMatch},
 };
@@ -61,6 +62,24 @@ pub(crate) async fn domain(read: Read, (): ()) -> Result<AppDomain> {
 /// `POST /v1/domain`
 pub(crate) async fn set_domain(write: Write<AppDomain>, (): ()) -> Result<Command> {
     Ok(Command::Domain(write.body.domain))
+}
+
+/// Warns of the routes that an apply would leave closed, because the secrets with their passwords are not set.
+pub(crate) fn missing_passwords(state: &State, env: Option<EnvId>, request: &ApplyRequest) -> Vec<String> {
+    let manifest = &request.manifest;
+    let mut missing = manifest.route_passwords();
+    missing.retain(|name| {
+        !(state.has_secret(env, name)
+            || manifest.secrets.generate.contains(name)
+            || request.secrets.contains_key(name))
+    });
+    let warning = |name: SecretKey| {
+        format!(
+            "a route stays closed until its password is set: holdfast secrets set {name} --app {} --env {}",
+            manifest.app, request.env
+        )
+    };
+    missing.into_iter().map(warning).collect()
 }
 
 /// The address of an HTTP route in a browser.
@@ -108,6 +127,7 @@ pub(crate) fn row(
         port: route.port.clone(),
         redirect_to: route.rules.redirect_to.as_ref().map(ToString::to_string),
         allow_from: route.rules.allow_from.iter().flatten().map(ToString::to_string).collect(),
+        basic_auth: route.rules.basic_auth.clone(),
         mode: route.matches.mode(),
         host,
         path,

@@ -60,6 +60,7 @@ async fn answer(
     let node = caller.node()?;
     let state = http.core.state();
     check_role(&state, node, role)?;
+    check_master_key(&http, &state, role).await?;
     let held = validate_plan_id(query.held())?;
     let identity = http.core.cluster_id();
     let origin = state.plan_origin(&identity, &held);
@@ -99,6 +100,31 @@ async fn answer(
         _permit: permit,
     };
     if query.poll { feed.poll().await } else { Ok(streams::respond(streams::pieces(feed))) }
+}
+
+/// Sends an edge to another server if this one cannot hash the passwords of routes. The leader goes on and closes those
+/// routes: it may be the only server, and all other routes need their plans.
+async fn check_master_key(http: &Http, state: &Decided, role: NodeRole) -> Result<()> {
+    if role != NodeRole::Edge {
+        return Ok(());
+    }
+    let Ok(keyring) = http.core.keyring() else { return Ok(()) };
+    let error = keyring.route_password_error(state).await;
+    match error {
+        Some(error) if !http.core.leads() => {
+            Err(refused(Code::Unavailable, format!("cannot read the passwords of routes: {error}")))
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// The plan of an edge, with the hashes of its routes' passwords.
+fn edge_plan(http: &Http, state: &Decided, identity: &str, node: NodeId) -> EdgePlan {
+    let mut plan = node_plans::edge_plan_of(state, identity, node);
+    if let Ok(keyring) = http.core.keyring() {
+        keyring.hash_route_passwords(state, &mut plan);
+    }
+    plan
 }
 
 /// Checks the name of a plan.
@@ -154,17 +180,25 @@ struct PlanStream {
 
 impl PlanStream {
     /// The plan, if it is newer than that of the node and may be sent.
-    fn due(&mut self) -> Option<Plan> {
+    ///
+    /// # Errors
+    /// The node has to ask another server.
+    async fn due(&mut self) -> Result<Option<Plan>> {
         let state = self.http.core.state();
-        let waits = self.waits(&state);
-        let newest = newest(&state, self.node, self.role)?;
+        check_master_key(&self.http, &state, self.role).await?;
+        Ok(self.newer_plan(&state))
+    }
+
+    fn newer_plan(&mut self, state: &Decided) -> Option<Plan> {
+        let waits = self.waits(state);
+        let newest = newest(state, self.node, self.role)?;
         if newest <= self.held || self.http.core.foreign_plan_error(self.node).is_some() || waits {
             return None;
         }
         let identity = self.http.core.cluster_id();
         let plan = match self.role {
-            NodeRole::Agent => Plan::Node(Box::new(node_plans::node_plan(&state, &identity, self.node)?)),
-            NodeRole::Edge => Plan::Edge(node_plans::edge_plan_of(&state, &identity, self.node)),
+            NodeRole::Agent => Plan::Node(Box::new(node_plans::node_plan(state, &identity, self.node)?)),
+            NodeRole::Edge => Plan::Edge(edge_plan(&self.http, state, &identity, self.node)),
         };
         self.held = newest;
         Some(plan)
@@ -201,7 +235,7 @@ impl PlanStream {
         let until = Instant::now() + Duration::from(limits::POLL_WAIT);
         loop {
             self.caller.still(&self.http)?;
-            if let Some(plan) = self.due() {
+            if let Some(plan) = self.due().await? {
                 return Ok(plan.answer());
             }
             let over = tokio::select! {
@@ -228,7 +262,7 @@ impl Producer for PlanStream {
             if !self.lives() {
                 return None;
             }
-            if let Some(plan) = self.due() {
+            if let Some(plan) = self.due().await.ok()? {
                 return Some(plan.message(self.held));
             }
             let log_request = async {

@@ -13,6 +13,7 @@
 mod cipher;
 mod joining;
 mod key_source;
+mod route_passwords;
 
 pub use cipher::AssociatedData;
 pub use cipher::DataKey;

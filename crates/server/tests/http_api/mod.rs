@@ -37,6 +37,7 @@ mod pushed_images;
 mod quotas;
 mod reads;
 mod roles;
+mod route_passwords;
 mod scopes;
 mod secrets;
 mod server;

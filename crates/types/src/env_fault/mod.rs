@@ -172,6 +172,8 @@ pub struct RouteClosure {
 pub enum ClosureCause {
     /// The host is the name of a Holdfast server.
     ServerName,
+    /// The secret with the password of the route is not set.
+    NoPassword,
     /// The first certificate of the host is being ordered.
     CertificateOrdered,
     /// The certificate of the host has expired, or none is coming.

@@ -226,6 +226,7 @@ impl Route {
         let http_only = [
             ("host", "a wildcard", self.host.as_ref().is_some_and(|host| host.exact().is_none())),
             ("path", "a path", !self.path.is_root()),
+            ("basic_auth", "a password", self.basic_auth.is_some()),
             ("redirect_to", "a redirect", self.redirect_to.is_some()),
             ("http", "these options", self.http != HttpOptions::default()),
         ];

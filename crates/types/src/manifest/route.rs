@@ -1,6 +1,6 @@
 //! Routes as a manifest declares them.
 
-use super::{ClientRange, Manifest, Process, RedirectTarget, RouteRules, is_default, is_yes, yes};
+use super::{BasicAuth, ClientRange, Manifest, Process, RedirectTarget, RouteRules, is_default, is_yes, yes};
 use crate::{
     ByteSize, DurationMs, HostName, HostPattern, Name, PathPrefix,
     manifest::route_default_limits::{
@@ -33,6 +33,9 @@ pub struct Route {
     /// environments.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allow_from: Option<BTreeSet<ClientRange>>,
+    /// For `http`: the user name and the secret with the password that clients must give; absent means none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub basic_auth: Option<BasicAuth>,
     /// The name or number of its port; absent means the process's only port, else the only TCP port that its image
     /// exposes.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "name_or_number")]
@@ -74,6 +77,7 @@ impl Route {
             process: Some(process),
             redirect_to: None,
             allow_from: None,
+            basic_auth: None,
             port: Some(port),
             mode: Some(mode),
             listen: None,
@@ -98,7 +102,11 @@ impl Route {
 
     /// What edges do before they look for a backend.
     pub fn rules(&self) -> RouteRules {
-        RouteRules { allow_from: self.allow_from.clone(), redirect_to: self.redirect_to.clone() }
+        RouteRules {
+            allow_from: self.allow_from.clone(),
+            basic_auth: self.basic_auth.clone(),
+            redirect_to: self.redirect_to.clone(),
+        }
     }
 
     /// Whether it is an HTTP route that has no name yet. A release has none of these.

@@ -1,7 +1,7 @@
 //! Which clients a route serves, and where it redirects them.
 
 use super::{
-    Manifest, Route, Scheme, ValidationError,
+    BasicAuth, Manifest, Route, Scheme, ValidationError,
     check::{Errors, invalid},
     is_default,
 };
@@ -23,6 +23,9 @@ pub struct RouteRules {
     /// The clients that are served; `None` for all.
     #[serde(skip_serializing_if = "is_default")]
     pub allow_from: Option<BTreeSet<ClientRange>>,
+    /// The user name and password that they must give; `None` for none.
+    #[serde(skip_serializing_if = "is_default")]
+    pub basic_auth: Option<BasicAuth>,
     /// Where they are sent, if the route has no process.
     #[serde(skip_serializing_if = "is_default")]
     pub redirect_to: Option<RedirectTarget>,
@@ -40,6 +43,11 @@ pub enum ClientKind {
 }
 
 impl RouteRules {
+    /// Whether it refuses some clients, by their address or for lack of a password.
+    pub const fn is_restricted(&self) -> bool {
+        self.allow_from.is_some() || self.basic_auth.is_some()
+    }
+
     /// Whether a client with this address is served. `kind` is called only if the address is in a range.
     ///
     /// A range admits no instance of another environment, unless it is the whole internet (`0.0.0.0/0`, `::/0`). A host
@@ -138,12 +146,21 @@ as_text!(RedirectTarget, "a host or a URL, as in \"shop.example\"");
 plain_schema!(RedirectTarget, "host or URL", "string");
 
 impl Route {
-    /// Checks the keys of ranges, redirects and stripping. `path` is `routes[N]`.
+    /// Checks the keys of ranges, passwords, redirects and stripping. `path` is `routes[N]`.
     pub(super) fn check_rules(&self, path: &str) -> Result<(), ValidationError> {
         let at = |key: &str| format!("{path}.{key}");
         if self.allow_from.as_ref().is_some_and(|ranges| !(1..=RANGES_MAX).contains(&ranges.len())) {
             let problem = format!("expected 1 to {RANGES_MAX} ranges; leave it out to serve all clients");
             return invalid(at("allow_from"), problem);
+        }
+        if let Some(basic_auth) = &self.basic_auth {
+            basic_auth.check(&at("basic_auth"))?;
+            if self.redirect_to.is_some() {
+                return invalid(
+                    at("basic_auth"),
+                    "a redirect has no password; put it on the route of the target",
+                );
+            }
         }
         if self.http.strip_path && self.path.is_root() {
             return invalid(at("http.strip_path"), "there is nothing to strip: set `path`, as in \"/api\"");
@@ -203,7 +220,18 @@ mod tests {
         let to = |host: &str, target: &str| json!({ "host": host, "redirect_to": target });
         let on = |mode: &str| json!({ "mode": mode, "listen": 27015, "process": "web", "port": 80 });
         let app = json!({ "host": "a.test", "path": "/app", "process": "web" });
+        let auth = |user: &str| json!({ "user": user, "secret": "PASSWORD" });
         for (routes, path) in [
+            (json!([{ "process": "web", "basic_auth": auth("team") }]), ""),
+            (json!([{ "process": "web", "basic_auth": auth("a:b") }]), "routes[0].basic_auth.user"),
+            (
+                json!([{ "host": "a.test", "redirect_to": "b.test", "basic_auth": auth("a") }]),
+                "routes[0].basic_auth",
+            ),
+            (
+                json!([{ "listen": 27015, "process": "web", "port": 80, "basic_auth": auth("a") }]),
+                "routes[0].basic_auth",
+            ),
             (json!([to("www.a.test", "a.test"), to("a.test", "a.test/app"), app]), ""),
             (json!([on("tcp"), on("udp")]), ""),
             (json!([on("udp"), on("udp")]), "routes[1]"),

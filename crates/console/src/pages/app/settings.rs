@@ -260,6 +260,11 @@ fn route_list(app: &AppPage, dns: &ApiResult<Dns>, certificates: &ApiResult<Vec<
             p .note { "DNS was not checked: " (why) ". " code { "holdfast doctor" } " checks it from your machine." }
         }
         (routes_table("List of routes", &app.status.routes, &[("DNS", &dns_of), ("Certificate", &certificate_of)]))
+        @if app.status.expires.is_some() {
+            @for line in app.status.routes.iter().filter_map(RouteRow::password_command) {
+                p .note { "This preview has a password of its own. To see it, run " code { (line) } "." }
+            }
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Sticky sessions, redirects, stripped prefixes and allowed ranges, with curl as the client.
+//! Sticky sessions, redirects, stripped prefixes, allowed ranges and passwords, with curl as the client.
 
 use super::*;
 use std::{collections::BTreeSet, net::Ipv4Addr};
@@ -109,6 +109,56 @@ async fn prefix_is_stripped_and_closed_paths_stay_closed() {
         let output = curl(&site, from, &format!("{HOST}{path}"), &claims).await;
         assert!(output.contains(expected) && !output.contains("claimed"), "{path}: {output}");
     }
+}
+
+/// A route for the user `team` with the password `sesame`.
+fn with_password(mut route: EdgeRoute) -> EdgeRoute {
+    let secret = "PASSWORD".parse().expect("a name");
+    route.rules.basic_auth = Some(holdfast_types::manifest::BasicAuth { user: "team".to_owned(), secret });
+    route.password = Some(holdfast_rt::hash_credentials([7; 32], b"dGVhbTpzZXNhbWU"));
+    route
+}
+
+#[tokio::test]
+async fn password_guards_its_route_and_does_not_reach_the_app() {
+    let app = mirror(1).await;
+    let admin = with_password(route("a.shop.test/admin", &[&app]));
+    let unset = EdgeRoute { password: None, ..with_password(route("a.shop.test/unset", &[&app])) };
+    let site = site(vec![route(HOST, &[&app]), admin, unset]).await;
+    for (path, user, expected) in [
+        ("/admin", "team:sesame", "\nGET /admin "),
+        ("/admin", "team:other", "401 Unauthorized"),
+        ("/admin", "other:sesame", "401 Unauthorized"),
+        ("/Admin", "team:other", "400 Bad Request"),
+        ("/a/../admin", "team:other", "400 Bad Request"),
+        ("/unset", "team:sesame", "503 Service Unavailable"),
+    ] {
+        let output = curl(&site, 1, &format!("{HOST}{path}"), &["-u", user]).await;
+        assert!(output.contains(expected) && !output.contains("dGVhbTp"), "{path}: {output}");
+    }
+    let challenge = curl(&site, 1, "a.shop.test/admin", &[]).await.to_lowercase();
+    assert!(challenge.contains("www-authenticate: basic "), "{challenge}");
+    let plain = site.plain("GET /admin HTTP/1.1\r\nHost: a.shop.test\r\nConnection: close\r\n\r\n").await;
+    assert!(plain.starts_with("HTTP/1.1 308"), "{plain}");
+}
+
+#[tokio::test]
+async fn guesses_are_limited_and_acme_challenges_need_no_password() {
+    let routes = vec![with_password(route(HOST, &[&mirror(1).await]))];
+    let site = site(routes.clone()).await;
+    for number in 0..10 {
+        let output = curl(&site, 1, HOST, &["-u", &format!("team:{number}")]).await;
+        assert!(output.contains("401 Unauthorized"), "{output}");
+    }
+    let key_authorization = "token.thumbprint".to_owned();
+    let challenge =
+        holdfast_types::plan::Challenge { host: HOST.parse().expect("a host"), key_authorization };
+    site.publish(EdgePlan { challenges: vec![challenge], ..site.plan(2, routes) }).await;
+    let limited = curl(&site, 1, HOST, &["-u", "team:sesame"]).await;
+    assert!(limited.contains("429 Too Many Requests"), "a new plan forgets no guess: {limited}");
+    assert_eq!(app_of(&curl(&site, 2, HOST, &["-u", "team:sesame"]).await), "app 1");
+    let answer = curl(&site, 1, "a.shop.test/.well-known/acme-challenge/token", &[]).await;
+    assert!(answer.ends_with("token.thumbprint"), "{answer}");
 }
 
 #[tokio::test]

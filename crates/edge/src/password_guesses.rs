@@ -1,0 +1,124 @@
+//! Limits the guesses at the password of one route.
+//!
+//! Each route has its own counts, so guesses at one tenant's route cost another tenant nothing. A client that is over a
+//! limit is refused even with the right password: otherwise it could go on guessing.
+
+use holdfast_rt::ClientAddress;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The time after which the counts start again.
+pub const GUESS_WINDOW_MS: u64 = 60_000;
+/// Wrong passwords of one address in a window.
+const CLIENT_GUESSES_MAX: u32 = 10;
+/// Wrong passwords of all addresses in a window. After them, only known clients may try.
+const ROUTE_GUESSES_MAX: u32 = 1000;
+/// Addresses that a route remembers for having given the right password.
+const KNOWN_CLIENTS_MAX: usize = 1024;
+
+/// What a request has offered as the password.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Guess {
+    Right,
+    /// A wrong one, with its hash.
+    Wrong([u8; 32]),
+}
+
+/// What becomes of a request that has offered a password.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ruling {
+    Admitted,
+    Refused,
+    /// There were too many wrong passwords. The client does not learn whether this one is right.
+    Limited,
+}
+
+/// The recent guesses at one route.
+#[derive(Debug, Default)]
+pub struct Guesses {
+    /// The number of the present window.
+    window: u64,
+    total: u32,
+    /// It has at most [`ROUTE_GUESSES_MAX`] entries besides those of known clients.
+    failures: BTreeMap<ClientAddress, Failures>,
+    known: BTreeSet<ClientAddress>,
+}
+
+#[derive(Debug, Default)]
+struct Failures {
+    count: u32,
+    /// The hash of the last wrong password.
+    last: [u8; 32],
+}
+
+impl Guesses {
+    /// Counts a guess and rules on it. `now_ms` is of a steady clock.
+    pub fn judge(&mut self, client: ClientAddress, guess: Guess, now_ms: u64) -> Ruling {
+        let window = now_ms / GUESS_WINDOW_MS;
+        if window > self.window {
+            self.window = window;
+            self.total = 0;
+            self.failures.clear();
+        }
+        let is_client_over = self.failures.get(&client).is_some_and(|own| own.count >= CLIENT_GUESSES_MAX);
+        if is_client_over || (self.total >= ROUTE_GUESSES_MAX && !self.known.contains(&client)) {
+            return Ruling::Limited;
+        }
+        match guess {
+            Guess::Right => {
+                if self.known.len() >= KNOWN_CLIENTS_MAX && !self.known.contains(&client) {
+                    self.known.pop_first();
+                }
+                self.known.insert(client);
+                Ruling::Admitted
+            }
+            Guess::Wrong(hash) => {
+                let own = self.failures.entry(client).or_default();
+                // After the password has changed, a browser sends the old one for each image of a page.
+                if own.count == 0 || own.last != hash {
+                    own.count += 1;
+                    own.last = hash;
+                    self.total = self.total.saturating_add(1);
+                }
+                Ruling::Refused
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::{IpAddr, Ipv4Addr};
+
+    fn client(number: u32) -> ClientAddress {
+        IpAddr::V4(Ipv4Addr::from_bits(number)).into()
+    }
+
+    #[test]
+    fn client_waits_for_the_next_window_after_its_guesses() {
+        let mut guesses = Guesses::default();
+        for number in 0..CLIENT_GUESSES_MAX as u8 {
+            // A repeated guess counts once.
+            for _ in 0..2 {
+                assert_ne!(guesses.judge(client(1), Guess::Wrong([number; 32]), 1), Ruling::Admitted);
+            }
+            let expected =
+                if u32::from(number) + 1 < CLIENT_GUESSES_MAX { Ruling::Admitted } else { Ruling::Limited };
+            assert_eq!(guesses.judge(client(1), Guess::Right, 1), expected);
+        }
+        assert_eq!(guesses.judge(client(2), Guess::Right, 1), Ruling::Admitted);
+        assert_eq!(guesses.judge(client(1), Guess::Right, GUESS_WINDOW_MS), Ruling::Admitted);
+    }
+
+    #[test]
+    fn many_addresses_lock_out_no_known_client() {
+        let mut guesses = Guesses::default();
+        assert_eq!(guesses.judge(client(0), Guess::Right, 1), Ruling::Admitted);
+        for number in 1..=2 * ROUTE_GUESSES_MAX {
+            let expected = if number <= ROUTE_GUESSES_MAX { Ruling::Refused } else { Ruling::Limited };
+            assert_eq!(guesses.judge(client(number), Guess::Wrong([1; 32]), 1), expected);
+        }
+        assert_eq!(guesses.failures.len(), ROUTE_GUESSES_MAX as usize);
+        assert_eq!(guesses.judge(client(0), Guess::Right, 1), Ruling::Admitted);
+    }
+}
