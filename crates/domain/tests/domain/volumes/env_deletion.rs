@@ -41,6 +41,10 @@ fn confirmation_is_stale_when_a_proof_is_withdrawn() {
     let mut fixture = Fixture::new();
     fixture.prove(1);
     let command = acknowledged_deletion(&fixture);
-    fixture.report(fixture.data, |report| report.backups[0].proof = None);
+    let failure = Failure { at: fixture.sim.now, error: "a file differs".into() };
+    fixture.report(fixture.data, |report| {
+        report.backups[0].proof = None;
+        report.verify_failure = Some(failure);
+    });
     assert_rejected!(fixture.sim.submit(command), Rejection::Moved { .. });
 }
