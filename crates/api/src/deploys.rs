@@ -422,6 +422,9 @@ pub struct RollbackRequest {
     /// A release id or number. Defaults to the last successful release before the current one.
     #[serde(default)]
     pub release: Option<String>,
+    /// Also restores the secrets and variables with which that release last served.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub with_secrets: bool,
 }
 
 /// The release of a planned rollback.
@@ -439,6 +442,8 @@ pub struct RollbackPlan {
     pub release: ReleaseRow,
     /// Differences from the current declaration.
     pub changes: Vec<Difference>,
+    /// The secrets and variables that have changed since the release served. They stay, unless `with_secrets` is set.
+    pub changed_secrets: Vec<holdfast_types::SecretKey>,
     /// Warnings to show before asking for confirmation.
     pub warnings: Vec<String>,
 }

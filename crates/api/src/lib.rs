@@ -154,7 +154,7 @@ pub use search::{OrgSearchQuery, ResourceRef, SearchGroup, SearchResults};
 pub use secret_text::SecretText;
 pub use secrets::{
     KeyRotated, NodeSecrets, NodeSecretsQuery, RevealRequest, SecretRow, SecretsChange, SecretsInstance,
-    SecretsRequest, SecretsRollbackRequest, SecretsStatus, SecretsVersionRow,
+    SecretsRequest, SecretsRollbackRequest, SecretsStatus, SecretsVersionRow, VariableOptions, VariableRow,
 };
 pub use server_address::{Fingerprint, PINNED_PROTOCOL, ServerAddress};
 pub use sse::{SseError, SseMessage, SseParser};

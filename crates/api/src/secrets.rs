@@ -20,6 +20,35 @@ pub struct SecretsRequest {
     /// The secrets to remove.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unset: BTreeSet<SecretKey>,
+    /// Also gives the values that are set to processes as variables, unless the manifest says where they go.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub variables: Option<VariableOptions>,
+}
+
+/// How the values of a request become variables.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct VariableOptions {
+    /// Whether everyone who may read the environment may read the values.
+    #[serde(default)]
+    pub plain: bool,
+    /// The processes and tasks that get the values. If there are none, a variable keeps the processes that it has, and a new
+    /// one goes to all. In an app with several images, a new plain variable is then refused and a new secret goes to none.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub processes: BTreeSet<Name>,
+}
+
+/// A value that was set as a variable, without a change to the manifest.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct VariableRow {
+    /// The name of the variable.
+    pub name: SecretKey,
+    /// The value; absent if it is a secret, or if this server lacks the master key.
+    pub value: Option<String>,
+    /// The processes and tasks that get it as a variable, besides those that refer to it.
+    pub processes: Vec<Name>,
+    /// Whether the manifest refers to it.
+    pub referenced: bool,
 }
 
 /// Restore an earlier version as a new version.
@@ -52,6 +81,10 @@ pub struct SecretsStatus {
     pub deploy: Option<DeployId>,
     /// Instances, each with the version it has.
     pub instances: Vec<SecretsInstance>,
+    /// The values that were set as variables, plain or secret.
+    pub variables: Vec<VariableRow>,
+    /// The processes and tasks among which a user chooses for a new variable; empty if the app has one image.
+    pub process_choices: Vec<Name>,
 }
 
 /// One secret of an environment; its value is never listed.
@@ -145,6 +178,30 @@ impl Listed for SecretRow {
     ];
 }
 
+impl VariableRow {
+    /// The value for a table.
+    pub fn value_text(&self) -> &str {
+        self.value.as_deref().unwrap_or("(hidden)")
+    }
+
+    /// The processes for a table.
+    pub fn processes_text(&self) -> String {
+        let mut parts: Vec<&str> = self.processes.iter().map(Name::as_str).collect();
+        parts.extend(self.referenced.then_some("those that refer to it"));
+        if parts.is_empty() { "none".to_owned() } else { parts.join(", ") }
+    }
+}
+
+impl Listed for VariableRow {
+    const EMPTY: &'static str =
+        "no variables besides those of the manifest; set one with: holdfast vars set NAME=value";
+    const COLUMNS: &'static [Column<Self>] = &[
+        ("Variable", |row, _| Cell::text(&row.name)),
+        ("Value", |row, _| Cell::Text(row.value_text().to_owned())),
+        ("Processes", |row, _| Cell::Text(row.processes_text())),
+    ];
+}
+
 impl Listed for SecretsInstance {
     const EMPTY: &'static str = "no instances";
     const COLUMNS: &'static [Column<Self>] = &[
@@ -201,7 +258,8 @@ fn what(row: &SecretsVersionRow, older: Option<&SecretsVersionRow>) -> String {
     let before = older.iter().flat_map(|older| &older.names);
     let unset: Vec<SecretKey> = before.filter(|name| !row.names.contains(name)).cloned().collect();
     let parts = [("set", &row.set), ("unset", &unset)].into_iter().filter(|(_, names)| !names.is_empty());
-    parts.map(|(verb, names)| format!("{verb} {}", named(names))).collect::<Vec<_>>().join(", ")
+    let text = parts.map(|(verb, names)| format!("{verb} {}", named(names))).collect::<Vec<_>>().join(", ");
+    if text.is_empty() { "no new values".to_owned() } else { text }
 }
 
 #[cfg(test)]

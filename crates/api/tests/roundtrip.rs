@@ -166,7 +166,7 @@ proptest! {
         });
         same(ScaleRequest { process: seed.name.clone(), replicas: seed.small(), others: Default::default() });
         same(RestartRequest { process: seed.maybe(seed.name.clone()) });
-        same(RollbackRequest { release: seed.maybe(seed.text.clone()) });
+        same(RollbackRequest { release: seed.maybe(seed.text.clone()), with_secrets: true });
         same(DeployRequest { image: seed.text.clone(), process: seed.maybe(seed.name.clone()) });
         same(Receipt {
             request_id: RequestId::from_u128(seed.bits), outcome: Outcome::Executed, event: EventId::new(seed.n),

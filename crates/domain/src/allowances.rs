@@ -15,7 +15,7 @@ use crate::{
     event::{Actor, DeployKind, Envelope, Event},
     images::{ImageEvent, PRODUCTION},
     runs::RunEvent,
-    secret_versions::SecretEvent,
+    secret_versions::{SecretEvent, VersionDetails},
     state::State,
     volumes::VolumeEvent,
 };
@@ -321,9 +321,10 @@ fn classify<'a>(state: &State, event: &'a Event, actor: Actor) -> Option<(Kind, 
             (Kind::Releases, Payer::Env(*env))
         }
         Event::DeployStarted { env, kind: DeployKind::Rollback, .. }
-        | Event::Secrets(SecretEvent::VersionMade { env, back_to: Some(_), .. }) => {
-            (Kind::Rollbacks, Payer::Env(*env))
-        }
+        | Event::Secrets(SecretEvent::VersionMade { env, back_to: Some(_), .. })
+        | Event::Secrets(SecretEvent::VersionMade {
+            env, details: VersionDetails::Rollback { .. }, ..
+        }) => (Kind::Rollbacks, Payer::Env(*env)),
         Event::DeployStarted { env, .. }
         | Event::ScaleSet { env, replicas: 1.., .. }
         | Event::Stop(StopEvent::Started { env, .. } | StopEvent::ScheduleResumed { env, .. }) => {

@@ -2,6 +2,7 @@
 
 use crate::{
     routes::backends::{backend_protocol, declared, routed},
+    secret_versions::Delivery,
     state::{Instance, InstanceState, Release, Route, State},
     volumes::mounts::{mounts, planned},
 };
@@ -13,6 +14,7 @@ use holdfast_types::{
     volume::Mount,
 };
 use std::{
+    borrow::Cow,
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
 };
@@ -33,8 +35,9 @@ pub fn node_plan(state: &State, identity: &str, id: NodeId) -> Option<NodePlan> 
         let gone =
             instance.released || matches!(instance.state, InstanceState::Failed | InstanceState::Stopped);
         let names = EnvNames { org: org.name.clone(), app: app.name.clone(), env: env.name.clone() };
-        let mut spec =
-            specification(names, instance, release, process, mounts(state, instance_id, &release.manifest));
+        let delivery = state.delivery(release, &instance.process, instance.secrets);
+        let volumes = mounts(state, instance_id, &release.manifest);
+        let mut spec = specification(names, instance, release, process, volumes, &delivery);
         state.runs.get(instance_id).into_iter().for_each(|run| run.specify(&mut spec));
         let desired = if gone { Desired::Stopped } else { Desired::Running };
         instances.insert(instance_id, InstancePlan { desired, spec });
@@ -109,10 +112,16 @@ fn specification(
     release: &Release,
     process: &Process,
     volumes: Vec<Mount>,
+    delivery: &Delivery,
 ) -> InstanceSpec {
     let EnvNames { org, app, env } = names;
-    let process = process.for_node();
-    let secret_names = release.secrets_of(&instance.process);
+    let secret_names = delivery.names.as_ref();
+    // A node replaces references and escapes itself if the instance has named secrets.
+    let has_names = secret_names.is_some_and(|names| !names.is_empty());
+    let process = if has_names { Cow::Borrowed(process) } else { process.for_node() };
+    let mut variables = process.env.clone();
+    variables
+        .extend(delivery.variables.iter().map(|name| (name.to_string(), format!("${{secrets.{name}}}"))));
     let has_no_probe = process.probe().is_none() && process.ports.is_empty();
     InstanceSpec {
         org,
@@ -123,7 +132,7 @@ fn specification(
         image: release.image_of(&instance.process).clone(),
         command: process.command.clone(),
         args: process.args.clone(),
-        variables: process.env.clone(),
+        variables,
         memory: process.memory,
         cpu: process.cpu,
         address: instance.address,

@@ -1,5 +1,8 @@
 //! The secrets of environments as decisions see them: names, versions and sealed bytes.
 
+pub(crate) mod variables;
+
+use self::variables::{Recipients, Variable, Workloads};
 use crate::{
     event::{Actor, Envelope, Event, Subject},
     sealed::{Sealed, Wrapped},
@@ -28,11 +31,30 @@ pub enum SecretEvent {
         set: BTreeMap<SecretKey, Sealed>,
         unset: BTreeSet<SecretKey>,
         back_to: Option<u32>,
+        details: VersionDetails,
     },
     /// A deploy carries this version to the instances it places.
     RolloutScheduled { env: EnvId, version: u32, deploy: DeployId },
     /// A value was shown to a user.
     Revealed { env: EnvId, version: u32, name: SecretKey },
+}
+
+/// Where the values of a new version come from, and what belongs to that source.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum VersionDetails {
+    /// A user set the values. Those in `variables` become variables; the others stay variables if they were.
+    User { variables: BTreeMap<SecretKey, Variable> },
+    /// An apply brought the values. It also had the `confirmed` ones, with the values that a user had set.
+    Apply { confirmed: BTreeSet<SecretKey> },
+    /// The rollback of a release takes each of these values from the version with that number.
+    Rollback { restored: BTreeMap<SecretKey, u32> },
+}
+
+impl Default for VersionDetails {
+    fn default() -> Self {
+        Self::User { variables: BTreeMap::new() }
+    }
 }
 
 impl SecretEvent {
@@ -78,6 +100,36 @@ pub struct SecretValue {
     pub sealed: Sealed,
     pub by: Actor,
     pub at: Timestamp,
+    /// Whether a user or an apply set the value.
+    pub origin: Origin,
+    /// How the value becomes a variable, if it does so without a reference.
+    pub variable: Option<Variable>,
+}
+
+/// What set a value.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Origin {
+    /// An apply brought or generated the value.
+    Apply,
+    /// A user set the value. `replaced` is the last value that an apply brought: an apply that brings that value again
+    /// comes from an unchanged file.
+    User { replaced: Option<Box<SecretValue>> },
+}
+
+impl SecretValue {
+    /// Whether the value is that of a variable which is no secret.
+    pub fn is_plain(&self) -> bool {
+        self.variable.as_ref().is_some_and(|variable| variable.is_plain)
+    }
+
+    /// The last value that an apply brought under this name.
+    pub fn last_applied(&self) -> Option<&Self> {
+        match &self.origin {
+            Origin::Apply => Some(self),
+            Origin::User { replaced } => replaced.as_deref(),
+        }
+    }
 }
 
 /// One version of a bundle. Never changes.
@@ -99,6 +151,8 @@ pub struct Bundle {
     pub key: Wrapped,
     /// The bundle's versions: the newest ones, and those that instances have.
     pub versions: BTreeMap<u32, Arc<BundleVersion>>,
+    /// The version that each recent release had when it last served. A release that is missing had none.
+    pub served: BTreeMap<ReleaseId, u32>,
     /// The number of events about this bundle so far.
     pub sequence: u64,
 }
@@ -137,7 +191,20 @@ impl Secrets {
     }
 }
 
+/// What the instances of a process get of one version.
+pub struct Delivery {
+    /// The secrets that their node may fetch; `None` means all.
+    pub names: Option<BTreeSet<SecretKey>>,
+    /// Those of them that become variables without a reference in the manifest.
+    pub variables: BTreeSet<SecretKey>,
+}
+
 impl Release {
+    /// The parts of the release that decide who gets a variable.
+    pub fn workloads(&self) -> Workloads<'_> {
+        Workloads { manifest: &self.manifest, images: &self.images, secret_names: &self.secret_names }
+    }
+
     /// The secrets that a process or task gets; `None` means all, in a release without references.
     pub fn secrets_of(&self, process: &Name) -> Option<&BTreeSet<SecretKey>> {
         static NONE: BTreeSet<SecretKey> = BTreeSet::new();
@@ -147,12 +214,12 @@ impl Release {
 
 /// What an instance gets of the secrets of its environment.
 #[derive(PartialEq, Eq)]
-enum InstanceSecrets<'a> {
+enum InstanceSecrets {
     Nothing,
     /// All of this version.
     All(u32),
-    /// These, each as the version with this number set it.
-    Named(Vec<(&'a SecretKey, Option<u32>)>),
+    /// These, each as the version with this number set it, and the names of those that are variables.
+    Named(Vec<(SecretKey, Option<u32>)>, BTreeSet<SecretKey>),
 }
 
 /// A version to add: changes to the current one, or to version `back_to`.
@@ -161,9 +228,41 @@ struct NewVersion<'a> {
     set: &'a BTreeMap<SecretKey, Sealed>,
     unset: &'a BTreeSet<SecretKey>,
     back_to: Option<u32>,
+    details: &'a VersionDetails,
 }
 
 impl State {
+    /// What a process or task of a release gets of a version of its environment's secrets.
+    pub fn delivery(&self, release: &Release, process: &Name, version: Option<u32>) -> Delivery {
+        let named = release.secrets_of(process).cloned();
+        let found = version.and_then(|number| self.secrets.bundles.get(&release.env)?.versions.get(&number));
+        let Some(found) = found.filter(|it| it.values.values().any(|value| value.variable.is_some())) else {
+            return Delivery { names: named, variables: BTreeSet::new() };
+        };
+        let workloads = release.workloads();
+        let gets_all = named.is_none();
+        let mut names = named.unwrap_or_default();
+        let mut variables = BTreeSet::new();
+        for (name, value) in &found.values {
+            let is_given = value.variable.as_ref().is_some_and(|it| workloads.gives(name, it, process));
+            // A variable for other processes stays out of the file with all secrets, unless the manifest asks for it.
+            let is_for_all = match value.variable.as_ref().map(|variable| &variable.recipients) {
+                None => true,
+                Some(Recipients::App(_)) => {
+                    workloads.places(name) || release.manifest.secrets.required.contains(name)
+                }
+                Some(Recipients::Only(_)) => false,
+            };
+            if is_given {
+                variables.insert(name.clone());
+            }
+            if is_given || (gets_all && is_for_all) {
+                names.insert(name.clone());
+            }
+        }
+        Delivery { names: Some(names), variables }
+    }
+
     /// The names that a deploy still waits for: what its release requires and its environment has not.
     /// Empty for one that waits for none.
     pub fn missing_secrets(&self, deploy: &Deploy) -> BTreeSet<SecretKey> {
@@ -197,18 +296,17 @@ impl State {
         version: Option<u32>,
     ) -> bool {
         let given = |release: ReleaseId, version: Option<u32>| {
-            let names = self.releases.get(&release).and_then(|release| release.secrets_of(&instance.process));
+            let delivery =
+                self.releases.get(&release).map(|it| self.delivery(it, &instance.process, version));
+            let (names, variables) = delivery.map(|it| (it.names, it.variables)).unwrap_or_default();
             match (version, names) {
                 (Some(version), None) => InstanceSecrets::All(version),
                 (Some(version), Some(names)) if !names.is_empty() => {
                     let found =
                         self.secrets.bundles.get(&instance.env).and_then(|it| it.versions.get(&version));
-                    InstanceSecrets::Named(
-                        names
-                            .iter()
-                            .map(|name| (name, found.and_then(|it| Some(it.values.get(name)?.since))))
-                            .collect(),
-                    )
+                    let since = |name: &SecretKey| found.and_then(|it| Some(it.values.get(name)?.since));
+                    let values = names.iter().map(|name| (name.clone(), since(name))).collect();
+                    InstanceSecrets::Named(values, variables)
                 }
                 _ => InstanceSecrets::Nothing,
             }
@@ -242,7 +340,12 @@ impl State {
                 self.secrets.own = Some(key.clone());
             }
             SecretEvent::KeyMade { env: Some(env), key } => {
-                let made = Bundle { key: key.clone(), versions: BTreeMap::new(), sequence: 0 };
+                let made = Bundle {
+                    key: key.clone(),
+                    versions: BTreeMap::new(),
+                    served: BTreeMap::new(),
+                    sequence: 0,
+                };
                 self.secrets.bundles.insert(*env, Arc::new(made));
             }
             SecretEvent::KeyWrapped { env: Some(env), key } => {
@@ -250,8 +353,8 @@ impl State {
                     Arc::make_mut(bundle).key = key.clone();
                 }
             }
-            SecretEvent::VersionMade { env, version, set, unset, back_to } => {
-                let new = NewVersion { number: *version, set, unset, back_to: *back_to };
+            SecretEvent::VersionMade { env, version, set, unset, back_to, details } => {
+                let new = NewVersion { number: *version, set, unset, back_to: *back_to, details };
                 self.make_version(envelope, *env, new);
                 // Edges follow the password of a route at once, whatever becomes of the rollout.
                 if self.routes_of(*env).any(|(_, route)| route.rules.basic_auth.is_some()) {
@@ -259,6 +362,7 @@ impl State {
                 }
             }
             SecretEvent::RolloutScheduled { env, version, deploy } => {
+                self.record_served(*env);
                 if let Some(deploy) = self.deploys.get_mut(deploy) {
                     Arc::make_mut(deploy).secrets = Some(*version);
                 }
@@ -271,8 +375,18 @@ impl State {
         }
     }
 
+    /// Remembers the version of the release that serves, before another deploy can take its place.
+    fn record_served(&mut self, env: EnvId) {
+        let Some(found) = self.envs.get(&env) else { return };
+        let Some(serving) = found.serving.and_then(|id| self.deploys.get(&id)) else { return };
+        let Some(bundle) = self.secrets.bundles.get_mut(&env) else { return };
+        let served = &mut Arc::make_mut(bundle).served;
+        served.retain(|release, _| found.promoted.contains(release));
+        served.insert(serving.release, serving.secrets.unwrap_or(0));
+    }
+
     fn make_version(&mut self, envelope: &Envelope, env: EnvId, new: NewVersion<'_>) {
-        let NewVersion { number, set, unset, back_to } = new;
+        let NewVersion { number, set, unset, back_to, details } = new;
         let used: BTreeSet<u32> = self.secrets_in_use(env);
         let Some(bundle) = self.secrets.bundles.get_mut(&env) else { return };
         let bundle = Arc::make_mut(bundle);
@@ -281,12 +395,39 @@ impl State {
             None => bundle.current(),
         };
         let mut values = before.map(|version| version.values.clone()).unwrap_or_default();
-        values.retain(|name, _| !unset.contains(name));
+        values.retain(|name, _| !unset.contains(name) || set.contains_key(name));
         let by = envelope.actor;
         let at = envelope.at;
-        values.extend(set.iter().map(|(name, sealed)| {
-            (name.clone(), SecretValue { since: number, sealed: sealed.clone(), by, at })
-        }));
+        for (name, sealed) in set {
+            let earlier = values.get(name);
+            // A new value is secret unless its user says otherwise.
+            let kept =
+                earlier.and_then(|it| it.variable.clone()).map(|it| Variable { is_plain: false, ..it });
+            let (origin, variable) = match details {
+                VersionDetails::User { variables } => {
+                    let replaced = earlier.and_then(SecretValue::last_applied).cloned().map(Box::new);
+                    (Origin::User { replaced }, variables.get(name).cloned().or(kept))
+                }
+                VersionDetails::Apply { .. } | VersionDetails::Rollback { .. } => (Origin::Apply, kept),
+            };
+            let value = SecretValue { since: number, sealed: sealed.clone(), by, at, origin, variable };
+            values.insert(name.clone(), value);
+        }
+        match details {
+            VersionDetails::User { .. } => {}
+            VersionDetails::Apply { confirmed } => {
+                for (_, value) in values.iter_mut().filter(|(name, _)| confirmed.contains(*name)) {
+                    let applied = SecretValue { origin: Origin::Apply, ..value.clone() };
+                    value.origin = Origin::User { replaced: Some(Box::new(applied)) };
+                }
+            }
+            VersionDetails::Rollback { restored } => {
+                for (name, from) in restored {
+                    let value = bundle.versions.get(from).and_then(|version| version.values.get(name));
+                    values.extend(value.map(|value| (name.clone(), value.clone())));
+                }
+            }
+        }
         let version = BundleVersion { values, by, at, event: envelope.id, back_to };
         bundle.versions.insert(number, Arc::new(version));
         let oldest = number.saturating_sub(SECRET_VERSIONS);

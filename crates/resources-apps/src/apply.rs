@@ -4,7 +4,7 @@ use crate::{
     deploy_command::{check, check_volume_images, check_volumes, command, existing, existing_id},
     manifest_diff, microvms, previews,
     routes::{self, ports},
-    secrets, volumes,
+    secrets, variables, volumes,
 };
 use axum::{
     extract::State,
@@ -85,7 +85,8 @@ async fn plan(
     let env = request.env.clone();
     let mut manifest = Box::new(request.manifest.clone());
     let env_id = existing_id(&state, org, &request);
-    let given = secrets::plan_given(http, org, env_id, &request.secrets, &mut manifest).await?;
+    let (given, about_given) =
+        secrets::plan_given(http, org, env_id, &request.secrets, &mut manifest).await?;
     let draft = state.draft(org, &request.env, &request.manifest, &images, ports.edges);
     let apply = DeployCommand::Apply { org, env, manifest, images: images.clone(), ports };
     check_decision(http, caller, &previews::with_expiry(Command::Deploy(apply), request.expires))?;
@@ -109,7 +110,8 @@ async fn plan(
     let (generated, unused) = secrets::plan(&state, env_id, &manifest);
     changes.extend(generated.into_iter().filter(|it| given.iter().all(|other| other.path != it.path)));
     changes.extend(given);
-    warnings.extend(unused);
+    warnings.extend(unused.into_iter().chain(about_given));
+    warnings.extend(variables::warnings(&state, env_id, &declared, &images));
     // Applying what is being rolled out starts no second deploy.
     if rolling.is_some() && !changes.is_empty() {
         warnings.push("a deploy is in progress: this one supersedes it".to_owned());

@@ -25,6 +25,7 @@ mod remote_agents;
 mod routes;
 mod secrets;
 mod tasks;
+mod variables;
 pub mod volumes;
 
 pub use holdfast_server_http::handlers;

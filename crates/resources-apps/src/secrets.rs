@@ -1,7 +1,7 @@
 //! Secrets of environments. Values are encrypted when they arrive. They are decrypted for nodes that run an instance with
 //! them, and for service principals with the scope to reveal one.
 
-use crate::instance_state;
+use crate::{instance_state, variables};
 use axum::{
     extract::State,
     response::{IntoResponse as _, Response},
@@ -9,11 +9,11 @@ use axum::{
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use holdfast_api::{
     Code, Difference, NodeSecrets, NodeSecretsQuery, Page, Problem, RevealRequest, SecretRow, SecretText,
-    SecretsInstance, SecretsRequest, SecretsRollbackRequest, SecretsStatus, SecretsVersionRow,
+    SecretsInstance, SecretsRequest, SecretsRollbackRequest, SecretsStatus, SecretsVersionRow, VariableRow,
 };
 use holdfast_domain::{
     Command, DeployCommand, State as Decided,
-    secrets::{Preparation, Sealed, SecretsCommand, Wrapped},
+    secrets::{Origin, Preparation, Sealed, SecretsCommand, VersionDetails, Wrapped},
     state::SecretValue,
 };
 use holdfast_server_core::encryption::{AssociatedData, DataKey};
@@ -31,16 +31,18 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Values of secrets by their names.
 type Values = BTreeMap<SecretKey, SecretText>;
 
-/// `GET …/secrets`, without values.
+/// `GET …/secrets`, with the values of plain variables only.
 pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<SecretsStatus> {
     let state = &read.state;
+    let variables = variable_rows(&read.http, state, env.org, env.id).await;
     let env = env.id;
     let bundle = state.secrets.bundles.get(&env);
     let found = state.envs.get(&env);
     let rolling = found.and_then(|found| state.deploys.get(&found.rolling?));
     let target = found.and_then(|found| state.deploys.get(&found.target()?));
     let release = target.and_then(|target| state.releases.get(&target.release));
-    let required = release.map(|release| release.manifest.needed_secrets()).unwrap_or_default();
+    let mut required = release.map(|release| release.manifest.needed_secrets()).unwrap_or_default();
+    required.extend(release.into_iter().flat_map(|release| release.manifest.route_passwords()));
     let version = bundle.map_or(0, |bundle| bundle.newest());
     let row = |(name, value): (&SecretKey, &SecretValue)| SecretRow {
         name: name.clone(),
@@ -55,7 +57,14 @@ pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<SecretsStatu
     let carries = rolling.is_some_and(|deploy| deploy.secrets == Some(version));
     Ok(SecretsStatus {
         version,
-        secrets: current.iter().flat_map(|current| &current.values).map(row).collect(),
+        secrets: current
+            .iter()
+            .flat_map(|it| &it.values)
+            .filter(|(_, value)| !value.is_plain())
+            .map(row)
+            .collect(),
+        variables,
+        process_choices: variables::process_choices(state, env),
         missing: missing.into_iter().collect(),
         deploy: found.and_then(|found| found.rolling).filter(|_| carries),
         instances: instances
@@ -70,6 +79,28 @@ pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<SecretsStatu
             })
             .collect(),
     })
+}
+
+/// The variables of an environment. A server without the master key lists them without values.
+async fn variable_rows(http: &Http, state: &Decided, org: OrgId, env: EnvId) -> Vec<VariableRow> {
+    let Some(bundle) = state.secrets.bundles.get(&env) else { return Vec::new() };
+    let Some(current) = bundle.current() else { return Vec::new() };
+    let has_plain = current.values.values().any(SecretValue::is_plain);
+    let key = if has_plain { opened(http, env, &bundle.key).await.ok() } else { None };
+    let workloads = variables::target(state, env).map(|release| release.workloads());
+    let mut rows = Vec::new();
+    for (name, value) in &current.values {
+        let Some(variable) = &value.variable else { continue };
+        let readable = key.as_ref().filter(|_| variable.is_plain);
+        let text = readable.and_then(|key| decrypt(key, (org, env), name, value).ok());
+        rows.push(VariableRow {
+            name: name.clone(),
+            value: text.map(|text| text.reveal().to_owned()),
+            processes: workloads.map(|it| it.recipients(name, variable)).unwrap_or_default(),
+            referenced: workloads.is_some_and(|it| it.places(name)),
+        });
+    }
+    rows
 }
 
 /// `GET …/secrets/versions`, newest first.
@@ -99,7 +130,7 @@ pub(crate) async fn versions(read: Read, env: EnvironmentRef) -> Result<Page<Sec
 /// setting all secrets again starts no rollout. App and environment are created if they are new.
 pub(crate) async fn set(write: Write<SecretsRequest>, org: OrgId) -> Result<Prepared> {
     let http = write.http;
-    let SecretsRequest { mut secrets, unset } = write.body;
+    let SecretsRequest { mut secrets, unset, variables: options } = write.body;
     secrets.iter().try_for_each(|(name, value)| check(name, value))?;
     // One at a time: of two writes that encrypt for the same version, one would be refused.
     let lock = http.core.keyring().map_err(Problem::from)?.lock().await;
@@ -112,26 +143,38 @@ pub(crate) async fn set(write: Write<SecretsRequest>, org: OrgId) -> Result<Prep
         write.caller.must_reach(&state, state.named_env_scope(org, &app, &name))?;
         write.precondition.check(None)?;
         let next = NextVersion::open(&http, &state, org, None).await?;
-        let preparation = next.preparation(&http, (app, name), secrets, None);
+        let variables = variables::choose(&state, None, &secrets, options.as_ref())?;
+        let details = VersionDetails::User { variables };
+        let preparation = next.preparation(&http, (app, name), secrets, details, None);
         return Ok((preparation, lock).into());
     }
     let EnvironmentRef { id: env, record, .. } = found?;
     instance_access::check_variables(&state, &write.caller, env)?;
     write.precondition.check(Some(record.changed))?;
     let next = NextVersion::open(&http, &state, org, Some(env)).await?;
+    let mut variables = variables::choose(&state, Some(env), &secrets, options.as_ref())?;
     if let Some(current) = state.secrets.bundles.get(&env).and_then(|bundle| bundle.current()) {
         secrets.retain(|name, value| {
-            let text = current.values.get(name).and_then(|known| next.decrypt(name, known).ok());
+            let Some(known) = current.values.get(name) else { return true };
+            let goes_elsewhere = variables.get(name).is_some_and(|it| Some(it) != known.variable.as_ref());
             // A name that is both set and unset is set.
-            unset.contains(name) || text.as_ref() != Some(value)
+            unset.contains(name) || goes_elsewhere || next.decrypt(name, known).ok().as_ref() != Some(value)
         });
     }
+    variables.retain(|name, _| secrets.contains_key(name));
     let set = next.encrypt(&http, secrets);
     let base = next.base;
     let command = if has_values && set.is_empty() && unset.is_empty() {
         SecretsCommand::Carry { env, base }
     } else {
-        SecretsCommand::Change { env, base, key: next.new_key, set, unset }
+        SecretsCommand::Change {
+            env,
+            base,
+            key: next.new_key,
+            set,
+            unset,
+            details: VersionDetails::User { variables },
+        }
     };
     Ok((Command::Secrets(command), lock).into())
 }
@@ -159,12 +202,12 @@ pub(crate) async fn with_generated(
     let lock = http.core.keyring().map_err(Problem::from)?.lock().await;
     let state = http.core.state();
     let (env, names) = lacking(&state);
-    let mut values = changed(http, &state, *org, env, &given).await?;
-    if names.is_empty() && values.is_empty() {
+    let Comparison { changed: mut values, confirmed, .. } = compare(http, &state, *org, env, &given).await?;
+    if names.is_empty() && values.is_empty() && confirmed.is_empty() {
         return Ok(command.into());
     }
-    // The values stay if the deploy fails, and the release that serves gets them with its next restart.
-    if let Some(env) = env.filter(|_| !values.is_empty()) {
+    // If the deploy fails, the values stay until its rollback, and the release that serves gets them with a restart.
+    if let Some(env) = env.filter(|_| !values.is_empty() || !confirmed.is_empty()) {
         instance_access::check_variables(&state, caller, env)?;
     }
     let next = NextVersion::open(http, &state, *org, env).await?;
@@ -176,7 +219,11 @@ pub(crate) async fn with_generated(
         values.insert(name.clone(), value.unwrap_or_else(|| generate(http, format)));
     }
     let names = (manifest.app.clone(), name.clone());
-    Ok((next.preparation(http, names, values, Some(apply.clone())), lock).into())
+    Ok((
+        next.preparation(http, names, values, VersionDetails::Apply { confirmed }, Some(apply.clone())),
+        lock,
+    )
+        .into())
 }
 
 fn generate(http: &Http, format: Option<SecretFormat>) -> SecretText {
@@ -190,48 +237,89 @@ fn generate(http: &Http, format: Option<SecretFormat>) -> SecretText {
     })
 }
 
-/// Checks values, and returns those that the environment does not have.
-async fn changed(
+/// How the values of an apply relate to those that the environment has.
+#[derive(Default)]
+struct Comparison {
+    /// The values to set.
+    changed: Values,
+    /// The changed values that replace one which a user has set.
+    replacing: BTreeSet<SecretKey>,
+    /// The values that a user has replaced since an earlier apply brought them. They are not set again.
+    outdated: BTreeSet<SecretKey>,
+    /// The values that a user has set already. They are recorded, so that a later apply does not take them for new.
+    confirmed: BTreeSet<SecretKey>,
+}
+
+/// Checks the values of an apply, and compares them with those of the environment.
+async fn compare(
     http: &Http,
     state: &Decided,
     org: OrgId,
     env: Option<EnvId>,
     given: &Values,
-) -> Result<Values> {
+) -> Result<Comparison> {
     given.iter().try_for_each(|(name, value)| check(name, value))?;
-    let mut values = given.clone();
-    if let Some(env) = env.filter(|_| !given.is_empty())
-        && let Some(bundle) = state.secrets.bundles.get(&env)
-    {
-        let key = opened(http, env, &bundle.key).await?;
-        values.retain(|name, value| {
-            let known = bundle.current().and_then(|current| current.values.get(name));
-            known
-                .and_then(|known| decrypt(&key, (org, env), name, known).ok())
-                .is_none_or(|text| text != *value)
-        });
+    let bundle =
+        env.filter(|_| !given.is_empty()).and_then(|env| Some((env, state.secrets.bundles.get(&env)?)));
+    let Some((env, bundle)) = bundle else {
+        return Ok(Comparison { changed: given.clone(), ..Comparison::default() });
+    };
+    let key = opened(http, env, &bundle.key).await?;
+    let mut comparison = Comparison::default();
+    for (name, value) in given {
+        let is_given =
+            |known: &SecretValue| decrypt(&key, (org, env), name, known).is_ok_and(|it| it == *value);
+        let known = bundle.current().and_then(|current| current.values.get(name));
+        let is_current = known.is_some_and(is_given);
+        let was_applied = known.and_then(SecretValue::last_applied).is_some_and(is_given);
+        match (is_current, was_applied) {
+            (true, true) => {}
+            (true, false) => comparison.confirmed.extend([name.clone()]),
+            (false, true) => comparison.outdated.extend([name.clone()]),
+            (false, false) => {
+                comparison.changed.insert(name.clone(), value.clone());
+                comparison
+                    .replacing
+                    .extend(known.filter(|it| it.origin != Origin::Apply).map(|_| name.clone()));
+            }
+        }
     }
-    Ok(values)
+    Ok(comparison)
 }
 
-/// What the values of an apply would change. New ones become required in `manifest`, so that it can be decided without them.
+/// What the values of an apply would change, and the warnings about values that users have set. New ones become required
+/// in `manifest`, so that it can be decided without them.
 pub(crate) async fn plan_given(
     http: &Http,
     org: OrgId,
     env: Option<EnvId>,
     given: &Values,
     manifest: &mut Manifest,
-) -> Result<Vec<Difference>> {
+) -> Result<(Vec<Difference>, Vec<String>)> {
     let state = http.core.state();
     let mut changes = Vec::new();
-    let values = changed(http, &state, org, env, given).await?;
-    for name in values.into_keys() {
+    let Comparison { changed, replacing, outdated, confirmed } =
+        compare(http, &state, org, env, given).await?;
+    for name in changed.into_keys() {
         let before = state.has_secret(env, &name).then(|| "(hidden)".to_owned());
         let path = format!("secrets.{name}");
         manifest.secrets.required.extend(before.is_none().then_some(name));
         changes.push(Difference { path, before, after: Some("(new value)".to_owned()) });
     }
-    Ok(changes)
+    changes.extend(confirmed.iter().map(|name| Difference {
+        path: format!("secrets.{name}"),
+        before: Some("(set by a user)".to_owned()),
+        after: Some("(the same value, now also in this apply)".to_owned()),
+    }));
+    let kept = outdated.iter().map(|name| {
+        format!(
+            "{name} keeps the value that a user has set; this apply still has the earlier value, which is not used"
+        )
+    });
+    let replaced = replacing.iter().map(|name| {
+        format!("this apply has a new value for {name}, which replaces the one that a user has set")
+    });
+    Ok((changes, kept.chain(replaced).collect()))
 }
 
 /// What the plan of an apply says about secrets: those that it generates, and those that no instance would get.
@@ -251,6 +339,9 @@ pub(crate) fn plan(
         let current = env.and_then(|env| state.secrets.bundles.get(&env)?.current());
         expected.extend(current.iter().flat_map(|current| current.values.keys().cloned()));
     }
+    // Variables need no reference.
+    let current = env.and_then(|env| state.secrets.bundles.get(&env)?.current());
+    expected.retain(|name| current.and_then(|it| it.values.get(name)?.variable.as_ref()).is_none());
     let unused: Vec<&str> = expected.difference(&named).map(SecretKey::as_str).collect();
     let warning = (!named.is_empty() && !unused.is_empty()).then(|| {
         format!(
@@ -306,6 +397,7 @@ impl NextVersion {
         http: &Http,
         (app, name): (Name, Name),
         values: BTreeMap<SecretKey, SecretText>,
+        details: VersionDetails,
         apply: Option<DeployCommand>,
     ) -> Command {
         let set = self.encrypt(http, values);
@@ -318,6 +410,7 @@ impl NextVersion {
             base,
             key,
             set,
+            details,
             apply,
         })))
     }
@@ -397,8 +490,11 @@ pub(crate) async fn of_node(
     let not_found = || missing(format_args!("version {version} of the secrets of {env}, on this node,"));
     let here = state.instances_on(node).map(|(_, instance)| instance);
     let here = here.filter(|it| it.env == env && it.secrets == Some(version) && it.holds_memory());
-    let named: Vec<_> =
-        here.filter_map(|it| Some(state.releases.get(&it.release)?.secrets_of(&it.process))).collect();
+    let named: Vec<_> = here
+        .filter_map(|it| {
+            Some(state.delivery(state.releases.get(&it.release)?, &it.process, it.secrets).names)
+        })
+        .collect();
     let bundle = state.secrets.bundles.get(&env).filter(|_| !named.is_empty()).ok_or_else(not_found)?;
     let org = state.org_of(env).ok_or_else(not_found)?;
     let key = match opened(&http, env, &bundle.key).await {
@@ -407,7 +503,7 @@ pub(crate) async fn of_node(
     };
     let mut secrets = BTreeMap::new();
     for (name, value) in &bundle.versions.get(&version).ok_or_else(not_found)?.values {
-        if named.iter().any(|names| names.is_none_or(|names| names.contains(name))) {
+        if named.iter().any(|names| names.as_ref().is_none_or(|names| names.contains(name))) {
             secrets.insert(name.clone(), decrypt(&key, (org, env), name, value)?);
         }
     }

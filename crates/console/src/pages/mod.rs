@@ -39,6 +39,7 @@ pub(crate) static ACTIONS: &[(&str, &[Action])] = &[
     ("/", app::deploys::ACTIONS),
     ("/", app::settings::ACTIONS),
     ("/", app::tasks::ACTIONS),
+    ("/", app::variables::ACTIONS),
     ("/", new_app::ACTIONS),
     ("/config", config::namespaces::LIST_ACTIONS),
     ("/config", config::namespaces::ACTIONS),

@@ -3,8 +3,9 @@
 //! `secrets_stay_home`: a bundle is changed with what was sealed for the very next version of that very
 //! environment, or it is not changed.
 
-use super::{Preparation, SecretRefusal, SecretsCommand};
+use super::{Preparation, SecretRefusal, SecretsCommand, Undo};
 use crate::{
+    DeployCommand,
     decide::{Context, Decision, Rejection, applied, at_most, done, missing},
     deploys::decide::{self as deploys, start},
     environments::{Target, find_env, resolve_target},
@@ -12,7 +13,7 @@ use crate::{
     quotas::shares::Tenant,
     requests::Done,
     sealed::{KeyName, SECRET_SEAL_OVERHEAD_BYTES, Sealed, Wrapped},
-    secret_versions::SecretEvent,
+    secret_versions::{SecretEvent, VersionDetails},
     state::{Bundle, Release, State},
 };
 use holdfast_types::{DeployId, EnvId, ReleaseId, SecretKey, limits};
@@ -28,10 +29,16 @@ pub(crate) fn decide(
     context: &Context,
 ) -> Result<Decision, Rejection> {
     match command {
-        SecretsCommand::Change { env, base, key, set, unset } => {
-            let update = SecretsUpdate { base: *base, key: key.as_ref(), set, unset };
+        SecretsCommand::Change { env, base, key, set, unset, details } => {
+            let update = SecretsUpdate { base: *base, key: key.as_ref(), set, unset, details };
             let (names, events) = next_version(state, *env, update)?;
             Ok(carried(state, *env, base + 1, &names, events, context))
+        }
+        SecretsCommand::RollBackRelease { env, release, ports, values } => {
+            let undo = Undo::of(state, *env, *release, *values)?;
+            let rollback =
+                DeployCommand::Rollback { env: *env, release: Some(*release), ports: ports.clone() };
+            roll_back_release(state, *env, undo, &rollback, context)
         }
         SecretsCommand::Prepare(preparation) => prepare(state, preparation, context),
         SecretsCommand::Carry { env, base } => carry(state, *env, *base, context),
@@ -52,6 +59,7 @@ struct SecretsUpdate<'a> {
     key: Option<&'a Wrapped>,
     set: &'a BTreeMap<SecretKey, Sealed>,
     unset: &'a BTreeSet<SecretKey>,
+    details: &'a VersionDetails,
 }
 
 /// The names in the next version, and the events that make it.
@@ -60,14 +68,15 @@ fn next_version(
     env: EnvId,
     update: SecretsUpdate<'_>,
 ) -> Result<(BTreeSet<SecretKey>, Vec<Event>), Rejection> {
-    let SecretsUpdate { base, key, set, unset } = update;
+    let SecretsUpdate { base, key, set, unset, details } = update;
     find_env(state, env)?;
     let bundle = state.secrets.bundles.get(&env);
     let newest = bundle.map_or(0, |bundle| bundle.newest());
     if newest != base || bundle.is_some() == key.is_some() {
         return Err(SecretRefusal::Moved { env: state.env_label(env), base, newest }.into());
     }
-    if set.is_empty() && unset.is_empty() {
+    let confirms = matches!(details, VersionDetails::Apply { confirmed } if !confirmed.is_empty());
+    if set.is_empty() && unset.is_empty() && !confirms {
         return Err(Rejection::Invalid { what: "the request".into(), why: "contains no secrets" });
     }
     let current = bundle.and_then(|bundle| bundle.current());
@@ -90,19 +99,20 @@ fn next_version(
         .collect();
     let set = set.clone();
     let unset = unset.clone();
-    events.push(secrets_event(SecretEvent::VersionMade { env, version, set, unset, back_to: None }));
+    let details = details.clone();
+    events.push(secrets_event(SecretEvent::VersionMade { env, version, set, unset, back_to: None, details }));
     Ok((names, events))
 }
 
 fn prepare(state: &State, preparation: &Preparation, context: &Context) -> Result<Decision, Rejection> {
-    let Preparation { org, app, name, env, base, key, set, apply } = preparation;
+    let Preparation { org, app, name, env, base, key, set, details, apply } = preparation;
     let target = resolve_target(state, *org, (app, name), *env, context)?;
     if target.env != *env || (state.envs.contains_key(env) && state.is_deleted(*env)) {
         return Err(SecretRefusal::Replaced { env: format!("{app}/{name}") }.into());
     }
     let Target { app, env, mut events } = target;
     Tenant { org: *org, app, env }.check_environments(state, &events)?;
-    let update = SecretsUpdate { base: *base, key: key.as_ref(), set, unset: &BTreeSet::new() };
+    let update = SecretsUpdate { base: *base, key: key.as_ref(), set, unset: &BTreeSet::new(), details };
     let (names, made) = next_version(&applied(state, &events, context), env, update)?;
     events.extend(made);
     let state = &applied(state, &events, context);
@@ -116,6 +126,44 @@ fn prepare(state: &State, preparation: &Preparation, context: &Context) -> Resul
         }
     }
     Ok(carried(state, env, base + 1, &names, events, context))
+}
+
+/// Makes the version without the undone values, and then decides the rollback of the release, which carries it.
+fn roll_back_release(
+    state: &State,
+    env: EnvId,
+    undo: Undo,
+    rollback: &DeployCommand,
+    context: &Context,
+) -> Result<Decision, Rejection> {
+    let Some(bundle) = state.secrets.bundles.get(&env).filter(|_| !undo.is_empty()) else {
+        return deploys::decide(state, rollback, context);
+    };
+    let version = bundle.newest() + 1;
+    let details = VersionDetails::Rollback { restored: undo.restored };
+    let made = SecretEvent::VersionMade {
+        env,
+        version,
+        set: BTreeMap::new(),
+        unset: undo.removed,
+        back_to: None,
+        details,
+    };
+    let mut events = vec![secrets_event(made)];
+    let state = &applied(state, &events, context);
+    let current = state.secrets.bundles.get(&env).and_then(|bundle| bundle.current());
+    let values = current.into_iter().flat_map(|current| &current.values);
+    let sizes: BTreeMap<&SecretKey, usize> =
+        values.map(|(name, value)| (name, value.sealed.as_bytes().len())).collect();
+    bounded(&sizes)?;
+    let decision = deploys::decide(state, rollback, context)?;
+    if decision.events.is_empty() {
+        // The release stays, so only the values change.
+        let names: BTreeSet<SecretKey> = sizes.into_keys().cloned().collect();
+        return Ok(carried(state, env, version, &names, events, context));
+    }
+    events.extend(decision.events);
+    Ok(Decision { events, done: decision.done })
 }
 
 /// Rolls the newest version out to instances that lack it. Usually there are none.
@@ -228,7 +276,14 @@ fn roll_back(state: &State, env: EnvId, to: Option<u32>, context: &Context) -> R
     let version = bundle.newest() + 1;
     let set = BTreeMap::new();
     let unset = BTreeSet::new();
-    let made = SecretEvent::VersionMade { env, version, set, unset, back_to: Some(to) };
+    let made = SecretEvent::VersionMade {
+        env,
+        version,
+        set,
+        unset,
+        back_to: Some(to),
+        details: VersionDetails::default(),
+    };
     Ok(carried(state, env, version, &names, vec![secrets_event(made)], context))
 }
 

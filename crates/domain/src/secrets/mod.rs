@@ -13,14 +13,20 @@
 //! and stays as long as those are the same.
 
 pub(crate) mod decide;
+mod release_rollback;
+
+pub use release_rollback::{EarlierValues, Undo};
 
 pub use crate::{
     sealed::{KeyName, Sealed, Wrapped},
-    secret_versions::SecretEvent,
+    secret_versions::{
+        Delivery, Origin, SecretEvent, VersionDetails,
+        variables::{Recipients, Variable, Workloads},
+    },
 };
 
-use crate::DeployCommand;
-use holdfast_types::{EnvId, Name, OrgId, SecretKey};
+use crate::{DeployCommand, routes::ports::Ports};
+use holdfast_types::{EnvId, Name, OrgId, ReleaseId, SecretKey};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,7 +39,10 @@ pub enum SecretsCommand {
         key: Option<Wrapped>,
         set: BTreeMap<SecretKey, Sealed>,
         unset: BTreeSet<SecretKey>,
+        details: VersionDetails,
     },
+    /// Rolls back to a release, and changes the values that [`Undo::of`] names in the same write.
+    RollBackRelease { env: EnvId, release: ReleaseId, ports: Ports, values: EarlierValues },
     /// Sets secrets ahead of a deploy.
     Prepare(Box<Preparation>),
     /// The values are those of `base` already: no version is made, and a stopped rollout of it continues.
@@ -64,6 +73,8 @@ pub struct Preparation {
     /// A new data key, which an environment's first secrets come with.
     pub key: Option<Wrapped>,
     pub set: BTreeMap<SecretKey, Sealed>,
+    /// Where the values come from.
+    pub details: VersionDetails,
     /// Decided with the new version in place.
     pub apply: Option<DeployCommand>,
 }

@@ -55,6 +55,7 @@ impl Fixture {
             base: bundle.map_or(0, |bundle| bundle.newest()),
             key: bundle.is_none().then(|| Wrapped { by: KeyName([1; 8]), key: vec![1_u8].into() }),
             set: (0..16).map(|nth| (key(nth), value.clone())).collect(),
+            details: Default::default(),
             apply: None,
         })))
     }

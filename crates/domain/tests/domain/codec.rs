@@ -130,8 +130,15 @@ fn of_secrets() -> Vec<Event> {
     let events = [
         SecretEvent::KeyMade { env: None, key: key.clone() },
         SecretEvent::KeyWrapped { env: Some(env), key },
-        SecretEvent::VersionMade { env, version, set, unset, back_to: None },
-        SecretEvent::VersionMade { env, version: 3, set: [].into(), unset: [].into(), back_to: Some(1) },
+        SecretEvent::VersionMade { env, version, set, unset, back_to: None, details: Default::default() },
+        SecretEvent::VersionMade {
+            env,
+            version: 3,
+            set: [].into(),
+            unset: [].into(),
+            back_to: Some(1),
+            details: Default::default(),
+        },
         SecretEvent::RolloutScheduled { env, version, deploy },
         SecretEvent::Revealed { env, version, name: secret("A") },
     ];

@@ -4,7 +4,10 @@
 use crate::sim_cluster::{SimCluster, apply_command, crashed, manifest, name};
 use holdfast_domain::{
     Command, DeployFailure, Event, Ports, Rejection, State, node_plans, plan,
-    secrets::{KeyName, Preparation, Sealed, SecretEvent, SecretRefusal, SecretsCommand, Wrapped},
+    secrets::{
+        EarlierValues, KeyName, Preparation, Recipients, Sealed, SecretEvent, SecretRefusal, SecretsCommand,
+        Undo, Variable, VersionDetails, Wrapped,
+    },
     state::{DeployState, InstanceState},
 };
 use holdfast_types::{
@@ -38,6 +41,7 @@ fn change(state: &State, env: EnvId, set: &[&str], unset: &[&str]) -> Command {
         key: bundle.is_none().then_some(fresh),
         set: set.iter().map(|name| (key(name), sealed(env, base + 1, name))).collect(),
         unset: unset.iter().map(|name| key(name)).collect(),
+        details: Default::default(),
     })
 }
 
@@ -338,6 +342,7 @@ fn preparation(sim: &SimCluster, env: EnvId, names: &[&str], apply: Option<Manif
         base,
         key,
         set,
+        details: Default::default(),
         apply,
     })))
 }
@@ -516,4 +521,81 @@ proptest! {
             at_home(&sim);
         }
     }
+}
+
+/// Sets one value, with these details.
+fn set_with(sim: &mut SimCluster, env: EnvId, secret: &str, wanted: VersionDetails) {
+    let mut command = change(&sim.state, env, &[secret], &[]);
+    if let Command::Secrets(SecretsCommand::Change { details, .. }) = &mut command {
+        *details = wanted;
+    }
+    sim.ok(command);
+}
+
+#[test]
+fn variable_reaches_only_the_chosen_process() {
+    let mut sim = machines();
+    sim.apply(manifest("shop", "1", &[("web", 1, 64), ("db", 1, 64)], None)).expect("accepted");
+    let env = sim.env("shop", "prod");
+    sim.run(30);
+    let variable = Variable { is_plain: false, recipients: Recipients::Only([name("web")].into()) };
+    set_with(
+        &mut sim,
+        env,
+        "PAY_KEY",
+        VersionDetails::User { variables: [(key("PAY_KEY"), variable)].into() },
+    );
+    sim.run(30);
+    let plan = node_plans::node_plan(&sim.state, "log", sim.node_named("a")).expect("a plan");
+    let live: Vec<InstanceId> =
+        sim.state.instances_of(env).filter(|(_, instance)| instance.is_live()).map(|(id, _)| id).collect();
+    assert_eq!(live.len(), 2);
+    for id in live {
+        let spec = &plan.instances[&id].spec;
+        let is_web = spec.process == name("web");
+        let value = spec.variables.get("PAY_KEY").map(String::as_str);
+        assert_eq!(value, is_web.then_some("${secrets.PAY_KEY}"));
+        assert_eq!(spec.secrets.is_some(), is_web, "the file with all secrets does not have it either");
+    }
+}
+
+#[test]
+fn rollback_undoes_the_values_of_a_failed_deploy() {
+    let (mut sim, env) = applied(&[]);
+    set(&mut sim, env, &["API_KEY"]);
+    sim.run(30);
+    let release = sim.state.envs[&env].releases[0];
+    set_with(&mut sim, env, "API_KEY", VersionDetails::Apply { confirmed: BTreeSet::new() });
+    sim.run_with(40, |state, id| match state.instances[&id].secrets {
+        Some(2) => crashed(Reason::Exited),
+        _ => Change::Ready,
+    });
+    assert_eq!(sim.state.deploys[&sim.latest_deploy(env)].state, DeployState::Failed);
+    let values = EarlierValues::Leave;
+    sim.ok(Command::Secrets(SecretsCommand::RollBackRelease {
+        env,
+        release,
+        ports: Ports::default(),
+        values,
+    }));
+    assert_eq!(sim.state.deploys[&sim.latest_deploy(env)].secrets, Some(3));
+    assert_eq!(sim.state.secrets.bundles[&env].versions[&3].values[&key("API_KEY")].since, 1);
+}
+
+#[test]
+fn rollback_names_a_replaced_key_and_keeps_it_unless_asked() {
+    let (mut sim, env) = applied(&[]);
+    set(&mut sim, env, &["API_KEY"]);
+    sim.run(30);
+    let release = sim.state.envs[&env].releases[0];
+    sim.apply(requiring("2", &[])).expect("accepted");
+    sim.run(30);
+    set(&mut sim, env, &["API_KEY"]);
+    sim.run(30);
+    let undo = |values| Undo::of(&sim.state, env, release, values).expect("known");
+    assert_eq!(undo(EarlierValues::Leave), Undo { kept: [key("API_KEY")].into(), ..Undo::default() });
+    assert_eq!(
+        undo(EarlierValues::Restore),
+        Undo { restored: [(key("API_KEY"), 1)].into(), ..Undo::default() }
+    );
 }

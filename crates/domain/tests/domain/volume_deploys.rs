@@ -311,7 +311,14 @@ fn every_deploy_kind_replaces_replicas_one_at_a_time() {
     let ports = Ports::known(&fixture.sim.state, &fixture.sim.observed);
     let key = Some(Wrapped { by: KeyName([1; 8]), key: vec![1].into() });
     let set = [("TOKEN".parse().expect("a key"), vec![1].into())].into_iter().collect();
-    let secrets = SecretsCommand::Change { env, base: 0, key, set, unset: Default::default() };
+    let secrets = SecretsCommand::Change {
+        env,
+        base: 0,
+        key,
+        set,
+        unset: Default::default(),
+        details: Default::default(),
+    };
     for (command, release) in [
         (None, 2),
         (Some(Command::Deploy(DeployCommand::Restart { env, ports: ports.clone() })), 2),

@@ -60,6 +60,8 @@ const USES: &[(&[&str], &str)] = &[
     (&[WRITE, WAIT], "nodes drain"),
     (&[WRITE], "nodes label, nodes set, nodes activate, nodes rotate-key, nodes join-token"),
     (&[WRITE], "nodes disable, nodes confirm-lost, nodes remove, nodes revoke"),
+    (&[READ, ENV], "vars, vars list"),
+    (&[WRITE, ENV, WAIT], "vars set, vars unset"),
     (&[READ, ENV], "secrets, secrets list, secrets history"),
     (&[WRITE, ENV], "secrets show"),
     (&[WRITE, ENV, WAIT], "secrets set, secrets unset, secrets rollback"),

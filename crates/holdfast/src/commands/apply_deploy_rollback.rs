@@ -71,6 +71,17 @@ pub struct DeployArgs {
     pub yes: YesArgs,
 }
 
+#[derive(Debug, Args)]
+pub struct RollbackArgs {
+    /// The number or id of the release [default: the last successful one]
+    pub release: Option<String>,
+    /// Also restore the secrets and variables that the release had, although an old key may have leaked
+    #[arg(long)]
+    pub with_secrets: bool,
+    #[command(flatten)]
+    pub yes: YesArgs,
+}
+
 /// Brings an environment to the manifest.
 pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Result<(), Failure> {
     let file = args.file.first().map_or(Path::new(manifest::HERE), PathBuf::as_path);
@@ -303,7 +314,8 @@ fn least_manifest(app: Name, name: Option<Name>, reference: String) -> Manifest 
 }
 
 /// Goes back to an earlier release. A release that is named needs no further question.
-pub async fn rollback(context: &Context, release: Option<String>, yes: YesArgs) -> Result<(), Failure> {
+pub async fn rollback(context: &Context, args: RollbackArgs) -> Result<(), Failure> {
+    let RollbackArgs { release, with_secrets, yes } = args;
     let env = context.environment()?;
     let query = RollbackQuery { target: release.clone() };
     let plan = match context.client.read_with(routes::ROLLBACK_PLAN, &env.names(), &query).await {
@@ -316,6 +328,22 @@ pub async fn rollback(context: &Context, release: Option<String>, yes: YesArgs) 
     };
     if let Some(plan) = plan.as_ref().filter(|_| context.form.is_text()) {
         show_rollback(&env, plan);
+        if !plan.changed_secrets.is_empty() {
+            let names = plan.changed_secrets.iter().map(SecretKey::as_str).collect::<Vec<_>>().join(", ");
+            let number = plan.release.number;
+            let outcome = if with_secrets {
+                "They get their earlier values back.".to_owned()
+            } else {
+                format!(
+                    "They keep their present values, because an old key may have leaked. To restore them too: holdfast \
+                     rollback {number} --with-secrets --app {} --env {}",
+                    env.app, env.env
+                )
+            };
+            output::note(&format!(
+                "warning: these secrets or variables have changed since release {number} served: {names}. {outcome}"
+            ));
+        }
     }
     if release.is_none() {
         let to = plan.as_ref().map(|plan| format!("release {}", plan.release.number));
@@ -326,12 +354,12 @@ pub async fn rollback(context: &Context, release: Option<String>, yes: YesArgs) 
     }
     // Deploy the release that was shown. A named request must have the same body when it is repeated.
     let shown = plan.filter(|_| !context.names_request()).map(|plan| plan.release.id.to_string());
-    let request = RollbackRequest { release: release.or(shown) };
+    let request = RollbackRequest { release: release.or(shown), with_secrets };
     let done = context.write(routes::ROLLBACK, &env.names(), &request).await?;
     write_progress::finish(context, Some(&env), done).await
 }
 
-fn show_rollback(env: &EnvironmentName, RollbackPlan { release, changes, warnings }: &RollbackPlan) {
+fn show_rollback(env: &EnvironmentName, RollbackPlan { release, changes, warnings, .. }: &RollbackPlan) {
     let ReleaseRow { number, created, author, failure, .. } = release;
     output::note(&output::plain(&format!("release {number}, created {created} by {author}")));
     let failed = failure.iter().map(|failure| format!("a deploy of release {number} has failed: {failure}"));

@@ -53,6 +53,7 @@ mod tasks;
 mod tokens_whoami;
 mod urls;
 mod users;
+mod vars;
 mod version;
 mod views;
 mod volumes;
@@ -67,7 +68,7 @@ mod write_progress;
 pub use config::SAMPLES as CONFIG_SAMPLES;
 
 use crate::{
-    args::{Global, OptionalVerb, YesArgs},
+    args::{Global, OptionalVerb},
     context::Context,
     failure::Failure,
     output,
@@ -159,12 +160,7 @@ pub enum Daily {
     },
     /// Roll back to an earlier release
     #[command(after_help = example("rollback 2"))]
-    Rollback {
-        /// The number or id of the release [default: the last successful one]
-        release: Option<String>,
-        #[command(flatten)]
-        yes: YesArgs,
-    },
+    Rollback(apply_deploy_rollback::RollbackArgs),
     /// List tasks and their runs; start, stop or confirm a run; pause a schedule
     #[command(after_help = example("tasks start report"))]
     Tasks(OptionalVerb<tasks::TasksVerb>),
@@ -210,6 +206,9 @@ pub enum Daily {
         #[arg(long)]
         node: Option<String>,
     },
+    /// Give variables to an app, without a change to its manifest
+    #[command(after_help = example("vars set LOG_LEVEL=debug"))]
+    Vars(OptionalVerb<vars::VarsVerb>),
     /// Manage the secrets of an environment
     #[command(after_help = example("secrets set DATABASE_URL"))]
     Secrets(OptionalVerb<secrets::SecretsVerb>),
@@ -343,10 +342,8 @@ pub fn run(command: Daily, global: Global, cli: fn() -> clap::Command) -> Result
 
 async fn with_context(command: Daily, global: &Global) -> Result<(), Failure> {
     let mut context = Context::new(global)?;
-    let deploys = matches!(
-        command,
-        Daily::Apply(_) | Daily::Deploy(_) | Daily::Rollback { .. } | Daily::Restart { .. }
-    );
+    let deploys =
+        matches!(command, Daily::Apply(_) | Daily::Deploy(_) | Daily::Rollback(_) | Daily::Restart { .. });
     context.is_live = deploys && context.form.is_text() && !global.verbose && output::is_interactive();
     // A refused login means a wrong password, not a missing token.
     let has_password = matches!(command, Daily::Login(_));
@@ -395,7 +392,7 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Stop { processes } => stop_start::stop(context, processes).await,
         Daily::Start { processes } => stop_start::start(context, processes).await,
         Daily::Restart { process } => scale_restart::restart(context, process).await,
-        Daily::Rollback { release, yes } => apply_deploy_rollback::rollback(context, release, yes).await,
+        Daily::Rollback(args) => apply_deploy_rollback::rollback(context, args).await,
         Daily::Releases => context.list(routes::RELEASES, &context.environment()?.names()).await,
         Daily::Tasks(OptionalVerb { verb }) => tasks::run(context, verb).await,
         Daily::Events(args) => events::run(context, args).await,
@@ -408,6 +405,7 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Images { pushed: true, .. } => images::pushed(context).await,
         Daily::Images { node, .. } => images::run(context, node.as_deref()).await,
         Daily::Nodes(OptionalVerb { verb }) => nodes::run(context, verb).await,
+        Daily::Vars(OptionalVerb { verb }) => vars::run(context, verb).await,
         Daily::Secrets(OptionalVerb { verb }) => secrets::run(context, verb).await,
         Daily::Volumes(OptionalVerb { verb }) => volumes::run(context, verb).await,
         Daily::Backups(OptionalVerb { verb }) => backups::run(context, verb).await,

@@ -5,20 +5,20 @@ use crate::{
     context::{Context, EnvironmentName},
     failure::Failure,
     output::{self, Form},
-    password,
+    password, prompt,
 };
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 use holdfast_api::{
     InstanceState, RevealRequest, SecretText, SecretsChange, SecretsInstance, SecretsRequest,
-    SecretsRollbackRequest, SecretsStatus, routes,
+    SecretsRollbackRequest, SecretsStatus, VariableOptions, routes,
 };
 use holdfast_formats::{
     dotenv::{self, Variable},
     without_line_end,
 };
-use holdfast_types::{SecretKey, limits};
+use holdfast_types::{Name, SecretKey, limits};
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     convert::Infallible,
     fmt,
     io::{IsTerminal as _, Read as _},
@@ -58,11 +58,19 @@ impl FromStr for SecretArgument {
     }
 }
 
+/// The choice of the processes that get a variable.
+#[derive(Debug, Args)]
+pub struct ProcessArgs {
+    /// Give the value only to this process or task. Can be repeated [default: all, if the app has one image]
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    pub process: Vec<Name>,
+}
+
 #[derive(Debug, Subcommand)]
 pub enum SecretsVerb {
     /// List the names of secrets, and the version that each instance has
     List,
-    /// Set secrets atomically; values are prompted for without echo, or read from standard input
+    /// Set secrets atomically, and give them to the app as variables; values are prompted for without echo, or read from standard input
     Set {
         /// The name, as in DATABASE_URL; with NAME=VALUE the value stays in the history of the shell
         #[arg(value_name = "NAME")]
@@ -74,6 +82,8 @@ pub enum SecretsVerb {
         /// Read secrets from a file with a NAME='value' per line, or from standard input for -
         #[arg(long, value_name = "FILE", conflicts_with = "names")]
         from: Option<PathBuf>,
+        #[command(flatten)]
+        processes: ProcessArgs,
     },
     /// Delete secrets atomically
     Unset {
@@ -103,9 +113,11 @@ pub async fn run(context: &Context, verb: Option<SecretsVerb>) -> Result<(), Fai
     let done = match verb.unwrap_or(SecretsVerb::List) {
         SecretsVerb::List => return list(context, &env).await,
         SecretsVerb::History => return history(context, &env).await,
-        SecretsVerb::Set { names, file, from } => {
+        SecretsVerb::Set { names, file, from, processes } => {
             let secrets = given(names, file, from)?;
-            return change(context, &env, SecretsRequest { secrets, ..SecretsRequest::default() }).await;
+            let options =
+                VariableOptions { plain: false, processes: processes.process.into_iter().collect() };
+            return set(context, &env, secrets, options).await;
         }
         SecretsVerb::Unset { names } => {
             let unset = names.into_iter().collect();
@@ -137,7 +149,53 @@ pub async fn shown(context: &Context, done: write::Executed) -> Result<(), Failu
     }
 }
 
-async fn change(context: &Context, env: &EnvironmentName, request: SecretsRequest) -> Result<(), Failure> {
+/// Sets values as variables. On a terminal it asks for their processes, if the app has several images.
+pub(super) async fn set(
+    context: &Context,
+    env: &EnvironmentName,
+    secrets: BTreeMap<SecretKey, SecretText>,
+    mut options: VariableOptions,
+) -> Result<(), Failure> {
+    // If the read fails, the write says why.
+    if options.processes.is_empty()
+        && prompt::has_terminal()
+        && let Ok(status) = context.client.read(routes::SECRETS, &env.names()).await
+        && !status.process_choices.is_empty()
+        && secrets.keys().any(|name| !has_place(&status, name))
+    {
+        options.processes = ask_processes(&status.process_choices)?;
+    }
+    change(context, env, SecretsRequest { secrets, unset: BTreeSet::new(), variables: Some(options) }).await
+}
+
+/// Whether the manifest or an earlier choice says which processes get a value.
+fn has_place(status: &SecretsStatus, name: &SecretKey) -> bool {
+    status.missing.contains(name)
+        || status.secrets.iter().any(|row| row.name == *name && row.required)
+        || status
+            .variables
+            .iter()
+            .any(|row| row.name == *name && (row.referenced || !row.processes.is_empty()))
+}
+
+fn ask_processes(choices: &[Name]) -> Result<BTreeSet<Name>, Failure> {
+    let all = choices.iter().map(Name::as_str).collect::<Vec<_>>().join(", ");
+    let answer =
+        prompt::ask(&format!("This app has several images. Which processes get the value ({all})? "))?;
+    let find = |word: &str| {
+        choices.iter().find(|name| name.as_str() == word).cloned().ok_or_else(|| {
+            Failure::usage(format!("expected some of {all}; nothing was sent"), "the same command again")
+        })
+    };
+    answer.split([' ', ',']).filter(|word| !word.is_empty()).map(find).collect()
+}
+
+/// Sends a change of secrets or variables, and follows its rollout.
+pub(super) async fn change(
+    context: &Context,
+    env: &EnvironmentName,
+    request: SecretsRequest,
+) -> Result<(), Failure> {
     let done = context.write(routes::SECRETS_SET, &env.names(), &request).await?;
     let event = done.receipt.event;
     // A misspelled name must not go unnoticed.
@@ -147,12 +205,20 @@ async fn change(context: &Context, env: &EnvironmentName, request: SecretsReques
             .note(&format!("created {env}, which has no release yet; its first apply will use the secrets"));
     }
     write_progress::finish(context, Some(env), done).await?;
-    // Best effort: which secrets are still missing.
+    // Best effort: which secrets are still missing, and which values reach no process.
     if context.form.is_text()
         && let Ok(status) = context.client.clone().at_least(event).read(routes::SECRETS, &env.names()).await
-        && !status.missing.is_empty()
     {
-        output::note(&still_missing(&status));
+        if !status.missing.is_empty() {
+            output::note(&still_missing(&status));
+        }
+        let unused = request.secrets.keys().filter(|name| !has_place(&status, name));
+        for name in unused.filter(|_| !status.process_choices.is_empty()) {
+            output::note(&format!(
+                "warning: no process gets {name} as a variable yet, because this app has several images. Run the same \
+                 command with --process NAME, or refer to ${{secrets.{name}}} in the manifest."
+            ));
+        }
     }
     Ok(())
 }
@@ -163,7 +229,7 @@ fn still_missing(status: &SecretsStatus) -> String {
 }
 
 /// Reads the values to set from the command line, a file, standard input or a prompt.
-fn given(
+pub(super) fn given(
     names: Vec<SecretArgument>,
     file: Option<PathBuf>,
     from: Option<PathBuf>,
@@ -344,7 +410,15 @@ mod tests {
                 .concat();
         let secrets = Vec::new();
         let missing = Vec::new();
-        let status = SecretsStatus { version: 2, secrets, missing, deploy: None, instances };
+        let status = SecretsStatus {
+            version: 2,
+            secrets,
+            missing,
+            deploy: None,
+            instances,
+            variables: Vec::new(),
+            process_choices: Vec::new(),
+        };
         assert_eq!(behind(&status), 2);
     }
 }

@@ -298,7 +298,12 @@ async fn call(client: &Client, trial: Trial, image: &str, prepared: &str) -> Res
             client.write(routes::RESTART, params, id, &RestartRequest { process: None }).await.map(gone)
         }
         Verb::Rollback => client
-            .write(routes::ROLLBACK, params, id, &RollbackRequest { release: Some("1".into()) })
+            .write(
+                routes::ROLLBACK,
+                params,
+                id,
+                &RollbackRequest { release: Some("1".into()), with_secrets: false },
+            )
             .await
             .map(gone),
         Verb::Deploy => client

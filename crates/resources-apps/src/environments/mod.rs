@@ -4,16 +4,20 @@ mod status;
 
 pub(crate) mod org_status;
 
-use crate::{deploy_command, deploys, manifest_diff, releases, routes::ports, volumes};
+use crate::{deploy_command, deploys, manifest_diff, releases, routes::ports, variables, volumes};
 use holdfast_api::{
     ApplyRequest, Code, DeployRequest, EnvRow, EnvStatus, Explanation, Page, Problem, ProcessSelection,
     RestartRequest, RollbackPlan, RollbackQuery, RollbackRequest, ScaleRequest,
 };
-use holdfast_domain::{Command, DeployCommand, State, state::Release};
+use holdfast_domain::{
+    Command, DeployCommand, State,
+    secrets::{EarlierValues, SecretsCommand, Undo},
+    state::Release,
+};
 use holdfast_server_http::{
-    FromPath as _, Read, Result, Write, image_access, image_pinning, instance_access,
+    FromPath as _, Prepared, Read, Result, Write, image_access, image_pinning, instance_access,
     lookup::{AppRef, EnvironmentRef},
-    missing, refused,
+    missing, refused, submission,
 };
 use holdfast_types::{EnvId, Name, ReleaseId, image::Pins, manifest::Manifest};
 
@@ -107,10 +111,16 @@ pub(crate) async fn rollback_plan(read: Read<RollbackQuery>, env: EnvironmentRef
     let mut warnings = volumes::warnings::of_apply(state, &observed, Some(env.id), &to.manifest, &to.images);
     let names = (env.org, &env.record.name, Some(env.id));
     warnings.extend(crate::microvms::warnings(state, &observed, names, &to.manifest));
+    warnings.extend(variables::warnings(state, Some(env.id), to.declared(), &to.images));
+    let undo =
+        Undo::of(state, env.id, id, EarlierValues::Leave).map_err(|it| submission::would_be_refused(&it))?;
+    let mut changes = manifest_diff::changes(state, Some(&env.record), &to.manifest, &to.images);
+    changes.extend(variables::undone(&undo));
     Ok(RollbackPlan {
         release: releases::row(state, &env.record, id)
             .ok_or_else(|| missing(format_args!("release {id}")))?,
-        changes: manifest_diff::changes(state, Some(&env.record), &to.manifest, &to.images),
+        changes,
+        changed_secrets: undo.kept.into_iter().collect(),
         warnings,
     })
 }
@@ -133,14 +143,23 @@ fn rollback_target<'a>(
 }
 
 /// `POST …/rollback`
-pub(crate) async fn rollback(write: Write<RollbackRequest>, env: EnvironmentRef) -> Result<Command> {
+pub(crate) async fn rollback(write: Write<RollbackRequest>, env: EnvironmentRef) -> Result<Prepared> {
     let http = &write.http;
     let ports = ports::now(&write.http);
     // The release is fixed here, so that the one that is checked is deployed.
     let (id, to) = rollback_target(&write.state, &env, write.body.release.as_deref())?;
     instance_access::check_manifest(http, &write.caller, env.id, &to.manifest, &to.images).await?;
     image_access::check_fallback(http, env.id, &to.manifest, &to.images, &to.restricted).await?;
-    Ok(Command::Deploy(DeployCommand::Rollback { env: env.id, release: Some(id), ports }))
+    let values = if write.body.with_secrets { EarlierValues::Restore } else { EarlierValues::Leave };
+    let undo = Undo::of(&write.state, env.id, id, values).map_err(|it| submission::would_be_refused(&it))?;
+    if undo.is_empty() {
+        return Ok(Command::Deploy(DeployCommand::Rollback { env: env.id, release: Some(id), ports }).into());
+    }
+    instance_access::check_variables(&write.state, &write.caller, env.id)?;
+    // Otherwise values that are encrypted for the next version at the same time would be refused.
+    let lock = http.core.keyring().map_err(Problem::from)?.lock().await;
+    let command = SecretsCommand::RollBackRelease { env: env.id, release: id, ports, values };
+    Ok((Command::Secrets(command), lock).into())
 }
 
 /// A release of the environment by its id or number.

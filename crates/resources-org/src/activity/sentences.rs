@@ -7,7 +7,7 @@ use holdfast_domain::{
     DeployKind, Envelope, Event, NodeHealth, StopEvent, Verdict,
     config::ConfigEvent,
     runs::RunEvent,
-    secrets::SecretEvent,
+    secrets::{SecretEvent, VersionDetails},
     view::{VersionEffect, VersionRow},
     volumes::VolumeEvent,
 };
@@ -167,6 +167,12 @@ fn special(event: &Event, name: &str, next: Option<&Envelope>) -> Option<String>
         Event::InstanceChanged { change: Change::Ended(_), .. } => format!("finished the run of {name}"),
         Event::Secrets(SecretEvent::VersionMade { back_to: Some(version), .. }) => {
             format!("rolled the secrets back to version {version}")
+        }
+        Event::Secrets(SecretEvent::VersionMade { details: VersionDetails::Rollback { .. }, .. }) => {
+            "rolled secrets and variables back together with a release".to_owned()
+        }
+        Event::Secrets(SecretEvent::VersionMade { set, unset, .. }) if set.is_empty() && unset.is_empty() => {
+            "applied secrets with the values that they had".to_owned()
         }
         Event::Secrets(SecretEvent::VersionMade { set, unset, .. }) => {
             let set = set.keys().map(|key| format!("set the secret {key}"));

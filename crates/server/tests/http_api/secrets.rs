@@ -642,3 +642,42 @@ async fn missing_master_key_rejects_only_secret_config_values() {
     let rows = api.owner().values(config::SHOP, &ValuesQuery::default()).await;
     assert_eq!(rows.expect("rows").len(), 1, "all or nothing");
 }
+
+#[tokio::test]
+async fn unchanged_file_does_not_bring_a_replaced_key_back() {
+    let api = TestServer::with_master_key().await;
+    let reader = service(&api, &["secrets:reveal"]).await;
+    let apply = async |value: &str| {
+        let mut request = generating();
+        request.manifest.secrets.generate.clear();
+        request.secrets = [(key("PASSWORD"), SecretText::new(value))].into();
+        api.write(routes::APPLY, MAIN_ORG, &request).await.expect("applied");
+        password(&api, &reader).await
+    };
+    apply("leaked").await;
+    set(&api, &[("PASSWORD", "second")]).await.expect("set");
+    assert_eq!(apply("leaked").await, "second");
+    // The file catches up, and then the key is replaced again.
+    assert_eq!(apply("second").await, "second");
+    set(&api, &[("PASSWORD", "third")]).await.expect("set");
+    assert_eq!(apply("second").await, "third");
+    assert_eq!(apply("fourth").await, "fourth", "the file has changed it");
+}
+
+#[tokio::test]
+async fn only_plain_variables_are_listed_with_their_values() {
+    let api = TestServer::with_master_key().await;
+    api.apply(IMAGE).await;
+    for (variable, plain) in [("MODE", true), ("TOKEN", false)] {
+        let options = holdfast_api::VariableOptions { plain, processes: Default::default() };
+        let request = SecretsRequest { variables: Some(options), ..setting(&[(variable, "fast")]) };
+        api.write(routes::SECRETS_SET, SHOP_PROD, &request).await.expect("set");
+    }
+    let rows = api.owner().read(routes::SECRETS, SHOP_PROD).await.expect("listed").variables;
+    assert_eq!(rows.iter().map(|row| row.value.as_deref()).collect::<Vec<_>>(), [Some("fast"), None]);
+    assert!(rows.iter().all(|row| row.processes == [name("web")]), "{rows:?}");
+
+    let options = holdfast_api::VariableOptions { plain: true, processes: [name("other")].into() };
+    let request = SecretsRequest { variables: Some(options), ..setting(&[("MODE", "slow")]) };
+    assert_eq!(code(api.write(routes::SECRETS_SET, SHOP_PROD, &request).await), Code::NoSuchProcess);
+}

@@ -16,7 +16,7 @@ use maud::{Markup, html};
 
 pub(crate) static ACTIONS: &[Action] = &[Action::new("rollback", "Roll back", &routes::ROLLBACK)
     .command("rollback {release} --app {app} --env {env}")
-    .note("Deploys the images and the manifest of that release. Its deploy tasks do not run again. Secrets and the data in volumes stay as they are.")
+    .note("Deploys the images and the manifest of that release. Its deploy tasks do not run again. Data in volumes stays as it is. So do secrets, except those that came with a failed deploy.")
     .fields(&[Field::new("release", "Release", Kind::Optional)])];
 
 /// Deploys, and releases, that the tab shows at once.
@@ -237,7 +237,15 @@ pub(crate) async fn rollback(app: AppPage) -> Response {
     app.render("Deploys", content)
 }
 
-fn question(app: &AppPage, RollbackPlan { release, changes, warnings }: &RollbackPlan) -> Markup {
+fn question(app: &AppPage, plan: &RollbackPlan) -> Markup {
+    let RollbackPlan { release, changes, changed_secrets, warnings } = plan;
+    let kept = changed_secrets.iter().map(|name| {
+        format!(
+            "{name} has changed since this release served, and keeps its present value. To restore it too, use holdfast \
+             rollback with --with-secrets."
+        )
+    });
+    let warnings: Vec<String> = warnings.iter().cloned().chain(kept).collect();
     let number = release.number;
     let has_failed = app.status.deploy.as_ref().is_some_and(|deploy| deploy.state == DeployState::Failed);
     if release.current && !has_failed {
@@ -252,7 +260,7 @@ fn question(app: &AppPage, RollbackPlan { release, changes, warnings }: &Rollbac
             p { "Release " (number) " still serves. Rolling back ends the newer deploy and replaces what is left of it." }
         }
         @if let Some(failure) = &release.failure { p .notice.bad { "A deploy of this release failed: " (failure) } }
-        @for warning in warnings { p .notice.warn { (warning) } }
+        @for warning in &warnings { p .notice.warn { (warning) } }
         div #changes { (differences("", "What changes", changes)) }
         div .card { (forms.open(&app.page, &ACTIONS[0])) }
     }

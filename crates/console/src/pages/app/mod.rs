@@ -8,6 +8,7 @@ pub(crate) mod shell;
 pub(crate) mod summary;
 pub(crate) mod tasks;
 mod timeline;
+pub(crate) mod variables;
 
 use crate::{
     Console,

@@ -2,7 +2,10 @@
 //!
 //! Each card reads by itself, so one that fails says so and leaves the others.
 
-use super::AppPage;
+use super::{
+    AppPage,
+    variables::{PROCESSES, processes, set_variables},
+};
 use crate::{
     actions::Action,
     components::{Column, Tone, badge, card, or_dash, table, time, unreadable},
@@ -25,11 +28,18 @@ use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
 pub(crate) static ACTIONS: &[Action] = &[
     Action::new("set-secret", "Save secret", &routes::SECRETS_SET)
-        .command("secrets set {name} --app {app} --env {env}")
-        .note("The value is never shown again. Instances that get this secret are replaced, as in a deploy.")
-        .fields(&[Field::new("name", "Name", Kind::Text), Field::new("value", "Value", Kind::Secret)])
+        .command("secrets set {name} --process {processes} --app {app} --env {env}")
+        .note(
+            "The value is never shown again. The app gets it as a variable, unless the manifest refers to it. \
+             An app with several images gets it only in the processes that you name. \
+             Their instances are replaced, as in a deploy.",
+        )
+        .fields(&[Field::new("name", "Name", Kind::Text), Field::new("value", "Value", Kind::Secret), PROCESSES])
         .check(secret_fault)
-        .body(|form| json!({ "secrets": { form.get("name"): secret_value(form) } })),
+        .body(|form| {
+            let options = json!({ "processes": processes(form) });
+            json!({ "secrets": { form.get("name"): secret_value(form) }, "variables": options })
+        }),
     Action::new("unset-secret", "Remove a secret", &routes::SECRETS_SET)
         .command("secrets unset {name} --app {app} --env {env}")
         .note("Instances that have it are replaced. A secret that the release needs cannot be removed.")
@@ -82,7 +92,8 @@ pub(crate) async fn show(app: AppPage) -> Response {
     let delete = app.forms().folded(page, ACTIONS[2..].iter().filter(|_| may_delete));
     let content = html! {
         div .settings {
-            (card("variables", "Variables", &of_manifest(&app, &manifest, "edit-variables", variables)))
+            (set_variables(&app, &secrets))
+            (card("variables", "Variables of the manifest", &of_manifest(&app, &manifest, "edit-variables", variables)))
             (secrets_card(&app, &secrets))
             (card("routes", "Routes", &html! {
                 (route_list(&app, &dns, &certificates))
@@ -223,7 +234,7 @@ fn secret_list(app: &AppPage, status: &SecretsStatus) -> Markup {
             p { "Version " (status.version) " is " a href=(app.url(format_args!("/deploys/{deploy}"))) { "rolling out" } "." }
         }
         @if status.secrets.is_empty() {
-            p .none { "No secrets. The manifest refers to one as " code { "${secrets.NAME}" } "." }
+            p .none { "No secrets. The app gets one as a variable, or where the manifest refers to it as " code { "${secrets.NAME}" } "." }
         } @else {
             (table("", "List of secrets", "none", &status.secrets, &[
                 ("Name", &|row: &SecretRow| html! { span .variable { (row.name) } }),
@@ -349,7 +360,8 @@ mod tests {
     fn secret_keeps_its_lines_and_stays_out_of_the_command() {
         for (typed, sent) in [("-----A\r\n b\r\n", "-----A\n b\n"), (" one \r\n", " one ")] {
             let form = form(&[("app", "shop"), ("env", "prod"), ("name", "KEY"), ("value", typed)]);
-            assert_eq!(action("set-secret").request_body(&form), json!({ "secrets": { "KEY": sent } }));
+            let body = json!({ "secrets": { "KEY": sent }, "variables": { "processes": [] } });
+            assert_eq!(action("set-secret").request_body(&form), body);
             assert_eq!(
                 action("set-secret").command_line(&form),
                 "holdfast secrets set KEY --app shop --env prod"

@@ -1,0 +1,65 @@
+//! `vars`: variables that are no secrets. They are stored and rolled out together with the secrets of their environment.
+
+use super::secrets::{self, ProcessArgs, SecretArgument};
+use crate::{context::Context, failure::Failure, output};
+use clap::Subcommand;
+use holdfast_api::{SecretText, SecretsRequest, VariableOptions, routes};
+use holdfast_types::SecretKey;
+use std::{collections::BTreeMap, path::PathBuf};
+
+#[derive(Debug, Subcommand)]
+pub enum VarsVerb {
+    /// List the variables that were set with this command or as secrets, and the processes that get them
+    List,
+    /// Set variables, and replace the instances that get them; they override the manifest
+    Set {
+        /// The variables, as in LOG_LEVEL=debug. Everyone who may read the environment sees their values
+        #[arg(value_name = "NAME=VALUE", required_unless_present = "from")]
+        pairs: Vec<SecretArgument>,
+        /// Read variables from a file with a NAME='value' per line, or from standard input for -
+        #[arg(long, value_name = "FILE", conflicts_with = "pairs")]
+        from: Option<PathBuf>,
+        #[command(flatten)]
+        processes: ProcessArgs,
+    },
+    /// Remove variables; the values of the manifest apply again
+    Unset {
+        /// The names of the variables
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<SecretKey>,
+    },
+}
+
+/// Lists, sets or removes variables.
+pub async fn run(context: &Context, verb: Option<VarsVerb>) -> Result<(), Failure> {
+    let env = context.environment()?;
+    match verb.unwrap_or(VarsVerb::List) {
+        VarsVerb::List => {
+            let status = context.read(routes::SECRETS, &env.names()).await?;
+            context
+                .form
+                .print(&status.variables, || output::table_of(&status.variables, context.client.time()));
+            Ok(())
+        }
+        VarsVerb::Set { pairs, from, processes } => {
+            let values =
+                if from.is_some() { secrets::given(Vec::new(), None, from)? } else { values_of(pairs)? };
+            let options = VariableOptions { plain: true, processes: processes.process.into_iter().collect() };
+            secrets::set(context, &env, values, options).await
+        }
+        VarsVerb::Unset { names } => {
+            let request = SecretsRequest { unset: names.into_iter().collect(), ..SecretsRequest::default() };
+            secrets::change(context, &env, request).await
+        }
+    }
+}
+
+fn values_of(pairs: Vec<SecretArgument>) -> Result<BTreeMap<SecretKey, SecretText>, Failure> {
+    let values = pairs.into_iter().map(|pair| Some((pair.name?, SecretText::new(pair.value?))));
+    values.collect::<Option<BTreeMap<_, _>>>().ok_or_else(|| {
+        Failure::usage(
+            "expected NAME=VALUE, with a name of upper-case letters, digits and underscores",
+            "holdfast vars set LOG_LEVEL=debug",
+        )
+    })
+}
