@@ -110,6 +110,8 @@ pub struct Deployed {
     pub udp_routes: Vec<(Name, u16, Option<u16>)>,
     /// Of each mount: the volume, the process and the path.
     pub mounts: Vec<(Name, Name, String)>,
+    /// The secrets that each variable refers to, by its process and its name.
+    pub secrets: BTreeMap<(Name, String), BTreeSet<SecretKey>>,
 }
 
 /// A manifest, and what belongs to it.

@@ -85,6 +85,7 @@ impl Translator<'_> {
         if !self.errors.is_empty() {
             return Err(self.errors);
         }
+        self.name_secrets(services);
         let mut out = vec![(format!("app = \"{app}\""), at.clone())];
         let mut workloads: Vec<Workload<'_>> = Vec::new();
         for service in services {
@@ -99,10 +100,7 @@ impl Translator<'_> {
         }
         let named: BTreeSet<SecretKey> =
             out.iter().flat_map(|(text, _)| secret_reference::names(text)).collect();
-        self.secrets.generated.retain(|name, _| named.contains(name));
-        self.secrets
-            .values
-            .retain(|name, _| named.contains(name) && !self.secrets.generated.contains_key(name));
+        self.secrets.keep_only(&named);
         for table in self.secrets_table(at).iter().chain(tables) {
             let mark = if table.is_comment { "# " } else { "" };
             out.push((format!("\n{mark}{}", table.heading), table.at.clone()));
@@ -123,7 +121,30 @@ impl Translator<'_> {
         }
         let origins = out.iter().flat_map(|(text, at)| text.split('\n').map(|_| at.clone())).collect();
         self.notes.sort_by(|one, other| (&one.file, &one.lines).cmp(&(&other.file, &other.lines)));
-        Ok(Translation { text, secrets: self.secrets.values, notes: self.notes, ports: self.ports, origins })
+        Ok(Translation {
+            text,
+            secrets: self.secrets.settled_values(),
+            notes: self.notes,
+            ports: self.ports,
+            origins,
+        })
+    }
+
+    /// Gives the secrets of variables and files the names that they have in the manifest.
+    fn name_secrets(&mut self, services: &[Service]) {
+        let mut usages = Vec::new();
+        for service in services {
+            let variables = service.env.iter().map(|key| (Some(key.name.as_str()), key));
+            for (variable, key) in variables.chain(service.keys.iter().map(|key| (None, key))) {
+                let texts = key.value.templates().into_iter();
+                usages.extend(texts.map(|text| crate::passwords::Usage {
+                    service: &service.name,
+                    variable,
+                    text,
+                }));
+            }
+        }
+        self.secrets.settle_names(&usages, &self.input.deployed.secrets);
     }
 
     fn secrets_table(&self, at: &At) -> Option<Table> {
@@ -198,7 +219,7 @@ impl Translator<'_> {
                 Some(secret) if secret.starts_with("secrets.") => {
                     // Before a reference, two dollar signs stand for one.
                     done.push_str(&literal[literal.trim_end_matches('$').len()..]);
-                    done.push_str(&format!("${{{secret}}}"));
+                    done.push_str(&format!("${{{}}}", self.secrets.settled_reference(secret)));
                 }
                 address => done.extend(address.map(|address| self.address_text(address))),
             }

@@ -3,8 +3,11 @@
 //! Until a text is written, a reference in it stands between two [`MARK`]s, which no input has. So splitting and escaping
 //! never see a password, and no input can forge a reference.
 
-use holdfast_types::SecretKey;
-use std::{collections::BTreeMap, ops::Range};
+use holdfast_types::{Name, SecretKey};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 /// Begins and ends a reference.
 pub(crate) const MARK: char = '\0';
@@ -27,6 +30,27 @@ pub(crate) struct Secrets {
     pub values: BTreeMap<SecretKey, String>,
     /// Those that the server generates, each with its format.
     pub generated: BTreeMap<SecretKey, Option<&'static str>>,
+    /// The name that each value was found under. Its key in `values` has a number if another value had that name first.
+    found_as: BTreeMap<SecretKey, SecretKey>,
+    /// The name in the manifest of each key of `values`, once [`Self::settle_names`] has chosen it.
+    settled: BTreeMap<SecretKey, SecretKey>,
+}
+
+/// A text of a service that may refer to secrets.
+pub(crate) struct Usage<'a> {
+    pub service: &'a Name,
+    /// The variable that has this text; none for a file or a command.
+    pub variable: Option<&'a str>,
+    pub text: &'a str,
+}
+
+/// The names that one secret may get, each set in alphabetical order.
+#[derive(Default)]
+struct Candidates {
+    /// Those that its variables refer to in the deployed manifest.
+    deployed: BTreeSet<SecretKey>,
+    /// Those made of a service and a variable, with a rank: the lowest is preferred.
+    qualified: BTreeSet<(u8, SecretKey)>,
 }
 
 pub(crate) fn reference(to: &str) -> String {
@@ -77,13 +101,16 @@ fn is_distinct(value: &str) -> bool {
 }
 
 impl Secrets {
-    /// The reference to a secret with this value. It has this name, with a number if another value has it.
+    /// The reference to a secret with this value. It has this name, with a number if another value has it, until
+    /// [`Self::settle_names`] replaces the numbers.
     pub fn hide(&mut self, name: &str, value: String) -> String {
         let base = secret_name(name);
         let numbered =
             (2..SECRETS_MAX).map(|number| format!("{base}_{number}").parse().expect("a valid name"));
         let is_free = |name: &SecretKey| {
-            !self.generated.contains_key(name) && self.values.get(name).is_none_or(|known| *known == value)
+            let is_unused = || !self.settled.values().any(|settled| settled == name);
+            !self.generated.contains_key(name)
+                && self.values.get(name).map_or_else(is_unused, |known| *known == value)
         };
         let name = std::iter::once(base.clone()).chain(numbered).find(is_free);
         // Without a value, the apply is refused.
@@ -93,8 +120,87 @@ impl Secrets {
             return reference("secrets.TOO_MANY_SECRETS");
         };
         let hidden = reference(&format!("secrets.{name}"));
+        self.found_as.entry(name.clone()).or_insert(base);
         self.values.insert(name, value);
         hidden
+    }
+
+    /// Chooses names that do not depend on the order of the file. A variable keeps the secret that it has in `deployed`.
+    /// Otherwise, different values that were found under one name are each named after their service and variable.
+    pub fn settle_names(
+        &mut self,
+        usages: &[Usage<'_>],
+        deployed: &BTreeMap<(Name, String), BTreeSet<SecretKey>>,
+    ) {
+        let mut all: BTreeMap<SecretKey, Candidates> = BTreeMap::new();
+        for Usage { service, variable, text } in usages {
+            let text = match variable {
+                Some(_) => self.hide_within(service.as_str(), text),
+                None => (*text).to_owned(),
+            };
+            let had = variable.and_then(|variable| deployed.get(&((*service).clone(), variable.to_owned())));
+            let references = text.split(MARK).skip(1).step_by(2);
+            for key in references.filter_map(|it| it.strip_prefix("secrets.")?.parse::<SecretKey>().ok()) {
+                let Some(base) = self.found_as.get(&key) else { continue };
+                let qualified = secret_name(&format!("{service}_{}", variable.unwrap_or(base.as_str())));
+                let rank = variable.map_or(2, |variable| u8::from(secret_name(variable) != *base));
+                let candidates = all.entry(key).or_default();
+                let own = had.into_iter().flatten().filter(|name| *name == base || **name == qualified);
+                candidates.deployed.extend(own.cloned());
+                candidates.qualified.insert((rank, qualified));
+            }
+        }
+        let unused = self.values.keys().filter(|key| !all.contains_key(*key));
+        let mut taken: BTreeSet<SecretKey> = unused.chain(self.generated.keys()).cloned().collect();
+        let mut ordered: Vec<(&SecretKey, &Candidates)> = all.iter().collect();
+        ordered.sort_by(|(_, one), (_, other)| one.qualified.cmp(&other.qualified));
+        for &(key, candidates) in &ordered {
+            if let Some(name) = candidates.deployed.iter().find(|name| !taken.contains(*name)) {
+                taken.insert(name.clone());
+                self.settled.insert(key.clone(), name.clone());
+            }
+        }
+        for &(key, candidates) in &ordered {
+            if self.settled.contains_key(key) {
+                continue;
+            }
+            let base = &self.found_as[key];
+            let is_alone = all.keys().all(|other| other == key || self.found_as[other] != *base);
+            let qualified = candidates.qualified.iter().map(|(_, name)| name.clone());
+            let stem = candidates.qualified.first().map_or(base, |(_, name)| name);
+            let numbered =
+                (2..=2 * SECRETS_MAX).map(|number| format!("{stem}_{number}").parse().expect("a valid name"));
+            let mut names = is_alone.then(|| base.clone()).into_iter().chain(qualified).chain(numbered);
+            let name = names.find(|name| !taken.contains(name)).unwrap_or_else(|| key.clone());
+            taken.insert(name.clone());
+            self.settled.insert(key.clone(), name);
+        }
+    }
+
+    /// What a reference of the form `secrets.KEY` is in the manifest.
+    pub fn settled_reference(&self, reference: &str) -> String {
+        let key = reference.strip_prefix("secrets.").and_then(|key| key.parse::<SecretKey>().ok());
+        let name = key.and_then(|key| self.settled.get(&key));
+        name.map_or_else(|| reference.to_owned(), |name| format!("secrets.{name}"))
+    }
+
+    /// The name in the manifest of a key of `values`.
+    fn settled_name<'a>(&'a self, key: &'a SecretKey) -> &'a SecretKey {
+        self.settled.get(key).unwrap_or(key)
+    }
+
+    /// Forgets the secrets that the manifest does not name.
+    pub fn keep_only(&mut self, named: &BTreeSet<SecretKey>) {
+        self.generated.retain(|name, _| named.contains(name));
+        self.values.retain(|key, _| {
+            let name = self.settled.get(key).unwrap_or(key);
+            named.contains(name) && !self.generated.contains_key(name)
+        });
+    }
+
+    /// The values by their names in the manifest.
+    pub fn settled_values(&self) -> BTreeMap<SecretKey, String> {
+        self.values.iter().map(|(key, value)| (self.settled_name(key).clone(), value.clone())).collect()
     }
 
     /// The value of a variable, or a reference if it is a password.

@@ -170,13 +170,37 @@ fn passwords_appear_only_as_references() {
       db: { image: db, environment: [DB_PASSWORD=hidden5] }\nsecrets: { db: { file: db.txt } }";
     let files =
         [("compose.yaml", compose), (".env", "API_KEY=hidden6\nUNUSED_KEY=hidden7"), ("db.txt", "hidden8\n")];
-    let wanted =
-        ["!hidden", "shop:${secrets.DB_PASSWORD}@db", "DB_PASSWORD_2", "$$${secrets.API_KEY}", "\"high\""];
+    let wanted = [
+        "!hidden",
+        "shop:${secrets.WEB_DB_PASSWORD}@db",
+        "DB_DB_PASSWORD",
+        "$$${secrets.API_KEY}",
+        "\"high\"",
+    ];
     check(&output(&files, &[]), &wanted);
     let secrets = run(&files, &[]).expect("valid").secrets;
-    assert_eq!((secrets.len(), &*secrets["DB"], &*secrets["DB_PASSWORD_2"]), (8, "hidden8\n", "hidden5"));
+    assert_eq!((secrets.len(), &*secrets["DB"], &*secrets["DB_DB_PASSWORD"]), (8, "hidden8\n", "hidden5"));
     let build = web("build: { args: [API_KEY] }");
     check(&output(&[("compose.yaml", &build), files[1]], &[]), &["use build.secrets", "!hidden"]);
+}
+
+#[test]
+fn names_of_secrets_do_not_depend_on_the_order() {
+    let database =
+        |name: &str| format!("  {name}: {{ image: db, environment: [DB_PASSWORD=Of-{name}-1] }}\n");
+    let secrets = |names: [&str; 2], deployed: Deployed| {
+        let compose = format!("services:\n{}", names.map(database).concat());
+        run_again(&[("compose.yaml", &compose)], &[], deployed).expect("valid").secrets
+    };
+    let first = secrets(["orders", "users"], Deployed::default());
+    assert_eq!(first, secrets(["users", "orders"], Deployed::default()));
+    assert_eq!(first["ORDERS_DB_PASSWORD"], "Of-orders-1");
+
+    // A database that was alone keeps its secret when another is added above it.
+    let variable = ("users".parse().expect("a name"), "DB_PASSWORD".to_owned());
+    let mut deployed = Deployed::default();
+    deployed.secrets.entry(variable).or_default().insert("DB_PASSWORD".parse().expect("a name"));
+    assert_eq!(secrets(["orders", "users"], deployed)["DB_PASSWORD"], "Of-users-1");
 }
 
 #[test]

@@ -17,9 +17,9 @@ use clap::Args;
 use holdfast_api::{Code, SecretText, routes};
 use holdfast_compose::{Deployed, Input, Message, Translation};
 use holdfast_manifest::{at_origins, deployed};
-use holdfast_types::{SecretKey, secret_file};
+use holdfast_types::{Name, SecretKey, manifest::Manifest, secret_file, secret_reference};
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io::{ErrorKind, Write as _},
     path::PathBuf,
 };
@@ -97,10 +97,26 @@ pub async fn translated(
         Err(error) if matches!(error.code(), Some(Code::NotFound | Code::Forbidden)) => Deployed::default(),
         Err(error) => return Err(Failure::of_read(error)),
     };
+    match context.client.read(routes::ENV_MANIFEST, &[&context.org, &app, &context.env]).await {
+        Ok(current) => input.deployed.secrets = secrets_of_variables(&current.manifest),
+        Err(error) if matches!(error.code(), Some(Code::NotFound | Code::Forbidden)) => {}
+        Err(error) => return Err(Failure::of_read(error)),
+    }
     let (translation, loaded) = with_consent(&project, input, consent, target)?;
     print_notes(&translation, global);
     let secrets = translation.secrets.into_iter().map(|(name, value)| (name, SecretText::new(value)));
     Ok(Some((loaded, secrets.collect())))
+}
+
+/// The secrets that each variable of a manifest refers to, by its process and its name.
+fn secrets_of_variables(manifest: &Manifest) -> BTreeMap<(Name, String), BTreeSet<SecretKey>> {
+    let mut secrets = BTreeMap::new();
+    for (process, workload) in manifest.workloads() {
+        for (variable, text) in &workload.env {
+            secrets.insert((process.clone(), variable.clone()), secret_reference::names(text).collect());
+        }
+    }
+    secrets
 }
 
 /// Writes `holdfast.toml`. Contacts no server.
