@@ -236,14 +236,18 @@ impl State {
     pub fn delivery(&self, release: &Release, process: &Name, version: Option<u32>) -> Delivery {
         let named = release.secrets_of(process).cloned();
         let found = version.and_then(|number| self.secrets.bundles.get(&release.env)?.versions.get(&number));
-        let Some(found) = found.filter(|it| it.values.values().any(|value| value.variable.is_some())) else {
+        let passwords = release.manifest.route_passwords();
+        let is_special =
+            |(name, value): (&SecretKey, &SecretValue)| value.variable.is_some() || passwords.contains(name);
+        let Some(found) = found.filter(|it| it.values.iter().any(is_special)) else {
             return Delivery { names: named, variables: BTreeSet::new() };
         };
         let workloads = release.workloads();
         let gets_all = named.is_none();
         let mut names = named.unwrap_or_default();
         let mut variables = BTreeSet::new();
-        for (name, value) in &found.values {
+        // An instance gets the password of a route only by a reference.
+        for (name, value) in found.values.iter().filter(|(name, _)| !passwords.contains(*name)) {
             let is_given = value.variable.as_ref().is_some_and(|it| workloads.gives(name, it, process));
             // A variable for other processes stays out of the file with all secrets, unless the manifest asks for it.
             let is_for_all = match value.variable.as_ref().map(|variable| &variable.recipients) {

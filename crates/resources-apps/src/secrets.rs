@@ -342,6 +342,8 @@ pub(crate) fn plan(
     // Variables need no reference.
     let current = env.and_then(|env| state.secrets.bundles.get(&env)?.current());
     expected.retain(|name| current.and_then(|it| it.values.get(name)?.variable.as_ref()).is_none());
+    // The password of a route is meant for edges.
+    let expected = &expected - &manifest.route_passwords();
     let unused: Vec<&str> = expected.difference(&named).map(SecretKey::as_str).collect();
     let warning = (!named.is_empty() && !unused.is_empty()).then(|| {
         format!(

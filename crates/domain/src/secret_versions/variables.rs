@@ -60,6 +60,9 @@ impl Workloads<'_> {
 
     /// Whether a process or task gets the value of this name as a variable.
     pub fn gives(&self, name: &SecretKey, variable: &Variable, process: &Name) -> bool {
+        if self.manifest.route_passwords().contains(name) {
+            return false;
+        }
         match &variable.recipients {
             Recipients::Only(chosen) => chosen.contains(process),
             Recipients::App(known) => {

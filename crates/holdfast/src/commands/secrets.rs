@@ -161,11 +161,19 @@ pub(super) async fn set(
         && prompt::has_terminal()
         && let Ok(status) = context.client.read(routes::SECRETS, &env.names()).await
         && !status.process_choices.is_empty()
-        && secrets.keys().any(|name| !has_place(&status, name))
     {
-        options.processes = ask_processes(&status.process_choices)?;
+        let passwords = route_passwords(context, env).await;
+        if secrets.keys().any(|name| !has_place(&status, name) && !passwords.contains(name)) {
+            options.processes = ask_processes(&status.process_choices)?;
+        }
     }
     change(context, env, SecretsRequest { secrets, unset: BTreeSet::new(), variables: Some(options) }).await
+}
+
+/// The secrets that routes take their passwords from, whether they are set or not. Empty if that cannot be read.
+async fn route_passwords(context: &Context, env: &EnvironmentName) -> BTreeSet<SecretKey> {
+    let Ok(status) = context.client.read(routes::ENV, &env.names()).await else { return BTreeSet::new() };
+    status.routes.into_iter().filter_map(|route| Some(route.basic_auth?.secret)).collect()
 }
 
 /// Whether the manifest or an earlier choice says which processes get a value.

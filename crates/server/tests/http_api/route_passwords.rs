@@ -67,3 +67,25 @@ async fn developer_sees_only_the_password_of_a_preview() {
     assert_eq!(code(reveal("pr-1", "OTHER").await), Code::Forbidden);
     assert_eq!(code(reveal("prod", "SITE").await), Code::Forbidden);
 }
+
+#[tokio::test]
+async fn password_of_a_route_reaches_no_instance() {
+    let api = TestServer::with_master_key().await;
+    // The first request makes variables of both, and the second leaves its value to the file with all secrets.
+    let as_variables = json!({ "secrets": { "SITE": "sesame", "TOKEN": "abc" }, "variables": {} });
+    change_secrets(&api, as_variables).await;
+    change_secrets(&api, json!({ "secrets": { "ADMIN": "other" } })).await;
+    let mut request = with_password("prod", None);
+    let mut admin = request.manifest.routes[0].clone();
+    admin.path = "/admin".parse().expect("a prefix");
+    admin.basic_auth = serde_json::from_value(json!({ "user": "root", "secret": "ADMIN" })).expect("valid");
+    request.manifest.routes.push(admin);
+    api.write(routes::APPLY, MAIN_ORG, &request).await.expect("applied");
+    let state = api.core.state();
+    let release = state.releases.values().next().expect("a release");
+    let delivery = state.delivery(release, &name("web"), Some(2));
+    let only_token =
+        std::collections::BTreeSet::from(["TOKEN".parse::<holdfast_types::SecretKey>().expect("a name")]);
+    assert_eq!(delivery.variables, only_token);
+    assert_eq!(delivery.names, Some(only_token));
+}
