@@ -14,13 +14,15 @@ pub(crate) fn must_apply(state: &State, caller: &Caller, org: OrgId, request: &A
     caller.must_reach(state, scope)
 }
 
-/// Has a preview generate the passwords of its routes, because it gets no secret of another environment.
+/// Has a preview generate the passwords of its routes, because it gets no secret of another environment. A value
+/// that comes with the apply is left out: that of a Compose file is usually production's.
 pub(crate) fn generate_route_passwords(state: &State, org: OrgId, request: &mut ApplyRequest) {
     let label = EnvLabel { app: request.manifest.app.clone(), env: request.env.clone() };
     if request.expires.is_none() && !state.env_of(org, &label).is_some_and(|env| state.is_preview(env)) {
         return;
     }
     for name in request.manifest.route_passwords() {
+        request.secrets.remove(&name);
         request.manifest.secrets.required.remove(&name);
         request.manifest.secrets.generate.insert(name);
     }

@@ -55,6 +55,7 @@ async fn developer_sees_only_the_password_of_a_preview() {
     api.write(routes::APPLY, MAIN_ORG, &with_password("prod", None)).await.expect("applied");
     change_secrets(&api, json!({ "secrets": { "SITE": "sesame" } })).await;
     let mut preview = with_password("pr-1", Some(DurationMs::from_secs(3600)));
+    preview.secrets = serde_json::from_value(json!({ "SITE": "sesame" })).expect("values");
     preview.manifest.secrets.generate.insert("OTHER".parse().expect("a name"));
     api.write(routes::APPLY, MAIN_ORG, &preview).await.expect("applied");
     let developer = api.client_with(TokenRole::Developer).await;
