@@ -166,7 +166,7 @@ pub(crate) fn place(state: &State, placement: Placement<'_>) -> Result<Vec<Event
 }
 
 /// The node's /64 and the random low half of the instance's id: no table, no collision to speak of.
-pub(super) fn address_of(prefix: Ipv6Addr, instance: InstanceId) -> Ipv6Addr {
+pub(crate) fn address_of(prefix: Ipv6Addr, instance: InstanceId) -> Ipv6Addr {
     let low = instance.as_u128() & u128::from(u64::MAX);
     Ipv6Addr::from(u128::from(prefix) | low.max(2))
 }

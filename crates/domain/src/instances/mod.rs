@@ -1,7 +1,6 @@
 //! Instances: placed and drained by the planner, moved along by what agents report.
 
 pub(crate) mod decide;
-pub(crate) mod lent_volumes;
 pub(crate) mod shared_volumes;
 pub(crate) mod state;
 pub(crate) mod volume_handover;

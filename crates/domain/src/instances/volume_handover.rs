@@ -351,7 +351,7 @@ pub(super) fn allocate(
 }
 
 /// The events that give an instance the volumes that a replica has to itself, and create those that are missing.
-pub(super) fn attach_own(
+pub(crate) fn attach_own(
     state: &State,
     replica_slot: ReplicaSlot<'_>,
     instance: InstanceId,
@@ -378,7 +378,7 @@ pub(super) fn attach_own(
 }
 
 /// The volume that the last of these events attaches.
-pub(super) fn last_attached(events: &[VolumeEvent]) -> Option<VolumeId> {
+pub(crate) fn last_attached(events: &[VolumeEvent]) -> Option<VolumeId> {
     match events.last() {
         Some(VolumeEvent::Attached { volume, .. }) => Some(*volume),
         _ => None,

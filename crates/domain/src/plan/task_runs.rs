@@ -12,9 +12,9 @@ use crate::{
     InstanceCommand,
     decide::Command,
     deploys::DeployFailure,
-    instances::{lent_volumes::Loan, volume_handover::obstacle},
+    instances::volume_handover::obstacle,
     placement::{Ask, Fleet},
-    runs::{Cause, Run, RunCommand, deploy_tasks::Migration},
+    runs::{Cause, Run, RunCommand, deploy_tasks::Migration, lent_volumes::Loan},
     state::State,
 };
 use holdfast_types::{

@@ -1,14 +1,14 @@
 //! Decisions about runs.
 
-use super::{Cause, NewRun, Run, RunCommand, RunEvent, RunRefusal, deploy_tasks::Migration, schedule::Due};
+use super::{
+    Cause, NewRun, Run, RunCommand, RunEvent, RunRefusal, deploy_tasks::Migration, lent_volumes::Loan,
+    schedule::Due,
+};
 use crate::{
     decide::{Context, Decision, Rejection, at_most, check_quotas, conflict, done, missing},
     environments::find_env,
     event::Event,
-    instances::{
-        decide::{Placement, place},
-        lent_volumes::Loan,
-    },
+    instances::decide::{Placement, place},
     state::{InstanceState, State},
 };
 use holdfast_types::{

@@ -13,6 +13,7 @@
 
 pub(crate) mod decide;
 pub(crate) mod deploy_tasks;
+pub(crate) mod lent_volumes;
 mod retention;
 pub(crate) mod schedule;
 mod state;

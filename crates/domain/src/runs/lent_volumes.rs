@@ -3,19 +3,19 @@
 //! ```text
 //!   the run is placed and prepared ─▶ the process stops ─▶ snapshot ─▶ the run ─▶ its host reports the end ─▶ the process
 //! ```
-//! The first half is an ordinary [hand-over](super::volume_handover). There is no hand-over back: the process gets no
+//! The first half is an ordinary [hand-over](crate::instances::volume_handover). There is no hand-over back: the process gets no
 //! instance while the run may be running, so nothing but its timeout or a user interrupts the run.
 
-use super::{
-    decide::{Placement, address_of},
-    shared_volumes::Sharer,
-    volume_handover::{self, Predecessors, ReplicaSlot},
-};
+use super::{Cause, NewRun, RunRefusal};
 use crate::{
     decide::{Context, Rejection, conflict},
     event::Event,
+    instances::{
+        decide::{Placement, address_of},
+        shared_volumes::Sharer,
+        volume_handover::{self, Predecessors, ReplicaSlot},
+    },
     microvms,
-    runs::{Cause, NewRun, RunRefusal},
     state::State,
     volumes::VolumeEvent,
 };
