@@ -24,6 +24,9 @@ pub struct ApplyRequest {
     /// Ports to claim although another program listens on them. The route gets each port when that program releases it.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub take_ports: BTreeSet<u16>,
+    /// Paths that an image declares with `VOLUME`, and whose files may be lost; see `uncovered` in the plan.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub allow_ephemeral: BTreeSet<String>,
     /// The digest of the app's image, from a plan. This image is deployed even if its tag has moved since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub digest: Option<Digest>,
@@ -43,6 +46,7 @@ impl ApplyRequest {
             manifest,
             expires: None,
             take_ports: BTreeSet::new(),
+            allow_ephemeral: BTreeSet::new(),
             digest: None,
             digests: BTreeMap::new(),
             secrets: BTreeMap::new(),
@@ -85,8 +89,23 @@ pub struct PlanAnswer {
     /// Ports that another program listens on: the apply is refused unless its request names them in `take_ports`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub ports_in_use: BTreeSet<u16>,
+    /// Paths where data would miss the volumes from now on, except those that the request names in `allow_ephemeral`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub uncovered: Vec<UncoveredPath>,
     /// Warnings to show before asking for confirmation.
     pub warnings: Vec<String>,
+}
+
+/// A path that an image declares with `VOLUME` and that nothing covers, while the process has a volume at another path.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct UncoveredPath {
+    /// The process that runs the image.
+    pub process: Name,
+    /// The path as the image declares it.
+    pub path: String,
+    /// Whether a volume of the process exists already. Then the apply is refused unless it names the path in
+    /// `allow_ephemeral`.
+    pub has_data: bool,
 }
 
 /// One difference between the current and the new declaration.

@@ -76,6 +76,7 @@ pub use activity::{ActivityQuery, ActivityRow};
 pub use app_routes::{AppDomain, BackendRow, RouteGrant, RouteGrantWithdrawal, RouteRow, RouteState};
 pub use apply::{
     ApplyRequest, Difference, EventSummary, PlanAnswer, PlanQuery, Receipt, ReleaseManifest, ResultBody,
+    UncoveredPath,
 };
 pub use apps::AppRow;
 pub use audit::{

@@ -47,6 +47,7 @@ pub(crate) async fn apply(
             |name: Option<&Name>| name.map_or(request.digest.as_ref(), |it| request.digests.get(it)).cloned();
         let images = image_pinning::pin(&http, &caller, org, &request.manifest, shown).await?;
         check_volume_images(&http, &caller, org, &request, &images).await?;
+        volumes::uncovered::check(&http.core.state(), org, &request, &images)?;
         let expires = request.expires;
         let given = request.secrets.clone();
         let prepared =
@@ -121,9 +122,11 @@ async fn plan(
     warnings.extend(is_preview);
     warnings.extend(port_warnings);
     warnings.extend(routes::missing_passwords(&state, env_id, &request));
+    let uncovered = volumes::uncovered::paths(&state, org, &request, &images);
     let image = images.main().clone();
     let images = images.by_workload(&manifest);
-    let answer = PlanAnswer { changes, image, images, release_exists, rolling, ports_in_use, warnings };
+    let answer =
+        PlanAnswer { changes, image, images, release_exists, rolling, ports_in_use, uncovered, warnings };
     Ok(Versioned::new(state.head, answer))
 }
 

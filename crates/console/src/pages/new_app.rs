@@ -213,6 +213,7 @@ async fn parse_input(
 fn planned_request(form: &FormData) -> Value {
     let Ok(mut request) = serde_json::from_str::<ApplyRequest>(form.get(PLANNED)) else { return Value::Null };
     request.take_ports.extend(form.all("take_port").into_iter().filter_map(|port| port.parse::<u16>().ok()));
+    request.allow_ephemeral.extend(form.all("allow_ephemeral").iter().map(ToString::to_string));
     json!(request)
 }
 
@@ -456,6 +457,13 @@ fn deploy_form(page: &PageContext, input: &FormData, plan: &Plan) -> Markup {
                 p { label {
                     input type="checkbox" name="take_port" value=(port) required;
                     " Take port " (port) " when the program that listens on it ends"
+                } }
+            }
+            @for uncovered in &plan.answer.uncovered {
+                p { label {
+                    input type="checkbox" name="allow_ephemeral" value=(uncovered.path) required;
+                    " Deploy although " (uncovered.process) " loses the files in " (uncovered.path)
+                    " whenever an instance ends"
                 } }
             }
             p { button .primary #new-app-deploy { (action.title) } " " span .note { (action.note) } }

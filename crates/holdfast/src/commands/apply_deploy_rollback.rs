@@ -2,6 +2,7 @@
 
 use super::{
     consent::{AllowArgs, settle, settle_loaded},
+    data_questions,
     init_from_compose::{self, PortConsent, Secrets},
     preview_manifest,
     registries::with_import,
@@ -51,6 +52,10 @@ pub struct ApplyArgs {
     /// ends. Can be repeated; --yes does not include this
     #[arg(long, value_name = "PORT")]
     pub take_port: Vec<u16>,
+    /// Accept that the files in this VOLUME of an image are lost, although the process has a volume at another path. Can
+    /// be repeated; --yes includes this only while that volume does not exist
+    #[arg(long, value_name = "PATH")]
+    pub allow_ephemeral: Vec<String>,
     #[command(flatten)]
     pub compose: init_from_compose::ComposeArgs,
     #[command(flatten)]
@@ -121,9 +126,15 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
     let manifest = sources.send_all(context, loaded).await?;
     let mode = if args.plan { ApplyMode::PlanOnly } else { ApplyMode::Apply(args.yes) };
     let take_ports = args.take_port.into_iter().collect();
+    let allow_ephemeral = args.allow_ephemeral.into_iter().collect();
     let expires = args.expires;
-    let request =
-        ApplyRequest { take_ports, expires, secrets, ..ApplyRequest::new(context.env.clone(), manifest) };
+    let request = ApplyRequest {
+        take_ports,
+        allow_ephemeral,
+        expires,
+        secrets,
+        ..ApplyRequest::new(context.env.clone(), manifest)
+    };
     apply_manifest(context, request, mode).await.map_err(|failure| match sources.flags_to_send() {
         Some(flags) if failure.problem.code == Code::ImageNotFound => {
             failure.with_hint(format!("to send the image from this machine, the same command with {flags}"))
@@ -178,6 +189,10 @@ async fn apply_manifest(
         for port in &plan.ports_in_use {
             confirm_port(yes, *port)?;
             request.take_ports.insert(*port);
+        }
+        for uncovered in &plan.uncovered {
+            data_questions::confirm_uncovered(yes, uncovered)?;
+            request.allow_ephemeral.extend(uncovered.has_data.then(|| uncovered.path.clone()));
         }
         confirm(yes, &format!("apply to {env}?"))?;
     }

@@ -15,6 +15,7 @@ pub mod confirm;
 mod confirm_text;
 mod consent;
 mod contexts;
+mod data_questions;
 mod delete;
 mod deploy_progress;
 mod dns;

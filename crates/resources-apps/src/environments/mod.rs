@@ -202,6 +202,7 @@ pub(crate) async fn deploy(write: Write<DeployRequest>, env: EnvironmentRef) -> 
     image_access::check_images(http, caller, env.org, release, kept).await?;
     let request = ApplyRequest::new(env.record.name.clone(), manifest);
     deploy_command::check_volume_images(http, caller, env.org, &request, &images).await?;
+    crate::volumes::uncovered::check(&state, env.org, &request, &images)?;
     Ok(deploy_command::command(http, env.org, request, images).await)
 }
 

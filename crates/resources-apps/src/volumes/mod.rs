@@ -10,6 +10,7 @@ pub(crate) mod restore_delete;
 pub mod store_check;
 pub mod to_api;
 pub(crate) mod trust;
+pub(crate) mod uncovered;
 pub mod warnings;
 
 use crate::{deploy_command, manifest_diff};

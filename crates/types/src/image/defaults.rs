@@ -47,14 +47,20 @@ impl Manifest {
         Ok(manifest)
     }
 
+    /// The paths that the image of a process declares with `VOLUME`, and that are in none of its volumes or `tmpfs`.
+    pub fn ephemeral_paths<'a>(&self, images: &'a Pins, name: &Name) -> Vec<&'a str> {
+        let Some(process) = self.processes.get(name) else { return Vec::new() };
+        let mounts =
+            || self.mounts_of(name).map(|(_, path)| path).chain(process.tmpfs.keys().map(String::as_str));
+        let declared = images.get(Some(name)).defaults.volumes.iter().map(String::as_str);
+        declared.filter(|path| !mounts().any(|mount| Path::new(path).starts_with(mount))).collect()
+    }
+
     /// Where it loses or splits data with these images and instance counts.
     pub fn data_warnings(&self, images: &Pins, replicas: &BTreeMap<Name, u32>) -> Vec<String> {
         let mut warnings = Vec::new();
-        for (name, process) in &self.processes {
-            let mounts =
-                || self.mounts_of(name).map(|(_, path)| path).chain(process.tmpfs.keys().map(String::as_str));
-            let is_lost = |path: &&String| !mounts().any(|mount| Path::new(path).starts_with(mount));
-            warnings.extend(images.get(Some(name)).defaults.volumes.iter().filter(is_lost).map(|path| {
+        for name in self.processes.keys() {
+            warnings.extend(self.ephemeral_paths(images, name).into_iter().map(|path| {
                 format!(
                     "the image of {name} keeps data in {path} (VOLUME), which is lost when an instance ends: mount a \
                      volume there, or a tmpfs if it may be lost"

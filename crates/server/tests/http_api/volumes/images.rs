@@ -133,6 +133,29 @@ async fn volume_gives_nothing_of_a_closed_namespace() {
 }
 
 #[tokio::test]
+async fn image_that_moves_its_data_beside_the_volume_is_confirmed_once() {
+    let fixture = VolumeFixture::start().await;
+    fixture.report_data(ready()).await;
+    let api = &fixture.api;
+    let volumes = || data("db", "/var/lib/postgresql/data");
+    api.write(routes::APPLY, MAIN_ORG, &stack(IMAGE, volumes())).await.expect("applied");
+    let upgrade = stack(POSTGRES, volumes());
+    let plan = api.owner().plan(&name("main"), &upgrade).await.expect("planned");
+    let uncovered: Vec<_> =
+        plan.uncovered.iter().map(|it| (it.process.as_str(), it.path.as_str(), it.has_data)).collect();
+    assert_eq!(uncovered, [("db", "/var/lib/postgresql", true)]);
+    let applied = api.write(routes::APPLY, MAIN_ORG, &upgrade).await;
+    let deployed = api.write(routes::DEPLOY, SHOP_PROD, &deploy(POSTGRES, Some("db"))).await;
+    for refused in [applied, deployed] {
+        assert_eq!(into_problem(refused.expect_err("not confirmed")).code, Code::ConfirmationRequired);
+    }
+    let mut confirmed = upgrade.clone();
+    confirmed.allow_ephemeral.insert("/var/lib/postgresql".to_owned());
+    api.write(routes::APPLY, MAIN_ORG, &confirmed).await.expect("applied");
+    assert!(api.owner().plan(&name("main"), &upgrade).await.expect("planned").uncovered.is_empty());
+}
+
+#[tokio::test]
 async fn warns_of_data_outside_volumes_and_of_split_data() {
     let fixture = VolumeFixture::start().await;
     fixture.report_data(ready()).await;
@@ -148,7 +171,9 @@ async fn warns_of_data_outside_volumes_and_of_split_data() {
             api.owner().plan(&name("main"), &stack(POSTGRES, data("db", path))).await.expect("planned");
         assert_eq!(loses_data(&plan.warnings, "db").is_some(), is_lost, "{path}: {:?}", plan.warnings);
     }
-    api.write(routes::APPLY, MAIN_ORG, &stack(POSTGRES, data("db", "/data"))).await.expect("applied");
+    let mut beside = stack(POSTGRES, data("db", "/data"));
+    beside.allow_ephemeral.insert("/var/lib/postgresql".to_owned());
+    api.write(routes::APPLY, MAIN_ORG, &beside).await.expect("applied");
     let scale = ScaleRequest { process: name("db"), replicas: 2, others: Default::default() };
     let scaled = api.write(routes::SCALE, SHOP_PROD, &scale).await.expect("scaled");
     assert_wording!("replicas with a volume each", scaled.result.warnings.join("\n"));

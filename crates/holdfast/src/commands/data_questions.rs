@@ -1,0 +1,61 @@
+//! What `apply` asks before it could misplace data.
+//!
+//! `--yes` answers a question only if no stored data is at stake. Otherwise a script needs a flag that names what it
+//! accepts. The reasons are in docs/decisions/0146-data-questions.md.
+
+use crate::{
+    args::YesArgs,
+    failure::Failure,
+    output,
+    prompt::{ask, has_terminal, not_confirmed},
+};
+use holdfast_api::{UncoveredPath, shell::quoted};
+
+/// Asks whether the files in a path may be lost.
+///
+/// # Errors
+/// `confirmation_required`, unless the user agrees.
+pub fn confirm_uncovered(yes: YesArgs, uncovered: &UncoveredPath) -> Result<(), Failure> {
+    let UncoveredPath { process, path, has_data } = uncovered;
+    if yes.yes && !has_data {
+        return Ok(());
+    }
+    let path = output::plain(path);
+    let what = format!(
+        "the image of {process} keeps data in {path}, but {process} has its volume at another path, so the files in \
+         {path} are lost whenever an instance ends"
+    );
+    let next = format!(
+        "mount a volume at {path}; if its files may be lost, the same command with --allow-ephemeral {}",
+        quoted(&path)
+    );
+    require_answer(yes, &what, "Deploy anyway?", &next)
+}
+
+/// Asks a question that `--yes` does not answer. `next` tells a script how to go on.
+fn require_answer(yes: YesArgs, what: &str, question: &str, next: &str) -> Result<(), Failure> {
+    if !yes.yes && has_terminal() {
+        output::note(what);
+        let answer = ask(&format!("{question} [y/N] "))?;
+        if matches!(answer.to_ascii_lowercase().as_str(), "y" | "yes") {
+            return Ok(());
+        }
+    }
+    Err(not_confirmed(&format!("{what}; nothing was deployed"), next))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_api::Code;
+
+    #[test]
+    fn yes_accepts_an_uncovered_path_only_without_data() {
+        let yes = YesArgs { yes: true };
+        let process = "db".parse().expect("a name");
+        let first = UncoveredPath { process, path: "/var/lib/postgresql".to_owned(), has_data: false };
+        assert!(confirm_uncovered(yes, &first).is_ok());
+        let later = confirm_uncovered(yes, &UncoveredPath { has_data: true, ..first });
+        assert_eq!(later.err().map(|failure| failure.problem.code), Some(Code::ConfirmationRequired));
+    }
+}
