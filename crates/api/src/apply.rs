@@ -3,7 +3,7 @@
 use crate::{Outcome, SecretText};
 use holdfast_types::{
     AppId, ChangeId, DeployId, Digest, EnvId, EventId, InstanceId, Name, NamespaceId, NodeId, ReleaseId,
-    RequestId, SecretKey, TokenId, VolumeId, manifest::Manifest, plan::PinnedImage,
+    RequestId, SecretKey, TokenId, VolumeId, manifest::Manifest, plan::PinnedImage, project::ProjectId,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -27,6 +27,9 @@ pub struct ApplyRequest {
     /// Paths that an image declares with `VOLUME`, and whose files may be lost; see `uncovered` in the plan.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub allow_ephemeral: BTreeSet<String>,
+    /// The folder that the manifest comes from. The environment remembers it; absent leaves the one that it has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<ProjectId>,
     /// The digest of the app's image, from a plan. This image is deployed even if its tag has moved since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub digest: Option<Digest>,
@@ -47,6 +50,7 @@ impl ApplyRequest {
             expires: None,
             take_ports: BTreeSet::new(),
             allow_ephemeral: BTreeSet::new(),
+            project: None,
             digest: None,
             digests: BTreeMap::new(),
             secrets: BTreeMap::new(),
@@ -92,6 +96,9 @@ pub struct PlanAnswer {
     /// Paths where data would miss the volumes from now on, except those that the request names in `allow_ephemeral`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub uncovered: Vec<UncoveredPath>,
+    /// Whether the app is deployed, and not from the `project` of the request.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_of_other_project: bool,
     /// Warnings to show before asking for confirmation.
     pub warnings: Vec<String>,
 }

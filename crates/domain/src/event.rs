@@ -543,6 +543,12 @@ pub enum Event {
     },
     /// Something was stopped or started, or a schedule was paused or resumed.
     Stop(StopEvent),
+    /// An environment is deployed from this project.
+    ProjectSet {
+        env: EnvId,
+        #[serde(with = "crate::codec::as_text")]
+        project: holdfast_types::project::ProjectId,
+    },
 }
 
 impl Event {
@@ -576,6 +582,7 @@ impl Event {
             Self::DeploySucceeded { deploy } => ("deploy.succeeded", Subject::Deploy(*deploy)),
             Self::DeployFailed { deploy, .. } => ("deploy.failed", Subject::Deploy(*deploy)),
             Self::ExpirySet { env, .. } => ("environment.expiry_set", Subject::Environment(*env)),
+            Self::ProjectSet { env, .. } => ("environment.project_set", Subject::Environment(*env)),
             Self::ScaleSet { env, .. } => ("scale.set", Subject::Environment(*env)),
             Self::InstanceAllocated { instance, .. } => ("instance.allocated", Subject::Instance(*instance)),
             Self::InstanceChanged { instance, change, .. } => (kind_of(change), Subject::Instance(*instance)),

@@ -2,7 +2,7 @@
 
 use crate::{
     deploy_command::{check, check_volume_images, check_volumes, command, existing, existing_id},
-    manifest_diff, microvms, previews,
+    manifest_diff, microvms, previews, projects,
     routes::{self, ports},
     secrets, variables, volumes,
 };
@@ -49,10 +49,13 @@ pub(crate) async fn apply(
         check_volume_images(&http, &caller, org, &request, &images).await?;
         volumes::uncovered::check(&http.core.state(), org, &request, &images)?;
         let expires = request.expires;
+        let project = request.project.clone();
         let given = request.secrets.clone();
         let prepared =
             secrets::with_generated(&http, &caller, command(&http, org, request, images).await, given).await;
-        prepared.map(|prepared| prepared.map(|apply| previews::with_expiry(apply, expires)))
+        prepared.map(|prepared| {
+            prepared.map(|apply| projects::with_project(previews::with_expiry(apply, expires), project))
+        })
     });
     Ok(receipt.await?.into_response())
 }
@@ -123,10 +126,20 @@ async fn plan(
     warnings.extend(port_warnings);
     warnings.extend(routes::missing_passwords(&state, env_id, &request));
     let uncovered = volumes::uncovered::paths(&state, org, &request, &images);
+    let is_of_other_project = projects::is_of_other(&state, caller, org, &request);
     let image = images.main().clone();
     let images = images.by_workload(&manifest);
-    let answer =
-        PlanAnswer { changes, image, images, release_exists, rolling, ports_in_use, uncovered, warnings };
+    let answer = PlanAnswer {
+        changes,
+        image,
+        images,
+        release_exists,
+        rolling,
+        ports_in_use,
+        uncovered,
+        is_of_other_project,
+        warnings,
+    };
     Ok(Versioned::new(state.head, answer))
 }
 

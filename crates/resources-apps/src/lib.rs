@@ -18,6 +18,7 @@ pub mod manifest_diff;
 mod microvms;
 mod previews;
 pub mod problems;
+mod projects;
 mod pushed_images;
 mod registries;
 mod releases;

@@ -32,6 +32,7 @@ pub mod overlay;
 pub mod plan;
 pub mod plan_lineage;
 mod port;
+pub mod project;
 pub mod proxy_header;
 pub mod quota;
 pub mod registry;

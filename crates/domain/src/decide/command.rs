@@ -21,6 +21,11 @@ pub enum Command {
     Deploy(DeployCommand),
     /// Sets the domain of generated host names.
     Domain(HostName),
+    /// Decides an apply, and records the project that it comes from.
+    FromProject {
+        apply: Box<Command>,
+        project: holdfast_types::project::ProjectId,
+    },
     Grant(crate::routes::owners::GrantCommand),
     Image(crate::images::ImageCommand),
     Instance(InstanceCommand),

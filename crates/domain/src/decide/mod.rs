@@ -48,6 +48,20 @@ impl Decision {
         self
     }
 
+    /// Records the project of an apply, unless its environment has that project already.
+    fn with_project(mut self, state: &State, project: &holdfast_types::project::ProjectId) -> Self {
+        let Some(env) = self.done.env else { return self };
+        let known = state.envs.get(&env).and_then(|env| env.project.as_ref());
+        // Another clone changes nothing, but a folder that has got a remote is known by that from now on.
+        let is_known = known.is_some_and(|known| {
+            known.is_same(project) && (known.repository.is_some() || project.repository.is_none())
+        });
+        if !is_known {
+            self.events.push(Event::ProjectSet { env, project: project.clone() });
+        }
+        self
+    }
+
     /// Names the token in the answer.
     pub(crate) fn with_token(mut self, token: TokenId) -> Self {
         self.done.token = Some(token);
@@ -197,6 +211,9 @@ pub(crate) fn dispatch(state: &State, command: &Command, context: &Context) -> R
         Command::Config(command) => config::decide(state, command, context),
         Command::Deploy(command) => deploys::decide(state, command, context),
         Command::Domain(domain) => crate::routes::generated::decide(state, domain),
+        Command::FromProject { apply, project } => {
+            Ok(dispatch(state, apply, context)?.with_project(state, project))
+        }
         Command::Grant(command) => crate::routes::owners::decide(state, command),
         Command::Image(command) => crate::images::decide(state, command, context),
         Command::Instance(command) => instances::decide(state, command, context),

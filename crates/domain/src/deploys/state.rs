@@ -124,6 +124,8 @@ pub struct Environment {
     pub paused_schedules: BTreeSet<Name>,
     /// For each volume name: the release of the last apply or rollback that had it.
     pub volume_releases: BTreeMap<Name, ReleaseId>,
+    /// The project that it was last deployed from; none if no apply has named one.
+    pub project: Option<holdfast_types::project::ProjectId>,
     /// The nodes that have or once had an instance of it. Only they can have its logs.
     pub past_hosts: BTreeSet<NodeId>,
     /// Failures in a row of instances that were to replace others, and the last one's time.
@@ -165,6 +167,7 @@ impl State {
                     stopped: Stopped::default(),
                     paused_schedules: BTreeSet::new(),
                     volume_releases: BTreeMap::new(),
+                    project: None,
                     past_hosts: BTreeSet::new(),
                     failed_in_a_row: 0,
                     last_failed: Timestamp::default(),
@@ -185,6 +188,10 @@ impl State {
                 }
             }
             Event::Stop(event) => self.apply_stop(envelope, id, &event),
+            Event::ProjectSet { project, .. } => self.with_env(id, envelope, |env| {
+                env.project = Some(project);
+                env.sequence = envelope.sequence;
+            }),
             Event::ExpirySet { left, .. } => self.apply_expiry(envelope, id, left),
             Event::EnvironmentDeleted { .. } => self.delete_env(envelope, id),
             _ => {}

@@ -38,8 +38,15 @@ const OF_SYSTEM: [&str; 20] = [
     "webhook.suspended",
 ];
 /// Prefixes of kinds that only ever accompany what a user asked for.
-const STEPS: [&str; 6] =
-    ["request.", "instance.", "release.", "app.created", "environment.created", "secrets.key_"];
+const STEPS: [&str; 7] = [
+    "environment.project_set",
+    "request.",
+    "instance.",
+    "release.",
+    "app.created",
+    "environment.created",
+    "secrets.key_",
+];
 /// Prefixes of kinds that stand for a request only if it caused nothing else.
 const MINOR: [&str; 6] =
     ["route.", "scale.set", "deploy.failed", "environment.expiry_set", "rollout.started", "volume.deleted"];

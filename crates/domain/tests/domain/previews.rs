@@ -21,9 +21,12 @@ const MINUTE: DurationMs = DurationMs::from_secs(60);
 const HOURS_3: DurationMs = DurationMs::from_secs(3 * 3600);
 const YEAR: DurationMs = DurationMs::from_secs(365 * 86_400);
 
-/// The events of previews.
+/// The events of previews, and that of the project of an environment.
 pub fn events() -> Vec<Event> {
-    vec![Event::ExpirySet { env: EnvId::from_u128(4), left: HOURS_3 }]
+    let env = EnvId::from_u128(4);
+    let folder = holdfast_types::Digest::from_sha256([1; 32]);
+    let project = holdfast_types::project::ProjectId { repository: None, folder };
+    vec![Event::ExpirySet { env, left: HOURS_3 }, Event::ProjectSet { env, project }]
 }
 
 fn shop(host: Option<&str>) -> Manifest {

@@ -99,6 +99,12 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
     let translated =
         init_from_compose::translated(context, &args.file, &args.compose, global, &grants, ports, target)
             .await?;
+    let folder = files::parent(file);
+    let has_project = translated.is_some() || manifest::compose::can_name_app(folder);
+    let project = manifest::project_id::of(folder).filter(|_| has_project);
+    let is_named_by_folder =
+        init_from_compose::is_named_by_folder(&args.file, &args.compose, global, &grants)?;
+    let naming = if is_named_by_folder { Naming::ByFolder } else { Naming::Explicit };
     let (loaded, mut secrets) = match translated {
         Some(translated) => translated,
         None => {
@@ -124,13 +130,14 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
     let sources = Sources::find(context, &loaded)?;
     settle(&loaded.consent)?;
     let manifest = sources.send_all(context, loaded).await?;
-    let mode = if args.plan { ApplyMode::PlanOnly } else { ApplyMode::Apply(args.yes) };
+    let mode = if args.plan { ApplyMode::PlanOnly } else { ApplyMode::Apply(args.yes, naming) };
     let take_ports = args.take_port.into_iter().collect();
     let allow_ephemeral = args.allow_ephemeral.into_iter().collect();
     let expires = args.expires;
     let request = ApplyRequest {
         take_ports,
         allow_ephemeral,
+        project,
         expires,
         secrets,
         ..ApplyRequest::new(context.env.clone(), manifest)
@@ -147,7 +154,16 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
 #[derive(Clone, Copy, Debug)]
 enum ApplyMode {
     PlanOnly,
-    Apply(YesArgs),
+    Apply(YesArgs, Naming),
+}
+
+/// Where the name of the app comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Naming {
+    /// A file or a flag names it.
+    Explicit,
+    /// It is the name of the folder, which another project may have too.
+    ByFolder,
 }
 
 async fn apply_manifest(
@@ -183,9 +199,12 @@ async fn apply_manifest(
     if context.form.is_text() {
         difference(&env, &plan.changes, output::note);
     }
-    if let ApplyMode::Apply(yes) = mode
+    if let ApplyMode::Apply(yes, naming) = mode
         && !plan.changes.is_empty()
     {
+        if plan.is_of_other_project && naming == Naming::ByFolder {
+            data_questions::confirm_other_project(yes, &env.app)?;
+        }
         for port in &plan.ports_in_use {
             confirm_port(yes, *port)?;
             request.take_ports.insert(*port);
@@ -280,8 +299,12 @@ pub async fn deploy(context: &Context, args: DeployArgs) -> Result<(), Failure> 
     };
     let Some(before) = before else {
         let manifest = least_manifest(env.app, args.process, image);
-        return apply_manifest(context, ApplyRequest::new(env.env, manifest), ApplyMode::Apply(args.yes))
-            .await;
+        return apply_manifest(
+            context,
+            ApplyRequest::new(env.env, manifest),
+            ApplyMode::Apply(args.yes, Naming::Explicit),
+        )
+        .await;
     };
     if context.form.is_text() {
         let own = args.process.as_ref().and_then(|name| before.images.get(name));

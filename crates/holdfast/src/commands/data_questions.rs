@@ -10,6 +10,7 @@ use crate::{
     prompt::{ask, has_terminal, not_confirmed},
 };
 use holdfast_api::{UncoveredPath, shell::quoted};
+use holdfast_types::Name;
 
 /// Asks whether the files in a path may be lost.
 ///
@@ -30,6 +31,19 @@ pub fn confirm_uncovered(yes: YesArgs, uncovered: &UncoveredPath) -> Result<(), 
         quoted(&path)
     );
     require_answer(yes, &what, "Deploy anyway?", &next)
+}
+
+/// Asks whether an app that was deployed from another project is the one that this folder means.
+///
+/// # Errors
+/// `confirmation_required`, unless the user agrees.
+pub fn confirm_other_project(yes: YesArgs, app: &Name) -> Result<(), Failure> {
+    let what =
+        format!("this folder gives the app the name {app}, but an app {app} was deployed from elsewhere");
+    let next = format!(
+        "the same command with --app {app} to deploy over that app, or with --app and another name for a new app"
+    );
+    require_answer(yes, &what, &format!("Deploy this folder over {app}?"), &next)
 }
 
 /// Asks a question that `--yes` does not answer. `next` tells a script how to go on.

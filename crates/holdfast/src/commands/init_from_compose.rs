@@ -119,6 +119,25 @@ fn secrets_of_variables(manifest: &Manifest) -> BTreeMap<(Name, String), BTreeSe
     secrets
 }
 
+/// Whether these files are translated, and nothing but the name of their folder names the app.
+pub fn is_named_by_folder(
+    files: &[PathBuf],
+    args: &ComposeArgs,
+    global: &Global,
+    grants: &Grants,
+) -> Result<bool, Failure> {
+    if !compose::is_wanted(files) {
+        return Ok(false);
+    }
+    let project = open(files, args, grants)?;
+    let mut input = input_of(&project, args, global)?;
+    let [one, other] = ["one", "other"].map(|folder| {
+        input.directory_name = folder.to_owned();
+        holdfast_compose::app_name(&input)
+    });
+    Ok(one != other)
+}
+
 /// Writes `holdfast.toml`. Contacts no server.
 pub fn init(args: &InitArgs, global: &Global) -> Result<(), Failure> {
     let project = open(&args.file, &args.compose, &args.allow.grants())?;

@@ -41,6 +41,11 @@ pub fn is_wanted(named: &[PathBuf]) -> bool {
     }
 }
 
+/// Whether a folder has files from which an app could get the name of that folder.
+pub fn can_name_app(folder: &Path) -> bool {
+    FILE_NAMES.iter().chain(&PLAIN_NAMES).any(|name| folder.join(name).symlink_metadata().is_ok())
+}
+
 /// The app of the current directory, if that has no manifest. Every command sends this name, so there is none if it
 /// depends on something that the project has no consent for.
 pub fn app_here(grants: &Grants) -> Option<Name> {

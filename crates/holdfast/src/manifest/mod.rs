@@ -1,6 +1,7 @@
 //! Reads `holdfast.toml` and the files that it names; [`holdfast_manifest`] parses it. Nothing is sent if there is an error.
 
 pub mod compose;
+pub mod project_id;
 mod schema;
 
 #[cfg(test)]

@@ -66,3 +66,21 @@ async fn token_for_previews_creates_renews_and_deletes_only_them() {
     api.write(routes::APPLY, MAIN_ORG, &request("pr-1", None)).await.expect("the name is used again");
     assert_eq!(code(delete(&api, &ci, "pr-1").await), Code::Forbidden);
 }
+
+#[tokio::test]
+async fn plan_tells_when_the_app_is_of_another_project() {
+    let api = TestServer::start().await;
+    let from = |folder: u8, env: &str| {
+        let folder = holdfast_types::Digest::from_sha256([folder; 32]);
+        let project = Some(holdfast_types::project::ProjectId { repository: None, folder });
+        ApplyRequest { env: name(env), project, ..shop(IMAGE) }
+    };
+    assert!(!api.owner().plan(&name("main"), &from(1, "prod")).await.expect("planned").is_of_other_project);
+    for owner in [1, 2] {
+        api.write(routes::APPLY, MAIN_ORG, &from(owner, "prod")).await.expect("applied");
+        for folder in [1, 2] {
+            let plan = api.owner().plan(&name("main"), &from(folder, "prod")).await.expect("planned");
+            assert_eq!(plan.is_of_other_project, folder != owner);
+        }
+    }
+}
