@@ -9,7 +9,7 @@ use crate::{
 use futures_util::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
 use holdfast_api::{Code, Problem};
 use holdfast_domain::{images::Pullable, previews::PreviewRefusal};
-use holdfast_oci::{Login, Platform, RegistryAccess, Trust};
+use holdfast_oci::{Login, Platform, RegistryAccess, Source, Trust};
 use holdfast_types::{
     Digest, Name, OrgId,
     image::{Pins, ResolvedImage},
@@ -136,6 +136,22 @@ pub async fn resolve(
         }
     }
     Ok(image)
+}
+
+/// Where to fetch the layers of an image. Fails unless the caller may pull it.
+pub(crate) async fn source(http: &Http, caller: &Caller, org: OrgId, image: &PinnedImage) -> Result<Source> {
+    let PinnedImage { reference, digest } = image;
+    resolve(http, caller, org, reference, Some(digest.clone())).await?;
+    let source = if let Some((repository, _)) = Repository::of(reference) {
+        let registries = http.registries.clone().with_cluster(Arc::new(http.pushed_images()?.clone()));
+        Source::new(&repository.reference(digest), &registries, Trust::Trusted, Login::None)
+    } else {
+        let trust = trust(http, caller, org, &registry_of(reference).unwrap_or_default());
+        let is_operator = http.core.state().operates_cluster(caller.actor());
+        let login = login(http, is_operator, org, reference).await?;
+        Source::new(reference, &http.registries, trust, login)
+    };
+    source.map_err(|error| refused(Code::ImageUnavailable, error.to_string()))
 }
 
 /// Whether the caller may deploy only to previews, and only other environments of the org run this image.

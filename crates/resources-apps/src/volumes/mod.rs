@@ -5,6 +5,7 @@
 pub(crate) mod agent_api;
 pub mod backup_store;
 pub(crate) mod copy;
+pub(crate) mod hidden_files;
 mod repositories;
 pub(crate) mod restore_delete;
 pub mod store_check;

@@ -1,0 +1,197 @@
+//! Compares the files that two images have below some paths, so that a plan can say what a volume will hide.
+//!
+//! Only the layers that one image has and the other lacks are read. They are not trusted: nothing is unpacked, and their
+//! size, the number of their entries and the time are bounded.
+
+use crate::{caller::Caller, image_pinning, state::Http};
+use holdfast_oci::{Descriptor, Source};
+use holdfast_types::{OrgId, plan::PinnedImage};
+use sha2::{Digest as _, Sha256};
+use std::{
+    collections::BTreeSet,
+    io::{self, Read},
+    path::{Component, Path, PathBuf},
+};
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, timeout_at},
+};
+
+/// The compressed bytes of the layers of one comparison, which are all in memory.
+const PACKED_BYTES_MAX: u64 = 64 << 20;
+/// The bytes of the layers of one image after decompression.
+const UNPACKED_BYTES_MAX: u64 = 512 << 20;
+/// The entries of one image below one path.
+const ENTRIES_MAX: usize = 100_000;
+/// The comparisons that a server runs at a time.
+const COMPARISONS_MAX: usize = 2;
+/// The first bytes of the formats of compression.
+const GZIP: [u8; 2] = [0x1f, 0x8b];
+const ZSTD: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
+
+static COMPARISONS: Semaphore = Semaphore::const_new(COMPARISONS_MAX);
+
+/// The hashes of the entries below one path.
+type Entries = BTreeSet<[u8; 32]>;
+
+/// The result of a comparison.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Comparison {
+    /// The images have other files below these paths, and the same files below the other paths.
+    Changed(Vec<String>),
+    /// The layers that differ could not be read within the limits.
+    Incomplete,
+    /// One of the images is gone, or the caller may not pull it.
+    Unavailable,
+}
+
+/// Compares an old and a new image below absolute `paths`. Returns by the `deadline`.
+pub async fn compare(
+    http: &Http,
+    caller: &Caller,
+    org: OrgId,
+    images: [&PinnedImage; 2],
+    paths: Vec<String>,
+    deadline: Instant,
+) -> Comparison {
+    let [old, new] = images;
+    let opened = async { Some((open(http, caller, org, old).await?, open(http, caller, org, new).await?)) };
+    let Ok(Some((old, new))) = timeout_at(deadline, opened).await else { return Comparison::Unavailable };
+    match timeout_at(deadline, changed_paths(old, new, paths)).await {
+        Ok(Some(changed)) => Comparison::Changed(changed),
+        Ok(None) | Err(_) => Comparison::Incomplete,
+    }
+}
+
+/// An image whose layers can be fetched.
+struct OpenImage {
+    source: Source,
+    layers: Vec<Descriptor>,
+}
+
+impl OpenImage {
+    /// The layers that the other image does not have.
+    fn own_layers(&self, other: &Self) -> Vec<Descriptor> {
+        let own = self.layers.iter().filter(|layer| other.layers.iter().all(|it| it.digest != layer.digest));
+        own.cloned().collect()
+    }
+
+    async fn download(&self, layers: &[Descriptor]) -> Option<Vec<Vec<u8>>> {
+        let mut all = Vec::new();
+        for layer in layers {
+            let mut bytes: Vec<u8> = Vec::new();
+            self.source.blob(layer, &mut bytes).await.ok()?;
+            all.push(bytes);
+        }
+        Some(all)
+    }
+}
+
+async fn open(http: &Http, caller: &Caller, org: OrgId, image: &PinnedImage) -> Option<OpenImage> {
+    let source = image_pinning::source(http, caller, org, image).await.ok()?;
+    let (manifest, _) = source.manifest(&image.digest).await.ok()?;
+    Some(OpenImage { source, layers: manifest.layers })
+}
+
+/// The paths below which the images differ; none if a limit is reached or a layer cannot be read.
+async fn changed_paths(old: OpenImage, new: OpenImage, paths: Vec<String>) -> Option<Vec<String>> {
+    let removed = old.own_layers(&new);
+    let added = new.own_layers(&old);
+    let size = removed.iter().chain(&added).map(|layer| layer.size).fold(0, u64::saturating_add);
+    if size > PACKED_BYTES_MAX {
+        return None;
+    }
+    let permit = COMPARISONS.acquire().await.ok()?;
+    let removed = old.download(&removed).await?;
+    let added = new.download(&added).await?;
+    let reading = tokio::task::spawn_blocking(move || {
+        // The thread goes on after the deadline, and counts until it ends.
+        let _permit = permit;
+        differing(&removed, &added, paths)
+    });
+    reading.await.ok()?.ok()
+}
+
+/// The paths below which two lists of layers have other entries.
+fn differing(removed: &[Vec<u8>], added: &[Vec<u8>], paths: Vec<String>) -> io::Result<Vec<String>> {
+    let before = entries(removed, &paths)?;
+    let after = entries(added, &paths)?;
+    let compared = paths.into_iter().zip(before.iter().zip(&after));
+    Ok(compared.filter(|(_, (before, after))| before != after).map(|(path, _)| path).collect())
+}
+
+/// For each path, the files and links below it, by name and content. Times and owners do not count.
+fn entries(layers: &[Vec<u8>], paths: &[String]) -> io::Result<Vec<Entries>> {
+    let mut found = vec![Entries::new(); paths.len()];
+    let mut left = UNPACKED_BYTES_MAX;
+    for layer in layers {
+        let mut archive = tar::Archive::new(decompress(layer)?.take(left));
+        // Raw entries keep long names out of memory. A header still has the beginning of its name.
+        for entry in archive.entries()?.raw(true) {
+            let mut entry = entry?;
+            let kind = entry.header().entry_type();
+            let name = absolute(&entry.path()?);
+            let is_content = kind.is_file() || kind.is_symlink() || kind.is_hard_link();
+            let index = paths.iter().position(|path| name.starts_with(path));
+            let Some(index) = index.filter(|_| is_content) else { continue };
+            let mut hash = Sha256::new_with_prefix(name.as_os_str().as_encoded_bytes());
+            hash.update([0_u8]);
+            hash.update(entry.link_name_bytes().unwrap_or_default());
+            io::copy(&mut entry, &mut hash)?;
+            found[index].insert(hash.finalize().into());
+            if found[index].len() > ENTRIES_MAX {
+                return Err(io::ErrorKind::FileTooLarge.into());
+            }
+        }
+        left = archive.into_inner().limit();
+        if left == 0 {
+            return Err(io::ErrorKind::FileTooLarge.into());
+        }
+    }
+    Ok(found)
+}
+
+fn decompress(layer: &[u8]) -> io::Result<Box<dyn Read + '_>> {
+    if layer.starts_with(&GZIP) {
+        return Ok(Box::new(flate2::bufread::MultiGzDecoder::new(layer)));
+    }
+    if layer.starts_with(&ZSTD) {
+        return Ok(Box::new(zstd::stream::read::Decoder::with_buffer(layer)?));
+    }
+    Ok(Box::new(layer))
+}
+
+/// The name of an entry as a path in the image. Layers write it with `./`, with `/` or without either.
+fn absolute(name: &Path) -> PathBuf {
+    let parts: PathBuf = name.components().filter(|part| matches!(part, Component::Normal(_))).collect();
+    Path::new("/").join(parts)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn layer(files: &[(&str, &str)], time: u64) -> Vec<u8> {
+        let mut builder = tar::Builder::new(Vec::new());
+        for (name, content) in files {
+            let mut header = tar::Header::new_gnu();
+            header.set_entry_type(tar::EntryType::Regular);
+            header.set_size(content.len() as u64);
+            header.set_mtime(time);
+            builder.append_data(&mut header, name, content.as_bytes()).expect("in memory");
+        }
+        builder.into_inner().expect("in memory")
+    }
+
+    #[test]
+    fn finds_only_paths_with_other_files() {
+        let old = layer(&[("www/index.php", "1"), ("data/seed", "same"), ("database", "1")], 1);
+        let new = layer(
+            &[("www/index.php", "2"), ("data/seed", "same"), ("database", "2"), ("plugins/new", "")],
+            2,
+        );
+        let new = zstd::encode_all(new.as_slice(), 1).expect("in memory");
+        let paths = ["/www", "/data", "/plugins", "/empty"].map(str::to_owned).to_vec();
+        assert_eq!(differing(&[old], &[new], paths).expect("read"), ["/www", "/plugins"]);
+    }
+}
