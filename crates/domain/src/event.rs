@@ -654,6 +654,8 @@ const fn kind_of(change: &Change) -> &'static str {
         Change::Stopped => "instance.stopped",
         Change::Collected => "instance.collected",
         Change::Ended(_) => "run.ended",
+        Change::Restarting => "instance.restarting",
+        Change::Finished => "instance.finished",
     }
 }
 

@@ -155,6 +155,8 @@ fn specification(
         extra_hosts: process.extra_hosts.clone(),
         open_files: process.open_files,
         pids_limit: Some(process.pids_limit).filter(|limit| *limit != limits::INSTANCE_PIDS),
+        restart: process.restart,
+        max_restarts: process.max_restarts,
         stable: has_no_probe.then_some(release.manifest.deploy.settling()),
         routed: routed(&release.manifest, &instance.process),
         volumes,

@@ -70,6 +70,7 @@ fn row(read: &Read, observed: &Observed, id: InstanceId, instance: &Instance) ->
         is_microvm: instance.microvm.is_some(),
         state: match state.runs.get(id).filter(|_| instance.is_live()) {
             Some(run) => crate::tasks::state_of(run).into(),
+            None if instance.is_finished() => holdfast_api::InstanceState::Succeeded,
             None => state_to_api(instance.state),
         },
         reason,

@@ -12,6 +12,7 @@ mod dependencies;
 mod folder;
 mod images;
 mod placement;
+mod restart;
 mod route;
 mod route_default_limits;
 mod route_references;
@@ -28,6 +29,7 @@ pub use basic_auth::{BasicAuth, PasswordHash};
 pub use check::ValidationError;
 pub use folder::Folder;
 pub use placement::Placement;
+pub use restart::Restart;
 pub use route::{HttpOptions, ProxyProtocol, Route, RouteMatch, RouteMode};
 pub use route_rules::{ClientKind, ClientRange, RedirectTarget, RouteRules};
 pub use schedule::Schedule;
@@ -149,6 +151,12 @@ pub struct Process {
     #[serde(default = "default_pids", skip_serializing_if = "is_default_pids")]
     #[schemars(!skip_serializing_if)]
     pub pids_limit: u32,
+    /// When its program is started again after it has ended; absent means `always`. It has no effect on a task.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub restart: Restart,
+    /// How often an instance is started again after a crash; absent means without end.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub max_restarts: Option<u32>,
     /// Never two instances at once: the next starts only when the last one is known to have stopped.
     #[serde(default, skip_serializing_if = "is_default")]
     pub unique: bool,
@@ -282,6 +290,8 @@ impl Process {
             shm: None,
             open_files: None,
             pids_limit: limits::INSTANCE_PIDS,
+            restart: Restart::default(),
+            max_restarts: None,
             unique: false,
             placement: Placement::default(),
             image: None,

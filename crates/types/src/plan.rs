@@ -8,7 +8,8 @@ use crate::{
     ByteSize, Digest, DurationMs, EnvId, Epoch, EventId, Generation, HostName, HostPattern, InstanceId,
     MilliCpu, Name, NamespacePath, NodeId, RouteId, SecretKey, StopSignal, Timestamp, VolumeId,
     manifest::{
-        File, Folder, Health, HttpOptions, HttpVersion, PasswordHash, ProxyProtocol, RouteRules, is_default,
+        File, Folder, Health, HttpOptions, HttpVersion, PasswordHash, ProxyProtocol, Restart, RouteRules,
+        is_default,
     },
     microvm::{MicroVm, Support},
     network::{Remote, Services},
@@ -92,7 +93,7 @@ pub struct InstancePlan {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Desired {
-    /// Running; started again when it ends.
+    /// Running; started again when it ends, as far as its `restart` allows.
     Running,
     /// Stopped: SIGTERM, the grace, SIGKILL. Only set when no edge sends to it any more.
     Stopped,
@@ -177,6 +178,12 @@ pub struct InstanceSpec {
     /// Processes and threads in it, if not [`crate::limits::INSTANCE_PIDS`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pids_limit: Option<u32>,
+    /// When its program is started again after it has ended.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub restart: Restart,
+    /// How often it is started again after a crash, if that is limited.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_restarts: Option<u32>,
     /// How long it must run before it counts as ready, where there is nothing to ask: no port and no probe.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stable: Option<DurationMs>,
@@ -366,7 +373,7 @@ pub enum Change {
     Ready,
     /// The instance ran and no longer answers its probe.
     Unready { detail: String },
-    /// The process ended by itself; the agent starts it again after a wait.
+    /// The process ended by itself; the agent starts it again after a wait, unless its `restart` forbids that.
     Crashed {
         reason: Reason,
         detail: String,
@@ -381,6 +388,10 @@ pub enum Change {
     Collected,
     /// The program of a run has ended, or it cannot be known whether it has run.
     Ended(RunEnd),
+    /// The process did its work and exited with 0, which is no crash. The agent starts it again.
+    Restarting,
+    /// The process exited with 0, and its `restart` says that it is not started again.
+    Finished,
 }
 
 /// The closed set of reasons why an instance is not running.

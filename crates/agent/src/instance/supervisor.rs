@@ -9,6 +9,8 @@
 //!            └── goal is stop ──┴──▶ stop ──▶ collect ──▶ done
 //! ```
 //!
+//! An instance whose `restart` forbids another start stays down. The journal remembers that, also for the next agent.
+//!
 //! An instance with volumes is created first, and its program starts when it is their writer: see [`Attachment`].
 //!
 //! It needs no control plane. It reports to the journal. What it must know after a restart of the agent is in the
@@ -36,6 +38,7 @@ use holdfast_api::LogEnding;
 use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{
     Backoff, InstanceId, limits,
+    manifest::Restart,
     plan::{Change, InstanceSpec, Reason},
     run::{Outcome, RunEnd},
 };
@@ -45,6 +48,11 @@ use tokio::{
     sync::watch,
     time::{Instant, sleep},
 };
+
+/// A worker that exits with 0 sooner than this after its first start has done no work, as with a wrong command.
+const WORK_MIN: Duration = Duration::from_millis(500);
+/// As in Docker, a program that exits with 0 after this long is started again after the first wait of the backoff.
+const CLEAN_EXIT_BACKOFF_RESET: Duration = Duration::from_secs(10);
 
 /// The supervisor of one instance.
 pub(crate) struct Supervisor {
@@ -91,9 +99,14 @@ impl Supervisor {
             let volumes = started.map(|started| self.shared.volumes.adopt(self.id, &started.spec));
             Run { volumes, _image: None }
         });
+        let mut has_worked = false;
         loop {
             let goal = self.goal.borrow_and_update().clone();
             let Goal::Run(spec) = goal else { break };
+            if run.is_none() && stays_down(&spec, self.last_report().as_ref()) {
+                self.goal_changed().await;
+                continue;
+            }
             if let (Some(_), Some(started)) = (&run, self.shared.started_with(self.id))
                 && (InstanceSpec { restricted_pull: spec.restricted_pull, ..started.spec }) != *spec
             {
@@ -126,9 +139,20 @@ impl Supervisor {
                 Watched::Ended(exit) => {
                     drop(active.volumes);
                     self.ended();
-                    self.crashed(exit);
+                    let lasted = began.elapsed();
+                    let is_worker = spec.ports.is_empty() && spec.routed.is_empty();
+                    let was_ready = self.last_report() == Some(Change::Ready);
+                    has_worked = was_ready || (is_worker && (has_worked || lasted >= WORK_MIN));
+                    let is_planned = exit.is_clean() && (has_worked || spec.restart != Restart::Always);
+                    let reset = if is_planned {
+                        self.exited_cleanly(&spec);
+                        CLEAN_EXIT_BACKOFF_RESET
+                    } else {
+                        self.crashed(exit);
+                        Duration::from(limits::RESTART_BACKOFF_RESET)
+                    };
                     self.shared.discard(self.id).await;
-                    if began.elapsed() >= Duration::from(limits::RESTART_BACKOFF_RESET) {
+                    if lasted >= reset {
                         backoff.reset();
                     }
                     self.pause(backoff.next_wait()).await;
@@ -178,6 +202,12 @@ impl Supervisor {
 
     fn ended(&self) {
         *self.status.lock() = InstanceStatus::default();
+    }
+
+    /// Reports an exit with 0 that is no crash.
+    fn exited_cleanly(&self, spec: &InstanceSpec) {
+        self.shared.logs.ended(self.id, LogEnding::Succeeded, SystemClock.now());
+        self.report(if spec.restart == Restart::Always { Change::Restarting } else { Change::Finished });
     }
 
     fn crashed(&self, Exit { reason, detail, .. }: Exit) {
@@ -231,7 +261,11 @@ impl Supervisor {
         if was_running && is_wanted {
             if runtime.has_exit_code(self.id) {
                 let exit = runtime.exit(self.id, 0).await;
-                self.crashed(exit);
+                let goal = self.goal.borrow().clone();
+                match goal {
+                    Goal::Run(spec) if exit.is_clean() => self.exited_cleanly(&spec),
+                    _ => self.crashed(exit),
+                }
                 self.pause(backoff.next_wait()).await;
             } else {
                 let detail = if self.shared.journal.is_new_boot() {
@@ -472,6 +506,17 @@ impl Supervisor {
         if let Some(started) = self.shared.started_with(self.id) {
             self.shared.unclean_stops.note(&started.spec, problem);
         }
+    }
+}
+
+/// Whether an instance whose last report is this one is not started again.
+fn stays_down(spec: &InstanceSpec, last: Option<&Change>) -> bool {
+    match last {
+        Some(Change::Finished) => true,
+        Some(Change::Crashed { reason, restarts, .. }) => {
+            spec.restart.gives_up(spec.max_restarts, *reason, *restarts)
+        }
+        _ => false,
     }
 }
 

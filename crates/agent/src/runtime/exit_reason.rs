@@ -15,6 +15,18 @@ pub(crate) struct Exit {
     pub(crate) code: Option<ExitCode>,
 }
 
+impl Exit {
+    /// Whether the program exited with 0, and did not just go into the background.
+    pub(crate) fn is_clean(&self) -> bool {
+        self.reason == Reason::Exited
+            && self.code.is_some_and(ExitCode::is_success)
+            && !self.detail.starts_with(IN_BACKGROUND)
+    }
+}
+
+/// How the detail of an exit begins if the program has left children behind.
+const IN_BACKGROUND: &str = "it went into the background";
+
 /// The exit code of a program, as a shell reports it: 128 plus the signal if it was killed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ExitCode(pub(crate) i32);
@@ -84,7 +96,7 @@ fn in_background(survivors: &[String]) -> String {
     };
     names.truncate(5);
     format!(
-        "it went into the background: its main process exited with 0 while {} kept running; run it in the \
+        "{IN_BACKGROUND}: its main process exited with 0 while {} kept running; run it in the \
          foreground{how}",
         names.join(", ")
     )

@@ -9,6 +9,8 @@
 //!
 //! A crash takes a ready instance back to booting: the agent starts the same instance again. Only
 //! what can never run, or was on a lost node, is failed.
+//!
+//! A worker, which has no ports and no routes, stays ready when it exits with 0: it has done what it is there for.
 
 use crate::{
     event::{Envelope, Event},
@@ -27,6 +29,8 @@ use std::{collections::BTreeSet, net::Ipv6Addr, sync::Arc};
 /// A crashed instance counts as healthy again when it has been ready for twice as long as before the crash,
 /// or for this long.
 const CRASH_RECOVERY_TIME_MAX: DurationMs = DurationMs::from_secs(300);
+/// Follows the reason of an instance that its agent does not start again.
+const STAYS_DOWN: &str = "its `restart` setting keeps it down until: holdfast restart";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -89,6 +93,15 @@ pub struct Crash {
     pub detail: String,
 }
 
+/// What follows when the program of an instance has exited with 0.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CleanExit {
+    /// The agent starts it again.
+    Restarting,
+    /// It is not started again.
+    Finished,
+}
+
 /// One isolated copy of a process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Instance {
@@ -121,6 +134,8 @@ pub struct Instance {
     pub restarts: u32,
     /// The instance's last crash, until it has run well and changes again.
     pub crash: Option<Crash>,
+    /// Present from a worker's exit with 0 until its program is ready again, or fails.
+    pub clean_exit: Option<CleanExit>,
     /// The agent's count of the last report applied.
     pub report: u64,
     /// The time at which the instance was placed.
@@ -158,6 +173,11 @@ impl Instance {
             self.state == Ready && now >= self.since.plus(proof)
         };
         self.crash.as_ref().filter(|crash| !runs_well(crash))
+    }
+
+    /// Whether it is a worker that has done its work, and is not started again. It counts as ready.
+    pub fn is_finished(&self) -> bool {
+        self.state == Ready && self.clean_exit == Some(CleanExit::Finished)
     }
 
     /// Whether it still holds memory on its node.
@@ -236,6 +256,7 @@ impl State {
             reason: None,
             restarts: 0,
             crash: None,
+            clean_exit: None,
             report: 0,
             allocated: envelope.at,
             since: envelope.at,
@@ -265,7 +286,12 @@ impl State {
         {
             instance.crash = None;
         }
+        if self.continues_clean_exit(envelope, id, change) {
+            return;
+        }
         match change {
+            Change::Restarting => self.apply_clean_exit(envelope, id, CleanExit::Restarting),
+            Change::Finished => self.apply_clean_exit(envelope, id, CleanExit::Finished),
             Change::Preparing => self.step_instance(envelope, id, Preparing),
             Change::Booting => {
                 if let Some(instance) = self.instances.get_mut(&id).map(Arc::make_mut) {
@@ -306,6 +332,7 @@ impl State {
             Change::Crashed { reason, detail, restarts } => {
                 self.count_failure(envelope, id, *reason, detail);
                 self.note_reason(id, *reason, detail);
+                self.note_last_crash(id, *reason, detail, *restarts);
                 if let Some(instance) = self.instances.get_mut(&id).map(Arc::make_mut) {
                     let at = envelope.at;
                     let detail = detail.clone();
@@ -330,6 +357,54 @@ impl State {
                 self.stop_instance(envelope, id);
                 self.forget_instance(envelope, id);
             }
+        }
+    }
+
+    /// A worker counts as ready from its exit with 0 on. A server does not, because it answers no one.
+    fn apply_clean_exit(&mut self, envelope: &Envelope, id: InstanceId, exit: CleanExit) {
+        let Some(found) = self.instances.get(&id).cloned() else { return };
+        let declared = self.releases.get(&found.release).and_then(|it| it.manifest.workload(&found.process));
+        let is_worker = declared.is_some_and(|process| process.ports.is_empty())
+            && !self.is_routed(found.env, &found.process);
+        if !is_worker || found.state != Ready {
+            self.step_instance(envelope, id, Booting);
+        }
+        if is_worker {
+            self.step_instance(envelope, id, Ready);
+            self.note_ready(envelope, id);
+            if let Some(instance) = self.instances.get_mut(&id).map(Arc::make_mut) {
+                instance.clean_exit = Some(exit);
+            }
+        } else if exit == CleanExit::Finished {
+            self.note_reason(id, Reason::Exited, &format!("exit status 0; {STAYS_DOWN}"));
+        }
+    }
+
+    /// Whether a report is only the next start of a worker that has exited with 0. Any other report ends that state.
+    fn continues_clean_exit(&mut self, envelope: &Envelope, id: InstanceId, change: &Change) -> bool {
+        let Some(instance) = self.instances.get_mut(&id).map(Arc::make_mut) else { return false };
+        let Some(exit) = instance.clean_exit else { return false };
+        if exit == CleanExit::Restarting && instance.state == Ready && *change == Change::Booting {
+            return true;
+        }
+        instance.clean_exit = None;
+        if matches!(change, Change::Waiting { .. }) {
+            self.step_instance(envelope, id, Booting);
+        }
+        false
+    }
+
+    /// Notes a crash after which the agent starts the instance no more. A deploy has no further attempt to wait for.
+    fn note_last_crash(&mut self, id: InstanceId, reason: Reason, detail: &str, crashes: u32) {
+        let Some(found) = self.instances.get(&id).cloned() else { return };
+        let declared = self.releases.get(&found.release).and_then(|it| it.manifest.workload(&found.process));
+        if !declared.is_some_and(|it| it.restart.gives_up(it.max_restarts, reason, crashes)) {
+            return;
+        }
+        self.note_reason(id, reason, &format!("{detail}; {STAYS_DOWN}"));
+        if let Some(deploy) = self.deploys.get_mut(&found.deploy).filter(|it| it.state.is_active()) {
+            let deploy = Arc::make_mut(deploy);
+            deploy.attempts = deploy.attempts.min(deploy.failures.max(1));
         }
     }
 

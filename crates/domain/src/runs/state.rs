@@ -240,6 +240,7 @@ impl State {
         let end = match change {
             Change::Preparing | Change::Waiting { .. } => return true,
             Change::Ready | Change::Unready { .. } | Change::Crashed { .. } => return false,
+            Change::Restarting | Change::Finished => return false,
             Change::Booting => {
                 run.started.get_or_insert(envelope.at);
                 self.touch_run(envelope, id);

@@ -155,7 +155,8 @@ fn phase_of(event: &Event) -> Option<(Phase, Option<String>)> {
         },
         Event::InstanceChanged { change, .. } => match change {
             Change::Preparing => (Phase::Pulling, None),
-            Change::Booting => (Phase::Starting, None),
+            Change::Booting | Change::Restarting => (Phase::Starting, None),
+            Change::Finished => (Phase::Ended, None),
             Change::Ready => (Phase::Ready, None),
             // The instance's program goes on running.
             Change::Waiting { reason: reason @ Reason::HealthTimeout, detail } => {

@@ -264,6 +264,8 @@ impl SimCluster {
             Change::Ready => Life::Ready,
             Change::Failed { .. } => Life::Failed,
             Change::Stopped | Change::Collected | Change::Ended(_) => Life::Stopped,
+            Change::Restarting => Life::Booting,
+            Change::Finished => Life::Ready,
             _ => Life::Booting,
         };
         let machine = self.machines.get_mut(&node).expect("a simulated node");

@@ -274,3 +274,48 @@ fn unknown_is_not_healthy() {
     check(&it.verdict(), Unknown, "links");
     check(&it.with_links(Some(&[(it.host, [].into())].into())), Healthy, "release 1");
 }
+
+/// A deployed app with one worker.
+fn worker(restart: holdfast_types::manifest::Restart) -> (SimCluster, EnvId, InstanceId) {
+    let mut sim = SimCluster::new();
+    sim.add_agent("a", 1024);
+    let mut app = manifest("shop", "1", &[("worker", 1, 64)], None);
+    let process = app.processes.get_mut(&name("worker")).expect("declared");
+    process.ports.clear();
+    process.health = None;
+    process.restart = restart;
+    sim.apply(app).expect("accepted");
+    let env = sim.env("shop", "prod");
+    sim.run(40);
+    let (id, _) = sim.state.instances_of(env).next().expect("placed");
+    (sim, env, id)
+}
+
+#[test]
+fn worker_that_exits_with_zero_stays_healthy() {
+    let (mut sim, env, id) = worker(holdfast_types::manifest::Restart::Always);
+    for change in [Change::Restarting, Change::Booting, Change::Ready, Change::Finished] {
+        sim.report(id, change);
+        assert_eq!(sim.explain(env), Vec::new());
+    }
+    let instance = &sim.state.instances[&id];
+    assert!(instance.is_finished() && instance.crash.is_none());
+}
+
+#[test]
+fn instance_that_stays_down_says_why() {
+    let (mut sim, _, id) = worker(holdfast_types::manifest::Restart::No);
+    sim.report(id, crashed(Reason::Exited));
+    let (_, detail) = sim.state.instances[&id].reason.clone().expect("a reason");
+    holdfast_golden::assert_wording!("instance that stays down", detail);
+}
+
+#[test]
+fn server_that_exits_with_zero_is_unready_and_has_not_crashed() {
+    let mut it = Fixture::new();
+    let id = it.instances()[0];
+    it.sim.report(id, Change::Restarting);
+    assert!(it.sim.state.instances[&id].fallen_since().is_some());
+    it.sim.run(5);
+    check(&it.verdict(), Healthy, "release 1");
+}

@@ -109,5 +109,6 @@ fn shorten(transition: &mut Transition) {
             }
         }
         Change::Preparing | Change::Booting | Change::Ready | Change::Stopped | Change::Collected => {}
+        Change::Restarting | Change::Finished => {}
     }
 }
