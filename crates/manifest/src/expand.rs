@@ -295,8 +295,10 @@ fn keep_inherited(workload: &mut Value<'_>, heir: &str) {
     let is_inherited = |key: &str| !NOT_INHERITED.contains(&key) && !schema::is_task_key(key);
     retain(workload, |key, _| is_inherited(key.get_ref()));
     // A migration is like the process that waits for it.
-    if let Some(DeValue::Array(names)) = get(workload, "depends_on").map(Value::get_mut) {
-        *names = names.iter().filter(|name| name.get_ref().as_str() != Some(heir)).cloned().collect();
+    for key in ["depends_on", "needs_only_started"] {
+        if let Some(DeValue::Array(names)) = get(workload, key).map(Value::get_mut) {
+            *names = names.iter().filter(|name| name.get_ref().as_str() != Some(heir)).cloned().collect();
+        }
     }
 }
 

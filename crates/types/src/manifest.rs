@@ -35,7 +35,7 @@ pub use route_rules::{ClientKind, ClientRange, RedirectTarget, RouteRules};
 pub use schedule::Schedule;
 pub use secrets::SecretFormat;
 pub use string_values::{EnvLabel, StatusCodes};
-pub use task::{Task, When};
+pub use task::{Blocks, Task, When};
 pub use volume::{BackupPolicy, SnapshotPolicy, Volume, VolumeMount};
 
 use crate::{
@@ -169,6 +169,10 @@ pub struct Process {
     /// Processes that a deploy makes ready first. Restarts and boots do not wait for them.
     #[serde(default, skip_serializing_if = "is_default")]
     pub depends_on: BTreeSet<Name>,
+    /// Those of `depends_on` that need not become ready: a deploy waits for each until it is ready, or has run for 20
+    /// seconds.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub needs_only_started: BTreeSet<Name>,
     /// Files that it gets, read-only.
     #[serde(default, skip_serializing_if = "is_default")]
     pub files: Vec<File>,
@@ -296,6 +300,7 @@ impl Process {
             placement: Placement::default(),
             image: None,
             depends_on: BTreeSet::new(),
+            needs_only_started: BTreeSet::new(),
             files: Vec::new(),
             folders: Vec::new(),
             user: None,

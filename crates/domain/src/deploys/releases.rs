@@ -226,6 +226,7 @@ pub(crate) fn has_same_spec(old: ReleaseSpec<'_>, new: ReleaseSpec<'_>, name: &N
             replicas: is.replicas,
             placement: is.placement.clone(),
             depends_on: is.depends_on.clone(),
+            needs_only_started: is.needs_only_started.clone(),
             aliases: is.aliases.clone(),
             image: is.image.clone(),
             ..was.clone()

@@ -5,7 +5,12 @@
 //! know no order.
 
 use super::environment_inventory::{Group, Inventory, Mode};
-use holdfast_types::{DeployId, Name, wait::ProcessWait};
+use crate::state::InstanceState;
+use holdfast_types::{DeployId, DurationMs, Name, Timestamp, wait::ProcessWait};
+
+/// How long a deploy waits for a dependency in `needs_only_started` that runs and is not ready. Most are ready by then,
+/// so their dependents do not use up the attempts of the deploy.
+const STARTED_DEPENDENCY_WAIT: DurationMs = DurationMs::from_secs(20);
 
 impl Inventory<'_> {
     /// Notes in each group what it waits for.
@@ -32,11 +37,22 @@ impl Inventory<'_> {
 
     /// The first process or task that another depends on, and that is not deployed and ready, or has not succeeded.
     pub(super) fn pending_dependency(&self, name: &Name) -> Option<&Name> {
-        let mut dependencies = self.release?.manifest.dependencies(name).into_iter();
+        let manifest = &self.release?.manifest;
+        let mut dependencies = manifest.dependencies(name).into_iter();
         dependencies.find(|other| match self.process(other) {
-            Some(_) => self.groups.get(*other).is_some_and(|group| !group.is_deployed()),
+            Some(_) => self.groups.get(*other).is_some_and(|group| {
+                !group.is_deployed() && (!group.has_started(self.now) || manifest.needs_ready(name, other))
+            }),
             None => self.migrations().iter().any(|(task, _)| task == other),
         })
+    }
+
+    /// The times at which the wait for a dependency in `needs_only_started` ends.
+    pub(super) fn dependency_wakes(&self) -> Vec<Timestamp> {
+        let workloads = self.release.into_iter().flat_map(|release| release.manifest.workloads());
+        let names = workloads.flat_map(|(_, workload)| &workload.needs_only_started);
+        let replicas = names.filter_map(|name| self.groups.get(name)).flat_map(|group| &group.keep);
+        replicas.map(|replica| replica.instance.since.plus(STARTED_DEPENDENCY_WAIT)).collect()
     }
 
     /// Whether a deploy leaves the instances of a process as they are. More of them are then no part of the deploy.
@@ -49,6 +65,18 @@ impl Inventory<'_> {
 }
 
 impl Group<'_> {
+    /// Whether all wanted instances of the target have run for [`STARTED_DEPENDENCY_WAIT`] or are ready, and one of them
+    /// is not ready.
+    fn has_started(&self, now: Timestamp) -> bool {
+        let overdue = self.keep.iter().filter(|it| {
+            it.instance.state == InstanceState::Booting
+                && now >= it.instance.since.plus(STARTED_DEPENDENCY_WAIT)
+        });
+        let overdue = overdue.count() as u32;
+        let ready = self.keep.iter().filter(|it| it.ready()).count() as u32;
+        overdue > 0 && overdue + ready >= self.desired
+    }
+
     /// Whether all wanted instances are of the target and ready, and no old one serves that could have gone by now.
     fn is_deployed(&self) -> bool {
         let wanted = self.keep.iter().filter(|it| it.index.is_none_or(|index| index < self.desired));

@@ -506,6 +506,7 @@ fn wake(inventory: &Inventory<'_>) -> Option<Timestamp> {
         && deploy.state != DeployState::Cutover
     {
         times.push(deploy.deadline);
+        times.extend(inventory.dependency_wakes());
         let kept = inventory.groups.values().flat_map(|group| &group.keep);
         times.extend(kept.filter_map(|replica| replica.stable));
     }

@@ -19,6 +19,7 @@ use crate::{
 };
 use holdfast_types::{
     DurationMs, InstanceId, Name, NodeId, Timestamp, limits,
+    manifest::Blocks,
     run::Outcome,
     wait::{DeployWait, TaskWait},
 };
@@ -37,6 +38,7 @@ impl<'a> Inventory<'a> {
     }
 
     /// The task that a process waits for. All do, but those that a task of the deploy needs and that do not need it.
+    /// A task may also block only its dependents.
     pub(super) fn awaited_task(&self, process: &Name) -> Option<&'a Name> {
         let pending = self.migrations();
         let manifest = &self.release?.manifest;
@@ -44,7 +46,9 @@ impl<'a> Inventory<'a> {
         if pending.clone().any(|task| manifest.dependencies(task).contains(&process)) {
             return pending.find(|task| manifest.dependencies(process).contains(task));
         }
-        pending.next()
+        pending.find(|task| {
+            manifest.tasks[*task].blocks == Blocks::All || manifest.dependencies(process).contains(task)
+        })
     }
 
     /// Why the deploy under way fails, if a task is the reason.

@@ -165,3 +165,31 @@ fn rejects_unknown_dependencies_and_cycles() {
     }
     sim.apply(on_task("web", Some(When::Deploy))).expect("accepted");
 }
+
+#[test]
+fn dependency_that_needs_only_to_start_holds_back_for_a_while() {
+    let mut sim = cluster();
+    let mut app = stack("1");
+    app.processes.get_mut(&name("api")).expect("declared").needs_only_started.insert(name("db"));
+    sim.apply(app).expect("accepted");
+    let db_boots = |state: &State, id: InstanceId| {
+        if state.instances[&id].process == name("db") { Change::Booting } else { Change::Ready }
+    };
+    sim.run_with(10, db_boots);
+    assert_eq!(instances(&sim, "api").len(), 0);
+    sim.run_with(25, db_boots);
+    assert_eq!(instances(&sim, "api").len(), 2);
+}
+
+#[test]
+fn task_may_block_only_its_dependents() {
+    let mut sim = cluster();
+    let mut app = depending(stack("1"), "web", "migrate");
+    let mut task: Task =
+        serde_json::from_str(r#"{"memory": "64Mi", "blocks": "dependents"}"#).expect("a task");
+    task.when = Some(When::Deploy);
+    app.tasks.insert(name("migrate"), task);
+    sim.apply(app).expect("accepted");
+    sim.run(1);
+    assert_eq!(["db", "web"].map(|process| instances(&sim, process).len()), [1, 0]);
+}

@@ -12,6 +12,14 @@ impl Manifest {
         order
     }
 
+    /// Whether one of the [`Self::dependencies`] of `name` has to be ready, and not only started.
+    pub fn needs_ready(&self, name: &Name, dependency: &Name) -> bool {
+        let waiting = self.dependencies(name).into_iter().filter_map(|other| self.workload(other));
+        waiting.chain(self.workload(name)).any(|workload| {
+            workload.depends_on.contains(dependency) && !workload.needs_only_started.contains(dependency)
+        })
+    }
+
     fn visit<'a>(&'a self, name: &Name, seen: &mut BTreeSet<&'a Name>, order: &mut Vec<&'a Name>) {
         for next in self.workload(name).into_iter().flat_map(|workload| &workload.depends_on) {
             if seen.insert(next) {
@@ -42,6 +50,12 @@ impl Manifest {
                 format!("no process {other:?}; available: {}", if known.is_empty() { "none" } else { &known })
             };
             return invalid(path, problem);
+        }
+        let stray =
+            self.workload(name).and_then(|it| it.needs_only_started.difference(&it.depends_on).next());
+        if let Some(stray) = stray {
+            let problem = format!("{stray} is not in depends_on; add it there, or remove it here");
+            return invalid(format!("{table}.{name}.needs_only_started"), problem);
         }
         let mut cycle = vec![name];
         // A cycle is reported once, at the first of its names.

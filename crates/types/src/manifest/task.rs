@@ -21,6 +21,9 @@ pub struct Task {
     /// The event that starts it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub when: Option<When>,
+    /// The processes that wait for it in a deploy; absent means all but those that it depends on.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub blocks: Blocks,
     /// A cron expression of five fields.
     #[serde(default, skip_serializing_if = "is_default")]
     pub schedule: Option<String>,
@@ -58,6 +61,7 @@ impl Task {
         Self {
             process,
             when: None,
+            blocks: Blocks::All,
             schedule: None,
             timezone: None,
             timeout: None,
@@ -138,4 +142,15 @@ fn problem_of(expression: &str) -> Option<String> {
 pub enum When {
     /// Once for each release, after what the task depends on is ready, and before the other processes.
     Deploy,
+}
+
+/// The processes that wait for a task of a deploy.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Blocks {
+    /// All but those that the task depends on.
+    #[default]
+    All,
+    /// Only those that depend on the task.
+    Dependents,
 }
