@@ -13,6 +13,7 @@ use crate::{
     veth::{self, Endpoint, InterfaceConfig, NetworkError},
 };
 use holdfast_agent_host::{paths::AgentPaths, preflight::Tools};
+use holdfast_types::plan::{Change, Reason};
 use holdfast_types::{
     EnvId, InstanceId, InstanceNote,
     network::SERVICE_RANGES,
@@ -36,6 +37,8 @@ struct Policy {
     plan: Option<Arc<NodePlan>>,
     /// The instances of this host that pass their probes.
     ready: BTreeSet<InstanceId>,
+    /// The instances of this host that run and do not pass their probes.
+    starting: BTreeSet<InstanceId>,
     /// The hosts that do not answer.
     silent: BTreeSet<Ipv6Addr>,
     /// The ports on which instances listen with IPv4 only. Also stored with each, for the next agent.
@@ -99,11 +102,24 @@ impl Network {
         self.update().await;
     }
 
-    /// Notes which instances are ready and which hosts are silent, for the next [`Network::update`].
-    pub fn observe(&self, is_ready: impl Fn(InstanceId) -> bool, silent: BTreeSet<Ipv6Addr>) {
+    /// Notes the last report about each instance and which hosts are silent, for the next [`Network::update`].
+    pub fn observe(&self, last: impl Fn(InstanceId) -> Option<Change>, silent: BTreeSet<Ipv6Addr>) {
         let mut policy = self.policy.lock();
-        let planned = policy.plan.iter().flat_map(|plan| plan.instances.keys().copied());
-        policy.ready = planned.filter(|id| is_ready(*id)).collect();
+        let mut ready = BTreeSet::new();
+        let mut starting = BTreeSet::new();
+        for id in policy.plan.iter().flat_map(|plan| plan.instances.keys().copied()) {
+            match last(id) {
+                Some(Change::Ready) => ready.insert(id),
+                Some(
+                    Change::Booting
+                    | Change::Unready { .. }
+                    | Change::Waiting { reason: Reason::HealthTimeout, .. },
+                ) => starting.insert(id),
+                _ => continue,
+            };
+        }
+        policy.ready = ready;
+        policy.starting = starting;
         policy.silent = silent;
     }
 
@@ -114,7 +130,12 @@ impl Network {
         if let Err(error) = self.firewall.apply(|| self.access()).await {
             return tracing::error!(%error, "cannot update the firewall and the service addresses");
         }
-        let ready = table.instances.iter().filter(|entry| entry.is_ready);
+        // A starting instance gets connections too while its process has no ready one.
+        let served: BTreeSet<_> = table.instances.iter().filter(|it| it.is_ready).map(Entry::path).collect();
+        let ready = table
+            .instances
+            .iter()
+            .filter(|it| it.is_ready || (it.is_starting && !served.contains(&it.path())));
         let ready: BTreeSet<IpAddr> = ready.flat_map(|entry| &entry.addresses).copied().collect();
         let mut open = &*used - &ready;
         if !open.is_empty() {
@@ -143,7 +164,11 @@ impl Network {
         let entry = |(id, planned): (&InstanceId, &InstancePlan)| {
             let is_wanted = planned.desired == Desired::Running && !plan.services.draining.contains(id);
             let ipv4 = self.addresses.of(*id).map(|endpoint| endpoint.address);
-            Entry::of(*id, &planned.spec, ipv4, is_wanted && policy.ready.contains(id))
+            let is_starting = is_wanted && planned.spec.run.is_none() && policy.starting.contains(id);
+            Entry {
+                is_starting,
+                ..Entry::of(*id, &planned.spec, ipv4, is_wanted && policy.ready.contains(id))
+            }
         };
         Table::of(plan, plan.instances.iter().map(entry)).avoiding(&policy.silent)
     }

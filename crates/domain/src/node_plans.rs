@@ -150,7 +150,7 @@ fn specification(
         shm: process.shm,
         user: process.user.clone(),
         working_dir: process.working_dir.clone(),
-        hostname: process.hostname.clone(),
+        hostname: process.hostname.clone().or_else(|| instance.host_name.clone()),
         tmpfs: process.tmpfs.clone(),
         extra_hosts: process.extra_hosts.clone(),
         open_files: process.open_files,

@@ -185,7 +185,7 @@ pub struct Process {
     /// The directory that it starts in, instead of the image's.
     #[serde(default, skip_serializing_if = "is_default")]
     pub working_dir: Option<String>,
-    /// The host name of its instances.
+    /// The host name of its instances. With volumes, absent means the process and the number of the replica: `db-0`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub hostname: Option<String>,
     /// More names for it within its environment; they may contain underscores.

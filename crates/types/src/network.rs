@@ -224,6 +224,12 @@ pub struct RemoteInstance {
     pub ipv4: Option<Ipv4Addr>,
     /// Whether the service address of its process leads to it.
     pub ready: bool,
+    /// Whether its program has been started and is not ready. Its own environment reaches it while none is ready.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub starting: bool,
+    /// The host name that it has because of its volumes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_name: Option<String>,
 }
 
 impl RemoteInstance {
@@ -284,6 +290,12 @@ pub fn instance_name(id: InstanceId, process: &Name) -> String {
     let id = id.to_string().to_ascii_lowercase();
     let process: String = process.as_str().chars().take(48).collect();
     format!("{}-{}", process.trim_end_matches('-'), &id[id.len() - 8..])
+}
+
+/// The host name of each instance of a replica with volumes, as in `db-0`; at most 63 characters.
+pub fn replica_name(process: &Name, replica: u32) -> String {
+    let process: String = process.as_str().chars().take(52).collect();
+    format!("{}-{replica}", process.trim_end_matches('-'))
 }
 
 #[cfg(test)]

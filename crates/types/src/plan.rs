@@ -163,7 +163,7 @@ pub struct InstanceSpec {
     /// The directory that it starts in, instead of the image's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub working_dir: Option<String>,
-    /// The host name of the instance, if the manifest declares one.
+    /// The host name of the instance, if the manifest declares one or the instance has volumes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hostname: Option<String>,
     /// Directories in memory, with their sizes.

@@ -72,6 +72,12 @@ pub struct Entry {
     pub addresses: Vec<IpAddr>,
     /// Whether the service address of its process leads to it.
     pub is_ready: bool,
+    /// Whether it runs and is not ready. While its process has no ready instance, its own environment reaches it.
+    #[serde(default)]
+    pub is_starting: bool,
+    /// The instance's host name, if that outlives the instance.
+    #[serde(default)]
+    pub host_name: Option<String>,
 }
 
 impl Entry {
@@ -85,6 +91,8 @@ impl Entry {
             process: spec.process.clone(),
             addresses: [IpAddr::V6(spec.address)].into_iter().chain(ipv4.map(IpAddr::V4)).collect(),
             is_ready,
+            is_starting: false,
+            host_name: spec.hostname.clone().filter(|_| spec.run.is_none()),
         }
     }
 
@@ -111,6 +119,8 @@ impl Entry {
             process: instance.process.clone(),
             addresses: instance.addresses().collect(),
             is_ready: instance.ready,
+            is_starting: instance.starting,
+            host_name: instance.host_name.clone(),
         })
     }
 }
@@ -197,7 +207,14 @@ impl Table {
 
     /// The addresses of a process, of a single instance, or of all ready instances of a process.
     fn internal(&self, client: &Entry, app: &str, name: &str) -> Option<Vec<IpAddr>> {
-        let all = || Some(self.ready(self.service(client, app, name.strip_prefix(ALL)?)?).collect());
+        let all = || -> Option<Vec<IpAddr>> {
+            let service = self.service(client, app, name.strip_prefix(ALL)?)?;
+            if app != client.app.as_str() || self.ready(service).next().is_some() {
+                return Some(self.ready(service).collect());
+            }
+            let starting = self.instances.iter().filter(|it| it.is_starting && it.path() == service.path());
+            Some(starting.flat_map(|entry| entry.addresses.iter().copied()).collect())
+        };
         self.named(client, app, name).or_else(all)
     }
 
@@ -208,9 +225,12 @@ impl Table {
             let has_ipv4 = self.ready(service).next().is_none() || self.ready(service).any(|to| to.is_ipv4());
             return Some(service.addresses.iter().copied().filter(|own| own.is_ipv6() || has_ipv4).collect());
         }
-        let mut near =
+        let near =
             self.instances.iter().filter(|entry| !name.contains('.') && is_in(client, app, entry.path()));
-        near.find(|entry| entry.name() == name).map(|entry| entry.addresses.clone())
+        let named = near.filter(|entry| entry.name() == name || entry.host_name.as_deref() == Some(name));
+        // During a hand-over two instances have the same host name.
+        let current = named.max_by_key(|entry| (entry.is_ready, entry.is_starting, entry.id));
+        current.map(|entry| entry.addresses.clone())
     }
 
     /// From the end, because instances of a deleted environment may run beside a new one of its name.
@@ -272,7 +292,26 @@ pub(super) mod tests {
             process: next(),
             addresses: addresses.iter().map(|text| text.parse().expect("an address")).collect(),
             is_ready,
+            is_starting: false,
+            host_name: None,
         }
+    }
+
+    #[test]
+    fn starting_members_find_each_other_only_in_their_environment() {
+        let member = |address: &str, host_name: &str| Entry {
+            is_starting: true,
+            host_name: Some(host_name.to_owned()),
+            ..entry("acme/shop/prod/etcd", &[address], false)
+        };
+        let stranger = entry("acme/blog/prod/web", &["fd00::9"], true);
+        let first = member("fd00::1", "etcd-0");
+        let second = member("fd00::2", "etcd-1");
+        let table = table_of(vec![first.clone(), second.clone(), stranger.clone()]);
+        let both = [first.addresses.clone(), second.addresses.clone()].concat();
+        assert_eq!(lookup(&table, &first, "all.etcd.internal"), Lookup::Addresses(both));
+        assert_eq!(lookup(&table, &first, "etcd-1"), Lookup::Addresses(second.addresses));
+        assert_eq!(lookup(&table, &stranger, "all.etcd.shop.internal"), Lookup::Addresses(Vec::new()));
     }
 
     #[test]

@@ -1,5 +1,8 @@
 //! The firewall rules that lead from the service address of a process to its ready instances.
 //!
+//! While a process has no ready instance, its own environment reaches the starting ones, so that the members of a
+//! cluster can meet.
+//!
 //! The caller's host chooses an instance and translates the destination. The packet then passes the same checks as one
 //! that was sent to that instance. The rules are fixed, and instances are elements of maps, which change one by one.
 //! The reasons are in docs/decisions/0095-service-addresses.md.
@@ -54,7 +57,9 @@ impl Services {
             let instances = instances.get(&service.path()).map_or(&[][..], Vec::as_slice);
             let admitted = plan.allowed.get(&service.env_id).into_iter().flatten().chain([&service.env_id]);
             // Names lead only to environments of the same name, so only those get the addresses.
-            let callers = admitted.filter_map(|env| callers.get(env)).filter(|(env, _)| *env == service.env);
+            let callers = admitted.filter_map(|id| Some((*id, callers.get(id)?)));
+            let callers = callers.filter(|(_, (env, _))| *env == service.env);
+            let has_ready = instances.iter().any(|entry| entry.is_ready);
             for address in service.addresses.iter().copied() {
                 let of_family = |entry: &Entry| {
                     entry.addresses.iter().copied().find(|own| own.is_ipv4() == address.is_ipv4())
@@ -64,7 +69,15 @@ impl Services {
                     .filter(|entry| entry.is_ready)
                     .filter_map(|entry| of_family(entry))
                     .collect();
-                callers.clone().for_each(|(_, group)| services.balance(*group, address, &ready));
+                let starting: Vec<IpAddr> = instances
+                    .iter()
+                    .filter(|entry| entry.is_starting)
+                    .filter_map(|entry| of_family(entry))
+                    .collect();
+                for (caller, (_, group)) in callers.clone() {
+                    let targets = if caller == service.env_id && !has_ready { &starting } else { &ready };
+                    services.balance(*group, address, targets);
+                }
                 for entry in instances.iter().copied().filter(serves_here) {
                     let Some(own) = of_family(entry) else { continue };
                     services.add("hairpin", own, format!("{own} . {own}"));
@@ -189,6 +202,22 @@ mod tests {
         let run = RunSpec { timeout: DurationMs::from_secs(1), may_start: true, attached: None };
         plan.instances.get_mut(&InstanceId::from_u128(2)).expect("planned").spec.run = Some(run);
         assert!(!calls_itself(&plan));
+    }
+
+    #[test]
+    fn starting_instances_get_connections_only_while_none_is_ready() {
+        let plan = plans::plan(1, &[1, 2]);
+        let endpoint = Endpoint { address: Ipv4Addr::LOCALHOST, group: GROUPS };
+        let local: BTreeMap<_, _> =
+            plan.instances.iter().map(|(id, it)| (*id, (it.spec.env_id, endpoint))).collect();
+        for (ready, targets) in [(0, 2), (1, 1)] {
+            let entries = plan.instances.iter().map(|(id, it)| Entry {
+                is_starting: id.as_u128() > ready,
+                ..Entry::of(*id, &it.spec, None, id.as_u128() <= ready)
+            });
+            let services = Services::of(&Table::of(&plan, entries), &plan, &local);
+            assert_eq!(services.counts.last(), Some(&targets));
+        }
     }
 
     #[test]

@@ -122,7 +122,7 @@ impl AgentState {
                 // The plan may drain an instance because another has just become ready here.
                 self.shared
                     .network
-                    .observe(|id| self.shared.journal.is_ready(id), self.silent_hosts.borrow().clone());
+                    .observe(|id| self.shared.journal.last(id), self.silent_hosts.borrow().clone());
                 self.shared.network.follow(Arc::clone(&plan)).await;
                 self.plan.send_replace(Some(plan));
                 self.renew_lease.notify_one();

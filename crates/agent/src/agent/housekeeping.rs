@@ -62,7 +62,7 @@ impl AgentState {
     pub(super) fn update_dns_table(&self) {
         let shared = &self.shared;
         let table = || {
-            shared.network.observe(|id| shared.journal.is_ready(id), self.silent_hosts.borrow().clone());
+            shared.network.observe(|id| shared.journal.last(id), self.silent_hosts.borrow().clone());
             shared.network.table()
         };
         if let Err(error) = shared.dns.update(table) {

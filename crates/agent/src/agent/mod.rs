@@ -177,7 +177,7 @@ impl Agent {
         let metrics = bind_metrics(&config, Arc::clone(&disk)).await?;
         let pressure = watch::Sender::new(None);
         let network = open_network(&tools, &paths, &config, plan.clone()).await?;
-        network.observe(|id| journal.is_ready(id), BTreeSet::new());
+        network.observe(|id| journal.last(id), BTreeSet::new());
         network.enforce_firewall(link.servers(), false).await;
         network.update().await;
         let runtimes = MicroVms::open(containers, config.microvms.clone(), images.clone()).await;

@@ -140,11 +140,6 @@ impl Journal {
         self.book.lock().instances.get(&id).and_then(|account| account.last.clone())
     }
 
-    /// Whether the last change of an instance is that it has become ready.
-    pub(crate) fn is_ready(&self, id: InstanceId) -> bool {
-        self.last(id) == Some(Change::Ready)
-    }
-
     /// Adds a report, unless it repeats the last one.
     pub(crate) fn note(&self, id: InstanceId, at: Timestamp, change: Change) {
         let mut book = self.book.lock();

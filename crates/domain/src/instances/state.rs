@@ -21,6 +21,7 @@ use holdfast_types::{
     ByteSize, DeployId, DurationMs, EnvId, EventId, Generation, InstanceId, MilliCpu, Name, NodeId,
     ReleaseId, Timestamp,
     microvm::MicroVm,
+    network::replica_name,
     plan::{Change, Reason},
 };
 use serde::{Deserialize, Serialize};
@@ -115,6 +116,9 @@ pub struct Instance {
     pub deploy: DeployId,
     pub node: NodeId,
     pub address: Ipv6Addr,
+    /// The host name that it shares with all instances that have its volumes before and after it, unless the manifest
+    /// declares one. Programs like RabbitMQ keep their data under it.
+    pub host_name: Option<String>,
     /// The instance's index in the IPv4 prefix of its node; none if that was full.
     pub host_number: Option<u16>,
     /// Present if it runs in a microVM: by its release, or by what was required when it was placed.
@@ -246,6 +250,7 @@ impl State {
             deploy,
             node,
             address,
+            host_name: None,
             host_number: self.take_host_number(node),
             microvm,
             memory,
@@ -268,6 +273,10 @@ impl State {
         };
         self.note_exposure(&made);
         self.instances.insert(instance, Arc::new(made));
+        let host_name = self.lasting_host_name(instance);
+        if let Some(made) = self.instances.get_mut(&instance).map(Arc::make_mut) {
+            made.host_name = host_name;
+        }
         self.env_instances.insert((env, instance));
         self.node_instances.insert((node, instance));
         self.add_hosted(envelope, env, node);
@@ -276,6 +285,16 @@ impl State {
         self.touch_node(envelope, node);
         self.charge(node, self.memory_of(instance), cpu, Charge::Take);
         self.touch_env(env, envelope);
+    }
+
+    /// The host name of a new instance that has volumes of its own, or that is unique and shares some.
+    fn lasting_host_name(&self, id: InstanceId) -> Option<String> {
+        let instance = self.instances.get(&id).filter(|instance| !instance.is_run)?;
+        let manifest = &self.releases.get(&instance.release)?.manifest;
+        let process = manifest.processes.get(&instance.process).filter(|it| it.hostname.is_none())?;
+        let is_only_sharer = process.unique && manifest.shared_volumes_of(&instance.process).next().is_some();
+        let replica = self.replica_of(id).or(is_only_sharer.then_some(0))?;
+        Some(replica_name(&instance.process, replica))
     }
 
     fn apply_change(&mut self, envelope: &Envelope, id: InstanceId, change: &Change) {
@@ -415,13 +434,14 @@ impl State {
             return;
         }
         let was_target = found.state == Ready;
+        let changes_start = !found.is_run && (found.state == Booting) != (to == Booting);
         let env = found.env;
         let node = found.node;
         let routed = self.is_routed(found.env, &found.process);
         if was_target != (to == Ready) && routed {
             self.edge_generation = self.generation_of(envelope.id);
         }
-        if was_target != (to == Ready) {
+        if was_target != (to == Ready) || changes_start {
             self.touch_remote(envelope, env, node);
         }
         let routed = self.edge_generation;

@@ -74,7 +74,7 @@ impl State {
         [self.clients(env), self.targets(env)].concat()
     }
 
-    /// Notes that an instance was placed, was removed, or changed its readiness.
+    /// Notes that an instance was placed, was removed, was started, or changed its readiness.
     pub(crate) fn touch_remote(&mut self, envelope: &Envelope, env: EnvId, node: NodeId) {
         for env in self.related(env).into_iter().chain([env]) {
             self.mark(envelope, env, node);
@@ -222,6 +222,10 @@ fn remote_env(state: &State, id: EnvId, here: NodeId) -> Option<RemoteEnv> {
                 .filter(|_| has_ipv4)
                 .and_then(|node| node.ipv4_of(instance)),
             ready: instance.state == InstanceState::Ready && is_connected(instance.node),
+            starting: instance.state == InstanceState::Booting
+                && !instance.is_run
+                && is_connected(instance.node),
+            host_name: instance.host_name.clone(),
         })
         .collect();
     let env = state.envs.get(&id).filter(|_| !instances.is_empty())?;
