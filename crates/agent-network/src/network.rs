@@ -13,11 +13,10 @@ use crate::{
     veth::{self, Endpoint, InterfaceConfig, NetworkError},
 };
 use holdfast_agent_host::{paths::AgentPaths, preflight::Tools};
-use holdfast_types::plan::{Change, Reason};
 use holdfast_types::{
     EnvId, InstanceId, InstanceNote,
     network::SERVICE_RANGES,
-    plan::{Desired, InstancePlan, NodePlan},
+    plan::{Change, Desired, InstancePlan, NodePlan, Reason},
 };
 use parking_lot::Mutex;
 use std::{

@@ -22,7 +22,7 @@ pub use crate::config::state::{
 pub use crate::credential_origins::Origin;
 pub use crate::deploys::releases::{Release, ReleaseState};
 pub use crate::deploys::state::{Deploy, DeployState, Environment, Failure};
-pub use crate::instances::state::{Crash, Instance, InstanceState};
+pub use crate::instances::state::{CleanExit, Crash, Instance, InstanceState};
 pub use crate::instances::volume_handover::Predecessors;
 pub use crate::log_backups::{BackupDrilled, BackupFailed, BackupMade, Backups};
 pub use crate::network::Network;

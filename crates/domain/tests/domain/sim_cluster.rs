@@ -264,7 +264,6 @@ impl SimCluster {
             Change::Ready => Life::Ready,
             Change::Failed { .. } => Life::Failed,
             Change::Stopped | Change::Collected | Change::Ended(_) => Life::Stopped,
-            Change::Restarting => Life::Booting,
             Change::Finished => Life::Ready,
             _ => Life::Booting,
         };

@@ -267,6 +267,16 @@ impl Fixture {
 }
 
 #[test]
+fn replica_with_a_volume_keeps_its_host_name() {
+    let mut fixture = Fixture::new(1);
+    for tag in ["1", "2"] {
+        assert_eq!(fixture.deploy(db(tag, 1)), DeployState::Succeeded);
+        let plan = fixture.plan(fixture.nodes[0]);
+        assert_eq!(plan.instances[&fixture.ready()[0].1].spec.hostname.as_deref(), Some("db-0"));
+    }
+}
+
+#[test]
 fn database_filling_its_node_is_replaced_with_any_manifest() {
     for (strategy, unique) in
         [(Strategy::Rolling, false), (Strategy::Recreate, false), (Strategy::Rolling, true)]
