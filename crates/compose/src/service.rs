@@ -16,17 +16,15 @@ use std::collections::BTreeSet;
 /// The keys of a service that are read.
 const KEYS: &str = "image build command entrypoint environment env_file depends_on links healthcheck ports expose volumes \
     volumes_from tmpfs secrets configs user working_dir hostname container_name networks network_mode extra_hosts init \
-    stop_signal stop_grace_period shm_size mem_limit pids_limit ulimits scale deploy profiles cap_add security_opt sysctls";
-/// A service that has one of these words in its name, and neither ports nor a check, runs once.
-const ONE_SHOT_WORDS: &str =
-    "migrate migration migrations migrator init setup seed bootstrap createbucket createbuckets";
-/// A service with one of these words in its name or its command keeps running, also with `restart: "no"`.
-const SERVER_WORDS: &str =
-    "worker server serve runserver start dev watch beat cron scheduler consumer sidekiq";
+    stop_signal stop_grace_period shm_size mem_limit pids_limit ulimits scale deploy restart profiles cap_add security_opt sysctls";
 /// The condition that waits for the end of a service.
 const COMPLETED: &str = "service_completed_successfully";
+/// The condition that waits until a service is healthy.
+const HEALTHY: &str = "service_healthy";
 /// How often a task with `restart: on-failure` is repeated.
-const TASK_RETRIES: u32 = 3;
+const TASK_RETRIES: i64 = 3;
+/// The most retries that a task of a manifest may have.
+const TASK_RETRIES_MAX: i64 = 9;
 /// The least time to become ready. Docker never ends a container that is slow to start, as with its first migrations.
 const GRACE_MIN: DurationMs = DurationMs::from_secs(180);
 
@@ -106,14 +104,17 @@ impl Translator<'_> {
         let context = self.image(project, node, &mut service);
         self.command(node, &mut service);
         self.published(node, &mut service);
-        service.is_task = is_awaited(project, name, COMPLETED)
-            || (service.ports.is_empty() && may_run_once(project, name, node));
-        if service.is_task {
-            self.note(&node.at, format!("{name} runs once in each deploy, as a task; if it should keep running, give it `restart: always`"));
+        let is_awaited = is_awaited(project, name, COMPLETED);
+        service.is_task = is_awaited;
+        if is_awaited {
+            self.note(
+                &node.at,
+                format!("{name} runs once in each deploy, as a task, because a service waits for its end"),
+            );
             service.set("when", Toml::text("deploy"), &node.at);
-            if restart_of(node).starts_with("on-failure") {
-                service.set("retries", Toml::raw(TASK_RETRIES), &node.at);
-            }
+            service.set("blocks", Toml::text("dependents"), &node.at);
+        }
+        if service.is_task {
             if !service.ports.is_empty() || node.get("healthcheck").is_some() {
                 self.note(&node.at, "the ports and the health check of a task are left out");
             }
@@ -124,6 +125,7 @@ impl Translator<'_> {
         }
         self.dependencies(project, node, &mut service);
         self.limits(node, &mut service);
+        self.restart(node, &mut service);
         self.surroundings(node, &mut service);
         self.mounts(project, node, context.as_deref(), &mut service);
         service
@@ -326,19 +328,26 @@ impl Translator<'_> {
         }
     }
 
-    /// Each condition waits until the other service is ready or, for a task, has succeeded.
+    /// A service waits until the other one is ready or, for a task, has succeeded. It waits for a health check without
+    /// bound only if its condition says so: the other service may need it to become healthy.
     fn dependencies(&mut self, project: &Project, node: &Node, service: &mut Service) {
         let declared = self.mapping(node, "depends_on");
         let links =
             node.items_of("links").iter().filter_map(|link| Some((link.text()?.split(':').next()?, link)));
         let mut names = BTreeSet::new();
+        let mut only_started = BTreeSet::new();
         for (name, how) in declared.entries().iter().map(|(name, how)| (name.as_str(), how)).chain(links) {
             self.known_keys(how, "depends_on", "condition required restart");
             if how.get("restart").is_some_and(Node::is_true) {
                 self.note(&how.at, "`depends_on.restart` is left out: a deploy replaces only what changed");
             }
-            if project.services.iter().any(|(other, _)| other == name) {
-                names.insert(name_of(name).to_string());
+            if let Some((_, other)) = project.services.iter().find(|(other, _)| other == name) {
+                let is_new = names.insert(name_of(name).to_string());
+                let has_check = other.get("healthcheck").is_some_and(|check| check.get("test").is_some());
+                let is_strict = how.text_of("condition").is_some_and(|it| it == HEALTHY || it == COMPLETED);
+                if is_new && has_check && !is_strict {
+                    only_started.insert(name_of(name).to_string());
+                }
             } else if how.get("required").is_none_or(Node::is_true) {
                 self.refuse(
                     &how.at,
@@ -346,21 +355,45 @@ impl Translator<'_> {
                 );
             }
         }
-        // Compose starts all at once, but a task runs before all that it does not wait for. So it waits for the
-        // services that it names, unless they wait themselves, which could make a cycle.
-        if service.is_task && names.is_empty() {
-            let texts = service.env.iter().chain(&service.keys).flat_map(|key| key.value.templates());
-            let is_gap = |char: char| !char.is_ascii_alphanumeric() && !"_-".contains(char);
-            let words: BTreeSet<&str> = texts.flat_map(|text| text.split(is_gap)).collect();
-            let is_free = |other: &Node| other.get("depends_on").or(other.get("links")).is_none();
-            let named = project.services.iter().filter(|(name, other)| {
-                words.contains(name.as_str()) && is_free(other) && !may_run_once(project, name, other)
-            });
-            names.extend(named.map(|(name, _)| name_of(name).to_string()));
+        let at = node.get("depends_on").map_or(&node.at, |it| &it.at);
+        for (key, names) in [("depends_on", names), ("needs_only_started", only_started)] {
+            if !names.is_empty() {
+                service.set(key, Toml::List(names.into_iter().map(Toml::Text).collect()), at);
+            }
         }
-        if !names.is_empty() {
-            let at = node.get("depends_on").map_or(&node.at, |it| &it.at);
-            service.set("depends_on", Toml::List(names.into_iter().map(Toml::Text).collect()), at);
+    }
+
+    /// Translates `restart`, or else `deploy.restart_policy`.
+    fn restart(&mut self, node: &Node, service: &mut Service) {
+        let deploy = node.get("deploy").cloned().unwrap_or_default();
+        let policy = self.section(&deploy, "deploy.restart_policy", "condition max_attempts");
+        let declared = node.get("restart").or(policy.get("condition"));
+        let at = declared.map_or(&node.at, |it| &it.at);
+        let text = declared.and_then(|it| self.plain(it)).unwrap_or_default();
+        let (condition, count) = text.split_once(':').unwrap_or((&text, ""));
+        let max = match count {
+            "" => self.parsed(policy.get("max_attempts"), number),
+            count => self.accept(at, number(count)),
+        };
+        let max = max.filter(|max| *max > 0);
+        let is_worker = service.ports.is_empty() && service.udp_ports.is_empty();
+        match condition {
+            "on-failure" if service.is_task => {
+                service.set("retries", Toml::raw(max.unwrap_or(TASK_RETRIES).min(TASK_RETRIES_MAX)), at);
+            }
+            "" | "no" | "false" | "none" | "always" | "unless-stopped" | "any" if service.is_task => {}
+            "" if is_worker && policy.is_null() => {
+                let why = "a default: as in Compose, it stays down after an exit with 0";
+                service.keys.push(Key::new("restart", Toml::text("on-failure"), at).with(why));
+            }
+            "" | "always" | "unless-stopped" | "any" | "on-failure" => {
+                if condition == "on-failure" {
+                    service.set("restart", Toml::text("on-failure"), at);
+                }
+                service.keys.extend(max.map(|max| Key::new("max_restarts", Toml::raw(max), at)));
+            }
+            "no" | "false" | "none" => service.set("restart", Toml::text("no"), at),
+            _ => self.refuse(at, "expected \"no\", always, on-failure, on-failure:COUNT or unless-stopped"),
         }
     }
 
@@ -410,7 +443,7 @@ impl Translator<'_> {
     }
 
     fn limits(&mut self, node: &Node, service: &mut Service) {
-        let deploy = self.section(node, "deploy", "replicas resources");
+        let deploy = self.section(node, "deploy", "replicas resources restart_policy");
         let resources = self.section(&deploy, "deploy.resources", "limits reservations");
         let caps = self.section(&resources, "deploy.resources.limits", "memory pids");
         let reserved = self.section(&resources, "deploy.resources.reservations", "cpus");
@@ -512,38 +545,8 @@ fn known_image(node: &Node) -> Option<KnownImage> {
     KNOWN_IMAGES.into_iter().find(|KnownImage { names, .. }| has_word(names, name))
 }
 
-fn restart_of(node: &Node) -> &str {
-    let policy = node.get("deploy").and_then(|it| it.get("restart_policy")?.text_of("condition"));
-    node.text_of("restart").or(policy).unwrap_or_default()
-}
-
 /// Whether another service waits for this one with this condition.
 fn is_awaited(project: &Project, name: &str, condition: &str) -> bool {
     let mut all = project.services.iter().filter_map(|(_, other)| other.get("depends_on")?.get(name));
     all.any(|how| how.text_of("condition") == Some(condition))
-}
-
-/// Whether a service ends by itself, if it has no ports. Compose has no key for that.
-fn may_run_once(project: &Project, name: &str, node: &Node) -> bool {
-    let command = [node.items_of("entrypoint"), node.items_of("command")].concat();
-    // The start of a command says what it is. The rest of a script has all kinds of words.
-    let words = || command.iter().filter_map(Node::text).flat_map(str::split_whitespace).take(6);
-    let has = |list: &str, text: &str| {
-        text.to_lowercase().split(|char: char| !char.is_ascii_alphanumeric()).any(|word| has_word(list, word))
-    };
-    // Such an image runs its server, unless it gets another program.
-    let is_database = known_image(node).is_some_and(|KnownImage { names, .. }| {
-        words().next().is_none_or(|it| it.starts_with('-') || has_word(names, it.trim_end_matches('d')))
-    });
-    let serves = is_database
-        || node.get("healthcheck").is_some_and(|check| check.get("test").is_some())
-        || is_awaited(project, name, "service_healthy")
-        || has_word("always unless-stopped any", restart_of(node));
-    let is_marked = has_word("no false none", restart_of(node))
-        && !command.is_empty()
-        && !words()
-            .filter_map(|word| word.rsplit('/').next())
-            .chain([name])
-            .any(|word| has(SERVER_WORDS, word));
-    is_awaited(project, name, COMPLETED) || (!serves && (has(ONE_SHOT_WORDS, name) || is_marked))
 }

@@ -84,7 +84,12 @@ fn keys_are_translated_named_or_refused() {
         ),
         ("container_name: My_Web", r#"aliases = ["my_web"]"#),
         ("tmpfs: /run:size=8m", r#"tmpfs = { "/run" = "8Mi" }"#),
-        ("restart: always", "note: compose.yaml:4: `restart` is needless"),
+        ("restart: always", "!restart ="),
+        ("restart: on-failure:2", "restart = \"on-failure\"\nmax_restarts = 2"),
+        ("restart: 'no'", "restart = \"no\""),
+        ("deploy: { restart_policy: { condition: none } }", "restart = \"no\""),
+        ("user: app", "restart = \"on-failure\""),
+        ("expose: [80]", "!restart ="),
         ("cap_add: [SYS_NICE]", "note: compose.yaml:4: the capability SYS_NICE is not granted"),
         ("cap_add: [NET_ADMIN]", "error: compose.yaml:4: the capability NET_ADMIN needs power over the host"),
         ("privileged: true", "error: compose.yaml:4: `privileged` needs power"),
@@ -294,15 +299,15 @@ fn file_in_a_writable_folder_is_refused() {
 }
 
 #[test]
-fn servers_are_no_tasks_and_start_before_the_task_that_names_them() {
+fn services_wait_only_where_depends_on_says_so() {
     let compose = "services:
-      db: { image: postgres, command: postgres -c fsync=off, restart: 'no' }
-      cassandra-seed: { image: cassandra }
-      jobs: { image: a, command: celery worker, restart: 'no' }
-      migrate: { image: a, environment: ['URL=postgres://db/migrate'], restart: on-failure }";
+      db: { image: a, healthcheck: { test: up } }
+      seed: { image: a, command: run, restart: 'no', depends_on: [db] }
+      web: { image: a, depends_on: { migrate: { condition: service_completed_successfully } } }
+      migrate: { image: a, restart: on-failure, depends_on: { db: { condition: service_healthy } } }";
     let output = output(&[("compose.yaml", compose)], &[]);
-    check(&output, &["[tasks.migrate]", "depends_on = [\"db\"]", "retries = 3"]);
-    assert_eq!(output.matches("[tasks.").count(), 1);
+    check(&output, &["[tasks.migrate]", "blocks = \"dependents\"", "retries = 3", "[processes.seed]"]);
+    assert_eq!(output.matches("needs_only_started = [\"db\"]").count(), 1);
 }
 
 #[test]
@@ -350,7 +355,7 @@ fn mounts_become_files_or_volumes() {
         "/data/cache gets no volume of its own",
         "size = \"20Gi\"",
         "unique = true",
-        "[tasks.job]",
+        "[processes.job]",
     ];
     check(&output(&files, &[]), &wanted);
 }

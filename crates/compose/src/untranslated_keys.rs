@@ -8,7 +8,10 @@ use crate::{
 
 /// Keys that are left out with a note, and why.
 const LEFT_OUT: [(&str, &str); 16] = [
-    ("restart deploy.restart_policy", "needless: a process is always restarted, and a task runs once"),
+    (
+        "deploy.restart_policy.delay deploy.restart_policy.window",
+        "not applied: the wait before a restart grows by itself",
+    ),
     (
         "exclude_from_hc ports.mode ports.name networks.priority networks.gw_priority volumes.consistency volumes.bind \
          volumes.labels volumes.name",

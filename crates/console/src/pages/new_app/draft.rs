@@ -156,7 +156,7 @@ impl Input<'_> {
         let names = form.exact("variables").lines().filter_map(|line| Some(line.split_once('=')?.0.trim()));
         let environment: Value =
             names.map(|name| (name.trim_start_matches("export ").trim(), Value::Null)).collect();
-        let service = json!({ "image": form.get("image").replace('$', "$$"), "environment": environment });
+        let service = json!({ "image": form.get("image").replace('$', "$$"), "environment": environment, "restart": "always" });
         let translated =
             self.translate(format!("{:#}", json!({ "services": { "web": service } })), BTreeSet::new());
         let mut request = translated.map_err(without_positions)?.request;
