@@ -386,3 +386,16 @@ fn dockerfile_and_procfile_give_a_routed_web_process() {
         check(&output(files, &[]), wanted);
     }
 }
+
+#[test]
+fn name_of_a_volume_is_its_identity() {
+    let with = |declared: &str| {
+        let compose = web("volumes: ['key:/data']") + &format!("volumes: {{ key: {declared} }}");
+        output(&[("compose.yaml", &compose)], &[])
+    };
+    check(&with("{ name: files, x-holdfast: { size: 2g } }"), &["name = \"files\"", "size = \"2Gi\""]);
+    check(&with("{ name: my-shop_data }"), &["name = \"data\""]);
+    let compose = web("volumes: ['a:/a']\n  other: { image: a, volumes: ['b:/b'] }")
+        + "volumes: { a: { name: one }, b: { name: one } }";
+    assert_eq!(output(&[("compose.yaml", &compose)], &[]).matches("[[volumes]]").count(), 1);
+}

@@ -14,7 +14,7 @@ const LEFT_OUT: [(&str, &str); 16] = [
     ),
     (
         "exclude_from_hc ports.mode ports.name networks.priority networks.gw_priority volumes.consistency volumes.bind \
-         volumes.labels volumes.name",
+         volumes.labels",
         "left out: it has no meaning here",
     ),
     ("volumes.volume.nocopy", "not applied: a new volume starts with what the image has there"),

@@ -26,6 +26,7 @@ impl Translator<'_> {
             self.refuse(&project.at, format!("too many mounts (maximum {MOUNTS_MAX})"));
             return Vec::new();
         }
+        self.name_volumes(project, &mut mounts);
         self.drop_inner(&mut mounts);
         share_folders(&mut mounts);
         self.keep_data(services, &mounts);
@@ -41,7 +42,7 @@ impl Translator<'_> {
             if !names.insert(name.clone()) {
                 self.refuse(&first.at, format!("another volume is named {name} too; rename one"));
             }
-            let declared = project.root.get("volumes").and_then(|all| all.get(source));
+            let declared = declaration(project, source);
             let declared = declared.filter(|_| matches!(first.source, Source::Named(_)));
             let size = declared.and_then(|declared| self.declared_size(declared));
             let default = services[users[0].0].volume_size;
@@ -83,6 +84,23 @@ impl Translator<'_> {
         }
     }
 
+    /// Gives each named volume its `name`, so that its key can change, and two keys can stand for one volume.
+    fn name_volumes(&mut self, project: &Project, mounts: &mut [(usize, Mount)]) {
+        let mut seen = std::collections::BTreeMap::new();
+        for (_, mount) in mounts {
+            let Source::Named(key) = &mount.source else { continue };
+            let declared = project.root.get("volumes").and_then(|all| all.get(key));
+            if let Some(name) = declared.and_then(|declared| declared.get("name")) {
+                self.plain(name);
+            }
+            let VolumeName { name, has_prefix } = volume_name(project, key, declared);
+            if seen.insert(name.clone(), has_prefix).is_some_and(|other| other != has_prefix) {
+                self.refuse(&mount.at, format!("another volume is named {name} too; rename one"));
+            }
+            mount.source = Source::Named(name);
+        }
+    }
+
     /// One volume cannot be in another. The outer one keeps the data of an inner one that is not shared.
     fn drop_inner(&mut self, mounts: &mut Vec<(usize, Mount)>) {
         let all = mounts.clone();
@@ -105,7 +123,7 @@ impl Translator<'_> {
     }
 
     fn declared_size(&mut self, declared: &Node) -> Option<Toml> {
-        self.known_keys(declared, "volumes", "external driver driver_opts");
+        self.known_keys(declared, "volumes", "name external driver driver_opts");
         if declared.get("driver_opts").is_some() || declared.text_of("driver").is_some_and(|it| it != "local")
         {
             self.refuse(
@@ -118,6 +136,33 @@ impl Translator<'_> {
         }
         self.parsed(declared.get("x-holdfast")?.get("size"), value_syntax::size).map(Toml::text)
     }
+}
+
+/// What identifies a named volume within its environment.
+struct VolumeName {
+    name: String,
+    /// Whether Compose has the project's name before it, as in `shop_data`.
+    has_prefix: bool,
+}
+
+/// Compose calls the volume `data` of the project `shop` `shop_data`, so that `name` stands for the same volume.
+fn volume_name(project: &Project, key: &str, declared: Option<&Node>) -> VolumeName {
+    let named = declared.and_then(|it| it.text_of("name").or_else(|| it.get("external")?.text_of("name")));
+    let Some(name) = named.filter(|name| !name.is_empty()) else {
+        return VolumeName { name: key.to_owned(), has_prefix: true };
+    };
+    let mut ends = name.match_indices('_').map(|(index, _)| index);
+    match ends.find(|end| (1..name.len() - 1).contains(end) && name_of(&name[..*end]) == project.app) {
+        Some(end) => VolumeName { name: name[end + 1..].to_owned(), has_prefix: true },
+        None => VolumeName { name: name.to_owned(), has_prefix: false },
+    }
+}
+
+/// The first entry of `volumes` at the top that declares anything for the volume with this name.
+fn declaration<'p>(project: &'p Project, name: &str) -> Option<&'p Node> {
+    let mut all = project.root.entries_of("volumes").iter();
+    let found = all.find(|(key, it)| !it.is_null() && volume_name(project, key, Some(it)).name == name);
+    found.map(|(_, declared)| declared)
 }
 
 /// A folder below one that another service mounts is a directory of that volume.

@@ -71,6 +71,19 @@ pub(crate) fn of_apply(
             "{process} is down for a moment: with a volume, the old instance stops before the new one starts"
         )
     }));
+    let sharing = manifest.processes.iter().filter(|(name, process)| {
+        process.unique
+            && manifest.shared_volumes_of(name).next().is_some()
+            && now.manifest.processes.contains_key(*name)
+            && !stops_first(now, manifest, images, name)
+            && !now.has_same_spec(manifest, images, name)
+    });
+    warnings.extend(sharing.map(|(process, _)| {
+        format!(
+            "{process} is down for a moment: it is unique, so the old instance stops before the new one starts; if both \
+             may use its shared volume at once, set `unique` to false (in a Compose file under x-holdfast)"
+        )
+    }));
     warnings
 }
 
