@@ -9,8 +9,10 @@
 //! - Each key is translated, named in a note, or refused with its line.
 //! - The text and the messages have references to passwords, never their values.
 //! - A published port gets a route only if [`Input::publish`] has it, or the environment has that route already.
+//!   A route under `x-holdfast` is declared like one of a manifest, and needs no such agreement.
 
 mod dockerfile;
+mod extension;
 mod manifest_text;
 mod mounts;
 mod passwords;
@@ -217,7 +219,9 @@ fn translate_files(mut translator: Translator<'_>) -> Result<Translation, Vec<Me
         Key::new("deadline", Toml::text("20m"), &project.at)
             .with("for all pulls and first starts, one after the other"),
     ];
-    translator.write(&project.app, &project.at, &services, &[volumes, routes, vec![deploy]].concat())
+    let mut tables = [volumes, routes, vec![deploy]].concat();
+    translator.extend_project(&project, &services, &mut tables);
+    translator.write(&project.app, &project.at, &services, &tables)
 }
 
 /// The name that [`translate`] gives the app.

@@ -46,7 +46,7 @@ impl Workload<'_> {
     fn resembles(&self, other: &Self) -> bool {
         let has = |all: &[KeyText], key: &KeyText| all.iter().any(|own| own.name == key.name);
         let is_kept = |key: &KeyText| match key.name.as_str() {
-            "image" | "image.build" | "tmpfs" | "extra_hosts" => self.keys.contains(key),
+            "image" | "image.build" | "tmpfs" | "extra_hosts" | "placement" => self.keys.contains(key),
             name => has_word(NOT_INHERITED, name) || has(&self.keys, key),
         };
         // A task would get the volumes of the process that it is like, and in Compose it has only its own.
@@ -100,17 +100,16 @@ impl Translator<'_> {
             workload.write(workloads.iter().find(|other| workload.resembles(other)), &mut out);
             workloads.push(workload);
         }
+        // A table may name a secret too, as the password of a route.
+        let mut rest = Vec::new();
+        tables.iter().for_each(|table| self.table(table, &mut rest));
         let named: BTreeSet<SecretKey> =
-            out.iter().flat_map(|(text, _)| secret_reference::names(text)).collect();
+            out.iter().chain(&rest).flat_map(|(text, _)| secret_reference::names(text)).collect();
         self.secrets.keep_only(&named);
-        for table in self.secrets_table(at).iter().chain(tables) {
-            let mark = if table.is_comment { "# " } else { "" };
-            out.push((format!("\n{mark}{}", table.heading), table.at.clone()));
-            let pieces = table.keys.iter().flat_map(|key| self.key("", &key.name, key).pieces);
-            out.extend(
-                pieces.map(|(text, at)| (format!("{mark}{}", text.replace('\n', &format!("\n{mark}"))), at)),
-            );
+        if let Some(table) = self.secrets_table(at) {
+            self.table(&table, &mut out);
         }
+        out.extend(rest);
         if !self.variables.of_shell.is_empty() {
             let names = Vec::from_iter(self.variables.of_shell.iter().map(String::as_str)).join(", ");
             self.note(at, format!("taken from the variables of your shell: {names}"));
@@ -147,6 +146,15 @@ impl Translator<'_> {
             }
         }
         self.secrets.settle_names(&usages, &self.input.deployed.secrets);
+    }
+
+    fn table(&mut self, table: &Table, out: &mut Vec<(String, At)>) {
+        let mark = if table.is_comment { "# " } else { "" };
+        out.push((format!("\n{mark}{}", table.heading), table.at.clone()));
+        let pieces = table.keys.iter().flat_map(|key| self.key("", &key.name, key).pieces);
+        out.extend(
+            pieces.map(|(text, at)| (format!("{mark}{}", text.replace('\n', &format!("\n{mark}"))), at)),
+        );
     }
 
     fn secrets_table(&self, at: &At) -> Option<Table> {

@@ -42,6 +42,14 @@ fn range(text: &str) -> Result<RangeInclusive<u16>, String> {
     }
 }
 
+/// Whether `x-holdfast` has a route to this port.
+fn has_declared_route(service: &Service, port: &ServicePort) -> bool {
+    service
+        .routes
+        .iter()
+        .any(|route| route.is_udp == port.is_udp && route.port == port.target && route.port.is_some())
+}
+
 impl Translator<'_> {
     /// Reads `ports` and `expose`.
     pub(crate) fn published(&mut self, node: &Node, service: &mut Service) {
@@ -189,9 +197,15 @@ impl Translator<'_> {
         let mut routes = Vec::new();
         for service in services.iter_mut() {
             let mut seen = BTreeSet::new();
-            let mut routed = Vec::new();
+            routes.extend(service.routes.iter().map(|route| route.table.clone()));
+            let declared = service.routes.iter().filter(|route| !route.is_udp);
+            let mut routed: Vec<u16> = declared.filter_map(|route| route.port).collect();
             let mut http = None;
             for port in &service.ports {
+                if has_declared_route(service, port) {
+                    self.address(port, &service.name, port.is_http);
+                    continue;
+                }
                 let Some(public) = port.public.filter(|_| !service.is_task) else {
                     self.address(port, &service.name, false);
                     continue;
@@ -210,7 +224,7 @@ impl Translator<'_> {
                     self.note(
                         &port.at,
                         format!(
-                            "port {public} stays private: {why}; a manifest can give it a route with a `host`"
+                            "port {public} stays private: {why}; `routes` under x-holdfast can give it a `host`"
                         ),
                     );
                     continue;
@@ -226,7 +240,11 @@ impl Translator<'_> {
                 service.keys.iter().any(|key| key.name == "health" && matches!(key.value, Toml::Table(_)));
             let ports: BTreeSet<u16> =
                 routed.into_iter().chain(all).take(if is_checked { PORTS_MAX } else { 1 }).collect();
-            if let Some(first) = service.ports.first().filter(|_| !ports.is_empty() && !service.is_task) {
+            if let Some(first) = service
+                .ports
+                .first()
+                .filter(|_| !ports.is_empty() && !service.is_task && !service.has("ports"))
+            {
                 let key =
                     Key::new("ports", Toml::List(ports.into_iter().map(Toml::raw).collect()), &first.at);
                 service.keys.push(key);
@@ -238,7 +256,9 @@ impl Translator<'_> {
     fn udp_routes(&mut self, service: &Service) -> Vec<Table> {
         let mut seen = BTreeSet::new();
         let mut routes = Vec::new();
-        for port in service.udp_ports.iter().filter(|_| !service.is_task) {
+        for port in
+            service.udp_ports.iter().filter(|port| !service.is_task && !has_declared_route(service, port))
+        {
             let Some(public) = port.public.filter(|public| seen.insert(*public)) else { continue };
             if HOLDFAST_UDP_PORTS.contains(&public) || [80, 443].contains(&public) {
                 let why = "Holdfast itself uses it; publish it under another number";

@@ -1,7 +1,9 @@
 //! A service becomes a process or a task.
 
 use crate::{
-    Entry, Translator, name_of,
+    Entry, Translator,
+    extension::declares_task,
+    name_of,
     passwords::{MARK, has_word},
     project::Project,
     toml_tree::{Key, Toml},
@@ -105,7 +107,7 @@ impl Translator<'_> {
         self.command(node, &mut service);
         self.published(node, &mut service);
         let is_awaited = is_awaited(project, name, COMPLETED);
-        service.is_task = is_awaited;
+        service.is_task = is_awaited || declares_task(node);
         if is_awaited {
             self.note(
                 &node.at,
@@ -125,9 +127,11 @@ impl Translator<'_> {
         }
         self.dependencies(project, node, &mut service);
         self.limits(node, &mut service);
+        self.declared_routes(project, node, &mut service);
         self.restart(node, &mut service);
         self.surroundings(node, &mut service);
         self.mounts(project, node, context.as_deref(), &mut service);
+        self.extend_service(node, &mut service);
         service
     }
 
@@ -376,7 +380,7 @@ impl Translator<'_> {
             count => self.accept(at, number(count)),
         };
         let max = max.filter(|max| *max > 0);
-        let is_worker = service.ports.is_empty() && service.udp_ports.is_empty();
+        let is_worker = service.ports.is_empty() && service.udp_ports.is_empty() && service.routes.is_empty();
         match condition {
             "on-failure" if service.is_task => {
                 service.set("retries", Toml::raw(max.unwrap_or(TASK_RETRIES).min(TASK_RETRIES_MAX)), at);

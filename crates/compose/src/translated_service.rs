@@ -1,7 +1,7 @@
 //! A service as far as it is translated: its keys, mounts and ports.
 
 use crate::{
-    toml_tree::{Key, Toml},
+    toml_tree::{Key, Table, Toml},
     yaml::At,
 };
 use holdfast_types::Name;
@@ -20,6 +20,8 @@ pub(crate) struct Service {
     pub ports: Vec<ServicePort>,
     /// Apart from `ports`, because one that stays private changes nothing of its process.
     pub udp_ports: Vec<ServicePort>,
+    /// The routes that `x-holdfast` declares for it.
+    pub routes: Vec<DeclaredRoute>,
     /// The default size of its volumes.
     pub volume_size: &'static str,
 }
@@ -37,6 +39,7 @@ impl Service {
             targets,
             ports,
             udp_ports,
+            routes: Vec::new(),
             volume_size: "1Gi",
         }
     }
@@ -48,6 +51,14 @@ impl Service {
     pub fn has(&self, name: &str) -> bool {
         self.keys.iter().any(|key| key.name == name)
     }
+}
+
+/// A route under `x-holdfast`. Its port gets no other route, which would lack its password or its allowed ranges.
+pub(crate) struct DeclaredRoute {
+    /// The port of the service that it leads to, if that is known.
+    pub port: Option<u16>,
+    pub is_udp: bool,
+    pub table: Table,
 }
 
 /// A mount of a volume.

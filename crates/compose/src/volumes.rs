@@ -44,7 +44,10 @@ impl Translator<'_> {
             }
             let declared = declaration(project, source);
             let declared = declared.filter(|_| matches!(first.source, Source::Named(_)));
-            let size = declared.and_then(|declared| self.declared_size(declared));
+            let mut extension = self.extend_volume(project, declared, &name);
+            let index = extension.iter().position(|key| key.name == "size");
+            let passed = index.map(|index| extension.remove(index).value);
+            let size = declared.and_then(|declared| self.declared_size(declared)).or(passed);
             let default = services[users[0].0].volume_size;
             if size.is_none() {
                 let way = "`x-holdfast: { size: 20Gi }` in a named volume sets another";
@@ -57,6 +60,7 @@ impl Translator<'_> {
                 None => Key::new("size", Toml::text(default), &first.at)
                     .with("a default: it can grow, and never shrinks"),
             });
+            table.keys.extend(extension);
             tables.push(table);
         }
         tables

@@ -264,3 +264,35 @@ fn compose_corpus_is_translated_as_compose_reads_it() {
     assert_eq!(different, [""; 0]);
     assert!(valid * 100 >= (valid + refused) * 95);
 }
+
+#[test]
+fn x_holdfast_passes_keys_of_the_manifest_through() {
+    let (_dir, path) = folder(
+        r#"
+services:
+  web:
+    image: shop:1
+    ports: ["8000:80"]
+    volumes: ["data:/data"]
+    x-holdfast:
+      cpu: 0.5
+      routes: [{ host: shop.example, allow_from: [192.0.2.0/24] }]
+  report:
+    image: shop:1
+    x-holdfast: { schedule: "30 2 * * *", args: [report, 7] }
+volumes:
+  data: { x-holdfast: { backup: { every: 6h, keep: 4 } } }
+x-holdfast:
+  network: { allow_from: [blog/prod] }
+  deploy: { attempts: 5 }
+"#,
+    );
+    let (translation, manifest) = translate(&path, "").expect("valid");
+    assert!(translation.ports.is_empty(), "the port gets no second, open route");
+    assert!(matches!(&manifest.routes[..], [route] if route.host.is_some() && route.allow_from.is_some()));
+    let report = &manifest.tasks["report"];
+    assert_eq!((report.schedule.is_some(), report.when), (true, None));
+    assert_eq!(report.process.args, ["report", "7"]);
+    assert_eq!(manifest.volumes[0].backup.as_ref().map(|backup| backup.keep), Some(4));
+    assert_eq!((manifest.network.allow_from.len(), manifest.deploy.attempts), (1, 5));
+}

@@ -1,0 +1,216 @@
+//! `x-holdfast`: keys of the manifest that a Compose file passes through, at its top, in a service and in a volume.
+//!
+//! Nothing here knows what the keys mean. The parser of manifests checks them, and its errors come back to their lines.
+
+use crate::{
+    Translator, name_of,
+    passwords::{MARK, has_word},
+    project::Project,
+    toml_tree::{Key, Table, Toml},
+    translated_service::{DeclaredRoute, Service},
+    yaml::{Node, Value},
+};
+use holdfast_types::{Name, manifest::schema};
+use std::sync::LazyLock;
+
+const EXTENSION: &str = "x-holdfast";
+/// The tables of a manifest that `x-holdfast` at the top may have, besides `routes` and `volumes`.
+const HEADINGS: [&str; 6] = ["[deploy]", "[network]", "[config]", "[secrets]", "[tasks]", "[environments]"];
+
+/// The keys of a manifest that take only text, as in `processes.*.args.*`. YAML does not tell `8080` from `"8080"` here.
+static TEXT_KEYS: LazyLock<Vec<String>> = LazyLock::new(|| {
+    let all = schema::json_schema();
+    let mut found = Vec::new();
+    for (path, own) in schema::keys(&all) {
+        let types: String = schema::forms(own).iter().map(|form| form["type"].to_string()).collect();
+        if types.contains("string") && !["integer", "number", "boolean"].iter().any(|it| types.contains(it)) {
+            found.push(path);
+        }
+    }
+    found
+});
+
+/// Whether `x-holdfast` makes a service a task.
+pub(crate) fn declares_task(service: &Node) -> bool {
+    service.get(EXTENSION).is_some_and(|own| own.get("schedule").or(own.get("when")).is_some())
+}
+
+/// Whether the key at this path of a manifest takes only text.
+fn takes_text(path: &[&str]) -> bool {
+    let path = if path.first() == Some(&"environments") { path.get(2..).unwrap_or_default() } else { path };
+    TEXT_KEYS.iter().any(|known| {
+        known.split('.').count() == path.len()
+            && known.split('.').zip(path).all(|(part, own)| part == "*" || part == *own)
+    })
+}
+
+/// Whether TOML reads this text as the same number or boolean.
+fn is_literal(text: &str) -> bool {
+    let is_decimal = text.contains('.') && text.parse::<f64>().is_ok_and(|number| number.to_string() == text);
+    let is_integer = text.parse::<i64>().is_ok_and(|number| number.to_string() == text);
+    is_decimal || is_integer || text == "true" || text == "false"
+}
+
+/// The routes that `x-holdfast` at the top has.
+fn top_routes(project: &Project) -> &[Node] {
+    project.root.get(EXTENSION).map(|own| own.items_of("routes")).unwrap_or_default()
+}
+
+fn leads_to(route: &Node, process: &Name) -> bool {
+    route.text_of("process").is_some_and(|name| name_of(name) == *process)
+}
+
+/// Adds keys, which replace those of the same names.
+fn replace(keys: &mut Vec<Key>, new: Vec<Key>) {
+    keys.retain(|key| new.iter().all(|other| other.name != key.name));
+    keys.extend(new);
+}
+
+impl Translator<'_> {
+    /// Passes on the keys of a service's `x-holdfast`. They replace what its other keys have become.
+    pub(crate) fn extend_service(&mut self, node: &Node, service: &mut Service) {
+        let mut own = self.mapping(node, EXTENSION);
+        own.take("routes");
+        let table = if service.is_task { "tasks" } else { "processes" };
+        let keys = self.passed_keys(&own, &[table, "*"], "env like image");
+        replace(&mut service.keys, keys);
+    }
+
+    /// Reads the routes to a service: its own, and those at the top that name it. Its ports must be known.
+    pub(crate) fn declared_routes(&mut self, project: &Project, node: &Node, service: &mut Service) {
+        let own = node.get(EXTENSION).map(|own| own.items_of("routes")).unwrap_or_default();
+        let name = service.name.clone();
+        for route in own.iter().chain(top_routes(project).iter().filter(|route| leads_to(route, &name))) {
+            let mut table = self.passed_route(route);
+            let mut port = self.route_port(route, service);
+            if route.get("redirect_to").is_some() {
+                port = None;
+            } else {
+                let mut keys = vec![Key::new("process", Toml::text(&name), &route.at)];
+                keys.extend(port.map(|port| Key::new("port", Toml::raw(port), &route.at)));
+                replace(&mut table.keys, keys);
+            }
+            let is_udp = route.text_of("mode") == Some("udp");
+            service.routes.push(DeclaredRoute { port, is_udp, table });
+        }
+    }
+
+    /// The port that a route names, else the service's first HTTP port, else its first one.
+    fn route_port(&mut self, route: &Node, service: &Service) -> Option<u16> {
+        if let Some(port) = route.get("port") {
+            return self.plain(port)?.parse().ok();
+        }
+        let ports = if route.text_of("mode") == Some("udp") { &service.udp_ports } else { &service.ports };
+        ports.iter().find(|port| port.is_http).or(ports.first())?.target
+    }
+
+    fn passed_route(&mut self, route: &Node) -> Table {
+        let keys = self.passed_keys(route, &["routes", "*"], "");
+        Table { keys, ..Table::new("[[routes]]", Vec::new(), &route.at) }
+    }
+
+    /// Passes on the keys of a volume: those of its declaration, and those under its name in `volumes` of `x-holdfast`.
+    pub(crate) fn extend_volume(
+        &mut self,
+        project: &Project,
+        declared: Option<&Node>,
+        name: &Name,
+    ) -> Vec<Key> {
+        let named = project.root.get(EXTENSION).and_then(|own| own.get("volumes")?.get(name.as_str()));
+        let mut keys = Vec::new();
+        for own in declared.and_then(|declared| declared.get(EXTENSION)).into_iter().chain(named) {
+            let new = self.passed_keys(own, &["volumes", "*"], "name process path mounts");
+            replace(&mut keys, new);
+        }
+        keys
+    }
+
+    /// Adds the tables of `x-holdfast` at the top to those of the translation.
+    pub(crate) fn extend_project(
+        &mut self,
+        project: &Project,
+        services: &[Service],
+        tables: &mut Vec<Table>,
+    ) {
+        for route in top_routes(project) {
+            if !services.iter().any(|service| leads_to(route, &service.name)) {
+                tables.push(self.passed_route(route));
+            }
+        }
+        let own = self.mapping(&project.root, EXTENSION);
+        for (name, volume) in own.entries_of("volumes") {
+            let mut keys =
+                tables.iter().filter(|table| table.heading == "[[volumes]]").flat_map(|it| &it.keys);
+            if !keys.any(|key| key.name == "name" && matches!(&key.value, Toml::Text(text) if text == name)) {
+                self.refuse(
+                    &volume.at,
+                    format!("there is no volume {name}; use the name that the plan shows"),
+                );
+            }
+        }
+        for (name, node) in own.entries().iter().filter(|(name, _)| !has_word("routes volumes", name)) {
+            let Some(heading) = HEADINGS.into_iter().find(|it| it.trim_matches(['[', ']']) == name.as_str())
+            else {
+                let known = "routes, volumes, tasks, network, deploy, config, secrets or environments";
+                self.refuse(
+                    &node.at,
+                    format!("`{name}` is unknown in x-holdfast at the top; expected {known}"),
+                );
+                continue;
+            };
+            let keys = self.passed_keys(node, &[name.as_str()], "");
+            match tables.iter().position(|table| table.heading == heading) {
+                Some(index) => replace(&mut tables[index].keys, keys),
+                None => tables.push(Table { keys, ..Table::new(heading, Vec::new(), &node.at) }),
+            }
+        }
+    }
+
+    /// The keys of a mapping at `path` of the manifest. Those in the list `taken` come from Compose's own keys.
+    fn passed_keys(&mut self, node: &Node, path: &[&str], taken: &str) -> Vec<Key> {
+        if !matches!(node.value, Value::Map(_) | Value::Null) {
+            self.refuse(&node.at, "expected a mapping with keys of the manifest");
+        }
+        let mut keys = Vec::new();
+        for (name, value) in node.entries() {
+            let is_word = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte));
+            if name.is_empty() || !is_word {
+                self.refuse(
+                    &value.at,
+                    format!("`{name}` is no key of a manifest; nest keys instead of joining them"),
+                );
+            } else if has_word(taken, name) {
+                self.refuse(
+                    &value.at,
+                    format!("x-holdfast cannot set `{name}`; use the keys of Compose for it"),
+                );
+            } else if let Some(passed) = self.passed(value, &[path, &[name.as_str()]].concat()) {
+                keys.push(Key::new(name, passed, &value.at));
+            }
+        }
+        keys
+    }
+
+    /// The value at `path` of the manifest; none if it is empty or refused.
+    fn passed(&mut self, node: &Node, path: &[&str]) -> Option<Toml> {
+        match &node.value {
+            Value::Null => None,
+            Value::Invalid(_) => self.plain(node).map(Toml::Text),
+            Value::Text(text) if text.contains(MARK) => Some(Toml::Template(text.clone())),
+            Value::Text(text) if is_literal(text) && !takes_text(path) => Some(Toml::raw(text)),
+            Value::Text(text) => Some(Toml::text(text)),
+            Value::List(items) => {
+                let path = [path, &["*"]].concat();
+                Some(Toml::List(items.iter().filter_map(|item| self.passed(item, &path)).collect()))
+            }
+            Value::Map(entries) => {
+                let mut table = Vec::new();
+                for (name, value) in entries {
+                    let passed = self.passed(value, &[path, &[name.as_str()]].concat());
+                    table.extend(passed.map(|passed| (name.clone(), passed)));
+                }
+                Some(Toml::Table(table))
+            }
+        }
+    }
+}
