@@ -231,6 +231,14 @@ pub fn app_name(input: &Input<'_>) -> Name {
     translator.app(root.as_ref())
 }
 
+/// The Compose files that `COMPOSE_FILE` lists in the shell or in the files of variables, relative to the folder.
+///
+/// # Errors
+/// Its value needs a variable that is not set, or lists too many files.
+pub fn listed_files(input: &Input<'_>) -> Result<Vec<String>, String> {
+    Translator::new(input).listed_files()
+}
+
 /// The state of one translation.
 struct Translator<'a> {
     input: &'a Input<'a>,

@@ -66,12 +66,8 @@ impl Translator<'_> {
     /// The merged files, if all can be read.
     pub(crate) fn load(&mut self) -> Option<Node> {
         let input = self.input;
-        for file in &input.env_files {
-            self.read_variables(&file.text, &At::new(&file.name, ""), Quoting::Shell);
-        }
-        if input.env_files.is_empty() {
-            self.read_dot_env(&input.directory);
-        }
+        self.load_variables();
+        self.name_project();
         let mut root = None::<Node>;
         let mut room = FILES_MAX;
         for file in &input.files {
@@ -79,6 +75,41 @@ impl Translator<'_> {
             merge(root.get_or_insert_default(), next, "");
         }
         root
+    }
+
+    fn load_variables(&mut self) {
+        let input = self.input;
+        for file in &input.env_files {
+            self.read_variables(&file.text, &At::new(&file.name, ""), Quoting::Shell);
+        }
+        if input.env_files.is_empty() {
+            self.read_dot_env(&input.directory);
+        }
+    }
+
+    /// Finds the value of `${COMPOSE_PROJECT_NAME}`, which Compose sets before it reads the rest of the files.
+    fn name_project(&mut self) {
+        let input = self.input;
+        let mut roots =
+            input.files.iter().rev().filter_map(|file| yaml::parse(&file.text, &At::default()).ok());
+        let name = roots.find_map(|mut root| root.take("name"));
+        let entries = Vec::from_iter(name.map(|name| ("name".to_owned(), name)));
+        let mut root = Node::new(&At::default(), Value::Map(entries));
+        self.interpolate_file(&mut root, "");
+        self.variables.project_name = Some(self.app(Some(&root)).to_string());
+    }
+
+    /// The paths in `COMPOSE_FILE`, relative to the folder.
+    pub(crate) fn listed_files(&mut self) -> Result<Vec<String>, String> {
+        self.load_variables();
+        let separator = self.variable("COMPOSE_PATH_SEPARATOR")?.filter(|it| !it.is_empty());
+        let listed = self.variable("COMPOSE_FILE")?.unwrap_or_default();
+        let paths = listed.split(separator.as_deref().unwrap_or(":")).filter(|path| !path.is_empty());
+        let paths: Vec<String> = paths.map(|path| resolve(&self.input.directory, path)).collect();
+        if paths.len() > FILES_MAX || listed.contains(MARK) {
+            return Err(format!("COMPOSE_FILE must list at most {FILES_MAX} paths, and no password"));
+        }
+        Ok(paths)
     }
 
     fn read_dot_env(&mut self, directory: &str) {

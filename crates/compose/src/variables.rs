@@ -19,6 +19,8 @@ pub(crate) struct Variables {
     /// In Coolify, a value that a template gives a variable in one place counts everywhere.
     of_template: BTreeMap<String, String>,
     is_template: bool,
+    /// The value of `COMPOSE_PROJECT_NAME` if nothing sets that variable.
+    pub project_name: Option<String>,
     /// The names that the shell had a value for.
     pub of_shell: BTreeSet<String>,
 }
@@ -92,8 +94,12 @@ impl Translator<'_> {
                 "expected ${NAME} or ${NAME:-default}; for the text itself write $${",
             ));
         }
-        let value =
-            self.variable(name).map_err(ValueProblem::only)?.filter(|value| !needs_text || !value.is_empty());
+        let implied = self.variables.project_name.clone().filter(|_| name == "COMPOSE_PROJECT_NAME");
+        let value = self
+            .variable(name)
+            .map_err(ValueProblem::only)?
+            .or(implied)
+            .filter(|value| !needs_text || !value.is_empty());
         let value = match (operator.split_at_checked(1), value) {
             (Some(("+", other)), Some(_)) => self.interpolate(other, depth + 1)?,
             (Some(("+", _)), None) => String::new(),

@@ -21,8 +21,12 @@ use holdfast_types::{Name, SecretKey, manifest::Manifest, secret_file, secret_re
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::{ErrorKind, Write as _},
-    path::PathBuf,
+    path::{Path, PathBuf},
+    time::Duration,
 };
+
+/// How long `init` waits for a server to tell which ports are public.
+const LIVE_ROUTES_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default, PartialEq, Eq, Args)]
 pub struct ComposeArgs {
@@ -80,10 +84,13 @@ pub async fn translated(
             let what = "several -f, --publish, --profile, --env-file and --folder are only for Compose files";
             return Err(Failure::usage(what, "leave them out, or: holdfast apply -f compose.yaml"));
         }
+        if files.is_empty() {
+            check_default_manifest(global)?;
+        }
         return Ok(None);
     }
     let project = open(files, args, grants)?;
-    let mut input = input_of(&project, args, global)?;
+    let mut input = input_of(&project, args, global);
     if input.files.is_empty() && !project.home.join("Dockerfile").exists() {
         let next = "add a Dockerfile; or run holdfast init, and name an image in holdfast.toml";
         return Err(Failure::usage("a Procfile has only commands, and no image to run them in", next));
@@ -130,7 +137,7 @@ pub fn is_named_by_folder(
         return Ok(false);
     }
     let project = open(files, args, grants)?;
-    let mut input = input_of(&project, args, global)?;
+    let mut input = input_of(&project, args, global);
     let [one, other] = ["one", "other"].map(|folder| {
         input.directory_name = folder.to_owned();
         holdfast_compose::app_name(&input)
@@ -138,7 +145,39 @@ pub fn is_named_by_folder(
     Ok(one != other)
 }
 
-/// Writes `holdfast.toml`. Contacts no server.
+/// Says which file an apply without `-f` reads, if the user may expect another one.
+fn check_default_manifest(global: &Global) -> Result<(), Failure> {
+    if Path::new(manifest::HERE).symlink_metadata().is_err() {
+        let what = "there is no holdfast.toml, compose.yaml or Dockerfile in this directory";
+        return Err(Failure::new(
+            Code::InvalidManifest,
+            what,
+            "change to your project's directory, or name its file: holdfast apply -f PATH",
+        ));
+    }
+    if let Some(name) = compose::newer_than_manifest(Path::new(".")) {
+        global.form().note(&format!(
+            "note: reading holdfast.toml, although {name} is newer. To deploy the Compose files, move holdfast.toml \
+             away; x-holdfast can hold its settings"
+        ));
+    }
+    Ok(())
+}
+
+/// The routes that an app has already, if a server is known and answers soon.
+fn live_routes(global: &Global, app: &Name) -> Option<Deployed> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
+    let status = holdfast_rt::block_on(&runtime, async {
+        let context = Context::new(global).ok()?;
+        let read = async { context.client.read(routes::ENV, &[&context.org, app, &context.env]).await };
+        tokio::time::timeout(LIVE_ROUTES_TIMEOUT, read).await.ok()?.ok()
+    });
+    runtime.shutdown_background();
+    let Deployed { routes, udp_routes, .. } = deployed(status?);
+    Some(Deployed { routes, udp_routes, ..Deployed::default() })
+}
+
+/// Writes `holdfast.toml`. It needs no server, and asks one only which published ports are public already.
 pub fn init(args: &InitArgs, global: &Global) -> Result<(), Failure> {
     let project = open(&args.file, &args.compose, &args.allow.grants())?;
     let path = project.home.join(manifest::HERE);
@@ -148,10 +187,13 @@ pub fn init(args: &InitArgs, global: &Global) -> Result<(), Failure> {
         return Err(exists());
     }
     let consent = if args.print_secrets { PortConsent::FlagsOnly } else { PortConsent::Ask };
-    let input = input_of(&project, &args.compose, global)?;
+    let mut input = input_of(&project, &args.compose, global);
     let translated = translate(&project, &input, "prod".into());
     settle(&project.consent)?;
-    translated?;
+    let (first, loaded) = translated?;
+    if !args.print_secrets && first.ports.iter().any(|port| !port.is_public) {
+        input.deployed = live_routes(global, &loaded.manifest.app).unwrap_or_default();
+    }
     let (translation, _) = with_consent(&project, input, consent, "prod".into())?;
     if args.print_secrets {
         output::value(&secret_file::render(
@@ -188,20 +230,24 @@ pub fn init(args: &InitArgs, global: &Global) -> Result<(), Failure> {
 }
 
 fn open(files: &[PathBuf], args: &ComposeArgs, grants: &Grants) -> Result<Project, Failure> {
-    let unusable = |what: String| Failure::usage(what, "name a Compose file with -f");
-    Project::open(files, args.folder.as_deref(), grants).map_err(unusable)
+    let unusable =
+        |what: String| Failure::usage(what, "name a Compose file with -f, and check the paths of --env-file");
+    let project =
+        Project::open_with(files, args.folder.as_deref(), &args.env_file, grants).map_err(unusable)?;
+    if let Some(problem) = &project.problem {
+        settle(&project.consent)?;
+        return Err(Failure::usage(problem.clone(), "correct COMPOSE_FILE, or name the files with -f"));
+    }
+    Ok(project)
 }
 
 /// What is translated, with the user's options.
-fn input_of<'a>(project: &'a Project, args: &ComposeArgs, global: &Global) -> Result<Input<'a>, Failure> {
+fn input_of<'a>(project: &'a Project, args: &ComposeArgs, global: &Global) -> Input<'a> {
     let mut input = project.input();
-    args.env_file.iter().for_each(|path| project.consent.want_named(path));
-    let env_files: Result<_, String> = args.env_file.iter().map(|path| compose::named_file(path)).collect();
-    input.env_files = env_files.map_err(|what| Failure::usage(what, "check --env-file"))?;
     input.app = global.app.clone();
     input.profiles = args.profile.clone();
     input.publish.extend(&args.publish);
-    Ok(input)
+    input
 }
 
 fn translate(

@@ -21,8 +21,9 @@ use std::{
 
 /// The prefix of Holdfast's own variables, which no project gets. One of them is the token of this very command.
 pub const OWN_VARIABLES: &str = "HOLDFAST_";
-/// Variables that need no consent. The first two are settings of Compose itself, and `PWD` is always read as `.`.
-const FREE_VARIABLES: [&str; 3] = ["COMPOSE_PROJECT_NAME", "COMPOSE_PROFILES", "PWD"];
+/// Variables that need no consent. `PWD` is always read as `.`, and the others are settings of Compose itself.
+const FREE_VARIABLES: [&str; 5] =
+    ["COMPOSE_PROJECT_NAME", "COMPOSE_PROFILES", "COMPOSE_FILE", "COMPOSE_PATH_SEPARATOR", "PWD"];
 
 /// Where a command finds the user's consent.
 #[derive(Clone, Debug, Default)]

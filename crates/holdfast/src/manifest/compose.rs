@@ -19,13 +19,20 @@ use std::{
 /// What describes an app in a folder without a Compose file.
 const PLAIN_NAMES: [&str; 2] = ["Dockerfile", "Procfile"];
 
+/// The setting of Compose that lists the files of a project.
+const COMPOSE_FILE: &str = "COMPOSE_FILE";
+
 /// A folder with Compose files or, if it has none, with a Dockerfile or a Procfile.
 pub struct Project {
     /// The folder. Paths in the manifest are relative to it.
     pub home: PathBuf,
     /// What it may read outside the folder, and what it has asked for.
     pub consent: Rc<Consent>,
+    /// Why the files in `COMPOSE_FILE` cannot be read. It may quote what has no consent yet.
+    pub problem: Option<String>,
     files: Vec<File>,
+    /// The files with variables, if they are not just the `.env` beside the first file.
+    env_files: Vec<File>,
     /// The directory of the first file: its path in the folder, and its name.
     directory: (String, String),
 }
@@ -35,7 +42,7 @@ pub fn is_wanted(named: &[PathBuf]) -> bool {
     let is_yaml = |path: &PathBuf| path.extension().is_some_and(|ending| ending == "yaml" || ending == "yml");
     let exists = |name: &&str| Path::new(name).symlink_metadata().is_ok();
     if named.is_empty() {
-        !exists(&HERE) && FILE_NAMES.iter().chain(&PLAIN_NAMES).any(exists)
+        !exists(&HERE) && (FILE_NAMES.iter().chain(&PLAIN_NAMES).any(exists) || lists_files_here())
     } else {
         named.iter().any(is_yaml)
     }
@@ -44,6 +51,27 @@ pub fn is_wanted(named: &[PathBuf]) -> bool {
 /// Whether a folder has files from which an app could get the name of that folder.
 pub fn can_name_app(folder: &Path) -> bool {
     FILE_NAMES.iter().chain(&PLAIN_NAMES).any(|name| folder.join(name).symlink_metadata().is_ok())
+}
+
+/// Whether a file of variables sets `COMPOSE_FILE`.
+fn lists_files(text: &str) -> bool {
+    text.lines().any(|line| line.trim_start().trim_start_matches("export ").starts_with(COMPOSE_FILE))
+}
+
+/// Whether the shell or the `.env` of the current directory sets `COMPOSE_FILE`.
+fn lists_files_here() -> bool {
+    let own = directory::open_here(".env").and_then(|file| files::read_to_limit(file, FILE_BYTES as u64));
+    std::env::var_os(COMPOSE_FILE).is_some_and(|value| !value.is_empty())
+        || own.is_ok_and(|bytes| lists_files(&String::from_utf8_lossy(&bytes)))
+}
+
+/// The name of a Compose file in a directory that was changed after the manifest there.
+pub fn newer_than_manifest(directory: &Path) -> Option<String> {
+    let changed = |name: &str| directory.join(name).metadata().and_then(|found| found.modified()).ok();
+    let manifest = changed(HERE)?;
+    let overrides = FILE_NAMES.map(|name| name.replace(".y", ".override.y"));
+    let mut names = FILE_NAMES.map(str::to_owned).into_iter().chain(overrides);
+    names.find(|name| changed(name).is_some_and(|time| time > manifest))
 }
 
 /// The app of the current directory, if that has no manifest. Every command sends this name, so there is none if it
@@ -70,7 +98,7 @@ impl Folder for OnlyAllowed<'_> {
 }
 
 /// Reads a file that the user names.
-pub fn named_file(path: &Path) -> Result<File, String> {
+fn named_file(path: &Path) -> Result<File, String> {
     let name = path.display().to_string();
     let text = files::read_text(path, FILE_BYTES as u64).map_err(|error| format!("{name}: {error}"))?;
     Ok(File { name, text })
@@ -79,6 +107,16 @@ pub fn named_file(path: &Path) -> Result<File, String> {
 impl Project {
     /// Opens the named Compose files, or those of the current directory. `home` defaults to the directory of the first.
     pub fn open(named: &[PathBuf], home: Option<&Path>, grants: &Grants) -> Result<Self, String> {
+        Self::open_with(named, home, &[], grants)
+    }
+
+    /// The same with files of variables that the user has named instead of `.env`.
+    pub fn open_with(
+        named: &[PathBuf],
+        home: Option<&Path>,
+        env_files: &[PathBuf],
+        grants: &Grants,
+    ) -> Result<Self, String> {
         let first = named.first().map_or(Path::new("."), |path| files::parent(path));
         let home = home.unwrap_or(first);
         let files = named.iter().map(|path| named_file(path)).collect::<Result<_, _>>()?;
@@ -91,8 +129,15 @@ impl Project {
         let directory = (below.display().to_string(), name);
         let consent = Rc::new(Consent::new(home, grants));
         named.iter().for_each(|path| consent.want_named(path));
-        let mut project = Self { home: home.to_owned(), consent, files, directory };
-        if named.is_empty() {
+        env_files.iter().for_each(|path| consent.want_named(path));
+        let env_files = env_files.iter().map(|path| named_file(path)).collect::<Result<_, _>>()?;
+        let mut project = Self { home: home.to_owned(), consent, problem: None, files, env_files, directory };
+        if named.is_empty()
+            && (lists_files_here() || project.env_files.iter().any(|it| lists_files(&it.text)))
+        {
+            project.problem = project.take_listed_files().err();
+        }
+        if project.files.is_empty() && project.problem.is_none() {
             project.find_files()?;
         }
         Ok(project)
@@ -101,7 +146,7 @@ impl Project {
     /// The name of the app, unless it depends on something that has no consent.
     pub(super) fn allowed_app(&self) -> Option<Name> {
         // The Compose file itself is a link to another folder.
-        if !self.consent.missing().is_empty() {
+        if !self.consent.missing().is_empty() || self.problem.is_some() {
             return None;
         }
         let name = holdfast_compose::app_name(&self.input());
@@ -111,6 +156,48 @@ impl Project {
         let allowed = OnlyAllowed(self);
         let other = holdfast_compose::app_name(&Input { folder: &allowed, ..self.input() });
         (other == name).then_some(name)
+    }
+
+    /// Takes the files that `COMPOSE_FILE` lists. As in Compose, paths then begin at the directory of the first.
+    pub(super) fn take_listed_files(&mut self) -> Result<(), String> {
+        let paths = holdfast_compose::listed_files(&self.input())?;
+        let Some(first) = paths.first() else { return Ok(()) };
+        if first.starts_with(['/', '~']) || first.starts_with("../") {
+            return Err(format!(
+                "the first file in COMPOSE_FILE, {first}, is not a path in the project's folder"
+            ));
+        }
+        for path in &paths {
+            let missing = || format!("COMPOSE_FILE lists {path}, and there is no such file");
+            let file = self.text_file(path)?.ok_or_else(missing)?;
+            self.files.push(file);
+        }
+        let inner = first.rsplit_once('/').map_or("", |(inner, _)| inner);
+        if inner == self.directory.0 {
+            return Ok(());
+        }
+        if self.env_files.is_empty() {
+            // The `.env` of the current directory comes last, so its values count.
+            let paths =
+                [inner, self.directory.0.as_str()].map(|it| Path::new(it).join(".env").display().to_string());
+            for path in paths {
+                let file = self.text_file(&path)?;
+                self.env_files.extend(file);
+            }
+        }
+        let real = self.home.join(inner).canonicalize().map_err(|error| format!("{inner}: {error}"))?;
+        let name = real.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        self.directory = (inner.to_owned(), name);
+        Ok(())
+    }
+
+    /// The file at a path relative to the folder, if there is one.
+    fn text_file(&self, path: &str) -> Result<Option<File>, String> {
+        let Entry::File { bytes, .. } = self.read(path).map_err(|why| format!("{path}: {why}"))? else {
+            return Ok(None);
+        };
+        let text = String::from_utf8(bytes).map_err(|_| format!("{path}: it is not UTF-8"))?;
+        Ok(Some(File { name: path.to_owned(), text }))
     }
 
     /// Takes the first Compose file that exists, and its override file.
@@ -139,14 +226,14 @@ impl Project {
     /// What is translated, before the user's options.
     pub fn input(&self) -> Input<'_> {
         let (directory, directory_name) = self.directory.clone();
-        let (env_files, profiles, publish, deployed) = Default::default();
+        let (profiles, publish, deployed) = Default::default();
         Input {
             folder: self,
             files: self.files.clone(),
             directory,
             directory_name,
             app: None,
-            env_files,
+            env_files: self.env_files.clone(),
             profiles,
             publish,
             deployed,

@@ -296,3 +296,30 @@ x-holdfast:
     assert_eq!(manifest.volumes[0].backup.as_ref().map(|backup| backup.keep), Some(4));
     assert_eq!((manifest.network.allow_from.len(), manifest.deploy.attempts), (1, 5));
 }
+
+#[test]
+fn compose_file_setting_lists_files_under_consent() {
+    let (dir, path) = folder("");
+    let outside = dir.path().canonicalize().expect("a real path").join("more.yaml");
+    fs::write(&outside, "services: { db: { image: db:1, hostname: '${COMPOSE_PROJECT_NAME}-db' } }")
+        .expect("written");
+    fs::write(path.with_file_name("web.yaml"), "services: { web: { image: shop:1 } }").expect("written");
+    fs::write(path.with_file_name(".env"), "COMPOSE_FILE=web.yaml:../more.yaml").expect("written");
+    let mut project = Project::open(&[path], None, &Grants::default()).expect("a folder");
+    project.take_listed_files().expect("both exist");
+    let mut input = project.input();
+    input.files.remove(0);
+    let text = holdfast_compose::translate(&input).expect("valid").text;
+    assert!(text.contains("[processes.web]") && text.contains("hostname = \"shop-db\""), "{text}");
+    assert_eq!(project.consent.missing(), [Thing::Path(outside)]);
+}
+
+#[test]
+fn compose_file_that_is_newer_than_the_manifest_is_named() {
+    let (_dir, path) = folder("");
+    let home = path.parent().expect("a directory");
+    assert_eq!(super::compose::newer_than_manifest(home), None);
+    let manifest = fs::File::create(home.join(super::HERE)).expect("created");
+    manifest.set_modified(std::time::UNIX_EPOCH).expect("set");
+    assert_eq!(super::compose::newer_than_manifest(home).as_deref(), Some("compose.yaml"));
+}
