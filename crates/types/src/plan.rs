@@ -471,6 +471,15 @@ impl Reason {
     }
 }
 
+impl Restart {
+    /// Whether an instance stays down after a crash. `crashes` counts this crash too. A program that Holdfast has ended
+    /// for its health check, or that ended with its host, is always started again.
+    pub fn gives_up(self, max_restarts: Option<u32>, reason: Reason, crashes: u32) -> bool {
+        let is_own_fault = matches!(reason, Reason::Exited | Reason::Killed | Reason::OomKilled);
+        is_own_fault && (self == Self::No || max_restarts.is_some_and(|max| crashes > max))
+    }
+}
+
 impl std::fmt::Display for Reason {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(self.as_str())
@@ -671,5 +680,20 @@ impl InstanceSpec {
     /// The streams of an attached run; none for other instances.
     pub fn attached(&self) -> Option<Attached> {
         self.run?.attached
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn policy_gives_up_only_after_faults_of_the_program() {
+        assert!(Restart::No.gives_up(None, Reason::Exited, 1));
+        assert!(!Restart::No.gives_up(None, Reason::Interrupted, 1));
+        assert!(!Restart::No.gives_up(None, Reason::HealthLost, 1));
+        assert!(!Restart::OnFailure.gives_up(None, Reason::Exited, 100));
+        assert!(!Restart::OnFailure.gives_up(Some(2), Reason::Exited, 2));
+        assert!(Restart::OnFailure.gives_up(Some(2), Reason::Exited, 3));
     }
 }
