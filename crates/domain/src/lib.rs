@@ -21,8 +21,7 @@
 //! - `decide/command.rs`: its commands, as a variant of [`Command`]
 //! - `event.rs`: its events, as a variant of [`Event`], and a row in `Event::describe`
 //! - `decide/mod.rs`: a row in `dispatch`
-//! - `state.rs`: a field of [`State`], which changes the version of snapshots in the server, and a row in
-//!   [`State::apply`]
+//! - `state.rs`: a field of [`State`], and a row in [`State::apply`]
 //!
 //! Servers of an earlier release cannot read new events. If a release has frozen the current format, raise
 //! [`holdfast_types::limits::EVENT_FORMAT`], add a [`Feature`], and begin its decisions with [`State::require`].

@@ -27,6 +27,8 @@ struct Failing {
     late: Arc<tokio::sync::Mutex<()>>,
     /// A batch that another node writes instead of the next append, which fails with an unknown outcome.
     usurper: Mutex<Option<Batch>>,
+    /// The cursor of each read.
+    reads: Mutex<Vec<EventId>>,
 }
 
 /// Signals `reached`, then blocks until `go`.
@@ -70,6 +72,7 @@ impl Log for Failing {
         }
     }
     fn read(&self, after: EventId, max_events: usize) -> Result<Vec<Record>, ReadError> {
+        self.reads.lock().expect("one test").push(after);
         let mut records = self.inner.read(after, max_events)?;
         if after == EventId::ZERO
             && let Some(pause) = self.pause.lock().expect("one test").take()
@@ -146,6 +149,14 @@ impl WriterFixture {
         let mut body = [0; 32];
         body[..name.len()].copy_from_slice(name.as_bytes());
         self.core.submit(command, Actor::System, Some((request, body))).await
+    }
+
+    /// Saves a snapshot without its last byte, so that the next start reads the whole log for the views.
+    fn save_snapshot_with_unreadable_views(&self) {
+        self.core.save_snapshot().expect("saved");
+        let (at, mut bytes) = self.log.load_snapshot().expect("readable").expect("a snapshot");
+        bytes.pop();
+        self.log.save_snapshot(at, Box::new(move |to| to.write_all(&bytes))).expect("saved");
     }
 
     async fn reopen(self) -> Self {
@@ -283,10 +294,44 @@ async fn writes_depending_on_overwritten_batch_are_not_published() {
     assert!(names.contains(&"other".to_owned()) && !names.contains(&"reader".to_owned()), "{names:?}");
 }
 
+/// Starts a core without a writer, and returns it with the lowest cursor that it read the log from.
+fn restart(fixture: &WriterFixture) -> (Core, Option<EventId>) {
+    fixture.log.reads.lock().expect("one test").clear();
+    let random = Arc::new(holdfast_rt::SimRandom::new(7));
+    let (core, _driver) = Core::open(fixture.log.clone(), fixture.clock.clone(), random).expect("it starts");
+    let first = fixture.log.reads.lock().expect("one test").iter().min().copied();
+    (core, first)
+}
+
+#[tokio::test]
+async fn start_from_a_snapshot_reads_only_later_events() {
+    let fixture = WriterFixture::begun().await;
+    event_of(&fixture.token(1, "before").await);
+    let saved = fixture.core.save_snapshot().expect("saved");
+    event_of(&fixture.token(2, "after").await);
+    let (core, first) = restart(&fixture);
+    assert_eq!(first, Some(saved));
+    assert_eq!(core.state(), fixture.core.state());
+    let results = core.verify_views(holdfast_types::DurationMs::from_secs(60)).await.expect("verified");
+    assert!(results.iter().all(|result| result.is_equal()), "{results:?}");
+}
+
+#[tokio::test]
+async fn unreadable_views_of_a_snapshot_are_rebuilt() {
+    let fixture = WriterFixture::begun().await;
+    fixture.save_snapshot_with_unreadable_views();
+    event_of(&fixture.token(1, "after").await);
+    let (core, first) = restart(&fixture);
+    assert_eq!(first, Some(EventId::ZERO));
+    assert_eq!(core.state(), fixture.core.state());
+    let results = core.verify_views(holdfast_types::DurationMs::from_secs(60)).await.expect("verified");
+    assert!(results.iter().all(|result| result.is_equal()), "{results:?}");
+}
+
 #[tokio::test]
 async fn discarded_view_is_rebuilt_under_writes_without_gaps() {
     let fixture = WriterFixture::begun().await;
-    fixture.core.save_snapshot().expect("saved");
+    fixture.save_snapshot_with_unreadable_views();
     fixture.log.lose.store(true, Ordering::SeqCst);
     let fixture = fixture.reopen().await;
     let apps = holdfast_domain::view::NAMES[0];
@@ -315,7 +360,7 @@ async fn discarded_view_is_rebuilt_under_writes_without_gaps() {
 #[tokio::test]
 async fn verifying_views_replaces_none() {
     let fixture = WriterFixture::begun().await;
-    fixture.core.save_snapshot().expect("saved");
+    fixture.save_snapshot_with_unreadable_views();
     // The live views meet a gap at the start, and rebuilt ones do not.
     fixture.log.lose.store(true, Ordering::SeqCst);
     let fixture = fixture.reopen().await;

@@ -128,6 +128,13 @@ impl<V: View> Checkpointed<V> {
     }
 }
 
+/// The rows of all views, as a snapshot stores them.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ViewRows {
+    deploys: DeployHistory,
+    config: Configs,
+}
+
 /// All views of a server.
 #[derive(Clone, Debug, Default)]
 pub struct Views {
@@ -139,6 +146,24 @@ impl Views {
     /// Views without any event.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// The rows of all views for a snapshot at `event`; `None` if a view is quarantined or at another event.
+    pub fn rows_at(&self, event: EventId) -> Option<ViewRows> {
+        let is_usable =
+            |name: &&str| self.quarantined(name).is_none() && self.checkpoint(name) == Some(event);
+        NAMES
+            .iter()
+            .all(is_usable)
+            .then(|| ViewRows { deploys: self.deploys().clone(), config: self.config().clone() })
+    }
+
+    /// The views whose rows [`Self::rows_at`] gave for the event `checkpoint`.
+    pub fn from_rows(rows: ViewRows, checkpoint: EventId) -> Self {
+        Self {
+            deploys: Checkpointed { view: rows.deploys, checkpoint, quarantine: None },
+            config: Checkpointed { view: rows.config, checkpoint, quarantine: None },
+        }
     }
 
     /// Applies an event to every view that is not quarantined. Views that are served use [`Self::apply_all`].

@@ -38,7 +38,7 @@ use holdfast_types::{DurationMs, EventId, NodeId, RequestId, Timestamp, limits, 
 use parking_lot::{Mutex, RwLock};
 use std::sync::{
     Arc, OnceLock,
-    atomic::{AtomicBool, Ordering},
+    atomic::{AtomicBool, AtomicU64, Ordering},
 };
 use tokio::{
     sync::{mpsc, watch},
@@ -57,9 +57,6 @@ const WRITER_DRAIN: DurationMs = DurationMs::from_secs(5);
 pub const COMMAND_QUEUE: usize = 4096;
 /// How long a read waits for an event it asked for.
 const READ_WAIT: DurationMs = DurationMs::from_secs(10);
-/// Minimum number of events between two snapshots. The interval also grows with the number of remembered requests, so
-/// that a busy server does not write snapshots all day.
-const SNAPSHOT_EVERY: u64 = 50_000;
 /// Batches in flight while the next one is collected. A batch costs as much as several commands, and commands that
 /// arrive meanwhile share one sync. With 1 the slowest of 8 connections waits twice as long (`cargo bench --workspace
 /// --bench values`).
@@ -111,7 +108,10 @@ struct CoreState {
     cluster_id: OnceLock<String>,
     /// Encrypts and decrypts secrets; not set where nothing is encrypted.
     keyring: OnceLock<Keyring>,
+    /// Why the last snapshot failed.
     snapshot: Mutex<Option<String>>,
+    /// The size of the last snapshot.
+    snapshot_bytes: AtomicU64,
     /// Advances time while the clocks are behind the newest event.
     log_clock: Mutex<clock::LogClock>,
     /// The last authority under which the wait for a majority's clocks timed out.
@@ -137,6 +137,8 @@ pub struct Driver {
     last_authority: Option<Authority>,
     /// The event of the last snapshot.
     snapshot_at: EventId,
+    /// The task that writes the last snapshot.
+    snapshot_task: Option<tokio::task::JoinHandle<Result<EventId, String>>>,
 }
 
 impl Core {
@@ -151,11 +153,14 @@ impl Core {
     ) -> Result<(Self, Driver), StartError> {
         // Read once: others may write meanwhile, and state and views must start at the same event.
         let head = log.head().event;
-        let mut state = crate::writer::snapshot::load(log.as_ref(), head);
-        let snapshot_at = state.head;
-        replay(log.as_ref(), state.head, head, |page| page.iter().for_each(|event| state.apply(event)))?;
-        let mut views = Views::new();
-        replay(log.as_ref(), EventId::ZERO, head, |page| views.apply_all(page))?;
+        let snapshot::Snapshot { mut state, views, bytes } = snapshot::load(log.as_ref(), head);
+        let state_at = state.head;
+        let snapshot_at = if views.is_some() { state_at } else { EventId::ZERO };
+        let mut views = views.unwrap_or_default();
+        replay(log.as_ref(), snapshot_at, head, |page| {
+            page.iter().filter(|event| event.id > state_at).for_each(|event| state.apply(event));
+            views.apply_all(page);
+        })?;
         let (queue, waiting) = mpsc::channel(COMMAND_QUEUE);
         let shared = CoreState {
             heartbeats: Heartbeats::new(clock.now().max(state.at)),
@@ -173,6 +178,7 @@ impl Core {
             views: Mutex::new(views),
             viewed: watch::Sender::new(head),
             snapshot: Mutex::new(None),
+            snapshot_bytes: AtomicU64::new(bytes),
             log_clock: Mutex::default(),
             without_clocks: Mutex::default(),
             in_doubt: AtomicBool::new(false),
@@ -181,7 +187,14 @@ impl Core {
             metrics: Arc::default(),
         };
         let core = Self(Arc::new(shared));
-        Ok((core.clone(), Driver { core, queue: waiting, last_authority: None, snapshot_at }))
+        let driver = Driver {
+            core: core.clone(),
+            queue: waiting,
+            last_authority: None,
+            snapshot_at,
+            snapshot_task: None,
+        };
+        Ok((core, driver))
     }
 
     /// Submits a command and returns its result once that is durable.
@@ -415,25 +428,6 @@ impl Core {
         }
     }
 
-    /// Writes a snapshot of the current state and returns its event. Blocks.
-    ///
-    /// # Errors
-    /// The snapshot could not be written. The log continues without it.
-    pub fn save_snapshot(&self) -> Result<EventId, String> {
-        let state = self.state();
-        let head = state.head;
-        let write = Box::new(move |to: &mut dyn std::io::Write| crate::writer::snapshot::encode(&state, to));
-        let saved = self.0.log.save_snapshot(head, write).map_err(|error| {
-            let cause = std::error::Error::source(&error).map(|cause| format!(": {cause}"));
-            format!("{error}{}", cause.unwrap_or_default())
-        });
-        if let Err(why) = &saved {
-            tracing::error!(%why, at = %head, "the snapshot failed; the log continues without it");
-        }
-        *self.0.snapshot.lock() = saved.clone().err();
-        saved.map(|()| head)
-    }
-
     fn publish(&self, state: State) {
         let head = state.head;
         let state = Arc::new(state);
@@ -487,6 +481,8 @@ impl Driver {
                     tracing::error!(%error, "cannot apply the log to the state");
                     break;
                 }
+                // A long replay is not repeated at the next start.
+                self.snapshot();
                 let keep_running = match current {
                     Some(current) => self.lead(current, &mut authority, &mut waiting, &shutdown).await,
                     None => self.follow(&mut authority, &mut waiting, &shutdown).await,
@@ -712,15 +708,14 @@ impl Driver {
 
     /// Starts a snapshot in the background when enough events were written since the last.
     fn snapshot(&mut self) {
-        let state = self.core.state();
-        let head = state.head;
-        let between = SNAPSHOT_EVERY.max(state.requests.len() as u64);
-        if head.get() < self.snapshot_at.get() + between {
+        let head = self.core.state().head;
+        let is_writing = self.snapshot_task.as_ref().is_some_and(|task| !task.is_finished());
+        if is_writing || head < self.snapshot_at.plus(self.core.snapshot_interval()) {
             return;
         }
         self.snapshot_at = head;
         let core = self.core.clone();
-        tokio::task::spawn_blocking(move || core.save_snapshot());
+        self.snapshot_task = Some(tokio::task::spawn_blocking(move || core.save_snapshot()));
     }
 
     /// Answers commands that were not decided: certainly not executed.

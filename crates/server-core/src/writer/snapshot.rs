@@ -1,34 +1,86 @@
-//! Snapshots of the state: one version byte, then postcard.
+//! Snapshots of the state and the views, both at the same event.
 //!
-//! A snapshot only saves time: one of another version is ignored and the whole log is replayed.
+//! ```text
+//!   version byte | hash of the source code | state (postcard) | views (postcard; absent while one is quarantined)
+//! ```
+//! A snapshot only saves time. What it lacks, or what this build cannot read, is replayed from the log.
 
-use holdfast_domain::State;
+use super::{Core, StartError, replay};
+use holdfast_domain::{State, view::Views};
 use holdfast_log::Log;
 use holdfast_types::EventId;
-use std::io;
+use std::{io, sync::atomic::Ordering};
 
-/// Incremented when the shape of [`State`] differs from that of the last release.
+/// The version of the layout above.
 const VERSION: u8 = 1;
+/// Differs between builds whose state or views may differ; see `build.rs`.
+const SOURCE_HASH: &str = env!("SNAPSHOT_SOURCE_HASH");
+/// Events between two snapshots of a small state. A start replays about this many at most.
+const INTERVAL_MIN: u64 = 5_000;
+/// Events between two snapshots of a large state.
+const INTERVAL_MAX: u64 = 50_000;
+/// Between those bounds, snapshots write this many bytes for each event.
+const BYTES_PER_EVENT: u64 = 1024;
 
-/// Writes a state.
-///
-/// # Errors
-/// The writer failed.
-pub(crate) fn encode(state: &State, to: &mut dyn io::Write) -> io::Result<()> {
-    to.write_all(&[VERSION])?;
-    postcard::to_io(state, to).map(|_| ()).map_err(io::Error::other)
+/// What a server starts from. The default is the start of the log.
+#[derive(Default)]
+pub(super) struct Snapshot {
+    pub(super) state: State,
+    /// The views at the head of the state, unless they have to be rebuilt.
+    pub(super) views: Option<Views>,
+    /// The size of the stored form.
+    pub(super) bytes: u64,
 }
 
-/// Reads what [`encode`] wrote.
-fn decode(bytes: &[u8]) -> Result<State, postcard::Error> {
-    match bytes.split_first() {
-        Some((&VERSION, body)) => postcard::from_bytes(body),
-        _ => Err(postcard::Error::DeserializeBadEncoding),
+impl Core {
+    /// Writes a snapshot of the current state and views, and returns its event. Blocks.
+    ///
+    /// # Errors
+    /// The snapshot could not be written. The log continues without it.
+    pub fn save_snapshot(&self) -> Result<EventId, String> {
+        let saved = self.write_snapshot();
+        if let Err(why) = &saved {
+            tracing::error!(%why, "the snapshot failed; the log continues without it");
+        }
+        *self.0.snapshot.lock() = saved.clone().err();
+        saved
+    }
+
+    /// The number of events between two snapshots. It grows with their size and with the number of remembered
+    /// requests, so that a large or busy server does not write snapshots all day.
+    pub(super) fn snapshot_interval(&self) -> u64 {
+        let by_size = self.0.snapshot_bytes.load(Ordering::Relaxed) / BYTES_PER_EVENT;
+        by_size.clamp(INTERVAL_MIN, INTERVAL_MAX).max(self.state().requests.len() as u64)
+    }
+
+    fn write_snapshot(&self) -> Result<EventId, String> {
+        let (state, views) = self.state_and_views().map_err(|error| with_cause(&error))?;
+        let head = state.head;
+        let core = self.clone();
+        let write = Box::new(move |to: &mut dyn io::Write| -> io::Result<()> {
+            let mut counted = CountingWriter { to, bytes: 0 };
+            encode(&state, &views, &mut counted)?;
+            core.0.snapshot_bytes.store(counted.bytes, Ordering::Relaxed);
+            Ok(())
+        });
+        self.0.log.save_snapshot(head, write).map_err(|error| with_cause(&error))?;
+        Ok(head)
+    }
+
+    /// Copies of the state and the views at one event. They follow the log separately, so either may be ahead.
+    fn state_and_views(&self) -> Result<(State, Views), StartError> {
+        let (mut views, viewed) = self.with_views(|views| (views.clone(), *self.0.viewed.borrow()));
+        let mut state = self.state().as_ref().clone();
+        let log = self.0.log.as_ref();
+        let head = state.head.max(viewed).min(log.head().event);
+        replay(log, state.head, head, |page| page.iter().for_each(|event| state.apply(event)))?;
+        replay(log, viewed, head, |page| views.apply_all(page))?;
+        Ok((state, views))
     }
 }
 
-/// The newest usable snapshot; an empty state if there is none.
-pub(crate) fn load(log: &dyn Log, head: EventId) -> State {
+/// The newest usable snapshot that is not ahead of `head`, the committed end of the log.
+pub(super) fn load(log: &dyn Log, head: EventId) -> Snapshot {
     let loaded = match log.load_snapshot() {
         Ok(loaded) => loaded,
         Err(error) => {
@@ -36,16 +88,71 @@ pub(crate) fn load(log: &dyn Log, head: EventId) -> State {
             None
         }
     };
-    let state = loaded.and_then(|(at, bytes)| match decode(&bytes) {
-        Ok(state) if state.head == at && at <= head => Some(state),
-        Ok(state) if state.head == at => {
-            tracing::warn!(%at, %head, "the snapshot is newer than the committed log; replaying the whole log");
-            None
-        }
-        _ => {
-            tracing::warn!(%at, "the snapshot has another format; replaying the whole log");
-            None
-        }
-    });
-    state.unwrap_or_default()
+    let Some((at, bytes)) = loaded else { return Snapshot::default() };
+    if at > head {
+        tracing::warn!(%at, %head, "the snapshot is newer than the committed log; replaying the whole log");
+        return Snapshot::default();
+    }
+    let Some(snapshot) = decode(&bytes).filter(|snapshot| snapshot.state.head == at) else {
+        tracing::warn!(%at, "the snapshot is of another version of Holdfast; replaying the whole log");
+        return Snapshot::default();
+    };
+    if snapshot.views.is_none() {
+        tracing::warn!(%at, "the snapshot has no usable views; rebuilding them from the whole log");
+    }
+    snapshot
+}
+
+fn encode(state: &State, views: &Views, to: &mut dyn io::Write) -> io::Result<()> {
+    to.write_all(&[VERSION])?;
+    to.write_all(SOURCE_HASH.as_bytes())?;
+    postcard::to_io(state, &mut *to).map_err(io::Error::other)?;
+    if let Some(rows) = views.rows_at(state.head) {
+        postcard::to_io(&rows, to).map_err(io::Error::other)?;
+    }
+    Ok(())
+}
+
+/// Reads what [`encode`] wrote in this build.
+fn decode(bytes: &[u8]) -> Option<Snapshot> {
+    let body = bytes.strip_prefix(&[VERSION])?.strip_prefix(SOURCE_HASH.as_bytes())?;
+    let (state, rest) = postcard::take_from_bytes::<State>(body).ok()?;
+    let views = postcard::from_bytes(rest).ok().map(|rows| Views::from_rows(rows, state.head));
+    Some(Snapshot { state, views, bytes: bytes.len() as u64 })
+}
+
+fn with_cause(error: &dyn std::error::Error) -> String {
+    let cause = error.source().map(|cause| format!(": {cause}"));
+    format!("{error}{}", cause.unwrap_or_default())
+}
+
+struct CountingWriter<'a> {
+    to: &'a mut dyn io::Write,
+    bytes: u64,
+}
+
+impl io::Write for CountingWriter<'_> {
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        let written = self.to.write(data)?;
+        self.bytes += written as u64;
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.to.flush()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn snapshot_of_other_source_code_is_not_read() {
+        let mut bytes = Vec::new();
+        encode(&State::default(), &Views::new(), &mut bytes).expect("written to memory");
+        assert!(decode(&bytes).is_some_and(|snapshot| snapshot.views.is_some()));
+        bytes[1] ^= 1;
+        assert!(decode(&bytes).is_none());
+    }
 }

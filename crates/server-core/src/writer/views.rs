@@ -98,14 +98,21 @@ impl Core {
             }
         };
         let before = live.clone();
-        if let Some(name) = replace.filter(|name| rebuilt.quarantined(name).is_none()) {
+        let replace = replace.filter(|name| rebuilt.quarantined(name).is_none());
+        if let Some(name) = replace {
             let viewed = *self.0.viewed.borrow();
             assert_eq!(rebuilt.checkpoint(name), Some(viewed), "gap in the events for the live view");
             live.replace(name, rebuilt.clone());
         }
         // Fingerprints read every row, and updates need not wait for that.
         drop(live);
-        Ok(view::NAMES.iter().map(|name| RebuildResult::of(name, &before, &rebuilt)).collect())
+        let results: Vec<_> =
+            view::NAMES.iter().map(|name| RebuildResult::of(name, &before, &rebuilt)).collect();
+        if results.iter().any(|result| Some(result.name.as_str()) == replace && !result.is_equal()) {
+            // Otherwise the next start would load the wrong view again.
+            let _reported_by_health = self.save_snapshot();
+        }
+        Ok(results)
     }
 }
 

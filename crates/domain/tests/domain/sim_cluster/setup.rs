@@ -117,7 +117,7 @@ impl SimCluster {
         Envelope { id, epoch, at: self.now, actor, request: None, cause: None, sequence: 1, event }
     }
 
-    /// The stored log gives the present state and the present `config` view.
+    /// The stored log gives the present state and the present `config` view, and a snapshot can hold the views.
     pub fn assert_replays(&self) {
         let mut state = State::default();
         let mut views = Views::new();
@@ -129,6 +129,10 @@ impl SimCluster {
         }
         assert_eq!(state, self.state);
         assert_eq!(views.fingerprint("config"), self.views.fingerprint("config"));
+        let rows = views.rows_at(state.head).expect("no view is quarantined");
+        let stored = postcard::to_allocvec(&rows).expect("a snapshot");
+        let loaded = Views::from_rows(postcard::from_bytes(&stored).expect("decoded"), state.head);
+        assert_eq!((loaded.deploys(), loaded.config()), (views.deploys(), views.config()));
     }
 }
 
