@@ -74,7 +74,17 @@ async fn written(log: &MemoryLog) {
         let epoch = Epoch::new(1);
         let actor = Actor::System;
         let sequence = 1;
-        codec::encode(&Envelope { id, epoch, at: START, actor, request: None, cause: None, sequence, event })
+        codec::encode(&Envelope {
+            id,
+            epoch,
+            at: START,
+            actor,
+            request: None,
+            cause: None,
+            sequence,
+            scope: None,
+            event,
+        })
     };
     let events = beginning().into_iter().enumerate().map(|event| envelope(event).into()).collect();
     log.append(EventId::ZERO, Batch::new(events)).await.expect("memory takes it");

@@ -49,6 +49,7 @@ impl Cluster {
             request: None,
             cause: None,
             sequence,
+            scope: None,
             event,
         });
     }

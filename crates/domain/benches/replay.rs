@@ -43,7 +43,8 @@ impl Writer {
         let at = self.now;
         let actor = Actor::System;
         let epoch = Epoch::new(1);
-        let envelope = Envelope { id, epoch, at, actor, request: None, cause: Some(id), sequence, event };
+        let envelope =
+            Envelope { id, epoch, at, actor, request: None, cause: Some(id), sequence, scope: None, event };
         self.state.apply(&envelope);
         self.log.push(codec::encode(&envelope));
     }

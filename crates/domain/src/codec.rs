@@ -4,7 +4,7 @@
 //! end. A later format gets the next version byte and a `migrate` beside this reader.
 
 use crate::event::{Actor, Envelope, Event};
-use holdfast_types::{Epoch, EventId, RequestId, Timestamp};
+use holdfast_types::{Epoch, EventId, RequestId, RoleScope, Timestamp};
 
 const VERSION: u8 = 1;
 
@@ -24,14 +24,22 @@ pub enum Error {
 }
 
 #[derive(serde::Serialize)]
-struct Stored<'a>(Timestamp, Actor, Option<RequestId>, Option<EventId>, u64, &'a Event);
+struct Stored<'a>(
+    Timestamp,
+    Actor,
+    Option<RequestId>,
+    Option<EventId>,
+    u64,
+    &'a Event,
+    Option<&'a RoleScope>,
+);
 
 /// The stored form of an envelope, without id and epoch: the log knows those.
 pub fn encode(envelope: &Envelope) -> Vec<u8> {
-    let Envelope { at, actor, request, cause, sequence, event, .. } = envelope;
+    let Envelope { at, actor, request, cause, sequence, scope, event, .. } = envelope;
     let mut bytes = Vec::with_capacity(ENCODE_BUFFER_BYTES);
     bytes.push(VERSION);
-    let stored = Stored(*at, *actor, *request, *cause, *sequence, event);
+    let stored = Stored(*at, *actor, *request, *cause, *sequence, event, scope.as_ref());
     postcard::serialize_with_flavor(&stored, VecFlavor(bytes))
         .expect("an event has no type that postcard refuses")
 }
@@ -69,9 +77,9 @@ pub fn decode(id: EventId, epoch: Epoch, bytes: &[u8]) -> Result<Envelope, Error
     let Some((&VERSION, body)) = bytes.split_first() else {
         return Err(Error::Newer { id, version: bytes.first().copied().unwrap_or(0) });
     };
-    let (at, actor, request, cause, sequence, event) =
+    let (at, actor, request, cause, sequence, event, scope) =
         postcard::from_bytes(body).map_err(|source| Error::Malformed { id, source })?;
-    Ok(Envelope { id, epoch, at, actor, request, cause, sequence, event })
+    Ok(Envelope { id, epoch, at, actor, request, cause, sequence, scope, event })
 }
 
 /// Stores a value as JSON, also where the rest has no field names, so that its type may get new fields.

@@ -48,6 +48,7 @@ mod tests {
             request: None,
             cause: None,
             sequence: state.cluster_sequence + 1,
+            scope: None,
             event: Event::FormatRaised { format },
         });
     }

@@ -41,6 +41,7 @@ mod decide;
 mod deploys;
 mod environments;
 mod event;
+mod event_scopes;
 mod feature_gates;
 pub mod images;
 mod instances;

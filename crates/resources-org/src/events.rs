@@ -9,10 +9,7 @@ use axum::{
 };
 use bytes::Bytes;
 use holdfast_api::{Code, EventPage, EventRow, EventsQuery, Subject as Row, routes};
-use holdfast_domain::{
-    Actor, Envelope, Event, State as Decided, Subject, Verdict,
-    view::{SubjectScopes, Topic},
-};
+use holdfast_domain::{Actor, Envelope, Event, State as Decided, Subject, Verdict, view::Topic};
 use holdfast_server_http::{
     ApiError, Caller, Http, Permission, Producer, Query, Result, Stopping, StreamPermit, Versioned, read,
     receipt::id_of, refused, request_visibility::principal_org, streams,
@@ -76,7 +73,7 @@ impl EventReader {
         }
         let visible = Visibility::of(&self.http, self.caller).await?;
         let state = &visible.state;
-        // Events that are not yet in the state have to wait, since their scope is unknown.
+        // Events that are not yet in the state have to wait, since the roles that apply to them are unknown.
         while self.ready.is_empty() && self.after < state.head {
             let core = self.http.core.clone();
             let after = self.after;
@@ -163,31 +160,22 @@ impl Producer for EventStream {
 /// What a caller may see of the events up to the head of a state.
 pub(crate) struct Visibility {
     pub(crate) state: Arc<Decided>,
-    scopes: SubjectScopes,
     caller: Caller,
 }
 
 impl Visibility {
-    /// Waits until the views know the scopes of the current state.
+    /// Waits until the views have applied the current state.
     pub(crate) async fn of(http: &Http, caller: Caller) -> Result<Self> {
         let state = http.core.state();
         read::fresh(http, Some(state.head)).await?;
-        Ok(Self { state, scopes: http.core.with_views(|views| views.deploys().scopes.clone()), caller })
-    }
-
-    fn scope_of(&self, subject: Subject) -> Option<&RoleScope> {
-        self.scopes.of(match subject {
-            Subject::Volume(id) => Subject::Environment(self.state.volumes.get(id)?.env),
-            Subject::Secrets(env) => Subject::Environment(env),
-            other => other,
-        })
+        Ok(Self { state, caller })
     }
 
     /// Whether the caller has the permission of its operation where an event happened. Events of users, tokens, webhooks
     /// and the cluster need more.
     pub(crate) fn has(&self, envelope: &Envelope) -> bool {
         let Self { state, caller, .. } = self;
-        let has = |subject| self.has_subject(subject, envelope.id);
+        let has = |subject| self.has_subject(subject, envelope.scope.as_ref(), envelope.id);
         match &envelope.event {
             Event::RequestDecided { principal, verdict, .. } => {
                 match (changed(verdict), principal_org(state, *principal)) {
@@ -200,10 +188,6 @@ impl Visibility {
                     (None, None) => has(Subject::Cluster),
                 }
             }
-            Event::Image(event) => {
-                self.may(caller.permission, event.repository(state).map(|it| it.scope()).as_ref())
-            }
-            Event::Config(event) => has(Subject::Namespace(event.namespace())),
             event => has(event.subject()),
         }
     }
@@ -212,11 +196,12 @@ impl Visibility {
     pub(crate) fn has_topic(&self, topic: &Topic, event: EventId) -> bool {
         match topic {
             Topic::Scope(scope) => self.may(self.caller.permission, Some(scope)),
-            Topic::Subject(subject) => self.has_subject(*subject, event),
+            Topic::Subject(subject) => self.has_subject(*subject, None, event),
         }
     }
 
-    fn has_subject(&self, subject: Subject, event: EventId) -> bool {
+    /// `scope` is the scope that the event was stored with.
+    fn has_subject(&self, subject: Subject, scope: Option<&RoleScope>, event: EventId) -> bool {
         let Self { state, caller, .. } = self;
         let of_cluster = || self.may(Permission::ReadServer, Some(&RoleScope::Cluster));
         let of_holder = |holder| caller.oversaw(state, Permission::ReadAccess, holder, event);
@@ -228,11 +213,9 @@ impl Visibility {
             // The URL may contain a secret.
             Subject::Webhook(id) => self.may(
                 Permission::ReadAccess,
-                state.webhooks.owners.get(&id).and_then(|org| self.scopes.of(Subject::Org(*org))),
+                state.webhooks.owners.get(&id).and_then(|org| state.org_scope(*org)).as_ref(),
             ),
-            // An old scheduled run.
-            Subject::Instance(_) if self.scope_of(subject).is_none() => of_cluster(),
-            _ => self.may(caller.permission, self.scope_of(subject)),
+            _ => self.may(caller.permission, scope),
         }
     }
 
@@ -286,7 +269,10 @@ fn row(visible: &Visibility, envelope: &Envelope) -> EventRow {
     let id = id_of(envelope.event.subject(), &visible.state.cluster);
     let mut data = data(&envelope.event);
     let has_verdict = visible.has_verdict(envelope);
-    let scope = visible.scope_of(envelope.event.subject());
+    // For these subjects the stored scope is that of another resource, and only decides who may read the event.
+    let is_indirect =
+        matches!(envelope.event.subject(), Subject::Request(_) | Subject::Change(_) | Subject::Org(_));
+    let scope = envelope.scope.as_ref().filter(|_| !is_indirect);
     if !has_verdict && let Some(fields) = data.as_object_mut() {
         fields.remove("verdict");
     }

@@ -33,19 +33,30 @@ impl Catalog {
         })
     }
 
-    /// The scope of a subject; none if it is in no org's scopes.
-    pub(crate) fn scope(&self, subject: Subject) -> Option<&RoleScope> {
-        self.history.scopes.of(match subject {
-            Subject::Secrets(env) => Subject::Environment(env),
-            Subject::Change(id) => Subject::Namespace(self.configs.changes.get(&id)?.namespace),
-            other => other,
-        })
+    /// The scope of a subject; none if it is in no org's scopes, or if the state and the views have forgotten it.
+    pub(crate) fn scope(&self, subject: Subject) -> Option<RoleScope> {
+        let state = &self.visible.state;
+        match subject {
+            Subject::Deploy(id) => state.env_scope(self.history.deploys.get(&id)?.env),
+            Subject::Change(id) => self.scope(Subject::Namespace(self.configs.changes.get(&id)?.namespace)),
+            Subject::Namespace(id) => {
+                let namespace = self.configs.namespaces.get(&id)?;
+                state.named_namespace_scope(namespace.org, &namespace.path)
+            }
+            other => state.subject_scope(other),
+        }
     }
 
     /// The name of a subject, or its id if it has none.
     pub(crate) fn name(&self, subject: Subject) -> String {
+        self.name_in(subject, None)
+    }
+
+    /// The same for a subject that may be forgotten. `recorded` is the scope of one of its events.
+    pub(crate) fn name_in(&self, subject: Subject, recorded: Option<&RoleScope>) -> String {
         let state = &self.visible.state;
-        let name = match (subject, self.scope(subject)) {
+        let scope = self.scope(subject);
+        let name = match (subject, scope.as_ref().or(recorded)) {
             (Subject::Token(id), _) => state.tokens.get(&id).map(|token| token.name.to_string()),
             (Subject::Person(id), _) => state.people.get(&id).map(|person| person.name.to_string()),
             (Subject::Member(id), _) => state.members.get(&id).map(|member| member.name.to_string()),
@@ -98,6 +109,11 @@ impl Catalog {
     }
 
     pub(crate) fn resource(&self, subject: Subject) -> ResourceRef {
+        self.resource_in(subject, None)
+    }
+
+    /// A subject that may be forgotten. `recorded` is the scope of one of its events.
+    pub(crate) fn resource_in(&self, subject: Subject, recorded: Option<&RoleScope>) -> ResourceRef {
         let state = &self.visible.state;
         let id = receipt::id_of(subject, &state.cluster);
         let kind = match subject {
@@ -107,7 +123,7 @@ impl Catalog {
             }
             _ => subject.kind(),
         };
-        let (app, env, namespace) = match self.scope(subject).cloned() {
+        let (app, env, namespace) = match self.scope(subject).or_else(|| recorded.cloned()) {
             Some(RoleScope::App(_, app)) => (Some(app), None, None),
             Some(RoleScope::Env(_, app, env) | RoleScope::Preview(_, app, env)) => {
                 (Some(app), Some(env), None)
@@ -115,7 +131,7 @@ impl Catalog {
             Some(RoleScope::Namespace(_, path)) => (None, None, Some(path)),
             _ => (None, None, None),
         };
-        let name = self.name(subject);
+        let name = self.name_in(subject, recorded);
         let deleted = self.is_deleted(subject);
         ResourceRef { kind, id, name, app, env, namespace, deleted }
     }

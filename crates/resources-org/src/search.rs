@@ -173,7 +173,7 @@ impl Search<'_> {
             Subject::Member(_) => caller.may(state, Permission::Read, &RoleScope::Cluster),
             _ => {
                 let scope = self.catalog.scope(subject).filter(|scope| self.org.contains(scope));
-                scope.is_some_and(|scope| caller.may(state, Permission::Read, scope))
+                scope.is_some_and(|scope| caller.may(state, Permission::Read, &scope))
             }
         };
         is_allowed && !self.catalog.is_deleted(subject)

@@ -29,7 +29,7 @@ pub fn id(number: u128) -> NodeId {
 pub fn envelope(id: EventId, event: Event) -> Envelope {
     let epoch = Epoch::new(1);
     let actor = Actor::System;
-    Envelope { id, epoch, at: START, actor, request: None, cause: None, sequence: 1, event }
+    Envelope { id, epoch, at: START, actor, request: None, cause: None, sequence: 1, scope: None, event }
 }
 
 pub async fn log_with(events: impl IntoIterator<Item = Event>) -> Arc<MemoryLog> {

@@ -146,9 +146,8 @@ impl Sequencer {
     ) -> Result<Vec<(Envelope, Vec<u8>)>, Rejection> {
         let mut sealed = Vec::with_capacity(events.len());
         let mut bytes = 0;
-        for event in events {
-            let envelope = self.seal(event, context);
-            self.overlay.apply(&envelope);
+        let epoch = self.epoch;
+        for envelope in self.overlay.record(events, |state, event| seal(state, epoch, event, context)) {
             let stored = codec::encode(&envelope);
             bytes += stored.len();
             if stored.len() > EVENT_BYTES || bytes > limits::BATCH_BYTES / 2 {
@@ -159,21 +158,23 @@ impl Sequencer {
         }
         Ok(sealed)
     }
+}
 
-    fn seal(&self, event: Event, context: &Context) -> Envelope {
-        Envelope {
-            id: self.overlay.head.next(),
-            epoch: self.epoch,
-            at: match event {
-                Event::ClockCorrected { to, .. } => to,
-                _ => context.now,
-            },
-            actor: context.actor,
-            request: context.request.map(|(request, _)| request),
-            cause: context.cause,
-            sequence: self.overlay.next_sequence(event.subject()),
-            event,
-        }
+/// The envelope of the event that follows `state`, without its scope.
+fn seal(state: &State, epoch: Epoch, event: Event, context: &Context) -> Envelope {
+    Envelope {
+        id: state.head.next(),
+        epoch,
+        at: match event {
+            Event::ClockCorrected { to, .. } => to,
+            _ => context.now,
+        },
+        actor: context.actor,
+        request: context.request.map(|(request, _)| request),
+        cause: context.cause,
+        sequence: state.next_sequence(event.subject()),
+        scope: None,
+        event,
     }
 }
 

@@ -137,7 +137,8 @@ async fn fill(log: &ClusterLog, at: Timestamp) {
             let id = state.head.next();
             let sequence = state.next_sequence(event.subject());
             let actor = Actor::System;
-            let envelope = Envelope { id, epoch, at, actor, request: None, cause: None, sequence, event };
+            let envelope =
+                Envelope { id, epoch, at, actor, request: None, cause: None, sequence, scope: None, event };
             state.apply(&envelope);
             codec::encode(&envelope).into()
         });

@@ -41,6 +41,12 @@ async fn feed(page: &PageContext, [app, env]: [&str; 2]) -> ApiResult<Markup> {
                     @for row in &entries.rows { (entry(page, row, !app.is_empty())) }
                 }
             }
+            @if entries.next.is_none() && !entries.rows.is_empty() {
+                p .note {
+                    "Activity has only the recent entries of each environment and namespace. "
+                    a href="/events" { "Events" } " and the audit log have the complete history."
+                }
+            }
             p .toolbar {
                 @if !cursor.is_empty() { a .button #newest href=(page.url.path) { "Newest" } }
                 @if let Some(next) = &entries.next { a .button #older href=(page.url.with("cursor", next)) { "Older" } }

@@ -269,7 +269,17 @@ pub(crate) fn applied(state: &State, events: &[Event], context: &Context) -> Sta
         let epoch = Epoch::ZERO;
         let at = context.now;
         let actor = context.actor;
-        after.apply(&Envelope { id, epoch, at, actor, request: None, cause: None, sequence, event });
+        after.apply(&Envelope {
+            id,
+            epoch,
+            at,
+            actor,
+            request: None,
+            cause: None,
+            sequence,
+            scope: None,
+            event,
+        });
     }
     after
 }

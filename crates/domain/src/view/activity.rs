@@ -1,18 +1,26 @@
 //! An index of the events that users want to read about: one for each request, and the few of Holdfast's own that matter.
 //! With it, the last activity of a quiet app is found without searching the log.
+//!
+//! It has only the recent entries of each topic, and only the recently deleted topics of each org. The log has the rest.
 
 use crate::{
     event::{Actor, Envelope, Event, Subject},
-    images::ImageEvent,
     runs::{Cause, RunEvent},
-    view::SubjectScopes,
     volumes::{VolumeEvent, replica_name},
     webhooks::WebhookEvent,
 };
-use holdfast_types::{EventId, RequestId, RoleScope};
+use holdfast_types::{EventId, Name, RequestId, RoleScope};
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+/// Entries of one topic. It keeps as many names of each kind of resource that comes and goes.
+pub const ACTIVITY_KEPT: usize = 100;
+/// Deleted apps, environments and namespaces of one org that keep their entries.
+pub const DELETED_TOPICS_KEPT: usize = 50;
 
 /// The kinds that are listed although no user caused them.
 const OF_SYSTEM: [&str; 20] = [
@@ -60,11 +68,24 @@ pub enum Topic {
     Subject(Subject),
 }
 
+/// What the index keeps of one topic.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Feed {
+    /// The listed events.
+    events: OrdSet<EventId>,
+    /// Routes, volumes, nodes and webhooks that exist. Their names stay, because their removal will be listed.
+    lasting: BTreeSet<Subject>,
+    /// The other subjects with names, least recently used first.
+    expiring: Vec<Subject>,
+}
+
 /// The listed events of each topic, and names that the state forgets.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ActivityIndex {
-    topics: OrdMap<Topic, OrdSet<EventId>>,
+    topics: OrdMap<Topic, Arc<Feed>>,
     names: OrdMap<Subject, Arc<str>>,
+    /// By the name of their org, the topics of what was deleted, oldest first.
+    deleted: OrdMap<Name, Vec<RoleScope>>,
     /// The request of the last listed event, and its first listed event.
     request: Option<(RequestId, EventId)>,
     /// The last listed event of a minor kind.
@@ -72,7 +93,7 @@ pub struct ActivityIndex {
 }
 
 impl ActivityIndex {
-    /// The name that a release, deploy, route, requested run, volume, node or webhook has or had.
+    /// The name that a release, deploy, route, requested run, volume, node or webhook has or recently had.
     pub fn name(&self, subject: Subject) -> Option<&str> {
         self.names.get(&subject).map(Arc::as_ref)
     }
@@ -85,8 +106,8 @@ impl ActivityIndex {
         is_shown: impl Fn(&Topic, EventId) -> bool,
     ) -> Vec<(EventId, &Topic)> {
         let mut newest = BTreeMap::new();
-        for (topic, events) in &self.topics {
-            for &event in events.range(..=last).rev().take_while(|event| is_shown(topic, **event)) {
+        for (topic, feed) in &self.topics {
+            for &event in feed.events.range(..=last).rev().take_while(|event| is_shown(topic, **event)) {
                 newest.insert(event, topic);
                 if newest.len() > count && newest.pop_first().is_some_and(|(oldest, _)| oldest == event) {
                     break;
@@ -96,12 +117,16 @@ impl ActivityIndex {
         newest.into_iter().rev().collect()
     }
 
-    /// Records an event that `scopes` has applied.
-    pub(crate) fn apply(&mut self, envelope: &Envelope, scopes: &SubjectScopes) -> Option<()> {
+    /// Records an event.
+    pub(crate) fn apply(&mut self, envelope: &Envelope) {
+        self.follow_names(envelope);
+        self.list(envelope);
+        self.follow_deletions(envelope);
+    }
+
+    /// Adds the entry of an event, if it gets one.
+    fn list(&mut self, envelope: &Envelope) -> Option<()> {
         let Envelope { id, event, request, .. } = envelope;
-        if let Some(name) = self.new_name(event) {
-            self.names.insert(event.subject(), name.into());
-        }
         let kind = event.kind();
         let is_in = |prefixes: &[&str]| prefixes.iter().any(|prefix| kind.starts_with(prefix));
         let is_listed = match (envelope.actor, event) {
@@ -111,10 +136,10 @@ impl ActivityIndex {
             _ if kind == "run.ended" && !self.names.contains_key(&event.subject()) => false,
             _ => OF_SYSTEM.contains(&kind),
         };
-        let topic = is_listed.then(|| topic(event, scopes))??;
+        let topic = is_listed.then(|| topic(envelope))??;
         let first = self.request.filter(|(open, _)| Some(*open) == *request).map_or(*id, |(_, first)| first);
         self.request = request.map(|request| (request, first));
-        let events = self.topics.entry(topic).or_default();
+        let events = &mut Arc::make_mut(self.topics.entry(topic).or_default()).events;
         let is_minor = is_in(&MINOR) && !kind.starts_with("route.grant_");
         if let Some(earlier) = events.get_max().copied().filter(|earlier| *earlier >= first) {
             if earlier != self.minor || is_minor {
@@ -123,8 +148,73 @@ impl ActivityIndex {
             events.remove(&earlier);
         }
         events.insert(*id);
+        if events.len() > ACTIVITY_KEPT {
+            events.remove_min();
+        }
         if is_minor {
             self.minor = *id;
+        }
+        Some(())
+    }
+
+    /// Remembers the name of what an event creates, and lets the name of what it removes expire.
+    fn follow_names(&mut self, envelope: &Envelope) -> Option<()> {
+        let event = &envelope.event;
+        let subject = event.subject();
+        if matches!(
+            event,
+            Event::RouteRemoved { .. }
+                | Event::NodeRemoved { .. }
+                | Event::Volume(VolumeEvent::Deleted { .. })
+        ) {
+            self.expire_name(topic(envelope)?, subject);
+            return Some(());
+        }
+        let name = self.new_name(event)?;
+        let topic = topic(envelope)?;
+        self.names.insert(subject, name.into());
+        if let Event::DeployStarted { release, .. } = event {
+            self.expire_name(topic.clone(), Subject::Release(*release));
+        }
+        if matches!(subject, Subject::Release(_) | Subject::Deploy(_) | Subject::Instance(_)) {
+            self.expire_name(topic, subject);
+        } else {
+            Arc::make_mut(self.topics.entry(topic).or_default()).lasting.insert(subject);
+        }
+        Some(())
+    }
+
+    /// Keeps a name until [`ACTIVITY_KEPT`] others of its kind and topic have followed it.
+    fn expire_name(&mut self, topic: Topic, subject: Subject) {
+        let feed = Arc::make_mut(self.topics.entry(topic).or_default());
+        feed.lasting.remove(&subject);
+        feed.expiring.retain(|other| *other != subject);
+        feed.expiring.push(subject);
+        let mut of_kind = feed.expiring.iter().rev().filter(|other| other.kind() == subject.kind());
+        if let Some(oldest) = of_kind.nth(ACTIVITY_KEPT).copied() {
+            feed.expiring.retain(|other| *other != oldest);
+            self.names.remove(&oldest);
+        }
+    }
+
+    /// Drops the topic that an org deleted longest ago when it has too many. A name that is used again is not deleted.
+    fn follow_deletions(&mut self, envelope: &Envelope) -> Option<()> {
+        let is_deletion = match envelope.event.kind() {
+            "app.deleted" | "environment.deleted" | "namespace.deleted" => true,
+            "app.created" | "environment.created" | "environment.expiry_set" | "namespace.created" => false,
+            _ => return None,
+        };
+        let scope = envelope.scope.as_ref()?;
+        let deleted = self.deleted.entry(scope.org()?.clone()).or_default();
+        deleted.retain(|other| other != scope);
+        if is_deletion {
+            deleted.push(scope.clone());
+        }
+        if deleted.len() > DELETED_TOPICS_KEPT {
+            let feed = self.topics.remove(&Topic::Scope(deleted.remove(0)))?;
+            for subject in feed.lasting.iter().chain(&feed.expiring) {
+                self.names.remove(subject);
+            }
         }
         Some(())
     }
@@ -149,20 +239,12 @@ impl ActivityIndex {
     }
 }
 
-fn topic(event: &Event, scopes: &SubjectScopes) -> Option<Topic> {
-    let scope = |subject| scopes.of(subject).cloned().map(Topic::Scope);
-    match (event, event.subject()) {
-        (Event::Config(event), _) => scope(Subject::Namespace(event.namespace())),
-        (Event::Image(ImageEvent::Pushed { app, .. } | ImageEvent::Removed { app, .. }), org) => {
-            Some(Topic::Scope(RoleScope::App(scopes.of(org)?.org()?.clone(), app.clone())))
-        }
-        (_, Subject::Cluster | Subject::Node(_) | Subject::Member(_)) => {
-            Some(Topic::Subject(Subject::Cluster))
-        }
-        (_, subject @ (Subject::Token(_) | Subject::Person(_) | Subject::Webhook(_))) => {
+fn topic(envelope: &Envelope) -> Option<Topic> {
+    match envelope.event.subject() {
+        Subject::Cluster | Subject::Node(_) | Subject::Member(_) => Some(Topic::Subject(Subject::Cluster)),
+        subject @ (Subject::Token(_) | Subject::Person(_) | Subject::Webhook(_)) => {
             Some(Topic::Subject(subject))
         }
-        (_, Subject::Secrets(env)) => scope(Subject::Environment(env)),
-        (_, subject) => scope(subject),
+        _ => envelope.scope.clone().map(Topic::Scope),
     }
 }

@@ -5,7 +5,7 @@ use crate::{
     event::{Actor, DeployKind, Envelope, Event, Subject},
     state::DeployState,
     view::{
-        ActivityIndex, Fault, Mark, SubjectScopes, View,
+        ActivityIndex, Fault, Mark, View,
         deploy_timeline::{InstancePlacement, Timeline},
         missing,
     },
@@ -15,8 +15,10 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
+/// The newest deploys of an environment, which keep their rows. The last one that succeeded stays besides them.
+pub const DEPLOYS_KEPT: usize = 50;
 /// The newest deploys of an environment, which keep their timelines.
-const TIMELINES_KEPT: usize = 50;
+pub const TIMELINES_KEPT: usize = 20;
 
 /// One step of a deploy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,14 +46,12 @@ pub struct DeployRow {
     pub timeline: Timeline,
 }
 
-/// The deploys of every environment that is not deleted.
+/// The recent deploys of every environment that is not deleted.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct DeployHistory {
     /// The deploys of each environment, oldest first.
     pub envs: OrdMap<EnvId, Vec<DeployId>>,
     pub deploys: OrdMap<DeployId, Arc<DeployRow>>,
-    /// Where apps and their parts are or were.
-    pub scopes: SubjectScopes,
     /// The instances that are not collected yet, for the deploy that drains them.
     pub(super) placed: OrdMap<InstanceId, Arc<InstancePlacement>>,
     /// The index of what users and Holdfast did in all apps.
@@ -62,11 +62,10 @@ impl View for DeployHistory {
     const NAME: &'static str = "apps";
 
     fn apply(&mut self, envelope: &Envelope) -> Result<(), Fault> {
-        self.scopes.apply(&envelope.event);
         if let Subject::Instance(instance) = envelope.event.subject() {
             self.follow_instance(envelope, instance);
         }
-        self.activity.apply(envelope, &self.scopes);
+        self.activity.apply(envelope);
         let (id, state) = match &envelope.event {
             Event::DeployStarted { .. } => {
                 self.start(envelope);
@@ -76,6 +75,12 @@ impl View for DeployHistory {
                 for deploy in self.envs.remove(env).unwrap_or_default() {
                     self.deploys.remove(&deploy);
                 }
+                return Ok(());
+            }
+            // The instances of a removed node are never collected.
+            Event::NodeRemoved { node, .. } => {
+                let others = self.placed.iter().filter(|(_, placed)| placed.node != *node);
+                self.placed = others.map(|(id, placed)| (*id, Arc::clone(placed))).collect();
                 return Ok(());
             }
             Event::DeployRolling { deploy } => (*deploy, DeployState::Rolling),
@@ -113,6 +118,20 @@ impl DeployHistory {
             && !old.timeline.bars.is_empty()
         {
             Arc::make_mut(old).timeline = Timeline { bars: Vec::new(), is_partial: true };
+        }
+        self.forget_old_deploys(env);
+    }
+
+    fn forget_old_deploys(&mut self, env: EnvId) {
+        let Some(all) = self.envs.get_mut(&env) else { return };
+        let has_succeeded =
+            |id: &DeployId| self.deploys.get(id).is_some_and(|row| row.state == DeployState::Succeeded);
+        let serving = all.iter().copied().rfind(has_succeeded);
+        let old = &all[..all.len().saturating_sub(DEPLOYS_KEPT)];
+        let forgotten: Vec<DeployId> = old.iter().copied().filter(|id| Some(*id) != serving).collect();
+        all.retain(|id| !forgotten.contains(id));
+        for id in &forgotten {
+            self.deploys.remove(id);
         }
     }
 }

@@ -4,6 +4,7 @@
 //! (`views_are_folds`: rebuilt from the first event it has the fingerprint of the live one). A view
 //! that cannot apply an event, or panics, is quarantined: it stops, and the others go on.
 //! A view keeps history that decisions no longer need; what is current is read from [`crate::State`].
+//! Except for configuration that history is bounded, and what is older is read from the log.
 //!
 //! The maps are persistent trees of shared rows, so cloning a view is cheap.
 
@@ -11,16 +12,14 @@ mod activity;
 mod config_history;
 mod deploy_history;
 mod deploy_timeline;
-mod scopes;
 
-pub use activity::{ActivityIndex, Topic};
+pub use activity::{ACTIVITY_KEPT, ActivityIndex, DELETED_TOPICS_KEPT, Topic};
 pub use config_history::{
     ChangeRow, Configs, NamespaceRow, ProposedRow, Publication, ReviewBypasses, RolloutHistory, StepRow,
     VersionEffect, VersionRow,
 };
-pub use deploy_history::{DeployHistory, DeployRow, DeployStep};
+pub use deploy_history::{DEPLOYS_KEPT, DeployHistory, DeployRow, DeployStep, TIMELINES_KEPT};
 pub use deploy_timeline::{Bar, InstancePlacement, Phase, Timeline};
-pub use scopes::{SCHEDULED_SCOPES_KEPT, SubjectScopes};
 
 use crate::event::Envelope;
 use holdfast_types::EventId;

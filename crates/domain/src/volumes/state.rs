@@ -27,7 +27,7 @@ pub struct Volume {
     /// The volume's environment, which may be gone if the volume is deleted.
     pub env: EnvId,
     /// That is a preview, so the volume's backups are deleted with it.
-    pub(super) is_of_preview: bool,
+    pub(crate) is_of_preview: bool,
     /// Whether its repositories were removed from the store, after its preview was deleted.
     pub(super) repositories: Repositories,
     /// The name is unique in the environment.

@@ -513,6 +513,7 @@ fn envelopes() -> Vec<Envelope> {
             request: (nth % 2 == 0).then(|| RequestId::from_u128(u128::from(nth))),
             cause: (nth % 3 == 0).then(|| EventId::new(nth - 1)),
             sequence: nth,
+            scope: (nth % 5 == 0).then(|| "preview:main/shop/pr-1".parse().expect("a scope")),
             event,
         })
         .collect()

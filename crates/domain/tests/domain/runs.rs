@@ -9,7 +9,6 @@ use holdfast_domain::{
     runs::RunRefusal,
     runs::{Cause, NewRun, RUNS_KEPT, Run, RunCommand, RunEvent},
     state::{DeployState, InstanceState},
-    view::{SCHEDULED_SCOPES_KEPT, View as _},
     volumes::VolumeCommand,
     webhooks::{Channel, ChannelKind, WebhookCommand},
 };
@@ -393,17 +392,20 @@ fn year_in_three_time_zones_runs_each_instant_once() {
 }
 
 #[test]
-fn scopes_of_old_scheduled_runs_are_forgotten() {
+fn scheduled_runs_leave_nothing_in_the_views() {
     let mut it = Fixture::new(scheduled("0 * * * *"));
-    it.pause(3600);
-    let mut view = it.sim.views.deploys().clone();
-    let (first, run) = it.runs()[0];
-    let later = |nth: usize| InstanceId::from_u128(first.as_u128() + nth as u128);
-    for nth in 1..=SCHEDULED_SCOPES_KEPT {
-        let created = Event::Run(RunEvent::Created { run: later(nth), new: run.of.clone() });
-        view.apply(&it.sim.envelope(created)).expect("applied");
-    }
-    assert_eq!([first, later(1)].map(|id| view.scopes.of(Subject::Instance(id)).is_some()), [false, true]);
+    let mut after_next_run = || {
+        it.pause(3600);
+        let run = it.last();
+        it.sim.report(run, Change::Ended(RunEnd::new(Outcome::Succeeded, "")));
+        it.sim.report(run, Change::Collected);
+        it.sim.views.deploys().clone()
+    };
+    let first = after_next_run();
+    assert_eq!(after_next_run(), first);
+    let scope = it.sim.state.env_scope(it.env);
+    let mut of_runs = it.sim.log.iter().filter(|event| matches!(event.event.subject(), Subject::Instance(_)));
+    assert!(scope.is_some() && of_runs.all(|event| event.scope == scope));
 }
 
 #[test]

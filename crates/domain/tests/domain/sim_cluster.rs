@@ -114,12 +114,14 @@ impl SimCluster {
     }
 
     fn write(&mut self, event: Event, actor: Actor, request: Option<RequestId>, cause: Option<EventId>) {
-        let sequence = self.state.next_sequence(event.subject());
-        let id = self.state.head.next();
-        let envelope =
-            Envelope { id, epoch: Epoch::new(1), at: self.now, actor, request, cause, sequence, event };
+        let at = self.now;
         let before = self.state.clone();
-        self.state.apply(&envelope);
+        let mut recorded = self.state.record(vec![event], |state, event| {
+            let sequence = state.next_sequence(event.subject());
+            let id = state.head.next();
+            Envelope { id, epoch: Epoch::new(1), at, actor, request, cause, sequence, scope: None, event }
+        });
+        let envelope = recorded.remove(0);
         self.views.apply(&envelope);
         self.check(&before, &envelope);
         self.log.push(envelope);

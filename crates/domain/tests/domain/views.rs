@@ -5,7 +5,7 @@ use holdfast_domain::{
     Envelope, Event,
     view::{self, Checkpointed, Fault, View, Views},
 };
-use holdfast_types::{DeployId, EventId};
+use holdfast_types::{DeployId, EventId, OrgId, ReleaseId};
 
 fn log() -> Vec<Envelope> {
     let mut sim = SimCluster::new();
@@ -133,7 +133,7 @@ fn only_the_newest_deploys_keep_their_timelines() {
     let first = *history.deploys.keys().next().expect("a deploy");
     let mut again =
         log.iter().find(|it| matches!(it.event, Event::DeployStarted { .. })).expect("its start").clone();
-    for later in 1..=50 {
+    for later in 1..=view::TIMELINES_KEPT as u128 {
         assert!(!history.deploys[&first].timeline.bars.is_empty(), "{later}");
         if let Event::DeployStarted { deploy, .. } = &mut again.event {
             *deploy = DeployId::from_u128(u128::MAX - later);
@@ -141,6 +141,73 @@ fn only_the_newest_deploys_keep_their_timelines() {
         history.apply(&again).expect("it fits");
     }
     assert_eq!(history.deploys[&first].timeline, view::Timeline { bars: Vec::new(), is_partial: true });
+}
+
+/// Applies a release and the start of its deploy to a scope. Ids are made from `number`.
+fn deploy_again(history: &mut view::DeployHistory, log: &[Envelope], number: u128, scope: &str) {
+    for original in log {
+        let mut event = original.event.clone();
+        match &mut event {
+            Event::ReleaseCreated { release, .. } => *release = ReleaseId::from_u128(number),
+            Event::DeployStarted { deploy, release, .. } => {
+                *deploy = DeployId::from_u128(number);
+                *release = ReleaseId::from_u128(number);
+            }
+            _ => continue,
+        }
+        history.apply(&numbered(original, event, number, scope)).expect("it fits");
+    }
+}
+
+/// Like `original`, with an id that is made from `number`.
+fn numbered(original: &Envelope, event: Event, number: u128, scope: &str) -> Envelope {
+    let id = EventId::new(number as u64 * 100 + original.id.get());
+    Envelope { id, scope: Some(scope.parse().expect("a scope")), event, ..original.clone() }
+}
+
+fn stored_bytes(history: &view::DeployHistory) -> usize {
+    postcard::to_allocvec(history).expect("encoded").len()
+}
+
+/// Numbers from here on are stored in the same number of bytes.
+const FIRST_NUMBER: u128 = 1000;
+
+#[test]
+fn views_stop_growing_with_deploys() {
+    let log = log();
+    let mut history = folded(&log).deploys().clone();
+    let serving = *history.deploys.keys().next().expect("a deploy");
+    let mut numbers = FIRST_NUMBER..;
+    let mut sizes = Vec::new();
+    for _ in 0..2 {
+        for number in numbers.by_ref().take(view::ACTIVITY_KEPT + 1) {
+            deploy_again(&mut history, &log, number, "env:main/shop/prod");
+        }
+        sizes.push(stored_bytes(&history));
+    }
+    assert_eq!(sizes[0], sizes[1]);
+    assert_eq!(history.deploys.len(), view::DEPLOYS_KEPT + 1);
+    assert!(history.deploys.contains_key(&serving), "the last deploy that succeeded stays");
+}
+
+#[test]
+fn views_stop_growing_with_deleted_previews() {
+    let log = log();
+    let last = log.last().expect("a log");
+    let mut history = folded(&log).deploys().clone();
+    let env = *history.envs.keys().next().expect("an environment");
+    let mut numbers = FIRST_NUMBER..;
+    let mut sizes = Vec::new();
+    for _ in 0..2 {
+        for number in numbers.by_ref().take(view::DELETED_TOPICS_KEPT) {
+            let scope = format!("preview:main/shop/pr-{number}");
+            deploy_again(&mut history, &log, number, &scope);
+            let deleted = Event::EnvironmentDeleted { env, org: OrgId::from_u128(1), confirmed: None };
+            history.apply(&numbered(last, deleted, number, &scope)).expect("it fits");
+        }
+        sizes.push(stored_bytes(&history));
+    }
+    assert_eq!(sizes[0], sizes[1]);
 }
 
 #[test]

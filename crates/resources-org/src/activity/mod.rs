@@ -107,5 +107,5 @@ fn row(
     // Nodes and join tokens have no org, and count as Holdfast.
     let actor = principal_org(state, actor)
         .map(|_| actor_name(state, caller, actor, scope).unwrap_or_else(|| actor.to_string()));
-    Ok(ActivityRow { actor, subject: catalog.resource(subject), ..row })
+    Ok(ActivityRow { actor, subject: catalog.resource_in(subject, scope), ..row })
 }

@@ -85,7 +85,7 @@ pub(super) fn row(
 ) -> Result<ActivityRow, HistoryError> {
     let event = &envelope.event;
     let kind = envelope.event.kind();
-    let name = catalog.name(event.subject());
+    let name = catalog.name_in(event.subject(), envelope.scope.as_ref());
     let data = events::data(event);
     let text = match event {
         Event::Config(event) if let Some(release) = event.release() => {

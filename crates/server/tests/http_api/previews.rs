@@ -68,6 +68,30 @@ async fn token_for_previews_creates_renews_and_deletes_only_them() {
 }
 
 #[tokio::test]
+async fn events_of_a_forgotten_preview_stay_with_its_tenant() {
+    let api = TestServer::with_master_key().await;
+    api.apply(IMAGE).await;
+    let on = vec!["previews:main/shop".parse().expect("a scope")];
+    let token = TokenRequest { on, ..token_request(TokenRole::Developer) };
+    let token = api.write(routes::TOKEN_CREATE, &[], &token).await.expect("created");
+    let ci = api.client(&token.result.secret.expect("a secret"));
+    ci.write(routes::APPLY, MAIN_ORG, api.id(), &request("pr-1", Some(HOUR))).await.expect("created");
+    delete(&api, &ci, "pr-1").await.expect("deleted");
+    assert!(api.core.state().previews.is_empty(), "the state has forgotten it");
+
+    for client in [api.owner(), ci] {
+        let events = all_events(&client).await;
+        for kind in ["environment.created", "release.created", "deploy.started", "environment.deleted"] {
+            assert!(
+                events.iter().any(|event| event.kind == kind && event.env == Some(name("pr-1"))),
+                "{kind}"
+            );
+        }
+    }
+    assert!(all_events(&api.client(FOREIGN)).await.iter().all(|event| event.env != Some(name("pr-1"))));
+}
+
+#[tokio::test]
 async fn plan_tells_when_the_app_is_of_another_project() {
     let api = TestServer::start().await;
     let from = |folder: u8, env: &str| {

@@ -186,20 +186,22 @@ fn beginning() -> Vec<Event> {
     ]
 }
 
-async fn write(log: &MemoryLog, events: Vec<Event>) {
+/// Appends events to a log whose state is `state`.
+async fn write(log: &MemoryLog, mut state: holdfast_domain::State, events: Vec<Event>) {
+    let envelopes = state.record(events, |state, event| Envelope {
+        id: state.head.next(),
+        epoch: Epoch::new(1),
+        at: START,
+        actor: Actor::System,
+        request: None,
+        cause: None,
+        sequence: 1,
+        scope: None,
+        event,
+    });
     let mut encoded = Vec::new();
-    for (nth, event) in events.into_iter().enumerate() {
-        let envelope = Envelope {
-            id: EventId::new(nth as u64 + 1),
-            epoch: Epoch::new(1),
-            at: START,
-            actor: Actor::System,
-            request: None,
-            cause: None,
-            sequence: 1,
-            event,
-        };
-        encoded.push(codec::encode(&envelope).into());
+    for envelope in &envelopes {
+        encoded.push(codec::encode(envelope).into());
     }
     log.append(log.head().event, Batch::new(encoded)).await.expect("appended in memory");
 }
@@ -259,7 +261,7 @@ impl TestServer {
     async fn over(events: Vec<Event>, options: Options, journal: Option<Arc<Journal>>) -> Self {
         let log = Arc::new(MemoryLog::new());
         let clock = Arc::new(SimClock::new(START));
-        write(&log, events).await;
+        write(&log, holdfast_domain::State::default(), events).await;
         let opened =
             Core::open(log.clone(), clock.clone() as Arc<dyn Clock>, Arc::new(OsRandom) as Arc<dyn Random>);
         let (core, driver) = opened.expect("a valid log");
@@ -296,7 +298,7 @@ impl TestServer {
 
     /// Appends events that no command would decide, and waits until they are applied.
     pub async fn inject(&self, events: Vec<Event>) {
-        write(&self.log, events).await;
+        write(&self.log, self.core.state().as_ref().clone(), events).await;
         // The writer reads them after its next append has failed.
         let _refused = self.write(routes::TOKEN_CREATE, &[], &token_request(TokenRole::Viewer)).await;
         self.core.wait_for(self.head()).await.expect("applied");

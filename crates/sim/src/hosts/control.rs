@@ -128,8 +128,17 @@ impl Control {
             let sequence = self.state.next_sequence(event.subject());
             let epoch = self.epoch;
             let event = event.clone();
-            let envelope =
-                Envelope { id, epoch, at: now, actor, request: None, cause: None, sequence, event };
+            let envelope = Envelope {
+                id,
+                epoch,
+                at: now,
+                actor,
+                request: None,
+                cause: None,
+                sequence,
+                scope: None,
+                event,
+            };
             self.state.apply(&envelope);
             self.note(&envelope.event);
         }

@@ -114,7 +114,17 @@ impl SimCluster {
         let id = self.state.head.next();
         let epoch = Epoch::new(1);
         let actor = Actor::System;
-        Envelope { id, epoch, at: self.now, actor, request: None, cause: None, sequence: 1, event }
+        Envelope {
+            id,
+            epoch,
+            at: self.now,
+            actor,
+            request: None,
+            cause: None,
+            sequence: 1,
+            scope: None,
+            event,
+        }
     }
 
     /// The stored log gives the present state and the present `config` view, and a snapshot can hold the views.

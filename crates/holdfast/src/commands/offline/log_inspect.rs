@@ -200,7 +200,7 @@ fn hint_for(error: &ScanError) -> &'static str {
 
 /// An event as in the API.
 fn row(envelope: &Envelope) -> EventRow {
-    let Envelope { id, epoch, at, actor, request, cause, sequence, event } = envelope;
+    let Envelope { id, epoch, at, actor, request, cause, sequence, event, .. } = envelope;
     let actor = actor.to_string();
     let subject = serde_json::to_value(event.subject()).expect("a subject is plain data");
     let subject_id = subject.as_object().and_then(|one| one.values().next()?.as_str()).unwrap_or_default();
