@@ -364,7 +364,7 @@ impl State {
         Pullable::Only(digests)
     }
 
-    /// Whether environments of an org have a release with this image, and the actor may deploy to none of them.
+    /// Whether environments of an org have or had a release with this image, and the actor may deploy to none of them.
     pub fn is_image_of_others(&self, actor: Actor, org: OrgId, digest: &Digest) -> bool {
         let mut is_released = false;
         for env in self.envs.keys().copied().filter(|env| self.org_of(*env) == Some(org)) {
@@ -373,12 +373,14 @@ impl State {
                     return false;
                 }
                 is_released = true;
+            } else if self.envs[&env].forgotten_images.has_digest(digest) && !self.may_deploy(actor, env) {
+                is_released = true;
             }
         }
         is_released
     }
 
-    /// The images of all releases of an environment.
+    /// The images of all kept releases of an environment.
     fn images_of_env(&self, env: EnvId) -> impl Iterator<Item = &PinnedImage> {
         let releases = self.envs.get(&env).into_iter().flat_map(|env| &env.releases);
         releases.filter_map(|id| self.releases.get(id)).flat_map(pinned_of)
@@ -467,7 +469,8 @@ impl State {
         self.envs.iter().filter(move |(_, env)| is_own(&env.app)).map(|(id, _)| *id)
     }
 
-    fn images_kept(&self, env: EnvId) -> usize {
+    /// Of how many releases that served an environment keeps the pushed images. The environment must exist.
+    pub(crate) fn images_kept(&self, env: EnvId) -> usize {
         let release = self.release_of(self.envs[&env].serving);
         release.map_or(DeployPolicy::default(), |release| release.manifest.deploy).keep_images as usize
     }

@@ -114,6 +114,7 @@ pub use config::decide::CONFIG_REQUIRED_CHECKS_MAX;
 pub use config::decide::CONFIG_SCHEMA_COMPILE_BYTES;
 pub use config::decide::CONFIG_SCHEMA_TOTAL_STEPS;
 pub use confirmation::ACTION_NAME_CHARS;
+pub use deploys::retention::{NEWEST_RELEASES_KEPT, SERVED_RELEASES_KEPT};
 pub use node_loss::move_limits::MOVE_WINDOW;
 pub use plan::PLACEMENT_RETRY;
 pub use plan::PLAN_STEPS;

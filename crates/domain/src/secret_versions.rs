@@ -88,7 +88,7 @@ impl SecretEvent {
     }
 }
 
-/// Versions of an environment's secrets that can be restored, besides those that instances have.
+/// Versions of an environment's secrets that can be restored, besides those that instances and kept releases have.
 pub const SECRET_VERSIONS: u32 = 50;
 
 /// One value of a bundle. It stays sealed for the version that set it.
@@ -149,9 +149,9 @@ pub struct BundleVersion {
 pub struct Bundle {
     /// The data key of the environment.
     pub key: Wrapped,
-    /// The bundle's versions: the newest ones, and those that instances have.
+    /// The bundle's versions: the newest ones, and those that instances and kept releases have.
     pub versions: BTreeMap<u32, Arc<BundleVersion>>,
-    /// The version that each recent release had when it last served. A release that is missing had none.
+    /// The version that each kept release had when it last served. A release that is missing had none.
     pub served: BTreeMap<ReleaseId, u32>,
     /// The number of events about this bundle so far.
     pub sequence: u64,
@@ -439,12 +439,14 @@ impl State {
         self.with_env(env, envelope, |_| {});
     }
 
-    /// The versions that deploys and instances of an environment have.
+    /// The versions that deploys and instances of an environment have, and those with which its kept releases served.
     fn secrets_in_use(&self, env: EnvId) -> BTreeSet<u32> {
         let instances = self.instances_of(env).filter_map(|(_, instance)| instance.secrets);
         let deploys = self.envs.get(&env).map_or([None, None], |env| [env.serving, env.rolling]);
         let deploys = deploys.into_iter().flatten().filter_map(|id| self.deploys.get(&id)?.secrets);
-        instances.chain(deploys).collect()
+        let bundle = self.secrets.bundles.get(&env);
+        let served = bundle.into_iter().flat_map(|bundle| bundle.served.values().copied());
+        instances.chain(deploys).chain(served).collect()
     }
 }
 

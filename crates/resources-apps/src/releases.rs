@@ -9,12 +9,26 @@ use holdfast_server_http::{Order, Read, Result, lookup::EnvironmentRef, page};
 use holdfast_server_services::actor_names::name_of;
 use holdfast_types::ReleaseId;
 
-/// `GET …/releases`, newest first.
+/// `GET …/releases`: those that are kept, newest first.
 pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<Page<ReleaseRow>> {
     let rows = env.record.releases.iter().filter_map(|id| row(&read.state, &env.record, *id));
     // By number: ids created in the same millisecond are not in order.
     let rows = rows.map(|row| (format!("{:020}", row.number), row));
     Ok(page(rows, &read.query, Order::Descending))
+}
+
+/// The numbers of an environment's kept releases, as in `3, 12 to 40`.
+pub(crate) fn kept_numbers(state: &State, env: &Environment) -> String {
+    let kept = env.releases.iter().filter_map(|id| state.releases.get(id));
+    let numbers: Vec<u32> = kept.map(|release| release.number).collect();
+    let mut ranges = Vec::new();
+    for range in numbers.chunk_by(|one, next| one + 1 == *next) {
+        match range {
+            [first, .., last] => ranges.push(format!("{first} to {last}")),
+            _ => ranges.extend(range.iter().map(u32::to_string)),
+        }
+    }
+    ranges.join(", ")
 }
 
 pub(crate) fn row(state: &State, env: &Environment, id: ReleaseId) -> Option<ReleaseRow> {

@@ -81,7 +81,7 @@ fn apply(state: &State, request: ApplyRequest<'_>, context: &Context) -> Result<
     let release = same.unwrap_or_else(|| ReleaseId::from_parts(context.now, context.random_bits(2)));
     let number = match same.and_then(|id| state.releases.get(&id)) {
         Some(known) => known.number,
-        None => existing.map_or(0, |found| found.releases.len() as u32) + 1,
+        None => existing.map_or(0, |found| state.last_release_number(found)) + 1,
     };
     if same.is_none() {
         let manifest = Box::new(draft.declared.clone());

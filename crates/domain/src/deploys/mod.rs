@@ -8,6 +8,7 @@ pub(crate) mod release_draft;
 pub(crate) mod releases;
 mod replica_counts;
 pub(crate) mod requirements;
+pub(crate) mod retention;
 pub(crate) mod state;
 pub(crate) mod stops;
 

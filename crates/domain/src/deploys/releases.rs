@@ -125,9 +125,6 @@ impl Release {
     }
 }
 
-/// Promoted releases an environment remembers the order of.
-const PROMOTED_KEPT: usize = 64;
-
 impl State {
     pub(crate) fn apply_release(&mut self, envelope: &Envelope, id: ReleaseId) {
         let to = match envelope.event {
@@ -146,10 +143,8 @@ impl State {
             release.failure = None;
             self.name_registries(id);
             self.with_env(env, envelope, |env| {
+                env.promoted.retain(|other| *other != id);
                 env.promoted.push(id);
-                if env.promoted.len() > PROMOTED_KEPT {
-                    env.promoted.remove(0);
-                }
             });
         }
     }
@@ -181,6 +176,7 @@ impl State {
         };
         self.releases.insert(id, Arc::new(made));
         self.with_env(env, envelope, |env| env.releases.push(id));
+        self.forget_old_releases(env);
     }
 
     /// The images of a new release that are restricted. An operator who keeps a developer's image, to attach a volume
@@ -194,7 +190,12 @@ impl State {
         let is_restricted = |image: &&PinnedImage| {
             // Any developer of the app may have pushed it.
             let is_pushed = Repository::of(&image.reference).is_some();
-            !is_operator || is_pushed || earlier().any(|known| known.restricted.contains(image))
+            let was_restricted =
+                || self.envs.get(&env).is_some_and(|env| env.forgotten_images.was_restricted(image));
+            !is_operator
+                || is_pushed
+                || was_restricted()
+                || earlier().any(|known| known.restricted.contains(image))
         };
         images.all().map(|image| &image.pinned).filter(is_restricted).cloned().collect()
     }

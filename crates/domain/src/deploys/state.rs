@@ -5,7 +5,7 @@
 //!      └───────────┴───────────┴──────▶ failed      (never rolls back by itself)
 //! ```
 
-use super::{DeployFailure, stops::Stopped};
+use super::{DeployFailure, retention::ForgottenImages, stops::Stopped};
 use crate::{
     event::{DeployKind, Envelope, Event},
     state::State,
@@ -106,15 +106,17 @@ pub struct Environment {
     pub app: AppId,
     /// The name is unique in the app.
     pub name: Name,
-    /// The releases are ordered by number, oldest first.
+    /// The releases that are kept, ordered by number, oldest first.
     pub releases: Vec<ReleaseId>,
+    /// What is still known of the images of its other releases.
+    pub(crate) forgotten_images: ForgottenImages,
     /// The deploy that last succeeded: what is kept running.
     pub serving: Option<DeployId>,
     /// The deploy under way.
     pub rolling: Option<DeployId>,
     /// The newest deploy, finished or not.
     pub latest: Option<DeployId>,
-    /// Promoted releases, oldest first, the serving one last; bounded.
+    /// The kept releases that have served, each once, in the order in which they last did.
     pub promoted: Vec<ReleaseId>,
     /// Instances wanted of each process by what serves. A deploy under way has its own numbers.
     pub scale: BTreeMap<Name, u32>,
@@ -159,6 +161,7 @@ impl State {
                     app,
                     name,
                     releases: Vec::new(),
+                    forgotten_images: ForgottenImages::default(),
                     serving: None,
                     rolling: None,
                     latest: None,

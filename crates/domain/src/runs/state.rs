@@ -14,7 +14,10 @@ use holdfast_types::{
 };
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Run {
@@ -124,6 +127,13 @@ impl Runs {
         for id in self.envs.remove(&env).iter().flat_map(|history| &history.runs) {
             self.all.remove(id);
         }
+    }
+
+    /// Forgets the results of the migrations of all other releases of an environment.
+    pub(crate) fn keep_migrations_of(&mut self, env: EnvId, releases: &BTreeSet<ReleaseId>) {
+        let Some(history) = self.envs.get_mut(&env).map(Arc::make_mut) else { return };
+        let kept = history.migrated.iter().filter(|(release, _)| releases.contains(release));
+        history.migrated = kept.cloned().collect();
     }
 
     fn edit(&mut self, id: InstanceId) -> Option<&mut Run> {

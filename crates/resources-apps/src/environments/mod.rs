@@ -170,10 +170,20 @@ fn release(state: &State, env: &EnvironmentRef, text: &str) -> Result<ReleaseId>
         Some(**id) == by_id
             || state.releases.get(*id).is_some_and(|release| Some(release.number) == by_number)
     };
-    env.record.releases.iter().find(is_named).copied().ok_or_else(|| {
-        missing(format_args!("release {text} of {}/{}", env.app, env.record.name))
-            .with_hint("holdfast releases")
-    })
+    if let Some(id) = env.record.releases.iter().find(is_named) {
+        return Ok(*id);
+    }
+    let label = format!("{}/{}", env.app, env.record.name);
+    let hint = format!("holdfast releases --app {} --env {}", env.app, env.record.name);
+    let all_numbers = 1..=state.last_release_number(&env.record);
+    if !by_number.is_some_and(|number| all_numbers.contains(&number)) {
+        return Err(missing(format_args!("release {text} of {label}")).with_hint(hint));
+    }
+    let detail = format!(
+        "release {text} of {label} is no longer kept; roll back to one of the releases {}, or apply its manifest again",
+        releases::kept_numbers(state, &env.record)
+    );
+    Err(refused(Code::NotFound, detail).with_hint(hint))
 }
 
 /// `POST …/deploy`: the current manifest with one other image. The current scale and all other pins are kept.
