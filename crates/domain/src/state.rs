@@ -81,6 +81,8 @@ pub struct State {
     pub env_names: OrdMap<(AppId, Name), EnvId>,
     /// The environments that expire.
     pub previews: OrdMap<EnvId, crate::previews::Preview>,
+    /// The releases that are kept.
+    #[serde(with = "crate::deploys::shared_files")]
     pub releases: OrdMap<ReleaseId, Arc<Release>>,
     /// By org, registries that may be inside a network: an operator has deployed from them, or a release of them served.
     pub registries: OrdSet<(OrgId, String)>,

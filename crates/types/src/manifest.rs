@@ -44,7 +44,10 @@ use crate::{
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// The only schema number so far.
 pub const SCHEMA: u32 = 1;
@@ -220,7 +223,7 @@ pub struct File {
     /// The absolute path of the file in the instance.
     pub path: String,
     /// The text of the file. `${secrets.NAME}` is replaced on the host.
-    pub content: String,
+    pub content: Arc<str>,
     /// Whether it can be run.
     #[serde(default, skip_serializing_if = "is_default")]
     pub executable: bool,

@@ -81,7 +81,7 @@ pub(super) fn prepare(
     }
     mount(&own.secrets).map_err(|error| failed(&error))?;
     if let Some(secrets) = secrets {
-        let file = File { path: secret_file::PATH.into(), content: secrets.text(), executable: false };
+        let file = File { path: secret_file::PATH.into(), content: secrets.text().into(), executable: false };
         write(&source(own, &file.path), &file, ids).map_err(|error| failed(&error))?;
     }
     let stage = |file: &File| {
@@ -278,7 +278,7 @@ mod tests {
         }
         symlink(&host, root.join("out")).expect("a link");
         let at = |path: &str| {
-            let file = File { path: path.into(), content: String::new(), executable: false };
+            let file = File { path: path.into(), content: "".into(), executable: false };
             mount_point(&root, &crate::fixtures::spec(1), &file, HostIds::new(&Identity::default(), None))
                 .map_err(|error| error.kind())
         };

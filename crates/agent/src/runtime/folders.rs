@@ -80,7 +80,7 @@ pub(super) fn seeds(spec: &InstanceSpec, layers: &Layers) -> Seeds {
         }
         let file = |file: &File| {
             let path = folder.below(&file.path)?.into();
-            Some(SeedFile { path, content: file.content.clone(), is_executable: file.executable })
+            Some(SeedFile { path, content: file.content.to_string(), is_executable: file.executable })
         };
         let directories = folder.directories.iter().filter_map(|path| folder.below(path)).map(PathBuf::from);
         Seed::Listed {

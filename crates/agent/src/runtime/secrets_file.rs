@@ -32,10 +32,13 @@ impl SecretsFile {
         if spec.secret_names.is_empty() {
             return Ok(());
         }
-        let files = spec.files.iter_mut().map(|file| &mut file.content);
-        self.expand_texts(
-            spec.command.iter_mut().chain(&mut spec.args).chain(spec.variables.values_mut()).chain(files),
-        )
+        let mut contents: Vec<String> = spec.files.iter().map(|file| file.content.to_string()).collect();
+        let words = spec.command.iter_mut().chain(&mut spec.args);
+        self.expand_texts(words.chain(spec.variables.values_mut()).chain(&mut contents))?;
+        for (file, content) in spec.files.iter_mut().zip(contents) {
+            file.content = content.into();
+        }
+        Ok(())
     }
 
     pub(crate) fn expand_texts<'a>(

@@ -9,6 +9,7 @@ pub(crate) mod releases;
 mod replica_counts;
 pub(crate) mod requirements;
 pub(crate) mod retention;
+pub(crate) mod shared_files;
 pub(crate) mod state;
 pub(crate) mod stops;
 

@@ -159,7 +159,7 @@ impl State {
             Ok(completed) if completed != *declared => (Box::new(completed), Some(declared)),
             _ => (declared, None),
         };
-        let made = Release {
+        let mut made = Release {
             env,
             number,
             secret_names: manifest.secret_names(),
@@ -174,6 +174,9 @@ impl State {
             created: envelope.at,
             sequence: envelope.sequence,
         };
+        let ids = self.envs.get(&env).into_iter().flat_map(|env| &env.releases);
+        let earlier = ids.filter_map(|id| self.releases.get(id));
+        made.share_files(earlier.flat_map(|release| release.file_texts()).collect());
         self.releases.insert(id, Arc::new(made));
         self.with_env(env, envelope, |env| env.releases.push(id));
         self.forget_old_releases(env);

@@ -205,7 +205,8 @@ fn oversized_release_is_refused() {
     let mut fixture = Fixture::new();
     let names = ["a", "b", "c", "d", "e", "f", "g", "h"].map(|name| (name, 1, 64));
     let mut large = manifest("shop", "1", &names, None);
-    let file = File { path: "/etc/app.conf".into(), content: "x".repeat(100 << 10), executable: false };
+    let file =
+        File { path: "/etc/app.conf".into(), content: "x".repeat(100 << 10).into(), executable: false };
     large.processes.values_mut().for_each(|process| process.files = vec![file.clone()]);
     large.check().expect("the manifest itself is valid");
     assert_rejected!(fixture.apply(large), Rejection::Manifest(_));

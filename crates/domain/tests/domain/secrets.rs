@@ -365,7 +365,8 @@ fn process_gets_and_follows_only_the_secrets_it_names() {
     assert_eq!(replaced_by(&mut sim, |sim| drop(set(sim, env, &["B"]))), ["db"]);
     assert_eq!(replaced_by(&mut sim, |sim| drop(sim.ok(roll_back(env, None)))), ["db"]);
     let mut edited = referring();
-    edited.processes.get_mut(&name("db")).expect("a process").files[0].content.push('\n');
+    let file = &mut edited.processes.get_mut(&name("db")).expect("a process").files[0];
+    file.content = format!("{}\n", file.content).into();
     assert_eq!(replaced_by(&mut sim, |sim| drop(sim.apply(edited))), ["db"]);
     let without = change(&sim.state, env, &[], &["A"]);
     assert_rejected!(sim.submit(without), Rejection::Secrets(SecretRefusal::Required { .. }));

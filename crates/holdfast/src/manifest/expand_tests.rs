@@ -50,7 +50,7 @@ fn reads_the_documented_stack() {
     let [web, worker, migrate] = ["web", "worker", "migrate"].map(|name| workload(&prod, name));
     assert_eq!((prod.schema, web.replicas, web.memory), (1, 2, ByteSize::from_mib(512)));
     assert_eq!(json!(web.ports), json!([{ "name": "8000", "port": 8000 }]));
-    assert_eq!(web.files[0].content, "the text of local.ini");
+    assert_eq!(&*web.files[0].content, "the text of local.ini");
     for heir in [worker, migrate] {
         assert_eq!((&heir.env, &heir.files, &heir.depends_on), (&web.env, &web.files, &web.depends_on));
         assert_eq!((heir.replicas, heir.ports.len()), (1, 0));
@@ -301,7 +301,7 @@ fn sources_outside_the_directory_need_consent() {
         read(&home.join(HERE), Target::Env("prod"), &consent)
     };
     let content = |source: &str| match load_with(source) {
-        Ok(loaded) => workload(&loaded.manifest, "web").files[0].content.clone(),
+        Ok(loaded) => workload(&loaded.manifest, "web").files[0].content.to_string(),
         Err(errors) => errors.to_string(),
     };
     assert_eq!([content("a.ini"), content("in")], ["a=1", "a=1"]);

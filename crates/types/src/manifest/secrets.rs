@@ -124,8 +124,10 @@ impl Process {
     pub(super) fn rewrite(&mut self, change: impl Fn(&str) -> String) {
         let check = self.health.iter_mut().flat_map(|health| &mut health.command);
         let words = self.command.iter_mut().chain(&mut self.args).chain(check);
-        let files = self.files.iter_mut().map(|file| &mut file.content);
-        words.chain(self.env.values_mut()).chain(files).for_each(|text| *text = change(text));
+        words.chain(self.env.values_mut()).for_each(|text| *text = change(text));
+        for file in &mut self.files {
+            file.content = change(&file.content).into();
+        }
     }
 }
 
