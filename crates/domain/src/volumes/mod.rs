@@ -22,6 +22,7 @@ mod microvm_trust;
 pub(crate) mod mounts;
 mod preview_backups;
 mod restore;
+pub(crate) mod retention;
 pub(crate) mod state;
 
 pub use capacity::{Rooms, room};

@@ -20,7 +20,7 @@ use std::{
     sync::Arc,
 };
 
-/// A volume. The record of a deleted one stays, for its backups.
+/// A volume. The record of a deleted one stays while it has backups.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Volume {
     pub org: OrgId,
@@ -48,6 +48,8 @@ pub struct Volume {
     pub source: Option<Backup>,
     /// The volumes whose `source` is one of its backups.
     heirs: Vec<VolumeId>,
+    /// How often another node was given one of its passwords, to restore a volume that is forgotten now.
+    pub forgotten_loans: u32,
     /// The time of the newest backup that was ever proven.
     best_proven: Option<Timestamp>,
     pub desired: DesiredVolume,
@@ -169,7 +171,7 @@ pub struct Store {
 /// All volumes and backup stores.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Volumes {
-    /// Every volume, also deleted ones.
+    /// Every volume, also the deleted ones that are not forgotten yet.
     pub all: OrdMap<VolumeId, Arc<Volume>>,
     /// The backup store of each org.
     pub stores: OrdMap<OrgId, Store>,
@@ -240,6 +242,21 @@ impl Volumes {
             let Some(heir) = self.edit(*id) else { continue };
             let same = |source: Backup| owner.report.backups.iter().find(|own| own.id == source.id).cloned();
             heir.source = heir.source.take().and_then(same);
+        }
+    }
+
+    /// The number of volumes of which nothing is left on their node.
+    pub(super) fn count_gone(&self) -> usize {
+        self.all.len().saturating_sub(self.by_node.len())
+    }
+
+    /// Drops the record of a volume that is gone and that no instance has.
+    pub(super) fn forget(&mut self, id: VolumeId) {
+        let Some(volume) = self.all.remove(&id) else { return };
+        self.by_env.remove(&(volume.env, id));
+        let owner = self.all.iter().find(|(_, other)| other.heirs.contains(&id)).map(|(owner, _)| *owner);
+        if let Some(owner) = owner.and_then(|owner| self.edit(owner)) {
+            owner.heirs.retain(|heir| *heir != id);
         }
     }
 
@@ -411,6 +428,7 @@ impl State {
             best_proven: source.as_ref().filter(|it| it.proof.is_some()).map(|it| it.at),
             source,
             heirs: Vec::new(),
+            forgotten_loans: 0,
             desired: DesiredVolume::Active,
             is_pending: replaces.is_some(),
             ready: None,
@@ -442,6 +460,7 @@ impl State {
         self.volumes.all.insert(id, Arc::new(volume));
         self.volumes.by_env.insert((env, id));
         self.volumes.by_node.insert((node, id));
+        self.forget_spent_volumes();
     }
 
     /// Fences or deletes a volume: its name is free, and its tasks are dropped.

@@ -78,9 +78,12 @@ fn current(store: &Store, lent: &BTreeMap<VolumeId, u32>, volume: VolumeId) -> R
 }
 
 /// For each volume of an org, how often another node was given one of its passwords for a restore. No count ever falls,
-/// since the records of deleted volumes stay.
+/// since a volume takes over the count of the restores that are forgotten.
 fn lent(state: &State, org: OrgId) -> BTreeMap<VolumeId, u32> {
-    let mut counts = BTreeMap::new();
+    let lenders =
+        state.volumes.all.iter().filter(|(_, volume)| volume.org == org && volume.forgotten_loans > 0);
+    let mut counts: BTreeMap<VolumeId, u32> =
+        lenders.map(|(id, volume)| (*id, volume.forgotten_loans)).collect();
     for reader in state.volumes.all.values().filter(|volume| volume.org == org) {
         let Origin::Backup { repository, .. } = &reader.origin else { continue };
         let Some(name) = RepositoryName::of(repository) else { continue };

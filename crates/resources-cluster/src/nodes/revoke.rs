@@ -89,7 +89,7 @@ fn of_environment(state: &State, env: EnvId, exposure: &Exposure) -> Vec<Exposed
     rows
 }
 
-/// Of all volumes that were ever on the node.
+/// Of the volumes that are or were on the node. The state keeps the last ones of every org.
 fn of_volumes(state: &State, node: NodeId) -> Vec<ExposedItem> {
     let mut rows = Vec::new();
     for volume in state.volumes.all.values().filter(|volume| volume.node == node) {
