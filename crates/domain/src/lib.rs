@@ -116,6 +116,7 @@ pub use config::decide::CONFIG_SCHEMA_TOTAL_STEPS;
 pub use confirmation::ACTION_NAME_CHARS;
 pub use deploys::retention::{NEWEST_RELEASES_KEPT, SERVED_RELEASES_KEPT};
 pub use node_loss::move_limits::MOVE_WINDOW;
+pub use nodes::access::DELETED_EXPOSURES_KEPT;
 pub use plan::PLACEMENT_RETRY;
 pub use plan::PLAN_STEPS;
 pub use requests::VERDICTS;

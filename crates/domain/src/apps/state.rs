@@ -80,6 +80,11 @@ impl State {
         self.previews.remove(&id);
         self.forget_marks(id);
         self.runs.forget_env(id);
+        if let Some(org) = self.apps.get(&env.app).map(|app| app.org) {
+            for node in &env.past_hosts {
+                self.merge_deleted_exposures(*node, org);
+            }
+        }
         self.forget_app(env.app);
     }
 

@@ -63,11 +63,16 @@ pub struct Exposure {
     release: ReleaseId,
 }
 
+/// The deleted environments of one org that are known singly for one node. Older ones are merged into one exposure.
+pub const DELETED_EXPOSURES_KEPT: usize = 16;
+/// The label of the merged exposure.
+const MERGED_LABEL: &str = "(environments that were deleted earlier)";
+
 /// Limits of join tokens, and what nodes were given.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeAccess {
     join_limits: OrdMap<TokenId, JoinLimits>,
-    /// Kept until the node is removed.
+    /// Kept until the node is removed; see [`DELETED_EXPOSURES_KEPT`].
     exposures: OrdMap<(NodeId, EnvId), Arc<Exposure>>,
 }
 
@@ -168,6 +173,24 @@ impl State {
                 }
                 self.node_access.join_limits.insert(*token, limits.clone());
             }
+        }
+    }
+
+    /// Merges the oldest exposures of an org's deleted environments on a node. All that can still be rotated stays listed.
+    pub(crate) fn merge_deleted_exposures(&mut self, node: NodeId, org: OrgId) {
+        let all = self.node_access.exposures(node);
+        let deleted = all.filter(|(env, exposure)| exposure.org == org && !self.envs.contains_key(env));
+        let deleted: Vec<EnvId> = deleted.map(|(env, _)| env).collect();
+        let excess = deleted.len().saturating_sub(DELETED_EXPOSURES_KEPT);
+        let Some((oldest, others)) = deleted[..excess].split_first() else { return };
+        let exposures = &mut self.node_access.exposures;
+        for env in others {
+            let Some(old) = exposures.remove(&(node, *env)) else { continue };
+            let Some(merged) = exposures.get_mut(&(node, *oldest)).map(Arc::make_mut) else { return };
+            merged.label = MERGED_LABEL.into();
+            merged.secrets = merged.secrets.max(old.secrets);
+            merged.namespaces.extend(old.namespaces.iter().cloned());
+            merged.registries.extend(old.registries.iter().cloned());
         }
     }
 
