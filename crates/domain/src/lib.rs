@@ -122,6 +122,7 @@ pub use plan::PLAN_STEPS;
 pub use requests::VERDICTS;
 pub use sealed::SECRET_SEAL_OVERHEAD_BYTES;
 pub use secret_versions::SECRET_VERSIONS;
+pub use tokens::{ENDED_TOKENS_KEPT, TOKEN_SWEEP_INTERVAL};
 pub use users::decide::PASSWORD_HASH_BYTES;
 pub use volumes::retention::SPENT_VOLUMES_KEPT;
 pub use webhooks::WEBHOOK_SUSPEND_AFTER;

@@ -33,7 +33,7 @@ pub use crate::registries::{RegistryLogin, RegistryLogins};
 pub use crate::requests::state::{Decided, Requests};
 pub use crate::routes::state::{Route, RouteState};
 pub use crate::secret_versions::{Bundle, BundleVersion, SecretValue, Secrets};
-pub use crate::tokens::Token;
+pub use crate::tokens::{Token, TokenSweep};
 pub use crate::users::state::{Holder, Identity, Link, Person, Scope};
 pub use crate::volumes::{Volume, Volumes};
 pub use crate::webhooks::{Webhook, Webhooks};
@@ -106,6 +106,7 @@ pub struct State {
     pub members: OrdMap<NodeId, MemberState>,
     pub tokens: OrdMap<TokenId, Token>,
     pub token_hashes: OrdMap<[u8; 32], TokenId>,
+    pub token_sweep: TokenSweep,
     pub people: OrdMap<PersonId, Person>,
     /// The users that were not removed, by name.
     pub person_names: OrdMap<Name, PersonId>,

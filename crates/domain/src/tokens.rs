@@ -6,8 +6,10 @@ use crate::{
     orgs_and_roles::{Granted, check_role, find_user, keeps_owners},
     state::{Holder, Origin, State},
 };
-use holdfast_types::{Name, NodeId, OrgId, Timestamp, TokenId};
+use holdfast_types::{DurationMs, Name, NodeId, OrgId, Timestamp, TokenId};
+use imbl::OrdSet;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// Valid tokens of one user.
 const TOKENS_PER_USER_MAX: usize = 50;
@@ -15,6 +17,11 @@ const TOKENS_PER_USER_MAX: usize = 50;
 const TOKENS_PER_ORG_MAX: usize = 100_000;
 /// Scopes of one service principal.
 const SCOPES: usize = 32;
+/// The time between two searches for tokens that were revoked or have expired. It is far longer than a request lasts, and
+/// than the verdict on a request is kept.
+pub const TOKEN_SWEEP_INTERVAL: DurationMs = DurationMs::from_secs(7 * 24 * 3600);
+/// The newest tokens that stay although they have ended, so that lists and the activity still have their names.
+pub const ENDED_TOKENS_KEPT: usize = 200;
 
 /// A new token. The caller keeps the secret; the log gets its hash.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -170,7 +177,50 @@ impl Token {
     }
 }
 
+/// The last search for tokens that have ended.
+///
+/// A token is forgotten only when two searches in a row find it ended. So one jump of a wrong clock loses no valid token.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TokenSweep {
+    at: Timestamp,
+    /// The tokens that the next search may forget.
+    ended: OrdSet<TokenId>,
+}
+
 impl State {
+    /// Forgets tokens that ended long ago. Called when a token is created.
+    fn sweep_tokens(&mut self) {
+        let now = self.at;
+        if now < self.token_sweep.at {
+            // The log's time was set back, so the last search may have been wrong.
+            self.token_sweep = TokenSweep::default();
+        }
+        if now.since(self.token_sweep.at) < TOKEN_SWEEP_INTERVAL {
+            return;
+        }
+        let authors: BTreeSet<Actor> = self.releases.values().map(|release| release.author).collect();
+        let ended = self.tokens.iter().filter(|(_, token)| !token.lives(now));
+        let mut old: Vec<TokenId> = ended.map(|(id, _)| *id).collect();
+        old.truncate(old.len().saturating_sub(ENDED_TOKENS_KEPT));
+        old.retain(|id| !authors.contains(&Actor::Token(*id)));
+        let before = std::mem::replace(&mut self.token_sweep, TokenSweep { at: now, ended: OrdSet::new() });
+        for id in old {
+            if before.ended.contains(&id) {
+                self.forget_token(id);
+            } else {
+                self.token_sweep.ended.insert(id);
+            }
+        }
+    }
+
+    fn forget_token(&mut self, id: TokenId) {
+        let Some(token) = self.tokens.remove(&id) else { return };
+        if self.token_hashes.get(&token.hash) == Some(&id) {
+            self.token_hashes.remove(&token.hash);
+        }
+        self.node_access.forget_token(id);
+    }
+
     pub(crate) fn apply_token(&mut self, envelope: &Envelope, id: TokenId) {
         let (org, name, role, node, hash, expires, holder) = match envelope.event.clone() {
             Event::TokenCreated { org, name, role, node, holder, hash, expires, .. } => {
@@ -215,6 +265,7 @@ impl State {
             dead: false,
             sequence,
         };
+        self.sweep_tokens();
         self.tokens.insert(id, made);
         self.token_hashes.insert(hash, id);
     }

@@ -88,6 +88,11 @@ impl NodeAccess {
         self.exposures.contains_key(&(node, env))
     }
 
+    /// Drops the limits of a join token that is forgotten.
+    pub(crate) fn forget_token(&mut self, token: TokenId) {
+        self.join_limits.remove(&token);
+    }
+
     pub(super) fn forget_node(&mut self, node: NodeId) {
         for env in self.exposures(node).map(|(env, _)| env).collect::<Vec<_>>() {
             self.exposures.remove(&(node, env));
