@@ -59,6 +59,8 @@ pub struct Exposure {
     pub namespaces: BTreeSet<NamespacePath>,
     /// The registries of its images.
     pub registries: BTreeSet<String>,
+    /// Whether the environment is a preview. Once deleted, those are the first to be merged.
+    is_of_preview: bool,
     /// The release that was noted last.
     release: ReleaseId,
 }
@@ -185,7 +187,9 @@ impl State {
     pub(crate) fn merge_deleted_exposures(&mut self, node: NodeId, org: OrgId) {
         let all = self.node_access.exposures(node);
         let deleted = all.filter(|(env, exposure)| exposure.org == org && !self.envs.contains_key(env));
-        let deleted: Vec<EnvId> = deleted.map(|(env, _)| env).collect();
+        let mut deleted: Vec<(EnvId, &Exposure)> = deleted.collect();
+        deleted.sort_by_key(|(_, it)| (it.label != MERGED_LABEL, !it.is_of_preview, it.release));
+        let deleted: Vec<EnvId> = deleted.into_iter().map(|(env, _)| env).collect();
         let excess = deleted.len().saturating_sub(DELETED_EXPOSURES_KEPT);
         let Some((oldest, others)) = deleted[..excess].split_first() else { return };
         let exposures = &mut self.node_access.exposures;
@@ -220,6 +224,7 @@ impl State {
             secrets: None,
             namespaces: BTreeSet::new(),
             registries: BTreeSet::new(),
+            is_of_preview: self.is_preview(instance.env),
             release: instance.release,
         };
         let mut exposure = known.map_or_else(first, |known| Exposure::clone(known));
