@@ -52,6 +52,7 @@ mod pushed_images;
 mod quotas;
 mod registries;
 mod requests;
+mod retention;
 mod roles;
 mod runs;
 mod secrets;

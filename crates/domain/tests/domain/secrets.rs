@@ -45,7 +45,7 @@ fn change(state: &State, env: EnvId, set: &[&str], unset: &[&str]) -> Command {
     })
 }
 
-fn set(sim: &mut SimCluster, env: EnvId, names: &[&str]) -> Vec<Event> {
+pub fn set(sim: &mut SimCluster, env: EnvId, names: &[&str]) -> Vec<Event> {
     sim.ok(change(&sim.state, env, names, &[]))
 }
 

@@ -2,7 +2,10 @@
 
 use super::*;
 use crate::previews::{delete, preview};
-use holdfast_domain::volumes::{Restore, Source};
+use holdfast_domain::{
+    SPENT_VOLUMES_KEPT,
+    volumes::{Restore, Source},
+};
 
 impl Fixture {
     /// Creates the preview `pr-1` with a volume on the node `other` that has a proven backup. Production has one too.
@@ -85,4 +88,30 @@ fn rehearsal_removes_no_backups_of_previews() {
     fixture.sim.ok(Command::Volume(VolumeCommand::Rehearse { of: "running".into() }));
     fixture.sim.ok(delete(&fixture.sim, env));
     assert!(fixture.expired().is_empty());
+}
+
+#[test]
+fn volumes_of_old_previews_are_forgotten_after_their_backups() {
+    let mut fixture = Fixture::new();
+    let (env, backed_up) = fixture.backed_up_preview();
+    fixture.sim.ok(delete(&fixture.sim, env));
+    fixture.report(backed_up, |report| report.condition = Condition::Deleted);
+    let prod = fixture.env;
+    let mut spent = Vec::new();
+    for _ in 0..SPENT_VOLUMES_KEPT + 3 {
+        fixture.seconds(1);
+        fixture.sim.ok(preview(&fixture.sim, "pr-2", bare()));
+        fixture.env = fixture.sim.env("shop", "pr-2");
+        let volume = fixture.create("data", 64, Some(fixture.other)).expect("created");
+        fixture.ready(volume);
+        fixture.sim.ok(delete(&fixture.sim, fixture.env));
+        fixture.env = prod;
+        fixture.report(volume, |report| report.condition = Condition::Deleted);
+        fixture.remove_backups(volume);
+        spent.push(volume);
+    }
+    let is_known = |id: &VolumeId| fixture.sim.state.volumes.get(*id).is_some();
+    let kept: Vec<VolumeId> = spent.iter().copied().filter(is_known).collect();
+    assert_eq!(kept, &spent[2..]);
+    assert!(is_known(&backed_up), "its repositories are still in the store");
 }
