@@ -314,6 +314,8 @@ pub struct DeployTimeline {
     pub failed: Option<InstanceId>,
     /// The number of the release that served when it started.
     pub previous_release: Option<u64>,
+    /// Whether `changes` is empty only because one of the two releases is no longer kept.
+    pub are_changes_forgotten: bool,
     /// Differences from that release.
     pub changes: Vec<Difference>,
 }

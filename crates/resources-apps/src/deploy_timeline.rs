@@ -14,7 +14,7 @@ use holdfast_types::{DeployId, Timestamp};
 pub(crate) async fn show(read: Read, env: EnvironmentRef) -> Result<DeployTimeline> {
     fresh(&read.http, Some(read.state.head)).await?;
     let history = read.http.core.with_views(|views| views.deploys().clone());
-    // Taken after the view, so that it has every release and node that the view names.
+    // Taken after the view, so that it lacks no release or node for being too new.
     let state = read.http.core.state();
     let text = &read.path["deploy"];
     let find = |id: DeployId| Some((id, history.deploys.get(&id).filter(|deploy| deploy.env == env.id)?));
@@ -40,7 +40,10 @@ pub(crate) async fn show(read: Read, env: EnvironmentRef) -> Result<DeployTimeli
             }
             Some(DeployFailure::Superseded { .. } | DeployFailure::Deleted) | None => None,
         },
-        previous_release: before.map(|release| u64::from(release.number)),
+        previous_release: served
+            .and_then(|served| state.release_number(env.id, served.release))
+            .map(u64::from),
+        are_changes_forgotten: served.is_some() && releases.is_none(),
         changes: releases.map(|(before, after)| manifest_diff::between(before, after)).unwrap_or_default(),
     })
 }

@@ -157,7 +157,7 @@ fn row_of(snapshot: &Snapshot, id: DeployId, deploy: &Deploy, ended: Option<Time
         id,
         kind,
         by: history.deploys.get(&id).map(|kept| name_of(state, kept.by)).unwrap_or_default(),
-        release: release.map_or(0, |release| u64::from(release.number)),
+        release: state.release_number(deploy.env, deploy.release).map_or(0, u64::from),
         state: state_to_api(deploy.state),
         started: deploy.started,
         deadline: deploy.deadline,

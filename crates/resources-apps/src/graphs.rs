@@ -95,7 +95,7 @@ fn deploys(read: &Read<GraphQuery>, env: EnvId, since: Timestamp) -> Vec<DeployM
         let deploy = history.deploys.get(id)?;
         Some(DeployMark {
             at: deploy.steps.first()?.mark.at,
-            release: read.state.releases.get(&deploy.release).map_or(0, |release| u64::from(release.number)),
+            release: read.state.release_number(env, deploy.release).map_or(0, u64::from),
             is_failed: deploy.state == DeployState::Failed,
         })
     });

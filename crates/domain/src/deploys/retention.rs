@@ -14,6 +14,8 @@ use std::{collections::BTreeSet, sync::Arc};
 pub const SERVED_RELEASES_KEPT: usize = 25;
 /// The newest releases that are kept, whether they have served or not.
 pub const NEWEST_RELEASES_KEPT: usize = 10;
+/// The forgotten releases whose numbers are kept. That is enough for all deploys that the history shows.
+const FORGOTTEN_NUMBERS_KEPT: usize = 100;
 
 /// What the rules of access still need to know of the images of an environment's forgotten releases.
 ///
@@ -59,6 +61,15 @@ impl State {
         env.releases.last().and_then(|id| self.releases.get(id)).map_or(0, |release| release.number)
     }
 
+    /// The number of a release of an environment, also of one that was forgotten lately.
+    pub fn release_number(&self, env: EnvId, release: ReleaseId) -> Option<u32> {
+        if let Some(kept) = self.releases.get(&release) {
+            return Some(kept.number);
+        }
+        let forgotten = &self.envs.get(&env)?.forgotten_numbers;
+        forgotten.iter().find(|(id, _)| *id == release).map(|(_, number)| *number)
+    }
+
     /// Forgets the releases of an environment that are no longer kept, with all that is known only for them.
     pub(super) fn forget_old_releases(&mut self, id: EnvId) {
         let Some(env) = self.envs.get(&id).filter(|env| env.releases.len() > NEWEST_RELEASES_KEPT) else {
@@ -69,8 +80,11 @@ impl State {
         for old in env.releases.iter().filter(|release| !kept.contains(*release)) {
             if let Some(release) = self.releases.remove(old) {
                 env.forgotten_images.note(&release);
+                env.forgotten_numbers.push((*old, release.number));
             }
         }
+        let excess = env.forgotten_numbers.len().saturating_sub(FORGOTTEN_NUMBERS_KEPT);
+        env.forgotten_numbers.drain(..excess);
         env.releases.retain(|release| kept.contains(release));
         env.promoted.retain(|release| kept.contains(release));
         env.volume_releases.retain(|_, release| kept.contains(&*release));

@@ -108,6 +108,8 @@ pub struct Environment {
     pub name: Name,
     /// The releases that are kept, ordered by number, oldest first.
     pub releases: Vec<ReleaseId>,
+    /// The numbers of the releases that were forgotten last, for the history of deploys.
+    pub(crate) forgotten_numbers: Vec<(ReleaseId, u32)>,
     /// What is still known of the images of its other releases.
     pub(crate) forgotten_images: ForgottenImages,
     /// The deploy that last succeeded: what is kept running.
@@ -161,6 +163,7 @@ impl State {
                     app,
                     name,
                     releases: Vec::new(),
+                    forgotten_numbers: Vec::new(),
                     forgotten_images: ForgottenImages::default(),
                     serving: None,
                     rolling: None,

@@ -118,8 +118,9 @@ impl Fixture {
 
 #[test]
 fn state_stops_growing() {
-    /// A deleted app keeps its block of service addresses until the pool runs out, and counters get more digits.
-    const BYTES_PER_DAY_MAX: usize = 100;
+    /// The blocks of service addresses of deleted apps and the numbers of forgotten releases have bounds that this test
+    /// does not reach. Counters get more digits.
+    const BYTES_PER_DAY_MAX: usize = 120;
     let mut fixture = Fixture::new();
     (10..45).for_each(|day| fixture.live_a_day(day));
     let before = fixture.snapshot().len();
@@ -146,6 +147,7 @@ fn failed_deploys_do_not_displace_releases_that_served() {
     assert_eq!(fixture.numbers(), Vec::from_iter([1, 2].into_iter().chain(newest)));
 
     let env = fixture.env;
+    assert_eq!(fixture.sim.state.release_number(env, third), Some(3), "the history of deploys names it");
     let back_to = |release| {
         Command::Deploy(DeployCommand::Rollback { env, release: Some(release), ports: Ports::default() })
     };

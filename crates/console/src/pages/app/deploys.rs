@@ -189,6 +189,9 @@ fn reason(app: &AppPage, deploy: &DeployRow, output: Option<(InstanceId, Markup)
 }
 
 fn changes(timeline: &DeployTimeline) -> Markup {
+    if timeline.are_changes_forgotten {
+        return html! { p .card.none { strong { "Changes" } ": this release or the one before it is no longer kept" } };
+    }
     match timeline.previous_release {
         Some(number) => differences("", &format!("Changes from release {number}"), &timeline.changes),
         None => html! { p .card.none { strong { "Changes" } ": no release served before this deploy" } },
