@@ -76,6 +76,7 @@ impl Worker {
         let mut busy = BTreeSet::new();
         loop {
             changes.borrow_and_update();
+            self.forget_deleted();
             let is_rehearsal = self.core.state().volumes.is_rehearsal;
             for (id, webhook) in self.core.state().webhooks.all.iter().filter(|_| !is_rehearsal) {
                 if (has_waiting(webhook) || webhook.suspended.is_some()) && busy.insert(*id) {
@@ -95,6 +96,12 @@ impl Worker {
                 },
             }
         }
+    }
+
+    /// Drops the recent attempts of webhooks that were deleted.
+    fn forget_deleted(&self) {
+        let state = self.core.state();
+        self.webhooks.0.recent.lock().retain(|id, _| state.webhooks.all.contains_key(id));
     }
 
     /// Sends the waiting events of a webhook, oldest first.
