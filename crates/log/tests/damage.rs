@@ -3,7 +3,7 @@
 use crate::fixtures::{CLUSTER, DIR, create, create_member, files, id, open_wal, share, used_length, verify};
 use bytes::Bytes;
 use holdfast_log::{
-    Kind, Record,
+    Kind, ReadError, Record,
     wal::{self, OpenError, Options, RawEntry, Wal, epoch_payload},
 };
 use holdfast_rt::{Disk, SimDisk};
@@ -177,6 +177,35 @@ fn archive_corruption_fails_verify_scan_and_read() {
                 assert_eq!(wal.read(last, 1).expect("reads")[0], events[events.len() - 1]);
             }
         }
+    }
+}
+
+#[test]
+fn scrub_names_each_damaged_archived_segment() {
+    let (disk, _) = closed_example();
+    let (wal, _) = open(&disk).expect("opens");
+    let damaged = || {
+        let mut after = Index::ZERO;
+        let mut paths = Vec::new();
+        while let Some(scrubbed) = wal.scrub(after) {
+            after = scrubbed.end;
+            match scrubbed.result {
+                Ok(()) => {}
+                Err(ReadError::Damaged { path, .. }) => paths.push(path),
+                Err(error) => panic!("{error}"),
+            }
+        }
+        assert_eq!(after, wal.last_archived());
+        paths
+    };
+    let mut expected = Vec::new();
+    assert_eq!(damaged(), expected);
+    let mut archives = files(&disk, ".zst");
+    archives.sort();
+    for (path, size) in archives {
+        disk.damage(&path, |bytes| bytes[size as usize - 9] ^= 0x04);
+        expected.push(path);
+        assert_eq!(damaged(), expected);
     }
 }
 

@@ -100,6 +100,25 @@ fn fm_cfg6_corrupt_tail_is_repaired_from_confirmed_leader() {
 
 #[test]
 fn fm_cfg6_corruption_found_by_read_is_repaired_on_restart() {
+    check_repair_of_archive(|log| log.read(EventId::ZERO, usize::MAX).expect_err("damaged"));
+}
+
+#[test]
+fn fm_cfg6_corruption_found_by_scrub_is_repaired_on_restart() {
+    check_repair_of_archive(|log| {
+        let mut after = holdfast_types::Index::ZERO;
+        loop {
+            let scrubbed = log.scrub(after).expect("a segment is damaged");
+            after = scrubbed.end;
+            if let Err(error) = scrubbed.result {
+                return error;
+            }
+        }
+    });
+}
+
+/// Damages an archived segment of a follower. When `find` has found the damage, the next start repairs it.
+fn check_repair_of_archive(find: impl Fn(&holdfast_log::cluster::ClusterLog) -> ReadError) {
     let cluster = start();
     write_events(&cluster, 60);
     let follower = other_than(cluster.leader().node());
@@ -117,7 +136,7 @@ fn fm_cfg6_corruption_found_by_read_is_repaired_on_restart() {
     cluster.start(follower);
     let log = cluster.member(follower);
     wait_until("the members to be known", || log.status().members.len() == 3);
-    let error = log.read(EventId::ZERO, usize::MAX).expect_err("damaged");
+    let error = find(&log);
     assert!(matches!(&error, ReadError::Damaged { path: named, .. } if *named == path), "{error}");
     let errors = cluster.fatal_errors();
     assert!(errors.len() == 1 && errors[0].1.contains("damaged"), "{errors:?}");

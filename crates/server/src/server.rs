@@ -376,6 +376,7 @@ fn spawn_member(
     parts.spawn(cluster.clone().keep_members(core.clone(), names, stop.clone()));
     parts.spawn(cluster.clone().keep_addresses(core.clone(), stop.clone()));
     parts.spawn(cluster.clone().persist_commit_index(stop.clone()));
+    parts.spawn(cluster.clone().scrub_archive(stop.clone()));
     parts.spawn(cluster.clone().report_fitness(core.clone(), stop.clone()));
     parts.spawn(cluster.clone().monitor_health(core.clone(), stop.clone()));
 }

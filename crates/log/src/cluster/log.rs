@@ -17,11 +17,11 @@ use crate::{
     SnapshotWriter,
     entry::EPOCH_REASON_BYTES,
     interface::check_batch,
-    wal::{Fatal, LogStopped, MemberLog, OpenError, Recovered, read_epoch},
+    wal::{Fatal, LogStopped, MemberLog, OpenError, Recovered, Scrubbed, read_epoch},
 };
 use bytes::Bytes;
 use holdfast_rt::{Disk, Failpoint, Spawner};
-use holdfast_types::{ByteSize, DurationMs, Epoch, EventId, NodeId, limits};
+use holdfast_types::{ByteSize, DurationMs, Epoch, EventId, Index, NodeId, limits};
 use openraft::{LogId, Membership, async_runtime::watch::WatchReceiver as _};
 use serde::{Serialize, de::DeserializeOwned};
 use std::{
@@ -386,6 +386,24 @@ impl ClusterLog {
         self.status().members.len() > 1
     }
 
+    /// Ends the process if the log is damaged and other members have it. The next start repairs the record from them.
+    /// Until then this member must not serve an older state.
+    fn stop_for_repair(&self, error: &ReadError) {
+        if matches!(error, ReadError::Damaged { .. }) && self.has_others() {
+            self.0.log.note_damage(error);
+            self.0.log.fail(&error.to_string());
+        }
+    }
+
+    /// Checks one archived segment: see [`crate::wal::Store::scrub`]. Damage has the same effect as in a read. Blocks.
+    pub fn scrub(&self, after: Index) -> Option<Scrubbed> {
+        let scrubbed = self.0.log.scrub(after)?;
+        if let Err(error) = &scrubbed.result {
+            self.stop_for_repair(error);
+        }
+        Some(scrubbed)
+    }
+
     /// Writes the commit index to disk for readers outside this process. Blocks for one sync.
     ///
     /// # Errors
@@ -618,16 +636,7 @@ impl Log for ClusterLog {
     }
 
     fn read(&self, after: EventId, max_events: usize) -> Result<Vec<Record>, ReadError> {
-        let read = self.0.log.read(after, max_events);
-        if let Err(error @ ReadError::Damaged { .. }) = &read
-            && self.has_others()
-        {
-            // The next start repairs the record from other members. Until then this member
-            // must not serve an older state.
-            self.0.log.note_damage(error);
-            self.0.log.fail(&error.to_string());
-        }
-        read
+        self.0.log.read(after, max_events).inspect_err(|error| self.stop_for_repair(error))
     }
 
     fn subscribe(&self) -> watch::Receiver<EventId> {

@@ -18,6 +18,10 @@ use holdfast_rt::{Disk, DiskError, DiskFile, DiskLock, Operation, if_exists};
 use holdfast_types::{Epoch, EventId, Index, NodeId, Term};
 use std::{ops::Deref, path::Path, sync::Arc};
 
+/// The default size of a segment. A start checks every segment that is not archived, and reading an old event
+/// decompresses its whole segment, so segments are small.
+pub(super) const SEGMENT_BYTES: u64 = 8 << 20;
+
 /// Options of the write-ahead log. The defaults suit a server.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
@@ -34,7 +38,7 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Self {
-        Self { segment_bytes: 64 << 20, reserve_bytes: 4 << 20, recent_bytes: 32 << 20, mistake: None }
+        Self { segment_bytes: SEGMENT_BYTES, reserve_bytes: 4 << 20, recent_bytes: 4 << 20, mistake: None }
     }
 }
 

@@ -29,8 +29,8 @@ pub(super) struct Archived {
     /// The head after its last entry.
     pub end: Head,
     pub path: PathBuf,
-    plain_bytes: u64,
-    plain_checksum: u32,
+    pub plain_bytes: u64,
+    pub plain_checksum: u32,
 }
 
 impl Archived {

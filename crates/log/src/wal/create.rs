@@ -9,6 +9,7 @@
 //! - The log has no members, whatever its entries say: the first member that opens it founds a new cluster.
 
 use super::{
+    appender::SEGMENT_BYTES,
     exported_entries::ExportedEntry,
     format::{
         ARCHIVE, COMMITTED, FORMAT, Format, LOCK, MARK, Mode, NOTHING, SEGMENT_HEADER, SNAPSHOTS,
@@ -27,8 +28,6 @@ use std::{
     sync::Arc,
 };
 
-/// A new segment begins when the current one would grow past this size.
-const SEGMENT_BYTES: u64 = 64 << 20;
 /// How many bytes are collected before each write.
 const WRITE_BYTES: usize = 1 << 20;
 /// A directory that a new file system may contain.

@@ -16,6 +16,7 @@
 //!   00000000000000000001.seg     entries from index 1 on
 //!   00000000000000004711.seg     … the last one is written to, its end is reserved and zero
 //!   archive/….seg.zst            segments behind the oldest kept snapshot
+//!   summary                      the terms and the last epoch of the archive, so that a start need not read it
 //!   snapshots/….snap             the last two, named by the event they reflect
 //! ```
 //!
@@ -33,6 +34,7 @@
 
 mod appender;
 mod archive;
+mod archive_summary;
 mod create;
 mod damage;
 mod exported_entries;
@@ -52,6 +54,7 @@ mod repair;
 mod replica;
 #[cfg(test)]
 mod replica_tests;
+mod scrub;
 mod segment_reader;
 mod snapshot;
 mod stale_copy_marker;
@@ -72,6 +75,7 @@ pub use readable_state::Store;
 pub use recover::{Dropped, OpenError, Recovered, lock, node_of, owner};
 pub use repair::{Repair, RepairError, Repaired};
 pub use replica::{Committed, RawEntry, check as check_entry, epoch_payload, read_epoch};
+pub use scrub::Scrubbed;
 pub use truncated::{TruncatedEntries, aside};
 pub use writer::{Fatal, Synced};
 

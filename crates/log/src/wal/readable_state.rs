@@ -281,6 +281,11 @@ impl Store {
         Ok(Location::Archived(archived.clone()))
     }
 
+    /// Releases the memory of the last decompressed segment.
+    pub(super) fn forget_unpacked(&self) {
+        *self.unpacked.lock().expect("no code panics while it holds this lock") = None;
+    }
+
     pub(super) fn unpack(&self, archived: &Archived) -> Result<Bytes, ReadError> {
         let first = archived.before.index.next();
         let known = self.unpacked.lock().expect("no code panics while it holds this lock").clone();

@@ -14,6 +14,7 @@
 
 use super::{
     appender::{GroupError, Wal},
+    archive_summary::Summary,
     format::{COMMITTED, CommittedNote, FORMAT, Format, MembersNote, Mode, NOTHING, Vote},
     frame::Frame,
     readable_state::{Store, View},
@@ -27,8 +28,9 @@ use holdfast_rt::DiskError;
 use holdfast_types::{Index, NodeId, Term};
 use std::{collections::VecDeque, path::Path, sync::Arc};
 
-/// How many bytes of recent entries are kept in memory for the other members.
-const HOT_BYTES: usize = 32 << 20;
+/// How many bytes of recent entries are kept in memory for the other members. A member that is further behind gets
+/// entries from the segments.
+const HOT_BYTES: usize = 4 << 20;
 /// How many bytes of uncommitted events are kept in memory; the rest is read from disk.
 const WAITING_BYTES: usize = 32 << 20;
 
@@ -414,8 +416,10 @@ impl Store {
             let archived = view.archived.iter().map(|archived| (archived.before, archived.end));
             archived.chain(view.segments.iter().map(|segment| (segment.before, segment.end))).collect()
         };
-        let mut found: Vec<(Index, Term, NodeId)> = Vec::new();
-        for (before, end) in spans {
+        let summary = Summary::load(self);
+        let summarised = summary.as_ref().map_or(Index::ZERO, |summary| summary.end.index);
+        let mut found = summary.map_or_else(Vec::new, |summary| summary.leaders(first, last));
+        for (before, end) in spans.into_iter().filter(|(_, end)| end.index > summarised) {
             // Skip segments in which the term does not change.
             let is_conclusive = before.term != end.term || found.is_empty();
             if !is_conclusive || end.index < first || before.index >= last {
@@ -436,11 +440,18 @@ impl Store {
     /// # Errors
     /// The disk failed or what is on it is not what was written.
     pub fn last_epoch(&self) -> Result<Option<(Index, RawEntry)>, ReadError> {
-        let (committed, spans) = {
+        self.last_epoch_until(self.head().index)
+    }
+
+    /// As [`Self::last_epoch`], among the entries up to `committed`.
+    pub(super) fn last_epoch_until(&self, committed: Index) -> Result<Option<(Index, RawEntry)>, ReadError> {
+        let summary = Summary::load(self).filter(|summary| summary.end.index <= committed);
+        let summarised = summary.as_ref().map_or(Index::ZERO, |summary| summary.end.index);
+        let spans: Vec<(Head, Head)> = {
             let view = self.view();
             let archived = view.archived.iter().map(|archived| (archived.before, archived.end));
             let live = view.segments.iter().map(|segment| (segment.before, segment.end));
-            (view.head.index, archived.chain(live).collect::<Vec<_>>())
+            archived.chain(live).filter(|(_, end)| end.index > summarised).collect()
         };
         for (before, end) in spans.into_iter().rev() {
             if before.epoch == end.epoch || before.index >= committed {
@@ -461,7 +472,7 @@ impl Store {
                 return Ok(found);
             }
         }
-        Ok(None)
+        Ok(summary.and_then(|summary| summary.last_epoch))
     }
 
     /// The last committed entry that changed the members: index, term, leader, payload.

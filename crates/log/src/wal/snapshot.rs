@@ -8,7 +8,7 @@
 //! snapshot has lost something, and recovery says so.
 
 use super::{
-    archive,
+    archive, archive_summary,
     format::{Inventory, SNAPSHOTS, UNFINISHED, snapshot_path},
     quarantine,
     readable_state::Store,
@@ -107,6 +107,10 @@ fn save(store: &Store, at: EventId, write: SnapshotWriter) -> Result<(), Snapsho
     disk.sync_dir(&store.dir.join(SNAPSHOTS)).map_err(SnapshotError::Disk)?;
     let oldest = drop_old(store).map_err(SnapshotError::Disk)?;
     archive::seal(store, oldest).map_err(|error| SnapshotError::Seal { why: error.to_string() })?;
+    if let Err(error) = archive_summary::update(store) {
+        tracing::warn!(%error, "cannot summarise the archive; a start reads it instead");
+    }
+    store.forget_unpacked();
     Ok(())
 }
 

@@ -25,6 +25,7 @@ pub(crate) mod repair;
 pub(crate) mod report;
 mod rpc_handler;
 pub(crate) mod rpc_messages;
+mod scrub;
 
 use self::report::MemberReport;
 use crate::{
@@ -85,6 +86,8 @@ struct MemberState {
     moved_members: Mutex<BTreeMap<NodeId, (Member, Member)>>,
     /// The URLs that members have announced, including this one.
     api_addresses: Mutex<BTreeMap<NodeId, Vec<String>>>,
+    /// The warning about an archived segment that the scrub could not read.
+    archive_damage: Mutex<Option<String>>,
 }
 
 /// What answers requests of other members.

@@ -150,6 +150,7 @@ impl Cluster {
             forwarded: TaskTracker::new(),
             moved_members: Mutex::default(),
             api_addresses: Mutex::default(),
+            archive_damage: Mutex::default(),
         })))
     }
 }

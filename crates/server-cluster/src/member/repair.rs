@@ -170,8 +170,12 @@ impl MemberReport {
 }
 
 impl Cluster {
-    /// A message about damage that was repaired here.
+    /// A message about damage that the scrub has found, or that was repaired here.
     pub fn damage_warning(&self) -> Option<String> {
+        let unrepaired = self.0.archive_damage.lock().clone();
+        if unrepaired.is_some() {
+            return unrepaired;
+        }
         let dir = self.0.data_dir.join("log");
         let kept = holdfast_log::wal::quarantined(&holdfast_rt::RealDisk, &dir).unwrap_or_default().len();
         (kept > 0).then(|| {
