@@ -46,7 +46,7 @@ pub struct Envelope {
     /// The event's position among the events of its subject: 1, 2, 3, …
     pub sequence: u64,
     /// The org, app, environment or namespace that the event is about, which decides who may read it. Events of users,
-    /// tokens, webhooks and the cluster have none. [`crate::State::record`] sets it.
+    /// webhooks and the cluster have none. [`crate::State::record`] sets it.
     pub scope: Option<holdfast_types::RoleScope>,
     pub event: Event,
 }

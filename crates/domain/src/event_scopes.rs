@@ -4,12 +4,12 @@
 //! So an event gets its scope when it is written, and nothing has to stay in memory for the readers of old events.
 
 use crate::{
-    event::{Envelope, Event, Subject},
+    event::{Actor, Envelope, Event, Subject},
     requests::Verdict,
     runs::RunEvent,
     state::State,
 };
-use holdfast_types::{Name, RoleScope, VolumeId};
+use holdfast_types::{Name, RoleScope, TokenId, VolumeId};
 
 impl State {
     /// Applies the events of one command, and returns them with their scopes. `seal` makes the envelope of an event
@@ -64,8 +64,16 @@ impl State {
         match event {
             Event::Config(event) => self.namespace_scope(event.namespace()),
             Event::Image(event) => Some(event.repository(self)?.scope()),
-            Event::RequestDecided { verdict: Verdict::Executed(done), .. } => {
+            Event::RequestDecided { verdict: Verdict::Executed(done), .. }
+                if done.env.is_some() || done.app.is_some() =>
+            {
                 self.subject_scope(done.env.map(Subject::Environment).or(done.app.map(Subject::App))?)
+            }
+            Event::RequestDecided { principal: Actor::Token(token), .. }
+            | Event::TokenCreated { token, .. }
+            | Event::TokenRevoked { token } => self.token_scope(*token),
+            Event::RolesSet { holder: Actor::Token(token), roles } => {
+                self.token_scope(*token).filter(|org| roles.keys().all(|scope| org.contains(scope)))
             }
             // The state may forget these subjects within the command that creates them.
             Event::Run(RunEvent::Created { new, .. } | RunEvent::Missed { new, .. }) => {
@@ -74,6 +82,14 @@ impl State {
             Event::DeployStarted { env, .. } | Event::ReleaseCreated { env, .. } => self.env_scope(*env),
             event => self.subject_scope(event.subject()),
         }
+    }
+
+    /// The org of a token, unless the token has a role outside it. It decides who reads the token's events when the
+    /// state has forgotten the token.
+    fn token_scope(&self, id: TokenId) -> Option<RoleScope> {
+        let org = self.org_scope(self.tokens.get(&id)?.org?)?;
+        let is_inside = self.roles_of(Actor::Token(id)).all(|(scope, _)| org.contains(scope));
+        is_inside.then_some(org)
     }
 
     /// A volume outlives its environment, whose names are then only in the volume's label.

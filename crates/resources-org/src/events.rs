@@ -178,7 +178,8 @@ impl Visibility {
         let has = |subject| self.has_subject(subject, envelope.scope.as_ref(), envelope.id);
         match &envelope.event {
             Event::RequestDecided { principal, verdict, .. } => {
-                match (changed(verdict), principal_org(state, *principal)) {
+                let org = principal_org(state, *principal).or_else(|| envelope.scope.clone());
+                match (changed(verdict), org) {
                     (Some(subject), _) => has(subject),
                     (None, Some(org)) => {
                         *principal == caller.actor()
@@ -196,6 +197,7 @@ impl Visibility {
     pub(crate) fn has_topic(&self, topic: &Topic, event: EventId) -> bool {
         match topic {
             Topic::Scope(scope) => self.may(self.caller.permission, Some(scope)),
+            Topic::Subject(Subject::Token(id)) if is_forgotten(&self.state, Actor::Token(*id)) => false,
             Topic::Subject(subject) => self.has_subject(*subject, None, event),
         }
     }
@@ -207,6 +209,9 @@ impl Visibility {
         let of_holder = |holder| caller.oversaw(state, Permission::ReadAccess, holder, event);
         match subject {
             Subject::Cluster | Subject::Node(_) | Subject::Member(_) => of_cluster(),
+            Subject::Token(id) if scope.is_some() && is_forgotten(state, Actor::Token(id)) => {
+                self.may(Permission::ReadAccess, scope)
+            }
             Subject::Token(id) if principal_org(state, Actor::Token(id)).is_none() => of_cluster(),
             Subject::Token(id) => of_holder(Actor::Token(id)),
             Subject::Person(id) => of_holder(Actor::Person(id)),
@@ -235,7 +240,13 @@ impl Visibility {
             || *principal == caller.actor()
             || caller.oversaw(state, Permission::ReadAccess, *principal, envelope.id)
             || caller.may(state, Permission::ReadAccess, &RoleScope::Cluster)
+            || (is_forgotten(state, *principal) && self.may(Permission::ReadAccess, envelope.scope.as_ref()))
     }
+}
+
+/// Whether the actor is a token that ended so long ago that the state no longer has it.
+pub(crate) fn is_forgotten(state: &Decided, actor: Actor) -> bool {
+    matches!(actor, Actor::Token(id) if !state.tokens.contains_key(&id))
 }
 
 /// The name of who acted in a scope that the caller reads. Readers of an app or a namespace know who changed it, as from

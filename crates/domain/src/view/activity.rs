@@ -9,7 +9,7 @@ use crate::{
     volumes::{VolumeEvent, replica_name},
     webhooks::WebhookEvent,
 };
-use holdfast_types::{EventId, Name, RequestId, RoleScope};
+use holdfast_types::{EventId, Name, RequestId, RoleScope, TokenId};
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -21,6 +21,8 @@ use std::{
 pub const ACTIVITY_KEPT: usize = 100;
 /// Deleted apps, environments and namespaces of one org that keep their entries.
 pub const DELETED_TOPICS_KEPT: usize = 50;
+/// Tokens of one org that keep their entries. No event says that a token has expired.
+const TOKEN_TOPICS_KEPT: usize = 200;
 
 /// The kinds that are listed although no user caused them.
 const OF_SYSTEM: [&str; 20] = [
@@ -86,6 +88,8 @@ pub struct ActivityIndex {
     names: OrdMap<Subject, Arc<str>>,
     /// By the name of their org, the topics of what was deleted, oldest first.
     deleted: OrdMap<Name, Vec<RoleScope>>,
+    /// By the scope of their events, the tokens that have a topic, least recently listed first.
+    tokens: OrdMap<Option<RoleScope>, Vec<TokenId>>,
     /// The request of the last listed event, and its first listed event.
     request: Option<(RequestId, EventId)>,
     /// The last listed event of a minor kind.
@@ -120,7 +124,11 @@ impl ActivityIndex {
     /// Records an event.
     pub(crate) fn apply(&mut self, envelope: &Envelope) {
         self.follow_names(envelope);
-        self.list(envelope);
+        if self.list(envelope).is_some()
+            && let Subject::Token(token) = envelope.event.subject()
+        {
+            self.follow_token(envelope, token);
+        }
         self.follow_deletions(envelope);
     }
 
@@ -194,6 +202,16 @@ impl ActivityIndex {
         if let Some(oldest) = of_kind.nth(ACTIVITY_KEPT).copied() {
             feed.expiring.retain(|other| *other != oldest);
             self.names.remove(&oldest);
+        }
+    }
+
+    /// Drops the topic of the token that was listed longest ago when its org has too many.
+    fn follow_token(&mut self, envelope: &Envelope, token: TokenId) {
+        let tokens = self.tokens.entry(envelope.scope.clone()).or_default();
+        tokens.retain(|other| *other != token);
+        tokens.push(token);
+        if tokens.len() > TOKEN_TOPICS_KEPT {
+            self.topics.remove(&Topic::Subject(Subject::Token(tokens.remove(0))));
         }
     }
 

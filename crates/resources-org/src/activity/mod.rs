@@ -6,7 +6,7 @@
 pub mod sentences;
 
 use crate::{
-    events::{actor_name, unreadable},
+    events::{actor_name, is_forgotten, unreadable},
     resource_names::Catalog,
 };
 use holdfast_api::{ActivityQuery, ActivityRow, Page};
@@ -105,7 +105,8 @@ fn row(
     let state = &catalog.visible.state;
     let scope = if let Topic::Scope(scope) = topic { Some(scope) } else { None };
     // Nodes and join tokens have no org, and count as Holdfast.
-    let actor = principal_org(state, actor)
-        .map(|_| actor_name(state, caller, actor, scope).unwrap_or_else(|| actor.to_string()));
+    let is_named = principal_org(state, actor).is_some() || is_forgotten(state, actor);
+    let actor =
+        is_named.then(|| actor_name(state, caller, actor, scope).unwrap_or_else(|| actor.to_string()));
     Ok(ActivityRow { actor, subject: catalog.resource_in(subject, scope), ..row })
 }

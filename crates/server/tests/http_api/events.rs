@@ -91,6 +91,18 @@ async fn events_are_org_scoped_and_server_events_owner_only() {
 }
 
 #[tokio::test]
+async fn events_of_a_token_are_stored_with_its_org() {
+    let api = TestServer::start().await;
+    let before = api.head();
+    let on = vec!["org:main".parse().expect("a scope")];
+    let request = holdfast_api::TokenRequest { on, ..token_request(TokenRole::Viewer) };
+    api.write(routes::TOKEN_CREATE, &[], &request).await.expect("created");
+    let events = api.core.events(before, 10).expect("readable");
+    let created = events.iter().find(|envelope| envelope.event.kind() == "token.created").expect("an event");
+    assert_eq!(created.scope, Some(holdfast_types::RoleScope::Org(name("main"))));
+}
+
+#[tokio::test]
 async fn rejects_cursor_past_log_head() {
     let api = TestServer::start().await;
     let error = api
