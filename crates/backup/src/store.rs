@@ -77,7 +77,7 @@ pub enum ObjectError {
     #[error(
         "another cluster has taken {store}: it is marked as owned by cluster {owner} (since {since}), but \
          holds backups of this one, {requested}. Give the other cluster another destination, then reclaim this \
-         one: holdfast cluster repair-backups"
+         one: holdfast cluster repair-backups --to PLACE --key-file KEY"
     )]
     Overtaken {
         store: String,
@@ -89,7 +89,7 @@ pub enum ObjectError {
     /// The store contains backups of several clusters.
     #[error(
         "two clusters have used {store}: it is marked as owned by cluster {owner}, and {object} is {other}. \
-         Stop the backups of one, then separate them: holdfast cluster repair-backups"
+         Stop the backups of one, then separate them: holdfast cluster repair-backups --to PLACE --key-file KEY"
     )]
     Mixed {
         store: String,

@@ -120,7 +120,7 @@ fn form(console: &Console, headers: &HeaderMap, to: &str, why: &str, problem: Op
                     aria-describedby="about-token";
             }
             p #about-token .note {
-                "Create one with " code { "holdfast tokens create" } ". " code { "holdfast up" } " prints the first."
+                "Create one with " code { "holdfast tokens create NAME --role ROLE" } ". " code { "holdfast up" } " prints the first."
             }
             button #with-token { "Log in with the token" }
         }

@@ -292,7 +292,7 @@ fn renew(state: &State, actor: Actor, org: OrgId, host: &HostPattern) -> Result<
         return Err(conflict(host.as_str(), "served over plain HTTP", "get a certificate by ACME"));
     }
     if !state.needs_acme(org, host) {
-        let cannot = "be renewed by ACME: upload a newer one, or remove it with holdfast certs delete";
+        let cannot = "be renewed by ACME: upload a newer one, or remove it with holdfast certs delete NAME";
         return Err(conflict(format!("the certificate of {host}"), "an uploaded one", cannot));
     }
     let event = CertificateEvent::Requested { org, host: host.clone() };

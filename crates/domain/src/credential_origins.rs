@@ -197,7 +197,7 @@ pub(crate) fn check_token_grant(
     if token.origin.allows(state, &gained(&token.granted.roles, after), now) {
         return Ok(());
     }
-    let is = "known to its creator, who could not grant this role (create a new token with holdfast tokens create)";
+    let is = "known to its creator, who could not grant this role (create a new token with holdfast tokens create NAME --role ROLE)";
     Err(conflict(format!("token {id}"), is, "get the role"))
 }
 

@@ -207,7 +207,7 @@ pub fn warnings(state: &State, org: OrgId, scope: Option<&EnvLabel>) -> Vec<Stri
     let stuck = listed(stuck).map(|envs| {
         format!(
             "volumes that a microVM has written get no new instance in {envs}; declare runtime = \"microvm\" there, \
-             or run holdfast volumes trust"
+             or run holdfast volumes trust NAME"
         )
     });
     placed_before_warning(state, org, scope).into_iter().chain(stuck).collect()

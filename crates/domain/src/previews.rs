@@ -159,7 +159,11 @@ fn check_count(state: &State, org: OrgId, name: &Name) -> Result<(), Rejection> 
     let app = state.app_names.get(&(org, name.clone()));
     let is_own = |id: &&EnvId| !state.is_deleted(**id) && state.envs.get(*id).map(|env| &env.app) == app;
     let count = state.previews.keys().filter(is_own).count();
-    at_most(format!("previews of {name} (delete one with holdfast envs delete)"), count + 1, PREVIEWS_MAX)
+    at_most(
+        format!("previews of {name} (delete one with holdfast envs delete ENV --app {name})"),
+        count + 1,
+        PREVIEWS_MAX,
+    )
 }
 
 /// Counts time against a preview, and deletes it when none is left. After a renewal the time is out of date.

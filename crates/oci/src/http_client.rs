@@ -367,7 +367,7 @@ impl Endpoint {
 
     fn unauthorized(&self, status: StatusCode) -> FetchError {
         let (user, login_error) = self.user.get().cloned().unwrap_or_default();
-        let login = format!("holdfast registries login {}", self.name);
+        let login = format!("holdfast registries login {} --username NAME", self.name);
         let why = match (user, login_error) {
             (_, Some(login_error)) => format!("{login_error}; or log in with {login}"),
             (Some(user), _) if status == StatusCode::FORBIDDEN => {
@@ -393,7 +393,7 @@ impl Endpoint {
         let user = self.user.get().and_then(|(user, _)| user.as_ref());
         let hint = match user {
             None if self.name == DOCKER_HUB => {
-                "; log in for a higher limit: holdfast registries login docker.io"
+                "; log in for a higher limit: holdfast registries login docker.io --username NAME"
             }
             _ => "",
         };

@@ -25,7 +25,8 @@ pub(crate) async fn status(read: &Read) -> RecoveryStatus {
     if state.volumes.is_rehearsal {
         let what = "this is a rehearsal: backups, scheduled tasks, webhooks, notifications and ACME are off"
             .to_owned();
-        let hint = "for real use: holdfast backups recover, without --rehearse".to_owned();
+        let hint =
+            "for real use: holdfast backups recover URL --key-file FILE, without --rehearse".to_owned();
         status.losses.push("all that this rehearsal has written".to_owned());
         status.problems.push(VolumeProblem { what, hint });
         return status;

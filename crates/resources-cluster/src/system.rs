@@ -128,7 +128,7 @@ fn disk(http: &Http) -> Option<String> {
         cluster.settings().failover == holdfast_api::Failover::Operator && cluster.has_other_voters()
     };
     Some(if cluster.is_some_and(by_operator) {
-        format!("{why}; another member can accept writes: holdfast cluster handover NODE")
+        format!("{why}; another member can accept writes: holdfast cluster handover NODE --reason TEXT")
     } else {
         why
     })

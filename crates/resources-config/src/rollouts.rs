@@ -74,7 +74,7 @@ pub(crate) async fn step(write: Write<RolloutRequest>, namespace_ref: NamespaceR
 fn stage_index(stage: Option<u8>) -> Result<u8> {
     stage.and_then(|stage| stage.checked_sub(1)).ok_or_else(|| {
         let problem = Problem::new(Code::InvalidRequest, "the current stage is required");
-        problem.with_path("stage").with_hint("holdfast config rollout show").into()
+        problem.with_path("stage").with_hint("holdfast config rollout show NAMESPACE").into()
     })
 }
 

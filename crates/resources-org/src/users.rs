@@ -132,7 +132,7 @@ fn own(state: &State, caller: &Caller) -> Result<(PersonId, Person)> {
     let record = caller.person(state).and_then(|id| Some((id, state.people.get(&id)?.clone())));
     record.ok_or_else(|| {
         refused(Code::Forbidden, "this token does not belong to a user")
-            .with_hint("holdfast users create NAME creates one")
+            .with_hint("holdfast users create NAME --role ROLE creates one")
     })
 }
 
@@ -172,7 +172,7 @@ pub(crate) async fn own_token(write: Write<OwnTokenRequest>, (): ()) -> Result<(
     let (id, person) = own(&write.state, caller)?;
     if !matches!(caller.by, Credential::Session { .. }) {
         return Err(refused(Code::Forbidden, "creating a token of your own requires a login")
-            .with_hint("holdfast login asks for the password and creates one"));
+            .with_hint("holdfast login NAME asks for the password and creates one"));
     }
     let OwnTokenRequest { name, role, expires_in } = write.body;
     let role = role.map_or(person.role, permissions::from_api);

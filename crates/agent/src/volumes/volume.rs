@@ -196,7 +196,7 @@ impl Volume {
         let mut claim = self.claim();
         if !claim.take_if(Holder::Copy, |claim| !claim.has_rivals()) {
             return Err(
-                "the volume is in use by an instance or another copy; stop its process with `holdfast stop`, \
+                "the volume is in use by an instance or another copy; stop its process with `holdfast stop PROCESS`, \
                  or detach it first"
                     .into(),
             );
@@ -249,8 +249,9 @@ impl Volume {
                 "was replaced by a restore".to_owned()
             }
             (Condition::Damaged(why), _) | (_, Some(why)) => {
-                let text =
-                    format!("is damaged and kept as it is; `holdfast volumes restore` replaces it: {why}");
+                let text = format!(
+                    "is damaged and kept as it is; `holdfast volumes restore NAME` replaces it: {why}"
+                );
                 return Some(self.error(Reason::VolumeDamaged, &text));
             }
             _ => format!("cannot be written: {}", pool_fault?),

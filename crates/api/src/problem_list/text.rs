@@ -74,7 +74,7 @@ impl Fault {
             }
             Self::DatabaseUnprotected { url, durability } => {
                 let next = "set synchronous_standby_names, or declare why not: holdfast cluster init \
-                            --log-standby provider|none";
+                            --log-standby provider (or none)";
                 FaultText::new("at risk", "Database", durability.describe()).named(url).with_next(next)
             }
             Self::LogBackup { state } => of_log_backup(state),

@@ -75,7 +75,7 @@ pub(crate) fn store(state: &State, org: OrgId, manifest: &Manifest) -> Result<()
     let index = manifest.volumes.iter().position(|volume| volume.backup.is_some());
     let Some(index) = index.filter(|_| state.volumes.store_of(org).is_none()) else { return Ok(()) };
     let problem =
-        "this org has no backup store: set one with holdfast volumes store set, or leave backup out";
+        "this org has no backup store: set one with holdfast volumes store set URL, or leave backup out";
     Err(ValidationError { path: format!("volumes[{index}].backup"), problem: problem.to_owned() }.into())
 }
 
@@ -108,8 +108,8 @@ pub(crate) fn config(state: &State, org: OrgId, manifest: &Manifest, author: Act
         let scope = state.named_namespace_scope(org, path);
         let problem = if author != Actor::System && !state.has_role(author, &Role::PEOPLE, scope) {
             format!(
-                "you may not read the namespace {path}: ask an admin for a role on it (holdfast users grant or holdfast \
-                 tokens grant, with --role viewer --namespace {path}), or leave it out"
+                "you may not read the namespace {path}: ask an admin for a role on it (holdfast users grant NAME --role viewer \
+                 --namespace {path}, or holdfast tokens grant TOKEN --role viewer --namespace {path}), or leave it out"
             )
         } else if state.config.at(org, path).is_none() {
             format!("there is no namespace {path} in this org: create it first, or leave it out")

@@ -166,7 +166,8 @@ pub(super) fn blockers(
         }
         if !state.is_reachable(other.node) {
             let node = state.node_name(other.node);
-            let cannot = "be replaced; if the host is off, confirm that with holdfast nodes confirm-lost";
+            let cannot =
+                "be replaced; if the host is off, confirm that with holdfast nodes confirm-lost NODE";
             return Err(conflict(format!("instance {id}"), format!("on the offline node {node}"), cannot));
         }
         if other.is_run && state.replica_of(id).is_some() {

@@ -27,9 +27,11 @@ pub(super) fn staying_text(inventory: &Inventory<'_>, group: &Group<'_>, node: N
     })?;
     let name = state.volumes.of_instance(stays.id).next()?.1.short_name();
     let users = if group.shares_volumes { "all that share it" } else { "it" };
+    let process = if group.shares_volumes { String::new() } else { format!(" {}", stays.instance.process) };
     Some(format!(
-        "it stays, because volume {name} is on this node; to move it, stop {users} with holdfast stop, run holdfast \
-         volumes backup {name}, then holdfast volumes restore {name} --backup latest --to NODE, then holdfast start"
+        "it stays, because volume {name} is on this node; to move it, stop {users} with holdfast stop{process}, run \
+         holdfast volumes backup {name}, then holdfast volumes restore {name} --backup latest --to NODE, then \
+         holdfast start{process}"
     ))
 }
 

@@ -75,10 +75,10 @@ fn findings(
     let usage = observed.agent(volume.node).and_then(|agent| agent.volumes.as_ref()?.usage.get(&id));
     let full = match usage.map(|usage| (usage.percent(), usage.inode_percent())) {
         Some((used, _)) if used >= from => {
-            Some(format!("is {used} % full; grow it with holdfast volumes grow"))
+            Some(format!("is {used} % full; grow it with holdfast volumes grow NAME --size SIZE"))
         }
         Some((_, inodes)) => (inodes >= from).then(|| {
-            format!("has used {inodes} % of its inodes; delete files, or grow it with holdfast volumes grow")
+            format!("has used {inodes} % of its inodes; delete files, or grow it with holdfast volumes grow NAME --size SIZE")
         }),
         // Without a lease nothing is known, and nothing changes.
         None => is_raised.then(String::new),

@@ -39,14 +39,28 @@ pub struct QuotaCommand {
     pub limits: BTreeMap<Resource, Option<u64>>,
 }
 
+/// The command that raises a limit of `holder`, which is `org NAME` or `app NAME`.
+fn raise_command(holder: &str, resource: Resource) -> String {
+    let command = match resource {
+        Resource::Memory => "holdfast quotas set --memory SIZE",
+        Resource::VolumeSpace => "holdfast quotas set --volume-space SIZE",
+        Resource::ImageSpace => "holdfast quotas set --image-space SIZE",
+        Resource::Instances => "holdfast quotas set --instances N",
+        Resource::Cpu => "holdfast quotas set --cpu CORES",
+        Resource::PidsLimit => "holdfast quotas set --pids-limit N",
+    };
+    format!("{command} --{holder}")
+}
+
 /// The rule that forbids a command. `holder` is `org NAME` or `app NAME`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum QuotaRefusal {
     #[error(
-        "{holder} has a quota of {} for {resource}, uses {}, and would use {}; ask for less, free some, or have an operator raise it with holdfast quotas set",
+        "{holder} has a quota of {} for {resource}, uses {}, and would use {}; ask for less, free some, or have an operator raise it with {}",
         resource.text(*limit),
         resource.text(*used),
-        resource.text(*needed)
+        resource.text(*needed),
+        raise_command(holder, *resource)
     )]
     Exceeded { holder: String, resource: Resource, limit: u64, used: u64, needed: u64 },
     #[error(
@@ -62,9 +76,10 @@ pub enum QuotaRefusal {
     )]
     Previews { holder: String, resource: Resource, share: u64, needed: u64 },
     #[error(
-        "processes.{process}.{resource} is {}, and {holder} has a ceiling of {}; lower it, or have an operator raise the ceiling with holdfast quotas set",
+        "processes.{process}.{resource} is {}, and {holder} has a ceiling of {}; lower it, or have an operator raise the ceiling with {}",
         resource.text(*declared),
-        resource.text(*limit)
+        resource.text(*limit),
+        raise_command(holder, *resource)
     )]
     Ceiling { holder: String, resource: Resource, limit: u64, process: Name, declared: u64 },
     #[error(

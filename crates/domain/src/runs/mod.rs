@@ -148,7 +148,7 @@ pub enum RunRefusal {
     )]
     VolumesUndecided { process: Name },
     #[error(
-        "each of the {replicas} replicas of {process} has its own volumes, and a run could change only those of one; use holdfast exec in each instance, or scale {process} to 1"
+        "each of the {replicas} replicas of {process} has its own volumes, and a run could change only those of one; use holdfast exec --instance ID -- COMMAND in each instance, or scale {process} to 1"
     )]
     SeveralReplicas { process: Name, replicas: u32 },
     #[error(

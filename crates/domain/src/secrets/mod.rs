@@ -86,7 +86,7 @@ pub enum SecretRefusal {
     Moved { env: String, base: u32, newest: u32 },
     #[error("release {release} of {env} requires {}: first deploy a release that does not", SecretKey::list(.names))]
     Required { env: String, release: u32, names: Vec<SecretKey> },
-    #[error("{env} has no earlier version of its secrets; to remove some, use holdfast secrets unset")]
+    #[error("{env} has no earlier version of its secrets; to remove some, use holdfast secrets unset NAME")]
     NoEarlier { env: String },
     #[error("another request has just created or deleted {env}; try again")]
     Replaced { env: String },

@@ -60,7 +60,7 @@ fn set(
     let person = find_user(state, id)?;
     check_user_unchanged(person, context)?;
     if role.is_some() && person.granted.roles != person.with_role(person.role) {
-        let is = "holding several roles (change one with holdfast users grant)";
+        let is = "holding several roles (change one with holdfast users grant NAME --role ROLE)";
         return Err(conflict(format!("user {}", person.name), is, "get one in place of all"));
     }
     let role = role.filter(|role| *role != person.role);

@@ -380,7 +380,7 @@ impl State {
     pub fn node_has_no_volumes(&self, node: NodeId) -> Result<(), Rejection> {
         let kept = self.volumes.on_node(node);
         let kept = kept.filter(|(_, it)| it.desired == DesiredVolume::Active || it.offline.is_none());
-        let instead = "move them with holdfast volumes restore --to NODE, or delete them";
+        let instead = "move them with holdfast volumes restore NAME --to NODE, or delete them";
         remaining(format!("node {}", self.node_name(node)), kept, instead)
     }
 }

@@ -150,7 +150,7 @@ pub(super) fn prepare_volume((index, volume): (usize, &Volume)) -> Result<Disk, 
     let path = &volume.path;
     let disk = mount_volume(index, &at).and_then(|disk| open_data(&disk).map(|_| disk)).map_err(|error| {
         let text =
-            format!("the volume at {path} is damaged ({error}); `holdfast volumes restore` replaces it");
+            format!("the volume at {path} is damaged ({error}); `holdfast volumes restore NAME` replaces it");
         Cause::DamagedVolume.with(text)
     })?;
     let content = crate::shared::open_in(ROOT.as_ref(), path, OFlags::DIRECTORY, ResolveFlags::empty())?;

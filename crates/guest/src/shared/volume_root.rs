@@ -68,7 +68,7 @@ pub struct VolumeRoot<'a> {
 pub fn explain(path: &str, error: &io::Error) -> String {
     let why = match error.kind() {
         io::ErrorKind::StorageFull => {
-            "the image's files at that path do not fit in the volume; enlarge it with `holdfast volumes grow`"
+            "the image's files at that path do not fit in the volume; enlarge it with `holdfast volumes grow NAME --size SIZE`"
                 .to_owned()
         }
         _ => format!("it cannot be prepared: {error}"),

@@ -1,5 +1,7 @@
 //! The whole command line: the global options, and the commands of users and of roles.
 
+#[cfg(test)]
+mod advice_tests;
 pub mod global_flags;
 pub mod hide_passwords;
 #[cfg(test)]

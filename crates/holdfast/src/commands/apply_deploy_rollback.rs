@@ -182,11 +182,12 @@ async fn apply_manifest(
         let manifest = &request.manifest;
         let failed =
             manifest.images().find(|(name, _)| failure.problem.path == Some(manifest.image_path(*name)));
-        with_import(failure, failed.map_or(&manifest.image.reference, |(_, reference)| reference))
+        let image = failed.map_or(&manifest.image.reference, |(_, reference)| reference);
+        context.advised(Some(&env.app), with_import(failure, image))
     })?;
     // With JSON standard error has only problems; `--plan` includes the warnings.
     for warning in plan.warnings.iter().filter(|_| context.form.is_text()) {
-        output::note(&format!("warning: {warning}"));
+        output::note(&context.advice_about(Some(&env.app), &format!("warning: {warning}")));
     }
     if let ApplyMode::PlanOnly = mode {
         context.form.print(&plan, || difference(&env, &plan.changes, output::line));
@@ -244,7 +245,7 @@ async fn nothing_to_do(context: &Context, env: &EnvironmentName, plan: &PlanAnsw
     let result = WithUrls { result: Followed { plan, deploy: &row }, serving: &serving };
     context.form.result(&result, || format!("{name}  {}", row.state));
     urls::print(context, &serving);
-    failure.map_or(Ok(()), Err)
+    failure.map_or(Ok(()), |failure| Err(context.advised(Some(&env.app), failure)))
 }
 
 /// The JSON output of an apply that changed nothing and followed a running deploy.
@@ -315,7 +316,7 @@ pub async fn deploy(context: &Context, args: DeployArgs) -> Result<(), Failure> 
         };
         difference(&env, &[change], output::note);
         let left = args.process.as_ref().and_then(|name| left_behind(&before.images, name));
-        left.into_iter().for_each(|warning| output::note(&warning));
+        left.into_iter().for_each(|warning| output::note(&context.advice(&warning)));
     }
     confirm(args.yes, &format!("deploy to {env}?"))?;
     let request = DeployRequest { image, process: args.process };
@@ -329,8 +330,9 @@ fn left_behind(images: &BTreeMap<Name, PinnedImage>, process: &Name) -> Option<S
     let own = images.get(process)?;
     let others = images.iter().filter(|(name, image)| *name != process && *image == own);
     let others = others.map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ");
-    (!others.is_empty())
-        .then(|| format!("warning: the old image stays in {others}; holdfast apply changes several at once"))
+    (!others.is_empty()).then(|| {
+        format!("warning: the old image stays in {others}; to change several at once, use holdfast apply")
+    })
 }
 
 /// One process with the image's own command and no way in.
@@ -353,6 +355,7 @@ fn least_manifest(app: Name, name: Option<Name>, reference: String) -> Manifest 
 
 /// Goes back to an earlier release. A release that is named needs no further question.
 pub async fn rollback(context: &Context, args: RollbackArgs) -> Result<(), Failure> {
+    const KEPT: &str = "They keep their present values, because an old key may have leaked.";
     let RollbackArgs { release, with_secrets, yes } = args;
     let env = context.environment()?;
     let query = RollbackQuery { target: release.clone() };
@@ -365,22 +368,26 @@ pub async fn rollback(context: &Context, args: RollbackArgs) -> Result<(), Failu
         plan => plan.ok(),
     };
     if let Some(plan) = plan.as_ref().filter(|_| context.form.is_text()) {
-        show_rollback(&env, plan);
+        show_rollback(context, &env, plan);
         if !plan.changed_secrets.is_empty() {
             let names = plan.changed_secrets.iter().map(SecretKey::as_str).collect::<Vec<_>>().join(", ");
             let number = plan.release.number;
             let outcome = if with_secrets {
                 "They get their earlier values back.".to_owned()
-            } else {
+            } else if release.is_none() && !yes.yes {
                 format!(
-                    "They keep their present values, because an old key may have leaked. To restore them too: holdfast \
-                     rollback {number} --with-secrets --app {} --env {}",
-                    env.app, env.env
+                    "{KEPT} To restore them too, run this instead: holdfast rollback {number} --with-secrets"
+                )
+            } else {
+                // Once the release serves again, it has served with the present values: `--with-secrets` comes too late.
+                format!(
+                    "{KEPT} To restore them afterwards: holdfast secrets rollback VERSION (holdfast secrets history \
+                     lists the versions)"
                 )
             };
-            output::note(&format!(
+            output::note(&context.advice(&format!(
                 "warning: these secrets or variables have changed since release {number} served: {names}. {outcome}"
-            ));
+            )));
         }
     }
     if release.is_none() {
@@ -397,12 +404,13 @@ pub async fn rollback(context: &Context, args: RollbackArgs) -> Result<(), Failu
     write_progress::finish(context, Some(&env), done).await
 }
 
-fn show_rollback(env: &EnvironmentName, RollbackPlan { release, changes, warnings, .. }: &RollbackPlan) {
+fn show_rollback(context: &Context, env: &EnvironmentName, plan: &RollbackPlan) {
+    let RollbackPlan { release, changes, warnings, .. } = plan;
     let ReleaseRow { number, created, author, failure, .. } = release;
     output::note(&output::plain(&format!("release {number}, created {created} by {author}")));
     let failed = failure.iter().map(|failure| format!("a deploy of release {number} has failed: {failure}"));
     for warning in failed.chain(warnings.iter().cloned()) {
-        output::note(&output::plain(&format!("warning: {warning}")));
+        output::note(&output::plain(&context.advice(&format!("warning: {warning}"))));
     }
     difference(env, changes, output::note);
 }

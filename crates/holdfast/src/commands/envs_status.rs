@@ -8,7 +8,6 @@ use crate::{
 };
 use clap::Subcommand;
 use holdfast_api::{EnvStatus, routes};
-use holdfast_types::Timestamp;
 
 #[derive(Debug, Subcommand)]
 pub enum EnvsVerb {
@@ -38,11 +37,12 @@ pub async fn status(context: &Context) -> Result<(), Failure> {
         return Ok(());
     };
     let status = context.read(routes::ENV, &env.names()).await?;
-    context.form.print(&status, || print_status(&status, context.client.time()));
+    context.form.print(&status, || print_status(context, &status));
     Ok(())
 }
 
-fn print_status(status: &EnvStatus, now: Timestamp) {
+fn print_status(context: &Context, status: &EnvStatus) {
+    let now = context.client.time();
     output::line(&format!("{}/{} in {}, as of event {}", status.app, status.env, status.org, status.event));
     if let Some(at) = status.expires {
         output::line(&format!("preview, expires {} (in {})", output::time(at), at.since(now).roughly()));
@@ -64,7 +64,7 @@ fn print_status(status: &EnvStatus, now: Timestamp) {
         let reason = deploy.reason.as_deref().map_or(String::new(), |reason| format!(": {reason}"));
         output::line(&format!("deploy {}  {} {since} ago{reason}", deploy.id, deploy.state));
         if let Some(way_back) = &deploy.way_back {
-            output::line(&format!("  to go back: {way_back}"));
+            output::line(&format!("  to go back: {}", context.advice(way_back)));
         }
     }
     output::line("");
@@ -78,20 +78,20 @@ fn print_status(status: &EnvStatus, now: Timestamp) {
         output::table_of(&status.volumes, now);
     }
     output::line("");
-    verdict_lines(status).iter().for_each(|line| output::line(line));
+    verdict_lines(context, status).iter().for_each(|line| output::line(line));
     if !status.notes.is_empty() {
         output::line("notes:");
-        status.notes.iter().for_each(|note| output::line(&format!("  {note}")));
+        status.notes.iter().for_each(|note| output::line(&format!("  {}", context.advice(note))));
     }
 }
 
 /// The server's verdict, with its reasons and their next steps.
-pub fn verdict_lines(status: &EnvStatus) -> Vec<String> {
+pub fn verdict_lines(context: &Context, status: &EnvStatus) -> Vec<String> {
     let mut lines = vec![status.verdict.summary.clone()];
     for (index, why) in status.why.iter().enumerate() {
         let next = status.verdict.lines.get(index).and_then(|line| line.next.as_ref());
         lines.push(format!("  {why}"));
         lines.extend(next.map(|next| format!("    next: {next}")));
     }
-    lines
+    lines.iter().map(|line| context.advice_about(Some(&status.app), line)).collect()
 }

@@ -39,13 +39,13 @@ pub async fn run(context: &Context, what: Option<&str>) -> Result<(), Failure> {
         output::line(&format!("  declared  {}", line.desired));
         output::line(&format!("  actual    {}", line.actual));
         if !line.why.is_empty() {
-            output::line(&format!("  because   {}", line.why));
+            output::line(&format!("  because   {}", context.advice(&line.why)));
         }
         if let Some(event) = line.since_event {
             output::line(&format!("  since     event {event}"));
         }
         if let Some(next) = &line.next {
-            output::line(&format!("  next      {next}"));
+            output::line(&format!("  next      {}", context.advice(next)));
         }
     }
     print_placement(&explanation.placement);

@@ -361,7 +361,7 @@ async fn with_context(command: Daily, global: &Global) -> Result<(), Failure> {
         };
         output::note(&format!("this server's data {old}; other servers may have newer data"));
     }
-    let done = done.map_err(|failure| next_step::with_step(failure, &context, lists));
+    let done = done.map_err(|failure| context.advised(None, next_step::with_step(failure, &context, lists)));
     done.map_err(|failure| if has_password { failure } else { context.explained(failure) })
 }
 

@@ -218,7 +218,7 @@ pub(super) async fn change(
         && let Ok(status) = context.client.clone().at_least(event).read(routes::SECRETS, &env.names()).await
     {
         if !status.missing.is_empty() {
-            output::note(&still_missing(&status));
+            output::note(&context.advice(&still_missing(&status)));
         }
         let unused = request.secrets.keys().filter(|name| !has_place(&status, name));
         for name in unused.filter(|_| !status.process_choices.is_empty()) {
@@ -324,7 +324,7 @@ async fn list(context: &Context, env: &EnvironmentName) -> Result<(), Failure> {
     let now = context.client.time();
     output::table_of(&status.secrets, now);
     if !status.missing.is_empty() {
-        output::note(&still_missing(&status));
+        output::note(&context.advice(&still_missing(&status)));
     }
     if !status.instances.is_empty() && status.version > 0 {
         output::line("");

@@ -43,7 +43,7 @@ pub struct WithUrls<'a, T> {
 /// Empty if it cannot be read. Neither that nor a bad verdict changes the outcome of a deploy.
 pub async fn read(context: &Context, env: &EnvironmentName) -> Serving {
     let Ok(status) = context.client.read(routes::ENV, &env.names()).await else { return Serving::default() };
-    let mut lines = verdict_lines(&status);
+    let mut lines = verdict_lines(context, &status);
     if status.expires.is_some() {
         lines.extend(status.routes.iter().filter_map(password_note));
     }

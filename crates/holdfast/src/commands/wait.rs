@@ -50,7 +50,9 @@ async fn wait_for_env(
     if let Some(failure) = failure(&status) {
         return Err(failure);
     }
-    context.form.print(&status, || verdict_lines(&status).iter().for_each(|line| output::line(line)));
+    context
+        .form
+        .print(&status, || verdict_lines(context, &status).iter().for_each(|line| output::line(line)));
     Ok(())
 }
 

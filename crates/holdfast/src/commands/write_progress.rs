@@ -154,15 +154,16 @@ pub async fn finish(context: &Context, env: Option<&EnvironmentName>, done: Exec
         None => Serving::default(),
     };
     serving.urls.retain(|_| has_release);
+    let app = env.map(|env| &env.app);
     match context.form {
         Form::Json => output::outcome_json(&WithUrls { result: &done, serving: &serving }),
-        Form::Text if context.is_live => {
-            output::outcome(&brief_text(&done).unwrap_or_else(|| outcome_text(&done)));
+        Form::Text => {
+            let brief = brief_text(&done).filter(|_| context.is_live);
+            output::outcome(&context.advice_about(app, &brief.unwrap_or_else(|| outcome_text(&done))));
         }
-        Form::Text => output::outcome(&outcome_text(&done)),
     }
     urls::print(context, &serving);
-    failure.map_or(Ok(()), Err)
+    failure.map_or(Ok(()), |failure| Err(context.advised(app, failure)))
 }
 
 /// The receipt without ids; none if the next step needs them, because the write was not seen to finish.

@@ -11,6 +11,7 @@ pub mod saved;
 pub mod sudo_user;
 
 use crate::{
+    advice,
     args::{Global, TypedScope},
     consent::{Grants, Store},
     failure::Failure,
@@ -306,6 +307,33 @@ impl Context {
     /// The flag with which another command uses the same saved context; empty for the current one.
     pub fn context_flag(&self) -> &str {
         if self.flags.starts_with(" --context ") { &self.flags } else { "" }
+    }
+
+    /// A message whose advised commands act on the same environment and cluster as this command.
+    pub fn advice(&self, message: &str) -> String {
+        self.advice_about(None, message)
+    }
+
+    /// The same for a message about an app that a file may have named, as in `apply -f`.
+    pub fn advice_about(&self, app: Option<&Name>, message: &str) -> String {
+        let TypedScope { org, app: typed_app, env } = &self.typed;
+        let app = app.filter(|app| self.app.as_ref() != Some(*app)).or(typed_app.as_ref());
+        let flags = [
+            ("--org", org.as_ref().map(Name::as_str)),
+            ("--app", app.map(Name::as_str)),
+            ("--env", env.as_ref().map(Name::as_str)),
+            ("--context", self.context_flag().strip_prefix(" --context ")),
+        ];
+        let flags: Vec<(&str, &str)> =
+            flags.into_iter().filter_map(|(flag, value)| Some((flag, value?))).collect();
+        advice::with_flags(message, &flags)
+    }
+
+    /// A failure with [`Self::advice_about`] in its detail and its next step.
+    pub fn advised(&self, app: Option<&Name>, mut failure: Failure) -> Failure {
+        failure.problem.detail = self.advice_about(app, &failure.problem.detail);
+        failure.problem.hint = failure.problem.hint.as_deref().map(|hint| self.advice_about(app, hint));
+        failure
     }
 
     /// Whether the request id was given with `--request-id`.

@@ -199,6 +199,7 @@ pub(crate) fn executed(journal: &Journal, data_dir: &Path, plan: &Plan, found: &
 
 pub(crate) fn failed(data_dir: &Path, why: &str) -> Failure {
     let dir = quoted(&data_dir.display().to_string());
-    Failure::local(why)
-        .with_hint(format!("holdfast cluster recover --data-dir {dir} … (continues where it stopped)"))
+    Failure::local(why).with_hint(format!(
+        "holdfast cluster recover --data-dir {dir} --reason TEXT (continues where it stopped)"
+    ))
 }

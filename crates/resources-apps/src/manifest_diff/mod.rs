@@ -140,7 +140,7 @@ fn placement_warnings(state: &State, env: Option<&Environment>, manifest: &Manif
         let nodes = state.nodes.values().filter(|node| node.takes_instances() && rules.allows(&node.labels));
         match nodes.count() {
             0 if !rules.require.is_empty() => Some(format!(
-                "{name} requires {}, which no active node has: the deploy waits for one (holdfast nodes label)",
+                "{name} requires {}, which no active node has: the deploy waits for one (holdfast nodes label NODE KEY=VALUE)",
                 holdfast_types::labels_text(&rules.require)
             )),
             hosts if rules.one_per_host && hosts < wanted => Some(format!(

@@ -41,7 +41,7 @@ const LISTED_REPOSITORIES: usize = 8;
 /// `GET …/backup-store`
 pub(crate) async fn show(read: Read, org: OrgId) -> Result<BackupStoreRow> {
     let row = row(&read, org).await;
-    row.ok_or_else(|| missing("the backup store").with_hint("holdfast volumes store set"))
+    row.ok_or_else(|| missing("the backup store").with_hint("holdfast volumes store set URL"))
 }
 
 /// The backup store of an org with its problems, if it has one.
@@ -60,7 +60,8 @@ pub(crate) async fn row(read: &Read, org: OrgId) -> Option<BackupStoreRow> {
 /// `GET …/backup-store/volumes`
 pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<StoredVolume>> {
     let store = open(&read.http, &read.state, org).await?;
-    let store = store.ok_or_else(|| missing("the backup store").with_hint("holdfast volumes store set"))?;
+    let store =
+        store.ok_or_else(|| missing("the backup store").with_hint("holdfast volumes store set URL"))?;
     let all = catalog::repositories(&store).await.map_err(|why| refused(Code::Conflict, why))?;
     let limit = read.query.limit.map_or(LISTED_REPOSITORIES, |limit| limit.min(LISTED_REPOSITORIES));
     let query = PageQuery { limit: Some(limit), ..read.query.clone() };
@@ -102,9 +103,9 @@ pub(crate) async fn replace_of_cluster(
     replace_of(write, None).await
 }
 
-/// The command that sets a store, after `holdfast`.
+/// The command that sets a store.
 const fn set_command(org: Option<OrgId>) -> &'static str {
-    if org.is_some() { "volumes store set" } else { "backups enable" }
+    if org.is_some() { "holdfast volumes store set URL" } else { "holdfast backups enable URL" }
 }
 
 async fn set_of(write: Write<BackupStoreRequest>, org: Option<OrgId>) -> Result<Prepared> {
@@ -129,9 +130,7 @@ async fn set_of(write: Write<BackupStoreRequest>, org: Option<OrgId>) -> Result<
     let risks = old.as_ref().map(|old| risks(&state, org, old, &new)).unwrap_or_default();
     if !risks.is_empty() {
         let detail = format!("the store is in use, and {}", risks.join("; "));
-        return Err(
-            refused(Code::Conflict, detail).with_hint(format!("holdfast {} --replace", set_command(org)))
-        );
+        return Err(refused(Code::Conflict, detail).with_hint(format!("{} --replace", set_command(org))));
     }
     let mut warnings = Vec::new();
     if is_checked {
@@ -144,8 +143,7 @@ async fn replace_of(write: Write<BackupStoreReplaceRequest>, org: Option<OrgId>)
     let http = &write.http;
     let state = &write.state;
     let old = decrypt(&http.core, state, org).await?;
-    let old =
-        old.ok_or_else(|| missing("the backup store").with_hint(format!("holdfast {}", set_command(org))))?;
+    let old = old.ok_or_else(|| missing("the backup store").with_hint(set_command(org)))?;
     let node = write.body.store.node.as_ref().map(|text| lookup::node_named(state, text)).transpose()?;
     let is_checked = !write.body.store.skip_check;
     let mut new = merged(Some(&old), write.body.store, node)?;

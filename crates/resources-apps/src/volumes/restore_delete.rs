@@ -136,7 +136,7 @@ fn for_runtime(state: &State, observed: &Observed, new: &Restored, node: &str) -
             "a microVM has written this copy: no container gets it until you run holdfast volumes trust {name}"
         )),
         (false, Some(_)) => Some(
-            "a microVM gets it at once; to keep it for a container, stop its process first with holdfast stop".to_owned(),
+            "a microVM gets it at once; to keep it for a container, stop its process first with holdfast stop PROCESS".to_owned(),
         ),
         _ => None,
     };

@@ -148,8 +148,7 @@ async fn other_logs(http: &Http, store: &Store, deadline: Instant) -> Result<Opt
     if !logs.is_empty() && logs.iter().all(|(_, id)| *id != key) {
         return Err(wrong_password(&store.url, None));
     }
-    let warning =
-        "the store has backups of another cluster; to bring that back instead, run holdfast backups recover";
+    let warning = "the store has backups of another cluster; to bring that back instead, run holdfast backups recover URL --key-file FILE";
     Ok((!logs.is_empty()).then(|| warning.to_owned()))
 }
 
@@ -158,7 +157,7 @@ fn wrong_password(url: &str, org: Option<OrgId>) -> holdfast_server_http::ApiErr
         Some(_) => ("password", "give theirs with --password-file FILE, or use another directory or prefix"),
         None => (
             "recovery key",
-            "use another directory or prefix; to bring that cluster back: holdfast backups recover",
+            "use another directory or prefix; to bring that cluster back: holdfast backups recover URL --key-file FILE",
         ),
     };
     invalid("password", format!("{url} holds backups that this {what} cannot open")).with_hint(hint)
@@ -209,8 +208,8 @@ pub fn restore_command(label: &str, (url, size): &(String, ByteSize)) -> String 
         [org, app, env, name]
             if label.chars().all(|it| it.is_ascii_alphanumeric() || "-_./".contains(it)) =>
         {
-            let of = format!("--org {org} --app {app} --env {env}");
-            format!("holdfast volumes restore {name} {of} --repository {url} --foreign --size {size}")
+            let of = format!(" --org {org} --app {app} --env {env}");
+            format!("holdfast volumes restore {name}{of} --repository {url} --foreign --size {size}")
         }
         _ => "holdfast volumes store list".to_owned(),
     }

@@ -192,7 +192,7 @@ impl Rows<'_> {
         if volume.backup.is_some() && self.state.volumes.store_of(volume.org).is_none() {
             add(
                 "it is not backed up: the org has no backup store".into(),
-                "holdfast volumes store set".into(),
+                "holdfast volumes store set URL".into(),
             );
         }
         if let Some(failure) = &report.backup_failure {

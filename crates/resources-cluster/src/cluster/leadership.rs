@@ -171,7 +171,7 @@ fn fencing(cluster: &Cluster, sequences: bool) -> ActionPreview {
     let mut irreversible = vec!["only a higher epoch clears the marker".to_owned()];
     if cluster.log().status().voters.len() < 2 {
         irreversible.push(
-            "no other voter can open a new epoch: only holdfast cluster recover can continue this log"
+            "no other voter can open a new epoch: only holdfast cluster recover --data-dir DIR --reason TEXT can continue this log"
                 .to_owned(),
         );
     }

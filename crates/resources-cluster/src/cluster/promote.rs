@@ -73,11 +73,12 @@ fn denial(denied: &Denied) -> ApiError {
     let (invariant, hint) = match denied {
         Denied::MajorityMissing { .. } => (
             "one_authority",
-            "start the members that are missing; if a majority is lost for good: holdfast cluster recover",
+            "start the members that are missing; if a majority is lost for good: holdfast cluster recover --data-dir DIR --reason TEXT",
         ),
-        Denied::PrimaryAlive { .. } => {
-            ("one_authority", "holdfast cluster handover NODE transfers leadership from a running leader")
-        }
+        Denied::PrimaryAlive { .. } => (
+            "one_authority",
+            "holdfast cluster handover NODE --reason TEXT transfers leadership from a running leader",
+        ),
         Denied::Behind { .. } => {
             ("acked_is_durable", "promote the most up-to-date member: holdfast cluster status")
         }

@@ -52,8 +52,7 @@ pub(crate) async fn restore_tail(
     .await
 }
 
-const DIVERGED: &str =
-    "another server has written since; accept that state: holdfast cluster recover --log URL";
+const DIVERGED: &str = "another server has written since; accept that state: holdfast cluster recover --data-dir DIR --log URL --reason TEXT";
 
 fn shown(cluster: &Cluster, name: &str) -> Result<ActionPreview> {
     let Some(status) = cluster.log().database() else {

@@ -48,8 +48,11 @@ pub(crate) async fn revoke(write: Write<ActRequest>, node: NodeId) -> Result<Gua
         touches: vec![format!("{name} ({node})")],
         irreversible: vec![format!("{name} cannot be activated; its machine can join as a new node")],
         invariants: vec![
-            proof("unique_runs_once", "its unique processes wait for holdfast nodes confirm-lost"),
-            proof("one_writer", "its processes with volumes wait for holdfast volumes restore"),
+            proof("unique_runs_once", "its unique processes wait for holdfast nodes confirm-lost NODE"),
+            proof(
+                "one_writer",
+                "its processes with volumes wait for holdfast volumes restore NAME --to NODE",
+            ),
         ],
         facts: json!(known),
         state: json!({}),

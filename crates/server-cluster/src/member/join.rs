@@ -218,7 +218,7 @@ pub enum JoinError {
     /// This machine cannot use the database of the log.
     #[error(
         "{0}. Correct that, or give this server its own --log URL, and run the same command again. The cluster has \
-         admitted it already; to undo that: holdfast cluster remove NAME"
+         admitted it already; to undo that: holdfast cluster remove NAME --reason TEXT"
     )]
     Database(DatabaseError),
     /// The cluster refused.

@@ -198,7 +198,9 @@ impl Cluster {
         if let Some(leader) = self.hanging_leader() {
             let advice = match self.settings().failover {
                 Failover::Automatic => "another member becomes leader as soon as possible",
-                Failover::Operator => "make another member the leader: holdfast cluster handover NODE",
+                Failover::Operator => {
+                    "make another member the leader: holdfast cluster handover NODE --reason TEXT"
+                }
             };
             return format!("member {} leads, and its disk does not answer; {advice}", leader.node);
         }
@@ -216,7 +218,7 @@ impl Cluster {
             (Failover::Operator, _) => {
                 let named = sequencer.map_or("unknown".to_owned(), |node| node.to_string());
                 format!(
-                    "no leader responds; the last one was {named}, and an operator must appoint another: holdfast cluster promote"
+                    "no leader responds; the last one was {named}, and an operator must appoint another: holdfast cluster promote NODE --reason TEXT"
                 )
             }
         }

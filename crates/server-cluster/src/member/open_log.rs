@@ -46,7 +46,7 @@ pub enum OpenError {
     /// The log is on PostgreSQL, and this member's copy is gone.
     #[error(
         "this server's copy of the log is missing. Empty the directory and join the cluster again; if no server has a \
-         copy any more, run: holdfast cluster recover --data-dir DIR --log URL"
+         copy any more, run: holdfast cluster recover --data-dir DIR --log URL --reason TEXT"
     )]
     NoCopy,
     /// Stopped during a repair. The next start continues it.

@@ -46,7 +46,7 @@ pub async fn use_database(data_dir: &Path, settings: &Settings) -> Result<(), Op
         Some(other) if Some(&other.cluster) != cluster.as_ref() => {
             return refused(format!(
                 "the database holds the log of cluster {}. Use another database, add this server with `holdfast \
-                 cluster join`, or, if all servers of that cluster are gone, `holdfast cluster recover --log URL`",
+                 cluster join HOST:PORT --secret SECRET`, or, if all servers of that cluster are gone, `holdfast cluster recover --data-dir DIR --log URL --reason TEXT`",
                 other.cluster
             ));
         }

@@ -351,7 +351,7 @@ impl PeerServer {
         }
         if mode.ends_with("+postgres") != self.tls.mode.ends_with("+postgres") {
             return Err(format!(
-                "only one of {node} and {} has its log on PostgreSQL: finish the move with holdfast log copy",
+                "only one of {node} and {} has its log on PostgreSQL: finish the move with holdfast log copy --to URL",
                 self.tls.node
             ));
         }

@@ -534,4 +534,5 @@ fn limit_ports(ports: &Listening) -> Listening {
 }
 
 /// What to do about a node that is apart.
-pub const HINT: &str = "the node gets no updates until an operator runs: holdfast cluster adopt";
+pub const HINT: &str =
+    "the node gets no updates until an operator runs: holdfast cluster adopt --reason TEXT";

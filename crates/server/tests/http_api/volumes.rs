@@ -692,7 +692,7 @@ async fn replacing_used_store_is_guarded_and_leaks_no_secrets() {
         json!({ "credentials": { "AWS_ENDPOINT": "https://s3.test" } }),
     ] {
         let refused = fixture.set_store(body).await.expect_err("backups depend on it");
-        assert_eq!(refused.hint.as_deref(), Some("holdfast volumes store set --replace"));
+        assert_eq!(refused.hint.as_deref(), Some("holdfast volumes store set URL --replace"));
         seen.push(json!(refused));
     }
     let change =

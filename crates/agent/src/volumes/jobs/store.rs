@@ -33,7 +33,7 @@ pub(super) async fn get(volume: &Arc<Volume>) -> Result<RepositoryAccess, Failed
     });
     store
         .await?
-        .ok_or_else(|| "the org has no backup store; set one with `holdfast volumes store set`".into())
+        .ok_or_else(|| "the org has no backup store; set one with `holdfast volumes store set URL`".into())
 }
 
 /// What may be used without a server: only the volume's own password.

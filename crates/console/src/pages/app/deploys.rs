@@ -244,8 +244,9 @@ fn question(app: &AppPage, plan: &RollbackPlan) -> Markup {
     let RollbackPlan { release, changes, changed_secrets, warnings } = plan;
     let kept = changed_secrets.iter().map(|name| {
         format!(
-            "{name} has changed since this release served, and keeps its present value. To restore it too, use holdfast \
-             rollback with --with-secrets."
+            "{name} has changed since this release served, and keeps its present value. To restore it too, run this \
+             instead: holdfast rollback {} --with-secrets --app {} --env {}",
+            release.number, app.status.app, app.status.env
         )
     });
     let warnings: Vec<String> = warnings.iter().cloned().chain(kept).collect();

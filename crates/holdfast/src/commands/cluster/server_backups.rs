@@ -41,7 +41,7 @@ pub fn lines(status: &BackupStatus) -> String {
 /// Warnings about backups.
 pub fn notes(status: &BackupStatus) -> Vec<String> {
     let none = "note: no backups are made now: the leader is not configured for them, or is unreachable; run holdfast \
-                backups enable, or give every server --backup-to";
+                backups enable URL, or give every server --backup-to";
     let none = status.place.is_none().then(|| none.to_owned());
     let failures = status.failures.iter().map(|failure| {
         let step = &failure.step;

@@ -89,7 +89,7 @@ impl Text {
                 let written = render::write(document, *format, *keys).map_err(|error| error.to_string())?;
                 for lost in written.lost() {
                     crate::output::note(&format!(
-                        "note: {lost}; use --format json or holdfast config exec for them"
+                        "note: {lost}; use --format json or holdfast config exec NAMESPACE -- COMMAND for them"
                     ));
                 }
                 Ok(written.text)

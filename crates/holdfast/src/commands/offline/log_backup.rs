@@ -434,7 +434,7 @@ fn object_failure(error: &ObjectError) -> Failure {
         ObjectError::Overtaken { .. } | ObjectError::Mixed { .. } => conflict(REPAIR),
         ObjectError::Damaged { .. } | ObjectError::Missing { .. } => failed(
             error,
-            "--backup ID with an older one (holdfast cluster backup --list), or --to-event with an earlier event",
+            "--backup ID with an older one (holdfast cluster backup --list --to PLACE --key-file KEY), or --to-event with an earlier event",
         ),
         _ => failed(error, "check the store, and run the same command again"),
     }
@@ -446,7 +446,9 @@ pub fn verify_failure(error: &VerifyError) -> Failure {
         VerifyError::None { .. } => {
             Failure::new(Code::NotFound, error.to_string(), "check the directory or prefix")
         }
-        VerifyError::Ends { .. } => failed(error, "holdfast cluster backup --list, and an older one"),
+        VerifyError::Ends { .. } => {
+            failed(error, "holdfast cluster backup --list --to PLACE --key-file KEY, and an older one")
+        }
     }
 }
 

@@ -193,7 +193,7 @@ fn explained_for_database(stored: &Stored, own: Option<&Position>) -> Explained 
                 "create a new cluster with one server from the log in the database, up to {}",
                 position(end)
             ),
-            "give the log a new id, so that nodes keep their plans until `holdfast cluster adopt`".to_owned(),
+            "give the log a new id, so that nodes keep their plans until `holdfast cluster adopt --reason TEXT`".to_owned(),
             "create a new certificate authority and certificate, and keep the old ones".to_owned(),
         ],
         touches: vec!["the database, and this data directory".to_owned()],

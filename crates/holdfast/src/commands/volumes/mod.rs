@@ -126,7 +126,7 @@ pub async fn run(context: &Context, verb: Option<VolumesVerb>) -> Result<(), Fai
         }
         VolumesVerb::Show(volume) => {
             let row = context.read(routes::VOLUME, &target(volume)?.path()).await?;
-            context.form.print(&row, || show::print(&row, context.client.time()));
+            context.form.print(&row, || show::print(context, &row));
             Ok(())
         }
         VolumesVerb::Create { name, size, node } => create(context, VolumeRequest { name, size, node }).await,

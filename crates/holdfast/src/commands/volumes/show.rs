@@ -1,11 +1,11 @@
 //! `volumes show`, for people.
 
-use crate::output;
+use crate::{context::Context, output};
 use holdfast_api::VolumeRow;
-use holdfast_types::Timestamp;
 
 /// Prints its facts, its problems, its snapshots and its backups.
-pub(super) fn print(volume: &VolumeRow, now: Timestamp) {
+pub(super) fn print(context: &Context, volume: &VolumeRow) {
+    let now = context.client.time();
     output::line(&format!("volume {} of {}/{}", volume.name, volume.app, volume.env));
     for (label, text) in volume.facts(now) {
         output::line(&format!("  {:<11}{text}", label.to_lowercase()));
@@ -13,7 +13,7 @@ pub(super) fn print(volume: &VolumeRow, now: Timestamp) {
     output::line(&volume.proven);
     for problem in &volume.problems {
         output::line(&format!("problem: {}", problem.what));
-        output::line(&format!("   next: {}", problem.hint));
+        output::line(&format!("   next: {}", context.advice(&problem.hint)));
     }
     output::line("");
     output::table_of(&volume.snapshots, now);

@@ -133,7 +133,7 @@ fn failure(error: &JoinError) -> Failure {
     let hint = match error {
         JoinError::Refused(JoinRefusal::MasterKey { .. } | JoinRefusal::ClockSkew { .. }) => None,
         JoinError::Refused(JoinRefusal::Taken { .. }) => Some(
-            "the same command with --name OTHER; if this machine replaces a server: holdfast cluster remove NAME, \
+            "the same command with --name OTHER; if this machine replaces a server: holdfast cluster remove NAME --reason TEXT, \
              then a new token",
         ),
         JoinError::Refused(JoinRefusal::NoLeader | JoinRefusal::Unavailable { .. }) => {

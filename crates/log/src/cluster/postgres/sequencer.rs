@@ -139,7 +139,7 @@ impl Postgres {
         seen.standbys = Some(found.standbys.clone());
         seen.reported = found.address;
         found.check_history(own)?;
-        let why = "the log is being moved; finish that on every server: holdfast log copy";
+        let why = "the log is being moved; finish that on every server: holdfast log copy --to URL";
         if found.is_open { Ok(found) } else { Err(DatabaseError::Unavailable(why.into())) }
     }
 

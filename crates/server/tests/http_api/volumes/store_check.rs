@@ -111,5 +111,5 @@ async fn recovery_key_is_shown_once_and_given_to_no_node() {
     let moved = BackupStoreRequest { url: Some("/elsewhere".into()), ..request };
     let refused =
         api.write(routes::BACKUPS_SET, &[], &moved).await.map_err(into_problem).expect_err("guarded");
-    assert_eq!(refused.hint.as_deref(), Some("holdfast backups enable --replace"));
+    assert_eq!(refused.hint.as_deref(), Some("holdfast backups enable URL --replace"));
 }
