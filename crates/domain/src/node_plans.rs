@@ -244,6 +244,9 @@ pub fn edge_plan(state: &State, identity: &str) -> EdgePlan {
             Some(_) => state.instances_of(route.env).map(|(id, instance)| (id, instance.address)).collect(),
             None => BTreeMap::new(),
         };
+        let env = state.envs.get(&route.env);
+        let is_stopped =
+            env.zip(route.process.as_ref()).is_some_and(|(env, name)| env.stopped.contains(name));
         let matches = route.matches.clone();
         routes.insert(
             *id,
@@ -256,6 +259,7 @@ pub fn edge_plan(state: &State, identity: &str) -> EdgePlan {
                 rules: route.rules.clone(),
                 own_instances,
                 password: None,
+                is_stopped,
             },
         );
     }

@@ -104,6 +104,8 @@ pub struct Route {
     pub rules: RouteRules,
     /// The hash for `basic_auth` in its rules. Without one, such a route is closed.
     pub password: Option<PasswordHash>,
+    /// Whether a user has stopped its process.
+    pub is_stopped: bool,
     /// The instances that its ranges may admit.
     pub own_instances: OwnInstances,
     /// All backends are of the route's environment.
@@ -264,6 +266,7 @@ impl Table {
                 options,
                 rules: route.rules.clone(),
                 password: route.password.clone(),
+                is_stopped: route.is_stopped,
                 own_instances: OwnInstances::of(route),
                 backends: own,
                 counters,

@@ -301,6 +301,9 @@ pub struct EdgeRoute {
     /// without a hash is closed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password: Option<PasswordHash>,
+    /// Whether a user has stopped the route's process. Visitors of an HTTP route then read that.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_stopped: bool,
 }
 
 impl EdgeRoute {
@@ -318,6 +321,7 @@ impl EdgeRoute {
             rules,
             own_instances,
             password: None,
+            is_stopped: false,
         }
     }
 }

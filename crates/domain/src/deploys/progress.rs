@@ -185,14 +185,20 @@ impl State {
     fn serve(&mut self, envelope: &Envelope, env: EnvId, deploy: DeployId) {
         let mut replaced = None;
         let release = self.release_of(Some(deploy)).cloned();
+        let mut forgets_stop = false;
         self.with_env(env, envelope, |env| {
             if let Some(release) = &release {
+                let before = env.stopped.clone();
                 env.forget_undeclared(&release.manifest);
+                forgets_stop = env.stopped != before;
             }
             replaced = env.serving.replace(deploy).filter(|old| *old != deploy);
             env.rolling = None;
             env.failed_in_a_row = 0;
         });
+        if forgets_stop {
+            self.touch_stopped_routes(envelope, env);
+        }
         replaced.map(|old| self.deploys.remove(&old));
     }
 

@@ -140,6 +140,13 @@ impl State {
         words.join(" ")
     }
 
+    /// Notes that other processes of an environment are stopped. Edges know that of each route.
+    pub(super) fn touch_stopped_routes(&mut self, envelope: &Envelope, env: EnvId) {
+        if self.routes_of(env).next().is_some() {
+            self.edge_generation = self.generation_of(envelope.id);
+        }
+    }
+
     pub(super) fn apply_stop(&mut self, envelope: &Envelope, id: EnvId, event: &StopEvent) {
         let mut serving = None;
         self.with_env(id, envelope, |env| {
@@ -156,6 +163,9 @@ impl State {
             env.sequence = envelope.sequence;
             serving = env.serving;
         });
+        if matches!(event, StopEvent::Stopped { .. } | StopEvent::Started { .. }) {
+            self.touch_stopped_routes(envelope, id);
+        }
         // A schedule that is held loses its cursor and later begins anew, so it has missed nothing in between.
         if let Some(deploy) = serving {
             self.take_schedules(deploy, envelope.at);

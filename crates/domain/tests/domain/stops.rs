@@ -151,3 +151,21 @@ fn several_processes_scale_together_or_not_at_all() {
     it.run(DeployCommand::ScaleTogether { env: it.env, counts });
     assert_eq!(it.live(), [1, 2]);
 }
+
+#[test]
+fn edges_learn_that_the_process_of_a_route_is_stopped() {
+    let mut fixture = Fixture::new(shop("1"));
+    let is_stopped = |fixture: &Fixture| {
+        let plan = holdfast_domain::node_plans::edge_plan(&fixture.sim.state, "test");
+        plan.routes.values().map(|route| route.is_stopped).collect::<Vec<_>>()
+    };
+    fixture.stop(&["worker"]);
+    assert_eq!(is_stopped(&fixture), [false]);
+    fixture.stop(&[]);
+    assert_eq!(is_stopped(&fixture), [true]);
+    let before = fixture.sim.state.edge_generation;
+    let processes = std::collections::BTreeSet::new();
+    fixture.sim.ok(Command::Deploy(DeployCommand::Start { env: fixture.env, processes }));
+    assert_eq!(is_stopped(&fixture), [false]);
+    assert!(fixture.sim.state.edge_generation > before, "edges learn it before an instance is ready");
+}

@@ -23,6 +23,8 @@ pub enum Refusal {
     TooManyGuesses,
     #[error("This app is closed until its owner sets its password.")]
     NoPassword,
+    #[error("This app is stopped until its owner starts it again.")]
+    Stopped,
     #[error("This server is not a forward proxy.")]
     Connect,
     #[error("The request body did not arrive in time.")]
@@ -53,7 +55,7 @@ impl Refusal {
             Self::NotAllowed => StatusCode::FORBIDDEN,
             Self::Unauthorized => StatusCode::UNAUTHORIZED,
             Self::TooManyGuesses => StatusCode::TOO_MANY_REQUESTS,
-            Self::NoPassword => StatusCode::SERVICE_UNAVAILABLE,
+            Self::NoPassword | Self::Stopped => StatusCode::SERVICE_UNAVAILABLE,
             Self::Connect => StatusCode::NOT_IMPLEMENTED,
             Self::SlowClient => StatusCode::REQUEST_TIMEOUT,
             Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
@@ -106,7 +108,7 @@ pub fn refusal(refusal: Refusal, id: &HeaderValue, form: Form) -> Response<Downl
     };
     *response.status_mut() = status;
     response.headers_mut().insert(REQUEST_ID, id.clone());
-    if status == StatusCode::SERVICE_UNAVAILABLE {
+    if status == StatusCode::SERVICE_UNAVAILABLE && refusal != Refusal::Stopped {
         response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
     }
     if refusal == Refusal::Unauthorized {

@@ -183,6 +183,10 @@ fn admit(mut request: InProgress, id: &HeaderValue, head: &Parts) -> Result<Admi
     let route = route.ok_or(Refusal::NoRoute)?;
     // This comes after the redirect to HTTPS, so that no browser is asked to send a password in the clear.
     basic_auth::check(client, route, &head.headers)?;
+    if route.is_stopped && route.backends.is_empty() {
+        route.counters.count_response(Refusal::Stopped.status().as_u16());
+        return Err(Refusal::Stopped);
+    }
     Ok(Admitted::Routed(Exchange::new(request, id.clone(), route, head, &origin), origin))
 }
 

@@ -143,6 +143,16 @@ async fn password_guards_its_route_and_does_not_reach_the_app() {
 }
 
 #[tokio::test]
+async fn stopped_app_has_a_page_of_its_own() {
+    let stopped = EdgeRoute { is_stopped: true, ..route("a.shop.test/stopped", &[]) };
+    let site = site(vec![route(HOST, &[]), stopped]).await;
+    let down = curl(&site, 1, HOST, &[]).await.to_lowercase();
+    let stopped = curl(&site, 1, "a.shop.test/stopped", &[]).await.to_lowercase();
+    assert!(down.contains("503 service unavailable") && down.contains("retry-after"), "{down}");
+    assert!(stopped.contains("503 service unavailable") && !stopped.contains("retry-after"), "{stopped}");
+}
+
+#[tokio::test]
 async fn guesses_are_limited_and_acme_challenges_need_no_password() {
     let routes = vec![with_password(route(HOST, &[&mirror(1).await]))];
     let site = site(routes.clone()).await;
