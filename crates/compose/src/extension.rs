@@ -51,6 +51,12 @@ fn is_literal(text: &str) -> bool {
     is_decimal || is_integer || text == "true" || text == "false"
 }
 
+/// The reference to a secret, if that is all of a text.
+fn sole_secret(text: &str) -> Option<&str> {
+    let reference = text.strip_prefix(MARK)?.strip_suffix(MARK)?;
+    (reference.starts_with("secrets.") && !reference.contains(MARK)).then_some(reference)
+}
+
 /// The routes that `x-holdfast` at the top has.
 fn top_routes(project: &Project) -> &[Node] {
     project.root.get(EXTENSION).map(|own| own.items_of("routes")).unwrap_or_default()
@@ -196,7 +202,12 @@ impl Translator<'_> {
         match &node.value {
             Value::Null => None,
             Value::Invalid(_) => self.plain(node).map(Toml::Text),
-            Value::Text(text) if text.contains(MARK) => Some(Toml::Template(text.clone())),
+            Value::Text(text) if text.contains(MARK) => {
+                let secret = sole_secret(text).filter(|_| path.ends_with(&["basic_auth", "secret"]));
+                Some(
+                    secret.map_or_else(|| Toml::Template(text.clone()), |it| Toml::SecretName(it.to_owned())),
+                )
+            }
             Value::Text(text) if is_literal(text) && !takes_text(path) => Some(Toml::raw(text)),
             Value::Text(text) => Some(Toml::text(text)),
             Value::List(items) => {

@@ -197,6 +197,7 @@ impl Translator<'_> {
         match value {
             Toml::Raw(text) => text.clone(),
             Toml::Text(text) => quoted(text),
+            Toml::SecretName(reference) => quoted(&self.secrets.route_password(reference)),
             Toml::Template(text) => {
                 let hidden = self.secrets.hide_within(owner, text);
                 self.with_references(&hidden)

@@ -30,6 +30,8 @@ pub(crate) struct Secrets {
     pub values: BTreeMap<SecretKey, String>,
     /// Those that the server generates, each with its format.
     pub generated: BTreeMap<SecretKey, Option<&'static str>>,
+    /// The secrets that the manifest names without a reference: the passwords of routes.
+    of_routes: BTreeSet<SecretKey>,
     /// The name that each value was found under. Its key in `values` has a number if another value had that name first.
     found_as: BTreeMap<SecretKey, SecretKey>,
     /// The name in the manifest of each key of `values`, once [`Self::settle_names`] has chosen it.
@@ -189,8 +191,16 @@ impl Secrets {
         self.settled.get(key).unwrap_or(key)
     }
 
-    /// Forgets the secrets that the manifest does not name.
-    pub fn keep_only(&mut self, named: &BTreeSet<SecretKey>) {
+    /// The name in the manifest of the secret in a reference, which is the password of a route.
+    pub fn route_password(&mut self, reference: &str) -> String {
+        let name = self.settled_reference(reference).trim_start_matches("secrets.").to_owned();
+        self.of_routes.extend(name.parse::<SecretKey>().ok());
+        name
+    }
+
+    /// Forgets the secrets that the manifest neither refers to nor has as the password of a route.
+    pub fn keep_only(&mut self, referenced: &BTreeSet<SecretKey>) {
+        let named: BTreeSet<SecretKey> = referenced.union(&self.of_routes).cloned().collect();
         self.generated.retain(|name, _| named.contains(name));
         self.values.retain(|key, _| {
             let name = self.settled.get(key).unwrap_or(key);

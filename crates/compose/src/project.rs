@@ -85,6 +85,11 @@ impl Translator<'_> {
         if input.env_files.is_empty() {
             self.read_dot_env(&input.directory);
         }
+        for name in ["COMPOSE_ENV_FILES", "COMPOSE_DISABLE_ENV_FILE"] {
+            if let Some(at) = self.variables.of_files.get(name).map(|node| node.at.clone()) {
+                self.note(&at, format!("as in Compose, {name} counts only in the shell; or use --env-file"));
+            }
+        }
     }
 
     /// Finds the value of `${COMPOSE_PROJECT_NAME}`, which Compose sets before it reads the rest of the files.

@@ -399,3 +399,22 @@ fn name_of_a_volume_is_its_identity() {
         + "volumes: { a: { name: one }, b: { name: one } }";
     assert_eq!(output(&[("compose.yaml", &compose)], &[]).matches("[[volumes]]").count(), 1);
 }
+
+#[test]
+fn password_of_a_route_comes_from_a_variable() {
+    let route = "{ host: shop.test, basic_auth: { user: team, secret: '${SITE_PASSWORD}' } }";
+    let compose = web(&format!("ports: ['8080:80']\n    x-holdfast: {{ routes: [{route}] }}"));
+    let files = [("compose.yaml", compose.as_str()), (".env", "SITE_PASSWORD=open-sesame-7")];
+    let translation = run(&files, &[]).expect("valid");
+    check(&translation.text, &["secret = \"SITE_PASSWORD\"", "!open-sesame-7"]);
+    let secrets: Vec<_> = translation.secrets.iter().map(|(name, it)| (name.as_str(), it.as_str())).collect();
+    assert_eq!(secrets, [("SITE_PASSWORD", "open-sesame-7")]);
+}
+
+#[test]
+fn setting_that_counts_only_in_the_shell_gets_a_note() {
+    let compose = web("restart: always");
+    let files = [("compose.yaml", compose.as_str()), (".env", "COMPOSE_ENV_FILES=more.env")];
+    let notes = run(&files, &[]).expect("valid").notes;
+    assert_eq!(notes.iter().filter(|note| note.file == ".env").count(), 1);
+}

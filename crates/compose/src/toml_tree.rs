@@ -14,6 +14,8 @@ pub(crate) enum Toml {
     Words(Vec<String>),
     /// The same for a file, in which only known passwords are hidden.
     Content(String),
+    /// The name of the secret in a reference of the form `secrets.KEY`.
+    SecretName(String),
     List(Vec<Self>),
     Table(Vec<(String, Self)>),
     /// A list with a line for each item.
@@ -40,7 +42,7 @@ impl Toml {
             Self::Words(words) => words.iter().map(String::as_str).collect(),
             Self::Table(entries) => entries.iter().flat_map(|(_, value)| value.templates()).collect(),
             Self::Lines(lines) => lines.iter().flat_map(|line| line.value.templates()).collect(),
-            Self::Raw(_) | Self::Text(_) | Self::List(_) => Vec::new(),
+            Self::Raw(_) | Self::Text(_) | Self::SecretName(_) | Self::List(_) => Vec::new(),
         }
     }
 }

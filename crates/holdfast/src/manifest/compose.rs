@@ -104,6 +104,25 @@ fn named_file(path: &Path) -> Result<File, String> {
     Ok(File { name, text })
 }
 
+/// Reads the files of variables that replace `.env`: those that are `named`, else those that the `shell` lists.
+pub(super) fn read_env_files(
+    named: &[PathBuf],
+    consent: &Consent,
+    shell: impl Fn(&str) -> Option<String>,
+) -> Result<Vec<File>, String> {
+    let mut paths = named.to_vec();
+    if paths.is_empty() {
+        let listed = shell("COMPOSE_ENV_FILES").unwrap_or_default();
+        paths.extend(listed.split(',').filter(|path| !path.is_empty()).map(PathBuf::from));
+    }
+    let disabled = shell("COMPOSE_DISABLE_ENV_FILE").unwrap_or_default().to_lowercase();
+    if paths.is_empty() && ["1", "t", "true"].contains(&disabled.as_str()) {
+        return Ok(vec![File { name: ".env".to_owned(), text: String::new() }]);
+    }
+    paths.iter().for_each(|path| consent.want_named(path));
+    paths.iter().map(|path| named_file(path)).collect()
+}
+
 impl Project {
     /// Opens the named Compose files, or those of the current directory. `home` defaults to the directory of the first.
     pub fn open(named: &[PathBuf], home: Option<&Path>, grants: &Grants) -> Result<Self, String> {
@@ -129,8 +148,7 @@ impl Project {
         let directory = (below.display().to_string(), name);
         let consent = Rc::new(Consent::new(home, grants));
         named.iter().for_each(|path| consent.want_named(path));
-        env_files.iter().for_each(|path| consent.want_named(path));
-        let env_files = env_files.iter().map(|path| named_file(path)).collect::<Result<_, _>>()?;
+        let env_files = read_env_files(env_files, &consent, |name| std::env::var(name).ok())?;
         let mut project = Self { home: home.to_owned(), consent, problem: None, files, env_files, directory };
         if named.is_empty()
             && (lists_files_here() || project.env_files.iter().any(|it| lists_files(&it.text)))

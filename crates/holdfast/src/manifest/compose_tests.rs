@@ -323,3 +323,21 @@ fn compose_file_that_is_newer_than_the_manifest_is_named() {
     manifest.set_modified(std::time::UNIX_EPOCH).expect("set");
     assert_eq!(super::compose::newer_than_manifest(home).as_deref(), Some("compose.yaml"));
 }
+
+#[test]
+fn shell_chooses_the_files_of_variables() {
+    let (_dir, path) = folder("");
+    let listed = path.with_file_name("prod.env");
+    fs::write(&listed, "A=1").expect("written");
+    let project = Project::open(std::slice::from_ref(&path), None, &Grants::default()).expect("a folder");
+    let texts = |named: &[PathBuf], setting: &str, value: &str| -> Vec<String> {
+        let shell = |name: &str| (name == setting).then(|| value.to_owned());
+        let files = super::compose::read_env_files(named, &project.consent, shell).expect("they exist");
+        files.into_iter().map(|file| file.text).collect()
+    };
+    let listed = listed.display().to_string();
+    assert_eq!(texts(&[], "COMPOSE_ENV_FILES", &listed), ["A=1"]);
+    assert_eq!(texts(std::slice::from_ref(&path), "COMPOSE_ENV_FILES", &listed), [""]);
+    assert_eq!(texts(&[], "COMPOSE_DISABLE_ENV_FILE", "true"), [""]);
+    assert!(texts(&[], "COMPOSE_DISABLE_ENV_FILE", "false").is_empty());
+}
