@@ -106,13 +106,17 @@ fn task_line(inventory: &Inventory<'_>, task: &Name) -> Option<Difference> {
     Some(inventory.note(Degraded, fault))
 }
 
-/// For each process, connections to other environments that the firewall has refused.
+/// For each process, the connections that the firewall has refused: to other environments, and to hosts.
 fn refusal_lines(inventory: &Inventory<'_>) -> impl Iterator<Item = Difference> {
-    let refused = inventory.state.instances_of(inventory.env_id).filter_map(|(id, instance)| {
-        let notes = inventory.observed.agent(instance.node)?.notes.get(&id)?;
-        Some((&instance.process, notes.iter().find(|note| note.kind == NoteKind::ConnectionsNotAllowed)?))
-    });
-    refused.collect::<BTreeMap<_, _>>().into_iter().map(move |(process, note)| {
+    let mut all = Vec::new();
+    for kind in [NoteKind::ConnectionsNotAllowed, NoteKind::ConnectionsRefused] {
+        let refused = inventory.state.instances_of(inventory.env_id).filter_map(|(id, instance)| {
+            let notes = inventory.observed.agent(instance.node)?.notes.get(&id)?;
+            Some((&instance.process, notes.iter().find(|note| note.kind == kind)?))
+        });
+        all.extend(refused.collect::<BTreeMap<_, _>>());
+    }
+    all.into_iter().map(move |(process, note)| {
         let detail = note.text.replace(char::is_control, " ");
         let symptom = Symptom::ConnectionsNotAllowed;
         inventory.note(Healthy, EnvFault::Symptom { process: process.clone(), symptom, detail })

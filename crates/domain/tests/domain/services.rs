@@ -177,6 +177,17 @@ fn draining_waits_for_callers_within_bounds() {
 }
 
 #[test]
+fn explain_shows_refused_connections_to_hosts() {
+    let (mut sim, [shop, ..]) = cluster();
+    let env = sim.env("shop", "prod");
+    let (id, _) = sim.state.instances_of(env).next().expect("an instance");
+    let notes = vec![InstanceNote::new(NoteKind::ConnectionsRefused, "192.0.2.1:5432")];
+    sim.agent_status(shop).notes = Arc::new([(id, notes)].into());
+    let lines = plan::explain(&sim.state, env, &sim.observed, sim.now);
+    assert_eq!(lines.iter().map(|line| line.fault.subject()).collect::<Vec<_>>(), ["connections of web"]);
+}
+
+#[test]
 fn explain_shows_refused_connections() {
     let (mut sim, [shop, ..]) = cluster();
     let env = sim.env("shop", "prod");
