@@ -45,8 +45,8 @@ who() { (exec 3<>/dev/tcp/10.77.0.1/80 && printf 'GET /cgi-bin/who HTTP/1.0\r\nH
 eventually says '*from 10.255.255.255*' who
 
 expect "the group of a command" "$(holdfast exec --app web -- sh -c 'cat /proc/self/cgroup' </dev/null)" '0::/exec-*'
-expect "the cap of a run" "$(holdfast run --app web -- sh -c 'cat /sys/fs/cgroup/memory.max' </dev/null)" 67108864
-expect "a call by name" "$(holdfast run --app web -- sh -c 'wget -qO- http://web:8080' </dev/null)" served
+expect "the cap of a run" "$(holdfast run --app web --without-volumes -- sh -c 'cat /sys/fs/cgroup/memory.max' </dev/null)" 67108864
+expect "a call by name" "$(holdfast run --app web --without-volumes -- sh -c 'wget -qO- http://web:8080' </dev/null)" served
 eventually says '*"memory_bytes":[1-9]*' holdfast top --app web --json
 
 key=$(wg show all peers)
