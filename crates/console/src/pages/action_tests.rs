@@ -84,6 +84,23 @@ fn action_maps_to_api_call_and_cli_command() {
 }
 
 #[test]
+fn scale_takes_several_processes() {
+    let form = form(&[
+        ("app", "shop"),
+        ("env", "prod"),
+        ("process", "web"),
+        ("replicas", "3"),
+        ("others", "worker=2 mail=0"),
+    ]);
+    let body = json!({ "process": "web", "replicas": 3, "others": { "worker": 2, "mail": 0 } });
+    assert_eq!(action("scale").request_body(&form), body);
+    assert_eq!(
+        action("scale").command_line(&form),
+        "holdfast scale web=3 --app shop --env prod worker=2 mail=0"
+    );
+}
+
+#[test]
 fn actions_have_unique_keys_and_deletes_need_confirmation() {
     let all: Vec<_> = pages::ACTIONS.iter().flat_map(|(_, actions)| *actions).collect();
     let keys: BTreeSet<_> = all.iter().map(|action| action.key).collect();

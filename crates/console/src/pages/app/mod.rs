@@ -14,7 +14,7 @@ use crate::{
     Console,
     actions::Action,
     components::{self, time},
-    form_fields::{Field, FormData, Kind},
+    form_fields::{Field, FormData, Kind, number},
     forms::Forms,
     layout::{self, Refresh},
     page_context::{ApiResult, PageContext},
@@ -43,10 +43,9 @@ pub(crate) static ACTIONS: &[Action] = &[
     Action::new("scale", "Scale", &routes::SCALE)
         .command("scale {process}={replicas} --app {app} --env {env}")
         .note("Sets the number of instances. A stopped process gets them when it is started.")
-        .fields(&[
-            Field::new("process", "Process", Kind::Choice(&[])),
-            Field::new("replicas", "Instances", Kind::Number),
-        ]),
+        .fields(COUNTS)
+        .body(counts)
+        .arguments(|form| form.get("others").split_whitespace().map(str::to_owned).collect()),
     Action::new("restart", "Restart", &routes::RESTART)
         .command("restart --app {app} --env {env}")
         .note("Replaces all instances, one after the other."),
@@ -61,6 +60,23 @@ pub(crate) static ACTIONS: &[Action] = &[
         .fields(SELECTION)
         .body(selection),
 ];
+
+/// The fields of a scale: one process with its number, and any others.
+const COUNTS: &[Field] = &[
+    Field::new("process", "Process", Kind::Choice(&[])),
+    Field::new("replicas", "Instances", Kind::Number),
+    Field::new("others", "Other processes, as in worker=2 (optional)", Kind::Optional),
+];
+
+/// The body of a scale. The API refuses a word that is not `PROCESS=N`.
+fn counts(form: &FormData) -> Value {
+    let mut body: Value = COUNTS[..2].iter().filter_map(|field| field.json(form)).collect();
+    for word in form.get("others").split_whitespace() {
+        let (process, replicas) = word.split_once('=').unwrap_or((word, ""));
+        body["others"][process] = number(replicas);
+    }
+    body
+}
 
 /// The field that chooses what is stopped or started.
 const SELECTION: &[Field] =
