@@ -164,7 +164,7 @@ pub use system::{
     Live, Ready, RebuildAnswer, VIEW_VERIFY_TIMEOUT, Version, ViewRow, ViewVerdict, ViewVerified, Whoami,
 };
 pub use tasks::{
-    RunCause, RunConfirmRequest, RunRequest, RunRow, RunState, ScheduleRequest, TaskRow, TaskTrigger,
+    RunCause, RunConfirmRequest, RunRequest, RunRow, RunState, TaskRow, TaskSelection, TaskTrigger,
 };
 pub use tokens::{OwnTokenRequest, TokenRequest, TokenRow};
 pub use users::{

@@ -27,7 +27,7 @@ pub struct TaskRow {
 /// The schedule to pause or to resume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct ScheduleRequest {
+pub struct TaskSelection {
     /// The task that has the schedule.
     pub task: Name,
 }

@@ -2,7 +2,7 @@
 
 use crate::exec;
 use holdfast_api::{
-    Page, RunCause, RunConfirmRequest, RunRequest, RunRow, RunState, ScheduleRequest, TaskRow, TaskTrigger,
+    Page, RunCause, RunConfirmRequest, RunRequest, RunRow, RunState, TaskRow, TaskSelection, TaskTrigger,
 };
 use holdfast_domain::{
     Command, DeployCommand, State, plan,
@@ -65,12 +65,12 @@ pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<Page<TaskRow
 }
 
 /// `POST …/schedules/pause`
-pub(crate) async fn pause_schedule(write: Write<ScheduleRequest>, env: EnvironmentRef) -> Result<Command> {
+pub(crate) async fn pause_schedule(write: Write<TaskSelection>, env: EnvironmentRef) -> Result<Command> {
     Ok(Command::Deploy(DeployCommand::PauseSchedule { env: env.id, task: write.body.task }))
 }
 
 /// `POST …/schedules/resume`
-pub(crate) async fn resume_schedule(write: Write<ScheduleRequest>, env: EnvironmentRef) -> Result<Command> {
+pub(crate) async fn resume_schedule(write: Write<TaskSelection>, env: EnvironmentRef) -> Result<Command> {
     Ok(Command::Deploy(DeployCommand::ResumeSchedule { env: env.id, task: write.body.task }))
 }
 

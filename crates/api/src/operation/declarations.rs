@@ -90,10 +90,10 @@ operations! {
     /// Start a stopped environment or some of its processes
     START: Write<crate::ProcessSelection> = write("/v1/orgs/{org}/apps/{app}/envs/{env}/start", Deploy);
     /// Pause the schedule of a task
-    SCHEDULE_PAUSE: Write<crate::ScheduleRequest> =
+    SCHEDULE_PAUSE: Write<crate::TaskSelection> =
         write("/v1/orgs/{org}/apps/{app}/envs/{env}/schedules/pause", Deploy);
     /// Resume the schedule of a task
-    SCHEDULE_RESUME: Write<crate::ScheduleRequest> =
+    SCHEDULE_RESUME: Write<crate::TaskSelection> =
         write("/v1/orgs/{org}/apps/{app}/envs/{env}/schedules/resume", Deploy);
     /// Restart instances
     RESTART: Write<RestartRequest> = write("/v1/orgs/{org}/apps/{app}/envs/{env}/restart", Deploy);

@@ -13,7 +13,7 @@ const GROUPS: [(&str, &str); 5] = [
         "Apps",
         "init apply deploy status open explain ps top logs exec shell run port-forward scale stop start restart rollback releases tasks wait apps envs routes domain dns certs",
     ),
-    ("Data", "config secrets volumes backups"),
+    ("Data", "vars secrets config volumes backups"),
     ("Access", "login logout whoami contexts consent orgs users tokens registries"),
     (
         "Operate",

@@ -8,7 +8,7 @@ use crate::{
 };
 use clap::{Subcommand, ValueEnum};
 use holdfast_api::{
-    Code, Outcome, Problem, RunConfirmRequest, RunRequest, RunRow, RunState, ScheduleRequest, routes,
+    Code, Outcome, Problem, RunConfirmRequest, RunRequest, RunRow, RunState, TaskSelection, routes,
 };
 use holdfast_types::{EventId, InstanceId, Name, limits};
 use tokio::time::Instant;
@@ -102,10 +102,10 @@ pub async fn run(context: &Context, verb: Option<TasksVerb>) -> Result<(), Failu
             context.write(routes::RUN_STOP, &[&env.org, &env.app, &env.env, &id], &()).await?
         }
         TasksVerb::Pause { task } => {
-            context.write(routes::SCHEDULE_PAUSE, &env.names(), &ScheduleRequest { task }).await?
+            context.write(routes::SCHEDULE_PAUSE, &env.names(), &TaskSelection { task }).await?
         }
         TasksVerb::Resume { task } => {
-            context.write(routes::SCHEDULE_RESUME, &env.names(), &ScheduleRequest { task }).await?
+            context.write(routes::SCHEDULE_RESUME, &env.names(), &TaskSelection { task }).await?
         }
         TasksVerb::Confirm { run, outcome } => {
             let outcome = match outcome {
