@@ -31,6 +31,7 @@ const NOT_ADVICE: &[&str] = &[
     // These speak of the program, or of a command that was run before.
     "holdfast \n",
     "holdfast wrote it",
+    "holdfast is up:",
     "holdfast that wrote it",
     "holdfast sends the layout",
     "holdfast backups enable printed",
