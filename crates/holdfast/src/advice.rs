@@ -38,7 +38,8 @@ pub fn with_flags(message: &str, flags: &[(&str, &str)]) -> String {
         let end = range.start + own.len();
         done.push_str(&message[copied..end]);
         copied = end;
-        for (flag, value) in flags.iter().filter(|(flag, _)| own.split(' ').all(|word| word != *flag)) {
+        for (flag, value) in flags.iter().filter(|(flag, _)| own.split([' ', '=']).all(|word| word != *flag))
+        {
             done.push_str(&format!(" {flag} {value}"));
         }
     }
@@ -79,7 +80,7 @@ mod tests {
             ),
             ("holdfast ps lists both", "holdfast ps --app a --env b lists both"),
             ("run `holdfast exec web -- ls -l`", "run `holdfast exec web --app a --env b -- ls -l`"),
-            ("holdfast logs --app other.", "holdfast logs --app other --env b."),
+            ("holdfast logs --app=other.", "holdfast logs --app=other --env b."),
         ] {
             assert_eq!(with_flags(message, &[("--app", "a"), ("--env", "b")]), expected);
         }
