@@ -182,7 +182,7 @@ async fn apply_manifest(
         let manifest = &request.manifest;
         let failed =
             manifest.images().find(|(name, _)| failure.problem.path == Some(manifest.image_path(*name)));
-        let image = failed.map_or(&manifest.image.reference, |(_, reference)| reference);
+        let image = failed.map_or(manifest.image.reference.as_str(), |(_, reference)| reference);
         context.advised(Some(&env.app), with_import(failure, image))
     })?;
     // With JSON standard error has only problems; `--plan` includes the warnings.
