@@ -112,7 +112,7 @@ pub struct SecretValue {
 pub enum Origin {
     /// An apply brought or generated the value.
     Apply,
-    /// A user set the value. `replaced` is the last value that an apply brought: an apply that brings that value again
+    /// A user set or restored the value. `replaced` is the last value that an apply brought: an apply that brings that value again
     /// comes from an unchanged file.
     User { replaced: Option<Box<SecretValue>> },
 }
@@ -399,6 +399,9 @@ impl State {
             None => bundle.current(),
         };
         let mut values = before.map(|version| version.values.clone()).unwrap_or_default();
+        if let Some(current) = bundle.current().filter(|_| back_to.is_some()) {
+            mark_as_set_by_user(&mut values, current);
+        }
         values.retain(|name, _| !unset.contains(name) || set.contains_key(name));
         let by = envelope.actor;
         let at = envelope.at;
@@ -447,6 +450,17 @@ impl State {
         let bundle = self.secrets.bundles.get(&env);
         let served = bundle.into_iter().flat_map(|bundle| bundle.served.values().copied());
         instances.chain(deploys).chain(served).collect()
+    }
+}
+
+/// Makes the values that a user restores remember what the last apply brought, as if the user had set them. Otherwise an
+/// apply of the unchanged file would undo the rollback.
+fn mark_as_set_by_user(restored: &mut BTreeMap<SecretKey, SecretValue>, current: &BundleVersion) {
+    for (name, value) in restored {
+        let Some(applied) = current.values.get(name).and_then(SecretValue::last_applied) else { continue };
+        if value.last_applied().map(|it| it.since) != Some(applied.since) {
+            value.origin = Origin::User { replaced: Some(Box::new(applied.clone())) };
+        }
     }
 }
 

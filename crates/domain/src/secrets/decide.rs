@@ -266,7 +266,7 @@ fn roll_back(state: &State, env: EnvId, to: Option<u32>, context: &Context) -> R
         None if to == 0 => &nothing,
         None => return Err(missing(format!("version {to} of the secrets of {}", state.env_label(env)))),
     };
-    if bundle.current().is_some_and(|current| current.values == *earlier) {
+    if bundle.current().is_some_and(|current| current.values == *earlier || current.back_to == Some(to)) {
         let mut decision = done(Vec::new(), format!("the secrets are already those of version {to}"));
         decision.done.env = Some(env);
         return Ok(decision);

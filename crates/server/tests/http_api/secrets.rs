@@ -662,6 +662,15 @@ async fn unchanged_file_does_not_bring_a_replaced_key_back() {
     set(&api, &[("PASSWORD", "third")]).await.expect("set");
     assert_eq!(apply("second").await, "third");
     assert_eq!(apply("fourth").await, "fourth", "the file has changed it");
+    // A rollback of the secrets counts like setting them.
+    let back =
+        SecretsRollbackRequest { version: Some(api.core.state().secrets.bundles[&api.env()].newest()) };
+    assert_eq!(apply("wrong").await, "wrong");
+    api.write(routes::SECRETS_ROLLBACK, SHOP_PROD, &back).await.expect("back");
+    let again = api.write(routes::SECRETS_ROLLBACK, SHOP_PROD, &back).await.expect("as it is");
+    assert!(again.result.unchanged.is_some(), "{again:?}");
+    assert_eq!(apply("wrong").await, "fourth");
+    assert_eq!(apply("fifth").await, "fifth");
 }
 
 #[tokio::test]
