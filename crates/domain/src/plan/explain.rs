@@ -178,6 +178,12 @@ fn secrets_line(inventory: &Inventory<'_>) -> Option<Difference> {
     }
     let carried = |deploy: &Deploy| deploy.secrets == Some(newest) && deploy.state.is_active();
     let rolling = inventory.env.rolling.and_then(|id| inventory.state.deploys.get(&id));
+    // The line of a failed deploy has the next step for its values too. A restart would give them to the old release.
+    let latest = inventory.env.latest.and_then(|id| inventory.state.deploys.get(&id));
+    let failed = latest.filter(|it| it.state == DeployState::Failed && it.kind != DeployKind::Secrets);
+    if failed.is_some_and(|deploy| deploy.secrets == Some(newest)) {
+        return None;
+    }
     let rollout = match rolling {
         Some(deploy) if carried(deploy) => SecretsRollout::Rolling,
         Some(_) => SecretsRollout::Pending,

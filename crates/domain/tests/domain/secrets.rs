@@ -600,3 +600,26 @@ fn rollback_names_a_replaced_key_and_keeps_it_unless_asked() {
         Undo { restored: [(key("API_KEY"), 1)].into(), ..Undo::default() }
     );
 }
+
+#[test]
+fn failed_apply_with_values_has_one_next_step() {
+    let (mut sim, env) = applied(&[]);
+    set(&mut sim, env, &["API_KEY"]);
+    sim.run(30);
+    let release = sim.state.envs[&env].releases[0];
+    let mut command = preparation(&sim, env, &["API_KEY", "NEW_KEY"], Some(requiring("2", &[])));
+    if let Command::Secrets(SecretsCommand::Prepare(preparation)) = &mut command {
+        preparation.details = VersionDetails::Apply { confirmed: BTreeSet::new() };
+    }
+    sim.ok(command);
+    sim.run_with(40, |state, id| match state.instances[&id].secrets {
+        Some(2) => crashed(Reason::Exited),
+        _ => Change::Ready,
+    });
+    assert_eq!(sim.state.deploys[&sim.latest_deploy(env)].state, DeployState::Failed);
+    assert!(why(&sim, env, "deploy").is_some());
+    assert_eq!(why(&sim, env, "secrets"), None);
+    // The new secret stays, because a volume may have been initialized with it.
+    let undo = Undo::of(&sim.state, env, release, EarlierValues::Leave).expect("known");
+    assert_eq!(undo, Undo { restored: [(key("API_KEY"), 1)].into(), ..Undo::default() });
+}
