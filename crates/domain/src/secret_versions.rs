@@ -4,7 +4,7 @@ pub(crate) mod variables;
 
 use self::variables::{Recipients, Variable, Workloads};
 use crate::{
-    event::{Actor, Envelope, Event, Subject},
+    event::{Actor, DeployKind, Envelope, Event, Subject},
     sealed::{Sealed, Wrapped},
     state::{Deploy, DeployState, Environment, Instance, Release, State},
 };
@@ -323,6 +323,16 @@ impl State {
     pub fn secrets_version(&self, instance: &Instance) -> Option<u32> {
         let newest = self.secrets.bundles.get(&instance.env).map(|bundle| bundle.newest());
         if self.has_secrets_of(instance, instance.release, newest) { newest } else { instance.secrets }
+    }
+
+    /// The version that served before, if the last deploy of an environment has succeeded and changed nothing but secrets
+    /// or variables. None if that change was itself a rollback of them.
+    pub fn secrets_before_last_change(&self, env: EnvId) -> Option<u32> {
+        let found = self.envs.get(&env).filter(|found| !found.is_unsettled())?;
+        let deploy = self.deploys.get(&found.serving?).filter(|it| it.kind == DeployKind::Secrets)?;
+        let bundle = self.secrets.bundles.get(&env)?;
+        let before = *bundle.served.get(&deploy.release)?;
+        (bundle.current()?.back_to.is_none() && Some(before) != deploy.secrets).then_some(before)
     }
 
     /// Whether a route of an environment takes its password from this secret.

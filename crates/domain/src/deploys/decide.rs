@@ -239,7 +239,7 @@ fn rollback(
     let rolling = find(env.rolling);
     let Some(release) = to.or_else(|| state.rollback_target(env)) else {
         let what = format!("environment {}", state.env_label(id));
-        return Err(conflict(what, "at its first release", "roll back"));
+        return Err(conflict(what, "without an earlier release that worked", "roll back"));
     };
     if !env.releases.contains(&release) {
         return Err(missing(format!("release {release} of {}", state.env_label(id))));

@@ -220,8 +220,12 @@ pub fn rollback_hint(state: &State, id: DeployId) -> Option<String> {
         }
         DeployState::Failed => Some(format!("{serves}; holdfast rollback, or fix and apply again")),
         DeployState::Succeeded if deploy.crashes > 0 && env.serving == Some(id) => {
-            let number = state.releases.get(&state.release_before(env)?)?.number;
-            Some(format!("holdfast rollback {number}, or fix and apply again"))
+            if let Some(version) = state.secrets_before_last_change(deploy.env) {
+                Some(format!("holdfast secrets rollback {version}, or set the correct values"))
+            } else {
+                let number = state.releases.get(&state.release_before(env)?)?.number;
+                Some(format!("holdfast rollback {number}, or fix and apply again"))
+            }
         }
         _ => None,
     }?;

@@ -112,6 +112,13 @@ pub(crate) async fn rollback_plan(read: Read<RollbackQuery>, env: EnvironmentRef
     let names = (env.org, &env.record.name, Some(env.id));
     warnings.extend(crate::microvms::warnings(state, &observed, names, &to.manifest));
     warnings.extend(variables::warnings(state, Some(env.id), to.declared(), &to.images));
+    if let Some(command) = secrets_rollback_command(state, &env).filter(|_| read.query.target.is_none()) {
+        warnings.push(format!(
+            "the last deploy changed only secrets or variables, and this rollback goes to another release, number {}. To \
+             undo only that change, run this instead: {command}",
+            to.number
+        ));
+    }
     let undo =
         Undo::of(state, env.id, id, EarlierValues::Leave).map_err(|it| submission::would_be_refused(&it))?;
     let mut changes = manifest_diff::changes(state, Some(&env.record), &to.manifest, &to.images);
@@ -125,6 +132,12 @@ pub(crate) async fn rollback_plan(read: Read<RollbackQuery>, env: EnvironmentRef
     })
 }
 
+/// The command that undoes the last deploy of an environment, if that changed only secrets or variables.
+fn secrets_rollback_command(state: &State, env: &EnvironmentRef) -> Option<String> {
+    let version = state.secrets_before_last_change(env.id)?;
+    Some(format!("holdfast secrets rollback {version} --app {} --env {}", env.app, env.record.name))
+}
+
 /// The release that a rollback deploys.
 fn rollback_target<'a>(
     state: &'a State,
@@ -135,10 +148,15 @@ fn rollback_target<'a>(
     let to = named.or_else(|| state.rollback_target(&env.record));
     to.and_then(|id| Some((id, state.releases.get(&id)?.as_ref()))).ok_or_else(|| {
         let label = state.env_label(env.id);
-        refused(
-            Code::Conflict,
-            format!("environment {label} is at its first release, so it cannot roll back"),
-        )
+        let mut detail = format!(
+            "environment {label} cannot roll back: no earlier release has served, or those that have were rolled back"
+        );
+        let command = secrets_rollback_command(state, env);
+        if command.is_some() {
+            detail.push_str("; its last deploy changed only secrets or variables, and that can be undone");
+        }
+        let releases = || format!("holdfast releases --app {} --env {}", env.app, env.record.name);
+        refused(Code::Conflict, detail).with_hint(command.unwrap_or_else(releases))
     })
 }
 

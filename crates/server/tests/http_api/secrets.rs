@@ -690,3 +690,31 @@ async fn only_plain_variables_are_listed_with_their_values() {
     let request = SecretsRequest { variables: Some(options), ..setting(&[("MODE", "slow")]) };
     assert_eq!(code(api.write(routes::SECRETS_SET, SHOP_PROD, &request).await), Code::NoSuchProcess);
 }
+
+#[tokio::test]
+async fn rollback_after_a_change_of_secrets_names_their_own_rollback() {
+    let api = TestServer::with_master_key().await;
+    let succeed = async |receipt: Receipt| {
+        let deploy = receipt.result.deploy.expect("a deploy");
+        api.submit(Command::Deploy(DeployCommand::StartRolling { deploy })).await;
+        api.submit(Command::Deploy(DeployCommand::CutOver { deploy })).await;
+        api.submit(Command::Deploy(DeployCommand::Succeed { deploy })).await;
+    };
+    let plan = async |target: Option<&str>| {
+        let query = holdfast_api::RollbackQuery { target: target.map(str::to_owned) };
+        api.owner().read_with(routes::ROLLBACK_PLAN, SHOP_PROD, &query).await
+    };
+    succeed(api.apply(IMAGE).await).await;
+    succeed(set(&api, &[("PASSWORD", "good")]).await.expect("set")).await;
+    let hint = refusal(plan(None).await).hint;
+    assert_eq!(hint.as_deref(), Some("holdfast secrets rollback 0 --app shop --env prod"));
+
+    succeed(api.apply("registry.test/shop:2").await).await;
+    assert_eq!(api.core.state().secrets_before_last_change(api.env()), None);
+    succeed(set(&api, &[("PASSWORD", "wrong")]).await.expect("set")).await;
+    for (target, is_advised) in [(None, true), (Some("1"), false)] {
+        let warnings = plan(target).await.expect("planned").warnings;
+        let command = "holdfast secrets rollback 1 --app shop --env prod";
+        assert_eq!(warnings.iter().any(|it| it.ends_with(command)), is_advised, "{warnings:?}");
+    }
+}
