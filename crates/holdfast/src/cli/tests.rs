@@ -96,6 +96,7 @@ const SAMPLES: &[&str] = &[
     "secrets unset API_KEY",
     "secrets history",
     "secrets rollback 2",
+    "secrets rollback --yes",
     "secrets show API_KEY",
     "secrets rotate-key",
     "tokens list",

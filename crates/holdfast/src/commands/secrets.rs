@@ -97,6 +97,9 @@ pub enum SecretsVerb {
         /// The version [default: the previous one]
         #[arg(id = "secrets_version", value_name = "VERSION")]
         version: Option<u32>,
+        /// Accepted like in the rollback of a release, although this command asks nothing
+        #[arg(long, short, hide = true)]
+        yes: bool,
     },
     /// Print the value of a secret; is logged, and needs the scope secrets:reveal, except for the password of a preview's route
     Show { name: SecretKey },
@@ -123,7 +126,7 @@ pub async fn run(context: &Context, verb: Option<SecretsVerb>) -> Result<(), Fai
             let unset = names.into_iter().collect();
             return change(context, &env, SecretsRequest { unset, ..SecretsRequest::default() }).await;
         }
-        SecretsVerb::Rollback { version } => {
+        SecretsVerb::Rollback { version, .. } => {
             let request = SecretsRollbackRequest { version };
             context.write(routes::SECRETS_ROLLBACK, &env.names(), &request).await?
         }
