@@ -112,6 +112,9 @@ pub(crate) async fn rollback_plan(read: Read<RollbackQuery>, env: EnvironmentRef
     let names = (env.org, &env.record.name, Some(env.id));
     warnings.extend(crate::microvms::warnings(state, &observed, names, &to.manifest));
     warnings.extend(variables::warnings(state, Some(env.id), to.declared(), &to.images));
+    if let Some(now) = manifest_diff::target(state, &env.record) {
+        warnings.extend(manifest_diff::lost_protection_warnings(&now.manifest.routes, &to.manifest.routes));
+    }
     if let Some(command) = secrets_rollback_command(state, &env).filter(|_| read.query.target.is_none()) {
         warnings.push(format!(
             "the last deploy changed only secrets or variables, and this rollback goes to another release, number {}. To \

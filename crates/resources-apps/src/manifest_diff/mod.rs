@@ -199,6 +199,33 @@ fn bypass_warnings(routes: &[Route], key: &str, has_key: fn(&Route) -> bool) -> 
     routes.iter().filter_map(warning).collect()
 }
 
+/// The passwords and allowed ranges that are lost when the routes `after` replace those `before`: a route stays without
+/// them, or it is removed and a shorter path of its host leads to the same process.
+pub fn lost_protection_warnings(before: &[Route], after: &[Route]) -> Vec<String> {
+    let is_udp = |route: &Route| matches!(route.key(), Some(RouteMatch::Udp { .. }));
+    let mut warnings = Vec::new();
+    for old in before {
+        let takes_over = |new: &&Route| {
+            (&new.host, new.listen, is_udp(new)) == (&old.host, old.listen, is_udp(old))
+                && (new.path == old.path || new.path.matches(old.path.as_str()))
+        };
+        let successor = after.iter().filter(takes_over).max_by_key(|new| new.path.as_str().len());
+        let Some(new) = successor.filter(|new| new.path == old.path || new.process == old.process) else {
+            continue;
+        };
+        let route = entry(old);
+        if old.basic_auth.is_some() && new.basic_auth.is_none() {
+            warnings.push(format!("the route {route} loses basic_auth, so clients will need no password"));
+        }
+        if old.allow_from.is_some() && new.allow_from.is_none() {
+            warnings.push(format!(
+                "the route {route} loses allow_from, so clients will reach it from every address"
+            ));
+        }
+    }
+    warnings
+}
+
 /// Warnings for the user before applying.
 pub(crate) fn warnings(
     state: &State,
@@ -216,6 +243,7 @@ pub(crate) fn warnings(
         warnings.extend(range_warnings(&manifest.routes));
     }
     let (Some(env), Some(now)) = (env, now) else { return warnings };
+    warnings.extend(lost_protection_warnings(&now.manifest.routes, &manifest.routes));
     warnings.extend(filled_volumes::warnings(&now.manifest, manifest));
     let pairs = manifest.workloads().map(|(name, _)| (now.image_of(name), images.of(name)));
     let moved = pairs.filter(|(old, new)| old.reference == new.reference && old.digest != new.digest);

@@ -1,7 +1,9 @@
 //! The differences between manifests.
 
 use holdfast_api::Difference;
-use holdfast_resources_apps::manifest_diff::{compare, declared_changes, leaves::Flat, range_warnings};
+use holdfast_resources_apps::manifest_diff::{
+    compare, declared_changes, leaves::Flat, lost_protection_warnings, range_warnings,
+};
 use holdfast_types::manifest::{Manifest, Route};
 
 #[test]
@@ -23,6 +25,27 @@ fn warns_of_open_route_around_allowed_ranges() {
     ] {
         let routes: Vec<Route> = serde_json::from_value(json!([admin, other])).expect("routes");
         assert_eq!(range_warnings(&routes).len(), count, "{other}");
+    }
+}
+
+#[test]
+fn warns_when_a_route_loses_its_password_or_ranges() {
+    use serde_json::json;
+    let route = |host: &str, path: &str| json!({ "host": host, "path": path, "process": "web", "port": 80 });
+    let mut with_ranges = route("a.test", "/admin");
+    with_ranges["allow_from"] = json!(["192.0.2.0/24"]);
+    let mut with_both = with_ranges.clone();
+    with_both["basic_auth"] = json!({ "user": "team", "secret": "SITE" });
+    let before: Vec<Route> = serde_json::from_value(json!([with_both])).expect("routes");
+    for (after, count) in [
+        (json!([with_both, route("a.test", "/")]), 0),
+        (json!([with_ranges]), 1),
+        (json!([route("a.test", "/admin")]), 2),
+        (json!([route("a.test", "/")]), 2),
+        (json!([route("b.test", "/admin")]), 0),
+    ] {
+        let routes: Vec<Route> = serde_json::from_value(after.clone()).expect("routes");
+        assert_eq!(lost_protection_warnings(&before, &routes).len(), count, "{after}");
     }
 }
 
