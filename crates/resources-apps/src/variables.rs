@@ -28,7 +28,8 @@ pub(crate) fn process_choices(state: &State, env: EnvId) -> Vec<Name> {
 /// Decides which of the values of a request become variables, and for which processes.
 ///
 /// # Errors
-/// A named process does not exist, or the app has several images and a plain variable has no processes.
+/// A named process does not exist, a plain variable has the name of a secret, or the app has several images and a plain
+/// variable has no processes.
 pub(crate) fn choose(
     state: &State,
     env: Option<EnvId>,
@@ -41,7 +42,15 @@ pub(crate) fn choose(
     check_processes(workloads, &options.processes)?;
     let current = env.and_then(|env| state.secrets.bundles.get(&env)?.current());
     for name in values.keys() {
-        let earlier = current.and_then(|current| current.values.get(name)?.variable.as_ref());
+        let known = current.and_then(|current| current.values.get(name));
+        if options.plain && known.is_some_and(|value| !value.is_plain()) {
+            let detail = format!(
+                "{name} is a secret, and everyone who may read the environment would see it as a variable; if you want \
+                 that, first remove it: holdfast secrets unset {name}"
+            );
+            return Err(refused(Code::Conflict, detail).with_hint(format!("holdfast secrets set {name}")));
+        }
+        let earlier = known.and_then(|value| value.variable.as_ref());
         let recipients = recipients(name, options, workloads, earlier)?;
         variables.extend(
             recipients.map(|recipients| (name.clone(), Variable { is_plain: options.plain, recipients })),

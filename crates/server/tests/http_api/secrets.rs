@@ -686,6 +686,10 @@ async fn only_plain_variables_are_listed_with_their_values() {
     assert_eq!(rows.iter().map(|row| row.value.as_deref()).collect::<Vec<_>>(), [Some("fast"), None]);
     assert!(rows.iter().all(|row| row.processes == [name("web")]), "{rows:?}");
 
+    let options = holdfast_api::VariableOptions { plain: true, processes: Default::default() };
+    let request = SecretsRequest { variables: Some(options), ..setting(&[("TOKEN", "rotated")]) };
+    assert_eq!(code(api.write(routes::SECRETS_SET, SHOP_PROD, &request).await), Code::Conflict);
+
     let options = holdfast_api::VariableOptions { plain: true, processes: [name("other")].into() };
     let request = SecretsRequest { variables: Some(options), ..setting(&[("MODE", "slow")]) };
     assert_eq!(code(api.write(routes::SECRETS_SET, SHOP_PROD, &request).await), Code::NoSuchProcess);
