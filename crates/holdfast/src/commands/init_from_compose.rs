@@ -25,8 +25,8 @@ use std::{
     time::Duration,
 };
 
-/// How long `init` waits for a server to tell which ports are public.
-const LIVE_ROUTES_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long `init` waits for a server to answer one question.
+const SERVER_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default, PartialEq, Eq, Args)]
 pub struct ComposeArgs {
@@ -164,20 +164,84 @@ fn check_default_manifest(global: &Global) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The routes that an app has already, if a server is known and answers soon.
-fn live_routes(global: &Global, app: &Name) -> Option<Deployed> {
+/// The answer to a question, if a server is known and answers soon.
+fn ask_server<T>(global: &Global, question: impl AsyncFnOnce(&Context) -> Option<T>) -> Option<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
-    let status = holdfast_rt::block_on(&runtime, async {
+    let answer = holdfast_rt::block_on(&runtime, async {
         let context = Context::new(global).ok()?;
-        let read = async { context.client.read(routes::ENV, &[&context.org, app, &context.env]).await };
-        tokio::time::timeout(LIVE_ROUTES_TIMEOUT, read).await.ok()?.ok()
+        let asked = question(&context);
+        tokio::time::timeout(SERVER_TIMEOUT, asked).await.ok().flatten()
     });
     runtime.shutdown_background();
+    answer
+}
+
+/// The routes that an app has already, if a server tells.
+fn live_routes(global: &Global, app: &Name) -> Option<Deployed> {
+    let status = ask_server(global, async |context: &Context| {
+        context.client.read(routes::ENV, &[&context.org, app, &context.env]).await.ok()
+    });
     let Deployed { routes, udp_routes, .. } = deployed(status?);
     Some(Deployed { routes, udp_routes, ..Deployed::default() })
 }
 
-/// Writes `holdfast.toml`. It needs no server, and asks one only which published ports are public already.
+/// The names of the secrets and variables that an app has already, if a server tells.
+fn live_secrets(global: &Global, app: &Name) -> Option<BTreeSet<SecretKey>> {
+    let answer = ask_server(global, async |context: &Context| {
+        Some(context.client.read(routes::SECRETS, &[&context.org, app, &context.env]).await)
+    });
+    match answer? {
+        Ok(status) => {
+            let secrets = status.secrets.into_iter().map(|row| row.name);
+            Some(secrets.chain(status.variables.into_iter().map(|row| row.name)).collect())
+        }
+        Err(error) => (error.code() == Some(Code::NotFound)).then(BTreeSet::new),
+    }
+}
+
+/// What the user has to do so that the secrets of a new manifest have values.
+#[derive(Debug, PartialEq, Eq)]
+enum SecretsStep<'a> {
+    /// All of them are set.
+    Nothing,
+    /// None of them is set.
+    SetAll,
+    /// Only these are not set. The files may have retired values for the others.
+    SetOnly(Vec<&'a str>),
+    /// No server has told which are set.
+    Unknown,
+}
+
+impl<'a> SecretsStep<'a> {
+    fn of(names: &[&'a str], live: Option<&BTreeSet<SecretKey>>) -> Self {
+        let Some(live) = live else { return Self::Unknown };
+        let is_missing = |name: &&str| live.iter().all(|known| known.as_str() != *name);
+        let missing: Vec<&'a str> = names.iter().copied().filter(is_missing).collect();
+        match missing.len() {
+            0 => Self::Nothing,
+            count if count == names.len() => Self::SetAll,
+            _ => Self::SetOnly(missing),
+        }
+    }
+
+    fn advice(&self) -> String {
+        const SET_ALL: &str = "the same command with --print-secrets | holdfast secrets set --from -";
+        match self {
+            Self::Nothing => "the environment has all of them already, and keeps its values".to_owned(),
+            Self::SetAll => format!("to set them: {SET_ALL}"),
+            Self::SetOnly(missing) => format!(
+                "the environment has some of them already; to set the others: holdfast secrets set {}",
+                missing.join(" ")
+            ),
+            Self::Unknown => format!(
+                "if this app is deployed, it has them already, and setting them again replaces the values that you have \
+                 set since. For a new app: {SET_ALL}"
+            ),
+        }
+    }
+}
+
+/// Writes `holdfast.toml`. It needs no server, and asks one only which ports are public and which secrets are set already.
 pub fn init(args: &InitArgs, global: &Global) -> Result<(), Failure> {
     let project = open(&args.file, &args.compose, &args.allow.grants())?;
     let path = project.home.join(manifest::HERE);
@@ -219,9 +283,8 @@ pub fn init(args: &InitArgs, global: &Global) -> Result<(), Failure> {
                     "it names secrets, and has none of their values: {}",
                     names.join(", ")
                 ));
-                output::line(
-                    "to set them: the same command with --print-secrets | holdfast secrets set --from -",
-                );
+                let live = live_secrets(global, &loaded.manifest.app);
+                output::line(&SecretsStep::of(&names, live.as_ref()).advice());
             }
             output::line("next: holdfast apply");
         },
@@ -297,4 +360,21 @@ fn with_consent(
 
 fn print_notes(translation: &Translation, global: &Global) {
     translation.notes.iter().for_each(|note| global.form().note(&format!("note: {note}")));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn init_advises_setting_only_the_secrets_that_are_missing() {
+        let step = |live: &[&str]| {
+            let live: BTreeSet<SecretKey> = live.iter().map(|name| name.parse().expect("a name")).collect();
+            SecretsStep::of(&["A", "B"], Some(&live))
+        };
+        assert_eq!(step(&["A", "B", "C"]), SecretsStep::Nothing);
+        assert_eq!(step(&["A"]), SecretsStep::SetOnly(vec!["B"]));
+        assert_eq!(step(&["C"]), SecretsStep::SetAll);
+        assert_eq!(SecretsStep::of(&["A"], None), SecretsStep::Unknown);
+    }
 }
