@@ -20,6 +20,27 @@ const NOT_INHERITED: &str = "command args ports replicas health unique hostname 
 const SHARED_VARIABLES_MIN: usize = 3;
 /// A table that is longer than this gets a line for each key.
 const LINE_CHARS: usize = 100;
+/// The heading of the table that both a template's generated secrets and `x-holdfast` add to.
+const SECRETS: &str = "[secrets]";
+
+/// Adds the keys of `x-holdfast` to a table. Lists and tables of the same name are joined, and the declared entries win.
+fn with_declared_keys(mut table: Table, declared: Option<&Table>) -> Table {
+    for key in declared.into_iter().flat_map(|declared| &declared.keys) {
+        let mut joined = key.clone();
+        let index = table.keys.iter().position(|known| known.name == key.name);
+        let known = index.map(|index| table.keys.remove(index).value);
+        match (&mut joined.value, known) {
+            (Toml::List(items), Some(Toml::List(others))) => items.extend(others),
+            (Toml::Table(entries), Some(Toml::Table(mut others))) => {
+                others.retain(|(name, _)| entries.iter().all(|(own, _)| own != name));
+                entries.extend(others);
+            }
+            _ => {}
+        }
+        table.keys.push(joined);
+    }
+    table
+}
 
 /// The text of one key, in pieces that each end a line.
 #[derive(Clone)]
@@ -102,11 +123,13 @@ impl Translator<'_> {
         }
         // A table may name a secret too, as the password of a route.
         let mut rest = Vec::new();
-        tables.iter().for_each(|table| self.table(table, &mut rest));
+        tables.iter().filter(|table| table.heading != SECRETS).for_each(|table| self.table(table, &mut rest));
         let named: BTreeSet<SecretKey> =
             out.iter().chain(&rest).flat_map(|(text, _)| secret_reference::names(text)).collect();
         self.secrets.keep_only(&named);
-        if let Some(table) = self.secrets_table(at) {
+        let declared = tables.iter().find(|table| table.heading == SECRETS);
+        let generated = self.secrets_table(at).map(|table| with_declared_keys(table, declared));
+        if let Some(table) = generated.or_else(|| declared.cloned()) {
             self.table(&table, &mut out);
         }
         out.extend(rest);
@@ -165,7 +188,7 @@ impl Translator<'_> {
             .filter_map(|(name, format)| Some((name.as_str(), Toml::text((*format)?))))
             .collect();
         keys.extend((!formats.is_empty()).then(|| ("formats", Toml::table(formats))));
-        Some(Table::new("[secrets]", keys, at))
+        Some(Table::new(SECRETS, keys, at))
     }
 
     /// `owner` names the passwords that are found in it.

@@ -418,3 +418,12 @@ fn setting_that_counts_only_in_the_shell_gets_a_note() {
     let notes = run(&files, &[]).expect("valid").notes;
     assert_eq!(notes.iter().filter(|note| note.file == ".env").count(), 1);
 }
+
+#[test]
+fn generated_secrets_of_a_template_join_the_declared_ones() {
+    let compose = web("environment: ['P=$SERVICE_PASSWORD_DB']")
+        + "x-holdfast: { secrets: { generate: [SALT], required: [TLS_KEY] } }";
+    let text = run(&[("compose.yaml", compose.as_str())], &[]).expect("valid").text;
+    assert_eq!(text.matches("[secrets]").count(), 1, "{text}");
+    check(&text, &["generate = [\"SALT\", \"PASSWORD_DB\"]", "required = [\"TLS_KEY\"]"]);
+}
