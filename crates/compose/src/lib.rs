@@ -214,8 +214,6 @@ fn translate_files(mut translator: Translator<'_>) -> Result<Translation, Vec<Me
     let routes = translator.routes(&mut services);
     let mut deploy = toml_tree::Table::new("[deploy]", Vec::new(), &project.at);
     deploy.keys = vec![
-        Key::new("stable", Toml::text("2s"), &project.at)
-            .with("a process without ports or a check is ready after this"),
         Key::new("deadline", Toml::text("20m"), &project.at)
             .with("for all pulls and first starts, one after the other"),
     ];

@@ -427,3 +427,8 @@ fn generated_secrets_of_a_template_join_the_declared_ones() {
     assert_eq!(text.matches("[secrets]").count(), 1, "{text}");
     check(&text, &["generate = [\"SALT\", \"PASSWORD_DB\"]", "required = [\"TLS_KEY\"]"]);
 }
+
+#[test]
+fn instances_must_stay_ready_as_long_as_with_a_manifest() {
+    check(&output(&[("compose.yaml", &web("expose: [8000]"))], &[]), &["[deploy]", "!stable ="]);
+}

@@ -44,6 +44,7 @@ services:
     image: IMAGE
     ports: ['8080:8080']
     command: [sh, -c, 'echo ${GREETING} >/tmp/index.html; exec httpd -f -p 8080 -h /tmp']
+x-holdfast: { deploy: { stable: 2s } }
 ";
 
 const SECRET: &str = "canary-7f3a";

@@ -25,3 +25,6 @@ services:
 volumes:
   museum:
     x-holdfast: { size: 256Mi }
+
+x-holdfast:
+  deploy: { stable: 2s }
