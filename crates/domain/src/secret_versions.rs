@@ -112,8 +112,8 @@ pub struct SecretValue {
 pub enum Origin {
     /// An apply brought or generated the value.
     Apply,
-    /// A user set or restored the value. `replaced` is the last value that an apply brought: an apply that brings that value again
-    /// comes from an unchanged file.
+    /// A user set or restored the value. `replaced` is the last value that an apply brought: an apply that brings that
+    /// value again comes from an unchanged file.
     User { replaced: Option<Box<SecretValue>> },
 }
 
