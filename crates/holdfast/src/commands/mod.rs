@@ -153,10 +153,10 @@ pub enum Daily {
         #[arg(value_name = "PROCESS")]
         processes: Vec<Name>,
     },
-    /// Restart an environment or a process, one instance at a time
-    #[command(after_help = example("restart web"))]
+    /// Restart all processes of an environment; for one of several, use stop and start
+    #[command(after_help = example("restart --env staging"))]
     Restart {
-        /// The process [default: all]
+        /// The process, if the environment has no other
         process: Option<Name>,
     },
     /// Roll back to an earlier release

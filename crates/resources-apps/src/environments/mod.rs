@@ -94,10 +94,12 @@ fn check_only_process(state: &State, env: &EnvironmentRef, process: &Name) -> Re
         [only] if *only == process => Ok(()),
         known if known.contains(&process) => {
             let detail = format!(
-                "{process} cannot be restarted alone: the processes of an environment restart together"
+                "restart replaces the instances of all processes, so it cannot take {process} alone. Stop and start \
+                 {process} instead: it is down in between, and the others keep running"
             );
             let problem = Problem::new(Code::InvalidRequest, detail).with_path("process");
-            Err(problem.with_hint("leave the process out").into())
+            let hint = format!("holdfast stop {process}, then holdfast start {process}");
+            Err(problem.with_hint(hint).into())
         }
         _ => Err(refused(Code::NoSuchProcess, format!("no process {process} in this environment"))),
     }
