@@ -203,13 +203,18 @@ fn ignore_yes(args: &ConfirmArgs) {
 }
 
 fn confirmation_required(explained: &Explained, command: String) -> Failure {
-    let acknowledge =
-        if explained.overrides.is_empty() { "" } else { ", with an --acknowledge for each override above" };
-    let what = format!("confirmation required for {}{acknowledge}; nothing was done", explained.act);
+    let needs = match explained.overrides.len() {
+        0 => String::new(),
+        count => format!(
+            ". It takes a --reason, the token that is printed for that reason, and one --acknowledge for each quoted \
+             text under Overrides above ({count} in all), which you type yourself"
+        ),
+    };
+    let what = format!("confirmation required for {}; nothing was done{needs}", explained.act);
     Failure::new(Code::ConfirmationRequired, what, command)
 }
 
-/// The command that confirms. The user has to add the acknowledgements.
+/// The command that confirms. It has a placeholder for each acknowledgement, because those are typed deliberately.
 fn confirming_command(context: &Context, action: &Action, explained: &Explained) -> String {
     if action.lacks_reason(explained) {
         // This token is of no use, because it is bound to the empty reason.
@@ -222,7 +227,12 @@ fn confirming_command(context: &Context, action: &Action, explained: &Explained)
     if context.names_request() {
         command.push_str(&format!(" --request-id {}", context.intent()));
     }
-    format!("{command} --confirm {}", explained.token)
+    format!("{command}{} --confirm {}", placeholders(explained), explained.token)
+}
+
+/// One `--acknowledge` for each override, without its text.
+fn placeholders(explained: &Explained) -> String {
+    " --acknowledge TEXT".repeat(explained.overrides.len())
 }
 
 /// Has a person type each acknowledgement or, if nothing is overridden, `yes`.
@@ -291,6 +301,9 @@ fn with_command(failure: Failure) -> Failure {
     match failure.problem.code {
         Code::ConfirmationRequired | Code::ConfirmationStale | Code::ConfirmationInvalid => {
             failure.with_hint("the same command without --confirm")
+        }
+        Code::AcknowledgementRequired => {
+            failure.with_hint("the same command with one --acknowledge for each required text, and no other")
         }
         _ => failure,
     }
@@ -373,6 +386,13 @@ mod tests {
         for answers in ["yes\nyes\n", "lose 3 events\n", "lose 3 events\nold one is off \n"] {
             assert_eq!(typed(&act, answers).expect_err("not as asked").exit, 5, "{answers:?}");
         }
+    }
+
+    #[test]
+    fn advised_command_has_a_placeholder_for_each_override() {
+        let act = explained(&[("data_is_kept", "lose auth"), ("data_is_kept", "lose packages")]);
+        assert_eq!(placeholders(&act), " --acknowledge TEXT --acknowledge TEXT");
+        assert_eq!(placeholders(&explained(&[])), "");
     }
 
     #[test]

@@ -473,13 +473,12 @@ fn bounded(fields: &ConfirmationFields) -> Result<()> {
 /// Fails unless every override, and nothing else, is acknowledged, and a required reason is given.
 fn acknowledged(fields: &ConfirmationFields, preview: &ActionPreview) -> Result<()> {
     let wrong = |code, path: &str, detail: String| Err(refused(code, detail).with_path(path.to_owned()));
-    for each in &preview.overrides {
-        if !fields.acknowledge.contains(&each.type_this) {
-            let Override { invariant, type_this } = each;
-            let detail =
-                format!("the action overrides {invariant}; it must be acknowledged with: {type_this}");
-            return wrong(Code::AcknowledgementRequired, "acknowledge", detail);
-        }
+    let missing = preview.overrides.iter().filter(|each| !fields.acknowledge.contains(&each.type_this));
+    let missing: Vec<String> =
+        missing.map(|each| format!("{:?} (overrides {})", each.type_this, each.invariant)).collect();
+    if !missing.is_empty() {
+        let detail = format!("the action must still be acknowledged with: {}", missing.join(", "));
+        return wrong(Code::AcknowledgementRequired, "acknowledge", detail);
     }
     let is_required = |text: &&String| preview.overrides.iter().any(|each| each.type_this == **text);
     if let Some(text) = fields.acknowledge.iter().find(|text| !is_required(text)) {

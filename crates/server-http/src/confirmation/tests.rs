@@ -405,6 +405,20 @@ async fn state_change_is_reported_and_invalidates_token() {
 }
 
 #[tokio::test]
+async fn refusal_names_all_missing_acknowledgements() {
+    let server = ConfirmationServer::start().await;
+    let texts = ["lose auth", "lose packages", "lose cache"];
+    let risks = texts.map(|text| Override { invariant: "data_is_kept".into(), type_this: text.into() });
+    server.target().overrides = risks.to_vec();
+    let token = server.explain("ann", &body()).await.token;
+    let mut partial = body();
+    partial["acknowledge"] = json!([texts[1]]);
+    let refused = server.confirm_with(ACT, "ann", &token, &partial).await.expect_err("two are missing");
+    assert_eq!(refused.code, Code::AcknowledgementRequired);
+    assert_eq!(texts.map(|text| refused.detail.contains(text)), [true, false, true]);
+}
+
+#[tokio::test]
 async fn override_requires_exact_text_and_reason() {
     let server = ConfirmationServer::start().await;
     let risk = Override { invariant: "acked_is_durable".into(), type_this: "lose 3 events".into() };

@@ -303,10 +303,15 @@ fn token(found: &Position) -> String {
 }
 
 fn check_acknowledgements(typed: &[String]) -> Result<(), Failure> {
-    let missing = RISKS.iter().find(|(_, text)| !typed.iter().any(|typed| typed == text));
-    let Some((invariant, text)) = missing else { return Ok(()) };
-    let what = format!("this overrides {invariant}, which was not acknowledged; nothing was done");
-    let hint = format!("the same command with --acknowledge {}", quoted(text));
+    let missing = RISKS.iter().filter(|(_, text)| !typed.iter().any(|typed| typed == text));
+    let (invariants, flags): (Vec<&str>, Vec<String>) =
+        missing.map(|(invariant, text)| (*invariant, format!("--acknowledge {}", quoted(text)))).unzip();
+    if invariants.is_empty() {
+        return Ok(());
+    }
+    let what =
+        format!("this overrides {} without an acknowledgement; nothing was done", invariants.join(" and "));
+    let hint = format!("the same command with {}", flags.join(" "));
     Err(Failure::new(Code::ConfirmationRequired, what, hint))
 }
 
