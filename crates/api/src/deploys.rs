@@ -27,6 +27,9 @@ pub struct ReleaseRow {
     /// The image of each process and task, if any has its own.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub images: BTreeMap<Name, PinnedImage>,
+    /// Whether each process and task has its own image, so that a deploy of an image has to name one of them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_only_own_images: bool,
     /// The time at which the release was created.
     pub created: Timestamp,
     /// The user or token that created it.

@@ -211,7 +211,7 @@ impl Forms {
                         input id=(id) name=(name) type="password" required autocomplete=(which);
                     }
                     Kind::Choice(_) => {
-                        select id=(id) name=(name) {
+                        select id=(id) name=(name) required[self.options(field).first() == Some(&("", CHOOSE))] {
                             @for (option, label) in self.options(field) {
                                 option value=(option) selected[option == value] { (label) }
                             }
@@ -222,6 +222,9 @@ impl Forms {
         }
     }
 }
+
+/// The label of an empty first choice with which a browser does not send the form.
+pub(crate) const CHOOSE: &str = "choose one";
 
 /// A link from a row to the box `#row` with its forms, where the one with the key `open` is unfolded.
 pub(crate) fn row_link(page: &PageContext, row: &str, open: &str, label: &str) -> Markup {

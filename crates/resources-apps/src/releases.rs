@@ -46,6 +46,7 @@ pub(crate) fn row(state: &State, env: &Environment, id: ReleaseId) -> Option<Rel
         number: u64::from(release.number),
         image: release.images.main().clone(),
         images: release.images.by_workload(&release.manifest),
+        has_only_own_images: !release.manifest.runs_app_image(),
         created: release.created,
         author: name_of(state, release.author),
         state: release_state,

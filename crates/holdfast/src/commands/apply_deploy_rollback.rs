@@ -307,6 +307,7 @@ pub async fn deploy(context: &Context, args: DeployArgs) -> Result<(), Failure> 
         )
         .await;
     };
+    check_receiver(&before, args.process.as_ref(), &args.image)?;
     if context.form.is_text() {
         let own = args.process.as_ref().and_then(|name| before.images.get(name));
         let change = Difference {
@@ -323,6 +324,25 @@ pub async fn deploy(context: &Context, args: DeployArgs) -> Result<(), Failure> 
     let done = context.write(routes::DEPLOY, &env.names(), &request).await;
     let done = done.map_err(|failure| with_import(failure, &request.image))?;
     write_progress::finish(context, Some(&env), done).await
+}
+
+/// Refuses an image that no process would get, before a plan is shown for it.
+fn check_receiver(release: &ReleaseRow, process: Option<&Name>, image: &str) -> Result<(), Failure> {
+    let names = release.images.keys().map(Name::as_str).collect::<Vec<_>>().join(", ");
+    let (code, what) = match process {
+        None if release.has_only_own_images => (
+            Code::InvalidRequest,
+            format!("each process has its own image, so name the one that gets this: {names}"),
+        ),
+        // If all run the app's image, the release does not list them, and the server checks the name.
+        Some(name) if !release.images.is_empty() && !release.images.contains_key(name) => (
+            Code::NoSuchProcess,
+            format!("no process or task {name} in this environment; available: {names}"),
+        ),
+        _ => return Ok(()),
+    };
+    let image = holdfast_api::shell::quoted(image);
+    Err(Failure::new(code, what, format!("holdfast deploy --image {image} --process NAME")))
 }
 
 /// The warning if others have the image that one process gives up: a migration would run in the old one.
@@ -434,6 +454,33 @@ mod tests {
             left_behind(&images, &name("web")).expect("a reason")
         );
         assert_eq!(left_behind(&images, &name("db")), None);
+    }
+
+    #[test]
+    fn image_that_no_process_would_get_is_refused_before_the_plan() {
+        let [db, web] = ["db", "web"].map(|text| text.parse::<Name>().expect("valid"));
+        let digest = holdfast_types::Digest::from_sha256([0; 32]);
+        let image = PinnedImage { reference: "postgres:17".into(), digest };
+        let mut release = ReleaseRow {
+            id: holdfast_types::ReleaseId::from_u128(1),
+            number: 1,
+            images: BTreeMap::from([(db.clone(), image.clone())]),
+            image,
+            has_only_own_images: true,
+            created: holdfast_types::Timestamp::from_ms(0),
+            author: String::new(),
+            state: holdfast_api::ReleaseState::RolledBack,
+            failure: None,
+            current: true,
+        };
+        let refusal = |release: &ReleaseRow, process: Option<&Name>| {
+            check_receiver(release, process, "shop:2").err().map(|failure| failure.problem.code)
+        };
+        assert_eq!(refusal(&release, None), Some(Code::InvalidRequest));
+        assert_eq!(refusal(&release, Some(&web)), Some(Code::NoSuchProcess));
+        assert_eq!(refusal(&release, Some(&db)), None);
+        release.has_only_own_images = false;
+        assert_eq!(refusal(&release, None), None);
     }
 
     #[test]

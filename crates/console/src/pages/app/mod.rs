@@ -15,7 +15,7 @@ use crate::{
     actions::Action,
     components::{self, time},
     form_fields::{Field, FormData, Kind, number},
-    forms::Forms,
+    forms::{CHOOSE, Forms},
     layout::{self, Refresh},
     page_context::{ApiResult, PageContext},
     security_headers,
@@ -38,7 +38,7 @@ pub(crate) static ACTIONS: &[Action] = &[
         .note("Deploys the image with the current manifest. A tag is resolved to its digest.")
         .fields(&[
             Field::new("image", "Image", Kind::Text),
-            Field::new("process", "Process", Kind::Choice(&[("", "those with the app's image")])),
+            Field::new("process", "Process", Kind::Choice(&[])),
         ]),
     Action::new("scale", "Scale", &routes::SCALE)
         .command("scale {process}={replicas} --app {app} --env {env}")
@@ -174,6 +174,19 @@ impl AppPage {
         }
     }
 
+    /// The form that deploys an image. If nothing runs the app's image, the user has to choose a process.
+    fn deploy_form(&self) -> Markup {
+        let release = self.status.release.as_ref();
+        let (first, image) = match release {
+            Some(release) if release.has_only_own_images => (CHOOSE, ""),
+            _ => ("those with the app's image", release.map_or("", |it| it.image.reference.as_str())),
+        };
+        let mut names: BTreeSet<&str> = self.status.processes.iter().map(|it| it.process.as_str()).collect();
+        names.extend(release.iter().flat_map(|it| it.images.keys()).map(|name| name.as_str()));
+        let choices = std::iter::once(("", first)).chain(names.into_iter().map(|name| (name, name)));
+        self.forms().choices("process", choices).value("image", image).folded(&self.page, &ACTIONS[..1])
+    }
+
     fn header(&self) -> Markup {
         let page = &self.page;
         let status = &self.status;
@@ -182,8 +195,7 @@ impl AppPage {
         let forms = self
             .forms()
             .choices("process", status.processes.iter().map(|process| (&process.process, &process.process)))
-            .value("replicas", status.processes.first().map_or(1, |process| process.desired))
-            .value("image", status.release.as_ref().map_or("", |release| release.image.reference.as_str()));
+            .value("replicas", status.processes.first().map_or(1, |process| process.desired));
         let is_stopped = status.verdict.health == EnvHealth::Stopped;
         let can_start = is_stopped || status.processes.iter().any(|process| process.desired == 0);
         html! {
@@ -208,7 +220,8 @@ impl AppPage {
                     }
                 }
                 div .toolbar #app-actions data-renewed {
-                    (forms.folded(page, &ACTIONS[..2]))
+                    (self.deploy_form())
+                    (forms.folded(page, &ACTIONS[1..2]))
                     @if page.may(&routes::ROLLBACK) { a .button #rollback-link href=(self.url("/rollback")) { "Roll back" } }
                     @if !is_stopped { (forms.folded(page, &ACTIONS[2..4])) }
                     @if can_start { (forms.folded(page, &ACTIONS[4..])) }
