@@ -295,7 +295,10 @@ pub fn deletion(state: &State, id: VolumeId, force: bool) -> Result<Loss, Reject
     }
     if let Some(process) = attached_to(state, volume) {
         let instead = if volume.is_current() {
-            format!("run holdfast volumes detach {name}, or wait until its instance has stopped")
+            format!(
+                "run holdfast volumes detach {name}, which deploys the app without the volume at once and keeps its \
+                 data, or wait until its instance has stopped"
+            )
         } else {
             "wait until its instance has stopped".to_owned()
         };
@@ -305,7 +308,11 @@ pub fn deletion(state: &State, id: VolumeId, force: bool) -> Result<Loss, Reject
         return Err(restoring(volume, restore));
     }
     if volume.lacks_proven_copy() && !force {
-        let instead = if volume.is_current() {
+        let instead = if volume.is_current() && state.volumes.store_of(volume.org).is_none() {
+            "the org has no backup store. To keep a backup, first run holdfast volumes store set URL; to lose its \
+             data, use --force"
+                .to_owned()
+        } else if volume.is_current() {
             format!(
                 "run holdfast volumes backup {name} and holdfast volumes verify {name}, or lose its data with --force"
             )

@@ -31,6 +31,7 @@ use holdfast_server_http::{
 };
 use holdfast_types::{
     EventId, Name, OrgId, RoleScope, VolumeId,
+    image::Pins,
     manifest::{self, EnvLabel, Manifest},
 };
 use std::sync::Arc;
@@ -219,19 +220,39 @@ pub(crate) async fn attach(write: Write<VolumeAttachRequest>, volume: VolumeRef)
     Ok(deploy_command::command(&write.http, env.org, request, release.images.clone()).await)
 }
 
-/// `POST …/volumes/{volume}/detach`: deploys the current manifest without the volume's entry.
+/// `POST …/volumes/{volume}/detach`: deploys the current manifest without the volume and the folders that fill it.
 pub(crate) async fn detach(write: Write, volume: VolumeName) -> Result<Command> {
     let state = &write.state;
     let VolumeName { env, name, replica, id } = volume;
     check_holds_name(state, id, replica)?;
     let release = current_release(state, &env)?;
-    let mut manifest = release.declared().clone();
-    manifest.volumes.retain(|declared| declared.name != name);
+    let manifest = without_volume(release.declared(), &name);
     if manifest == *release.declared() && state.volumes.named(env.id, &name, replica).is_none() {
         return Err(no_volume(&env, &write.path));
     }
     image_access::check_release(&write.http, &write.caller, env.org, release).await?;
-    Ok(deploy_command::command(&write.http, env.org, changed(&env, manifest)?, release.images.clone()).await)
+    // The images stay pinned. The layers of folders that went with the volume do not.
+    let images = Pins::new(&manifest, |workload, _| release.images.get(workload).clone());
+    Ok(deploy_command::command(&write.http, env.org, changed(&env, manifest)?, images).await)
+}
+
+/// A manifest without a volume and the folders that fill it. Left alone, such a folder would be mounted in the volume's
+/// place, and the app would serve its first files as if they were its data.
+fn without_volume(before: &Manifest, volume: &Name) -> Manifest {
+    let mut after = before.clone();
+    after.volumes.retain(|declared| declared.name != *volume);
+    for (name, workload) in after.workloads_mut() {
+        let (filling, others): (Vec<_>, Vec<_>) = std::mem::take(&mut workload.folders)
+            .into_iter()
+            .partition(|folder| before.volume_filled_by(name, folder).is_some_and(|it| it.name == *volume));
+        // The files of another folder that is mounted inside the volume belong to that folder.
+        let has = |folders: &[manifest::Folder], path: &str| {
+            folders.iter().filter_map(|folder| folder.below(path).map(|_| folder.path.len())).max()
+        };
+        workload.files.retain(|file| has(&filling, &file.path) <= has(&others, &file.path));
+        workload.folders = others;
+    }
+    after
 }
 
 /// A manifest names a volume for all replicas, and means the volume that has the name now.
@@ -270,4 +291,25 @@ fn current_release<'a>(state: &'a State, env: &EnvironmentRef) -> Result<&'a Rel
 fn changed(env: &EnvironmentRef, manifest: Manifest) -> Result<ApplyRequest> {
     deploy_command::check(&manifest)?;
     Ok(ApplyRequest::new(env.record.name.clone(), manifest))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn folder_that_fills_a_volume_is_detached_with_it() {
+        let parse = |text: &str| toml::from_str::<Manifest>(text).expect("a manifest");
+        let before = parse(
+            "app = 'shop'\n[processes.web]\nfolders = [{ path = '/data' }, { path = '/site' }]\n\
+             files = [{ path = '/data/rows', content = 'old' }, { path = '/site/page', content = 'hi' }]\n\
+             [[volumes]]\nname = 'data'\nprocess = 'web'\npath = '/data'\nsize = '1Gi'\n",
+        );
+        let after = parse(
+            "app = 'shop'\n[processes.web]\nfolders = [{ path = '/site' }]\n\
+             files = [{ path = '/site/page', content = 'hi' }]\n",
+        );
+        assert_eq!(without_volume(&before, &"data".parse().expect("a name")), after);
+        assert_eq!(without_volume(&before, &"other".parse().expect("a name")), before);
+    }
 }
