@@ -201,7 +201,12 @@ fn start(
     if let Some(loan) = Loan::of(&new, &state.releases[&new.release].manifest) {
         // Stopping the process and losing what the command writes would both be a surprise.
         if !command.is_empty() && volumes.is_none() {
-            return Err(RunRefusal::VolumesUndecided { process: loan.lender.process.clone() }.into());
+            let process = loan.lender.process.clone();
+            let record = &state.envs[&env];
+            if record.stopped.contains(&process) || state.scale_of(record).get(&process) == Some(&0) {
+                return Err(RunRefusal::VolumesOfStoppedUndecided { process }.into());
+            }
+            return Err(RunRefusal::VolumesUndecided { process }.into());
         }
         loan.check_replicas(state)?;
     }

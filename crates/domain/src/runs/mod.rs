@@ -148,6 +148,10 @@ pub enum RunRefusal {
     )]
     VolumesUndecided { process: Name },
     #[error(
+        "{process} is stopped, and has a volume. To give the volume to the command, add --with-volumes. If the command does not need the volume, add --without-volumes"
+    )]
+    VolumesOfStoppedUndecided { process: Name },
+    #[error(
         "each of the {replicas} replicas of {process} has its own volumes, and a run could change only those of one; use holdfast exec --instance ID -- COMMAND in each instance, or scale {process} to 1"
     )]
     SeveralReplicas { process: Name, replicas: u32 },

@@ -97,3 +97,16 @@ fn command_is_refused_without_a_choice_or_with_several_replicas() {
         Err(Rejection::Run(RunRefusal::SeveralReplicas { replicas: 2, .. }))
     ));
 }
+
+#[test]
+fn command_for_a_stopped_process_is_not_sent_to_an_instance() {
+    let mut fixture = Fixture::with(1, db("1", 1));
+    fixture.scale(0);
+    let undecided = start(&fixture, None);
+    assert!(matches!(
+        fixture.sim.submit(undecided),
+        Err(Rejection::Run(RunRefusal::VolumesOfStoppedUndecided { .. }))
+    ));
+    let with = start(&fixture, Some(RunVolumes::With));
+    fixture.sim.ok(with);
+}
