@@ -329,6 +329,13 @@ fn name_of(text: &str) -> Name {
     name.trim_end_matches('-').parse().unwrap_or_else(|_| "app".parse().expect("a valid name"))
 }
 
+/// The name of the process that a service becomes: `my-db` for `my_db`. There is none if no service can have this name.
+pub fn process_of_service(service: &str) -> Option<Name> {
+    let is_allowed = |char: char| char.is_ascii_alphanumeric() || "._-".contains(char);
+    let has_word = service.contains(|char: char| char.is_ascii_alphanumeric());
+    (has_word && service.chars().all(is_allowed)).then(|| name_of(service))
+}
+
 #[cfg(test)]
 mod tests;
 mod toml_tree;

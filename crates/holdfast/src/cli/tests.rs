@@ -301,6 +301,34 @@ fn global_flags_go_before_and_after_the_command() {
 }
 
 #[test]
+fn processes_can_be_named_as_in_the_compose_file() {
+    let lines = [
+        "exec My_db -- true",
+        "shell My_db",
+        "run My_db -- true",
+        "logs My_db",
+        "logs --process My_db",
+        "open My_db",
+        "restart My_db",
+        "stop My_db",
+        "start My_db",
+        "scale My_db=2",
+        "port-forward My_db 80",
+        "deploy --image a --process My_db",
+        "volumes attach data --process My_db --path /data",
+        "tasks start My_db",
+        "tasks runs My_db",
+    ];
+    for line in lines {
+        let command = |line: &str| format!("{:?}", parsed(&line.split(' ').collect::<Vec<_>>()).command);
+        assert_eq!(command(line), command(&line.replace("My_db", "my-db")));
+    }
+    for bad in ["_", "a/b", "ins_1"] {
+        assert!(Cli::try_parse_from(["holdfast", "stop", bad]).is_err(), "{bad}");
+    }
+}
+
+#[test]
 fn scale_takes_a_process_and_a_number() {
     match parsed(&["scale", "web=3", "worker=2"]).command {
         Command::Daily(Daily::Scale { to }) => {
@@ -310,7 +338,7 @@ fn scale_takes_a_process_and_a_number() {
         }
         other => panic!("{other:?}"),
     }
-    for bad in ["web", "web=", "web=-1", "Web=1", "web=1001"] {
+    for bad in ["web", "web=", "web=-1", "w/b=1", "web=1001"] {
         assert!(Cli::try_parse_from(["holdfast", "scale", bad]).is_err(), "{bad}");
     }
     assert!(Cli::try_parse_from(["holdfast", "scale", "web=0"]).is_ok());

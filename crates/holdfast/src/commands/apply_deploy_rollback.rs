@@ -70,7 +70,7 @@ pub struct DeployArgs {
     #[arg(long, value_name = "REF")]
     pub image: String,
     /// The process or task that gets it [default: those without an image of their own]
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = crate::commands::process_name::parse)]
     pub process: Option<Name>,
     #[command(flatten)]
     pub yes: YesArgs,

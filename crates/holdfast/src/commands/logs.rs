@@ -76,7 +76,7 @@ pub enum Selector {
 fn selector_of(text: &str) -> Result<Selector, String> {
     let selector = match text.parse::<InstanceId>() {
         Ok(instance) => Some(Selector::Instance(instance)),
-        Err(_) => text.parse::<Name>().ok().map(Selector::Process),
+        Err(_) => super::process_name::parse(text).ok().map(Selector::Process),
     };
     selector.ok_or_else(|| {
         "must be the name of a process or the id of an instance; holdfast ps lists both".to_owned()
@@ -92,7 +92,7 @@ pub struct LogsArgs {
     #[arg(skip)]
     pub instance: Option<InstanceId>,
     /// Only print logs of this process
-    #[arg(long)]
+    #[arg(long, value_parser = crate::commands::process_name::parse)]
     pub process: Option<Name>,
     /// Print logs of this release, including instances that were removed
     #[arg(long, value_name = "N")]

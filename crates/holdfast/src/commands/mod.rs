@@ -41,6 +41,7 @@ mod offline;
 mod open_browser;
 mod orgs;
 mod preview_manifest;
+mod process_name;
 mod ps_top;
 mod quotas;
 mod registries;
@@ -99,6 +100,7 @@ pub enum Daily {
     #[command(after_help = example("open admin --env staging"))]
     Open {
         /// The process [default: web, else the first with an HTTP route]
+        #[arg(value_parser = process_name::parse)]
         process: Option<Name>,
     },
     /// Explain the state of a process, an instance or a route
@@ -143,20 +145,21 @@ pub enum Daily {
     #[command(after_help = example("stop --env staging"))]
     Stop {
         /// The processes [default: the whole environment, with its schedules]
-        #[arg(value_name = "PROCESS")]
+        #[arg(value_name = "PROCESS", value_parser = process_name::parse)]
         processes: Vec<Name>,
     },
     /// Start what was stopped, with as many instances as before
     #[command(after_help = example("start worker"))]
     Start {
         /// The processes [default: the whole environment, with its schedules]
-        #[arg(value_name = "PROCESS")]
+        #[arg(value_name = "PROCESS", value_parser = process_name::parse)]
         processes: Vec<Name>,
     },
     /// Restart all processes of an environment; for one of several, use stop and start
     #[command(after_help = example("restart --env staging"))]
     Restart {
         /// The process, if the environment has no other
+        #[arg(value_parser = process_name::parse)]
         process: Option<Name>,
     },
     /// Roll back to an earlier release

@@ -15,7 +15,7 @@ use std::{collections::BTreeMap, io::IsTerminal as _};
 /// Parses `PROCESS=N`.
 pub fn scale_of(text: &str) -> Result<(Name, u32), String> {
     let (process, replicas) = text.split_once('=').ok_or("must be PROCESS=N, as in web=3")?;
-    let process = process.parse().map_err(|error: holdfast_types::ParseError| error.to_string())?;
+    let process = super::process_name::parse(process).map_err(|error| error.to_string())?;
     let replicas = replicas.parse().map_err(|_| format!("{replicas:?} is not a number of instances"))?;
     if replicas > holdfast_types::limits::REPLICAS {
         return Err(format!(

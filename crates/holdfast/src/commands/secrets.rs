@@ -62,7 +62,7 @@ impl FromStr for SecretArgument {
 #[derive(Debug, Args)]
 pub struct ProcessArgs {
     /// Give the value only to this process or task. Can be repeated [default: all, if the app has one image]
-    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = crate::commands::process_name::parse)]
     pub process: Vec<Name>,
 }
 

@@ -1,6 +1,6 @@
 //! `holdfast tasks`: tasks and their runs.
 
-use super::{logs, write::Executed, write_progress};
+use super::{logs, process_name, write::Executed, write_progress};
 use crate::{
     context::{Context, EnvironmentName, WAIT_DEFAULT},
     failure::Failure,
@@ -20,6 +20,7 @@ pub enum TasksVerb {
     /// List the latest runs
     Runs {
         /// Only those of this task or process
+        #[arg(value_parser = process_name::parse)]
         task: Option<Name>,
     },
     /// Print the output of a run
@@ -33,6 +34,7 @@ pub enum TasksVerb {
     /// Run a task now, and wait for its end
     Start {
         /// The task
+        #[arg(value_parser = process_name::parse)]
         task: Name,
     },
     /// Stop a run; it fails, and is not retried
@@ -43,11 +45,13 @@ pub enum TasksVerb {
     /// Pause the schedule of a task; runs that have begun go on
     Pause {
         /// The task
+        #[arg(value_parser = process_name::parse)]
         task: Name,
     },
     /// Resume a paused schedule with its next instant
     Resume {
         /// The task
+        #[arg(value_parser = process_name::parse)]
         task: Name,
     },
     /// Confirm how an unknown run ended, after checking what it did
@@ -131,7 +135,8 @@ async fn find(
         return Ok(id);
     }
     let rows = context.rows(routes::RUNS, &env.names()).await?;
-    let found = rows.iter().find(|row| row.name.as_str() == text && fits(row)).map(|row| row.id);
+    let task = process_name::parse(text).ok();
+    let found = rows.iter().find(|row| task.as_ref() == Some(&row.name) && fits(row)).map(|row| row.id);
     found.ok_or_else(|| {
         Failure::new(Code::NotFound, format!("{env} has no run of {text} that {that}"), runs(env))
     })

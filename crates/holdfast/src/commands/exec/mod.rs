@@ -26,6 +26,7 @@ const ATTACHED_TIMEOUT: DurationMs = DurationMs::from_secs(24 * 3600);
 #[derive(Debug, Args)]
 pub struct ShellArgs {
     /// The process [default: the only one, or web]
+    #[arg(value_parser = crate::commands::process_name::parse)]
     process: Option<Name>,
     /// The instance, as `holdfast ps` lists it [default: a ready one]
     #[arg(long, value_name = "ID")]
@@ -47,6 +48,7 @@ pub struct ExecArgs {
 #[derive(Debug, Args)]
 pub struct RunArgs {
     /// The process or task whose image, variables and limits it gets [default: the only process, or web]
+    #[arg(value_parser = crate::commands::process_name::parse)]
     process: Option<Name>,
     /// Print the id of the run and return; its output goes to its log
     #[arg(long, short)]

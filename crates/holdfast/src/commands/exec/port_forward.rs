@@ -23,6 +23,7 @@ const CONNECTIONS: usize = 256;
 #[derive(Debug, Args)]
 pub struct PortForwardArgs {
     /// The process
+    #[arg(value_parser = crate::commands::process_name::parse)]
     process: Name,
     /// The port in the instance; before it another one for this machine, or 0 for any
     #[arg(value_name = "[LOCAL:]REMOTE", value_parser = ports)]

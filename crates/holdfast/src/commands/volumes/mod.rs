@@ -58,7 +58,7 @@ pub enum VolumesVerb {
         #[command(flatten)]
         volume: VolumeArg,
         /// The process
-        #[arg(long)]
+        #[arg(long, value_parser = crate::commands::process_name::parse)]
         process: Name,
         /// Where it is mounted
         #[arg(long)]
