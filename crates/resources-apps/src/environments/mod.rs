@@ -55,15 +55,21 @@ pub(crate) async fn explain(read: Read, env: EnvironmentRef) -> Result<Explanati
 }
 
 /// `POST …/scale`
-pub(crate) async fn scale(write: Write<ScaleRequest>, env: EnvironmentRef) -> Result<Command> {
+pub(crate) async fn scale(write: Write<ScaleRequest>, env: EnvironmentRef) -> Result<Prepared> {
     let ScaleRequest { process, replicas, others: mut counts } = write.body;
-    if counts.is_empty() {
-        return Ok(Command::Deploy(DeployCommand::Scale { env: env.id, process, replicas }));
-    }
     if counts.insert(process.clone(), replicas).is_some() {
         return Err(refused(Code::InvalidRequest, format!("{process} is named twice; give it one number")));
     }
-    Ok(Command::Deploy(DeployCommand::ScaleTogether { env: env.id, counts }))
+    let warnings = manifest_diff::target(&write.state, &env.record).map_or_else(Vec::new, |release| {
+        let before = write.state.replicas(Some(&env.record), &release.manifest);
+        volumes::warnings::of_scale(&release.manifest, &before, &counts)
+    });
+    let command = if counts.len() == 1 {
+        DeployCommand::Scale { env: env.id, process, replicas }
+    } else {
+        DeployCommand::ScaleTogether { env: env.id, counts }
+    };
+    Ok(Prepared::from(Command::Deploy(command)).with_warnings(warnings))
 }
 
 /// `POST …/stop`

@@ -10,6 +10,7 @@ use holdfast_types::{
     manifest::{self, Manifest},
     volume::DesiredVolume,
 };
+use std::collections::BTreeMap;
 
 /// Warnings before a manifest is applied. `id` is the environment, if it exists.
 pub(crate) fn of_apply(
@@ -177,4 +178,44 @@ pub fn going_with(state: &State, node: NodeId) -> impl Iterator<Item = String> {
         format!("the fenced volume {label} ({id}) is abandoned with its snapshots; its backups stay")
     };
     fenced.take(LISTED_NAMES_MAX).map(|(id, volume)| (id, &volume.label)).map(text)
+}
+
+/// One warning for each process that goes on with fewer replicas, and so no longer serves the volumes of the others.
+pub(crate) fn of_scale(
+    manifest: &Manifest,
+    before: &BTreeMap<Name, u32>,
+    after: &BTreeMap<Name, u32>,
+) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (process, &now) in after {
+        let had = before.get(process).copied().unwrap_or(0);
+        let own = manifest.volumes.iter().filter(|volume| volume.process.as_ref() == Some(process));
+        let left = own.flat_map(|volume| (now..had).map(move |replica| format!("{}.{replica}", volume.name)));
+        let left: Vec<String> = left.collect();
+        // At 0 nothing is served at all, which surprises nobody.
+        if now > 0 && !left.is_empty() {
+            warnings.push(format!(
+                "each replica of {process} has its own data, and that in {} is no longer served. It is kept, and \
+                 comes back with: holdfast scale {process}={had}",
+                left.join(", ")
+            ));
+        }
+    }
+    warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scaling_down_warns_once_of_the_volumes_that_are_left() {
+        let text = "app = 'shop'\n[processes.db]\n[processes.web]\n\
+                    [[volumes]]\nname = 'data'\nprocess = 'db'\npath = '/data'\nsize = '1Gi'\n";
+        let manifest: Manifest = toml::from_str(text).expect("a manifest");
+        let counts =
+            |count: u32| BTreeMap::from(["db", "web"].map(|it| (it.parse::<Name>().expect("a name"), count)));
+        let warned = [0, 1, 3, 4].map(|now| of_scale(&manifest, &counts(3), &counts(now)).len());
+        assert_eq!(warned, [0, 1, 0, 0]);
+    }
 }
