@@ -106,10 +106,17 @@ pub async fn run(context: &Context, verb: Option<TasksVerb>) -> Result<(), Failu
             context.write(routes::RUN_STOP, &[&env.org, &env.app, &env.env, &id], &()).await?
         }
         TasksVerb::Pause { task } => {
-            context.write(routes::SCHEDULE_PAUSE, &env.names(), &TaskSelection { task }).await?
+            let sentence = format!(
+                "The schedule of {task} is paused until you run: holdfast tasks resume {task}{}",
+                env.flags()
+            );
+            let done = context.write(routes::SCHEDULE_PAUSE, &env.names(), &TaskSelection { task }).await?;
+            return report(context, done, &sentence).await;
         }
         TasksVerb::Resume { task } => {
-            context.write(routes::SCHEDULE_RESUME, &env.names(), &TaskSelection { task }).await?
+            let sentence = format!("The schedule of {task} is no longer paused.");
+            let done = context.write(routes::SCHEDULE_RESUME, &env.names(), &TaskSelection { task }).await?;
+            return report(context, done, &sentence).await;
         }
         TasksVerb::Confirm { run, outcome } => {
             let outcome = match outcome {
@@ -121,6 +128,15 @@ pub async fn run(context: &Context, verb: Option<TasksVerb>) -> Result<(), Failu
         }
     };
     write_progress::print_receipt(context, done).await
+}
+
+/// Prints the receipt of a write and, for a person, what holds now.
+async fn report(context: &Context, done: Executed, sentence: &str) -> Result<(), Failure> {
+    write_progress::print_receipt(context, done).await?;
+    if context.form.is_text() {
+        output::line(sentence);
+    }
+    Ok(())
 }
 
 /// The run with this id, or the newest run of this task that fits.

@@ -275,7 +275,7 @@ impl Context {
     pub fn app(&self) -> Result<Name, Failure> {
         self.app.clone().ok_or_else(|| {
             Failure::usage(
-                "no app is selected, and there is no ./holdfast.toml",
+                "no app is selected, and this directory has no holdfast.toml or Compose file that names one",
                 "add --app NAME (holdfast apps lists them)",
             )
         })
