@@ -119,6 +119,7 @@ fn deploy(writer: &mut Writer, app: &mut App, nodes: &[NodeId]) {
         kind: DeployKind::Apply,
         deadline,
         attempts: 3,
+        only: None,
     });
     let request = RequestId::from_parts(writer.now, writer.next_random());
     let verdict =

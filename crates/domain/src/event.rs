@@ -243,6 +243,8 @@ pub enum Event {
         kind: DeployKind,
         deadline: Timestamp,
         attempts: u32,
+        /// The process that a restart replaces, if it does not replace all.
+        only: Option<Name>,
     },
     /// The first instances of the deploy are being placed.
     DeployRolling {

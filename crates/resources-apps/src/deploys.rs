@@ -117,6 +117,7 @@ fn from_view(kept: &holdfast_domain::view::DeployRow) -> Deploy {
         env: kept.env,
         release: kept.release,
         kind: kept.kind,
+        only: None,
         state: kept.state,
         started: started(kept),
         deadline: kept.deadline,

@@ -109,7 +109,7 @@ fn setup_events(at: Timestamp) -> Vec<Event> {
     events.push(Event::ReleaseAvailable { release });
     let kind = DeployKind::Apply;
     let deadline = at.plus(DurationMs::from_secs(86_400));
-    events.push(Event::DeployStarted { deploy, env, release, kind, deadline, attempts: 3 });
+    events.push(Event::DeployStarted { deploy, env, release, kind, deadline, attempts: 3, only: None });
     events
 }
 

@@ -17,7 +17,7 @@ use crate::{
         decide::{RouteRequest, changed_routes, new_routes, reverted_routes},
         ports::Ports,
     },
-    runs::deploy_tasks,
+    runs::{RunRefusal, deploy_tasks},
     secret_versions::schedule,
     state::{Deploy, DeployState, Environment, ReleaseState, RouteState, State},
 };
@@ -42,6 +42,9 @@ pub(crate) fn decide(
         DeployCommand::PauseSchedule { env, task } => stops::pause_schedule(state, *env, task),
         DeployCommand::ResumeSchedule { env, task } => stops::resume_schedule(state, *env, task),
         DeployCommand::Restart { env, ports } => restart(state, *env, ports, context),
+        DeployCommand::RestartProcess { env, process, ports } => {
+            restart_process(state, *env, process, ports, context)
+        }
         DeployCommand::Rollback { env, release, ports } => rollback(state, *env, *release, ports, context),
         DeployCommand::StartRolling { deploy } => start_rolling(state, *deploy),
         DeployCommand::CutOver { deploy } => cut_over(state, *deploy),
@@ -112,7 +115,7 @@ fn apply(state: &State, request: ApplyRequest<'_>, context: &Context) -> Result<
         });
     }
     if let Some(found) = existing {
-        requirements::room(state, env, found, draft.spec(), DeployKind::Apply)?;
+        requirements::room(state, env, found, draft.spec(), DeployKind::Apply, None)?;
     }
     deploy_tasks::check(state, env, (release, manifest), DeployKind::Apply)?;
     stops::check_tasks(state, env, release, manifest)?;
@@ -153,8 +156,20 @@ pub(crate) fn start(
         kind,
         deadline,
         attempts: manifest.deploy.attempts,
+        only: None,
     });
     deploy
+}
+
+/// Rejects a process that a manifest does not have.
+fn check_process(manifest: Option<&Manifest>, process: &Name) -> Result<(), Rejection> {
+    if manifest.is_some_and(|manifest| manifest.processes.contains_key(process)) {
+        return Ok(());
+    }
+    let known: Vec<&str> =
+        manifest.iter().flat_map(|manifest| manifest.processes.keys()).map(Name::as_str).collect();
+    let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
+    Err(Rejection::NoSuchProcess { process: process.clone(), known })
 }
 
 /// Another number of instances of one process.
@@ -163,12 +178,7 @@ fn scale(state: &State, id: EnvId, process: &Name, replicas: u32) -> Result<Deci
     let target = env.target().and_then(|deploy| state.deploys.get(&deploy));
     let manifest =
         target.and_then(|deploy| state.releases.get(&deploy.release)).map(|release| &release.manifest);
-    if !manifest.is_some_and(|manifest| manifest.processes.contains_key(process)) {
-        let known: Vec<&str> =
-            manifest.iter().flat_map(|manifest| manifest.processes.keys()).map(Name::as_str).collect();
-        let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
-        return Err(Rejection::NoSuchProcess { process: process.clone(), known });
-    }
+    check_process(manifest.map(Box::as_ref), process)?;
     at_most(format!("replicas of {process}"), replicas, limits::REPLICAS)?;
     if replicas > 1 && State::declares_unique(state.release_of(env.target()), process) {
         return Err(conflict(format!("process {process}"), "unique", "have more than one instance"));
@@ -221,7 +231,39 @@ fn restart(state: &State, id: EnvId, ports: &Ports, context: &Context) -> Result
         return Err(conflict(what, "not deployed yet", "restart"));
     };
     stops::check_not_stopped(state, id, "restart")?;
-    redeploy(state, Redeploy { id, env, release: wanted.release, kind: DeployKind::Restart }, ports, context)
+    let request = Redeploy { id, env, release: wanted.release, kind: DeployKind::Restart, only: None };
+    redeploy(state, request, ports, context)
+}
+
+/// Replaces the instances of one process. Those of others stay, unless they lack the newest secrets.
+fn restart_process(
+    state: &State,
+    id: EnvId,
+    process: &Name,
+    ports: &Ports,
+    context: &Context,
+) -> Result<Decision, Rejection> {
+    let env = find_env(state, id)?;
+    let manifest = state.release_of(env.target()).map(|release| release.manifest.as_ref());
+    check_process(manifest, process)?;
+    if manifest.is_some_and(|manifest| manifest.processes.len() == 1) {
+        return restart(state, id, ports, context);
+    }
+    if env.stopped.contains(process) {
+        let start = state.start_command(id, &[process]);
+        return Err(
+            RunRefusal::Stopped { what: process.to_string(), cannot: "restart".to_owned(), start }.into()
+        );
+    }
+    // It would supersede that deploy, which might then never replace the instances of the other processes.
+    let Some(serving) = env.serving.filter(|_| env.rolling.is_none()).and_then(|it| state.deploys.get(&it))
+    else {
+        let what = format!("environment {}", state.env_label(id));
+        return Err(conflict(what, "in a deploy", "restart one process until that has ended"));
+    };
+    let request =
+        Redeploy { id, env, release: serving.release, kind: DeployKind::Restart, only: Some(process) };
+    redeploy(state, request, ports, context)
 }
 
 /// Back to a release: the named one; else what serves, if something newer is under way or has
@@ -256,7 +298,7 @@ fn rollback(
         decision.done = Done { app, env: Some(id), release: Some(release), deploy, ..decision.done };
         return Ok(decision);
     }
-    redeploy(state, Redeploy { id, env, release, kind: DeployKind::Rollback }, ports, context)
+    redeploy(state, Redeploy { id, env, release, kind: DeployKind::Rollback, only: None }, ports, context)
 }
 
 /// An existing release to deploy again.
@@ -265,6 +307,8 @@ struct Redeploy<'a> {
     env: &'a Environment,
     release: ReleaseId,
     kind: DeployKind,
+    /// The process that a restart replaces, if it does not replace all.
+    only: Option<&'a Name>,
 }
 
 fn redeploy(
@@ -273,7 +317,7 @@ fn redeploy(
     ports: &Ports,
     context: &Context,
 ) -> Result<Decision, Rejection> {
-    let Redeploy { id, env, release, kind } = request;
+    let Redeploy { id, env, release, kind, only } = request;
     let known = state.releases.get(&release).ok_or_else(|| missing(format!("release {release}")))?;
     if let Some(app) = state.apps.get(&env.app) {
         // A restart binds nothing that is not bound now.
@@ -285,15 +329,19 @@ fn redeploy(
     let routes = RouteRequest { org, env: id, env_name: &env.name, manifest: &known.manifest, ports, kind };
     let mut events = new_routes(state, routes, context)?;
     Tenant { org, app: env.app, env: id }.check(state, &events, ports.range, context.actor)?;
-    requirements::room(state, id, env, known.spec(), kind)?;
+    requirements::room(state, id, env, known.spec(), kind, only)?;
     deploy_tasks::check(state, id, (release, &known.manifest), kind)?;
     let deploy = start(state, id, release, &known.manifest, kind, &mut events, context);
+    if let Some(Event::DeployStarted { only: restarted, .. }) = events.last_mut() {
+        *restarted = only.cloned();
+    }
     events.extend(schedule(state, id, &known.manifest, deploy));
     let word = match kind {
         DeployKind::Rollback => "rolling back to",
         DeployKind::Restart | DeployKind::Apply | DeployKind::Secrets => "restarting",
     };
-    let summary = format!("{word} release {}", known.number);
+    let part = only.map(|process| format!("{process} of ")).unwrap_or_default();
+    let summary = format!("{word} {part}release {}", known.number);
     let done = Done {
         summary,
         app: Some(env.app),

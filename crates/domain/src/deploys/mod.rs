@@ -91,6 +91,8 @@ pub enum DeployCommand {
     ResumeSchedule { env: EnvId, task: Name },
     /// Replaces all instances by new ones of the same release.
     Restart { env: EnvId, ports: Ports },
+    /// Replaces the instances of one process, and keeps those of the others.
+    RestartProcess { env: EnvId, process: Name, ports: Ports },
     /// Goes back to the named release; without one to what serves, if something newer is under way or has
     /// failed, else to the release promoted before it.
     Rollback { env: EnvId, release: Option<ReleaseId>, ports: Ports },

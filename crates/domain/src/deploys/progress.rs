@@ -36,10 +36,12 @@ impl State {
         newest.map_or_else(Strategy::default, |release| release.manifest.deploy.strategy)
     }
 
-    /// Whether an instance is as a deploy would place it now, so that it need not be replaced. A restart replaces all.
+    /// Whether an instance is as a deploy would place it now, so that it need not be replaced. A restart replaces all,
+    /// or all of one process.
     pub fn is_as_of(&self, instance: &Instance, id: DeployId) -> bool {
         let Some(deploy) = self.deploys.get(&id) else { return false };
-        let restarts = deploy.kind == DeployKind::Restart && deploy.state.is_active();
+        let is_meant = deploy.only.as_ref().is_none_or(|only| *only == instance.process);
+        let restarts = deploy.kind == DeployKind::Restart && deploy.state.is_active() && is_meant;
         let alike = || {
             let releases = [instance.release, deploy.release].map(|release| self.releases.get(&release));
             let [Some(one), Some(other)] = releases else { return false };
@@ -115,11 +117,12 @@ impl State {
 
     fn step_environment(&mut self, envelope: &Envelope) {
         match &envelope.event {
-            Event::DeployStarted { deploy, env, release, kind, deadline, attempts } => {
+            Event::DeployStarted { deploy, env, release, kind, deadline, attempts, only } => {
                 let made = Deploy {
                     env: *env,
                     release: *release,
                     kind: *kind,
+                    only: only.clone(),
                     state: DeployState::Started,
                     started: envelope.at,
                     deadline: *deadline,

@@ -16,13 +16,14 @@ use holdfast_types::{
 use std::sync::Arc;
 
 /// Rejects a rolling deploy whose new instances fit only in place of the old ones: it would wait for ever. If
-/// they fit nowhere, the deploy waits for a node.
+/// they fit nowhere, the deploy waits for a node. `only` is the process of a restart that does not replace all.
 pub(crate) fn room(
     state: &State,
     id: EnvId,
     env: &Environment,
     spec: ReleaseSpec<'_>,
     kind: DeployKind,
+    only: Option<&Name>,
 ) -> Result<(), Rejection> {
     let manifest = spec.manifest;
     let recreates = kind != DeployKind::Apply && state.strategy(env) == Strategy::Recreate;
@@ -46,7 +47,8 @@ pub(crate) fn room(
             continue;
         }
         let is_kept = |found: &Instance| {
-            let release = state.releases.get(&found.release).filter(|_| kind != DeployKind::Restart);
+            let restarts = kind == DeployKind::Restart && only.is_none_or(|only| only == name);
+            let release = state.releases.get(&found.release).filter(|_| !restarts);
             release.is_some_and(|own| has_same_spec(own.spec(), spec, name))
         };
         let is_replaced = |found: &Instance| found.env == id && found.process == *name && !is_kept(found);

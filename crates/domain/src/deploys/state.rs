@@ -69,6 +69,8 @@ pub struct Deploy {
     pub env: EnvId,
     pub release: ReleaseId,
     pub kind: DeployKind,
+    /// The process that a restart replaces, if it does not replace all.
+    pub only: Option<Name>,
     pub state: DeployState,
     /// The time at which the deploy was decided.
     pub started: Timestamp,

@@ -101,7 +101,8 @@ impl View for DeployHistory {
 
 impl DeployHistory {
     fn start(&mut self, envelope: &Envelope) {
-        let Event::DeployStarted { deploy, env, release, kind, deadline, attempts } = envelope.event else {
+        let Event::DeployStarted { deploy, env, release, kind, deadline, attempts, .. } = envelope.event
+        else {
             return;
         };
         let state = DeployState::Started;

@@ -126,7 +126,7 @@ fn of_secrets() -> Vec<Event> {
     let unset = [secret("C")].into();
     let release = ReleaseId::from_u128(5);
     let kind = DeployKind::Secrets;
-    let started = Event::DeployStarted { deploy, env, release, kind, deadline: AT, attempts: 3 };
+    let started = Event::DeployStarted { deploy, env, release, kind, deadline: AT, attempts: 3, only: None };
     let events = [
         SecretEvent::KeyMade { env: None, key: key.clone() },
         SecretEvent::KeyWrapped { env: Some(env), key },
@@ -457,7 +457,8 @@ fn every_event() -> Vec<Event> {
         DeployFailure::Superseded { by: deploy },
     ];
     events.extend(failures.map(|failure| Event::DeployFailed { deploy, failure }));
-    let started = |kind| Event::DeployStarted { deploy, env, release, kind, deadline: AT, attempts: 3 };
+    let started =
+        |kind| Event::DeployStarted { deploy, env, release, kind, deadline: AT, attempts: 3, only: None };
     events.extend([DeployKind::Apply, DeployKind::Rollback, DeployKind::Restart].map(started));
     events.extend([host, RouteMatch::Tcp { listen: 5432 }].map(|matches| {
         let process = Some(process.clone());

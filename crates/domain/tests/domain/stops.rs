@@ -125,6 +125,27 @@ fn stopped_environment_refuses_restart_and_migration() {
 }
 
 #[test]
+fn restart_of_one_process_keeps_the_instances_of_the_others() {
+    let mut it = Fixture::new(shop("1"));
+    let env = it.env;
+    let restart =
+        |process| DeployCommand::RestartProcess { env, process: name(process), ports: Ports::default() };
+    let before: Vec<_> = it.sim.state.replicas_of(env).map(|(id, _)| id).collect();
+    it.sim.ok(Command::Deploy(restart("web")));
+    let second = it.sim.submit(Command::Deploy(restart("worker")));
+    assert!(matches!(second, Err(Rejection::Conflict { .. })), "{second:?}");
+    it.sim.run(60);
+    assert_eq!((it.live(), it.health()), ([2, 1], EnvHealth::Healthy));
+    let kept =
+        it.sim.state.replicas_of(env).filter(|(id, instance)| instance.is_live() && before.contains(id));
+    assert_eq!(kept.map(|(_, instance)| instance.process.as_str()).collect::<Vec<_>>(), ["worker"]);
+    assert!(matches!(it.sim.submit(Command::Deploy(restart("db"))), Err(Rejection::NoSuchProcess { .. })));
+    it.stop(&["worker"]);
+    let stopped = it.sim.submit(Command::Deploy(restart("worker")));
+    assert!(matches!(stopped, Err(Rejection::Run(RunRefusal::Stopped { .. }))), "{stopped:?}");
+}
+
+#[test]
 fn held_schedule_neither_fires_nor_misses() {
     let mut hourly = shop("1");
     hourly.tasks.insert(name("report"), Task { schedule: Some("0 * * * *".to_owned()), ..task() });

@@ -155,10 +155,10 @@ pub enum Daily {
         #[arg(value_name = "PROCESS", value_parser = process_name::parse)]
         processes: Vec<Name>,
     },
-    /// Restart all processes of an environment; for one of several, use stop and start
-    #[command(after_help = example("restart --env staging"))]
+    /// Restart an environment or a process, one instance at a time
+    #[command(after_help = example("restart web"))]
     Restart {
-        /// The process, if the environment has no other
+        /// The process [default: all]
         #[arg(value_parser = process_name::parse)]
         process: Option<Name>,
     },

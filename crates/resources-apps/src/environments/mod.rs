@@ -86,29 +86,11 @@ pub(crate) async fn start(write: Write<ProcessSelection>, env: EnvironmentRef) -
 
 /// `POST …/restart`
 pub(crate) async fn restart(write: Write<RestartRequest>, env: EnvironmentRef) -> Result<Command> {
-    if let Some(process) = write.body.process {
-        check_only_process(&write.state, &env, &process)?;
-    }
-    Ok(Command::Deploy(DeployCommand::Restart { env: env.id, ports: ports::now(&write.http) }))
-}
-
-/// All processes of an environment restart together, so one can be named only if there is no other.
-fn check_only_process(state: &State, env: &EnvironmentRef, process: &Name) -> Result<()> {
-    let release = manifest_diff::target(state, &env.record);
-    let known: Vec<&Name> = release.iter().flat_map(|release| release.manifest.processes.keys()).collect();
-    match known.as_slice() {
-        [only] if *only == process => Ok(()),
-        known if known.contains(&process) => {
-            let detail = format!(
-                "restart replaces the instances of all processes, so it cannot take {process} alone. Stop and start \
-                 {process} instead: it is down in between, and the others keep running"
-            );
-            let problem = Problem::new(Code::InvalidRequest, detail).with_path("process");
-            let hint = format!("holdfast stop {process}, then holdfast start {process}");
-            Err(problem.with_hint(hint).into())
-        }
-        _ => Err(refused(Code::NoSuchProcess, format!("no process {process} in this environment"))),
-    }
+    let ports = ports::now(&write.http);
+    Ok(Command::Deploy(match write.body.process {
+        Some(process) => DeployCommand::RestartProcess { env: env.id, process, ports },
+        None => DeployCommand::Restart { env: env.id, ports },
+    }))
 }
 
 /// `GET …/rollback`

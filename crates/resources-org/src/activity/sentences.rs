@@ -138,6 +138,7 @@ fn stop_sentence(event: &StopEvent) -> String {
 /// The sentence of an event whose words depend on its fields.
 fn special(event: &Event, name: &str, next: Option<&Envelope>) -> Option<String> {
     Some(match event {
+        Event::DeployStarted { only: Some(process), .. } => format!("restarted {process} of {name}"),
         Event::DeployStarted { kind, .. } => match kind {
             DeployKind::Apply => format!("deployed {name}"),
             DeployKind::Rollback => format!("rolled back to {name}"),
