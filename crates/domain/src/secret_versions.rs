@@ -252,8 +252,10 @@ impl State {
             // A variable for other processes stays out of the file with all secrets, unless the manifest asks for it.
             let is_for_all = match value.variable.as_ref().map(|variable| &variable.recipients) {
                 None => true,
-                Some(Recipients::App(_)) => {
-                    workloads.places(name) || release.manifest.secrets.required.contains(name)
+                // A value that was set before the first deploy had no processes to be kept for.
+                Some(Recipients::App(own)) => {
+                    workloads.places(name)
+                        || (own.workloads.is_empty() && release.manifest.secrets.required.contains(name))
                 }
                 Some(Recipients::Only(_)) => false,
             };

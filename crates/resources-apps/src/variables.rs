@@ -3,7 +3,7 @@
 use holdfast_api::{Code, Difference, SecretText, VariableOptions};
 use holdfast_domain::{
     State,
-    secrets::{Recipients, Undo, Variable, Workloads},
+    secrets::{OwnImage, Recipients, Undo, Variable, Workloads},
     state::Release,
 };
 use holdfast_server_http::{Result, refused};
@@ -85,12 +85,12 @@ fn recipients(
     if let Some(earlier) = earlier.filter(is_used) {
         return Ok(Some(earlier.recipients.clone()));
     }
-    let Some(workloads) = workloads else { return Ok(Some(Recipients::App(BTreeSet::new()))) };
+    let Some(workloads) = workloads else { return Ok(Some(Recipients::App(OwnImage::default()))) };
     if workloads.places(name) {
         return Ok((options.plain || earlier.is_some()).then(|| Recipients::Only(BTreeSet::new())));
     }
     if workloads.has_one_image() {
-        return Ok(Some(Recipients::App(workloads.names())));
+        return Ok(Some(Recipients::App(workloads.own_image())));
     }
     if options.plain {
         let detail = format!(

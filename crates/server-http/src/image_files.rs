@@ -5,17 +5,16 @@
 
 use crate::{caller::Caller, image_pinning, state::Http};
 use holdfast_oci::{Descriptor, Source};
+use holdfast_rt::SharedPool;
 use holdfast_types::{OrgId, plan::PinnedImage};
 use sha2::{Digest as _, Sha256};
 use std::{
     collections::BTreeSet,
     io::{self, Read},
     path::{Component, Path, PathBuf},
+    sync::LazyLock,
 };
-use tokio::{
-    sync::Semaphore,
-    time::{Instant, timeout_at},
-};
+use tokio::time::{Instant, timeout_at};
 
 /// The compressed bytes of the layers of one comparison, which are all in memory.
 const PACKED_BYTES_MAX: u64 = 64 << 20;
@@ -23,13 +22,14 @@ const PACKED_BYTES_MAX: u64 = 64 << 20;
 const UNPACKED_BYTES_MAX: u64 = 512 << 20;
 /// The entries of one image below one path.
 const ENTRIES_MAX: usize = 100_000;
-/// The comparisons that a server runs at a time.
+/// The comparisons that a server runs at a time. One org gets only one of them.
 const COMPARISONS_MAX: usize = 2;
 /// The first bytes of the formats of compression.
 const GZIP: [u8; 2] = [0x1f, 0x8b];
 const ZSTD: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
 
-static COMPARISONS: Semaphore = Semaphore::const_new(COMPARISONS_MAX);
+static COMPARISONS: LazyLock<SharedPool<OrgId>> =
+    LazyLock::new(|| SharedPool::new("comparisons of images", COMPARISONS_MAX));
 
 /// The hashes of the entries below one path.
 type Entries = BTreeSet<[u8; 32]>;
@@ -57,7 +57,7 @@ pub async fn compare(
     let [old, new] = images;
     let opened = async { Some((open(http, caller, org, old).await?, open(http, caller, org, new).await?)) };
     let Ok(Some((old, new))) = timeout_at(deadline, opened).await else { return Comparison::Unavailable };
-    match timeout_at(deadline, changed_paths(old, new, paths)).await {
+    match timeout_at(deadline, changed_paths(org, old, new, paths)).await {
         Ok(Some(changed)) => Comparison::Changed(changed),
         Ok(None) | Err(_) => Comparison::Incomplete,
     }
@@ -94,14 +94,19 @@ async fn open(http: &Http, caller: &Caller, org: OrgId, image: &PinnedImage) -> 
 }
 
 /// The paths below which the images differ; none if a limit is reached or a layer cannot be read.
-async fn changed_paths(old: OpenImage, new: OpenImage, paths: Vec<String>) -> Option<Vec<String>> {
+async fn changed_paths(
+    org: OrgId,
+    old: OpenImage,
+    new: OpenImage,
+    paths: Vec<String>,
+) -> Option<Vec<String>> {
     let removed = old.own_layers(&new);
     let added = new.own_layers(&old);
     let size = removed.iter().chain(&added).map(|layer| layer.size).fold(0, u64::saturating_add);
     if size > PACKED_BYTES_MAX {
         return None;
     }
-    let permit = COMPARISONS.acquire().await.ok()?;
+    let permit = COMPARISONS.take(&[org]).await;
     let removed = old.download(&removed).await?;
     let added = new.download(&added).await?;
     let reading = tokio::task::spawn_blocking(move || {

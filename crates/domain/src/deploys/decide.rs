@@ -73,6 +73,7 @@ fn apply(state: &State, request: ApplyRequest<'_>, context: &Context) -> Result<
     let new_env = EnvId::from_parts(context.now, context.random_bits(1));
     let Target { app, env, mut events } = resolve_target(state, org, names, new_env, context)?;
     requirements::secrets(state, env, env_name, manifest)?;
+    requirements::variable_authors(state, org, env, manifest)?;
     let existing = state.envs.get(&env);
     let counts = state.replicas(existing.map(Arc::as_ref), manifest);
     let counts = existing.map(|found| found.stopped.clone()).unwrap_or_default().limit(counts);
@@ -325,6 +326,9 @@ fn redeploy(
         requirements::config(state, app.org, &known.manifest, author)?;
     }
     let org = state.org_of(id).ok_or_else(|| missing(format!("environment {id}")))?;
+    if kind == DeployKind::Rollback {
+        requirements::variable_authors(state, org, id, &known.manifest)?;
+    }
     microvms::check_deploy(state, org, &env.name, &known.manifest)?;
     let routes = RouteRequest { org, env: id, env_name: &env.name, manifest: &known.manifest, ports, kind };
     let mut events = new_routes(state, routes, context)?;

@@ -123,6 +123,40 @@ pub(crate) fn config(state: &State, org: OrgId, manifest: &Manifest, author: Act
     Ok(())
 }
 
+/// Rejects a manifest that newly binds a namespace which the author of a variable may not read. Variables outlive
+/// deploys, and one such as `NODE_OPTIONS` makes a program run other code.
+pub(crate) fn variable_authors(
+    state: &State,
+    org: OrgId,
+    env: EnvId,
+    manifest: &Manifest,
+) -> Result<(), Rejection> {
+    let Some(current) = state.secrets.bundles.get(&env).and_then(|bundle| bundle.current()) else {
+        return Ok(());
+    };
+    let serving = state.envs.get(&env).and_then(|env| state.release_of(env.serving));
+    for (index, path) in manifest.config.namespaces.iter().enumerate() {
+        if serving.is_some_and(|release| release.manifest.config.namespaces.contains(path)) {
+            continue;
+        }
+        let may_read = |author: Actor| {
+            author == Actor::System
+                || state.has_role(author, &Role::PEOPLE, state.named_namespace_scope(org, path))
+        };
+        let foreign =
+            current.values.iter().filter(|(_, value)| value.variable.is_some() && !may_read(value.by));
+        let names = foreign.map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(" ");
+        if !names.is_empty() {
+            let problem = format!(
+                "some variables were set by someone who may not read the namespace {path}, and a variable can make a \
+                 program reveal it. Remove them with holdfast vars unset {names}, then set those that you need yourself"
+            );
+            return Err(ValidationError { path: format!("config.namespaces[{index}]"), problem }.into());
+        }
+    }
+    Ok(())
+}
+
 /// An environment whose current or next release uses a namespace of configuration, if there is one.
 pub(crate) fn has_config(state: &State, org: OrgId, path: &NamespacePath) -> Option<String> {
     state.envs.values().find_map(|env| {

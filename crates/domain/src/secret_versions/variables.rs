@@ -20,11 +20,19 @@ pub struct Variable {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Recipients {
-    /// The user chose none, because the app had one image. These are the workloads that it had then. When the app gets
-    /// further images, only workloads that share an image with one of these get the variable.
-    App(BTreeSet<Name>),
+    /// The user chose none, because the app had one image. Images that are added later do not get the variable.
+    App(OwnImage),
     /// The user chose these.
     Only(BTreeSet<Name>),
+}
+
+/// The only image of an app when a variable was set. Both fields are empty if the app was not deployed yet.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OwnImage {
+    /// Its reference, without tag and digest.
+    pub repository: String,
+    /// The processes and tasks that ran it. They tell which image is the app's own if the repository does not.
+    pub workloads: BTreeSet<Name>,
 }
 
 /// The parts of a release, or of a planned one, that decide who gets a variable.
@@ -51,6 +59,40 @@ impl Workloads<'_> {
         images.all(|image| Some(image) == first)
     }
 
+    /// What a variable remembers of an app that has one image.
+    pub fn own_image(&self) -> OwnImage {
+        let workloads = self.names();
+        let repository = workloads.first().map_or("", |name| self.repository(name)).to_owned();
+        OwnImage { repository, workloads }
+    }
+
+    /// The reference of a workload's image, without tag and digest.
+    fn repository(&self, workload: &Name) -> &str {
+        let reference = &self.images.of(workload).reference;
+        let named = reference.split_once('@').map_or(reference.as_str(), |(named, _)| named);
+        named
+            .rsplit_once(':')
+            .filter(|(_, tag)| !tag.contains('/'))
+            .map_or(named, |(repository, _)| repository)
+    }
+
+    /// Whether a workload runs a later version of an app's own image.
+    fn runs_own_image(&self, own: &OwnImage, process: &Name) -> bool {
+        if own.workloads.is_empty() {
+            return self.has_one_image();
+        }
+        let all = || self.manifest.workloads().map(|(name, _)| name);
+        let of_repository = || all().filter(|name| self.repository(name) == own.repository);
+        let has_same_image = |other: &Name| self.images.of(other) == self.images.of(process);
+        let was_own = |other: &Name| own.workloads.contains(other) && has_same_image(other);
+        if of_repository().next().is_none() {
+            // The app has moved to another registry, or is built now.
+            return all().any(was_own);
+        }
+        // All images that are pushed to the cluster for one app have the same repository.
+        of_repository().all(has_same_image) || of_repository().any(was_own)
+    }
+
     /// Whether the manifest generates a secret or refers to it, also as the password of a route, and so says where it goes.
     pub fn places(&self, name: &SecretKey) -> bool {
         self.manifest.secrets.generate.contains(name)
@@ -65,13 +107,7 @@ impl Workloads<'_> {
         }
         match &variable.recipients {
             Recipients::Only(chosen) => chosen.contains(process),
-            Recipients::App(known) => {
-                let shares_image = |other: &Name| {
-                    self.manifest.workload(other).is_some()
-                        && self.images.of(other) == self.images.of(process)
-                };
-                !self.places(name) && (self.has_one_image() || known.iter().any(shares_image))
-            }
+            Recipients::App(own) => !self.places(name) && self.runs_own_image(own, process),
         }
     }
 

@@ -21,7 +21,7 @@ pub use crate::{
     sealed::{KeyName, Sealed, Wrapped},
     secret_versions::{
         Delivery, Origin, SecretEvent, VersionDetails,
-        variables::{Recipients, Variable, Workloads},
+        variables::{OwnImage, Recipients, Variable, Workloads},
     },
 };
 

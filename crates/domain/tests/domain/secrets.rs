@@ -561,6 +561,37 @@ fn variable_reaches_only_the_chosen_process() {
 }
 
 #[test]
+fn variable_of_an_app_with_one_image_reaches_no_image_of_a_third_party() {
+    const OWN: &str = "registry.test:5000/shop:2";
+    const OTHER: &str = "registry.test:5000/proxy:1";
+    let mut sim = machines();
+    let mut deploy = |images: &[(&str, &str)]| {
+        let processes: Vec<_> = images.iter().map(|(process, _)| (*process, 1, 16)).collect();
+        let mut manifest = manifest("shop", "1", &processes, None);
+        manifest.image.reference = images[0].1.to_owned();
+        for (process, image) in &images[1..] {
+            manifest.processes.get_mut(&name(process)).expect("declared").image = Some((*image).to_owned());
+        }
+        sim.apply(manifest).expect("accepted");
+        let env = sim.env("shop", "prod");
+        sim.state.release_of(sim.state.envs[&env].latest).expect("a release").clone()
+    };
+    let first = deploy(&[("web", "registry.test:5000/shop:1")]);
+    let variable = Variable { is_plain: false, recipients: Recipients::App(first.workloads().own_image()) };
+    let cases: [(&[(&str, &str)], &[&str]); 5] = [
+        (&[("web", OWN), ("proxy", OTHER)], &["web"]),
+        (&[("web", OTHER), ("app", OWN)], &["app"]),
+        (&[("proxy", OTHER)], &[]),
+        (&[("renamed", OWN)], &["renamed"]),
+        (&[("web", "moved.test/shop:2"), ("proxy", OTHER)], &["web"]),
+    ];
+    for (images, wanted) in cases {
+        let recipients = deploy(images).workloads().recipients(&key("PAY_KEY"), &variable);
+        assert_eq!(recipients, wanted.iter().copied().map(name).collect::<Vec<_>>(), "{images:?}");
+    }
+}
+
+#[test]
 fn rollback_undoes_the_values_of_a_failed_deploy() {
     let (mut sim, env) = applied(&[]);
     set(&mut sim, env, &["API_KEY"]);

@@ -34,24 +34,3 @@ pub fn warnings(before: &Manifest, after: &Manifest) -> Vec<String> {
 fn files_in<'a>(process: &'a Process, folder: &Folder) -> Vec<&'a File> {
     process.files.iter().filter(|file| folder.below(&file.path).is_some()).collect()
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn manifest(content: &str, volume_path: &str) -> Manifest {
-        let text = format!(
-            "app = 'shop'\n[processes.web]\nfolders = [{{ path = '/site' }}]\n\
-             files = [{{ path = '/site/index.html', content = '{content}' }}]\n\
-             [[volumes]]\nname = 'site'\nprocess = 'web'\npath = '{volume_path}'\nsize = '1Gi'\n"
-        );
-        toml::from_str(&text).expect("a manifest")
-    }
-
-    #[test]
-    fn change_of_a_folder_that_filled_a_volume_is_reported() {
-        assert_eq!(warnings(&manifest("one", "/site"), &manifest("two", "/site")).len(), 1);
-        assert!(warnings(&manifest("one", "/site"), &manifest("one", "/site")).is_empty());
-        assert!(warnings(&manifest("one", "/data"), &manifest("two", "/data")).is_empty());
-    }
-}

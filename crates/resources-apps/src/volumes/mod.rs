@@ -238,7 +238,7 @@ pub(crate) async fn detach(write: Write, volume: VolumeName) -> Result<Command> 
 
 /// A manifest without a volume and the folders that fill it. Left alone, such a folder would be mounted in the volume's
 /// place, and the app would serve its first files as if they were its data.
-fn without_volume(before: &Manifest, volume: &Name) -> Manifest {
+pub fn without_volume(before: &Manifest, volume: &Name) -> Manifest {
     let mut after = before.clone();
     after.volumes.retain(|declared| declared.name != *volume);
     for (name, workload) in after.workloads_mut() {
@@ -291,25 +291,4 @@ fn current_release<'a>(state: &'a State, env: &EnvironmentRef) -> Result<&'a Rel
 fn changed(env: &EnvironmentRef, manifest: Manifest) -> Result<ApplyRequest> {
     deploy_command::check(&manifest)?;
     Ok(ApplyRequest::new(env.record.name.clone(), manifest))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn folder_that_fills_a_volume_is_detached_with_it() {
-        let parse = |text: &str| toml::from_str::<Manifest>(text).expect("a manifest");
-        let before = parse(
-            "app = 'shop'\n[processes.web]\nfolders = [{ path = '/data' }, { path = '/site' }]\n\
-             files = [{ path = '/data/rows', content = 'old' }, { path = '/site/page', content = 'hi' }]\n\
-             [[volumes]]\nname = 'data'\nprocess = 'web'\npath = '/data'\nsize = '1Gi'\n",
-        );
-        let after = parse(
-            "app = 'shop'\n[processes.web]\nfolders = [{ path = '/site' }]\n\
-             files = [{ path = '/site/page', content = 'hi' }]\n",
-        );
-        assert_eq!(without_volume(&before, &"data".parse().expect("a name")), after);
-        assert_eq!(without_volume(&before, &"other".parse().expect("a name")), before);
-    }
 }

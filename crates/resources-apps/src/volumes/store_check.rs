@@ -182,7 +182,7 @@ pub async fn on_own_machine(http: &Http, url: &str) -> Option<String> {
 }
 
 /// Whether a path without links is on a file system of this machine. `mounts` has the format of `fstab(5)`.
-fn is_on_local_disk(mounts: &str, path: &Path) -> bool {
+pub fn is_on_local_disk(mounts: &str, path: &Path) -> bool {
     let above = mounts.lines().filter_map(|line| {
         let mut fields = line.split(' ').skip(1);
         let point = fields.next()?.replace("\\040", " ");
@@ -246,17 +246,4 @@ pub(crate) async fn of_apply(http: &Http, state: &State, org: OrgId, request: &A
         ))
     };
     store.found.iter().filter_map(warning).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn second_disk_is_local_and_a_network_share_is_not() {
-        let mounts = "/dev/sda1 / ext4 rw 0 0\n/dev/sdb1 /mnt/disk xfs rw 0 0\n\
-                      nas:/backups /mnt/disk/my\\040nas nfs4 rw 0 0\n";
-        assert!(is_on_local_disk(mounts, Path::new("/mnt/disk/store")));
-        assert!(!is_on_local_disk(mounts, Path::new("/mnt/disk/my nas/store")));
-    }
 }

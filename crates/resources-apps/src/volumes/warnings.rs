@@ -181,7 +181,7 @@ pub fn going_with(state: &State, node: NodeId) -> impl Iterator<Item = String> {
 }
 
 /// One warning for each process that goes on with fewer replicas, and so no longer serves the volumes of the others.
-pub(crate) fn of_scale(
+pub fn of_scale(
     manifest: &Manifest,
     before: &BTreeMap<Name, u32>,
     after: &BTreeMap<Name, u32>,
@@ -202,20 +202,4 @@ pub(crate) fn of_scale(
         }
     }
     warnings
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn scaling_down_warns_once_of_the_volumes_that_are_left() {
-        let text = "app = 'shop'\n[processes.db]\n[processes.web]\n\
-                    [[volumes]]\nname = 'data'\nprocess = 'db'\npath = '/data'\nsize = '1Gi'\n";
-        let manifest: Manifest = toml::from_str(text).expect("a manifest");
-        let counts =
-            |count: u32| BTreeMap::from(["db", "web"].map(|it| (it.parse::<Name>().expect("a name"), count)));
-        let warned = [0, 1, 3, 4].map(|now| of_scale(&manifest, &counts(3), &counts(now)).len());
-        assert_eq!(warned, [0, 1, 0, 0]);
-    }
 }

@@ -696,6 +696,28 @@ async fn only_plain_variables_are_listed_with_their_values() {
 }
 
 #[tokio::test]
+async fn variable_does_not_wait_for_a_namespace_that_is_closed_to_its_author() {
+    let api = TestServer::with_master_key().await;
+    api.apply(IMAGE).await;
+    let on = vec!["env:main/shop/prod".parse().expect("a scope")];
+    let token = TokenRequest { on, ..token_request(TokenRole::Developer) };
+    let token = api.write(routes::TOKEN_CREATE, &[], &token).await.expect("created").result.secret;
+    let developer = api.client(&token.expect("a secret"));
+    let request = SecretsRequest { variables: Some(Default::default()), ..setting(&[("MODE", "fast")]) };
+    developer.write(routes::SECRETS_SET, SHOP_PROD, api.id(), &request).await.expect("set");
+
+    config::create_namespace(&api, "payroll").await;
+    let mut binding = shop(IMAGE);
+    binding.manifest.config.namespaces.push("payroll".parse().expect("a path"));
+    let refused = refusal(api.write(routes::APPLY, MAIN_ORG, &binding).await);
+    assert_eq!(refused.path.as_deref(), Some("config.namespaces[0]"));
+    let unset = SecretsRequest { unset: [key("MODE")].into(), ..SecretsRequest::default() };
+    api.write(routes::SECRETS_SET, SHOP_PROD, &unset).await.expect("removed");
+    api.write(routes::SECRETS_SET, SHOP_PROD, &request).await.expect("set by the owner");
+    api.write(routes::APPLY, MAIN_ORG, &binding).await.expect("applied");
+}
+
+#[tokio::test]
 async fn rollback_after_a_change_of_secrets_names_their_own_rollback() {
     let api = TestServer::with_master_key().await;
     let succeed = async |receipt: Receipt| {

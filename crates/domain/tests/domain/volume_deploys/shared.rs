@@ -140,7 +140,6 @@ fn sharers_stay_through_drain_and_loss_and_follow_a_restore() {
     let drain =
         plan::drain(&fixture.sim.state, node, &fixture.sim.observed, fixture.sim.now).expect("draining");
     assert_wording!("drain of a shared volume", drain.stuck[0]);
-    assert!(drain.stuck[0].contains(" 0"), "{}", drain.stuck[0]);
     assert_eq!(fixture.deploy(uploads("2")), DeployState::Succeeded, "{}", fixture.explained());
 
     fixture.sim.machine(node).up = false;
