@@ -133,7 +133,7 @@ fn restart_of_one_process_keeps_the_instances_of_the_others() {
     let before: Vec<_> = it.sim.state.replicas_of(env).map(|(id, _)| id).collect();
     it.sim.ok(Command::Deploy(restart("web")));
     let second = it.sim.submit(Command::Deploy(restart("worker")));
-    assert!(matches!(second, Err(Rejection::Conflict { .. })), "{second:?}");
+    assert!(matches!(second, Err(Rejection::LifeCycle { .. })), "{second:?}");
     it.sim.run(60);
     assert_eq!((it.live(), it.health()), ([2, 1], EnvHealth::Healthy));
     let kept =
