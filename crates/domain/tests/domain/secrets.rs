@@ -578,17 +578,15 @@ fn variable_of_an_app_with_one_image_reaches_no_image_of_a_third_party() {
     };
     let first = deploy(&[("web", "registry.test:5000/shop:1")]);
     let variable = Variable { is_plain: false, recipients: Recipients::App(first.workloads().own_image()) };
-    let cases: [(&[(&str, &str)], &[&str]); 5] = [
-        (&[("web", OWN), ("proxy", OTHER)], &["web"]),
-        (&[("web", OTHER), ("app", OWN)], &["app"]),
-        (&[("proxy", OTHER)], &[]),
-        (&[("renamed", OWN)], &["renamed"]),
-        (&[("web", "moved.test/shop:2"), ("proxy", OTHER)], &["web"]),
-    ];
-    for (images, wanted) in cases {
+    let mut check = |images: &[(&str, &str)], wanted: &[&str]| {
         let recipients = deploy(images).workloads().recipients(&key("PAY_KEY"), &variable);
         assert_eq!(recipients, wanted.iter().copied().map(name).collect::<Vec<_>>(), "{images:?}");
-    }
+    };
+    check(&[("web", OWN), ("proxy", OTHER)], &["web"]);
+    check(&[("web", OTHER), ("app", OWN)], &["app"]);
+    check(&[("proxy", OTHER)], &[]);
+    check(&[("renamed", OWN)], &["renamed"]);
+    check(&[("web", "moved.test/shop:2"), ("proxy", OTHER)], &["web"]);
 }
 
 #[test]
