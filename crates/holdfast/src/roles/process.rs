@@ -37,6 +37,17 @@ fn build(mut builder: tokio::runtime::Builder) -> Result<tokio::runtime::Runtime
     runtime.map_err(|error| Failure::cannot_start(format!("cannot start threads: {error}"), None))
 }
 
+/// Makes the C library return large buffers to the kernel as soon as they are freed. zstd takes its windows from that
+/// library, which would otherwise keep over 2 MB for each thread that has ever read or written an archived segment.
+pub fn return_large_buffers() {
+    // This is the library's initial threshold. Setting it keeps the library from raising it (mallopt(3)).
+    // SAFETY: the call only sets a parameter of the allocator, under the allocator's own lock.
+    #[cfg(target_env = "gnu")]
+    unsafe {
+        libc::mallopt(libc::M_MMAP_THRESHOLD, 128 << 10);
+    }
+}
+
 /// Is cancelled at the first SIGTERM or SIGINT. A second SIGINT ends the process immediately. A second SIGTERM does
 /// not: a role gets one from the service manager that stops all processes of a service, and one from `up`.
 pub fn shutdown_signal() -> Result<CancellationToken, Failure> {

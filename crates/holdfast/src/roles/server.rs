@@ -43,6 +43,7 @@ pub struct ServerArgs {
 
 /// Runs a server until it is stopped. `passed_on`: the options for servers that join.
 pub async fn run(args: ServerArgs, passed_on: String) -> Result<(), Failure> {
+    process::return_large_buffers();
     let shutdown = process::shutdown_signal()?;
     let data_dir = process::data_dir(&args.common.data_dir)?;
     recovery_plan::finish(&data_dir)?;
