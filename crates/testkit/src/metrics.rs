@@ -27,12 +27,7 @@ impl Metrics {
     /// # Errors
     /// The token cannot be read, or the page does not answer.
     pub fn read(port: u16, data_dir: &Path) -> Outcome<Self> {
-        let response =
-            request(port, data_dir).map_err(|error| Failure::new("read the edge's metrics", error))?;
-        match response.split_once("\r\n\r\n") {
-            Some((head, body)) if head.starts_with("HTTP/1.1 200 ") => Ok(Self::parse(body)),
-            _ => Err(Failure::new("read the edge's metrics", response.as_str())),
-        }
+        read_page(port, data_dir).map(|page| Self::parse(&page))
     }
 
     /// Parses the text format. Comments and invalid lines are ignored.
@@ -53,6 +48,15 @@ impl Metrics {
             series.split_once('{').is_some_and(|(metric, labels)| metric == name && labels.contains(&label))
         });
         matching.map(|(_, value)| *value as u64).sum()
+    }
+}
+
+/// The text of the page at a loopback port, read with the token in the data directory of an agent or an edge.
+pub(crate) fn read_page(port: u16, data_dir: &Path) -> Outcome<String> {
+    let response = request(port, data_dir).map_err(|error| Failure::new("read the metrics", error))?;
+    match response.split_once("\r\n\r\n") {
+        Some((head, body)) if head.starts_with("HTTP/1.1 200 ") => Ok(body.to_owned()),
+        _ => Err(Failure::new("read the metrics", response.as_str())),
     }
 }
 

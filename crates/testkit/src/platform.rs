@@ -480,6 +480,14 @@ impl Platform {
         format!("127.0.0.1:{port}")
     }
 
+    /// The text of the agent's metrics, with the series that only the holder of its token sees.
+    ///
+    /// # Errors
+    /// The agent does not answer.
+    pub fn agent_metrics_page(&self) -> Outcome<String> {
+        crate::metrics::read_page(self.agent_metrics, &self.data(Role::Agent))
+    }
+
     /// The edge's counters.
     ///
     /// # Errors

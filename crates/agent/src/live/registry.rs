@@ -44,8 +44,12 @@ async fn fm_k_running_and_cached_images_survive_registry_outage() {
     host.start_instances(&[&first]).await;
     assert!(fetch(&first, "/").await.expect("it answers").contains("cached"));
     let status = std::fs::read_to_string(format!("/proc/{}/status", host.pid(first.id))).expect("it runs");
-    assert!(status.contains("Uid:\t1000\t1000") && status.contains("CapEff:\t0000000000000000"), "{status}");
     let pid = host.pid(first.id);
+    let map = std::fs::read_to_string(format!("/proc/{pid}/uid_map")).expect("a map of users");
+    let root: u32 =
+        map.split_whitespace().nth(1).and_then(|id| id.parse().ok()).expect("root's id on the host");
+    assert!(status.contains(&format!("Uid:\t{0}\t{0}", root + 1000)), "{status}");
+    assert!(status.contains("CapEff:\t0000000000000000"), "{status}");
 
     registry.kill_hard();
     host.control.declare(&[&first, &second, &third]);

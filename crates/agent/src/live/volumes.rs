@@ -246,8 +246,7 @@ async fn a_volume_grows_in_use_or_at_the_next_hand_over() {
     host.plan_volume(&[&b], |plan| plan.writer = Some(b.id));
     host.wait_log("+a-a+b").await;
     host.wait_report("grown", |report| report.size == size && report.grow_error.is_none()).await;
-    let inside = PathBuf::from(format!("/proc/{}/root/data/large", host.pid(b.id)));
-    std::fs::write(inside, vec![1; 24 << 20]).expect("it fits now");
+    std::fs::write(host.in_volume("large"), vec![1; 24 << 20]).expect("it fits now");
 }
 
 #[tokio::test]

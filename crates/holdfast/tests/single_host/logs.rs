@@ -1,8 +1,8 @@
 //! Following logs across releases, and the usage of instances.
 
 use super::{DeployedApp, wait};
-use holdfast_testkit::{Process, Role, get_plain};
-use std::{fs, time::Duration};
+use holdfast_testkit::Process;
+use std::fs;
 
 #[test]
 fn top_logs_and_metrics_name_instances_across_releases() {
@@ -32,9 +32,7 @@ fn assert_instances_are_named(app: &DeployedApp) {
     assert!(table.lines().any(|line| line.starts_with(id) && line.contains('%')), "{table}");
     let logs = app.platform.run(&["logs", "--app", "demo"]).stdout;
     assert!(logs.contains(&format!("web {id} | ")), "{logs}");
-    let address = app.platform.metrics_address(Role::Agent);
-    let page = get_plain(&address, "/metrics", Duration::from_secs(10)).expect("metrics").body;
-    let page = String::from_utf8_lossy(&page);
+    let page = app.platform.agent_metrics_page().expect("metrics");
     assert!(
         page.contains(&format!("app=\"demo\",env=\"prod\",process=\"web\",id=\"{id}\"}} {limit}\n")),
         "{page}"

@@ -258,6 +258,8 @@ fn assert_outputs_are_clean(app: &DeployedApp, forms: &[Vec<u8>]) {
         assert_eq!(metrics.status, 200, "{role:?}");
         assert!(!contains_any(&metrics.body, forms), "{role:?}");
     }
+    let with_token = app.platform.agent_metrics_page().expect("metrics");
+    assert!(!contains_any(with_token.as_bytes(), forms), "{with_token}");
 }
 
 /// Exports all events of a log as JSON, because its files may be compressed.

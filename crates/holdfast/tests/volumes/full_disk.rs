@@ -23,7 +23,7 @@ fn fm_j1_database_writes_on_full_host_and_rest_recovers() -> Outcome {
         has_pressure()?.then_some(())
     })?;
     let create = ["create", "more", "--size", "1Gi"];
-    assert_refused(&cluster.volumes(APP, &create)?, &["h0", "disk"]);
+    assert_refused(&cluster.volumes(APP, &create)?, &["no_room", "disk"]);
     cluster.hosts.disk(0).fill()?;
     Session::open(Database::Sqlite, cluster.hosts.host(0))?.query(LARGE)?;
     numbers.wait_written(100)?;
