@@ -50,7 +50,7 @@ test-kvm: setup ## the tests of microVMs with KVM; `make test-system` emulates t
 	@[ -e /dev/kvm ] || { echo "test-kvm: this machine has no /dev/kvm; make test-system ONLY=microvm emulates" >&2; exit 1; }
 	HOLDFAST_TEST_KVM=1 scripts/test.sh system microvm
 
-test-long: setup ## the long runs of docs/long-runs.md: hours (ONLY=text: the rows that contain it)
+test-long: setup ## the long runs of docs/design/long-runs.md: hours (ONLY=text: the rows that contain it)
 	@scripts/setup.sh long
 	scripts/test-long.sh '$(ONLY)'
 

@@ -4,7 +4,7 @@
 //!   token or session ─▶ Role ─▶ Permission ◀─ the operation
 //! ```
 //! An operation requires one [`Permission`], and [`PermissionRoles::roles`] lists the roles that have it. Everything else is denied.
-//! `docs/access.md` is generated from both; a test keeps it equal.
+//! `docs/reference/access.md` is generated from both; a test keeps it equal.
 //!
 //! `cannot_grant_more_than_own_permissions`: a role can be assigned or removed only by a role with all of its permissions, see
 //! [`Role::covers`]. Where a role applies is in [`crate::scopes`].
@@ -122,7 +122,7 @@ pub fn given_by(role: TokenRole) -> Vec<TokenRole> {
     TokenRole::ALL.into_iter().filter(|given| from_api(role).covers(from_api(*given))).collect()
 }
 
-/// `docs/access.md`: operations by role.
+/// `docs/reference/access.md`: operations by role.
 pub fn access() -> String {
     let mut text = String::from(
         "# Permissions by role\n\n\

@@ -1,6 +1,6 @@
 //! Advice for common servers that go into the background or stop slowly.
 //!
-//! The times were measured on Debian 12 with one idle client (`docs/processes.md`). Programs are identified by their
+//! The times were measured on Debian 12 with one idle client (`docs/guides/processes.md`). Programs are identified by their
 //! executable, not by the name of the image.
 
 use holdfast_types::StopSignal;

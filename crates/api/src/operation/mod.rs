@@ -1,6 +1,6 @@
 //! The declaration of an API operation: one method of one path. [`crate::routes`] declares them all.
 //!
-//! From a declaration come the server's route, its access rule and `docs/access.md`, forwarding in a cluster, and its
+//! From a declaration come the server's route, its access rule and `docs/reference/access.md`, forwarding in a cluster, and its
 //! entry in `docs/openapi.json`.
 
 pub mod declarations;

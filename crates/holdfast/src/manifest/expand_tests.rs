@@ -7,7 +7,7 @@ use serde_json::json;
 
 /// The first example of the reference page.
 fn shop() -> &'static str {
-    let page = include_str!("../../../../docs/manifest.md");
+    let page = include_str!("../../../../docs/reference/manifest.md");
     page.split("```toml\n").nth(1).and_then(|rest| rest.split("```").next()).expect("an example")
 }
 

@@ -1,6 +1,6 @@
 //! The JSON Schema of the file, for editors: that of the type, with what [`holdfast_manifest`] adds.
 //!
-//! Tests keep `docs/holdfast.schema.json` and the keys in `docs/manifest.md` equal to it.
+//! Tests keep `docs/holdfast.schema.json` and the keys in `docs/reference/manifest.md` equal to it.
 
 use holdfast_manifest::{NOT_INHERITED, NOT_PER_ENVIRONMENT, TMPFS_SIZE};
 use holdfast_types::manifest::schema::json_schema;
@@ -206,6 +206,6 @@ mod tests {
         let note = "Generated from the manifest's type. A task also has the keys of a process, except `replicas`, \
                     `ports`, `health`,\n`unique` and `aliases`.";
         let prose = |page: &str| page.split(KEYS).next().unwrap_or_default().to_owned();
-        golden("manifest.md", |page| format!("{}{KEYS}\n{note}\n{}", prose(page), reference()));
+        golden("reference/manifest.md", |page| format!("{}{KEYS}\n{note}\n{}", prose(page), reference()));
     }
 }

@@ -1,4 +1,4 @@
-//! Tests the manifests of `docs/apps.md` with real servers, built from this machine's Debian packages.
+//! Tests the manifests of `docs/guides/apps.md` with real servers, built from this machine's Debian packages.
 //!
 //! Each server is deployed, queried in its own protocol, restarted, redeployed with a new environment
 //! variable, and stopped. A broker and a mail server run by default, the others with
@@ -31,13 +31,13 @@ pub enum Runtime {
     MicroVm,
 }
 
-/// The TOML block of `docs/apps.md` that declares this app.
+/// The TOML block of `docs/guides/apps.md` that declares this app.
 fn manifest_of(app: &str) -> String {
-    let guide = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/apps.md");
-    let guide = fs::read_to_string(guide).expect("docs/apps.md is readable");
+    let guide = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/guides/apps.md");
+    let guide = fs::read_to_string(guide).expect("docs/guides/apps.md is readable");
     let blocks = guide.split("```toml\n").skip(1).filter_map(|rest| rest.split("```").next());
     let mut wanted = blocks.filter(|block| block.contains(&format!("\napp = \"{app}\"\n")));
-    wanted.next().unwrap_or_else(|| panic!("docs/apps.md has no manifest of {app}")).to_owned()
+    wanted.next().unwrap_or_else(|| panic!("docs/guides/apps.md has no manifest of {app}")).to_owned()
 }
 
 /// The manifest with the image of this run.

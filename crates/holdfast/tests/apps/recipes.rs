@@ -4,7 +4,7 @@ use holdfast_testkit::Debian;
 
 /// One server.
 pub struct Recipe {
-    /// The recipe's app in `docs/apps.md`.
+    /// The recipe's app in `docs/guides/apps.md`.
     pub app: &'static str,
     /// The packages, files and configuration of its image.
     pub image: Debian<'static>,
@@ -91,7 +91,7 @@ const fn recipe(
     Recipe { app, image: Debian { packages, files, config }, request, response }
 }
 
-/// One recipe for each app in `docs/apps.md`.
+/// One recipe for each app in `docs/guides/apps.md`.
 pub const RECIPES: &[Recipe] = &[
     recipe(
         "postgres",

@@ -150,7 +150,7 @@ fn assert_tampering_is_detected(cluster: &mut Cluster) {
     for name in NAMES.iter().take(3) {
         assert!(sound.stdout.lines().any(|line| line.starts_with(name)), "{sound:?}");
     }
-    // The manual check in `docs/audit.md` gives the same head.
+    // The manual check in `docs/operations/audit.md` gives the same head.
     let by_hand = by_hand(cluster.data(0));
     assert!(sound.stdout.contains(&by_hand), "{by_hand} is not in {sound:?}");
     // The leader's journal has the most entries.
@@ -172,9 +172,9 @@ fn assert_tampering_is_detected(cluster: &mut Cluster) {
     assert!(output.stdout.contains("DIFFERS") && output.stdout.contains("at entry 2"), "{output:?}");
 }
 
-/// The head of a journal as the commands of `docs/audit.md` compute it.
+/// The head of a journal as the commands of `docs/operations/audit.md` compute it.
 fn by_hand(data: &std::path::Path) -> String {
-    let page = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/audit.md");
+    let page = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/operations/audit.md");
     let page = std::fs::read_to_string(page).expect("the page");
     let script = page.split("```sh\n").nth(1).and_then(|rest| rest.split("```").next()).expect("a script");
     let mut bash = std::process::Command::new("bash");

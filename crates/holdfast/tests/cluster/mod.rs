@@ -1,5 +1,5 @@
 //! Clusters of real servers, each in its own network namespace, with real kills and partitions: the
-//! multi-member rows of `docs/failure-model.md`.
+//! multi-member rows of `docs/design/failure-model.md`.
 //!
 //! Clients write continuously and record each reported outcome; afterwards every member's log must match
 //! those outcomes. Needs root, `ip` and `nft` (`make setup`).

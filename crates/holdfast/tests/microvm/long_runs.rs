@@ -1,4 +1,4 @@
-//! The long runs of microVMs in `docs/long-runs.md`. Only PostgreSQL runs by default, with one kill.
+//! The long runs of microVMs in `docs/design/long-runs.md`. Only PostgreSQL runs by default, with one kill.
 
 use super::{Fixture, in_microvm};
 use crate::{support::CliExt as _, volumes::volume_cluster::VolumeCluster};

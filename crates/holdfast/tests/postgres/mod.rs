@@ -1,5 +1,5 @@
 //! The log on PostgreSQL: two servers, a primary and a standby, each in its own network namespace. These are the rows
-//! B3 to B8 of `docs/failure-model.md`.
+//! B3 to B8 of `docs/design/failure-model.md`.
 //!
 //! Clients write continuously and record each reported outcome; afterwards the log must match those outcomes.
 //! `HOLDFAST_POSTGRES_BIN` names the programs of another PostgreSQL.

@@ -1,4 +1,4 @@
-//! Operator requests: the rows of `docs/failure-model.md` about failures of the client, the server and the
+//! Operator requests: the rows of `docs/design/failure-model.md` about failures of the client, the server and the
 //! connection between them.
 //!
 //! The real CLI runs against one or three real servers on loopback. A process is killed with SIGKILL at a

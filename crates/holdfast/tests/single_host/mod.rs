@@ -1,4 +1,4 @@
-//! The failure model, row by row, on real processes: `docs/failure-model.md` links these by name.
+//! The failure model, row by row, on real processes: `docs/design/failure-model.md` links these by name.
 //!
 //! Each test runs a server, an agent and an edge on free loopback ports, with real containers of the demo
 //! image. It kills the component of its row with SIGKILL, and counts failed client requests. Needs root and

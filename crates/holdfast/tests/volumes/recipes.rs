@@ -1,4 +1,4 @@
-//! Tests the volume recipes of `docs/apps.md`: each `verify` command passes for a backup of a running
+//! Tests the volume recipes of `docs/guides/apps.md`: each `verify` command passes for a backup of a running
 //! database, and fails when data is missing.
 
 use crate::volumes::volume_cluster::{VolumeCluster, assert_refused};
@@ -7,7 +7,7 @@ use std::{fs, path::Path};
 
 /// A database image modelled on the official one, with scripts that write and corrupt its data.
 struct Recipe {
-    /// The start of its heading in `docs/apps.md`.
+    /// The start of its heading in `docs/guides/apps.md`.
     title: &'static str,
     programs: &'static [&'static str],
     data: &'static [&'static str],
@@ -102,8 +102,8 @@ const MY_CNF: &str = "[client-server]\nsocket = /tmp/socket\n[mariadbd]\ndatadir
 
 /// The manifest of an app that runs this script, with the guide's volume.
 fn manifest(recipe: &Recipe, app: &str, layout: &Path, script: &str) -> String {
-    let guide = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/apps.md");
-    let guide = fs::read_to_string(guide).expect("docs/apps.md is readable");
+    let guide = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/guides/apps.md");
+    let guide = fs::read_to_string(guide).expect("docs/guides/apps.md is readable");
     let (_, section) = guide.split_once(&format!("### {} volume\n", recipe.title)).expect("its heading");
     let volume =
         section.split("```toml\n").nth(1).and_then(|rest| rest.split("```").next()).expect("its block");

@@ -17,13 +17,13 @@ fn of_column(column: &str) -> BTreeSet<(String, String)> {
 
 #[tokio::test]
 async fn docs_list_permissions_per_role() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/access.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/access.md");
     let written = holdfast_server::access();
     if std::env::var_os("UPDATE_ACCESS").is_some() {
         fs::write(&path, &written).expect("docs can be written");
     }
-    let copy = fs::read_to_string(&path).expect("docs/access.md; UPDATE_ACCESS=1 makes it");
-    assert!(copy == written, "docs/access.md is not what the table says; UPDATE_ACCESS=1 writes it anew");
+    let copy = fs::read_to_string(&path).expect("docs/reference/access.md; UPDATE_ACCESS=1 makes it");
+    assert!(copy == written, "docs/reference/access.md is not what the table says; UPDATE_ACCESS=1 writes it anew");
 }
 
 #[tokio::test]
