@@ -3,13 +3,18 @@
 //!
 //! [`assert_file`] compares a whole file. [`assert_wording!`] compares one message with its entry in a snapshot, so that a
 //! change of wording needs no change of a test. [`element_text`] takes such a message from a page.
+//! [`assert_transcript!`] compares all that some commands print.
 
 mod html;
+mod transcript;
 mod wording;
 
 use std::{fs, path::Path};
 
 pub use html::element_text;
+#[doc(hidden)]
+pub use transcript::check as check_transcript;
+pub use transcript::screen;
 #[doc(hidden)]
 pub use wording::check as check_wording;
 
@@ -50,6 +55,17 @@ pub fn assert_file(path: impl AsRef<Path>, text: &str) {
 macro_rules! assert_wording {
     ($label:expr, $message:expr $(,)?) => {
         $crate::check_wording(file!(), &$label.to_string(), &$message.to_string())
+    };
+}
+
+/// Asserts that the output of commands reads like `transcripts/NAME.txt` beside the test: `assert_transcript!("ps", output)`.
+///
+/// The output may come from a pipe or from a terminal; see [`screen`]. The file holds a real run with its layout and its
+/// values, but values and padding are not compared, as in [`assert_wording!`]. The file is rewritten only if its words differ.
+#[macro_export]
+macro_rules! assert_transcript {
+    ($name:expr, $output:expr $(,)?) => {
+        $crate::check_transcript(file!(), &$name.to_string(), &$output.to_string())
     };
 }
 

@@ -63,9 +63,7 @@ fn parse(text: &str) -> Snapshot {
 }
 
 /// Returns the lines of `message` as a snapshot has them. Empty lines and the padding of tables are left out.
-fn without_values(message: &str) -> String {
-    let is_value =
-        |word: &str| word.contains(|letter: char| letter.is_ascii_digit() || ['/', '…'].contains(&letter));
+pub(crate) fn without_values(message: &str) -> String {
     let mut lines = String::new();
     for line in message.lines().filter(|line| !line.trim().is_empty()) {
         let mut words: Vec<&str> =
@@ -77,13 +75,19 @@ fn without_values(message: &str) -> String {
     lines
 }
 
+fn is_value(word: &str) -> bool {
+    // A short id, such as `ins_ABCDEF`, may happen to have no digit.
+    let is_id = word.as_bytes().windows(3).any(|part| matches!(part, [b'a'..=b'z', b'_', b'A'..=b'Z']));
+    is_id || word.contains(|letter: char| letter.is_ascii_digit() || ['/', '…'].contains(&letter))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn values_and_padding_are_left_out() {
-        let message = "Port 8080 of /run/app   is taken by ins_…ABCDEF since 1m 5s\n\n  Stop it.";
+        let message = "Port 8080 of /run/app   is taken by ins_ABCDEF since 1m 5s\n\n  Stop it.";
         assert_eq!(without_values(message), "    Port … of … is taken by … since …\n    Stop it.\n");
     }
 

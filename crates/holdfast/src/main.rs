@@ -62,6 +62,7 @@ fn main() -> ExitCode {
     };
     cli.global.note_typed(&matches);
     let form = cli.global.form();
+    output::set_detail(output::Detail { verbose: cli.global.verbose, wide: cli.global.wide });
     let outcome = match cli.command {
         #[cfg(feature = "roles")]
         Command::Role(role) => roles::run(*role, cli.global, &matches),

@@ -208,8 +208,32 @@ impl From<u64> for NodeId {
 impl InstanceId {
     /// The end of the id, which is enough to tell instances apart in a sentence.
     pub fn short(self) -> String {
-        let text = self.to_string();
-        format!("ins_…{}", &text[text.len() - 6..])
+        short_id(self)
+    }
+}
+
+/// The letters of an id that its short form keeps.
+const SHORT_ID_CHARS: usize = 6;
+/// The digits of a digest that its short form keeps, as in Docker.
+const SHORT_DIGEST_CHARS: usize = 12;
+
+/// An id or a digest in at most 12 characters: `ins_9G5FAV`, `0b5d83a348cd`.
+///
+/// An id keeps its prefix and its end, because it begins with its time. In an image reference only the digest is shortened:
+/// `nginx@0b5d83a348cd`. Other text stays as it is, and so does a request id, which is of use only in full.
+pub fn short_id(id: impl fmt::Display) -> String {
+    let text = id.to_string();
+    if let Some((image, hex)) = text.split_once("sha256:")
+        && hex.len() == 64
+        && hex.bytes().all(|digit| digit.is_ascii_hexdigit())
+    {
+        return format!("{image}{}", &hex[..SHORT_DIGEST_CHARS]);
+    }
+    match text.split_once('_') {
+        Some((prefix, letters)) if decode(letters).is_some() => {
+            format!("{prefix}_{}", &letters[letters.len() - SHORT_ID_CHARS..])
+        }
+        _ => text,
     }
 }
 
@@ -224,6 +248,17 @@ mod tests {
         assert_eq!(id.time().as_ms(), 1_763_673_600_123);
         assert!(id.to_string().starts_with("app_01"));
         assert!("env_01ARZ3NDEKTSV4RRFFQ69G5FAV".parse::<AppId>().is_err());
+    }
+
+    #[test]
+    fn short_id_shortens_only_ids_and_digests() {
+        let digest = format!("sha256:0b5d83a348cd{}", "e".repeat(52));
+        assert_eq!(short_id("ins_01ARZ3NDEKTSV4RRFFQ69G5FAV"), "ins_9G5FAV");
+        assert_eq!(short_id(&digest), "0b5d83a348cd");
+        assert_eq!(short_id(format!("nginx@{digest}")), "nginx@0b5d83a348cd");
+        for other in ["my_app", "sha256:abc", "01ARZ3NDEKTSV4RRFFQ69G5FAV"] {
+            assert_eq!(short_id(other), other);
+        }
     }
 
     #[test]

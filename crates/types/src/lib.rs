@@ -60,7 +60,7 @@ pub use env_health::EnvHealth;
 pub use error_cause::find_cause;
 pub use id::{
     AppId, ChangeId, Correlation, DeployId, EnvId, InstanceId, NamespaceId, NodeId, OrgId, PersonId,
-    ReleaseId, RequestId, RouteId, TokenId, VolumeId, WebhookId,
+    ReleaseId, RequestId, RouteId, TokenId, VolumeId, WebhookId, short_id,
 };
 pub use instance_note::{InstanceNote, NoteKind};
 pub use label::{LabelValue, Labels, ZONE_LABEL, labels_text, parse_label};

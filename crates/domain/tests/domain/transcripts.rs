@@ -172,7 +172,7 @@ impl Runner {
         let mut text = text.to_owned();
         for (id, alias) in &self.names {
             text = text.replace(id, alias);
-            text = text.replace(&format!("ins_…{}", &id[id.len() - 6..]), alias);
+            text = text.replace(&format!("ins_{}", &id[id.len() - 6..]), alias);
         }
         text
     }

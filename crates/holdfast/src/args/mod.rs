@@ -48,9 +48,12 @@ pub struct Global {
     /// Allow stale reads: from a server that may be behind, also without a quorum
     #[arg(long, global = true)]
     pub stale: bool,
-    /// On a terminal too, print ids and each step, instead of live progress
+    /// Print each step, with request ids, event numbers, and ids and digests in full
     #[arg(long, global = true)]
     pub verbose: bool,
+    /// Print all columns of a table, with nothing shortened
+    #[arg(long, global = true)]
+    pub wide: bool,
     /// Print JSON
     #[arg(long, global = true)]
     pub json: bool,

@@ -9,9 +9,9 @@ use holdfast_types::EventId;
 use std::ffi::OsString;
 
 /// The flags of a command that asks a server.
-const SERVER: &str = "server context token timeout json";
-const READ: &str = "server context token timeout json stale";
-const WRITE: &str = "server context token timeout json request-id";
+const SERVER: &str = "server context token timeout json verbose";
+const READ: &str = "server context token timeout json verbose wide stale";
+const WRITE: &str = "server context token timeout json verbose request-id";
 /// The flags of a command that works on this machine.
 const LOCAL: &str = "json";
 const WAIT: &str = "wait no-wait";
@@ -41,7 +41,7 @@ const USES: &[(&[&str], &str)] = &[
     (&[READ, ENV], "status, explain, ps, top, logs, releases, wait, apply --plan"),
     (&["server context token json", ENV], "exec, shell, port-forward"),
     (&[WRITE, ENV], "run"),
-    (&[WRITE, ENV, WAIT, "verbose"], "apply, deploy, restart, rollback"),
+    (&[WRITE, ENV, WAIT], "apply, deploy, restart, rollback"),
     (&[WRITE, ENV, WAIT], "scale, stop, start"),
     (&[READ, ORG], "apps, apps list, apps show, routes, routes list, dns, doctor"),
     (&[READ, ENV], "tasks, tasks list, tasks runs, tasks logs"),

@@ -2,9 +2,11 @@
 //!
 //! Invariant: untrusted text cannot control a terminal; programs and files get data unchanged ([`terminal`]).
 
+mod detail;
 mod progress;
 mod terminal;
 
+pub use detail::{Detail, id, is_verbose, is_wide, set_detail};
 pub use progress::{Progress, is_interactive};
 
 use holdfast_api::pagination::{Cell, Listed};

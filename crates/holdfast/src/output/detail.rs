@@ -1,0 +1,35 @@
+//! How much a command prints. The flags hold for the whole process, like its standard output.
+
+use holdfast_types::short_id;
+use std::{fmt::Display, sync::OnceLock};
+
+static DETAIL: OnceLock<Detail> = OnceLock::new();
+
+/// The flags that ask for more than the usual output.
+#[derive(Clone, Copy, Debug)]
+pub struct Detail {
+    /// `--verbose`
+    pub verbose: bool,
+    /// `--wide`
+    pub wide: bool,
+}
+
+/// Takes the flags of this process. Only the first call counts.
+pub fn set_detail(detail: Detail) {
+    let _ = DETAIL.set(detail);
+}
+
+/// Whether to print request ids, event numbers and plan generations although the outcome is known.
+pub fn is_verbose() -> bool {
+    DETAIL.get().is_some_and(|detail| detail.verbose)
+}
+
+/// Whether a table has all of its columns, with nothing shortened.
+pub fn is_wide() -> bool {
+    DETAIL.get().is_some_and(|detail| detail.wide)
+}
+
+/// An id or a digest for people: short, unless `--verbose` or `--wide` was given.
+pub fn id(id: impl Display) -> String {
+    if is_verbose() || is_wide() { id.to_string() } else { short_id(id) }
+}
