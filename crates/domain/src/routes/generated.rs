@@ -1,12 +1,14 @@
 //! Generated host names, and the operator's domain that they are below.
 //!
 //! ```text
-//!   APP[--ENV[--PROCESS[--ORG]]][---PORT].DOMAIN      `prod`, `web` and the first org are left out at the end
-//!   WORDS----HASH.DOMAIN                              if that would be ambiguous or no valid label
+//!   APP[--ENV][---PORT].DOMAIN                   the short name, of the first public process; `prod` is left out
+//!   APP--ENV--PROCESS[--ORG][---PORT].DOMAIN     the long name; the first org is left out, and only it has short names
+//!   WORDS----HASH.DOMAIN                         if either would be ambiguous or no valid label
 //! ```
 //!
 //! No name begins or ends with a hyphen, so the length of a run of hyphens says what follows, and no two processes get
-//! one label. Labels must never change: users have bookmarked them.
+//! one label. Labels must never change: users have bookmarked them. So a process keeps the form of name that it has
+//! (docs/decisions/0157-short-generated-name.md).
 //!
 //! All that is below the domain is reserved for the environments that its labels stand for. As with
 //! [owners](super::owners), only what is new is checked. The reasons are in docs/decisions/0108-generated-host-names.md.
@@ -20,7 +22,8 @@ use crate::{
 use holdfast_types::{
     EnvId, HostName, HostPattern, Name, OrgId, hex,
     image::Pins,
-    manifest::{Manifest, Route},
+    manifest::{Manifest, Route, RouteMode},
+    plan::RouteMatch,
 };
 use sha2::{Digest as _, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,7 +36,7 @@ const DOMAIN_BYTES: usize = 189;
 const HASH_BYTES: usize = 10;
 /// Names in the warning about those that are taken.
 const LISTED_NAMES: usize = 8;
-/// The process whose name is left out.
+/// The process that gets the short name if several become public at once.
 const MAIN_PROCESS: &str = "web";
 /// The environment whose name is left out.
 const MAIN_ENV: &str = "prod";
@@ -45,20 +48,43 @@ pub(crate) struct Names<'a> {
     org: Option<&'a Name>,
     app: &'a Name,
     env: &'a Name,
+    /// `None` before the first deploy.
+    id: Option<EnvId>,
+}
+
+/// A route that an environment has or had.
+struct KnownRoute<'a> {
+    host: HostPattern,
+    is_root: bool,
+    process: &'a Name,
+}
+
+impl<'a> KnownRoute<'a> {
+    fn new(key: RouteMatch, process: Option<&'a Name>) -> Option<Self> {
+        let RouteMatch::Http { host, path } = key else { return None };
+        Some(Self { host, is_root: path.is_root(), process: process? })
+    }
+
+    /// The domain is not compared, because a process keeps its label when the domain changes.
+    fn has_label(&self, label: &str) -> bool {
+        self.host.as_str().split('.').next() == Some(label)
+    }
 }
 
 impl<'a> Names<'a> {
     pub(crate) fn of(state: &'a State, org: OrgId, app: &'a Name, env: &'a Name) -> Self {
+        let app_id = state.app_names.get(&(org, app.clone()));
+        let id = app_id.and_then(|id| state.env_names.get(&(*id, env.clone()))).copied();
         let org = state.orgs.get(&org).filter(|_| state.first_org != Some(org)).map(|org| &org.name);
-        Self { state, org, app, env }
+        Self { state, org, app, env, id }
     }
 
-    /// The label of a process, or of a further port of it.
-    fn label(&self, process: &str, port: Option<u16>) -> String {
-        let mut parts = vec![self.app.as_str(), self.env.as_str(), process];
+    /// The label of a process, or of a further port of it. Without a process it is the short label.
+    fn label(&self, process: Option<&str>, port: Option<u16>) -> String {
+        let mut parts = vec![self.app.as_str(), self.env.as_str(), process.unwrap_or(MAIN_PROCESS)];
         match self.org {
             Some(org) => parts.push(org.as_str()),
-            None if process == MAIN_PROCESS => parts.truncate(if parts[1] == MAIN_ENV { 1 } else { 2 }),
+            None if process.is_none() => parts.truncate(if parts[1] == MAIN_ENV { 1 } else { 2 }),
             None => {}
         }
         let port = port.map(|port| format!("---{port}")).unwrap_or_default();
@@ -75,35 +101,111 @@ impl<'a> Names<'a> {
         format!("{}{end}", words.trim_end_matches('-'))
     }
 
-    fn host(&self, route: &Route, port: Option<u16>) -> HostPattern {
-        let host = format!("{}.{}", self.label(process_name(route), port), self.state.domain());
-        host.parse().expect("a label fits before every domain")
+    fn host(&self, label: &str) -> HostPattern {
+        format!("{label}.{}", self.state.domain()).parse().expect("a label fits before every domain")
     }
 
-    /// Gives each HTTP route of a valid manifest a host, and fills in the references to routes. Returns a warning.
+    /// The host of a route. `first` is the process that has the short name.
+    fn host_of(&self, route: &Route, first: Option<&str>, port: Option<u16>) -> HostPattern {
+        let process = Some(process_name(route)).filter(|process| Some(*process) != first);
+        self.host(&self.label(process, port))
+    }
+
+    /// The HTTP routes that the environment has now.
+    fn current_routes(&self) -> Vec<KnownRoute<'a>> {
+        let state = self.state;
+        let routes = self.id.into_iter().flat_map(|env| state.routes_of(env));
+        routes
+            .filter_map(|(_, route)| KnownRoute::new(route.matches.clone(), route.process.as_ref()))
+            .collect()
+    }
+
+    /// The HTTP routes of the kept releases that have served, the newest release first.
+    fn earlier_routes(&self) -> Vec<KnownRoute<'a>> {
+        let state = self.state;
+        let Some(env) = self.id.and_then(|env| state.envs.get(&env)) else { return Vec::new() };
+        let releases = env.promoted.iter().rev().filter_map(|release| state.releases.get(release));
+        let routes = releases.flat_map(|release| &release.declared().routes);
+        routes.filter_map(|route| KnownRoute::new(route.key()?, route.process.as_ref())).collect()
+    }
+
+    /// The process that has the short name: the process that had it, for as long as the manifest has that process.
+    /// Otherwise it is `web` or the first process that needs a name, but never a process that has its long name.
+    fn first_process(&self, manifest: &Manifest) -> Option<String> {
+        if self.org.is_some() {
+            return None;
+        }
+        let label = self.label(None, None);
+        let short = self.host(&label);
+        if manifest.routes.iter().any(|route| route.host.as_ref() == Some(&short) && route.path.is_root()) {
+            return None;
+        }
+        // A host that the user wrote, such as shop.example.com, may only look like a generated one.
+        let is_generated =
+            |known: &&KnownRoute<'_>| manifest.routes.iter().all(|it| it.host.as_ref() != Some(&known.host));
+        let current = self.current_routes();
+        let has_long_name = |process: &str| {
+            let long = self.label(Some(process), None);
+            current
+                .iter()
+                .filter(is_generated)
+                .any(|it| it.process.as_str() == process && it.has_label(&long))
+        };
+        // Paths such as `/api` follow a site, so they count only if there is no site.
+        let hostless = || manifest.routes.iter().filter(|route| route.needs_host());
+        let has_site = hostless().any(|route| route.path.is_root());
+        let earlier = self.earlier_routes();
+        let holders = current.iter().chain(&earlier).filter(is_generated);
+        let holder = holders
+            .filter(|it| it.has_label(&label) && (it.is_root || !has_site))
+            .filter(|it| manifest.processes.contains_key(it.process) && !has_long_name(it.process.as_str()))
+            .min_by_key(|it| (it.host != short, !it.is_root));
+        if let Some(holder) = holder {
+            return Some(holder.process.to_string());
+        }
+        let candidates = hostless().filter(|route| route.path.is_root() || !has_site).map(process_name);
+        let candidates = candidates.filter(|process| !has_long_name(process));
+        candidates.min_by_key(|process| *process != MAIN_PROCESS).map(str::to_owned)
+    }
+
+    /// Warns if a generated address leads to another process now than it will after the deploy.
+    fn handover_warning(&self, route: &Route) -> Option<String> {
+        let current = self.state.routes.get(self.state.route_keys.get(&route.key()?)?)?;
+        let old = current.process.as_ref().filter(|_| Some(current.env) == self.id)?;
+        let new = route.process.as_ref().filter(|new| *new != old)?;
+        let path = if route.path.is_root() { "" } else { route.path.as_str() };
+        Some(format!("{}{path} will lead to the process {new} instead of {old}", route.host.as_ref()?))
+    }
+
+    /// Gives each HTTP route of a valid manifest a host, and fills in the references to routes. Returns warnings.
     pub(crate) fn fill(
         &self,
         manifest: &mut Manifest,
         images: &Pins,
         ports: EdgePorts,
-    ) -> Result<Option<String>, Rejection> {
+    ) -> Result<Vec<String>, Rejection> {
         let is_process = |name: &Name| manifest.processes.contains_key(name);
         let has_references = manifest.route_references().any(|(_, name)| is_process(&name));
         let warning = manifest.route_references().find(|(_, name)| !is_process(name)).map(|(path, name)| {
             format!("{path}: there is no process {name}, so ${{routes.{name}.…}} stays as it is")
         });
+        let mut warnings = Vec::from_iter(warning);
         if has_references || manifest.routes.iter().any(Route::needs_host) {
-            self.fill_hosts(manifest, images)?;
+            warnings.extend(self.fill_hosts(manifest, images)?);
             manifest.fill_route_references(|host| ports.url(host));
             manifest.check()?;
         }
-        Ok(warning)
+        Ok(warnings)
     }
 
     /// Of the routes to one path of a process, those to another port than the first get a name with that port. Those that
     /// repeat an earlier one are left out. A process with only paths, such as `/api`, gets them beside the first site.
-    fn fill_hosts(&self, manifest: &mut Manifest, images: &Pins) -> Result<(), Rejection> {
+    /// Returns a warning for each address that passes to another process.
+    fn fill_hosts(&self, manifest: &mut Manifest, images: &Pins) -> Result<Vec<String>, Rejection> {
         let completed = manifest.with_image_defaults(images)?;
+        let first_process = self.first_process(&completed);
+        let first_process = first_process.as_deref();
+        let mut warnings = Vec::new();
         let mut first_ports = BTreeMap::new();
         let mut keys = BTreeSet::new();
         let mut paths = BTreeSet::new();
@@ -116,10 +218,10 @@ impl<'a> Names<'a> {
             if route.needs_host() {
                 let port = port_number(&completed, with_port);
                 let first = *first_ports.entry((&with_port.process, &with_port.path)).or_insert(port);
-                let own = self.host(&route, port.filter(|_| port != first));
+                let own = self.host_of(&route, first_process, port.filter(|_| port != first));
                 let site = sites.first().filter(|_| !has_site(&route)).copied();
                 let site = site.filter(|site| paths.insert((&site.process, &with_port.path)));
-                route.host = Some(site.map_or(own, |site| self.host(site, None)));
+                route.host = Some(site.map_or(own, |site| self.host_of(site, first_process, None)));
                 if !keys.insert(route.key()) {
                     // In a preview, routes of several hosts become one. It must not be open if one of them had a password.
                     let key = route.key();
@@ -128,26 +230,37 @@ impl<'a> Names<'a> {
                     }
                     continue;
                 }
+                warnings.extend(self.handover_warning(&route));
             }
             manifest.routes.push(route);
         }
-        Ok(())
+        Ok(warnings)
     }
 
     /// Fails if a new route of a completed manifest has a host that is reserved for another environment than `env`.
     pub(crate) fn check(&self, env: EnvId, manifest: &Manifest, route: &Route) -> Result<(), NameRefusal> {
         let Some(host) = &route.host else { return Ok(()) };
         let Some(label) = self.state.reserved_label(host) else { return Ok(()) };
-        let mut processes = manifest.processes.keys().map(Name::as_str).chain([MAIN_PROCESS]);
+        let mut processes = manifest.processes.keys().map(|name| Some(name.as_str())).chain([None]);
+        let port = port_number(manifest, route);
         let is_own = processes.any(|process| self.label(process, None) == label)
-            || self.label(process_name(route), port_number(manifest, route)) == label;
+            || self.label(Some(process_name(route)), port) == label
+            || self.label(None, port) == label;
         // A name may have been routed or granted before it was reserved.
         let names = &self.state.host_names;
         let is_kept = |owner: EnvId| owner == env || names.grants_of(owner).any(|grant| grant.host == *host);
         if is_own || names.owner(host).is_some_and(is_kept) {
             return Ok(());
         }
-        Err(NameRefusal::Reserved { host: host.clone(), own: self.host(route, None) })
+        Err(NameRefusal::Reserved { host: host.clone(), own: self.suggested_host(manifest, route) })
+    }
+
+    /// The host that a route would get if the user left its host out.
+    fn suggested_host(&self, manifest: &Manifest, route: &Route) -> HostPattern {
+        let mut manifest = manifest.clone();
+        manifest.routes.retain(|other| other.key() != route.key());
+        manifest.routes.push(Route { host: None, mode: Some(RouteMode::Http), ..route.clone() });
+        self.host_of(route, self.first_process(&manifest).as_deref(), None)
     }
 }
 

@@ -42,7 +42,14 @@ fn route(process: &str, port: &str) -> Route {
 
 /// An app whose only process has a route without a host.
 fn unnamed(app: &str, process: &str) -> Manifest {
-    Manifest { routes: vec![route(process, "http")], ..manifest(app, "1", &[(process, 1, 64)], None) }
+    public(app, &[process])
+}
+
+/// An app whose processes each have a route without a host, in this order.
+fn public(app: &str, processes: &[&str]) -> Manifest {
+    let sizes: Vec<_> = processes.iter().map(|process| (*process, 1, 64)).collect();
+    let routes = processes.iter().map(|process| route(process, "http")).collect();
+    Manifest { routes, ..manifest(app, "1", &sizes, None) }
 }
 
 fn draft(sim: &SimCluster, org: OrgId, env: &str, manifest: &Manifest) -> Result<Draft, Rejection> {
@@ -67,13 +74,69 @@ fn generated_names_are_readable_and_never_change() {
     for (org, app, env, process, label) in [
         (sim.org, "shop", "prod", "web", "shop"),
         (sim.org, "my-shop", "pr-12", "web", "my-shop--pr-12"),
-        (sim.org, "shop", "prod", "api", "shop--prod--api"),
+        (sim.org, "shop", "prod", "api", "shop"),
         (other, "shop", "prod", "web", "shop--prod--web--web"),
         (sim.org, "shop--test", "prod", "web", "shop-test----0b28ca213b93aa8979f8"),
         (sim.org, "ui", "test", "web", "ui-test----d8c3dee6c4ab0148a2ee"),
     ] {
         assert_eq!(drafted_hosts(&sim, org, env, &unnamed(app, process)), [format!("{label}.localhost")]);
     }
+}
+
+/// Deploys a manifest as `shop/prod`. Returns the hosts of its routes, in their order.
+fn deploy(sim: &mut SimCluster, manifest: Manifest) -> Vec<String> {
+    let hosts = drafted_hosts(sim, sim.org, "prod", &manifest);
+    sim.apply(manifest).expect("applied");
+    sim.run(30);
+    hosts
+}
+
+#[test]
+fn web_gets_the_short_name_among_new_processes() {
+    let (sim, _) = cluster();
+    let hosts = |processes: &[&str]| drafted_hosts(&sim, sim.org, "prod", &public("shop", processes));
+    assert_eq!(hosts(&["server", "admin"]), ["shop.localhost", "shop--prod--admin.localhost"]);
+    assert_eq!(hosts(&["admin", "web"]), ["shop--prod--admin.localhost", "shop.localhost"]);
+}
+
+#[test]
+fn processes_keep_their_names_when_others_come_and_go() {
+    let (mut sim, _) = cluster();
+    assert_eq!(deploy(&mut sim, public("shop", &["server"])), ["shop.localhost"]);
+    let both = public("shop", &["web", "server"]);
+    assert_eq!(deploy(&mut sim, both.clone()), ["shop--prod--web.localhost", "shop.localhost"]);
+    set_domain(&mut sim, "apps.test").expect("set");
+    assert_eq!(deploy(&mut sim, both), ["shop--prod--web.apps.test", "shop.apps.test"]);
+    assert_eq!(deploy(&mut sim, public("shop", &["web"])), ["shop--prod--web.apps.test"]);
+}
+
+#[test]
+fn short_name_waits_for_a_process_that_became_private() {
+    let (mut sim, _) = cluster();
+    deploy(&mut sim, public("shop", &["server"]));
+    let mut shop = public("shop", &["admin", "server"]);
+    deploy(&mut sim, Manifest { routes: Vec::new(), ..shop.clone() });
+    shop.routes.truncate(1);
+    assert_eq!(drafted_hosts(&sim, sim.org, "prod", &shop), ["shop--prod--admin.localhost"]);
+}
+
+#[test]
+fn renamed_process_gets_the_short_name_with_a_warning() {
+    let (mut sim, _) = cluster();
+    deploy(&mut sim, public("shop", &["server"]));
+    let renamed = draft(&sim, sim.org, "prod", &public("shop", &["app"])).expect("valid");
+    assert_eq!(renamed.warnings, ["shop.localhost will lead to the process app instead of server"]);
+}
+
+#[test]
+fn written_hosts_are_not_taken_for_generated_names() {
+    let (mut sim, _) = cluster();
+    let mut shop = public("shop", &["api", "admin"]);
+    shop.routes[0].host = "shop.example.com".parse().ok();
+    deploy(&mut sim, Manifest { routes: shop.routes[..1].to_vec(), ..shop.clone() });
+    assert_eq!(deploy(&mut sim, shop.clone()), ["shop.example.com", "shop.localhost"]);
+    shop.routes[0].host = "shop.localhost".parse().ok();
+    assert_eq!(deploy(&mut sim, shop), ["shop.localhost", "shop--prod--admin.localhost"]);
 }
 
 #[test]
@@ -83,9 +146,9 @@ fn generated_names_are_distinct_single_labels() {
     let longer = "x".repeat(63);
     let names = ["a", "xn", "a-a", "a--a", "a---80", "web", "prod", long.as_str(), longer.as_str()];
     let mut seen = BTreeSet::new();
-    for (app, process) in names.into_iter().flat_map(|app| names.map(|process| (app, process))) {
-        let mut manifest = unnamed(app, process);
-        manifest.routes.push(route(process, "80"));
+    for app in names {
+        let routes = names.into_iter().flat_map(|process| [route(process, "http"), route(process, "80")]);
+        let manifest = Manifest { routes: routes.collect(), ..public(app, &names) };
         for (org, env) in names.into_iter().flat_map(|env| [(sim.org, env), (other, env)]) {
             for host in drafted_hosts(&sim, org, env, &manifest) {
                 assert!(host.matches('.').count() == 1 && &host[2..4] != "--", "{host}");

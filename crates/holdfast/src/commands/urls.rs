@@ -6,10 +6,10 @@ use crate::{
     output,
 };
 use holdfast_api::{Explanation, RouteRow, routes};
-use holdfast_types::Name;
+use holdfast_types::{Name, manifest::RouteMode};
 use serde::Serialize;
 
-/// The address of an HTTP route.
+/// The address of a route.
 #[derive(Debug, Serialize)]
 pub struct Url {
     pub(super) process: Name,
@@ -47,7 +47,9 @@ pub async fn read(context: &Context, env: &EnvironmentName) -> Serving {
     if status.expires.is_some() {
         lines.extend(status.routes.iter().filter_map(password_note));
     }
-    Serving { urls: of(&status.routes), lines, verdict: Some(status.verdict) }
+    let mut urls = of(&status.routes);
+    urls.extend(ports(&status.routes));
+    Serving { urls, lines, verdict: Some(status.verdict) }
 }
 
 /// Says how to log in to a route of a preview, if that has a password.
@@ -57,7 +59,7 @@ fn password_note(route: &RouteRow) -> Option<String> {
     Some(format!("note: log in to {} as {user}; to see the password: {command}", route.address()))
 }
 
-/// Those of `web` come first, and of each process the shortest. Redirects are left out.
+/// The addresses of HTTP routes. Those of `web` come first, and of each process the shortest. Redirects are left out.
 pub(super) fn of(routes: &[RouteRow]) -> Vec<Url> {
     let url = |route: &RouteRow| {
         // Other schemes would let a server start any program through `open`.
@@ -67,6 +69,26 @@ pub(super) fn of(routes: &[RouteRow]) -> Vec<Url> {
     };
     let mut urls: Vec<Url> = routes.iter().filter_map(url).collect();
     urls.sort_by_key(|it| (it.process.as_str() != "web", it.process.clone(), it.url.len(), it.url.clone()));
+    urls
+}
+
+/// The addresses of TCP and UDP routes. Every edge listens on these ports, so any public host name of the app leads to
+/// them. Without such a name the host is `*`.
+fn ports(routes: &[RouteRow]) -> Vec<Url> {
+    let hosts = routes.iter().filter_map(|route| route.host.as_ref()?.exact());
+    let host = hosts.filter(|host| !host.is_local()).min_by_key(|host| host.as_str().len());
+    let host = host.as_ref().map_or("*", |host| host.as_str());
+    let url = |route: &RouteRow| {
+        let scheme = match route.mode {
+            RouteMode::Tcp => "tcp",
+            RouteMode::Udp => "udp",
+            RouteMode::Http | RouteMode::Tls => return None,
+        };
+        let url = format!("{scheme}://{host}:{}", route.listen?);
+        Some(Url { process: route.process.clone()?, url, is_local: false })
+    };
+    let mut urls: Vec<Url> = routes.iter().filter_map(url).collect();
+    urls.sort_by_key(|it| (it.process.clone(), it.url.len(), it.url.clone()));
     urls
 }
 
@@ -93,4 +115,32 @@ pub(super) fn note_local(context: &Context, urls: &[Url]) {
 
 pub(super) fn has_variable(name: &str) -> bool {
     std::env::var_os(name).is_some_and(|value| !value.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn route(mode: &str, host: Option<&str>, listen: Option<u16>) -> RouteRow {
+        let row = json!({
+            "id": "rte_01JD0000000000000000000001", "app": "gitea", "env": "prod", "process": "server", "port": "main",
+            "mode": mode, "host": host, "listen": listen, "state": "active", "backends": [],
+        });
+        serde_json::from_value(row).expect("a route")
+    }
+
+    #[test]
+    fn ports_are_listed_with_a_public_host_of_the_app() {
+        let listed = |host: &str| -> Vec<String> {
+            let routes = [
+                route("udp", None, Some(5353)),
+                route("http", Some(host), None),
+                route("tcp", None, Some(2222)),
+            ];
+            ports(&routes).into_iter().map(|it| it.url).collect()
+        };
+        assert_eq!(listed("git.example.com"), ["tcp://git.example.com:2222", "udp://git.example.com:5353"]);
+        assert_eq!(listed("gitea.localhost"), ["tcp://*:2222", "udp://*:5353"]);
+    }
 }
