@@ -111,8 +111,10 @@ fn result(action: &Action, form: &FormData, value: &Value) -> (String, Markup, M
     let is_started = [routes::VOLUME_RESTORE.path(), routes::CLUSTER_BACKUP.path()]
         .contains(&action.operation.path)
         || receipt.as_ref().is_some_and(|receipt| receipt.started().is_some());
+    // This text stays while the page below it is renewed, so it must not describe the present. A deploy shows its own state.
+    let is_deploy = receipt.as_ref().is_some_and(|receipt| receipt.result.deploy.is_some());
     let news = html! {
-        @if is_started { p { "It is not finished yet, and can still fail." } }
+        @if is_started && !is_deploy { p { "The work was started in the background. This message does not say how it ended." } }
         @if let Some(receipt) = &receipt {
             (receipt_of(form, receipt))
         } @else if let (true, Ok(done)) = (action.is_guarded(), serde_json::from_value::<ActDone>(value.clone())) {

@@ -55,7 +55,7 @@ fn verdict(app: &AppPage, instances: &[InstanceRow]) -> Markup {
     let verdict = &app.status.verdict;
     let notes = &app.status.notes;
     let is_healthy = verdict.health == EnvHealth::Healthy;
-    if is_healthy && verdict.lines.is_empty() && notes.is_empty() {
+    if is_healthy && verdict.reasons().next().is_none() && notes.is_empty() {
         return Markup::default();
     }
     let tone = if is_healthy { Tone::Idle } else { Tone::of(verdict.health) };
@@ -63,11 +63,9 @@ fn verdict(app: &AppPage, instances: &[InstanceRow]) -> Markup {
         div class={ "notice " (tone.class()) } {
             h2 { @if is_healthy { "Notes" } @else { (verdict.summary) } }
             ul .reasons {
-                @for line in &verdict.lines {
+                @for line in verdict.reasons() {
                     li {
-                        strong { (line.subject) } ": " (line.actual) " "
-                        span .quiet { "(desired: " (line.fault.as_ref().map(EnvFault::wanted).unwrap_or_default()) ")" }
-                        @if !line.why.is_empty() { ". " (line.why) }
+                        (line.to_string())
                         div {
                             @if let Some((url, title)) = next_step(app, line, instances) { a href=(url) { (title) } " · " }
                             @if let Some(next) = &line.next { "Next: " code { (next) } " · " }
@@ -183,6 +181,6 @@ fn details(app: &AppPage) -> Markup {
 
 /// Why an instance does not run.
 fn reason(instance: &InstanceRow) -> String {
-    let reason = instance.reason.as_ref().map(ToString::to_string);
-    reason.into_iter().chain(instance.detail.clone()).collect::<Vec<_>>().join(": ")
+    let detail = instance.detail.as_deref().unwrap_or_default();
+    instance.reason.map_or_else(|| detail.to_owned(), |reason| reason.predicate(detail))
 }
