@@ -9,7 +9,7 @@ use holdfast_types::{
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, fmt};
 
 /// An environment in a list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -128,6 +128,21 @@ pub struct Explanation {
     pub placement: Vec<PlacementRow>,
 }
 
+impl Explanation {
+    /// The lines that a user should read. Left out are passing waits of a healthy process, and the waits of a process that
+    /// the line of its deploy has too.
+    pub fn reasons(&self) -> impl Iterator<Item = &ExplanationLine> {
+        let deploy = self.lines.iter().find(|line| matches!(line.fault, Some(EnvFault::Deploy { .. })));
+        self.lines.iter().filter(move |line| match (&line.fault, line.health) {
+            (Some(EnvFault::Process { .. }), Some(EnvHealth::Healthy)) => false,
+            (Some(EnvFault::Process { .. }), Some(EnvHealth::Deploying)) => {
+                deploy.is_none_or(|deploy| !deploy.why.contains(&line.why))
+            }
+            _ => true,
+        })
+    }
+}
+
 impl Default for Explanation {
     /// The verdict of a status that has none.
     fn default() -> Self {
@@ -174,6 +189,17 @@ pub struct ExplanationLine {
     /// The next step for the user, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
+}
+
+/// The line as a sentence.
+impl fmt::Display for ExplanationLine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(fault) = &self.fault {
+            return write!(f, "{fault}");
+        }
+        write!(f, "{}: {}", holdfast_types::short_id(&self.subject), self.actual)?;
+        if self.why.is_empty() { Ok(()) } else { write!(f, "; {}", self.why) }
+    }
 }
 
 impl Listed for EnvRow {

@@ -188,9 +188,11 @@ fn row_of(snapshot: &Snapshot, id: DeployId, deploy: &Deploy, ended: Option<Time
 /// The crashes after a deploy had succeeded.
 fn crashes(deploy: &Deploy) -> String {
     let last = deploy.last_failure.as_ref();
-    let last = last.map_or_else(String::new, |last| format!(", last {}: {}", last.reason, last.detail));
+    let last = last.map_or_else(String::new, |last| {
+        format!("; the last time it {}", last.reason.predicate(&last.detail))
+    });
     let times = if deploy.crashes == 1 { "once".to_owned() } else { format!("{} times", deploy.crashes) };
-    format!("it succeeded, but an instance has exited unexpectedly {times} since{last}")
+    format!("it succeeded, but an instance has stopped unexpectedly {times} since{last}")
 }
 
 /// The gaps in which volumes passed to the instances of a deploy.

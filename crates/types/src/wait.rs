@@ -111,6 +111,11 @@ pub fn joined(waits: &[impl fmt::Display]) -> String {
     waits.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
 }
 
+/// A number with its noun: `1 instance`, `2 instances`.
+pub fn counted(count: u32, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
 impl fmt::Display for DeployWait {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -118,16 +123,23 @@ impl fmt::Display for DeployWait {
             Self::Volume { volume, detail } => write!(f, "volume {volume} cannot be created: {detail}"),
             Self::Task { task, wait } => write!(f, "task {task} {wait}"),
             Self::Process { process, available, desired, waits } => {
-                write!(f, "{process}: {available} of {desired} available")?;
+                write!(f, "{process} has {available} of {desired} new instances in service")?;
                 if waits.is_empty() { Ok(()) } else { write!(f, ": {}", joined(waits)) }
             }
             Self::Certificate { host } => {
-                write!(f, "a certificate for {host}, whose tls route serves until then (holdfast certs)")
+                write!(
+                    f,
+                    "{host} has no certificate yet, and its tls route serves until it has (holdfast certs)"
+                )
             }
-            Self::OldInstances { process, count } => write!(f, "{count} old of {process} still to drain"),
-            Self::Surplus { process, count } => write!(f, "{count} of {process} are surplus"),
+            Self::OldInstances { process, count } => {
+                write!(f, "{process} still has {} to stop", counted(*count, "old instance"))
+            }
+            Self::Surplus { process, count } => {
+                write!(f, "{process} still has {} to stop", counted(*count, "extra instance"))
+            }
             Self::Edge { detail } => f.write_str(detail),
-            Self::Planner => f.write_str("the next planner run"),
+            Self::Planner => f.write_str("its next step is about to begin"),
         }
     }
 }
@@ -136,13 +148,13 @@ impl fmt::Display for DeployWait {
 impl fmt::Display for TaskWait {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Due => f.write_str("starts"),
+            Self::Due => f.write_str("is about to start"),
             Self::Dependency { on } => write!(f, "starts when {on} is ready"),
-            Self::Blocked { run, detail } => write!(f, "({run}) waits: {detail}"),
-            Self::Starting { run } => write!(f, "({run}) starts"),
-            Self::Running { run } => write!(f, "({run}) runs"),
-            Self::Failed { run, detail } => write!(f, "({run}) failed: {detail}"),
-            Self::Unknown { run, detail } => write!(f, "({run}) is unknown: {detail}"),
+            Self::Blocked { run, detail } => write!(f, "({}) is waiting: {detail}", run.short()),
+            Self::Starting { run } => write!(f, "({}) is starting", run.short()),
+            Self::Running { run } => write!(f, "({}) is running", run.short()),
+            Self::Failed { run, detail } => write!(f, "({}) failed: {detail}", run.short()),
+            Self::Unknown { run, detail } => write!(f, "({run}) has an unknown outcome: {detail}"),
         }
     }
 }
@@ -151,16 +163,18 @@ impl fmt::Display for ProcessWait {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Instance { instance, detail } => write!(f, "{} {detail}", instance.short()),
-            Self::MoreInstances { count } => write!(f, "and {count} more like these"),
-            Self::Task { task } => write!(f, "waits until task {task} has succeeded"),
-            Self::Dependency { on } => write!(f, "waits until {on} is deployed and ready (depends_on)"),
+            Self::MoreInstances { count } => {
+                write!(f, "there is more to report about {}", counted(*count, "other instance"))
+            }
+            Self::Task { task } => write!(f, "it starts when task {task} has succeeded"),
+            Self::Dependency { on } => write!(f, "it starts when {on} is deployed and ready (depends_on)"),
             Self::Backoff { failures, until } => {
-                write!(f, "{failures} failures in a row: the next is placed at {until}")
+                write!(f, "after {} in a row, the next attempt is at {until}", counted(*failures, "failure"))
             }
             Self::Room { detail } => f.write_str(detail),
             Self::RoomBesideOld { detail } => write!(
                 f,
-                "{detail}; there would be if the old ones stopped first: strategy = \"recreate\" below [deploy]"
+                "{detail}; to stop the old instances first and make room, set strategy = \"recreate\" below [deploy]"
             ),
             Self::RoomWithoutOld { detail } => {
                 write!(f, "even without the old instances, which keep running, {detail}")
@@ -185,7 +199,7 @@ impl fmt::Display for ProcessWait {
                 Ok(())
             }
             Self::DrainTurn { node, parallel } => {
-                write!(f, "waits for its turn: the drain of {node} moves {parallel} at a time")
+                write!(f, "it waits for its turn, because the drain of {node} moves {parallel} at a time")
             }
             Self::SharedHost { instance, node } => {
                 write!(f, "{} must leave {node}, which has another instance (one_per_host)", instance.short())
@@ -194,12 +208,22 @@ impl fmt::Display for ProcessWait {
                 write!(f, "{} must leave {node}, which lacks the required {labels}", instance.short())
             }
             Self::OfflineNodes { count, has_volumes: true } => {
-                write!(f, "{count} on offline nodes with their volumes, and not started elsewhere")
+                write!(
+                    f,
+                    "it has {} on offline nodes, and an instance with volumes is not started elsewhere",
+                    counted(*count, "instance")
+                )
             }
             Self::OfflineNodes { count, has_volumes: false } => {
-                write!(f, "{count} on offline nodes, routed to until replaced")
+                write!(
+                    f,
+                    "it has {} on offline nodes, and traffic still goes there until a replacement runs",
+                    counted(*count, "instance")
+                )
             }
-            Self::OldInstances { count } => write!(f, "{count} old to be replaced"),
+            Self::OldInstances { count } => {
+                write!(f, "it has {} left to replace", counted(*count, "old instance"))
+            }
         }
     }
 }
@@ -219,7 +243,8 @@ mod tests {
         assert_eq!(serde_json::to_value(&wait).expect("JSON"), json);
         assert_eq!(
             wait.to_string(),
-            "web: 0 of 2 available: waits until db is deployed and ready (depends_on); 2 old to be replaced"
+            "web has 0 of 2 new instances in service: it starts when db is deployed and ready (depends_on); it has 2 \
+             old instances left to replace"
         );
     }
 }

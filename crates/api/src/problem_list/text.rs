@@ -247,17 +247,7 @@ fn of_environment(env: &EnvLabel, health: EnvHealth, fault: &EnvFault) -> FaultT
         EnvFault::RouteClosed { .. } => "route closed".to_owned(),
         _ => health.to_string(),
     };
-    let reason = match fault {
-        EnvFault::Deploy { detail, .. } => format!("{}: {detail}", fault.desired()),
-        EnvFault::Process { process, detail, .. } => {
-            format!("{process} has {}, {}. {detail}", fault.actual(), fault.desired())
-        }
-        // The text of an alert names its task or volume.
-        EnvFault::Task { detail, .. } => detail.clone(),
-        EnvFault::Volume { state, detail, .. } if state.is_alert() => detail.clone(),
-        _ => format!("{}: {}", fault.subject(), fault.why()),
-    };
-    let text = FaultText::new(status, env.to_string(), reason).named(env);
+    let text = FaultText::new(status, env.to_string(), fault.to_string()).named(env);
     FaultText { next: fault.next(&env.app, &env.env), ..text }
 }
 

@@ -55,19 +55,20 @@ impl DeployFailure {
     /// Why a deploy failed, as users read it.
     pub fn description(&self) -> String {
         match self {
-            Self::Attempts { reason, detail } if detail.is_empty() => {
-                format!("its instances failed: {reason}")
-            }
-            Self::Attempts { reason, detail } => format!("its instances failed: {reason}: {detail}"),
+            Self::Attempts { reason, detail } => format!("an instance {}", reason.predicate(detail)),
             Self::Deadline { waiting } => format!("it timed out: {waiting}"),
-            Self::Superseded { by } => format!("superseded by deploy {by}"),
+            Self::Superseded { by } => {
+                format!("it was superseded by deploy {}", holdfast_types::short_id(by))
+            }
             Self::Deleted => "its environment was deleted".to_owned(),
             Self::Task { task, run, end } if end.outcome == Outcome::Unknown => format!(
                 "the outcome of task {task} is unknown: {}; check what it did, and confirm that with holdfast tasks \
                  confirm {run} failed|succeeded",
                 end.detail
             ),
-            Self::Task { task, run, end } => format!("task {task} failed: {} (run {run})", end.detail),
+            Self::Task { task, run, end } => {
+                format!("task {task} failed: {} (run {})", end.detail, run.short())
+            }
         }
     }
 }

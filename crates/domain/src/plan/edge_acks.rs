@@ -83,7 +83,7 @@ impl Edges {
         let late = |edge: &Edge| match edge.generation {
             None => Some(format!("edge {} is silent", edge.name)),
             Some(has) if has < generation => {
-                Some(format!("edge {} has plan {has} and {generation} is wanted", edge.name))
+                Some(format!("edge {} has not applied the change yet", edge.name))
             }
             Some(_) => None,
         };

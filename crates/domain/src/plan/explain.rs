@@ -2,6 +2,7 @@
 
 use super::{
     Contact, Observed,
+    drain_wait::DRAIN_WAIT,
     environment_inventory::{Group, Inventory, Mode, Replica},
     explain_placement::{Shortfalls, spare_host_lines},
     explain_volumes::{snapshots_text, volume_lines},
@@ -24,6 +25,7 @@ use holdfast_types::{
         SecretsRollout, Symptom,
     },
     plan::{NodeRole, RouteMatch},
+    wait::{self, ProcessWait},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -130,22 +132,25 @@ fn deploy_line(inventory: &Inventory<'_>) -> Option<Difference> {
     let (state, detail) = match (deploy.state, &deploy.failure) {
         (DeployState::Succeeded, _) => return None,
         (DeployState::Failed, failure) => {
-            let cause = failure.as_ref().map_or_else(String::new, failure_text);
-            let back = rollback_hint(inventory.state, id).unwrap_or_default();
-            (DeployFault::Failed, [cause, back].join(" — ").trim_matches([' ', '—']).to_owned())
+            let cause = failure.as_ref().map(DeployFailure::description);
+            let parts: Vec<String> = cause.into_iter().chain(rollback_hint(inventory.state, id)).collect();
+            (DeployFault::Failed, parts.join("; "))
         }
         (DeployState::Cutover, _) => (DeployFault::CutOver, waiting(inventory)),
         _ if inventory.waiting.is_some_and(|(waiting, _)| waiting == id) => {
             let left = deploy.deadline.since(inventory.now).as_ms() / 1000;
             let wanted = secrets_wanted(inventory.state, deploy);
-            (DeployFault::NeedsSecrets, format!("{wanted}; gives up in {left}s"))
+            (DeployFault::NeedsSecrets, format!("{wanted}; the deploy gives up in {left}s"))
         }
         (state, _) => {
-            let tries = format!("{} of {} attempts failed", deploy.failures, deploy.attempts);
-            let left = deploy.deadline.since(inventory.now).as_ms() / 1000;
-            let end =
-                if inventory.is_deadline_paused() { String::new() } else { format!("; gives up in {left}s") };
-            let text = format!("{}; {tries}{end}", waiting(inventory));
+            let mut text = waiting(inventory);
+            if deploy.failures > 0 {
+                text.push_str(&format!("; {} of {} attempts failed", deploy.failures, deploy.attempts));
+            }
+            if !inventory.is_deadline_paused() {
+                let left = deploy.deadline.since(inventory.now).as_ms() / 1000;
+                text.push_str(&format!("; the deploy gives up in {left}s"));
+            }
             (if state == DeployState::Started { DeployFault::Started } else { DeployFault::Rolling }, text)
         }
     };
@@ -195,36 +200,27 @@ fn secrets_line(inventory: &Inventory<'_>) -> Option<Difference> {
     Some(Difference { severity: inventory.severity_of_deploy(), since: bundle.current()?.event, ..line })
 }
 
-/// What a failure was, in words.
-fn failure_text(failure: &DeployFailure) -> String {
-    match failure {
-        DeployFailure::Attempts { reason, detail } if detail.is_empty() => {
-            format!("instances failed: {reason}")
-        }
-        DeployFailure::Attempts { reason, detail } => format!("instances failed: {reason}: {detail}"),
-        DeployFailure::Deadline { waiting } => format!("timed out: {waiting}"),
-        DeployFailure::Superseded { by } => format!("superseded by deploy {by}"),
-        DeployFailure::Deleted | DeployFailure::Task { .. } => failure.description(),
-    }
-}
-
 /// What to do about a deploy that failed, or whose instances crash; none for a healthy one.
 pub fn rollback_hint(state: &State, id: DeployId) -> Option<String> {
     let deploy = state.deploys.get(&id)?;
     let env = state.envs.get(&deploy.env)?;
     let serves = serves(state, deploy.env);
     let hint = match deploy.state {
-        DeployState::Failed if env.serving.is_none() => Some(format!("{serves}; fix and apply again")),
-        DeployState::Failed if deploy.kind == DeployKind::Secrets => {
-            Some(format!("{serves}; holdfast secrets rollback, or set them again"))
+        DeployState::Failed if env.serving.is_none() => {
+            Some(format!("{serves}; fix the cause and apply again"))
         }
-        DeployState::Failed => Some(format!("{serves}; holdfast rollback, or fix and apply again")),
+        DeployState::Failed if deploy.kind == DeployKind::Secrets => {
+            Some(format!("{serves}; go back with holdfast secrets rollback, or set the secrets again"))
+        }
+        DeployState::Failed => {
+            Some(format!("{serves}; go back with holdfast rollback, or fix the cause and apply again"))
+        }
         DeployState::Succeeded if deploy.crashes > 0 && env.serving == Some(id) => {
             if let Some(version) = state.secrets_before_last_change(deploy.env) {
                 Some(format!("holdfast secrets rollback {version}, or set the correct values"))
             } else {
                 let number = state.releases.get(&state.release_before(env)?)?.number;
-                Some(format!("holdfast rollback {number}, or fix and apply again"))
+                Some(format!("holdfast rollback {number}, or fix the cause and apply again"))
             }
         }
         _ => None,
@@ -254,13 +250,15 @@ pub fn serves(state: &State, env_id: EnvId) -> String {
         None if ready.is_empty() => vec!["nothing has served yet".to_owned()],
         None => Vec::new(),
     };
-    texts.extend(ready.iter().map(|(number, count)| format!("{count} of release {number} answer")));
+    texts.extend(ready.iter().map(|(number, count)| {
+        format!("release {number} serves with {}", wait::counted(*count, "instance"))
+    }));
     texts.join(", ")
 }
 
 fn process_line(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Option<Difference> {
-    let mut problems: Vec<String> =
-        group_waits(inventory, name, group).iter().map(ToString::to_string).collect();
+    let waits = group_waits(inventory, name, group);
+    let mut problems: Vec<String> = waits.iter().map(ToString::to_string).collect();
     let ready = group.ready().count() as u32;
     let is_healthy =
         problems.is_empty() && (group.is_rolled(inventory.now) || matches!(inventory.mode, Mode::Idle));
@@ -278,7 +276,13 @@ fn process_line(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Op
     let replicas = [&group.keep, &group.old, &group.useless, &group.evicted, &group.failed, &group.draining];
     let since = replicas.into_iter().flatten().map(|replica| replica.instance.changed).max();
     let since = since.unwrap_or(inventory.env.changed);
-    let health = if crashes.is_empty() { process_health(inventory, group) } else { Degraded };
+    let health = if !crashes.is_empty() {
+        Degraded
+    } else if is_only_draining(inventory, group, &waits) {
+        Healthy
+    } else {
+        process_health(inventory, group)
+    };
     let has_crashed =
         group.keep.iter().chain(&group.old).any(|it| it.instance.recent_crash(inventory.now).is_some());
     let detail = problems.join("; ");
@@ -286,6 +290,25 @@ fn process_line(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Op
         EnvFault::Process { process: name.clone(), desired: group.desired, ready, has_crashed, detail };
     let severity = if is_healthy && !is_looping { Severity::Info } else { Severity::Problem };
     Some(Difference { health, severity, fault, since })
+}
+
+/// Whether a process serves as declared, and only its former instances are still stopping, within their usual time.
+fn is_only_draining(inventory: &Inventory<'_>, group: &Group<'_>, waits: &[ProcessWait]) -> bool {
+    let now = inventory.now;
+    let is_in_time = |replica: &Replica<'_>| {
+        now < replica.instance.since.plus(inventory.open_wait(replica)).plus(DRAIN_WAIT)
+    };
+    inventory.env.rolling.is_none()
+        && group.desired > 0
+        && group.keep.len() as u32 == group.desired
+        && group.keep.iter().all(|replica| replica.available && replica.is_stable(now))
+        && group.evicted.is_empty()
+        && group.failed.is_empty()
+        && !group.draining.is_empty()
+        && group.draining.iter().all(is_in_time)
+        && waits
+            .iter()
+            .all(|it| matches!(it, ProcessWait::Instance { .. } | ProcessWait::MoreInstances { .. }))
 }
 
 /// How bad it is that a process is not as wanted. Instances that start, or are replaced as planned, are no fault.
@@ -316,11 +339,9 @@ fn process_health(inventory: &Inventory<'_>, group: &Group<'_>) -> EnvHealth {
 fn crash_text(replica: &Replica<'_>, crash: &Crash) -> String {
     let times =
         if crash.in_a_row > 1 { format!("{} times in a row", crash.in_a_row) } else { "once".to_owned() };
-    let detail = if crash.detail.is_empty() { String::new() } else { format!(": {}", crash.detail) };
     let id = replica.id.short();
-    let at = crash.at;
-    let reason = crash.reason;
-    format!("{id} exited unexpectedly {times}, last at {at}, {reason}{detail}, and is ready again")
+    let last = crash.reason.predicate(&crash.detail);
+    format!("{id} stopped unexpectedly {times}, when it {last}, and is ready again")
 }
 
 fn route_line(inventory: &Inventory<'_>, route: &Route) -> Option<Difference> {

@@ -79,7 +79,7 @@ fn obstacle(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>, node: Nod
     let failing = group.keep.iter().filter(|it| !it.available).find(is_failing);
     placement_wait(inventory, name, group)
         .map(|wait| wait.to_string())
-        .or_else(|| Some(format!("waits for {}", instance_wait(inventory, failing?))))
+        .or_else(|| Some(format!("its replacement {}", instance_wait(inventory, failing?))))
 }
 
 /// The moves under way on draining nodes: those in the state, and those that were planned since.

@@ -40,9 +40,7 @@ impl Inventory<'_> {
             let seen = self.observed.agent(caller.node).filter(|seen| fresh(Some(seen), self.now));
             match seen.map(|seen| seen.generation) {
                 None => Some(format!("agent {name} is silent")),
-                Some(has) if has < wanted => {
-                    Some(format!("agent {name} has plan {has} and {wanted} is wanted"))
-                }
+                Some(has) if has < wanted => Some(format!("agent {name} has not applied the change yet")),
                 Some(_) => None,
             }
         };

@@ -26,9 +26,6 @@ use std::{
     sync::Arc,
 };
 
-/// Subjects that a summary names.
-const SUMMARY_SUBJECTS_MAX: usize = 3;
-
 /// For each node that has reported on its tunnel, the peers that it does not reach.
 pub type DeadLinks = BTreeMap<NodeId, BTreeSet<NodeId>>;
 
@@ -36,7 +33,7 @@ pub type DeadLinks = BTreeMap<NodeId, BTreeSet<NodeId>>;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EnvVerdict {
     pub health: EnvHealth,
-    /// The verdict and its subjects in one line.
+    /// The verdict as a sentence.
     pub summary: String,
     /// The worst reason is first. A healthy environment may have some that are only worth knowing.
     pub reasons: Vec<Difference>,
@@ -94,7 +91,7 @@ impl<'a> Verdicts<'a> {
         reasons.sort_by_key(|reason| Reverse((reason.health, reason.severity)));
         let health = reasons.first().map_or(EnvHealth::Healthy, |worst| worst.health);
         let health = if is_stopped { health.max(EnvHealth::Stopped) } else { health };
-        Some(EnvVerdict { health, summary: summary(&inventory, health, &reasons), reasons })
+        Some(EnvVerdict { health, summary: summary(&inventory, health), reasons })
     }
 }
 
@@ -149,12 +146,8 @@ fn serves(inventory: &Inventory<'_>, reasons: &[Difference]) -> bool {
     wanted.any(|(name, _)| down().all(|fault| !fault.is_of_process(name)))
 }
 
-fn summary(inventory: &Inventory<'_>, health: EnvHealth, reasons: &[Difference]) -> String {
+fn summary(inventory: &Inventory<'_>, health: EnvHealth) -> String {
     let label = inventory.state.env_label(inventory.env_id);
-    let worst = reasons.iter().filter(|reason| reason.health == health);
-    let worst: BTreeSet<String> = worst.map(|reason| reason.fault.subject()).collect();
-    let more = if worst.len() > SUMMARY_SUBJECTS_MAX { ", …" } else { "" };
-    let subjects = worst.into_iter().take(SUMMARY_SUBJECTS_MAX).collect::<Vec<_>>().join(", ");
     if health == EnvHealth::Healthy
         && let Some(summary) = partly_stopped_summary(inventory, &label)
     {
@@ -169,12 +162,11 @@ fn summary(inventory: &Inventory<'_>, health: EnvHealth, reasons: &[Difference])
             let start = inventory.state.start_command(inventory.env_id, &[]);
             format!("{name} is stopped. Start it with: {start}")
         }
-        (EnvHealth::Healthy, None) => format!("{label} is healthy: it declares nothing yet"),
+        (EnvHealth::Healthy, None) => format!("{label} is healthy: nothing is deployed yet"),
         (EnvHealth::Healthy, Some(release)) => {
-            let routed = if release.manifest.routes.is_empty() { "" } else { " and is routed" };
-            format!("{label} is healthy: release {} runs{routed}", release.number)
+            format!("{label} is healthy: release {} is running", release.number)
         }
-        (EnvHealth::Unknown, _) => format!("the health of {label} is unknown ({subjects}{more})"),
-        _ => format!("{label} is {health} ({subjects}{more})"),
+        (EnvHealth::Unknown, _) => format!("the health of {label} is unknown"),
+        _ => format!("{label} is {health}"),
     }
 }

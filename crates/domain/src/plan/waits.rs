@@ -10,7 +10,7 @@ use super::{
 use crate::{
     nodes::NodeHealth,
     placement::Fleet,
-    state::{Deploy, DeployState, InstanceState, State},
+    state::{Deploy, DeployState, Instance, InstanceState, State},
 };
 use holdfast_types::{
     DeployId, EnvId, Name, Timestamp, labels_text, limits,
@@ -236,60 +236,70 @@ fn move_wait(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Optio
 /// What an instance is doing, or waiting for.
 pub(super) fn instance_wait(inventory: &Inventory<'_>, replica: &Replica<'_>) -> ProcessWait {
     let instance = replica.instance;
-    let node = inventory.state.nodes.get(&instance.node);
-    let mut text = format!("{:?}", instance.state).to_lowercase();
-    if let Some(node) = node {
-        text.push_str(&format!(" on {}", node.name));
-    }
-    match instance.state {
-        InstanceState::Ready => {
-            let behind = inventory.edges.behind(instance.routed);
-            match replica.stable.filter(|at| behind.is_empty() && inventory.now < *at) {
-                Some(at) => {
-                    let so_far = inventory.now.since(instance.since);
-                    let all = at.since(instance.since);
-                    text.push_str(&format!(": stable when ready for {all}, so far {}", so_far.roughly()));
-                }
-                None => text.push_str(&format!(": {}", behind.join(", "))),
-            }
-        }
-        InstanceState::Draining if inventory.is_connected(replica.id) => {
-            text.push_str(": connections are still open")
-        }
-        InstanceState::Draining => {
-            let behind =
-                [inventory.edges.behind(instance.routed), inventory.callers_behind(instance)].concat();
-            if !behind.is_empty() {
-                text.push_str(&format!(": {}", behind.join(", ")));
-            }
-        }
-        _ => {
-            if instance.restarts > 0 {
-                text.push_str(&format!(", ended {} times", instance.restarts));
-            }
-            if let Some((reason, detail)) = &instance.reason {
-                text.push_str(&format!(", {reason}"));
-                if *reason == Reason::OomKilled {
-                    let release = inventory.state.releases.get(&instance.release);
-                    let declared = release.and_then(|it| it.manifest.workload(&instance.process));
-                    text.push_str(&format!(
-                        " at its cap of {}",
-                        declared.map_or(instance.memory, |it| it.memory)
-                    ));
-                }
-                if !detail.is_empty() {
-                    text.push_str(&format!(": {detail}"));
-                }
-            }
-        }
-    }
+    let activity = match instance.state {
+        InstanceState::Ready => ready_text(inventory, replica),
+        InstanceState::Draining => draining_text(inventory, replica),
+        _ => unready_text(inventory, instance),
+    };
+    let mut detail = format!("on {} {activity}", inventory.state.node_name(instance.node));
     let agent = inventory.observed.nodes.get(&instance.node).and_then(|node| node.agent.as_ref());
     let notes = agent.and_then(|agent| agent.notes.get(&replica.id));
     if let Some(note) =
         notes.and_then(|notes| notes.first()).filter(|_| instance.state != InstanceState::Ready)
     {
-        text.push_str(&format!(": {note}"));
+        detail.push_str(&format!(": {note}"));
     }
-    text.push_str(&format!(" (since {})", instance.since));
-    ProcessWait::Instance { instance: replica.id, detail: text }
+    ProcessWait::Instance { instance: replica.id, detail }
+}
+
+/// Why a ready instance does not count yet.
+fn ready_text(inventory: &Inventory<'_>, replica: &Replica<'_>) -> String {
+    let instance = replica.instance;
+    let behind = inventory.edges.behind(instance.routed);
+    if !behind.is_empty() {
+        return format!("is ready, but {}", behind.join(", "));
+    }
+    match replica.stable.filter(|at| inventory.now < *at) {
+        Some(at) => {
+            let so_far = inventory.now.since(instance.since).roughly();
+            format!("is ready, and must stay ready for {} ({so_far} so far)", at.since(instance.since))
+        }
+        None => "is ready".to_owned(),
+    }
+}
+
+/// Why a draining instance has not stopped yet.
+fn draining_text(inventory: &Inventory<'_>, replica: &Replica<'_>) -> String {
+    let instance = replica.instance;
+    if inventory.is_connected(replica.id) {
+        return "is about to stop, but connections are still open".to_owned();
+    }
+    let behind = [inventory.edges.behind(instance.routed), inventory.callers_behind(instance)].concat();
+    if behind.is_empty() {
+        "is stopping".to_owned()
+    } else {
+        format!("is about to stop, but {}", behind.join(", "))
+    }
+}
+
+/// What keeps an instance from being ready.
+fn unready_text(inventory: &Inventory<'_>, instance: &Instance) -> String {
+    let mut text = match (&instance.reason, instance.state) {
+        (Some((Reason::OomKilled, _)), _) => {
+            let release = inventory.state.releases.get(&instance.release);
+            let declared = release.and_then(|it| it.manifest.workload(&instance.process));
+            let limit = declared.map_or(instance.memory, |it| it.memory);
+            format!("{} at its limit of {limit}", Reason::OomKilled.predicate(""))
+        }
+        (Some((reason, detail)), _) => reason.predicate(detail),
+        (None, InstanceState::Failed) => "has failed".to_owned(),
+        (None, InstanceState::Stopped) => "has stopped".to_owned(),
+        (None, InstanceState::Preparing) => "is being prepared".to_owned(),
+        (None, InstanceState::Booting) if instance.was_ready => "is not ready".to_owned(),
+        (None, _) => "is starting".to_owned(),
+    };
+    if instance.restarts > 0 {
+        text.push_str(&format!(", and has ended {}", wait::counted(instance.restarts, "time")));
+    }
+    text
 }

@@ -164,6 +164,11 @@ impl State {
             Outcome::Unknown => (Alert::TaskUnknown, "has an unknown outcome"),
             Outcome::Missed => (Alert::TaskMissed, "was missed"),
         };
-        Some((alert, format!("task {task} of {} {what}: {} (run {id})", self.env_label(env), end.detail), id))
+        let run = if end.outcome == Outcome::Unknown { id.to_string() } else { id.short() };
+        Some((
+            alert,
+            format!("task {task} of {} {what}: {} (run {run})", self.env_label(env), end.detail),
+            id,
+        ))
     }
 }

@@ -79,13 +79,15 @@ fn failing_deploy_ends_with_last_reason_and_rollback_hint() {
     );
     assert_eq!(
         plan::rollback_hint(&sim.state, failed).as_deref(),
-        Some("release 1 still serves; holdfast rollback, or fix and apply again")
+        Some("release 1 still serves; go back with holdfast rollback, or fix the cause and apply again")
     );
     let ready = sim.state.instances.values().filter(|found| found.state == InstanceState::Ready);
     assert_eq!(ready.count(), 2, "what served goes on");
     let lines = sim.explain(env);
     assert!(
-        lines.iter().any(|line| line.fault.subject() == "deploy" && line.fault.why().contains("oom_killed")),
+        lines
+            .iter()
+            .any(|line| line.fault.subject() == "deploy" && line.fault.why().contains("ran out of memory")),
         "{lines:?}"
     );
 }

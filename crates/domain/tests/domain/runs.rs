@@ -149,7 +149,11 @@ fn migration_runs_after_its_dependencies_and_before_the_rest() {
         // Longer than the deadline of the deploy.
         it.sim.run(100);
         assert_eq!(it.replicas(), ["db 2", "web 1", "web 1"]);
-        assert!(it.sim.explain(it.env)[0].fault.why().contains(") runs"), "{:?}", it.sim.explain(it.env));
+        assert!(
+            it.sim.explain(it.env)[0].fault.why().contains(") is running"),
+            "{:?}",
+            it.sim.explain(it.env)
+        );
         it.exit(it.last(), 0);
         assert_eq!((it.deploy().0, it.outcomes()), (DeployState::Succeeded, vec![Some(Outcome::Succeeded)]));
         assert_eq!(it.replicas(), ["db 2", "web 2", "web 2"]);

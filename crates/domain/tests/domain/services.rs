@@ -164,7 +164,7 @@ fn draining_waits_for_callers_within_bounds() {
     let limit = DRAIN_WAIT.as_ms() / 1000;
     for (index, node) in ["shop", "db"].into_iter().enumerate() {
         let (is_released, text) = replace(limit - 2, lags(index));
-        assert!(!is_released && text.contains(&format!("agent {node} has plan")), "{text}");
+        assert!(!is_released && text.contains(&format!("agent {node} has not applied")), "{text}");
     }
     assert!(replace(limit + 2, lags(0)).0);
     assert!(replace(3, lags(2)).0, "it may not connect");

@@ -400,14 +400,7 @@ impl Runner {
             self.note("all is as wanted");
         }
         for line in lines {
-            let text = format!(
-                "{}: {}, {}: {}",
-                line.fault.subject(),
-                line.fault.desired(),
-                line.fault.actual(),
-                line.fault.why()
-            );
-            self.note(&text);
+            self.note(&line.fault.to_string());
         }
     }
 

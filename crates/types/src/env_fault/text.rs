@@ -1,10 +1,10 @@
-//! The wording of an environment's faults. It is here, below the API, because the verdict's summary names their subjects.
+//! The sentences about an environment's faults. The command line, the console and the list of problems all print these.
 
 use super::{
-    DeployFault, EnvFault, HostFault, RouteClosure, RoutePhase, SecretsInUse, SecretsRollout, Symptom,
-    Unreachable, VolumeFault,
+    ClosureCause, DeployFault, EnvFault, HostFault, RouteClosure, RoutePhase, SecretsInUse, SecretsRollout,
+    Symptom, Unreachable, VolumeFault,
 };
-use crate::{Name, run::Outcome};
+use crate::{Name, plan::Reason, run::Outcome};
 use std::fmt;
 
 /// Why a server knows no leases.
@@ -32,12 +32,12 @@ impl EnvFault {
         }
     }
 
-    /// The desired state, as it follows the word "wanted".
-    pub fn wanted(&self) -> String {
+    /// The desired state, in a word or two.
+    pub fn desired(&self) -> String {
         let word = match self {
             Self::Deploy { release, .. } => return format!("release {release}"),
             Self::Secrets { newest, .. } => return format!("version {newest}"),
-            Self::Process { desired, .. } => return desired.to_string(),
+            Self::Process { desired, .. } => return format!("{desired} wanted"),
             Self::Volume { state: VolumeFault::TooSmall { desired, .. }, .. } => return desired.to_string(),
             Self::Volume { state, .. } if state.is_alert() => "well",
             Self::Volume { .. } => "ready",
@@ -53,14 +53,6 @@ impl EnvFault {
             | Self::NotLeader => "well",
         };
         word.to_owned()
-    }
-
-    /// The desired state, as it stands alone.
-    pub fn desired(&self) -> String {
-        match self {
-            Self::Process { desired, .. } => format!("{desired} wanted"),
-            _ => self.wanted(),
-        }
     }
 
     /// The actual state.
@@ -102,6 +94,58 @@ impl EnvFault {
         word.to_owned()
     }
 
+    /// What has happened to the app; none if [`Self::why`] is a whole sentence that names its subject.
+    fn headline(&self) -> Option<String> {
+        let subject = self.subject();
+        Some(match self {
+            Self::Deploy { release, state, .. } => match state {
+                DeployFault::NeedsSecrets => format!("release {release} cannot start yet"),
+                DeployFault::Started | DeployFault::Rolling => format!("release {release} is being deployed"),
+                DeployFault::CutOver => format!("the deploy of release {release} is finishing"),
+                DeployFault::Failed => format!("the deploy of release {release} failed"),
+            },
+            Self::Secrets { newest, .. } => {
+                format!("some instances do not have version {newest} of the secrets")
+            }
+            Self::Process { desired, ready, detail, .. } if ready >= desired && !detail.is_empty() => subject,
+            Self::Process { desired: 1, ready: 0, .. } => format!("{subject} is not ready"),
+            Self::Process { desired, ready, .. } => {
+                format!("{subject} has {ready} of {desired} instances ready")
+            }
+            Self::Symptom { process, symptom, .. } => format!("{process} {}", symptom.predicate()),
+            Self::Task { .. } => return None,
+            Self::Volume { state, .. } => match state {
+                VolumeFault::NearlyFull | VolumeFault::BackupFailed | VolumeFault::Unproven => return None,
+                VolumeFault::NotCreated => format!("{subject} could not be created"),
+                VolumeFault::TooSmall { desired, actual } => {
+                    format!("{subject} could not grow from {actual} to {desired}")
+                }
+                VolumeFault::BeingCreated
+                | VolumeFault::OnOfflineNode
+                | VolumeFault::OnLostNode
+                | VolumeFault::Damaged
+                | VolumeFault::Gone => format!("{subject} is {state}"),
+            },
+            Self::RoutePending { phase: RoutePhase::Updating, .. } => format!("{subject} is being updated"),
+            Self::RoutePending { .. } => format!("{subject} is being set up"),
+            Self::RouteClosed { causes, .. }
+                if causes.iter().all(|closure| closure.cause == ClosureCause::CertificateOrdered) =>
+            {
+                format!("{subject} is not ready yet")
+            }
+            Self::RouteClosed { .. } => format!("{subject} does not work properly"),
+            Self::RouteUnreachable { .. } => format!("{subject} does not answer"),
+            Self::Node { state: HostFault::Apart { .. }, .. } => {
+                format!("{subject} is out of step with the server")
+            }
+            Self::Node { state, .. } => format!("{subject} is {}", state.actual()),
+            Self::EdgeSilent { .. } => format!("{subject} is silent"),
+            Self::EdgeUnknown { .. } => format!("{subject} is in an unknown state"),
+            Self::LinkDown { nodes: [one, other] } => format!("the link between {one} and {other} is down"),
+            Self::LinksUnknown | Self::NotLeader => format!("the state of the {subject} is unknown"),
+        })
+    }
+
     /// Why the two states differ. It may be empty.
     pub fn why(&self) -> String {
         let text = match self {
@@ -112,10 +156,10 @@ impl EnvFault {
             | Self::Volume { detail, .. }
             | Self::RoutePending { detail, .. } => detail,
             Self::Secrets { rollout, .. } => match rollout {
-                SecretsRollout::Rolling => "instances are replaced one by one",
-                SecretsRollout::Pending => "the pending deploy will apply it",
+                SecretsRollout::Rolling => "they are being replaced one by one",
+                SecretsRollout::Pending => "they get it with the deploy that is under way",
                 SecretsRollout::Stopped => {
-                    "its rollout has stopped; resume with holdfast restart, or revert with holdfast secrets rollback"
+                    "the rollout has stopped; resume it with holdfast restart, or revert it with holdfast secrets rollback"
                 }
             },
             Self::RouteClosed { causes, .. } => return RouteClosure::text(causes),
@@ -184,16 +228,30 @@ impl EnvFault {
     }
 }
 
-/// The fault as one line of `holdfast status`.
+/// The fault as a sentence: what has happened to the app, and then why.
 impl fmt::Display for EnvFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: wanted {}, is {}", self.subject(), self.wanted(), self.actual())?;
         let why = self.why();
-        if why.is_empty() { Ok(()) } else { write!(f, ": {why}") }
+        match self.headline() {
+            None => f.write_str(&why),
+            Some(headline) if why.is_empty() => f.write_str(&headline),
+            Some(headline) => write!(f, "{headline}: {why}"),
+        }
     }
 }
 
 impl Symptom {
+    /// What follows the name of the process in a sentence.
+    const fn predicate(self) -> &'static str {
+        match self {
+            Self::WorkersKilled => "ran out of memory",
+            Self::ScratchFull => "cannot write more files",
+            Self::WrongProtocol => "does not answer as its route expects",
+            Self::ConnectionsNotAllowed => "was not allowed to connect",
+            Self::NoSpareHost => "has no spare host",
+        }
+    }
+
     const fn subject(self) -> &'static str {
         match self {
             Self::WorkersKilled => "memory",
@@ -230,9 +288,42 @@ impl HostFault {
             Self::Disabled => "its instances are stopped, and replaced on other nodes",
             Self::Silent => "its agent has not reported recently",
             Self::Draining => "its instances move to other nodes",
+            Self::UnderPressure { reason: Reason::DiskFull } => {
+                "its disk is full, so nothing new is placed there"
+            }
             Self::UnderPressure { reason } => return format!("{reason}: nothing new is placed there"),
         };
         text.to_owned()
+    }
+}
+
+impl Reason {
+    /// What follows the name of an instance in a sentence, with the agent's `detail` if there is one: `exited (exit status 3)`.
+    pub fn predicate(self, detail: &str) -> String {
+        let text = match self {
+            Self::ImageUnavailable => "could not pull its image",
+            Self::ImageNotFound => "could not find its image",
+            Self::ImageInvalid => "has an invalid image",
+            Self::CommandInvalid => "could not run its command",
+            Self::RuntimeFailed => "could not be started",
+            Self::NetworkFailed => "could not be connected to the network",
+            Self::Exited => "exited",
+            Self::Killed => "was killed",
+            Self::Interrupted => "was interrupted together with its host",
+            Self::OomKilled => "ran out of memory",
+            Self::HealthTimeout => "has not passed its health check",
+            Self::HealthLost => "stopped passing its health check",
+            Self::DiskFull => "has no disk space on its host",
+            Self::SecretsInjectionFailed => "could not get its secrets",
+            Self::NodeLost => "was lost with its host",
+            Self::ConfigMissing => "is waiting for its configuration",
+            Self::VolumeInUse => "is waiting for another instance to release its volume",
+            Self::VolumeUnavailable => "cannot use its volume yet",
+            Self::VolumeDamaged => "has a damaged volume",
+            Self::GuestPanicked => "had a kernel panic in its microVM",
+            Self::GuestHung => "got no answer from its microVM",
+        };
+        if detail.is_empty() { text.to_owned() } else { format!("{text} ({detail})") }
     }
 }
 
@@ -272,11 +363,13 @@ impl fmt::Display for VolumeFault {
 impl fmt::Display for Unreachable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NoEdge => f.write_str("there is no edge"),
-            Self::EdgesSilent => f.write_str("all edges are silent"),
+            Self::NoEdge => f.write_str("the cluster has no edge to accept connections"),
+            Self::EdgesSilent => f.write_str("no edge is reporting to the server"),
             Self::ScaledToZero { process } => write!(f, "{process} is scaled to 0"),
             Self::NoReadyInstance { process } => write!(f, "{process} has no ready instance"),
-            Self::WrongProtocol { process } => write!(f, "{process} does not speak its protocol"),
+            Self::WrongProtocol { process } => {
+                write!(f, "{process} does not answer in the protocol of the route")
+            }
             Self::CutOff { process } => write!(f, "no edge reaches the hosts of {process}"),
         }
     }
