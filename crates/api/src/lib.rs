@@ -60,6 +60,7 @@ mod secret_text;
 mod secrets;
 mod server_address;
 pub mod shell;
+mod short_plan;
 mod sse;
 mod state_label;
 mod system;
@@ -159,6 +160,7 @@ pub use secrets::{
 };
 pub use server_address::{Fingerprint, PINNED_PROTOCOL, ServerAddress};
 pub use sse::{SseError, SseMessage, SseParser};
+pub use short_plan::{PlanGroup, short_plan};
 pub use state_label::{StateClass, StateLabel};
 pub use system::{
     Live, Ready, RebuildAnswer, VIEW_VERIFY_TIMEOUT, Version, ViewRow, ViewVerdict, ViewVerified, Whoami,

@@ -1,7 +1,7 @@
 //! Parts of pages: times, tables, problems, JSON values.
 
 use holdfast_api::{
-    Difference, InstanceRow, InstanceState, Outcome, Problem, StateClass, StateLabel,
+    Difference, InstanceRow, InstanceState, Outcome, PlanGroup, Problem, StateClass, StateLabel,
     pagination::{Cell, Listed},
     rounded_size,
     routes::fill,
@@ -294,25 +294,27 @@ pub(crate) fn short_digest(text: &str) -> Markup {
     html! { @if let Some(short) = short { span title=(text) { (short) "…" } } @else { (text) } }
 }
 
-/// Differences between two manifests. With an id, the table is updated while the page is open.
-pub(crate) fn differences(id: &str, caption: &str, rows: &[Difference]) -> Markup {
-    table(
-        id,
-        caption,
-        "no changes",
-        rows,
-        &[
-            ("Field", &|row: &Difference| html! { span .diff-path { (row.path) } }),
-            (
-                "Before",
-                &|row| html! { @if let Some(value) = &row.before { del .bad { (short_digest(value)) } } @else { (or_dash(None::<u8>)) } },
-            ),
-            (
-                "After",
-                &|row| html! { @if let Some(value) = &row.after { ins .ok { (short_digest(value)) } } @else { (or_dash(None::<u8>)) } },
-            ),
-        ],
-    )
+/// The short plan of some differences. With an id, the table is updated while the page is open.
+pub(crate) fn differences(id: &str, caption: &str, changes: &[Difference]) -> Markup {
+    let groups = holdfast_api::short_plan(changes);
+    let subject = |group: &PlanGroup| {
+        html! {
+            span .diff-path {
+                @if group.mark == '+' { ins .ok { "+ " (group.subject) } }
+                @else if group.mark == '-' { del .bad { "- " (group.subject) } }
+                @else { "~ " (group.subject) }
+            }
+        }
+    };
+    let details = |group: &PlanGroup| {
+        html! {
+            div .diff-details {
+                @for detail in &group.details { div { (detail) } }
+                @if group.details.is_empty() && group.mark == '-' { "removed" }
+            }
+        }
+    };
+    table(id, caption, "no changes", &groups, &[("What", &subject), ("Change", &details)])
 }
 
 /// A link to an event in the list of events.

@@ -124,7 +124,7 @@ async fn edited_manifest_is_refused_after_another_deploy() {
 
     let edited = format!("{text}\n[processes.web.env]\nMODE = 'edited'\n");
     let page = plan(&visitor, &[&env[..], &[("text", edited.as_str())]].concat()).await;
-    assert!(page.contains("id=\"exists\"") && page.contains("processes.web.env.MODE"), "{page}");
+    assert!(page.contains("id=\"exists\"") && page.contains("env.MODE = edited"), "{page}");
     api.apply("registry.test/shop:2").await;
     let head = api.head();
     let (status, page) = deploy(&visitor, &page).await;
