@@ -104,13 +104,14 @@ fn recipients(
     Ok((!workloads.manifest.secrets.required.contains(name)).then(|| Recipients::Only(BTreeSet::new())))
 }
 
-/// Says where variables override a manifest, and which of them no process would get.
+/// Says which new values of a manifest are overridden by variables, and which variables no process would get.
 pub(crate) fn warnings(state: &State, env: Option<EnvId>, manifest: &Manifest, images: &Pins) -> Vec<String> {
     let Some(current) = env.and_then(|env| state.secrets.bundles.get(&env)?.current()) else {
         return Vec::new();
     };
     let secret_names = manifest.secret_names();
     let workloads = Workloads { manifest, images, secret_names: &secret_names };
+    let deployed = env.and_then(|env| crate::manifest_diff::target(state, state.envs.get(&env)?));
     let mut warnings = Vec::new();
     for (name, value) in &current.values {
         let Some(variable) = &value.variable else { continue };
@@ -119,7 +120,8 @@ pub(crate) fn warnings(state: &State, env: Option<EnvId>, manifest: &Manifest, i
         let reference = format!("${{secrets.{name}}}");
         let is_overridden = |process: &&Name| {
             let declared = manifest.workload(process).and_then(|it| it.env.get(name.as_str()));
-            declared.is_some_and(|text| *text != reference)
+            let earlier = deployed.and_then(|it| it.manifest.workload(process)?.env.get(name.as_str()));
+            declared != earlier && declared.is_some_and(|text| *text != reference)
         };
         let overridden = list(recipients.iter().filter(is_overridden));
         if !overridden.is_empty() {

@@ -34,7 +34,12 @@ pub(crate) fn of_apply(
         creates |= sizes.len() < wanted as usize;
         match wanted as usize - sizes.len() {
             0 => {}
+            // The plan lists the volume. Later, an empty volume may come from a mistyped name.
+            1 if wanted == 1 && (now.is_none() || is_filled(manifest, name)) => {}
             1 if wanted == 1 => warnings.push(format!("volume {name} is created empty, with {size}")),
+            new if is_filled(manifest, name) => {
+                warnings.push(format!("volume {name} is created for {new} replicas, with {size} each"))
+            }
             new => {
                 warnings.push(format!("volume {name} is created empty for {new} replicas, with {size} each"))
             }
@@ -51,7 +56,11 @@ pub(crate) fn of_apply(
         }
         warnings.extend(policy_change(state, id, before(name), volume));
     }
-    warnings.extend(manifest.data_warnings(images, &replicas));
+    // `status` goes on showing the warnings that the deployed release has too.
+    let known = env.zip(now).map(|(env, now)| now.manifest.data_warnings(&now.images, &state.scale_of(env)));
+    let known = known.unwrap_or_default();
+    warnings
+        .extend(manifest.data_warnings(images, &replicas).into_iter().filter(|text| !known.contains(text)));
     warnings.extend(manifest.tasks.iter().filter_map(|(name, task)| {
         let process = task.volumes_from.as_ref()?;
         Some(format!("{process} is stopped while task {name} runs, because the task gets its volumes"))
@@ -86,6 +95,18 @@ pub(crate) fn of_apply(
         )
     }));
     warnings
+}
+
+/// Whether a folder of the project gives a new volume its first files.
+fn is_filled(manifest: &Manifest, volume: &Name) -> bool {
+    manifest.workloads().any(|(name, process)| {
+        process.folders.iter().any(|folder| {
+            let has_content = folder.source.is_some()
+                || !folder.directories.is_empty()
+                || process.files.iter().any(|file| folder.below(&file.path).is_some());
+            has_content && manifest.volume_filled_by(name, folder).is_some_and(|it| it.name == *volume)
+        })
+    })
 }
 
 fn declared<'a>(manifest: &'a Manifest, name: &Name) -> Option<&'a manifest::Volume> {
