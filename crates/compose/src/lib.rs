@@ -39,6 +39,8 @@ use yaml::{At, ValueProblem};
 /// The names of a Compose file, in the order in which Compose looks for them.
 pub const FILE_NAMES: [&str; 4] =
     ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
+/// The names in a mounted folder that are not deployed. Tools change them by themselves, and no app needs them.
+pub const UNSENT_NAMES: [&str; 2] = [".git", "__pycache__"];
 /// The largest file that is read.
 pub const FILE_BYTES: usize = 1 << 20;
 /// The bytes that files, variables and `extends` may add together.

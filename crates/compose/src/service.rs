@@ -462,7 +462,9 @@ impl Translator<'_> {
             None => {
                 self.note(
                     &node.at,
-                    format!("the memory cap is {memory} by default; `mem_limit` sets another"),
+                    format!(
+                        "the service gets the default of {memory} of memory. To change it, set `mem_limit`"
+                    ),
                 );
                 service.keys.push(
                     Key::new("memory", Toml::text(memory), &node.at).with("a default: Compose has no cap"),

@@ -50,8 +50,8 @@ impl Translator<'_> {
             let size = declared.and_then(|declared| self.declared_size(declared)).or(passed);
             let default = services[users[0].0].volume_size;
             if size.is_none() {
-                let way = "`x-holdfast: { size: 20Gi }` in a named volume sets another";
-                self.note(&first.at, format!("a volume has {default} by default; {way}"));
+                let way = "To change it, add `x-holdfast: { size: 20Gi }` to a named volume";
+                self.note(&first.at, format!("volumes get the default size of {default}. {way}"));
             }
             let mut table = Table::new("[[volumes]]", vec![("name", Toml::text(name))], &first.at);
             table.keys.extend(users_of(&users, services));

@@ -171,7 +171,7 @@ impl Translator<'_> {
             }
             Entry::Directory(_) if depth == DEPTH_MAX => return None,
             Entry::Directory(names) => {
-                for name in names.iter().filter(|name| *name != ".git") {
+                for name in names.iter().filter(|name| !crate::UNSENT_NAMES.contains(&name.as_str())) {
                     let inner = resolve("", &format!("{path}/{name}"));
                     if inner.len() > PATH_BYTES_MAX || name.contains(char::is_control) {
                         return None;

@@ -1,7 +1,7 @@
 //! Sends each folder with a `source` as an image of one layer, which the cluster keeps and guards like any pushed image.
 //!
 //! The archive has no times and no owners, so an unchanged folder has the same digest and is not sent again. Links in a
-//! folder stay links and are never followed. `.git`, sockets and pipes are left out.
+//! folder stay links and are never followed. `.git`, `__pycache__`, sockets and pipes are left out.
 
 use super::{
     layers::{CONFIG, compress, scratch},
@@ -112,7 +112,8 @@ fn list(root: &Path, consent: &Consent) -> io::Result<Members> {
     while let Some(directory) = waiting.pop() {
         for entry in fs::read_dir(root.join(&directory))? {
             let entry = entry?;
-            if entry.file_name() == ".git" || !consent.allows(&Thing::Path(entry.path())) {
+            let is_unsent = holdfast_compose::UNSENT_NAMES.into_iter().any(|name| entry.file_name() == name);
+            if is_unsent || !consent.allows(&Thing::Path(entry.path())) {
                 continue;
             }
             let path = directory.join(entry.file_name());
