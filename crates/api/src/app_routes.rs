@@ -203,7 +203,7 @@ impl Listed for RouteGrant {
 
 impl RouteRow {
     /// The state for people. A route that every edge has still answers nobody while its process has no ready instance.
-    fn state_label(&self) -> StateLabel {
+    pub fn state_label(&self) -> StateLabel {
         if self.state == RouteState::Active && self.process.is_some() && self.backends.is_empty() {
             return StateLabel { word: "no backends", class: StateClass::Warning };
         }

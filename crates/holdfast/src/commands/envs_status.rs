@@ -7,7 +7,10 @@ use crate::{
     output::{self, ago},
 };
 use clap::Subcommand;
-use holdfast_api::{EnvStatus, routes};
+use holdfast_api::{
+    DeployState, EnvStatus, ExplanationLine, ProcessStatus, RouteRow, VolumeRow, proven_copy, routes,
+};
+use holdfast_types::{Timestamp, image::PinnedImage};
 
 #[derive(Debug, Subcommand)]
 pub enum EnvsVerb {
@@ -33,7 +36,7 @@ pub async fn run(context: &Context, verb: Option<EnvsVerb>) -> Result<(), Failur
 pub async fn status(context: &Context) -> Result<(), Failure> {
     let Ok(env) = context.environment() else {
         context.list(routes::STATUS, &[&context.org]).await?;
-        context.form.note("For the details of one: holdfast status --app APP --env ENV");
+        context.form.note("To see one environment in detail: holdfast status --app APP --env ENV");
         return Ok(());
     };
     let status = context.read(routes::ENV, &env.names()).await?;
@@ -41,57 +44,158 @@ pub async fn status(context: &Context) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Prints the verdict first, then what is deployed, then the processes, routes and volumes.
 fn print_status(context: &Context, status: &EnvStatus) {
     let now = context.client.time();
-    output::line(&format!("{}/{} in {}, as of event {}", status.app, status.env, status.org, status.event));
-    if let Some(at) = status.expires {
-        output::line(&format!("preview, expires {} (in {})", output::time(at), at.since(now).roughly()));
-    }
-    if let Some(release) = &status.release {
-        let number = release.number;
-        let main = &release.image;
-        if release.images.is_empty() {
-            output::line(&format!("release {number}  {}  {}", main.reference, main.digest));
-        } else {
-            output::line(&format!("release {number}"));
-        }
-        for (name, image) in &release.images {
-            output::line(&format!("  {name}  {}  {}", image.reference, image.digest));
-        }
-    }
-    if let Some(deploy) = &status.deploy {
-        let since = ago(deploy.ended.unwrap_or(deploy.started), now);
-        let reason = deploy.reason.as_deref().map_or(String::new(), |reason| format!(": {reason}"));
-        output::line(&format!("deploy {}  {} {since} ago{reason}", deploy.id, deploy.state));
-        if let Some(way_back) = &deploy.way_back {
-            output::line(&format!("  to go back: {}", context.advice(way_back)));
-        }
-    }
-    output::line("");
-    output::table_of(&status.processes, now);
-    if !status.routes.is_empty() {
-        output::line("");
-        output::table_of(&status.routes, now);
-    }
-    if !status.volumes.is_empty() {
-        output::line("");
-        output::table_of(&status.volumes, now);
-    }
-    output::line("");
     verdict_lines(context, status).iter().for_each(|line| output::line(line));
-    if !status.notes.is_empty() {
-        output::line("notes:");
-        status.notes.iter().for_each(|note| output::line(&format!("  {}", context.advice(note))));
+    print_paragraph(context, &release_lines(status, now));
+    if output::is_wide() {
+        print_table(&status.processes, |rows| output::table_of(rows, now));
+        print_table(&status.routes, |rows| output::table_of(rows, now));
+        print_table(&status.volumes, |rows| output::table_of(rows, now));
+    } else {
+        print_table(&status.processes, print_processes);
+        print_table(&status.routes, print_routes);
+        print_table(&status.volumes, |rows| print_volumes(rows, now));
+    }
+    print_paragraph(context, &note_lines(status));
+}
+
+fn print_paragraph(context: &Context, lines: &[String]) {
+    if !lines.is_empty() {
+        output::line("");
+        lines.iter().for_each(|line| output::line(&context.advice(line)));
     }
 }
 
-/// The server's verdict, with its reasons and their next steps.
+fn print_table<T>(rows: &[T], print: impl FnOnce(&[T])) {
+    if !rows.is_empty() {
+        output::line("");
+        print(rows);
+    }
+}
+
+/// What is deployed, by whom, and for how long. A deploy that is under way or has failed is a reason of the verdict.
+fn release_lines(status: &EnvStatus, now: Timestamp) -> Vec<String> {
+    let mut lines = Vec::new();
+    if let Some(serving) = &status.serving {
+        let since = ago(serving.at, now);
+        lines.push(format!("Release {} was deployed {since} ago by {}.", serving.release, serving.by));
+    }
+    if let Some(release) = &status.release {
+        if release.images.is_empty() {
+            lines.push(format!("Release {} uses the image {}.", release.number, image_text(&release.image)));
+        } else {
+            lines.push(format!("Release {} uses these images:", release.number));
+        }
+        let width = release.images.keys().map(|name| name.as_str().len()).max().unwrap_or_default();
+        for (name, image) in &release.images {
+            lines.push(format!("  {:width$}  {}", name.as_str(), image_text(image)));
+        }
+    }
+    if let Some(deploy) = status.deploy.as_ref().filter(|deploy| deploy.state == DeployState::Succeeded) {
+        lines.extend(deploy.reason.iter().map(|reason| format!("The last deploy: {reason}")));
+        lines.extend(deploy.way_back.iter().map(|way_back| format!("To go back: {way_back}")));
+    }
+    if let Some(at) = status.expires {
+        lines.push(format!("This preview expires in {}, at {}.", at.since(now).roughly(), output::time(at)));
+    }
+    if output::is_verbose() {
+        lines.extend(
+            status
+                .deploy
+                .iter()
+                .map(|deploy| format!("The last deploy is {} ({}).", deploy.id, deploy.state)),
+        );
+        lines.push(format!("This is the state in the org {} as of event {}.", status.org, status.event));
+    }
+    lines
+}
+
+fn image_text(image: &PinnedImage) -> String {
+    let reference = output::id(&image.reference);
+    if image.reference.contains('@') {
+        reference
+    } else {
+        format!("{reference} ({})", output::id(&image.digest))
+    }
+}
+
+fn print_processes(processes: &[ProcessStatus]) {
+    let cells = |process: &ProcessStatus| {
+        let ready = format!("{}/{}", process.ready, process.desired);
+        vec![process.process.to_string(), ready, process_state(process)]
+    };
+    output::table(&["PROCESS", "READY", "STATE"], &processes.iter().map(cells).collect::<Vec<_>>(), "");
+}
+
+/// What the instances of a process are doing. Those that drain are left out, because they are no longer in service.
+fn process_state(process: &ProcessStatus) -> String {
+    let counts = [(process.ready, "running"), (process.starting, "starting"), (process.failing, "failing")];
+    let parts: Vec<String> = counts
+        .iter()
+        .filter(|(count, _)| *count > 0)
+        .map(|(count, word)| format!("{count} {word}"))
+        .collect();
+    let running = parts.join(", ");
+    let state = match (process.stopped, running.as_str()) {
+        (true, _) if process.placed > 0 => "stopping",
+        (true, _) => "stopped",
+        (false, "") if process.desired == 0 => "scaled to 0",
+        (false, "") => "not running",
+        (false, running) => running,
+    };
+    match process.microvm_overhead {
+        Some(overhead) => format!("{state} (microvm +{overhead})"),
+        None => state.to_owned(),
+    }
+}
+
+fn print_routes(all: &[RouteRow]) {
+    let cells = |route: &RouteRow| vec![route.label(), route.target(), route.state_label().word.to_owned()];
+    output::table(&["ROUTE", "TO", "STATE"], &all.iter().map(cells).collect::<Vec<_>>(), "");
+}
+
+fn print_volumes(volumes: &[VolumeRow], now: Timestamp) {
+    let cells = |volume: &VolumeRow| {
+        let proven = volume.last_proven().and_then(|backup| proven_copy(backup, now));
+        vec![
+            volume.name.clone(),
+            volume.state.to_string(),
+            volume.size.to_string(),
+            output::or_dash(volume.usage()),
+            proven.unwrap_or_else(|| "none".to_owned()),
+        ]
+    };
+    let headings = ["VOLUME", "STATE", "SIZE", "USED", "LAST PROVEN COPY"];
+    output::table(&headings, &volumes.iter().map(cells).collect::<Vec<_>>(), "");
+}
+
+/// The server's notes, and what is amiss with routes and volumes unless the verdict says it.
+fn note_lines(status: &EnvStatus) -> Vec<String> {
+    let is_new = |text: &&String| status.verdict.lines.iter().all(|line| !line.why.contains(text.as_str()));
+    let mut notes = status.notes.clone();
+    for route in &status.routes {
+        let texts = route.why.iter().chain(&route.warning).filter(is_new);
+        notes.extend(texts.map(|text| format!("route {}: {text}", route.label())));
+    }
+    for volume in &status.volumes {
+        let texts = volume.problems.iter().map(|problem| &problem.what).filter(is_new);
+        notes.extend(texts.map(|text| format!("volume {}: {text}", volume.name)));
+    }
+    let heading = (!notes.is_empty()).then(|| "Notes:".to_owned());
+    heading.into_iter().chain(notes.iter().map(|note| format!("  {note}"))).collect()
+}
+
+/// The server's verdict, with its reasons and their next steps. `--verbose` adds the waits that pass by themselves.
 pub fn verdict_lines(context: &Context, status: &EnvStatus) -> Vec<String> {
-    let mut lines = vec![status.verdict.summary.clone()];
-    for (index, why) in status.why.iter().enumerate() {
-        let next = status.verdict.lines.get(index).and_then(|line| line.next.as_ref());
-        lines.push(format!("  {why}"));
-        lines.extend(next.map(|next| format!("    next: {next}")));
+    let verdict = &status.verdict;
+    let reasons: Vec<&ExplanationLine> =
+        if output::is_verbose() { verdict.lines.iter().collect() } else { verdict.reasons().collect() };
+    let mut lines = vec![verdict.summary.clone()];
+    for reason in reasons {
+        lines.push(format!("  {reason}"));
+        lines.extend(reason.next.iter().map(|next| format!("    next: {next}")));
     }
     lines.iter().map(|line| context.advice_about(Some(&status.app), line)).collect()
 }

@@ -9,10 +9,20 @@ use crate::{
 };
 use clap::Args;
 use holdfast_api::{EventRow, EventsQuery, routes};
-use holdfast_types::{EventId, limits};
+use holdfast_types::{EventId, ResourceKind, limits, plan::Reason, short_id};
+use serde_json::Value;
 
 /// Events of the log in which the last ones of a scope are looked for.
 const LOOK_BACK: u64 = 100_000;
+/// The fields that say what an event is about. A line shows them with their names.
+const NAMED_FIELDS: [&str; 16] = [
+    "name", "number", "kind", "process", "only", "task", "replicas", "host", "listen", "serves", "version",
+    "size", "health", "outcome", "act", "target",
+];
+/// The fields that explain an event in words. A line shows the first that the event has.
+const TEXT_FIELDS: [&str; 8] = ["summary", "detail", "waiting", "why", "reason", "text", "note", "message"];
+/// The fields that hold whole documents. Their keys say nothing about the event.
+const DOCUMENT_FIELDS: [&str; 6] = ["manifest", "images", "edits", "labels", "set", "spec"];
 
 #[derive(Debug, Args)]
 pub struct EventsArgs {
@@ -90,8 +100,17 @@ fn is_in(TypedScope { app, env, .. }: &TypedScope, event: &EventRow) -> bool {
     (app.is_none() || *app == event.app) && (env.is_none() || *env == event.env)
 }
 
-/// One event in one line.
+/// Prints one event in one line: for a reader or, with `--verbose`, in full.
 pub fn print(form: Form, event: &EventRow) {
+    if output::is_verbose() {
+        print_in_full(form, event);
+    } else {
+        form.print(event, || output::line(&readable(event)));
+    }
+}
+
+/// Prints one event in one line, with its number, its ids and all of its data.
+pub fn print_in_full(form: Form, event: &EventRow) {
     form.print(event, || {
         output::line(&format!(
             "{:>6}  {}  {:<22} {}  {}  {}",
@@ -103,4 +122,56 @@ pub fn print(form: Form, event: &EventRow) {
             event.data
         ))
     });
+}
+
+/// When and where an event happened, its kind, what it was about, and who caused it.
+fn readable(event: &EventRow) -> String {
+    let scope = match (&event.app, &event.env) {
+        (Some(app), Some(env)) => Some(format!("{app}/{env}")),
+        (app, _) => app.as_ref().map(ToString::to_string),
+    };
+    // The scope names these subjects already, or their id is of no use to a reader.
+    let has_plain_subject = matches!(
+        event.subject.kind,
+        ResourceKind::Cluster
+            | ResourceKind::App
+            | ResourceKind::Environment
+            | ResourceKind::Secrets
+            | ResourceKind::Request
+    );
+    let subject = (!has_plain_subject).then(|| short_id(&event.subject.id));
+    let named: Vec<String> = NAMED_FIELDS
+        .iter()
+        .filter_map(|name| Some(format!("{name} {}", field(&event.data, name)?)))
+        .collect();
+    let named = (!named.is_empty()).then(|| named.join(", "));
+    let actor = event.actor_name.clone().unwrap_or_else(|| short_id(&event.actor));
+    let actor = (event.actor != "system").then(|| format!("by {actor}"));
+    let parts: Vec<String> =
+        [scope, subject, named, explanation(&event.data), actor].into_iter().flatten().collect();
+    let line = format!("{}  {:<22}  {}", output::time(event.at), event.kind, parts.join("  "));
+    line.trim_end().to_owned()
+}
+
+/// Why an instance ended or waits, or else the text that the event carries.
+fn explanation(data: &Value) -> Option<String> {
+    let reason =
+        field(data, "reason").and_then(|text| serde_json::from_value::<Reason>(Value::String(text)).ok());
+    match reason {
+        Some(reason) => Some(reason.predicate(&field(data, "detail").unwrap_or_default())),
+        None => TEXT_FIELDS.iter().find_map(|name| field(data, name)),
+    }
+}
+
+/// A text or a number of an event, also from an object that is nested in it.
+fn field(data: &Value, name: &str) -> Option<String> {
+    let fields = data.as_object()?;
+    match fields.get(name) {
+        Some(Value::String(text)) if !text.is_empty() => Some(short_id(text)),
+        Some(Value::Number(number)) => Some(number.to_string()),
+        _ => {
+            let mut nested = fields.iter().filter(|(key, _)| !DOCUMENT_FIELDS.contains(&key.as_str()));
+            nested.find_map(|(_, value)| field(value, name))
+        }
+    }
 }

@@ -7,7 +7,7 @@ use crate::{
     output,
 };
 use holdfast_api::{Code, EnvStatus, ExplanationLine, InstanceRow, PlacementRow, Problem, RouteRow, routes};
-use holdfast_types::{env_fault::EnvFault, manifest::RouteMode};
+use holdfast_types::{env_fault::EnvFault, manifest::RouteMode, short_id};
 
 /// Explains the environment, or the parts of it whose subject has `what` in it.
 pub async fn run(context: &Context, what: Option<&str>) -> Result<(), Failure> {
@@ -17,7 +17,7 @@ pub async fn run(context: &Context, what: Option<&str>) -> Result<(), Failure> {
         explanation.lines.retain(|line| line.subject.contains(what));
         let is_selected = |row: &&PlacementRow| {
             row.process.as_str().contains(what)
-                || row.instances.iter().any(|id| id.to_string().contains(what))
+                || row.instances.iter().any(|id| id.to_string().contains(what) || id.short() == what)
         };
         // An exact name of a process is not looked for in ids.
         let exact = explanation.placement.iter().find(|row| row.process.as_str() == what);
@@ -33,23 +33,30 @@ pub async fn run(context: &Context, what: Option<&str>) -> Result<(), Failure> {
         return Ok(());
     }
     output::line(&explanation.summary);
-    for line in &explanation.lines {
-        output::line("");
-        output::line(&line.subject);
-        output::line(&format!("  declared  {}", line.desired));
-        output::line(&format!("  actual    {}", line.actual));
-        if !line.why.is_empty() {
-            output::line(&format!("  because   {}", context.advice(&line.why)));
-        }
-        if let Some(event) = line.since_event {
-            output::line(&format!("  since     event {event}"));
-        }
-        if let Some(next) = &line.next {
-            output::line(&format!("  next      {}", context.advice(next)));
-        }
+    // What the user has asked for by name is shown, even if it is only a passing wait.
+    if what.is_some() || output::is_verbose() {
+        explanation.lines.iter().for_each(|line| print_line(context, line));
+    } else {
+        explanation.reasons().for_each(|line| print_line(context, line));
     }
     print_placement(&explanation.placement);
     Ok(())
+}
+
+/// Prints a line as a sentence with its next step. `--verbose` adds the states that were compared.
+fn print_line(context: &Context, line: &ExplanationLine) {
+    output::line(&format!("  {}", context.advice(&line.to_string())));
+    if let Some(next) = &line.next {
+        output::line(&format!("    next: {}", context.advice(next)));
+    }
+    if output::is_verbose() {
+        output::line(&format!("    subject: {}", line.subject));
+        output::line(&format!("    declared: {}", line.desired));
+        output::line(&format!("    actual: {}", line.actual));
+        if let Some(event) = line.since_event {
+            output::line(&format!("    since: event {event}"));
+        }
+    }
 }
 
 /// Each process node by node. With one node there is no choice to explain.
@@ -58,7 +65,7 @@ fn print_placement(rows: &[PlacementRow]) {
         let cut =
             if rows.len() < holdfast_types::limits::EXPLAINED_NODES { "" } else { " (the first nodes only)" };
         output::line("");
-        output::line(&format!("placement of {}{cut}", rows[0].process));
+        output::line(&format!("Where {} can run{cut}:", rows[0].process));
         let width = rows.iter().map(|row| row.node.as_str().len()).max().unwrap_or(0);
         for row in rows {
             output::line(&format!(
@@ -80,7 +87,8 @@ async fn states(
     let status = context.read(routes::ENV, &env.names()).await?;
     let instances = context.rows(routes::INSTANCES, &env.names()).await?;
     let resources = resources(&status, &instances);
-    let mut lines: Vec<ExplanationLine> = resources.iter().filter(|it| it.subject == what).cloned().collect();
+    let mut lines: Vec<ExplanationLine> =
+        resources.iter().filter(|it| it.subject == what || short_id(&it.subject) == what).cloned().collect();
     if lines.is_empty() {
         lines = resources.iter().filter(|it| it.subject.contains(what)).cloned().collect();
     }
@@ -90,7 +98,7 @@ async fn states(
         lines = all.filter(|line| matches!(line.fault, Some(EnvFault::Deploy { .. }))).cloned().collect();
     }
     if lines.is_empty() {
-        let known: Vec<&str> = resources.iter().map(|it| it.subject.as_str()).collect();
+        let known: Vec<String> = resources.iter().map(|it| output::id(&it.subject)).collect();
         let there = if known.is_empty() {
             "the environment is empty".to_owned()
         } else {
@@ -123,10 +131,8 @@ fn resources(status: &EnvStatus, instances: &[InstanceRow]) -> Vec<ExplanationLi
     });
     let instances = instances.iter().filter(|row| ps_top::is_present(row)).map(|row| {
         let actual = format!("{} on {}", row.state, row.node);
-        let why = row.reason.map_or_else(String::new, |reason| {
-            let detail = row.detail.as_deref().map_or_else(String::new, |detail| format!(": {detail}"));
-            format!("{reason}{detail}")
-        });
+        let detail = row.detail.as_deref().unwrap_or_default();
+        let why = row.reason.map_or_else(String::new, |reason| format!("it {}", reason.predicate(detail)));
         ExplanationLine { why, ..resource(row.id.to_string(), format!("one of {}", row.process), actual) }
     });
     processes.chain(routes).chain(instances).collect()

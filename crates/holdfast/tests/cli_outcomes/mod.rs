@@ -4,6 +4,7 @@
 mod confirmations;
 mod lost_responses;
 mod offline_fence;
+mod status;
 mod wording;
 
 use crate::support::{CliExt, PROGRAM, free_addresses, isolated, line_with, run, temp_dir};
@@ -617,7 +618,7 @@ fn events_are_filtered_only_by_a_typed_app() {
         Reaction::Ok(json!({ "events": events[after.unwrap_or(0)..], "head": 20 }))
     });
     assert_eq!(fake.cli(&["events"]).success().stdout.lines().count(), 20);
-    let of_shop = fake.cli(&["events", "--app", "shop", "--limit", "2"]).success().stdout;
+    let of_shop = fake.cli(&["events", "--app", "shop", "--limit", "2", "--verbose"]).success().stdout;
     let ids: Vec<_> = of_shop.lines().filter_map(|line| line.split_whitespace().next()).collect();
     assert_eq!(ids, ["2", "3"], "the last two of the app, however old: {of_shop}");
 }

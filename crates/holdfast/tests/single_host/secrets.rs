@@ -137,7 +137,7 @@ fn fm_i1_interrupted_rotation_resumes_or_rolls_back() {
     let versions: Vec<&Value> =
         listed["instances"].as_array().expect("instances").iter().map(|one| &one["version"]).collect();
     assert!(versions.contains(&&Value::from(2)) && versions.contains(&&Value::from(3)), "{listed}");
-    let explained = app.platform.run(&["explain", "--app", "demo"]);
+    let explained = app.platform.run(&["explain", "--app", "demo", "--verbose"]);
     assert!(explained.stdout.contains("version 2 on"), "{explained:?}");
 
     app.platform.run(&["secrets", "rollback", "--app", "demo", "--no-wait"]);

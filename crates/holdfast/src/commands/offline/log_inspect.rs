@@ -252,7 +252,7 @@ fn cat(dir: &Path, after: EventId, limit: Option<usize>, form: Form) -> Result<(
         }
         left -= 1;
         match decoded(id, epoch, bytes) {
-            Ok(row) => crate::commands::events::print(form, &row),
+            Ok(row) => crate::commands::events::print_in_full(form, &row),
             Err(error) => failure = Some(error),
         }
     })?;
