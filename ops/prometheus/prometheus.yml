@@ -2,7 +2,7 @@
 # Several clusters: give the targets of each a label `cluster` (static_configs: labels), and alerts name it. Without one they
 # are distinguished by `holdfast_cluster`, which servers add.
 # Servers, agents and edges serve metrics on loopback: run this on each machine, or forward the ports.
-# Agents and edges show routes and instances only with their token: see "The token for metrics" in docs/runbooks/README.md.
+# Agents and edges show routes and instances only with their token: see "The token for metrics" in docs/operations/monitoring.md.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s
