@@ -210,7 +210,6 @@ impl Listed for EnvRow {
         ("Deploy", |env, _| Cell::maybe(env.deploy)),
         ("Ready", |env, _| Cell::text(format!("{}/{}", env.ready, env.desired))),
         ("Expires", |env, _| env.expires.map_or(Cell::None, Cell::Time)),
-        ("Id", |env, _| Cell::id(env.id)),
     ];
 }
 
