@@ -175,6 +175,9 @@ pub struct EventSummary {
 /// The objects that a write created or changed. Fields that do not apply are absent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ResultBody {
+    /// What the request did, in a few words for people, as in `added user ann`. Absent if it changed nothing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub summary: Option<String>,
     /// The app that the request created or changed, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub app: Option<AppId>,

@@ -31,6 +31,13 @@ pub struct Explained {
     pub expires_ms: u64,
 }
 
+impl Explained {
+    /// Whether the facts are rows. Rows add to the sentences, so a person always sees them; single values repeat them.
+    pub fn has_rows(&self) -> bool {
+        self.facts.as_array().is_some_and(|rows| !rows.is_empty())
+    }
+}
+
 /// A guarded act on the resource in the path.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -59,6 +66,28 @@ pub struct Override {
     pub invariant: String,
     /// The exact text to send in `acknowledge`.
     pub type_this: String,
+}
+
+impl Override {
+    /// Says which rule the action overrides, in a sentence that ends with the name of the invariant.
+    pub fn warning(&self) -> String {
+        let rule = match self.invariant.as_str() {
+            "volume_has_proven_copy" => "the rule that only volumes with a proven backup are deleted",
+            "partial_view_removes_nothing" => "the rule that a silent host may still be running",
+            "backups_stay_readable" => "the rule that existing backups stay readable",
+            "hosts_mount_no_guest_data" => "the rule that hosts do not mount what a microVM has written",
+            "published_as_approved" => "the rule that a change needs its approvals",
+            "acked_is_durable" => "the rule that acknowledged writes are never lost",
+            "one_authority" => "the rule that only one server accepts writes",
+            _ => "a safety rule",
+        };
+        format!("This overrides {rule} ({}).", self.invariant)
+    }
+}
+
+/// A count with a noun whose plural ends in `s`: `1 volume`, `2 volumes`.
+pub fn count_of(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 /// Who confirms, as declared by the client.

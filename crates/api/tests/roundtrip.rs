@@ -174,6 +174,7 @@ proptest! {
             request_id: RequestId::from_u128(seed.bits), outcome: Outcome::Executed, event: EventId::new(seed.n),
             events: vec![EventSummary { id: EventId::new(seed.n), kind: seed.text.clone(), subject: seed.text.clone() }],
             result: ResultBody {
+                summary: seed.maybe(seed.text.clone()),
                 app: seed.maybe(AppId::from_u128(seed.bits)), env: seed.maybe(EnvId::from_u128(seed.bits)),
                 release: seed.maybe(ReleaseId::from_u128(seed.bits)), release_number: seed.maybe(seed.n),
                 images: seed.release().images, warnings: vec![seed.text.clone()],

@@ -44,7 +44,7 @@ pub(crate) fn explanation(
             @for (index, each) in explained.overrides.iter().enumerate() {
                 p {
                     label for={ "acknowledge-" (index) } {
-                        "This overrides " strong { (each.invariant) } ". Type " code { (each.type_this) } " to acknowledge it"
+                        (each.warning()) " Type " code { (each.type_this) } " to accept that"
                     }
                     input id={ "acknowledge-" (index) } name=(ACKNOWLEDGE) required autocomplete="off" spellcheck="false";
                 }
@@ -72,14 +72,18 @@ pub(crate) fn explanation(
 
 fn effects(explained: &Explained) -> Markup {
     let checks = explained.invariants.iter().map(|proof| format!("{}: {}", proof.name, proof.proven_by));
+    let checks: Vec<String> = checks.collect();
+    let has_values = explained.facts.as_object().is_some_and(|facts| !facts.is_empty());
     html! {
-        (components::sentences("Effects", &explained.will))
-        (components::sentences("Affected", &explained.touches))
-        (components::sentences("Cannot be undone", &explained.irreversible))
-        (components::sentences("Invariants checked", &checks.collect::<Vec<_>>()))
-        @if explained.facts.as_object().is_some_and(|facts| !facts.is_empty()) { h2 { "Details" } }
-        @if explained.facts.as_array().is_none_or(|rows| !rows.is_empty()) {
-            (components::json_value("Details", &explained.facts))
+        (components::sentences("What will happen", &[&explained.will[..], &explained.touches[..]].concat()))
+        (components::sentences("What cannot be undone", &explained.irreversible))
+        @if explained.has_rows() { (components::json_value("Details", &explained.facts)) }
+        @if has_values || !checks.is_empty() {
+            details {
+                summary { "What Holdfast has checked" }
+                (components::sentences("Invariants", &checks))
+                @if has_values { h2 { "Details" } (components::json_value("Details", &explained.facts)) }
+            }
         }
     }
 }

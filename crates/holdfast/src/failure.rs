@@ -18,7 +18,7 @@ pub struct Failure {
     pub exit: u8,
     /// What happened.
     pub problem: Box<Problem>,
-    /// The text for people, if it is not derived from the problem.
+    /// The whole text for people, if it is not derived from the problem.
     text: Option<String>,
 }
 
@@ -40,7 +40,7 @@ impl From<ManifestErrors> for Failure {
             problem.path = first.path.clone();
             problem.hint = first.next.clone();
         }
-        Self { text: Some(errors.to_string()), ..Self::from(problem) }
+        Self::from(problem).with_text(format!("error: {errors}{}", page(Code::InvalidManifest)))
     }
 }
 
@@ -48,7 +48,8 @@ impl Failure {
     /// The errors of what a manifest is translated from, each with its place.
     pub fn of_manifest(errors: Vec<String>) -> Self {
         let text = errors.iter().map(|error| output::plain(error)).collect::<Vec<_>>().join("\nerror: ");
-        Self { text: Some(text), ..Self::from(Problem::new(Code::InvalidManifest, errors.join("\n"))) }
+        let failure = Self::from(Problem::new(Code::InvalidManifest, errors.join("\n")));
+        failure.with_text(format!("error: {text}{}", page(Code::InvalidManifest)))
     }
 
     /// A failure, and what to do about it.
@@ -131,6 +132,11 @@ impl Failure {
         self
     }
 
+    /// Sets the whole text for people. Programs still get the problem.
+    pub fn with_text(self, text: String) -> Self {
+        Self { text: Some(text), ..self }
+    }
+
     /// Sets the exit code.
     pub fn with_exit(self, exit: u8) -> Self {
         Self { exit, ..self }
@@ -153,21 +159,22 @@ impl Failure {
     /// The text for people. Its last line names the documentation of the code.
     pub fn text(&self) -> String {
         let problem = &self.problem;
-        let page = format!("\n  see: holdfast help {}", problem.code);
         if let Some(text) = &self.text {
-            return format!("error: {text}{page}");
+            return text.clone();
         }
         let mut text = format!("error: {}", output::plain(&problem.detail));
-        if let Some(path) = &problem.path {
-            text.push_str(&format!("\n  at: {}", output::plain(path)));
+        if let Some(path) = problem.path.as_deref().filter(|path| !problem.detail.contains(path)) {
+            text.push_str(&format!("\n  field: {}", output::plain(path)));
         }
-        if let Some(id) = problem.request_id.filter(|_| problem.outcome != Outcome::NotExecuted) {
+        // The id is how an unknown outcome is looked up.
+        let shows_request = problem.outcome == Outcome::Unknown || output::is_verbose();
+        if let Some(id) = problem.request_id.filter(|_| shows_request) {
             text.push_str(&format!("\n  request: {id} ({})", problem.outcome));
         }
         if let Some(hint) = &problem.hint {
             text.push_str(&format!("\n  next: {}", output::plain(hint)));
         }
-        text + &page
+        text + &page(problem.code)
     }
 
     /// Prints it and gives the exit code.
@@ -178,6 +185,11 @@ impl Failure {
         }
         ExitCode::from(self.exit)
     }
+}
+
+/// The line that names the documentation of a code.
+fn page(code: Code) -> String {
+    format!("\n  see: holdfast help {code}")
 }
 
 #[cfg(test)]

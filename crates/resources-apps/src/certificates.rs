@@ -157,28 +157,26 @@ pub(crate) async fn delete(write: Write<ActRequest>, org: OrgId) -> Result<Guard
         state.served().filter(|(of, _, stored)| *of == org && stored.facts().fingerprint == fingerprint);
     let served: Vec<&HostPattern> = served.map(|(_, host, _)| host).collect();
     let then = if write.http.acme.is_on() {
-        "without another certificate HTTPS fails there until the CA has issued one"
+        "Without another certificate, HTTPS fails there until the CA has issued one."
     } else {
-        "without another certificate HTTPS fails there until you upload one"
+        "Without another certificate, HTTPS fails there until you upload one."
     };
     let effect = match served.as_slice() {
-        [] => "no route uses it".to_owned(),
-        [one] => format!("edges stop serving it for {one}; {then}"),
+        [] => "No route uses it.".to_owned(),
+        [one] => format!("It is no longer served for {one}. {then}"),
         [first, more @ ..] => {
-            format!("edges stop serving it for {first} and {} more hosts; {then}", more.len())
+            format!("It is no longer served for {first} and {} more hosts. {then}", more.len())
         }
     };
     let shown = ActionPreview {
         will: vec![
             format!(
-                "{host}: the certificate of {}, valid until {}, is deleted",
+                "This deletes the certificate for {host}, which {} issued and which is valid until {}.",
                 facts.issuer, facts.not_after
             ),
             effect,
         ],
-        irreversible: vec![format!(
-            "{host}: its private key cannot be read again; the certificate is not revoked"
-        )],
+        irreversible: vec!["Its private key is deleted. The certificate is not revoked.".to_owned()],
         state: serde_json::json!({ "certificate": fingerprint, "hosts": served.len() }),
         ..ActionPreview::default()
     };

@@ -336,20 +336,21 @@ fn explain_break_glass(
     ActionPreview {
         will: vec![
             format!(
-                "{:?} is published immediately as release {release} of {path}, to all clients",
+                "This publishes {:?} to all clients immediately, as release {release} of {path}.",
                 change.title
             ),
-            format!("it has {has} of the {needed} approvals that {path} requires; the rest are skipped"),
-            "the log, the audit log and an alert record the skipped review, the user and the reason"
+            format!("It has {has} of the {needed} approvals that {path} requires. The rest are skipped."),
+            "The log, the audit log and an alert record the skipped review, your name and your reason."
                 .to_owned(),
         ],
         touches: vec![format!(
-            "{} keys of {path}, and namespaces that inherit them; approvals of other changes to these keys \
-             are void",
+            "This affects {} keys of {path}, and the namespaces that inherit them. Other changes to \
+             these keys lose their approvals.",
             change.edits.len()
         )],
         irreversible: vec![format!(
-            "clients of {path} may read it immediately: rolling back to release {} creates another release",
+            "Clients of {path} may read the new values immediately. Rolling back to release {} creates \
+             another release.",
             namespace.release
         )],
         invariants: vec![proof("append_only", "all earlier releases are kept and can be restored")],

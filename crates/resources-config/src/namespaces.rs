@@ -148,16 +148,19 @@ pub(crate) async fn delete(
 
 fn explained(state: &Decided, id: NamespaceId, namespace: &Namespace, content: &Content) -> ActionPreview {
     let path = &namespace.path;
-    let mut will = vec![format!("{path}: its {} values can no longer be read", namespace.values)];
+    let mut will = vec![format!(
+        "This deletes the namespace {path}. Its values ({}) can no longer be read.",
+        namespace.values
+    )];
     let open = state.config.open_of(id).count();
     if open > 0 {
-        will.push(format!("{path}: {open} unpublished changes are withdrawn"));
+        will.push(format!("Its unpublished changes ({open}) are withdrawn."));
     }
-    will.push(format!("the path {path} is free at once"));
+    will.push(format!("The path {path} can be used again."));
     ActionPreview {
         will,
-        touches: vec![format!("{path} only: no namespace inherits from it")],
-        irreversible: vec![format!("{path}: a new namespace at this path starts empty, at release 1")],
+        touches: vec![format!("No other namespace is affected, because none inherits from {path}.")],
+        irreversible: vec![format!("A new namespace at {path} starts empty, at release 1.")],
         invariants: vec![proof("append_only", "the history stays in the log: holdfast events")],
         state: bound(content),
         ..ActionPreview::default()

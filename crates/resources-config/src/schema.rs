@@ -77,8 +77,11 @@ fn inherited(state: &Decided, namespace: &Namespace) -> Option<Schema> {
 fn explained(path: &NamespacePath, violations: &Content) -> ActionPreview {
     let broken = violations.iter().map(|(location, why)| format!("{location} violates it: {why}"));
     ActionPreview {
-        will: std::iter::once(format!("{path}: the schema is enforced from now on")).chain(broken).collect(),
-        touches: vec![format!("{path} and namespaces that inherit its schema; no value changes")],
+        will: std::iter::once(format!("From now on {path} enforces this schema.")).chain(broken).collect(),
+        touches: vec![format!(
+            "This affects {path} and the namespaces that inherit its schema. No value \
+         changes."
+        )],
         irreversible: Vec::new(),
         invariants: vec![proof("append_only", "the previous schema stays in the log: holdfast events")],
         state: bound(violations),

@@ -92,16 +92,19 @@ pub(crate) async fn delete(
     let channel = &write.state.webhooks.all[&webhook];
     let name = &channel.name;
     let alerts = channel.kinds.join(", ");
-    let mut will = vec![format!("{name}: no more notifications about {alerts}")];
+    let mut will = vec![format!(
+        "This deletes the channel {name}. It gets no more notifications about \
+     {alerts}."
+    )];
     if !channel.waiting.is_empty() {
         will.push(format!(
-            "{name}: {} notifications that are not delivered yet are dropped",
+            "Notifications that are not delivered yet ({}) are dropped.",
             channel.waiting.len()
         ));
     }
     let shown = ActionPreview {
         will,
-        irreversible: vec![format!("{name}: its URL is deleted; no one can read it")],
+        irreversible: vec!["Its URL is deleted, and cannot be read again.".to_owned()],
         state: serde_json::json!([webhook, channel.waiting.len()]),
         ..ActionPreview::default()
     };

@@ -45,6 +45,8 @@ pub(crate) async fn receipt(
     let is_token = |summary: &EventSummary| summary.kind == "token.created";
     if events.iter().all(|summary| summary.kind == DECIDED) {
         result.unchanged = Some(done.summary);
+    } else {
+        result.summary = Some(done.summary);
     }
     if replayed && result.token.is_some() && events.iter().any(is_token) {
         result.unchanged = Some("executed before; the secret was only in the first response".to_owned());

@@ -12,6 +12,7 @@ use crate::{
     failure::Failure,
     interrupt,
     output::{self, Form},
+    prompt::{self, has_terminal},
 };
 use clap::Args;
 pub use holdfast_api::shell::quoted;
@@ -20,7 +21,10 @@ use holdfast_api::{
 };
 use holdfast_types::{EventId, RequestId};
 use serde_json::{Value as Json, json};
-use std::io::{BufRead, IsTerminal as _, Write};
+use std::io::{BufRead, Write};
+
+/// The advice when a reason is missing.
+const WITH_REASON: &str = "the same command with --reason TEXT";
 
 /// How a guarded action is confirmed.
 #[derive(Clone, Debug, Default, Args)]
@@ -42,8 +46,8 @@ pub struct ConfirmArgs {
 /// The reason and the confirmation of a guarded action.
 #[derive(Clone, Debug, Args)]
 pub struct ReasonArgs {
-    /// The reason, for the audit log
-    #[arg(long, value_name = "TEXT")]
+    /// The reason, for the audit log; on a terminal you are asked for it
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     pub reason: String,
     #[command(flatten)]
     pub confirm: ConfirmArgs,
@@ -66,6 +70,8 @@ pub struct Action {
     command: String,
     path: String,
     resolve: Resolve,
+    /// The name that a person types to confirm it. Without one the answer is `yes`.
+    name: Option<String>,
     /// The request.
     pub body: Json,
 }
@@ -82,7 +88,12 @@ impl Action {
         if !reason.is_empty() {
             command.push_str(&format!(" --reason {}", quoted(reason)));
         }
-        Self { command, path, resolve, body }
+        Self { command, path, resolve, name: node.map(str::to_owned), body }
+    }
+
+    /// Sets the name of the thing that the action is about, which a person types to confirm it.
+    pub fn named(self, name: impl ToString) -> Self {
+        Self { name: Some(name.to_string()), ..self }
     }
 
     /// Whether the server would refuse its confirmation: an action that overrides an invariant needs a reason.
@@ -128,72 +139,96 @@ pub async fn act(
     let explained = context.client.explain_act(&action.path, id, &action.body).await;
     // An explanation changes nothing.
     let mut explained = explained.map_err(Failure::of_read)?;
-    if action.lacks_reason(&explained) && !args.explain && context.form.is_text() && has_terminal() {
-        let reason = ask_reason(&explained, &mut std::io::stdin().lock(), &mut std::io::stderr())?;
-        action.body["reason"] = reason.into();
-        // A token is bound to the reason that it was issued for.
-        let again = context.client.explain_act(&action.path, id, &action.body).await;
-        explained = again.map_err(Failure::of_read)?;
-    }
     holdfast_rt::Failpoint::CallExplained.reached();
     if explained.token.is_empty() && !args.explain {
         // The action destroys nothing, and needs no confirmation.
         return send(context, &action, id, None).await;
     }
-    let command = || confirming_command(context, &action, &explained);
-    let Some(acknowledged) = settle(context.form, &explained, &args, command)? else { return Ok(None) };
+    if !show(context.form, &explained, &args, || confirming_command(context, &action, &explained))? {
+        return Ok(None);
+    }
+    if action.lacks_reason(&explained) {
+        action.body["reason"] = ask_reason()?.into();
+        // A token is bound to the reason that it was issued for.
+        let again = context.client.explain_act(&action.path, id, &action.body).await;
+        let again = again.map_err(Failure::of_read)?;
+        if for_person(&again) != for_person(&explained) {
+            output::notes(&format!("Something has changed in the meantime.\n{}", for_person(&again)));
+        }
+        explained = again;
+    }
+    let acknowledged = ask_person(&explained, action.name.as_deref())?;
     action.acknowledge(&acknowledged);
     send(context, &action, id, Some((&explained.token, ConfirmedBy::Person))).await
 }
 
-/// Shows an explanation and asks for the confirmation. Returns the typed acknowledgements, or nothing if only the
-/// explanation was wanted.
+/// Shows an explanation. Returns whether a person is to be asked next, which is not so if only the explanation was wanted.
 ///
 /// # Errors
-/// It was not confirmed. Without a terminal the error has the `command` that confirms.
-pub fn settle(
+/// There is no terminal to ask on. The error has the `command` that confirms.
+pub fn show(
     form: Form,
     explained: &Explained,
     args: &ConfirmArgs,
     command: impl FnOnce() -> String,
-) -> Result<Option<Vec<String>>, Failure> {
+) -> Result<bool, Failure> {
     ignore_yes(args);
-    if args.explain || !form.is_text() || !has_terminal() {
-        match form {
-            Form::Json => output::outcome_json(explained),
-            Form::Text => output::outcome(&confirm_text::text(explained)),
+    if !args.explain && form.is_text() && has_terminal() {
+        output::notes(&for_person(explained));
+        return Ok(true);
+    }
+    if form.is_text() {
+        let mut text = confirm_text::text(explained) + &confirm_text::acknowledgements(explained);
+        if args.explain || output::is_verbose() {
+            text.push_str(&confirm_text::checks(explained));
         }
-        return if args.explain { Ok(None) } else { Err(confirmation_required(explained, command())) };
+        output::outcome(&text);
+    } else {
+        output::outcome_json(explained);
     }
-    output::notes(confirm_text::text(explained).trim_end());
+    if args.explain { Ok(false) } else { Err(confirmation_required(explained, command())) }
+}
+
+/// The explanation that comes before the question.
+fn for_person(explained: &Explained) -> String {
+    let checks = if output::is_verbose() { confirm_text::checks(explained) } else { String::new() };
+    confirm_text::text(explained) + &checks
+}
+
+/// Asks for the confirmation of what [`show`] has shown. Returns the typed acknowledgements.
+pub fn ask_person(explained: &Explained, name: Option<&str>) -> Result<Vec<String>, Failure> {
     let interrupted = format!("{} was not confirmed: interrupted; nothing was done", explained.act);
-    interrupt::set_failure(Problem::new(Code::ConfirmationRequired, interrupted).into(), form);
-    let answer = ask(explained, &mut std::io::stdin().lock(), &mut std::io::stderr());
+    interrupt::set_failure(Problem::new(Code::ConfirmationRequired, interrupted).into(), Form::Text);
+    let answer = ask(explained, name, &mut std::io::stdin().lock(), &mut std::io::stderr());
     interrupt::clear_failure();
-    answer.map(Some)
+    answer
 }
 
-fn has_terminal() -> bool {
-    std::io::stdin().is_terminal() && std::io::stderr().is_terminal()
-}
-
-/// Asks a person for the reason of an action that overrides an invariant.
-fn ask_reason(
-    explained: &Explained,
-    from: &mut impl BufRead,
-    to: &mut impl Write,
-) -> Result<String, Failure> {
-    let question =
-        format!("{} needs a reason for the audit log. You confirm it afterwards. Reason: ", explained.act);
-    let mut answer = String::new();
-    output::ask(to, &question)
-        .and_then(|()| from.read_line(&mut answer))
-        .map_err(|error| Failure::local(format!("cannot ask for the reason: {error}")))?;
-    if answer.trim().is_empty() {
-        let what = "no reason was given; nothing was done".to_owned();
-        return Err(Failure::new(Code::ConfirmationRequired, what, "the same command with --reason TEXT"));
+impl ReasonArgs {
+    /// Asks for the reason if it is missing. An explanation needs none, and a token is bound to the one it was issued for.
+    ///
+    /// # Errors
+    /// There is no terminal to ask on, or the answer is empty.
+    pub fn complete(&mut self, form: Form) -> Result<(), Failure> {
+        if !self.reason.trim().is_empty() || self.confirm.explain || self.confirm.confirm.is_some() {
+            return Ok(());
+        }
+        if !form.is_text() || !has_terminal() {
+            let what = "this action needs a reason for the audit log; nothing was done";
+            return Err(Failure::usage(what, WITH_REASON));
+        }
+        self.reason = ask_reason()?;
+        Ok(())
     }
-    Ok(answer.trim().to_owned())
+}
+
+fn ask_reason() -> Result<String, Failure> {
+    let answer = prompt::ask("Give a reason for the audit log: ")?;
+    if answer.is_empty() {
+        let what = "no reason was given; nothing was done";
+        return Err(Failure::new(Code::ConfirmationRequired, what, WITH_REASON));
+    }
+    Ok(answer)
 }
 
 fn ignore_yes(args: &ConfirmArgs) {
@@ -204,11 +239,8 @@ fn ignore_yes(args: &ConfirmArgs) {
 
 fn confirmation_required(explained: &Explained, command: String) -> Failure {
     let needs = match explained.overrides.len() {
-        0 => String::new(),
-        count => format!(
-            ". It takes a --reason, the token that is printed for that reason, and one --acknowledge for each quoted \
-             text under Overrides above ({count} in all), which you type yourself"
-        ),
+        0 => "",
+        _ => ". Give a --reason, and pass each quoted text above with --acknowledge",
     };
     let what = format!("confirmation required for {}; nothing was done{needs}", explained.act);
     Failure::new(Code::ConfirmationRequired, what, command)
@@ -235,8 +267,14 @@ fn placeholders(explained: &Explained) -> String {
     " --acknowledge TEXT".repeat(explained.overrides.len())
 }
 
-/// Has a person type each acknowledgement or, if nothing is overridden, `yes`.
-fn ask(explained: &Explained, from: &mut impl BufRead, to: &mut impl Write) -> Result<Vec<String>, Failure> {
+/// Has a person type each acknowledgement, and the name of the thing unless an acknowledgement has it. If there is neither,
+/// the answer is `yes`.
+fn ask(
+    explained: &Explained,
+    name: Option<&str>,
+    from: &mut impl BufRead,
+    to: &mut impl Write,
+) -> Result<Vec<String>, Failure> {
     let not_confirmed = |why: String| {
         let what = format!("{why}; nothing was done");
         Failure::new(Code::ConfirmationRequired, what, "run the command again and type the requested text")
@@ -249,20 +287,22 @@ fn ask(explained: &Explained, from: &mut impl BufRead, to: &mut impl Write) -> R
             .map_err(|error| Failure::local(format!("cannot read the answer: {error}")))?;
         Ok(answer.trim_end_matches(['\n', '\r']).to_owned())
     };
-    if explained.overrides.is_empty() {
-        let answer = answer_to(format!("Type yes to {}: ", explained.act))?;
-        return match answer.trim() {
-            "yes" => Ok(Vec::new()),
-            _ => Err(not_confirmed("not confirmed".to_owned())),
-        };
-    }
     let mut typed = Vec::new();
     for each in &explained.overrides {
-        let answer = answer_to(format!("This overrides {}. Type {:?}: ", each.invariant, each.type_this))?;
+        let answer = answer_to(format!("To override the rule, type {:?}: ", each.type_this))?;
         if answer != each.type_this {
-            return Err(not_confirmed(format!("{} was not acknowledged", each.invariant)));
+            return Err(not_confirmed(format!("the answer was not {:?}", each.type_this)));
         }
         typed.push(answer);
+    }
+    let is_typed = |name: &str| typed.iter().any(|text| text.split(' ').any(|word| word == name));
+    let (what, expected) = match name {
+        Some(name) if !is_typed(name) => ("the name ", name),
+        None if typed.is_empty() => ("", "yes"),
+        _ => return Ok(typed),
+    };
+    if answer_to(format!("To go on, type {what}{expected:?}: "))?.trim() != expected {
+        return Err(not_confirmed(format!("the answer was not {expected:?}")));
     }
     Ok(typed)
 }
@@ -279,9 +319,10 @@ async fn send(
         Resolve::Request => {
             write::once(context, id, &context.resolves(id), call).await.map(|result| match result {
                 WriteResult::Answered(done) => done,
-                WriteResult::Recovered { state, .. } => {
-                    ActDone { event: state.event, ..ActDone::executed("confirmed by the log: executed") }
-                }
+                WriteResult::Recovered { state, .. } => ActDone {
+                    event: state.event,
+                    ..ActDone::executed("the log confirms that it was executed")
+                },
             })
         }
         Resolve::Status => {
@@ -304,6 +345,10 @@ fn with_command(failure: Failure) -> Failure {
         }
         Code::AcknowledgementRequired => {
             failure.with_hint("the same command with one --acknowledge for each required text, and no other")
+        }
+        // The token is bound to the empty reason.
+        Code::InvalidRequest if failure.problem.path.as_deref() == Some("reason") => {
+            failure.with_hint("the same command with --reason TEXT, and without --confirm")
         }
         _ => failure,
     }
@@ -335,10 +380,12 @@ fn unknown(why: &str, id: RequestId, resolve: &str) -> Failure {
 
 fn summary(done: &ActDone) -> String {
     let epoch = done.epoch.map(|epoch| format!("epoch {epoch}"));
-    let event = done.event.map(|event| format!("event {event}"));
+    let event = done.event.filter(|_| output::is_verbose()).map(|event| format!("event {event}"));
     let gap = done.gap_ms.map(|gap| format!("no writes for {gap} ms"));
     let details: Vec<String> = [epoch, event, gap].into_iter().flatten().collect();
-    if details.is_empty() { done.done.clone() } else { format!("{} ({})", done.done, details.join(", ")) }
+    let details = if details.is_empty() { String::new() } else { format!(" ({})", details.join(", ")) };
+    // What the server says may have several lines.
+    format!("{}{details}", done.done).lines().map(output::sentence).collect::<Vec<_>>().join("\n")
 }
 
 #[cfg(test)]
@@ -365,7 +412,7 @@ mod tests {
     }
 
     fn typed(explained: &Explained, answers: &str) -> Result<Vec<String>, Failure> {
-        ask(explained, &mut answers.as_bytes(), &mut Vec::new())
+        ask(explained, None, &mut answers.as_bytes(), &mut Vec::new())
     }
 
     #[test]
@@ -376,6 +423,19 @@ mod tests {
             let refused = typed(&act, answer).expect_err("not a yes");
             assert_eq!((refused.exit, refused.problem.code), (5, Code::ConfirmationRequired), "{answer:?}");
         }
+    }
+
+    #[test]
+    fn name_is_asked_unless_an_acknowledgement_has_it() {
+        let confirms = |overrides: &[(&str, &str)], name, answers: &str| {
+            ask(&explained(overrides), Some(name), &mut answers.as_bytes(), &mut Vec::new()).is_ok()
+        };
+        assert!(confirms(&[], "notes", "notes\n"));
+        assert!(!confirms(&[], "notes", "yes\n"));
+        let risk = [("volume_has_proven_copy", "lose data")];
+        assert!(confirms(&risk, "notes", "lose data\nnotes\n"));
+        assert!(!confirms(&risk, "notes", "lose data\n"));
+        assert!(confirms(&risk, "data", "lose data\n"));
     }
 
     #[test]
@@ -398,6 +458,6 @@ mod tests {
     #[test]
     fn the_result_is_one_line() {
         let done = ActDone { gap_ms: Some(40), ..ActDone::executed("two has authority") };
-        assert_eq!(summary(&done), "two has authority (no writes for 40 ms)");
+        assert_eq!(summary(&done), "two has authority (no writes for 40 ms).");
     }
 }

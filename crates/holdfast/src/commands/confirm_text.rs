@@ -1,40 +1,52 @@
 //! The explanation of a guarded act as text.
 
 use crate::output;
-use holdfast_api::Explained;
+use holdfast_api::{Explained, Override};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// The explanation without its token.
+/// What will happen and what cannot be undone, without the token.
 pub fn text(explained: &Explained) -> String {
-    let Explained { act, will, touches, irreversible, invariants, overrides, facts, .. } = explained;
-    let mut text = format!("{act}\n");
-    section(&mut text, "Will", will);
-    section(&mut text, "Touches", touches);
-    section(&mut text, "Cannot be undone", irreversible);
+    let Explained { will, touches, irreversible, overrides, facts, .. } = explained;
+    let mut text: String =
+        will.iter().chain(touches).map(|line| format!("{}\n", output::plain(line))).collect();
+    if explained.has_rows() {
+        text.push_str(&format!("\n{}", table(facts)));
+    }
+    section(&mut text, "This cannot be undone:", irreversible);
+    let mut warnings: Vec<String> = overrides.iter().map(Override::warning).collect();
+    warnings.dedup();
+    if !warnings.is_empty() {
+        text.push('\n');
+    }
+    text.extend(warnings.iter().map(|line| format!("{}\n", output::plain(line))));
+    text
+}
+
+/// The rest of the explanation: the invariants that hold with their proofs, and single facts.
+pub fn checks(explained: &Explained) -> String {
+    let mut text = String::new();
     let proofs: Vec<String> =
-        invariants.iter().map(|proof| format!("{}: {}", proof.name, proof.proven_by)).collect();
-    section(&mut text, "Holds", &proofs);
-    let risks: Vec<String> = overrides
-        .iter()
-        .map(|each| format!("{}: to be acknowledged with {:?}", each.invariant, each.type_this))
-        .collect();
-    section(&mut text, "Overrides", &risks);
-    let known = table(facts);
-    if !known.is_empty() {
-        text.push_str("Known\n");
-        known.lines().for_each(|line| text.push_str(&format!("  {line}\n")));
+        explained.invariants.iter().map(|proof| format!("{}: {}", proof.name, proof.proven_by)).collect();
+    section(&mut text, "These invariants hold:", &proofs);
+    if explained.facts.is_object() {
+        let facts: Vec<String> = table(&explained.facts).lines().map(str::to_owned).collect();
+        section(&mut text, "The explanation is based on these facts:", &facts);
     }
     text
 }
 
+/// What has to be acknowledged, for a reader who is not asked for it.
+pub fn acknowledgements(explained: &Explained) -> String {
+    let line = |each: &Override| format!("To accept that, you have to type {:?}.\n", each.type_this);
+    explained.overrides.iter().map(line).collect()
+}
+
 fn section(text: &mut String, heading: &str, lines: &[String]) {
-    if lines.is_empty() {
-        return;
+    if !lines.is_empty() {
+        text.push_str(&format!("\n{heading}\n"));
+        text.extend(lines.iter().map(|line| format!("  {}\n", output::plain(line))));
     }
-    text.push_str(heading);
-    text.push('\n');
-    lines.iter().for_each(|line| text.push_str(&format!("  - {}\n", output::plain(line))));
 }
 
 /// Facts as a table: an array of objects as rows, anything else as names and values.
@@ -98,11 +110,11 @@ fn cell(value: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_api::{InvariantProof, Override};
+    use holdfast_api::InvariantProof;
     use serde_json::json;
 
     #[test]
-    fn everything_but_the_token_is_shown() {
+    fn question_has_the_effects_and_checks_have_the_rest() {
         let explained = Explained {
             act: "cluster promote two".into(),
             will: vec!["ask every voter".into(), "open epoch 4".into()],
@@ -123,20 +135,23 @@ mod tests {
             token: "act_secret".into(),
             expires_ms: 120_000,
         };
-        let expected = "\
-cluster promote two
-Will
-  - ask every voter
-  - open epoch 4
-Touches
-  - one, two, three
-Cannot be undone
-  - epoch 4
-Holds
-  - one_authority: two of three promise
-Overrides
-  - acked_is_durable: to be acknowledged with \"lose 3\"
-Known
+        let question = "\
+ask every voter
+open epoch 4
+one, two, three
+
+This cannot be undone:
+  epoch 4
+
+This overrides the rule that acknowledged writes are never lost (acked_is_durable).
+";
+        assert_eq!(text(&explained), question);
+        assert_eq!(acknowledgements(&explained), "To accept that, you have to type \"lose 3\".\n");
+        let rest = "
+These invariants hold:
+  one_authority: two of three promise
+
+The explanation is based on these facts:
   FACT   IS
   epoch  3
   members:
@@ -144,6 +159,6 @@ Known
   one   -      -      yes
   two   a, b   7      yes
 ";
-        assert_eq!(text(&explained), expected);
+        assert_eq!(checks(&explained), rest);
     }
 }

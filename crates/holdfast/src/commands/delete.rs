@@ -32,7 +32,8 @@ pub async fn node(
     run(context, &format!("nodes {verb} {}", quoted(&node)), operation, &[&node], why).await
 }
 
-/// Explains and confirms an operation, and runs it. `command` is its command line.
+/// Explains and confirms an operation, and runs it. `command` is its command line. A person confirms with the last
+/// name of the path.
 pub(super) async fn run(
     context: &Context,
     command: &str,
@@ -41,5 +42,6 @@ pub(super) async fn run(
     why: OptionalReasonArgs,
 ) -> Result<(), Failure> {
     let action = Action::new(command, operation.filled(path), Resolve::Request, None, &why.reason);
+    let action = action.named(path.last().expect("the path names what the action is about"));
     confirm::run(context, action, why.confirm).await
 }

@@ -1,6 +1,9 @@
 //! `envs` and `status`
 
-use super::delete::{self, DeleteArgs};
+use super::{
+    confirm::{self, Action, Resolve},
+    delete::DeleteArgs,
+};
 use crate::{
     context::Context,
     failure::Failure,
@@ -27,7 +30,9 @@ pub async fn run(context: &Context, verb: Option<EnvsVerb>) -> Result<(), Failur
         EnvsVerb::List => context.list(routes::ENVS, &[org, app]).await,
         EnvsVerb::Delete(DeleteArgs { name, why }) => {
             let command = format!("envs delete {name} --app {app} --org {org}");
-            delete::run(context, &command, routes::ENV_DELETE, &[org, app, &name], why).await
+            let path = routes::ENV_DELETE.filled(&[org, app, &name]);
+            let action = Action::new(&command, path, Resolve::Request, None, &why.reason);
+            confirm::run(context, action.named(format!("{app}/{name}")), why.confirm).await
         }
     }
 }

@@ -97,7 +97,7 @@ pub async fn run(context: &Context, verb: Option<NodesVerb>) -> Result<(), Failu
 async fn revoke(context: &Context, NodeArgs { node, why }: NodeArgs) -> Result<(), Failure> {
     let command = format!("nodes revoke {}", quoted(&node));
     let path = routes::NODE_REVOKE.filled(&[&node]);
-    let action = Action::new(&command, path.clone(), Resolve::Request, None, &why.reason);
+    let action = Action::new(&command, path.clone(), Resolve::Request, None, &why.reason).named(&node);
     if confirm::act(context, action, why.confirm).await?.is_none() || !context.form.is_text() {
         return Ok(());
     }

@@ -49,12 +49,28 @@ impl Context {
             WriteResult::Answered(receipt) => Executed { receipt, unread: None, is_recovered: false, since },
             WriteResult::Recovered { state, by } => recovered(&by, *state, since).await,
         };
-        let receipt = &executed.receipt;
+        interrupt::set_failure(self.stopped_waiting(&executed.receipt), self.form);
+        Ok(executed)
+    }
+
+    /// What an interrupt reports after a write was executed.
+    fn stopped_waiting(&self, receipt: &Receipt) -> Failure {
         let what =
             format!("executed at event {}; interrupted while waiting for it to complete", receipt.event);
-        let problem = Problem::new(Code::StillGoing, what).with_outcome(Outcome::Executed).with_request(id);
-        interrupt::set_failure(problem.with_hint("holdfast wait converged").into(), self.form);
-        Ok(executed)
+        let problem = Problem::new(Code::StillGoing, what)
+            .with_outcome(Outcome::Executed)
+            .with_request(receipt.request_id)
+            .with_hint("holdfast wait converged");
+        if output::is_verbose() {
+            return problem.into();
+        }
+        let text = match receipt.started() {
+            Some((work, command)) => {
+                format!("Stopped waiting. {} goes on; follow it with: {command}", output::capitalised(work))
+            }
+            None => "Stopped waiting. The change has been made.".to_owned(),
+        };
+        Failure::from(problem).with_text(self.advice(&text))
     }
 }
 
@@ -71,7 +87,7 @@ pub async fn once<T>(
     let interrupted = Problem::new(Code::UnknownOutcome, what).with_request(id).with_hint(next);
     interrupt::set_failure(interrupted.into(), context.form);
     // To find the request if this process is killed. Scripts pass the id themselves.
-    if context.form.is_text() && !context.names_request() && !context.is_live {
+    if context.form.is_text() && !context.names_request() && output::is_verbose() {
         output::note(&format!("request {id}"));
     }
     let lookup_timeout = OUTCOME_POLL_TIMEOUT.into();
@@ -90,9 +106,8 @@ pub async fn once<T>(
         .map_err(|problem| Failure::of_write(earlier(context, problem)));
     Failpoint::CallAnswered.reached();
     let result = result?;
-    if let (WriteResult::Recovered { state, .. }, Form::Text) = (&result, context.form) {
-        let event = state.event.unwrap_or(EventId::ZERO);
-        output::note(&format!("confirmed by the log: executed at event {event}"));
+    if matches!(result, WriteResult::Recovered { .. }) {
+        context.form.note("The answer was lost, but the log shows that the request was executed.");
     }
     Ok(result)
 }

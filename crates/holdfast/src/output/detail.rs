@@ -1,7 +1,7 @@
 //! How much a command prints. The flags hold for the whole process, like its standard output.
 
 use holdfast_types::short_id;
-use std::{fmt::Display, sync::OnceLock};
+use std::{fmt::Display, io::IsTerminal as _, sync::OnceLock};
 
 static DETAIL: OnceLock<Detail> = OnceLock::new();
 
@@ -32,4 +32,10 @@ pub fn is_wide() -> bool {
 /// An id or a digest for people: short, unless `--verbose` or `--wide` was given.
 pub fn id(id: impl Display) -> String {
     if is_verbose() || is_wide() { id.to_string() } else { short_id(id) }
+}
+
+/// An id that the user passes on to another command. A terminal gets the short form. A pipe gets the whole id, because a
+/// script may keep it, or use it as the name of a folder or a control group on a host.
+pub fn handle(whole: impl Display) -> String {
+    if std::io::stdout().is_terminal() { id(whole) } else { whole.to_string() }
 }

@@ -6,7 +6,7 @@ mod detail;
 mod progress;
 mod terminal;
 
-pub use detail::{Detail, id, is_verbose, is_wide, set_detail};
+pub use detail::{Detail, handle, id, is_verbose, is_wide, set_detail};
 pub use progress::{Progress, is_interactive};
 
 use holdfast_api::pagination::{Cell, Listed};
@@ -297,6 +297,30 @@ pub fn ago(at: Timestamp, now: Timestamp) -> String {
     text.split(' ').take(2).collect::<Vec<_>>().join(" ")
 }
 
+/// The text with a capital at its start.
+pub fn capitalised(text: &str) -> String {
+    let mut letters = text.chars();
+    letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).collect()
+}
+
+/// What a server says that it has done, as a sentence: `added user ann` becomes `Added user ann.`
+pub fn sentence(summary: &str) -> String {
+    let words: Vec<String> = plain(summary).split(' ').map(with_short_id).collect();
+    // A name keeps its spelling, as in `ann has the role viewer`.
+    let begins_with_name =
+        words.get(1).is_some_and(|verb| ["has", "is", "may", "already"].contains(&verb.as_str()));
+    let text = if begins_with_name { words.join(" ") } else { capitalised(&words.join(" ")) };
+    // A full stop would be copied with an address or a command.
+    let is_open = text.contains("holdfast ") || words.last().is_some_and(|word| word.contains("://"));
+    if is_open || text.ends_with('.') { text } else { text + "." }
+}
+
+/// A word of a sentence as a [`handle`], with its punctuation.
+fn with_short_id(word: &str) -> String {
+    let bare = word.trim_end_matches([':', ',', ';', ')']);
+    handle(bare) + &word[bare.len()..]
+}
+
 /// The value, or a dash.
 pub fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
@@ -305,6 +329,13 @@ pub fn or_dash(value: Option<impl ToString>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn summary_becomes_a_sentence_and_names_keep_their_spelling() {
+        assert_eq!(sentence("added user ann"), "Added user ann.");
+        assert_eq!(sentence("ann has no role on shop"), "ann has no role on shop.");
+        assert_eq!(sentence("volumes are backed up to s3://b/x"), "Volumes are backed up to s3://b/x");
+    }
 
     #[test]
     fn untrusted_text_cannot_add_lines_or_move_cursor() {

@@ -72,7 +72,7 @@ fn deletion_confirms_by_name_goes_stale_and_can_be_cancelled() {
 /// The preview shows the equivalent command. A wrong name is rejected; the right one confirms.
 fn confirmed(console: &Console, browser: &Browser) {
     let first = console.explain(browser, "prod");
-    for text in ["prod.example", "2 of web", "demo/prod", "holdfast envs delete prod"] {
+    for text in ["prod.example", "with 2 instances", "demo/prod", "holdfast envs delete prod"] {
         browser.wait_text(text);
     }
     browser.assert_accessible("a deletion that is explained");

@@ -30,7 +30,8 @@ fn non_interactive_action_prints_plan_and_confirm_command() {
     for yes in [&[][..], &["--yes"]] {
         let fake = FakeServer::always(explained(json!([])));
         let output = fake.cli(&[PROMOTE, yes].concat()).exits(5);
-        output.stdout_has(&["open epoch 4", "two of three promise"]);
+        output.stdout_has(&["open epoch 4"]);
+        assert!(!output.stdout.contains("one_authority"), "{output:?}");
         let next = format!(
             "holdfast cluster promote two --reason 'it'\\''s gone' --server {} --confirm act_0123",
             fake.url
@@ -44,6 +45,27 @@ fn non_interactive_action_prints_plan_and_confirm_command() {
         assert_eq!(writes[0].line, "POST /v1/cluster/promote?explain");
         assert!(writes[0].text.contains(r#"{"node":"two","reason":"it's gone"}"#), "{}", writes[0].text);
     }
+}
+
+#[test]
+fn explain_and_verbose_add_the_invariants() {
+    let fake = FakeServer::always(explained(json!([])));
+    for flag in ["--explain", "--verbose"] {
+        fake.cli(&[PROMOTE, &[flag]].concat()).stdout_has(&["one_authority: two of three promise"]);
+    }
+}
+
+#[test]
+fn missing_reason_names_the_flag_without_a_terminal() {
+    let fake = FakeServer::always(explained(json!([])));
+    fake.cli(&["cluster", "promote", "two"]).fails(2, &["--reason TEXT"]);
+    assert_eq!(fake.count(), 0);
+    let mut refusal = problem("invalid_request", 400, "not_executed");
+    refusal["detail"] = json!("this action requires a reason");
+    refusal["path"] = json!("reason");
+    let fake = FakeServer::start(move |_| Reaction::Error(400, refusal.clone()));
+    let output = fake.cli(&["apps", "delete", "shop", "--confirm", "act_1"]);
+    output.stderr_has(&["error: this action requires a reason\n  next: ", "--reason TEXT"]);
 }
 
 #[test]
@@ -124,7 +146,7 @@ fn lost_action_response_is_unknown_and_not_retried() {
     // An action that the log records as a request is looked up there.
     let fake = losing_responses(executed());
     let remove = ["cluster", "remove", "two", "--reason", "sold", "--confirm", "act_1", "--request-id", ID];
-    assert_eq!(fake.cli(&remove).success().stdout, "confirmed by the log: executed (event 42)\n");
+    assert_eq!(fake.cli(&remove).success().stdout, "The log confirms that it was executed.\n");
     assert_eq!(fake.writes().len(), 1);
     let fake = losing_responses(voided(9));
     fake.cli(&remove).exits(5);
@@ -173,7 +195,7 @@ fn lossless_action_needs_no_confirmation() {
             Reaction::Ok(json!({ "outcome": "executed", "done": "deleted app shop", "event": 12 }))
         }
     });
-    assert_eq!(fake.cli(&["apps", "delete", "shop"]).success().stdout, "deleted app shop (event 12)\n");
+    assert_eq!(fake.cli(&["apps", "delete", "shop"]).success().stdout, "Deleted app shop.\n");
     let lines: Vec<String> = fake.writes().iter().map(|request| request.line.clone()).collect();
     let path = "POST /v1/orgs/main/apps/shop/delete";
     assert_eq!(lines, [format!("{path}?explain"), path.to_owned()]);

@@ -40,9 +40,9 @@ fn json_lost_response_prints_one_problem_with_outcome() {
 }
 
 #[test]
-fn generated_request_id_is_printed_before_sending() {
+fn verbose_prints_request_id_before_sending() {
     let fake = FakeServer::cutting();
-    let output = fake.cli(&["scale", "web=3", "--no-wait"]).exits(7);
+    let output = fake.cli(&["scale", "web=3", "--no-wait", "--verbose"]).exits(7);
     let first = output.stderr.lines().next().unwrap_or_default().to_owned();
     let id = first.strip_prefix("request ").expect("its id, and nothing before it");
     let writes = fake.writes();

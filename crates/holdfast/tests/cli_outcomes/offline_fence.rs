@@ -24,7 +24,7 @@ fn offline_fence_is_written_after_confirmation() {
     let before = journal(dir.path()).len();
     let command = ["cluster", "fence", "--data-dir", path, "--reason", "cut off"];
     let fence = |flags: &[&str]| holdfast(NO_SERVER, &[&command[..], flags].concat());
-    fence(&["--explain"]).success().stdout_has(&["from sequencing", "durable here"]);
+    fence(&["--explain"]).success().stdout_has(&["accepts no writes", "durable here"]);
 
     let unconfirmed = fence(&["--yes"]).exits(5).stderr;
     let token = next_step(&unconfirmed).rsplit(' ').next().expect("a token");

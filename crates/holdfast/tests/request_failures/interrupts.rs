@@ -15,7 +15,7 @@ fn remove(cluster: &LoopbackCluster, proxy: &Proxy, id: RequestId) -> Terminal {
     let line =
         ["cluster", "remove", "ghost", "--reason", "sold", "--request-id", &id, "--server", &proxy.url];
     let terminal = Terminal::of(cluster.command(0, &line));
-    terminal.shows("Type yes to");
+    terminal.shows("type the name \"ghost\"");
     terminal
 }
 
@@ -26,8 +26,8 @@ fn fm_o7_interrupt_at_prompt_changes_nothing() {
     let proxy = cluster.proxy();
     let before = cluster.events_by_request(0);
     let id = new_request_id();
-    // Ctrl-C, Ctrl-D, and an answer other than "yes".
-    for keys in ["\x03", "\x04", "y\n"] {
+    // Ctrl-C, Ctrl-D, and an answer other than the name.
+    for keys in ["\x03", "\x04", "yes\n"] {
         let mut terminal = remove(&cluster, &proxy, id);
         terminal.types(keys);
         assert_eq!(terminal.ends("nothing was done"), 5, "{keys:?}");
@@ -55,7 +55,7 @@ fn fm_o7_interrupt_at_prompt_changes_nothing() {
     assert!(cluster.has_member(0, "ghost") && !cluster.state(0, id).is_final);
     // Confirming executes it.
     let mut terminal = remove(&cluster, &proxy, id);
-    terminal.types("yes\n");
+    terminal.types("ghost\n");
     assert_eq!(terminal.ends("is no longer a member"), 0);
     assert_eq!(cluster.verdict(0, id), RequestVerdict::Executed);
 }
@@ -78,8 +78,8 @@ fn fm_o3_interrupt_while_waiting_prints_lookup_hint() {
             assert_eq!(problem["outcome"], "unknown", "{problem}");
             problem["request_id"].as_str().expect("an id").to_owned()
         } else {
-            let first = output.stderr.lines().next().unwrap_or_default();
-            first.strip_prefix("request ").expect("the id is printed first").to_owned()
+            let line = output.stderr.lines().find_map(|line| line.strip_prefix("  request: "));
+            line.and_then(|line| line.split(' ').next()).expect("the id is printed").to_owned()
         };
         assert!(output.stderr.contains(&format!("holdfast requests show {id}")), "{output:?}");
         let id: RequestId = id.parse().expect("an id");

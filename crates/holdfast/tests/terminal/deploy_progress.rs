@@ -29,8 +29,8 @@ fn apply_shows_processes_live_and_ids_when_needed() {
     };
     let lines = ["migrate  waiting for db", "db       starting", "web      waiting for migrate", "\x1b[3A"];
     let shown = interrupted(&["apply", "--yes"], &lines);
-    let (live, message) = shown.split_once("error: ").expect("Ctrl-C is reported");
+    let (live, message) = shown.split_once("Stopped waiting. ").expect("Ctrl-C is reported");
     assert!(["request ", "dep_", "ins_", "event "].iter().all(|id| !live.contains(id)), "{live:?}");
-    assert!(message.contains("request: "), "{message}");
+    assert!(message.contains("holdfast status"), "{message}");
     interrupted(&["apply", "--verbose"], &["following deploy dep_", "decided at "]);
 }

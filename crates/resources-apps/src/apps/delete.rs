@@ -5,8 +5,7 @@
 //! between confirmation and decision is not lost.
 
 use super::deleted_volumes;
-use crate::instances;
-use holdfast_api::{ActRequest, Code};
+use holdfast_api::{ActRequest, Code, count_of};
 use holdfast_domain::{AppCommand, Command, Content, State, state::Environment};
 use holdfast_server_http::{
     ActionPreview, Caller, Confirm, GuardedAction, Permission, Result, Write, bound,
@@ -28,7 +27,7 @@ pub(crate) async fn app(write: Write<ActRequest>, app: AppRef) -> Result<Guarded
     let shown = Content::of_app(state, id);
     let explained = check_volumes(state, &write.caller, &envs)
         .and_then(|()| check_size(state, &name, &envs))
-        .map(|()| explained(state, &envs, &shown, format!("the name {name} is free at once")));
+        .map(|()| explained(state, &envs, &shown, format!("The name {name} can be used again.")));
     let command = move |confirmed| Command::App(AppCommand::Delete { app: id, shown, confirmed });
     let confirm = if envs.is_empty() { Confirm::Never } else { Confirm::Always };
     Ok(GuardedAction::with(confirm, format!("apps delete {name}"), explained, command))
@@ -66,7 +65,7 @@ pub(crate) async fn environment(write: Write<ActRequest>, env: EnvironmentRef) -
     }
     let shown = Content::of_env(state, env);
     let name = format!("envs delete {}", state.env_label(env));
-    let after = format!("{app} stays, and the name {} is free in it at once", record.name);
+    let after = format!("The app {app} stays, and the name {} can be used again.", record.name);
     let envs = vec![(env, record)];
     let explained =
         check_volumes(state, &write.caller, &envs).map(|()| explained(state, &envs, &shown, after));
@@ -81,33 +80,27 @@ fn explained(state: &State, envs: &Environments, content: &Content, after: Strin
     for (id, env) in envs {
         ends(state, *id, env, &mut will);
         let label = state.env_label(*id);
-        let releases = match env.releases.len() {
-            1 => "its release".to_owned(),
-            count => format!("its {count} releases"),
+        let secrets = state.secrets.bundles.get(id).and_then(|bundle| bundle.current());
+        let releases = count_of(env.releases.len(), "release");
+        let lost = match secrets.map_or(0, |current| current.values.len()) {
+            0 => releases,
+            count => format!("{releases} and its {}", count_of(count, "secret")),
         };
-        irreversible.push(format!("{label}: {releases}; only applying a manifest recreates it"));
+        irreversible.push(format!("{label} loses its {lost}. To get it back, you have to deploy it again."));
         if state.is_preview(*id) && state.volumes.of_env(*id).next().is_some() {
             irreversible.push(format!(
-                "{label}: its volumes with their snapshots and backups, since it is a preview"
+                "{label} is a preview, so its volumes are lost with their snapshots and backups."
             ));
-        }
-        let secrets = state.secrets.bundles.get(id).and_then(|bundle| bundle.current());
-        let count = secrets.map_or(0, |current| current.values.len());
-        if count > 0 {
-            irreversible.push(format!("{label}: the values of its {count} secrets"));
         }
     }
     will.push(after);
-    if !envs.is_empty() {
-        irreversible.push("open connections are closed when their instance stops".to_owned());
-    }
     let labels: Vec<String> = envs.iter().map(|(id, _)| state.env_label(*id)).collect();
     let mut shown = ActionPreview {
         will,
         touches: vec![if labels.is_empty() {
-            "no environment: it has none".to_owned()
+            "The app has no environment.".to_owned()
         } else {
-            format!("{}, and no other environment", labels.join(", "))
+            format!("Nothing outside {} is affected.", labels.join(", "))
         }],
         irreversible,
         invariants: vec![
@@ -117,7 +110,6 @@ fn explained(state: &State, envs: &Environments, content: &Content, after: Strin
                 "edges route a name only to the environment that owns it, or close the connection",
             ),
         ],
-        facts: instances::facts(state, envs.iter().flat_map(|(id, _)| state.instances_of(*id))),
         state: bound(content),
         ..ActionPreview::default()
     };
@@ -129,27 +121,27 @@ fn explained(state: &State, envs: &Environments, content: &Content, after: Strin
 /// What ends with an environment.
 fn ends(state: &State, id: EnvId, env: &Environment, will: &mut Vec<String>) {
     let label = state.env_label(id);
-    if let Some(deploy) = env.rolling {
-        will.push(format!("{label}: deploy {deploy}, which is in progress, is marked as failed"));
+    let instances = count_of(state.wanted(env).values().map(|count| *count as usize).sum(), "instance");
+    will.push(match state.volumes.of_env(id).filter(|(_, volume)| volume.is_current()).count() {
+        0 => format!("This deletes {label} with {instances}."),
+        volumes => format!("This deletes {label} with {instances} and {}.", count_of(volumes, "volume")),
+    });
+    if env.rolling.is_some() {
+        will.push(format!("The deploy of {label} that is in progress will fail."));
     }
     let routes: Vec<String> = state.routes_of(id).map(|(_, route)| route.matches.to_string()).collect();
     if !routes.is_empty() {
-        will.push(format!("{label}: these routes are removed and can be reused: {}", routes.join(", ")));
+        will.push(format!("{} will stop answering, and open connections will be closed.", routes.join(", ")));
     }
     let has_backups = state.volumes.of_env(id).any(|(_, volume)| !volume.report.backups.is_empty());
     if has_backups && state.is_preview(id) {
         will.push(format!(
-            "{label}: the backups of its volumes are removed from the store; if a volume of another environment was \
-             restored from them, they stay until that volume has a proven backup of its own"
+            "The backups of {label} are removed from the store. If another environment has restored a volume from \
+             them, they stay until that volume has a proven backup of its own."
         ));
     } else if has_backups {
         will.push(format!(
-            "{label}: the backups of its volumes stay, and an operator of the cluster can restore them; to find \
-             them: holdfast volumes list --all"
+            "The backups of {label} stay, and an operator can restore them. Find them with: holdfast volumes list --all"
         ));
     }
-    let wanted: Vec<String> =
-        state.wanted(env).iter().map(|(name, count)| format!("{count} of {name}")).collect();
-    let wanted = if wanted.is_empty() { "none is wanted".to_owned() } else { wanted.join(", ") };
-    will.push(format!("{label}: every instance ({wanted}) is stopped once edges have drained it"));
 }

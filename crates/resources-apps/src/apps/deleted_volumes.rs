@@ -14,25 +14,27 @@ pub(super) fn explain(volumes: &[(VolumeId, &Volume)], shown: &mut ActionPreview
     if volumes.is_empty() {
         return;
     }
-    shown.will.push("each volume is removed from its node when its instances have stopped".to_owned());
     let (unproven, proven): (Vec<(VolumeId, &Volume)>, Vec<_>) =
         volumes.iter().copied().partition(|(_, volume)| volume.lacks_proven_copy());
     for (id, volume) in unproven.iter().chain(&proven).take(DESCRIBED_VOLUMES_MAX) {
         let loss = volume.deletion_loss();
         let lost = if volume.is_pending {
-            "its restore is abandoned".to_owned()
+            "Its restore is abandoned.".to_owned()
         } else {
             deleted_writes(loss.from, loss.to)
         };
-        let label = &volume.label;
+        let Volume { label, size, .. } = volume;
+        // A fenced volume has the same name as the one that replaced it.
+        let which = if volume.is_current() { size.to_string() } else { format!("{id}, {size}") };
         shown
             .irreversible
-            .push(format!("volume {label} ({id}) of {} with its snapshots; {lost}", volume.size));
+            .push(format!("The volume {label} ({which}) is deleted with its snapshots. {lost}"));
     }
     let more = volumes.len().saturating_sub(DESCRIBED_VOLUMES_MAX);
     if more > 0 {
         shown.irreversible.push(format!(
-            "{more} more volumes with their snapshots, and all that was written after their last proven backups"
+            "{more} more volumes lose their snapshots, and all that was written after their last proven \
+             backups."
         ));
     }
     if unproven.is_empty() {

@@ -149,14 +149,19 @@ async fn replace_of(write: Write<BackupStoreReplaceRequest>, org: Option<OrgId>)
     let mut new = merged(Some(&old), write.body.store, node)?;
     let what = if org.is_some() { "the org's volumes" } else { "the log, pushed images and volumes" };
     let mut will = vec![
-        format!("from now on {what} are backed up to {}", new.url),
-        "no backup is copied, deleted or encrypted again".to_owned(),
+        format!("From now on {what} are backed up to {}.", new.url),
+        "No existing backup is copied, deleted or encrypted again.".to_owned(),
     ];
     if org.is_none() && old.password != new.password {
-        will.push("the cluster keeps the former key, so it restores earlier backups of volumes even if you have lost that".to_owned());
+        will.push(
+            "The cluster keeps the former key, so it can restore earlier backups of volumes even \
+         if you have lost that key."
+                .to_owned(),
+        );
     }
     if is_checked {
-        will.extend(store_check::run(http, org, Some(&old), &mut new, node).await?);
+        let warnings = store_check::run(http, org, Some(&old), &mut new, node).await?;
+        will.extend(warnings.iter().map(|warning| format!("Warning: {warning}")));
     }
     let irreversible = risks(state, org, &old, &new);
     let command = command(&http.core, org, &new).await?;
@@ -167,7 +172,7 @@ async fn replace_of(write: Write<BackupStoreReplaceRequest>, org: Option<OrgId>)
     };
     let shown = ActionPreview {
         will,
-        touches: vec![format!("the backups of {what}")],
+        touches: vec![format!("This affects the backups of {what}.")],
         overrides: (!irreversible.is_empty()).then_some(acknowledge).into_iter().collect(),
         irreversible,
         facts: json!({ "store": old.url, "backups": backups_in(state, org, &old.url) }),
@@ -225,16 +230,16 @@ fn risks(state: &State, org: Option<OrgId>, old: &Store, new: &Store) -> Vec<Str
     let mut risks = Vec::new();
     if old.password != new.password && has_repositories {
         risks.push(
-            "every volume starts a new repository and is uploaded whole; existing repositories open only with the \
-             old password, and are no longer verified or pruned"
+            "Every volume starts a new repository and is uploaded whole. Existing repositories open only \
+             with the old password, and are no longer verified or pruned."
                 .to_owned(),
         );
     }
     if old.url != new.url && has_backups {
-        risks.push(format!("the backups in {} stay there, and are no longer verified or pruned", old.url));
+        risks.push(format!("The backups in {} stay there, and are no longer verified or pruned.", old.url));
     }
     if endpoint(old) != endpoint(new) && has_backups {
-        risks.push("backups at the old endpoint cannot be reached until it is set again".to_owned());
+        risks.push("Backups at the old endpoint cannot be reached until you set it again.".to_owned());
     }
     risks
 }

@@ -97,8 +97,12 @@ fn restoring(state: &State, observed: &Observed, planned: &Restoration) -> Actio
     let name = replica_name(&new.name, new.replica);
     let node = node_name(state, new.node);
     let mut shown = ActionPreview {
-        will: vec![format!("a new volume of {} on {node} is filled from {}", new.size, origin(new))],
-        touches: vec![format!("{}/{name}, and no other volume", state.env_label(new.env))],
+        will: vec![format!(
+            "This creates a volume of {} on {node}, and fills it from {}.",
+            new.size,
+            origin(new)
+        )],
+        touches: vec![format!("Only the volume {}/{name} is affected.", state.env_label(new.env))],
         facts: json!({
             "volume": name,
             "restores": origin(new),
@@ -110,12 +114,16 @@ fn restoring(state: &State, observed: &Observed, planned: &Restoration) -> Actio
         ..ActionPreview::default()
     };
     // The backup's node has reported the place, and may have chosen any.
-    shown.will.extend(new.source.iter().map(|backup| format!("{node} reads it from {}", backup.repository)));
-    shown.will.extend(abandons.map(|id| format!("the failed restore {id} is deleted")));
+    shown.will.extend(
+        new.source.iter().map(|backup| format!("{node} reads the backup from {}.", backup.repository)),
+    );
+    shown.will.extend(abandons.map(|id| format!("The failed restore {id} is deleted.")));
     let old = new.replaces.and_then(|id| Some((id, state.volumes.get(id)?)));
     match old.zip(*loss) {
         Some(((id, old), loss)) => replacing(state, id, old, loss, &mut shown),
-        None => shown.will.push(format!("it takes the name {name}, which is free; nothing is lost")),
+        None => {
+            shown.will.push(format!("The volume gets the name {name}, which is free, so nothing is lost."))
+        }
     }
     shown.will.extend(for_process(state, new, &node));
     shown.will.extend(for_runtime(state, observed, new, &node));
@@ -133,16 +141,19 @@ fn for_runtime(state: &State, observed: &Observed, new: &Restored, node: &str) -
     let name = replica_name(&new.name, new.replica);
     let copy = match (state.is_guest_written(new), microvm) {
         (true, None) => Some(format!(
-            "a microVM has written this copy: no container gets it until you run holdfast volumes trust {name}"
+            "A microVM has written this copy, so no container gets it until you run: holdfast volumes \
+             trust {name}"
         )),
         (false, Some(_)) => Some(
-            "a microVM gets it at once; to keep it for a container, stop its process first with holdfast stop PROCESS".to_owned(),
+            "A microVM gets the volume at once. To keep it for a container, first run: holdfast stop \
+             PROCESS"
+                .to_owned(),
         ),
         _ => None,
     };
     let obstacle = microvm.and_then(|microvm| observed.microvm_obstacle(new.node, microvm));
     copy.into_iter()
-        .chain(obstacle.map(|why| format!("its process cannot start for now: {node} {why}")))
+        .chain(obstacle.map(|why| format!("Its process cannot start for now: {node} {why}.")))
         .collect()
 }
 
@@ -164,9 +175,9 @@ fn for_process(state: &State, new: &Restored, node: &str) -> Option<String> {
     let apart = own.filter(|it| it.name != new.name && it.node != new.node);
     let apart: Vec<String> = apart.map(|it| it.short_name()).collect();
     Some(if apart.is_empty() {
-        format!("from then on {process} runs on {node}, with the new volume")
+        format!("From then on {process} runs on {node}, with the new volume.")
     } else {
-        format!("{process} is then down until these are restored to {node} too: {}", apart.join(", "))
+        format!("{process} is then down until you restore these volumes to {node} too: {}.", apart.join(", "))
     })
 }
 
@@ -175,25 +186,28 @@ fn replacing(state: &State, id: VolumeId, old: &Volume, loss: Loss, shown: &mut 
     let name = old.short_name();
     let node = node_name(state, old.node);
     shown.will.push(format!(
-        "when it is ready it takes the name {name}, and the instance that has the old volume is stopped; if the \
-         restore fails, nothing changes"
+        "When the new volume is ready, it takes the name {name}, and the instance with the old volume is \
+         stopped. If the restore fails, nothing changes."
     ));
     shown.irreversible.push(match (loss.from, loss.to) {
-        (None, _) => "lost: all that was written after that backup, whose time is not known yet".to_owned(),
-        (Some(from), None) => format!("lost: all that was written from {from} until the new volume is ready"),
-        (Some(from), Some(to)) => format!("lost: all that was written from {from} to {to}"),
+        (None, _) => "You lose all that was written after that backup. Its time is not known yet.".to_owned(),
+        (Some(from), None) => format!(
+            "You lose all that is written from {from} until the new volume is \
+         ready."
+        ),
+        (Some(from), Some(to)) => format!("You lose all that was written from {from} to {to}."),
     });
     shown.irreversible.push(format!(
-        "the old volume {id} is fenced permanently: no instance gets it again; it keeps its data and disk \
-         space on {node} until you delete it"
+        "No instance can use the old volume {id} again. It keeps its data and its disk space on {node} \
+         until you delete it."
     ));
     if old.offline.is_none() {
         let why = format!("{node} is online, and stops the old instance before the new one starts");
         return shown.invariants.push(proof(HAS_ONE_WRITER, why));
     }
     shown.irreversible.push(format!(
-        "{node} cannot be reached and may still be running the old instance: then the app runs twice until {node} \
-         returns, and all that it writes there is lost too"
+        "{node} cannot be reached, and may still be running the old instance. If so, the app runs twice \
+         until {node} returns, and all that it writes there is lost too."
     ));
     let invariant = PARTIAL_VIEW_REMOVES_NOTHING.to_owned();
     shown.overrides.push(Override { invariant, type_this: format!("{node} is off") });
@@ -216,11 +230,11 @@ pub(crate) async fn delete(write: Write<VolumeDeleteRequest>, volume: VolumeRef)
 fn deleting(state: &State, id: VolumeId, volume: &Volume, loss: Loss) -> ActionPreview {
     let name = volume.short_name();
     let node = node_name(state, volume.node);
-    let when = if volume.offline.is_some() { ", when it is back" } else { "" };
+    let when = if volume.offline.is_some() { ", as soon as that host is back" } else { "" };
     let proven = volume.last_proven();
     let mut shown = ActionPreview {
-        will: vec![format!("{node} removes the volume of {} with its snapshots{when}", volume.size)],
-        touches: vec![format!("{} ({id}), and no other volume", volume.label)],
+        will: vec![format!("This deletes the volume {name} ({}) from {node}{when}.", volume.size)],
+        touches: vec![format!("Only the volume {} ({id}) is affected.", volume.label)],
         facts: json!({
             "volume": handle(id, volume),
             "snapshots": volume.report.snapshots.len(),
@@ -232,22 +246,29 @@ fn deleting(state: &State, id: VolumeId, volume: &Volume, loss: Loss) -> ActionP
         ..ActionPreview::default()
     };
     if volume.is_pending {
-        shown.will.push(format!("the restore is abandoned; volume {name} stays as it is"));
+        shown.will.push(format!(
+            "The restore is abandoned. The volume that is in use as {name} stays as \
+         it is."
+        ));
         return shown;
     }
     if state.is_preview(volume.env) && !volume.report.backups.is_empty() {
-        shown.will.push("its backups stay in the store until the preview expires or is deleted".to_owned());
+        shown.will.push("Its backups stay in the store until the preview expires or is deleted.".to_owned());
     } else if volume.replaced_by.is_some() && !volume.report.backups.is_empty() {
-        shown.will.push(format!("its backups stay in the store until they expire with those of {name}"));
+        shown.will.push(format!("Its backups stay in the store until they expire with those of {name}."));
     } else if proven.is_some() || !volume.report.backups.is_empty() {
-        shown.will.push(format!("its backups stay in the store: holdfast volumes restore {id}"));
+        shown.will.push(format!(
+            "Its backups stay in the store. Restore one with: holdfast volumes \
+         restore {id}"
+        ));
     }
     if volume.is_current() {
         shown
             .will
-            .push(format!("a later deploy, rollback or scale that needs {name} gets a new, empty volume"));
+            .push(format!("A later deploy, rollback or scale that needs {name} gets a new, empty volume."));
     }
-    shown.irreversible = vec![deleted_writes(loss.from, loss.to), "its snapshots".to_owned()];
+    shown.irreversible =
+        vec![deleted_writes(loss.from, loss.to), "Its snapshots are deleted too.".to_owned()];
     match proven {
         Some(backup) => {
             let why = format!("a backup in {} was restored and checked", backup.repository);
@@ -265,8 +286,8 @@ fn deleting(state: &State, id: VolumeId, volume: &Volume, loss: Loss) -> ActionP
 /// Says which writes the deletion of a volume loses.
 pub(crate) fn deleted_writes(from: Option<Timestamp>, to: Option<Timestamp>) -> String {
     match (from, to) {
-        (None, _) => "lost: all its data, of which there is no proven copy".to_owned(),
-        (Some(from), Some(to)) => format!("lost: all that was written from {from} to {to}"),
-        (Some(from), None) => format!("lost: all that was written after {from}"),
+        (None, _) => "It has no proven backup, so its files will be lost for good.".to_owned(),
+        (Some(from), Some(to)) => format!("You lose all that was written from {from} to {to}."),
+        (Some(from), None) => format!("You lose all that was written after {from}."),
     }
 }

@@ -20,12 +20,16 @@ pub(crate) async fn trust(write: Write<ActRequest>, volume: VolumeRef) -> Result
     let guest = state.guest_of(id);
     let mut preview = ActionPreview {
         will: vec![
-            format!("deploys may give volume {name} to a container, until another microVM gets it"),
-            format!("the kernel of {node} mounts it when a container gets it"),
+            format!(
+                "This lets deploys give the volume {name} to a container, until another microVM gets \
+             it."
+            ),
+            format!("When a container gets the volume, the kernel of {node} mounts it."),
         ],
-        touches: vec![format!("{} ({id}), and no other volume", record.label)],
+        touches: vec![format!("Only the volume {} ({id}) is affected.", record.label)],
         irreversible: vec![format!(
-            "a file system that a guest has crafted can attack the kernel of {node}, and so all that runs there"
+            "A file system that a microVM has crafted can attack the kernel of {node}, and so all that \
+             runs there."
         )],
         overrides: vec![Override {
             invariant: HOSTS_MOUNT_NO_GUEST_DATA.to_owned(),
@@ -36,7 +40,7 @@ pub(crate) async fn trust(write: Write<ActRequest>, volume: VolumeRef) -> Result
         ..ActionPreview::default()
     };
     preview.will.extend(guest.map(|guest| {
-        format!("the microVM {guest} still has it: what that writes until it stops is trusted too")
+        format!("The microVM {guest} still has the volume. What it writes until it stops is trusted too.")
     }));
     let command = move |confirmed| Command::Volume(VolumeCommand::Trust { volume: id, shown, confirmed });
     Ok(GuardedAction::new(format!("volumes trust {}", record.label), Ok(preview), command))

@@ -183,7 +183,7 @@ pub fn staying_on(state: &State, node: NodeId) -> impl Iterator<Item = String> {
     let current = state.volumes.on_node(node).filter(|(_, volume)| volume.is_current());
     current.take(LISTED_NAMES_MAX).map(move |(id, volume)| {
         format!(
-            "volume {} stays on {}, and its process cannot start elsewhere until you run: holdfast volumes \
+            "The volume {} stays on {}, and its process cannot start elsewhere until you run: holdfast volumes \
              restore {} --to NODE",
             volume.label,
             node_name(state, node),
@@ -196,7 +196,7 @@ pub fn staying_on(state: &State, node: NodeId) -> impl Iterator<Item = String> {
 pub fn going_with(state: &State, node: NodeId) -> impl Iterator<Item = String> {
     let fenced = state.volumes.on_node(node).filter(|(_, volume)| volume.desired == DesiredVolume::Fenced);
     let text = |(id, label)| {
-        format!("the fenced volume {label} ({id}) is abandoned with its snapshots; its backups stay")
+        format!("The replaced volume {label} ({id}) is abandoned with its snapshots. Its backups stay.")
     };
     fenced.take(LISTED_NAMES_MAX).map(|(id, volume)| (id, &volume.label)).map(text)
 }

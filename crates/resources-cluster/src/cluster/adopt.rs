@@ -114,15 +114,16 @@ impl Plan {
             will: self.will(state),
             touches: vec![
                 format!(
-                    "{}: each replaces its current plan with the plan of log {identity}",
+                    "These nodes replace their current plan with the plan of log {identity}: {}.",
                     join_names(apart.rows.iter().map(node_label))
                 ),
-                "connections to stopped instances are closed after the grace period".to_owned(),
+                "Connections to stopped instances are closed after the grace period.".to_owned(),
             ],
             irreversible: vec![
-                "stopped instances are removed from their nodes, and this log cannot restart them".to_owned(),
+                "Stopped instances are removed from their nodes, and this log cannot restart them."
+                    .to_owned(),
                 format!(
-                    "from then on these nodes refuse plans of {}",
+                    "From then on these nodes refuse plans of {}.",
                     join_names(taken.iter().map(|each| format!("log {}", each.cluster)))
                 ),
             ],
@@ -175,7 +176,7 @@ impl Plan {
     fn will(&self, state: &Decided) -> Vec<String> {
         let Self { taken, apart, .. } = self;
         let mut will = vec![format!(
-            "one event takes over {}; new plans start above generation {}",
+            "This takes over {}. New plans start above generation {}.",
             join_names(
                 taken.iter().map(|each| format!("plans up to {} of log {}", each.generation, each.cluster))
             ),
@@ -186,8 +187,8 @@ impl Plan {
         let edges = apart.rows.iter().filter(|row| row.role == NodeRole::Edge).map(|row| &row.name);
         if edges.clone().next().is_some() {
             will.push(format!(
-                "{}: serves only the {} routes of this log; agents wait up to {} for edges to \
-                drain instances before stopping them",
+                "The edges on {} serve only the {} routes of this log. Agents wait up to {} for edges to \
+                 drain instances before stopping them.",
                 join_names(edges),
                 state.routes.len(),
                 ADOPT_DRAIN_TIMEOUT,
@@ -195,8 +196,8 @@ impl Plan {
         }
         if !apart.unheard.is_empty() {
             will.push(format!(
-                "not reported yet: {}; their plans from these logs, up to the same \
-                generations, are adopted when they connect",
+                "These nodes have not reported yet: {}. Their plans from these logs, up to the same \
+                 generations, are adopted when they connect.",
                 join_names(&apart.unheard)
             ));
         }
@@ -216,7 +217,7 @@ impl Plan {
                 if !ids.is_empty() {
                     let count = ids.len();
                     let ids = join_names(ids.iter().map(label));
-                    will.push(format!("{}: {what} {count}: {ids}", row.name));
+                    will.push(format!("{} {what} {count}: {ids}", row.name));
                 }
             };
             line("stops and removes", &row.stops);
@@ -224,7 +225,8 @@ impl Plan {
             line("keeps", &row.keeps);
             if is_silent(row) {
                 will.push(format!(
-                    "{}: stops all instances unknown to this log; its agent has not reported which",
+                    "{} stops all instances that this log does not know. Its agent has not reported \
+                     which they are.",
                     row.name
                 ));
             }
@@ -234,8 +236,8 @@ impl Plan {
             let (stops, starts, keeps) = totals(more());
             let silent = more().filter(|row| is_silent(row)).count();
             will.push(format!(
-                "and {} more agents: stop and remove {stops}, start {starts}, keep {keeps}; {silent} of them \
-                 have not reported their instances",
+                "{} more agents stop and remove {stops} instances, start {starts} and keep {keeps}. Of \
+                 these agents, {silent} have not reported their instances.",
                 more().count(),
             ));
         }

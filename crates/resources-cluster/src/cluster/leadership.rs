@@ -99,11 +99,11 @@ fn explained(cluster: &Cluster, leader: NodeId, to: NodeId, hangs: bool) -> Resu
     let (will, proven_by) = if hangs {
         (
             vec![
-                format!("{from} steps down at once, since its disk does not answer"),
-                format!("{name} is elected and opens the epoch after {}", head.epoch),
+                format!("{from} steps down at once, since its disk does not answer."),
+                format!("{name} is elected and opens the epoch after {}.", head.epoch),
                 format!(
-                    "clients waiting for a write at {from} get an unknown outcome; completed writes are in \
-                     the log"
+                    "Clients that wait for a write at \
+                 {from} get an unknown outcome. Completed writes are in the log."
                 ),
             ],
             format!("{name} has everything that {from} sent to the others before the election"),
@@ -112,11 +112,13 @@ fn explained(cluster: &Cluster, leader: NodeId, to: NodeId, hangs: bool) -> Resu
         (
             vec![
                 format!(
-                    "{from} stops accepting writes, finishes those in flight, and waits until {name} has \
-                     caught up"
+                    "{from} stops accepting writes, finishes those in flight, and waits until {name} has caught up."
                 ),
-                format!("{name} is elected and opens the epoch after {}; until then writes wait", head.epoch),
-                format!("if anything fails before the election, {from} continues as before"),
+                format!(
+                    "{name} is elected and opens the epoch after {}. Until then writes wait.",
+                    head.epoch
+                ),
+                format!("If anything fails before the election, {from} continues as before."),
             ],
             format!("{name} has every entry before the election"),
         )
@@ -125,9 +127,10 @@ fn explained(cluster: &Cluster, leader: NodeId, to: NodeId, hangs: bool) -> Resu
     Ok(ActionPreview {
         will,
         touches: vec![
-            "the leader; reads, instances, routes and open connections are not affected".to_owned(),
+            "Only the leader changes. Reads, instances, routes and open connections are not affected."
+                .to_owned(),
         ],
-        irreversible: vec!["an epoch cannot be undone: going back requires another handover".to_owned()],
+        irreversible: vec!["The new epoch stays. Going back requires another handover.".to_owned()],
         invariants: vec![
             proof("acked_is_durable", proven_by),
             proof("one_authority", format!("{from} accepts no writes once the election begins")),
@@ -160,25 +163,28 @@ fn fencing(cluster: &Cluster, sequences: bool) -> ActionPreview {
     let head = cluster.log().head();
     let name = name_of(cluster, cluster.node_id());
     let mut will = vec![format!(
-        "{name} writes a marker to its disk and cannot lead until an epoch after {} is committed here",
+        "{name} writes a marker to its disk and cannot lead until an epoch after {} is committed here.",
         head.epoch
     )];
     if sequences {
         will.push(
-            "it is the leader: no member accepts writes until another one is elected or promoted".to_owned(),
+            "It is the leader, so no server accepts writes until another one is elected or promoted."
+                .to_owned(),
         );
     }
-    let mut irreversible = vec!["only a higher epoch clears the marker".to_owned()];
+    let mut irreversible = vec!["Only a higher epoch clears the marker.".to_owned()];
     if cluster.log().status().voters.len() < 2 {
         irreversible.push(
-            "no other voter can open a new epoch: only holdfast cluster recover --data-dir DIR --reason TEXT can continue this log"
+            "No other server can open a new epoch. This log can continue only with: holdfast cluster \
+             recover --data-dir DIR --reason TEXT"
                 .to_owned(),
         );
     }
     ActionPreview {
         will,
         touches: vec![format!(
-            "{name} alone: it votes, follows and serves reads as before, and forces no leader to step down"
+            "Only {name} is affected. It votes, follows and serves reads as before, and forces no leader \
+             to step down."
         )],
         irreversible,
         invariants: vec![proof("one_authority", "a fenced node cannot lead, even after a restart")],

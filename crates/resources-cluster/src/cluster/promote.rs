@@ -109,31 +109,34 @@ fn shown(cluster: &Cluster, validation: &Validation) -> ActionPreview {
         .map(|(node, _)| name_of(cluster, *node))
         .collect();
     let lost = if silent.is_empty() {
-        "nothing is lost: every voter promises its vote and none has more entries".to_owned()
+        "Nothing is lost: every voter promises its vote and none has more entries.".to_owned()
     } else {
         format!(
-            "nothing that was acknowledged is lost; unacknowledged entries that {} did not replicate to a \
-             majority are set aside there when it returns",
+            "Nothing that was acknowledged is lost. Unacknowledged entries that {} did not replicate to \
+             a majority are set aside there when it returns.",
             silent.join(" and ")
         )
     };
     ActionPreview {
         will: vec![
-            format!("{name} repeats the pre-vote with every voter; nothing is written before that"),
+            format!("{name} asks every voter again for its promise. Nothing is written before that."),
             format!(
-                "it stands for election: {promises} of {voters} voters promise their votes, {needed} are needed"
+                "It stands for election: {promises} of {voters} voters promise their votes, and {needed} \
+                 are needed."
             ),
             format!(
-                "one entry opens the epoch after {}: {name} becomes the leader (previous leader: {before})",
+                "One entry opens the epoch after {}, and {name} becomes the leader (previous leader: \
+                 {before}).",
                 head.epoch
             ),
             lost,
         ],
         touches: vec![
-            "the leader; running instances, routes and open connections are not affected".to_owned(),
+            "Only the leader changes. Running instances, routes and open connections are not affected."
+                .to_owned(),
         ],
         irreversible: vec![
-            "an epoch cannot be undone: going back requires another promotion or a handover".to_owned(),
+            "The new epoch stays. Going back requires another promotion or a handover.".to_owned(),
         ],
         invariants: vec![
             proof(
@@ -170,8 +173,8 @@ fn shown_for_database(cluster: &Cluster, validation: &Validation) -> ActionPrevi
     let epoch = cluster.log().head().epoch;
     ActionPreview {
         will: vec![
-            format!("{name} writes a heartbeat to the database, and copies the entries that it lacks"),
-            format!("one entry opens the epoch after {epoch}: {name} becomes the leader"),
+            format!("{name} writes a heartbeat to the database, and copies the entries that it lacks."),
+            format!("One entry opens the epoch after {epoch}, and {name} becomes the leader."),
         ],
         invariants: vec![
             proof("one_authority", "the database refuses all writes of an earlier leader after that entry"),

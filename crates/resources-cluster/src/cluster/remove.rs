@@ -102,23 +102,23 @@ async fn removal(http: &Http, cluster: &Cluster, node: NodeId) -> Result<ActionP
             .with_hint("wait until the others have copied it; their logs say why they cannot")
     })?;
     let spare = left.len() - needed;
-    let mut will = vec![format!("{name} loses its vote and leaves the cluster; its messages are refused")];
+    let mut will = vec![format!("{name} loses its vote and leaves the cluster. Its messages are refused.")];
     if node == status.own {
-        will.push("it is the leader: leadership is handed over first".to_owned());
+        will.push("It is the leader, so another server takes over first.".to_owned());
     }
     if cluster.settings().postgres.is_some() {
-        will.push("it keeps the password of the database: change that".to_owned());
+        will.push("It still knows the password of the database, so change that password.".to_owned());
     }
     let before = status.voters.len();
     let spare_before = before - quorum(before);
     Ok(ActionPreview {
         will,
         touches: vec![format!(
-            "failure tolerance: {spare_before} of {before} now, {spare} of {} afterwards",
+            "Now {spare_before} of {before} servers may fail. Afterwards {spare} of {} may fail.",
             left.len()
         )],
         irreversible: vec![format!(
-            "the id {node} is never used again; the machine can rejoin with a new id"
+            "The id {node} is never used again. The machine can rejoin with a new id."
         )],
         invariants: vec![proof(
             "acked_is_durable",

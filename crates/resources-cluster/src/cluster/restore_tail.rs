@@ -67,17 +67,20 @@ fn shown(cluster: &Cluster, name: &str) -> Result<ActionPreview> {
     Ok(ActionPreview {
         will: vec![
             format!(
-                "{name} checks that the database, which ends at event {}, is the start of its copy",
+                "{name} checks that the database, which ends at event {}, is the start of its copy.",
                 database.event
             ),
             format!(
-                "it appends the entries after {} up to {}, which ends at event {}",
+                "It appends the entries after {} up to {}, which ends at event {}.",
                 database.index, own.index, own.event
             ),
-            "the servers write again once the database has the entries of all of them".to_owned(),
+            "The servers accept writes again once the database has the entries of all of them.".to_owned(),
         ],
-        touches: vec![format!("the database {}; instances and routes are not affected", status.target)],
-        irreversible: vec!["if it was restored on purpose, this undoes the restore".to_owned()],
+        touches: vec![format!(
+            "This changes the database {}. Instances and routes are not affected.",
+            status.target
+        )],
+        irreversible: vec!["If the database was restored on purpose, this undoes the restore.".to_owned()],
         invariants: vec![
             proof(
                 "append_only",

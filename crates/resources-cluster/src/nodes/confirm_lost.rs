@@ -33,19 +33,23 @@ fn explain(state: &State, id: NodeId, node: &Node, content: &Content) -> Result<
         running().filter(|instance| state.is_unique(instance)).take(LISTED_NAMES_MAX).map(|instance| {
             let label = state.env_label(instance.env);
             format!(
-                "{label}/{} is unique and starts elsewhere: if {name} still runs, it runs twice",
+                "{label}/{} must run only once, and starts on another host. If {name} is still on, it \
+                 runs twice.",
                 instance.process
             )
         });
-    let live = running().filter(|instance| instance.is_live()).count();
+    let live = holdfast_api::count_of(running().filter(|instance| instance.is_live()).count(), "instance");
     let mut will = vec![
-        format!("its {live} instances are replaced where there is room, even if many nodes are silent"),
-        format!("if {name} returns, it stops the replaced instances and takes new ones"),
+        format!(
+            "This replaces {live} of {name} where there is room, even if many nodes \
+         are silent."
+        ),
+        format!("If {name} returns, it stops the replaced instances and takes new ones."),
     ];
     will.extend(warnings::staying_on(state, id));
     Ok(ActionPreview {
         will,
-        touches: vec![format!("{name} ({id})")],
+        touches: vec![format!("Only the node {name} ({id}) is affected.")],
         irreversible: unique.collect(),
         overrides: vec![Override {
             invariant: PARTIAL_VIEW_REMOVES_NOTHING.to_owned(),

@@ -58,24 +58,29 @@ fn disabling(state: &State, id: NodeId, node: &Node, content: &Content) -> Actio
     }
     let count: u32 = of.values().sum();
     if node.roles.contains(&NodeRole::Agent) {
-        will.push(format!("{name} accepts no instances until holdfast nodes activate {name}"));
+        will.push(format!("{name} accepts no instances until you run: holdfast nodes activate {name}"));
         will.push(format!(
-            "its {count} instances are stopped once edges have drained them, even if no replacement is \
-             running; they are replaced on other nodes where there is room"
+            "This drains and stops {}, even if no replacement is running. Replacements start on other \
+             nodes where there is room.",
+            holdfast_api::count_of(count as usize, "instance")
         ));
     }
     will.extend(warnings::staying_on(state, id));
     if node.roles.contains(&NodeRole::Edge) {
-        will.push("its edge accepts no new connections".to_owned());
+        will.push("Its edge accepts no new connections.".to_owned());
     }
-    will.push("it leaves the overlay: connections between it and other hosts end at once".to_owned());
-    will.push("it gets no secrets, and so makes no backups of its volumes".to_owned());
+    will.push(
+        "It leaves the network between the hosts, so its connections to other hosts end at once.".to_owned(),
+    );
+    will.push("It gets no secrets, and so makes no backups of its volumes.".to_owned());
     ActionPreview {
         will,
         touches: touched(state, id, &of),
         irreversible: match count {
             0 => Vec::new(),
-            _ => vec!["the in-memory state and open connections of those instances".to_owned()],
+            _ => vec![
+                "The stopped instances lose what they hold in memory, and their open connections.".to_owned(),
+            ],
         },
         invariants: vec![proof(
             "route_is_never_crossed",
@@ -95,16 +100,16 @@ fn touched(state: &State, id: NodeId, of: &BTreeMap<String, u32>) -> Vec<String>
     }
     let named = of.iter().take(LISTED_NAMES_MAX).map(|(label, here)| {
         let all = all.get(label).copied().unwrap_or(0).max(*here);
-        format!("{label}: {here} of {all} instances are there")
+        format!("{label}: {here} of {all} instances are on this node.")
     });
     let mut touches: Vec<String> = named.collect();
     let more = of.len().saturating_sub(touches.len());
     if more > 0 {
-        touches.push(format!("and {more} more processes"));
+        touches.push(format!("{more} more processes have instances on this node."));
     }
     let elsewhere = state.nodes.iter().any(|(other, node)| *other != id && node.takes_instances());
     if !of.is_empty() && !elsewhere {
-        touches.push("no other node accepts instances: they are not replaced".to_owned());
+        touches.push("No other node accepts instances, so they are not replaced.".to_owned());
     }
     touches
 }
@@ -139,20 +144,20 @@ fn removing(
         }
     }
     let mut will = vec![
-        "its credential is revoked, and its name is free".to_owned(),
-        "the machine can become a node again with a new secret: holdfast nodes join-token".to_owned(),
+        format!("This removes {name}. Its credential is revoked, and its name can be used again."),
+        "The machine can join again with a new token from: holdfast nodes join-token".to_owned(),
     ];
     if holds > 0 {
         will.push(format!(
-            "{holds} instances not confirmed as stopped are forgotten; if it is not switched off, it keeps \
-             running and routing them"
+            "{holds} instances that are not known to have stopped are forgotten. If the machine is still \
+             on, it keeps running and routing them."
         ));
     }
     Ok(ActionPreview {
         will,
-        touches: vec![format!("{name} ({id}), and no other node")],
+        touches: vec![format!("Only the node {name} ({id}) is affected.")],
         irreversible: warnings::going_with(state, id)
-            .chain([format!("the id {id} is never used again")])
+            .chain([format!("The id {id} is never used again.")])
             .collect(),
         invariants,
         overrides,

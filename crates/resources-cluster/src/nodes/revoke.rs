@@ -39,14 +39,20 @@ pub(crate) async fn revoke(write: Write<ActRequest>, node: NodeId) -> Result<Gua
         .collect();
     let preview = ActionPreview {
         will: vec![
-            format!("the credential of {name} stops working, and other hosts drop it from the overlay"),
-            "its instances leave the routes and are replaced where there is room; deploys do not wait for it"
+            format!("The credential of {name} stops working, and the other hosts drop it from their \
+             network."),
+            "Its instances leave the routes and are replaced where there is room. Deploys do not wait \
+             for it."
                 .to_owned(),
-            "the host is not told: it keeps what it runs and what it knew, which must be rotated".to_owned(),
-            format!("if {name} is also a server, {SERVER_KEEPS}"),
+            "Its unique processes wait for `holdfast nodes confirm-lost NODE`, and its processes with volumes wait for \
+             `holdfast volumes restore NAME --to NODE`."
+                .to_owned(),
+            "The host is not told. It keeps what it runs and the secrets that it knew, so you must \
+             rotate them.".to_owned(),
+            format!("If {name} is also a server, {SERVER_KEEPS}."),
         ],
-        touches: vec![format!("{name} ({node})")],
-        irreversible: vec![format!("{name} cannot be activated; its machine can join as a new node")],
+        touches: vec![format!("Only the node {name} ({node}) is revoked.")],
+        irreversible: vec![format!("{name} cannot be activated again. Its machine can join as a new node.")],
         invariants: vec![
             proof("unique_runs_once", "its unique processes wait for holdfast nodes confirm-lost NODE"),
             proof(

@@ -49,12 +49,12 @@ fn events_of(api: &TestServer, after: EventId) -> Vec<Event> {
 async fn environment_is_deleted_once_as_explained() {
     let api = TestServer::audited().await;
     api.apply(IMAGE).await;
-    let instance = api.place(ONE).await;
+    api.place(ONE).await;
     let head = api.head();
     let explained = explain(&api, ENV).await.expect("explained");
     assert_eq!(explained.act, "envs delete shop/prod");
-    let text = format!("{:?} {:?} {}", explained.will, explained.irreversible, explained.facts);
-    for part in ["shop.test", "2 of web", &instance.to_string()] {
+    let text = explained.will.join("\n");
+    for part in ["shop.test", "shop/prod with 2 instances"] {
         assert!(text.contains(part), "{part} in {text}");
     }
     assert_wording!(

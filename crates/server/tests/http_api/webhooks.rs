@@ -387,7 +387,10 @@ async fn channels_receive_alerts_and_their_url_is_not_leaked() {
     let request = id();
     let nothing = serde_json::json!({});
     let explanation = client.explain_act(&path, request, &nothing).await.expect("explained");
-    assert_eq!(explanation.will, ["ops: no more notifications about backup.failed"]);
+    assert_eq!(
+        explanation.will,
+        ["This deletes the channel ops. It gets no more notifications about backup.failed."]
+    );
     let confirmed = Some((explanation.token.as_str(), ConfirmedBy::Script));
     client.run_act::<ActDone>(&path, request, confirmed, &nothing).await.expect("deleted");
     assert_eq!(client.rows(routes::CHANNELS, MAIN_ORG).await.expect("rows").len(), 1);

@@ -63,7 +63,7 @@ pub struct ServerArgs {
 
 /// Runs the commands that need a server.
 pub async fn run(context: &Context, verb: ClusterVerb) -> Result<(), Failure> {
-    let (name, operation, resolve, node, ReasonArgs { reason, confirm }) = match verb {
+    let (name, operation, resolve, node, mut why) = match verb {
         ClusterVerb::Backup(args) => return server_backups::request(context, &args.key).await,
         ClusterVerb::Status => return status::run(context).await,
         ClusterVerb::JoinToken { expires_in } => return join_token(context, expires_in).await,
@@ -88,9 +88,10 @@ pub async fn run(context: &Context, verb: ClusterVerb) -> Result<(), Failure> {
         #[cfg(feature = "roles")]
         ClusterVerb::Offline(verb) => unreachable!("{verb:?} needs no server"),
     };
+    why.complete(context.form)?;
     let command = format!("cluster {name}");
-    let action = Action::new(&command, operation.to_owned(), resolve, node.as_deref(), &reason);
-    confirm::run(context, action, confirm).await
+    let action = Action::new(&command, operation.to_owned(), resolve, node.as_deref(), &why.reason);
+    confirm::run(context, action, why.confirm).await
 }
 
 async fn join_token(context: &Context, expires_in: DurationMs) -> Result<(), Failure> {

@@ -11,8 +11,7 @@ use super::{
 use crate::{
     args::{YesArgs, time_spec::When},
     commands::{
-        confirm::{ConfirmArgs, OptionalReasonArgs},
-        delete,
+        confirm::{self, Action, ConfirmArgs, Resolve},
         write::Executed,
         write_progress,
     },
@@ -446,7 +445,7 @@ pub async fn break_glass(
     }
     let change = change_id::find(context, Some(change), Purpose::Show).await?;
     let org = &context.org;
-    let why = OptionalReasonArgs { reason, confirm };
     let command = format!("config break-glass {change} --org {org}");
-    delete::run(context, &command, routes::CHANGE_BREAK_GLASS, &[org, &change], why).await
+    let path = routes::CHANGE_BREAK_GLASS.filled(&[org.to_string(), change.to_string()]);
+    confirm::run(context, Action::new(&command, path, Resolve::Request, None, &reason), confirm).await
 }

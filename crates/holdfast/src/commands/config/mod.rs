@@ -117,8 +117,8 @@ pub enum ConfigVerb {
     BreakGlass {
         /// The id of the change or its last characters
         change: String,
-        /// The reason, for the audit log
-        #[arg(long, short = 'm', value_name = "TEXT")]
+        /// The reason, for the audit log; on a terminal you are asked for it
+        #[arg(long, short = 'm', value_name = "TEXT", default_value = "", hide_default_value = true)]
         reason: String,
         #[command(flatten)]
         confirm: ConfirmArgs,

@@ -68,12 +68,11 @@ fn explained(found: &Position) -> Explained {
     Explained {
         act: format!("cluster fence {}", found.node),
         will: vec![
-            format!("mark node {} as fenced in epoch {}", found.node, found.committed.epoch),
-            "stop it from sequencing writes until it learns of a higher epoch, also after a restart"
-                .to_owned(),
+            format!("This marks the server {} as fenced in epoch {}.", found.node, found.committed.epoch),
+            "It accepts no writes until it learns of a higher epoch, also after a restart.".to_owned(),
         ],
-        touches: vec![format!("node {} of cluster {}; no other server", found.node, found.cluster)],
-        irreversible: vec!["only a higher epoch lifts the mark".to_owned()],
+        touches: vec![format!("Only the server {} of cluster {} is affected.", found.node, found.cluster)],
+        irreversible: vec!["Only a higher epoch lifts the mark.".to_owned()],
         invariants: vec![InvariantProof {
             name: "one_authority".to_owned(),
             proven_by:

@@ -25,7 +25,10 @@ pub fn confirm(
         return check_token(token, &explained.token).map(|()| true);
     }
     let with_token = || format!("{command} --confirm {}", explained.token);
-    Ok(confirm::settle(form, explained, args, with_token)?.is_some())
+    if !confirm::show(form, explained, args, with_token)? {
+        return Ok(false);
+    }
+    confirm::ask_person(explained, None).map(|_| true)
 }
 
 /// Refuses a token of another action or state.

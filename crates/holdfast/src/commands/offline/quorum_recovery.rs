@@ -62,10 +62,11 @@ pub struct RecoverArgs {
 
 /// Explains, asks, and makes this the only server of a new cluster.
 pub async fn run(args: RecoverArgs, form: Form) -> Result<(), Failure> {
-    let RecoverArgs { data_dir, why, database } = args;
+    let RecoverArgs { data_dir, mut why, database } = args;
     crate::prerelease_data::check(&data_dir)?;
+    why.complete(form)?;
     check_reason(&why.reason, "holdfast cluster recover --help")?;
-    if why.reason.trim().is_empty() {
+    if why.reason.trim().is_empty() && !why.confirm.explain {
         let what = "an action that overrides invariants needs a reason";
         return Err(Failure::usage(what, "holdfast cluster recover --data-dir DIR --reason TEXT"));
     }
@@ -190,17 +191,20 @@ fn explained_for_database(stored: &Stored, own: Option<&Position>) -> Explained 
         act: format!("cluster recover {cluster} from its database"),
         will: vec![
             format!(
-                "create a new cluster with one server from the log in the database, up to {}",
+                "This creates a new cluster with one server from the log in the database, up to {}.",
                 position(end)
             ),
-            "give the log a new id, so that nodes keep their plans until `holdfast cluster adopt --reason TEXT`".to_owned(),
-            "create a new certificate authority and certificate, and keep the old ones".to_owned(),
+            "The log gets a new id, so nodes keep their plans until you run: holdfast cluster adopt \
+             --reason TEXT"
+                .to_owned(),
+            "A new certificate authority and certificate are created, and the old ones are kept.".to_owned(),
         ],
-        touches: vec!["the database, and this data directory".to_owned()],
+        touches: vec!["This changes the database and this data directory.".to_owned()],
         irreversible: vec![
-            format!("acknowledged writes that the database lacks are lost; {lost}"),
+            format!("Acknowledged writes that the database lacks are lost; {lost}."),
             format!(
-                "servers of cluster {cluster} cannot use the database any more; they must join again, empty"
+                "Servers of cluster {cluster} cannot use the database any more. They must join again, \
+                 empty."
             ),
         ],
         invariants: Vec::new(),
@@ -276,18 +280,26 @@ fn explained(found: &Position) -> Explained {
     Explained {
         act: format!("cluster recover {node}"),
         will: vec![
-            format!("create a new cluster with one server from this log, up to {}", position(tail)),
-            format!("treat all of it as committed; that is unknown for the last {unsure} entries"),
-            "create a new certificate authority and certificate, and keep the old ones".to_owned(),
-            "open the next epoch; a fence is lifted".to_owned(),
+            format!("This creates a new cluster with one server from this log, up to {}.", position(tail)),
+            format!(
+                "The whole log counts as committed, although that is unknown for the last {unsure} \
+             entries."
+            ),
+            "A new certificate authority and certificate are created, and the old ones are kept.".to_owned(),
+            "The next epoch opens, which lifts a fence.".to_owned(),
         ],
-        touches: vec![format!("node {node} of cluster {cluster}; no other disk")],
+        touches: vec![format!("Only the disk of the server {node} of cluster {cluster} changes.")],
         irreversible: vec![
-            "writes that were acknowledged after this position are lost, unless no other server has a longer log"
+            "Writes that were acknowledged after this position are lost, unless no other server has a \
+             longer log."
                 .to_owned(),
-            "so run this with --explain on every remaining server, and choose the highest (epoch, index)"
+            "So run this with --explain on every remaining server, and choose the highest (epoch, \
+             index)."
                 .to_owned(),
-            format!("servers of cluster {cluster} cannot talk to the new one; they must join it again, empty"),
+            format!(
+                "Servers of cluster {cluster} cannot talk to the new one. They must join it again, \
+             empty."
+            ),
         ],
         invariants: Vec::new(),
         overrides: overrides(),

@@ -84,18 +84,24 @@ fn explained(to: &str, found: &RepairPlan) -> Explained {
     let mut rows = vec![row(&Origin::Cluster(owner.clone()), backups, "stay")];
     rows.extend(others.iter().map(|share| row(&share.of, &share.backups, &share.to)));
     let mut will = vec![
-        format!("verify the latest backup of cluster {owner}, and change nothing if it is damaged"),
-        format!("assign {to} to cluster {owner}; now it belongs to {}", marked.as_deref().unwrap_or("none")),
+        format!(
+            "This verifies the latest backup of cluster {owner}, and changes nothing if it is \
+         damaged."
+        ),
+        format!(
+            "It assigns {to} to cluster {owner}; now it belongs to {}.",
+            marked.as_deref().unwrap_or("none")
+        ),
     ];
     will.extend(others.iter().map(|share| {
         let count = share.backups.len();
         let to = join_path(to, &share.to);
-        format!("move {count} backups {} to {to}, where they can still be used", share.of)
+        format!("It will move {count} backups {} to {to}, where they can still be used.", share.of)
     }));
     Explained {
         act: format!("cluster repair-backups {to}"),
         will,
-        touches: vec!["no server; a server of this cluster continues its backups there".into()],
+        touches: vec!["No server is affected. A server of this cluster continues its backups there.".into()],
         irreversible: Vec::new(),
         invariants: vec![InvariantProof {
             name: "no backup is lost".to_owned(),

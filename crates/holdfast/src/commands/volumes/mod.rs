@@ -209,6 +209,7 @@ impl<'a> Target<'a> {
     fn action<I>(&self, verb: &str, flags: &str, operation: Act<I>, why: &OptionalReasonArgs) -> Action {
         let command = format!("{}{flags}", self.words(verb));
         Action::new(&command, operation.filled(&self.path()), Resolve::Request, None, &why.reason)
+            .named(&self.name)
     }
 
     /// Reads the volume, as of an executed event or later, until `finished` gives something.
