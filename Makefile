@@ -13,7 +13,7 @@ ROOT := $(if $(filter 0,$(shell id -u)),,sudo -E)
 # With the features of the whole workspace, so that the tests reuse the dependencies.
 BUILD := env RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/scripts/compile.sh $(CARGO) build --workspace --bin holdfast --bin demo-run --bin demo-app
 
-.PHONY: help setup build laptop demo up check test test-system test-kvm test-long verify fix package package-test bench pictures upgrade-test sim fuzz contract
+.PHONY: help setup build laptop demo up check test test-system test-kvm test-long verify fix package package-test bench docs pictures upgrade-test sim fuzz contract
 
 help: ## what there is
 	@grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9-]+):.*## (.*)/  make \1\t\2/' | expand -t 21
@@ -72,6 +72,10 @@ fix: ## format, and apply what the lints can repair
 bench: setup ## measure the program of `make package`, or HOLDFAST_PROGRAM=path; writes target/bench/*.json and prints a table
 	@scripts/setup.sh long
 	scripts/bench.sh
+
+docs: ## the manual as a book with search: open target/book/index.html
+	@scripts/setup.sh docs
+	PATH=target/tools/bin:$$PATH mdbook build
 
 pictures: setup ## make the pictures of docs/images; PICTURES_DIR=path: also every page, wide and narrow, light and dark, with 0, 3 and 300 apps (ONLY=text)
 	@scripts/setup.sh pictures

@@ -11,6 +11,7 @@
 #   up                       what `make up` needs
 #   demo [stack] [microvm]   what that demo needs
 #   package                  what the Debian packages are made with
+#   docs                     mdBook, which builds the manual, and no package
 #
 # COMMAND is a build, which needs none of the packages. It runs meanwhile, and the script ends with its status.
 set -euo pipefail
@@ -34,7 +35,7 @@ purpose=${1:-tests}
 packages=(runc conmon tini nftables iproute2 e2fsprogs btrfs-progs wireguard-go wireguard-tools
     docker-registry skopeo umoci busybox-static)
 case $purpose in
-check) packages=() ;;
+check | docs) packages=() ;;
 quick | up) packages+=(buildah) ;;
 *) packages+=(postgresql redis-server pebble) ;;
 esac
@@ -140,7 +141,7 @@ fi
 # The console's plots and terminal. A program in target/debug or target/release looks for them there.
 console_libraries() { scripts/npm-files.sh target/share/holdfast/console <crates/console/libraries.txt; }
 case $purpose in
-check | quick | demo) ;;
+check | quick | demo | docs) ;;
 up)
     # They are not worth the hundreds of packages that Debian's npm brings.
     { command -v npm >/dev/null && console_libraries; } ||
@@ -148,6 +149,12 @@ up)
     ;;
 *) console_libraries ;;
 esac
+
+mdbook=0.5.2
+if [ "$purpose" = docs ] && [ "$(PATH=target/tools/bin:$PATH mdbook --version 2>/dev/null)" != "mdbook v$mdbook" ]; then
+    echo "setup: building mdBook $mdbook, which builds the manual, into target/tools" >&2
+    cargo install --locked --quiet --root target/tools "mdbook@$mdbook"
+fi
 
 [[ $purpose = @(check|quick|tests) ]] || exit 0
 
