@@ -42,3 +42,22 @@ fn error_page_matches_code_and_gives_remedy() {
         assert_eq!(problem.kind, format!("docs/errors/{code}.md"), "the problem links its page");
     }
 }
+
+#[test]
+fn error_index_lists_every_code() {
+    const MARKER: &str = "<!-- The rest of this page is generated. UPDATE_GOLDEN=1 writes it again. -->\n";
+    let path = pages().join("../reference/errors.md");
+    let old = fs::read_to_string(&path).expect("the index is there");
+    let (prose, _) = old.split_once(MARKER).expect("the marker");
+    let mut codes = Code::ALL.to_vec();
+    codes.sort_by_key(|code| code.as_str());
+
+    let mut page =
+        format!("{prose}{MARKER}\n| code | meaning | exit code | HTTP status |\n|---|---|---|---|\n");
+    for code in codes {
+        let exit = Problem::new(code, "").exit_code();
+        page +=
+            &format!("| [`{code}`](../errors/{code}.md) | {} | {exit} | {} |\n", code.title(), code.status());
+    }
+    holdfast_golden::assert_file(&path, &page);
+}

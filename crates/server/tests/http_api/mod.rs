@@ -36,6 +36,7 @@ mod proxies;
 mod pushed_images;
 mod quotas;
 mod reads;
+mod reference_page;
 mod roles;
 mod route_passwords;
 mod scopes;
