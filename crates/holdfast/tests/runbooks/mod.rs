@@ -15,6 +15,7 @@ mod majority;
 mod members;
 pub mod page;
 mod restores;
+mod tutorial;
 
 use crate::support::eventually;
 use holdfast_testkit::cluster::{

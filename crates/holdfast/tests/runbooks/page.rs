@@ -168,7 +168,7 @@ pub fn substitute(text: &str, placeholders: Placeholders<'_>) -> String {
 }
 
 /// Runs a command in a shell, on a terminal if something is to be typed.
-fn run_in_shell(machine: &dyn Machine, script: &str, typed: &[String]) -> Cli {
+pub fn run_in_shell(machine: &dyn Machine, script: &str, typed: &[String]) -> Cli {
     let mut command = machine.program(if typed.is_empty() { "bash" } else { "script" });
     let own = Path::new(PROGRAM).parent().expect("a folder");
     let path = std::env::var("PATH").unwrap_or_default();
