@@ -1,5 +1,7 @@
 //! What documents claim to exist: paths, and tests by name.
 
+use crate::links::{links, prose_lines};
+
 /// Something a document says is there.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Claim {
@@ -14,22 +16,11 @@ pub enum Claim {
 /// Folders at the root whose paths are checked when they stand between backquotes.
 const FOLDERS: [&str; 6] = ["crates/", "docs/", "ops/", "scripts/", ".ci/", ".config/"];
 
-/// Every claim in a document at `path`, outside fenced blocks for links and inside them too for
-/// nothing: examples may show what a user would have.
+/// Every claim in a document at `path`. Fenced blocks make none: examples may show what a user would have.
 pub fn claims(path: &str, text: &str) -> Vec<Claim> {
-    let mut found = Vec::new();
-    let mut fenced = false;
-    for line in text.lines() {
-        if line.trim_start().starts_with("```") {
-            fenced = !fenced;
-            continue;
-        }
-        if fenced {
-            continue;
-        }
-        found.extend(line.split('`').skip(1).step_by(2).filter_map(quoted));
-        found.extend(links(line).filter_map(|target| link(path, target)));
-    }
+    let code = prose_lines(text).flat_map(|line| line.split('`').skip(1).step_by(2));
+    let mut found: Vec<Claim> = code.filter_map(quoted).collect();
+    found.extend(links(path, text).into_iter().map(|link| Claim::Path(link.path)));
     found.sort();
     found.dedup();
     found
@@ -50,29 +41,6 @@ fn quoted(text: &str) -> Option<Claim> {
     let plain = !text.contains(['*', '…', '<', '{', ' ', '$']);
     let path = text.split(':').next().unwrap_or(text);
     (plain && FOLDERS.iter().any(|folder| text.starts_with(folder))).then(|| Claim::Path(path.to_owned()))
-}
-
-fn links(line: &str) -> impl Iterator<Item = &str> {
-    line.match_indices("](").filter_map(|(at, _)| line[at + 2..].split(')').next())
-}
-
-fn link(from: &str, target: &str) -> Option<Claim> {
-    let target = target.split('#').next().unwrap_or_default();
-    if target.is_empty() || target.contains("://") || target.starts_with("mailto:") {
-        return None;
-    }
-    let mut parts: Vec<&str> = from.split('/').collect();
-    parts.pop();
-    for part in target.split('/') {
-        match part {
-            "." | "" => {}
-            ".." => {
-                parts.pop();
-            }
-            name => parts.push(name),
-        }
-    }
-    Some(Claim::Path(parts.join("/")))
 }
 
 #[cfg(test)]

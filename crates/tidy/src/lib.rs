@@ -5,17 +5,20 @@
 //! - a file has at most [`FILE_LINES`] lines, a function at most [`FUNCTION_LINES`];
 //! - nothing is called by one of the [`EMPTY_NAMES`], and no leftover marker stays behind;
 //! - every path and every test that a document names exists, and the Rust that it shows is built;
+//! - every link leads to a heading that exists, also in the built manual, whose table of contents has every page;
 //! - no two top-level modules of a crate import each other, directly or through others;
 //! - crates use each other as the golden file says, and that file obeys the layers.
 
 mod documents;
 mod functions;
 mod imports;
+mod links;
 mod tree;
 
 pub use documents::{Claim, claims, shown_rust};
 pub use functions::{Function, blank_text, functions};
 pub use imports::{Imports, circles, imports};
+pub use links::{Link, anchors, links};
 pub use tree::{Source, root, sources};
 
 /// The most lines in a file.

@@ -1,5 +1,6 @@
 //! The integration tests of this crate, in one executable to save link time.
 
+mod book;
 mod crate_dependencies;
 mod laptop_build;
 mod module_circles;

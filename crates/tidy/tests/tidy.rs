@@ -12,7 +12,7 @@ fn rust() -> Vec<Source> {
     sources(&[".rs"]).expect("readable sources")
 }
 
-fn none(offenders: &[String], rule: &str) {
+pub fn none(offenders: &[String], rule: &str) {
     assert!(offenders.is_empty(), "{rule}:\n  {}", offenders.join("\n  "));
 }
 

@@ -344,21 +344,37 @@ fn scale_takes_a_process_and_a_number() {
     assert!(Cli::try_parse_from(["holdfast", "scale", "web=0"]).is_ok());
 }
 
-/// The commands in a text: what stands in code and begins with the program's name.
+/// The commands in a text: inline code that begins with the program's name, and each call of it in a code block.
 fn commands(text: &str) -> Vec<String> {
     let mut found = Vec::new();
     let mut fenced = false;
-    for line in text.lines() {
+    for line in text.replace(" \\\n", " ").lines() {
         if line.trim_start().starts_with("```") {
             fenced = !fenced;
         } else if fenced {
-            found.push(line.trim().trim_start_matches("$ ").trim_start_matches("sudo ").to_owned());
+            let calls = line.match_indices("holdfast ").filter(|(at, _)| begins_command(&line[..*at]));
+            found.extend(calls.map(|(at, _)| line[at..].to_owned()));
         } else {
-            found.extend(line.split('`').skip(1).step_by(2).map(str::to_owned));
+            found.extend(
+                line.split('`').skip(1).step_by(2).map(|code| code.trim_start_matches("sudo ").to_owned()),
+            );
         }
     }
     found.retain(|command| command.starts_with("holdfast "));
     found
+}
+
+/// Whether a command can follow this part of a line, in a shell or in the file of a CI service.
+fn begins_command(before: &str) -> bool {
+    let Some(word) = before.split_whitespace().next_back() else { return true };
+    let leads = word.contains('=') || ["$", "sudo", "|", "||", "&&", "-", "run:"].contains(&word);
+    before.ends_with("$(") || (before.ends_with(' ') && leads)
+}
+
+#[test]
+fn finds_commands_behind_pipes_variables_and_line_breaks() {
+    let text = "`sudo holdfast a`\n```sh\nA=1 holdfast b \\\n--c\necho | holdfast d\nx=$(holdfast e)\nsystemctl stop holdfast now\n```";
+    assert_eq!(commands(text), ["holdfast a", "holdfast b --c", "holdfast d", "holdfast e)"]);
 }
 
 /// What is wrong with a command of the documentation, if anything: a subcommand or an option that the
@@ -368,11 +384,11 @@ fn wrong(mut at: &clap::Command, command: &str) -> Option<String> {
     let mut globals = Vec::new();
     for word in command.split_whitespace().skip(1) {
         // Behind -- is the command line of another program.
-        if ["|", "#", "&&", ";", ">", "--"].contains(&word) {
+        if ["|", "||", "#", "&&", ";", ">", "--"].contains(&word) {
             break;
         }
         if let Some(name) = word.strip_prefix("--") {
-            let name = name.split(['=', ']', ',']).next().unwrap_or_default();
+            let name = name.split(['=', ']', ',', ')']).next().unwrap_or_default();
             let known = at.get_arguments().find(|argument| argument.get_long() == Some(name));
             if known.is_none() && !["help", "version"].contains(&name) {
                 return Some(format!("no option --{name}"));
@@ -394,7 +410,8 @@ fn wrong(mut at: &clap::Command, command: &str) -> Option<String> {
 #[test]
 fn every_command_in_the_documents_exists() {
     let root = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let mut pages = vec![root.join("README.md"), root.join("ARCHITECTURE.md")];
+    let mut pages =
+        ["README.md", "ARCHITECTURE.md", "packaging/README.md"].map(|name| root.join(name)).to_vec();
     let mut folders = vec![root.join("docs")];
     while let Some(folder) = folders.pop() {
         for entry in std::fs::read_dir(folder).expect("is listed") {
