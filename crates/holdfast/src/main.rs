@@ -26,8 +26,7 @@ mod prompt;
 #[cfg(feature = "roles")]
 mod roles;
 
-use clap::{CommandFactory as _, FromArgMatches as _};
-use cli::{Cli, Command, global_flags, hide_passwords};
+use cli::{Command, global_flags, hide_passwords};
 use failure::Failure;
 use output::Form;
 use std::{env::args_os, process::ExitCode};
@@ -38,20 +37,18 @@ use std::{env::args_os, process::ExitCode};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    commands::completion::answer_shell(cli::with_help);
     let form = if args_os().any(|arg| arg == "--json") { Form::Json } else { Form::Text };
     let typed: Vec<_> = args_os().collect();
     let line = global_flags::check(&typed).map(|()| typed);
     #[cfg(feature = "roles")]
-    let line = line.and_then(|line| roles::config_file::extend(Cli::command, line));
+    let line =
+        line.and_then(|line| roles::config_file::extend(<cli::Cli as clap::CommandFactory>::command, line));
     let line = match line {
         Ok(line) => line,
         Err(failure) => return failure.report(form),
     };
-    let parsed = hide_passwords::parse(&line, |line| {
-        let matches = commands::help::grouped(Cli::command()).try_get_matches_from(line)?;
-        Ok((Cli::from_arg_matches(&matches)?, matches))
-    });
-    let (mut cli, matches) = match parsed {
+    let (mut cli, matches) = match hide_passwords::parse(&line, cli::parse) {
         Ok(parsed) => parsed,
         #[cfg(not(feature = "roles"))]
         Err(error) if let Some(failure) = commands::without_roles::absent(&error) => {
@@ -66,7 +63,7 @@ fn main() -> ExitCode {
     let outcome = match cli.command {
         #[cfg(feature = "roles")]
         Command::Role(role) => roles::run(*role, cli.global, &matches),
-        Command::Daily(command) => commands::run(command, cli.global, Cli::command),
+        Command::Daily(command) => commands::run(command, cli.global, cli::with_help),
     };
     outcome.map_or_else(|failure| failure.report(form), |()| ExitCode::SUCCESS)
 }

@@ -310,7 +310,6 @@ fn check_doctor(fixture: &UpFixture, server: &str) {
     }
     let away = look("http://127.0.0.1:1");
     assert_eq!(verdict(&away, "server").as_deref(), Some("attention"), "{away:?}");
-    run(fixture.command().args(["completion", "bash"])).stdout_has(&["__doctor"]);
 }
 
 #[test]

@@ -153,6 +153,12 @@ pub(super) fn used_by(command: &str) -> Vec<&'static str> {
     sets.iter().flat_map(|set| set.split(' ')).collect()
 }
 
+/// The global flags that a command uses by itself or in one of its modes. A mere group of commands uses none.
+pub(super) fn used_by_any_mode(path: &str) -> Vec<&'static str> {
+    let modes = declared().filter(|(name, _)| name.split(" --").next() == Some(path));
+    modes.flat_map(|(name, _)| used_by(name)).collect()
+}
+
 fn declared() -> impl Iterator<Item = (&'static str, &'static [&'static str])> {
     USES.iter().flat_map(|&(sets, names)| names.split(", ").map(move |name| (name, sets)))
 }

@@ -1,46 +1,44 @@
-//! `help`: the grouped list of commands, the help of one command, and the page of an error code. Contacts no server.
+//! `help`: the daily commands, all commands, the help of one command, and the page of an error code. Contacts no server.
 
 use crate::{failure::Failure, output};
-use clap::{
-    Command,
-    builder::{StyledStr, Styles},
-};
+use clap::Command;
 use holdfast_api::Code;
 
-/// The headings of `holdfast --help` with their commands. Every visible command is in exactly one group.
-const GROUPS: [(&str, &str); 5] = [
+/// The headings of `holdfast --help` with their commands. They must fit on one screen.
+pub const DAILY: [(&str, &str); 3] = [
+    ("Deploy an app", "init apply deploy releases rollback"),
+    ("Look at it", "status logs ps open exec run"),
+    ("Change it", "vars secrets scale restart stop start"),
+];
+
+/// The headings of `holdfast help --all` with their commands. Every visible command is in exactly one group.
+pub const GROUPS: [(&str, &str); 8] = [
+    ("Deploy apps", "init apply deploy releases rollback wait apps envs"),
+    ("Look at apps", "status explain logs ps top events open exec shell run port-forward"),
+    ("Change apps", "vars secrets config scale restart stop start tasks"),
+    ("Addresses and data", "routes domain dns certs volumes backups"),
+    ("Users and access", "login logout whoami contexts consent orgs users tokens registries"),
     (
-        "Apps",
-        "init apply deploy status open explain ps top logs exec shell run port-forward scale stop start restart rollback releases tasks wait apps envs routes domain dns certs",
+        "Operate servers",
+        "doctor nodes cluster channels webhooks quotas microvms images audit requests log views",
     ),
-    ("Data", "vars secrets config volumes backups"),
-    ("Access", "login logout whoami contexts consent orgs users tokens registries"),
-    (
-        "Operate",
-        "cluster nodes quotas microvms images events audit webhooks channels requests log views doctor version completion schema help",
-    ),
-    ("Roles", "up join server agent edge"),
+    ("Run Holdfast on a machine", "up join server agent edge"),
+    ("This program", "version completion schema help"),
 ];
 
 /// The minimum Jaro similarity of a suggestion, from 0 to 1.
 const SIMILARITY_MIN: f64 = 0.8;
 
-/// The command line with its commands listed in groups. clap has only one heading for all subcommands.
-pub fn grouped(cli: Command) -> Command {
-    let groups = GROUPS.map(|(heading, names)| section(&cli, heading, names).ansi().to_string());
-    let header = cli.get_styles().get_header();
-    let template = format!(
-        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{{before-help}}\
-         {header}Options:{header:#}\n{{options}}\n\n\
-         Run `holdfast help COMMAND` for a command, or `holdfast help CODE` for an error code."
-    );
-    cli.before_help(groups.join("\n").trim_end().to_owned()).help_template(template)
+/// The command line whose own help lists only the daily commands.
+pub fn with_daily_commands(cli: Command) -> Command {
+    let end = "Run `holdfast help COMMAND` to see the options of a command, with examples.\n\
+               Run `holdfast help --all` for domains, volumes, backups, users, servers and all other commands.";
+    listing(cli, &DAILY, end)
 }
 
-/// The example at the end of a command's help. Takes the words after `holdfast`.
-pub fn example(words: &str) -> String {
-    let header = *Styles::default().get_header();
-    format!("{header}Example:{header:#}\n  holdfast {words}")
+/// Prints all commands and the global options, and exits.
+pub fn print_all(cli: Command) -> ! {
+    help_of(with_all_commands(cli), &[]).exit()
 }
 
 /// Prints the page of an error code, or the help of a command.
@@ -54,31 +52,48 @@ pub fn run(cli: Command, topic: &[String]) -> Result<(), Failure> {
     command_help(cli, topic)?.exit()
 }
 
-/// One group, aligned and wrapped by clap.
-fn section(cli: &Command, heading: &'static str, names: &'static str) -> StyledStr {
-    let commands = names.split(' ').filter_map(|name| {
-        let about = cli.find_subcommand(name)?.get_about()?;
-        Some(Command::new(name).about(about.clone()))
-    });
-    Command::new(heading)
-        .subcommands(commands)
-        .subcommand_help_heading(heading)
-        .disable_help_flag(true)
-        .disable_help_subcommand(true)
-        .max_term_width(crate::args::HELP_COLUMNS)
-        .help_template("{all-args}")
-        .render_help()
+fn with_all_commands(cli: Command) -> Command {
+    let header = *cli.get_styles().get_header();
+    let end = format!(
+        "{header}Options that many commands share:{header:#}\n{{options}}\n\n\
+         Run `holdfast help COMMAND` for a command, or `holdfast help CODE` for an error code."
+    );
+    listing(cli, &GROUPS, &end)
 }
 
-/// What `holdfast PATH --help` prints, which clap returns as an error.
+/// The command line with a help that lists these groups of commands, because clap has only one heading for all of them.
+/// `end` is the rest of the help's template.
+fn listing(cli: Command, groups: &[(&str, &str)], end: &str) -> Command {
+    let header = *cli.get_styles().get_header();
+    let literal = *cli.get_styles().get_literal();
+    let width = groups.iter().flat_map(|(_, names)| names.split(' ')).map(str::len).max().unwrap_or_default();
+    let mut text = String::new();
+    for (heading, names) in groups {
+        text.push_str(&format!("{header}{heading}:{header:#}\n"));
+        for name in names.split(' ') {
+            // A build without roles lacks some commands.
+            if let Some(about) = cli.find_subcommand(name).and_then(Command::get_about) {
+                text.push_str(&format!("  {literal}{name:width$}{literal:#}  {about}\n"));
+            }
+        }
+        text.push('\n');
+    }
+    cli.help_template(format!("{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{text}{end}"))
+}
+
+/// What `holdfast PATH --help` prints, if there is such a command.
 fn command_help(cli: Command, path: &[String]) -> Result<clap::Error, Failure> {
-    let cli = grouped(cli);
     let mut parent = &cli;
     for (index, word) in path.iter().enumerate() {
         parent = parent.find_subcommand(word).ok_or_else(|| unknown(parent, &path[..index], word))?;
     }
+    Ok(help_of(cli, path))
+}
+
+/// clap returns help as an error.
+fn help_of(cli: Command, path: &[String]) -> clap::Error {
     let line = ["holdfast"].into_iter().chain(path.iter().map(String::as_str)).chain(["--help"]);
-    Ok(cli.try_get_matches_from(line).expect_err("--help ends the parse"))
+    cli.try_get_matches_from(line).expect_err("--help ends the parse")
 }
 
 /// `word` is no subcommand of `parent`, which is at `path`. Suggests the most similar topic, or else the parent's help.
@@ -102,20 +117,15 @@ fn unknown(parent: &Command, path: &[String], word: &str) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::Cli;
-    use clap::{CommandFactory as _, Parser as _};
+    use crate::{
+        args::HELP_COLUMNS,
+        cli::{self, Cli},
+    };
+    use clap::CommandFactory as _;
 
     fn help(topic: &str) -> Result<String, Failure> {
         let path: Vec<String> = topic.split_whitespace().map(str::to_owned).collect();
-        command_help(Cli::command(), &path).map(|help| help.to_string())
-    }
-
-    /// The examples in the help of a command and of all below it, each with the name of its command.
-    fn examples(command: &Command) -> Vec<(&str, String)> {
-        let text = command.get_after_help().map(ToString::to_string).unwrap_or_default();
-        let own = text.lines().filter(|line| line.starts_with("  holdfast "));
-        let own = own.map(|line| (command.get_name(), line.to_owned()));
-        own.chain(command.get_subcommands().flat_map(examples)).collect()
+        command_help(cli::with_help(), &path).map(|help| help.to_string())
     }
 
     #[test]
@@ -130,31 +140,23 @@ mod tests {
     }
 
     #[test]
-    fn top_level_help_lists_commands_in_groups() {
-        let text = help("").expect("help");
+    fn help_all_lists_every_command_on_one_line() {
+        let text = help_of(with_all_commands(cli::with_help()), &[]).to_string();
         for (heading, names) in GROUPS {
             let (_, rest) = text.split_once(&format!("\n\n{heading}:")).expect(heading);
             let (group, _) = rest.split_once("\n\n").expect("more follows");
             assert!(names.split(' ').all(|name| group.contains(&format!("\n  {name} "))), "{group}");
+            assert!(group.lines().all(|line| line.chars().count() <= HELP_COLUMNS), "{group}");
         }
         assert!(text.contains("--server") && !text.contains("Commands:"), "{text}");
     }
 
     #[test]
-    fn every_example_parses_and_uses_its_command() {
-        let cli = Cli::command();
-        let examples = examples(&cli);
-        assert!(!examples.is_empty());
-        for (name, line) in examples {
-            assert!(line.split_whitespace().any(|word| word == name), "{name}: {line}");
-            Cli::try_parse_from(line.split_whitespace()).unwrap_or_else(|error| panic!("{line}: {error}"));
-        }
-    }
-
-    #[test]
     fn help_of_a_subcommand_equals_its_help_flag() {
-        let flag = Cli::try_parse_from(["holdfast", "config", "set", "--help"]).expect_err("help");
-        assert_eq!(help("config set"), Ok(flag.to_string()));
+        let line = ["holdfast", "config", "set", "--help"].map(std::ffi::OsString::from);
+        let flag = cli::parse(&line).expect_err("help").to_string();
+        assert!(flag.contains("Example"), "{flag}");
+        assert_eq!(help("config set"), Ok(flag));
     }
 
     #[test]

@@ -10,6 +10,7 @@ mod backups;
 mod certificates;
 mod channels;
 mod cluster;
+pub mod completion;
 mod config;
 pub mod confirm;
 mod confirm_text;
@@ -76,7 +77,6 @@ use crate::{
     output,
 };
 use clap::Subcommand;
-use help::example;
 use holdfast_api::routes;
 use holdfast_types::{DurationMs, Name};
 use std::path::PathBuf;
@@ -85,99 +85,77 @@ use std::path::PathBuf;
 #[derive(Debug, Subcommand)]
 pub enum Daily {
     /// Write a holdfast.toml from a Compose file, a Dockerfile or a Procfile
-    #[command(after_help = example("init --file compose.yaml --publish 8080"))]
     Init(init_from_compose::InitArgs),
     /// Deploy the app in a manifest, after showing the difference
-    #[command(after_help = example("apply --file shop.toml --env staging"))]
     Apply(Box<apply_deploy_rollback::ApplyArgs>),
     /// Deploy another image with the present manifest, or a new app without a manifest
-    #[command(after_help = example("deploy --app shop --image registry.example/shop:1.4"))]
     Deploy(apply_deploy_rollback::DeployArgs),
     /// Show whether an environment is healthy; outside a project, all apps
-    #[command(after_help = example("status --app shop --env prod"))]
     Status,
     /// Print the address of an app, and open it in a browser
-    #[command(after_help = example("open admin --env staging"))]
     Open {
         /// The process [default: web, else the first with an HTTP route]
         #[arg(value_parser = process_name::parse)]
         process: Option<Name>,
     },
     /// Explain the state of a process, an instance or a route
-    #[command(after_help = example("explain web"))]
     Explain {
         /// A process, an instance or a route [default: everything]
         what: Option<String>,
     },
     /// List instances
-    #[command(after_help = example("ps --app shop --all"))]
     Ps {
         /// Also list stopped instances
         #[arg(long, short)]
         all: bool,
     },
     /// Show what instances use: CPU, memory, network and scratch space
-    #[command(after_help = example("top --app shop"))]
     Top,
     /// Print the logs of instances; control sequences other than colours are escaped on a terminal
-    #[command(after_help = example("logs web --since 10m --follow"))]
     Logs(logs::LogsArgs),
     /// Run a command in an instance, and exit with its code
-    #[command(after_help = example("exec db -- pg_dump --username shop"))]
     Exec(exec::ExecArgs),
     /// Open a shell in an instance
-    #[command(after_help = example("shell web"))]
     Shell(exec::ShellArgs),
     /// Run a command in a new instance, and exit with its code
-    #[command(after_help = example("run web -- python manage.py createsuperuser"))]
     Run(exec::RunArgs),
     /// Forward a port of this machine to an instance
-    #[command(after_help = example("port-forward db 15432:5432"))]
     PortForward(exec::port_forward::PortForwardArgs),
     /// Set the number of instances of one or several processes
-    #[command(after_help = example("scale web=3 worker=2"))]
     Scale {
         /// Each process and its number, as in web=3
         #[arg(value_name = "PROCESS=N", required = true, value_parser = scale_restart::scale_of)]
         to: Vec<(Name, u32)>,
     },
     /// Stop an environment or some of its processes; volumes and backups stay
-    #[command(after_help = example("stop --env staging"))]
     Stop {
         /// The processes [default: the whole environment, with its schedules]
         #[arg(value_name = "PROCESS", value_parser = process_name::parse)]
         processes: Vec<Name>,
     },
     /// Start what was stopped, with as many instances as before
-    #[command(after_help = example("start worker"))]
     Start {
         /// The processes [default: the whole environment, with its schedules]
         #[arg(value_name = "PROCESS", value_parser = process_name::parse)]
         processes: Vec<Name>,
     },
     /// Restart an environment or a process, one instance at a time
-    #[command(after_help = example("restart web"))]
     Restart {
         /// The process [default: all]
         #[arg(value_parser = process_name::parse)]
         process: Option<Name>,
     },
     /// Roll back to an earlier release
-    #[command(after_help = example("rollback 2"))]
     Rollback(apply_deploy_rollback::RollbackArgs),
     /// List tasks and their runs; start, stop or confirm a run; pause a schedule
-    #[command(after_help = example("tasks start report"))]
     Tasks(OptionalVerb<tasks::TasksVerb>),
     /// List releases
-    #[command(after_help = example("releases --app shop --env prod"))]
     Releases,
     /// List events; --app and --env leave out those of others
-    #[command(after_help = example("events --follow"))]
     Events(events::EventsArgs),
     /// Show the audit log
     Audit(audit::AuditArgs),
     /// Wait for a condition
-    #[command(after_help = example("wait ready --timeout 90s"))]
     Wait {
         /// converged, healthy, ready, a deploy (dep_…) or the number of an event
         #[arg(default_value = "converged")]
@@ -190,7 +168,6 @@ pub enum Daily {
     /// List routes, and share host names with other environments
     Routes(OptionalVerb<routes_and_grants::RoutesVerb>),
     /// Show or set the domain for routes without a host
-    #[command(after_help = example("domain set apps.example.com"))]
     Domain(OptionalVerb<domain::DomainVerb>),
     /// Print the DNS records to set for the routes
     Dns,
@@ -211,16 +188,12 @@ pub enum Daily {
         node: Option<String>,
     },
     /// Give variables to an app, without a change to its manifest
-    #[command(after_help = example("vars set LOG_LEVEL=debug"))]
     Vars(OptionalVerb<vars::VarsVerb>),
     /// Manage the secrets of an environment
-    #[command(after_help = example("secrets set DATABASE_URL"))]
     Secrets(OptionalVerb<secrets::SecretsVerb>),
     /// Manage volumes, their snapshots and their backups
-    #[command(after_help = example("volumes show data"))]
     Volumes(OptionalVerb<volumes::VolumesVerb>),
     /// Back up the whole cluster, and recover it on a new machine
-    #[command(after_help = example("backups enable s3://backups/holdfast"))]
     Backups(OptionalVerb<backups::BackupsVerb>),
     /// Manage orgs
     Orgs(OptionalVerb<orgs::OrgsVerb>),
@@ -232,10 +205,8 @@ pub enum Daily {
     /// Manage credentials for image registries
     Registries(OptionalVerb<registries::RegistriesVerb>),
     /// Manage the quotas and ceilings of the org and its apps
-    #[command(after_help = example("quotas set --app shop --memory 4Gi --instances 10"))]
     Quotas(OptionalVerb<quotas::QuotasVerb>),
     /// Require microVMs of the org or an environment
-    #[command(after_help = example("microvms require --app shop --env prod"))]
     Microvms(OptionalVerb<microvms::MicrovmsVerb>),
     /// Manage webhooks
     Webhooks(OptionalVerb<webhooks::WebhooksVerb>),
@@ -244,10 +215,8 @@ pub enum Daily {
     /// Manage saved contexts
     Contexts(OptionalVerb<contexts::ContextsVerb>),
     /// Show, give or withdraw consent for what projects read outside their folders
-    #[command(after_help = example("consent withdraw DB_PASSWORD"))]
     Consent(OptionalVerb<consent::ConsentVerb>),
     /// Log in with name and password, and save the token
-    #[command(after_help = example("login ann --server https://holdfast.example:7070"))]
     Login(login::LoginArgs),
     /// Log out: revoke and delete the saved token
     Logout,
@@ -259,7 +228,6 @@ pub enum Daily {
     Cluster(cluster::ClusterVerb),
     /// Manage configuration
     #[command(subcommand)]
-    #[command(after_help = example("config set shop/prod db/pool=20"))]
     Config(Box<config::ConfigVerb>),
     /// Read and verify a log on disk, offline
     #[cfg(feature = "roles")]
@@ -292,10 +260,12 @@ pub enum Daily {
     /// Show the versions of this program and of the server
     Version,
     /// Show the help of a command, or explain an error code
-    #[command(after_help = example("help not_found"))]
     Help {
-        /// A command, as in `config set`, or an error code [default: list the commands]
+        /// A command, as in `config set`, or an error code [default: list the daily commands]
         topic: Vec<String>,
+        /// List all commands, and the options that they share
+        #[arg(long, short, conflicts_with = "topic")]
+        all: bool,
     },
 }
 
@@ -306,13 +276,9 @@ pub fn run(command: Daily, global: Global, cli: fn() -> clap::Command) -> Result
         Daily::Contexts(OptionalVerb { verb }) => return contexts::run(verb, &global),
         Daily::Consent(OptionalVerb { verb }) => return consent::run(verb, &global),
         Daily::Init(args) => return init_from_compose::init(&args, &global),
-        Daily::Help { topic } => return help::run(cli(), &topic),
-        Daily::Completion { shell } => {
-            let mut text = Vec::new();
-            clap_complete::generate(shell, &mut cli(), "holdfast", &mut text);
-            output::raw(&text);
-            return Ok(());
-        }
+        Daily::Help { all: true, .. } => help::print_all(cli()),
+        Daily::Help { topic, .. } => return help::run(cli(), &topic),
+        Daily::Completion { shell } => return completion::print_script(shell),
         Daily::Schema => {
             output::raw(format!("{:#}\n", crate::manifest::file_schema()).as_bytes());
             return Ok(());

@@ -1,6 +1,6 @@
 //! `holdfast routes`: routes, and grants of host names to other environments.
 
-use super::{help::example, write_progress};
+use super::write_progress;
 use crate::{context::Context, failure::Failure};
 use clap::Subcommand;
 use holdfast_api::{RouteGrant, RouteGrantWithdrawal, routes};
@@ -13,7 +13,6 @@ pub enum RoutesVerb {
     /// List the grants that this environment has given
     Grants,
     /// Let another environment route a host name that this one owns, a wildcard over it, or a name below its wildcard
-    #[command(after_help = example("routes grant shop.example/blog --to blog/prod --app shop --env prod"))]
     Grant {
         /// The host as the other environment's route has it; with a path, only that path and those below it
         #[arg(value_name = "HOST[/PATH]", value_parser = route_of)]

@@ -58,6 +58,9 @@ fn commands() -> clap::Command {
 
 /// Runs a role until it is stopped. `command_line` is the parsed command line with all its subcommands.
 pub fn run(role: Role, global: Global, command_line: &ArgMatches) -> Result<(), Failure> {
+    if matches!(role, Role::Up(_)) && global.form().is_text() {
+        up::quiet_on_terminal();
+    }
     crate::output::init_logging(global.form(), process::LOG_FILTER);
     // `up` starts its children as /proc/self/exe; this is the name that `ps` shows. It does no harm if it fails.
     let _ = std::fs::write("/proc/self/comm", "holdfast");

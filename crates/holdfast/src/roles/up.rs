@@ -33,7 +33,11 @@ use holdfast_types::{
     DurationMs, Name, limits,
     plan::{Capacity, NodeRole},
 };
-use std::{net::SocketAddr, time::Duration};
+use std::{
+    io::{IsTerminal as _, stderr},
+    net::SocketAddr,
+    time::Duration,
+};
 use tokio::time::Instant;
 
 /// The file in which the server keeps the first owner's token until it was handed over.
@@ -72,6 +76,15 @@ pub struct UpArgs {
     pub overlay: OverlayArgs,
     #[command(flatten)]
     pub control: ControlPlaneArgs,
+}
+
+/// On a terminal, makes `up` and its children log only warnings and errors, so that a new user finds the token and the next
+/// step. A level that the user has set stays. This must be called before any thread starts.
+pub fn quiet_on_terminal() {
+    if stderr().is_terminal() && std::env::var_os("HOLDFAST_LOG").is_none() {
+        // SAFETY: the program has only one thread so far.
+        unsafe { std::env::set_var("HOLDFAST_LOG", "warn,openraft=error") };
+    }
 }
 
 /// Runs everything until it is stopped. Instances keep running.
@@ -167,7 +180,12 @@ impl Up {
 
     /// Whether this child is ready. Another server on the same port would enrol this machine as its own node.
     async fn is_ready(&self, server: &Supervised) -> bool {
-        let Ok(client) = Client::new(&self.url(), None) else { return false };
+        let url = self.url();
+        // A new server listens before it has stored its certificate. Asking it then would log a TLS error.
+        if url.starts_with("https://") && !url.contains('#') {
+            return false;
+        }
+        let Ok(client) = Client::new(&url, None) else { return false };
         server.listens_on(self.args.listen)
             && client.with_timeout(READY_TIMEOUT).read(routes::HEALTH_READY, &[]).await.is_ok()
     }
@@ -204,11 +222,19 @@ impl Up {
         // The fingerprint is for the command line.
         let console = url.split('#').next().unwrap_or_default();
         let next = if self.args.without_agent {
-            "holdfast nodes join-token (adds a machine that runs apps)"
+            "To add a machine that runs apps, run: holdfast nodes join-token"
         } else {
-            "holdfast apply (in a folder with a Dockerfile, a compose.yaml or a holdfast.toml)"
+            "To deploy an app, run `holdfast apply` in a folder with a Dockerfile, compose.yaml or holdfast.toml."
         };
-        format!("holdfast is up: {url}\nconsole: {console}/\nnext: {next}")
+        let mut text = format!("holdfast is up: {url}\nThe web console is at {console}/\n");
+        if console.starts_with("https://") {
+            text.push_str("Your browser will warn about the console's certificate, because Holdfast has made it itself.\n");
+        }
+        text.push_str(next);
+        if stderr().is_terminal() {
+            text.push_str("\nLeave this running, and use another terminal. Ctrl-C stops Holdfast.");
+        }
+        text
     }
 
     /// The first owner's token, until it was handed over.
