@@ -24,7 +24,7 @@ fn debians_restic_lists_checks_and_restores_a_backup() -> Outcome {
         serde_json::from_str(&shell("restic --no-cache snapshots --json")?).expect("a list");
     assert_eq!(listed.iter().map(|row| &row["id"]).collect::<Vec<_>>(), [&first["id"], &second["id"]]);
     assert!(shell("restic --no-cache check --read-data")?.contains("no errors were found"));
-    let mut docs = include_str!("../../../../docs/guides/volumes.md").lines();
+    let mut docs = include_str!("../../../../docs/reference/volumes.md").lines();
     shell(docs.find(|line| line.starts_with("restic dump")).expect("the documented command"))?;
     let image = std::fs::metadata(cluster.hosts.dir().join("volume.img")).expect("the image");
     assert!(image.blocks() * 512 < image.len() / 2, "it takes only the room of its data: {image:?}");
