@@ -14,26 +14,25 @@ pub const HELP_COLUMNS: usize = 100;
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Global options")]
 pub struct Global {
-    /// The URL of the server, as in http://127.0.0.1:7070. More servers of the cluster can follow, separated by commas:
-    /// a request that cannot be sent goes to the next, and they are asked for the outcome of a lost request
+    /// The URL of the server. If you list several with commas, the others are used when the first does not answer
     #[arg(long, global = true, env = "HOLDFAST_SERVER", value_name = "URL[,URL…]")]
     pub server: Option<String>,
-    /// The saved context to use; `holdfast contexts` lists them
+    /// The saved server and login to use, as `holdfast contexts` lists them
     #[arg(long, global = true, env = "HOLDFAST_CONTEXT", value_name = "NAME")]
     pub context: Option<Name>,
-    /// The bearer token; other users of this machine can see it on the command line, but not in the environment
+    /// The API token. Prefer the variable, because other users of this machine can see a command line
     #[arg(long, global = true, env = "HOLDFAST_TOKEN", value_name = "SECRET", hide_env_values = true)]
     pub token: Option<String>,
-    /// The org
+    /// The org [default: that of the context, else main]
     #[arg(long, global = true, env = "HOLDFAST_ORG", value_name = "NAME")]
     pub org: Option<Name>,
-    /// The app [default: the app in ./holdfast.toml]
+    /// The app [default: the app in this folder]
     #[arg(long, global = true, env = "HOLDFAST_APP", value_name = "NAME")]
     pub app: Option<Name>,
-    /// The environment
+    /// The environment [default: that of the context, else prod]
     #[arg(long, global = true, env = "HOLDFAST_ENV", value_name = "NAME")]
     pub env: Option<Name>,
-    /// The request id of the write, to send the same request again
+    /// Repeat the request with this id. It takes effect at most once
     #[arg(long, global = true, value_name = "ULID")]
     pub request_id: Option<RequestId>,
     /// Wait until the operation has completed (the default)
@@ -45,7 +44,7 @@ pub struct Global {
     /// The maximum time to wait, as in 90s
     #[arg(long, global = true, value_name = "DURATION")]
     pub timeout: Option<DurationMs>,
-    /// Allow stale reads: from a server that may be behind, also without a quorum
+    /// Accept an answer that may be out of date, as when most servers are down
     #[arg(long, global = true)]
     pub stale: bool,
     /// Print each step, with request ids, event numbers, and ids and digests in full

@@ -36,20 +36,23 @@ use std::{
 
 #[derive(Debug, Args)]
 pub struct ApplyArgs {
-    /// The manifest, - for standard input, or Compose files [default: holdfast.toml, else compose.yaml, else Dockerfile]
+    /// The manifest or Compose file, or - for standard input. Repeat it for several Compose files [default:
+    /// holdfast.toml, else compose.yaml, else Dockerfile]
     #[arg(long, short, value_name = "PATH")]
     pub file: Vec<PathBuf>,
     /// Only show what would change
     #[arg(long)]
     pub plan: bool,
-    /// Make the new environment of --env a preview, or renew one: it is deleted with its volumes after this time, as in 3d
+    /// Deploy --env as a preview, which is deleted with its volumes after this time, as in 3d. For an existing preview,
+    /// this renews the time
     #[arg(long, value_name = "DURATION")]
     pub expires: Option<DurationMs>,
-    /// Set this secret to the value of the variable of the same name, together with the deploy. Can be repeated
+    /// Set this secret as part of the deploy. Its value comes from your shell's variable of the same name. Can be
+    /// repeated
     #[arg(long, value_name = "NAME")]
     pub secret: Vec<SecretKey>,
     /// Assign this port to a route although another program listens on it; the route gets the port when that program
-    /// ends. Can be repeated; --yes does not include this
+    /// ends. Can be repeated. --yes does not imply this
     #[arg(long, value_name = "PORT")]
     pub take_port: Vec<u16>,
     /// Accept that the files in this VOLUME of an image are lost, although the process has a volume at another path. Can
@@ -69,7 +72,7 @@ pub struct DeployArgs {
     /// The image: registry/name:tag, registry/name@sha256:…, oci:PATH:tag, or local:NAME from the container engine here
     #[arg(long, value_name = "REF")]
     pub image: String,
-    /// The process or task that gets it [default: those without an image of their own]
+    /// The process or task that gets the image [default: all that have no image of their own]
     #[arg(long, value_name = "NAME", value_parser = crate::commands::process_name::parse)]
     pub process: Option<Name>,
     #[command(flatten)]
@@ -80,7 +83,7 @@ pub struct DeployArgs {
 pub struct RollbackArgs {
     /// The number or id of the release [default: the last successful one]
     pub release: Option<String>,
-    /// Also restore the secrets and variables that the release had, although an old key may have leaked
+    /// Also restore the secrets and variables that the release had. This brings back any key that you have replaced since
     #[arg(long)]
     pub with_secrets: bool,
     #[command(flatten)]

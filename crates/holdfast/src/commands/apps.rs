@@ -11,7 +11,10 @@ pub enum AppsVerb {
     /// List the apps of the org
     List,
     /// Show an app
-    Show { name: Name },
+    Show {
+        /// The app
+        name: Name,
+    },
     /// Delete an app with its environments, instances, routes and volumes; backups stay
     Delete(DeleteArgs),
 }

@@ -13,18 +13,22 @@ use holdfast_types::Name;
 pub enum ChannelsVerb {
     /// List the notification channels of the org
     List,
-    /// Create a channel; asks for its URL, or reads it from standard input
+    /// Create a channel. Holdfast asks for its URL, or reads it from standard input
     Create {
+        /// The name of the channel
         name: Name,
         /// The format of the messages
         #[arg(long)]
         kind: Kind,
-        /// Send this kind of notification; can be repeated [default: all]
+        /// Send this kind of notification. Can be repeated [default: all]
         #[arg(long = "alert", value_name = "ALERT", value_parser = ALERTS)]
         alerts: Vec<String>,
     },
     /// Send a test notification
-    Test { name: Name },
+    Test {
+        /// The name of the channel
+        name: Name,
+    },
     /// Delete a channel
     Delete(DeleteArgs),
 }

@@ -35,7 +35,7 @@ pub struct ConfirmArgs {
     /// Confirm the action with the token of its explanation, for scripts
     #[arg(long, value_name = "TOKEN")]
     pub confirm: Option<String>,
-    /// Acknowledge an overridden invariant with the text that the explanation asks for; can be repeated
+    /// Accept a risk by giving the text that the explanation asks for. Can be repeated
     #[arg(long, value_name = "TEXT", requires = "confirm")]
     pub acknowledge: Vec<String>,
     /// Accepted like in other commands, but does not confirm a guarded action

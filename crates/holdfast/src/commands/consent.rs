@@ -19,8 +19,8 @@ const QUESTION_THINGS_MAX: usize = 40;
 
 #[derive(Debug, Args)]
 pub struct AllowArgs {
-    /// Let the project read this for one command: a variable of the shell as NAME, a file or folder outside the project
-    /// as ../PATH, an image as local:NAME, or .git for builds. Can be repeated; --yes does not include this
+    /// Let the project read something outside its folder, this time only. Name a variable of your shell as NAME, a file
+    /// or folder as ../PATH, an image as local:NAME, or .git for builds. Can be repeated. --yes does not imply this
     #[arg(long, value_name = "THING")]
     allow: Vec<String>,
 }

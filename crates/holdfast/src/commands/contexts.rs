@@ -29,17 +29,28 @@ pub enum ContextsVerb {
     /// List contexts; the current one has a star
     List,
     /// Switch to a context
-    Use { name: Name },
+    Use {
+        /// The name of the context
+        name: Name,
+    },
     /// Add a context with the server of --server and the token of HOLDFAST_TOKEN, and switch to it
     Add {
         /// The name [default: the host of the server]
         name: Option<Name>,
     },
     /// Rename a context
-    Rename { name: Name, to: Name },
+    Rename {
+        /// The name of the context
+        name: Name,
+        /// Its new name
+        to: Name,
+    },
     /// Remove a context with its token
-    Remove { name: Name },
-    /// With sudo: copy the current context of root, with its token, to the calling user
+    Remove {
+        /// The name of the context
+        name: Name,
+    },
+    /// Copy root's current context and its token to your own user. Run this with sudo
     Share,
 }
 

@@ -18,7 +18,7 @@ pub enum DomainVerb {
         #[arg(value_parser = HostName::from_input)]
         name: HostName,
     },
-    /// Go back to localhost
+    /// Generate host names below localhost again
     Unset,
 }
 

@@ -19,7 +19,9 @@ use holdfast_types::{Timestamp, image::PinnedImage};
 pub enum EnvsVerb {
     /// List the environments of the app
     List,
-    /// Delete an environment with its instances, routes and volumes; a preview without confirmation, and with its backups
+    /// Delete an environment with its instances, routes and volumes
+    ///
+    /// A preview is deleted without a question, and its backups are deleted too.
     Delete(DeleteArgs),
 }
 

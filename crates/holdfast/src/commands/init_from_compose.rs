@@ -30,7 +30,7 @@ const SERVER_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default, PartialEq, Eq, Args)]
 pub struct ComposeArgs {
-    /// Make this published port of a Compose file public. Can be repeated; --yes does not include this
+    /// Make this published port of a Compose file public. Can be repeated. --yes does not imply this
     #[arg(long, value_name = "PORT")]
     publish: Vec<u16>,
     /// Also run the Compose services of this profile. Can be repeated

@@ -24,18 +24,18 @@ pub struct JoinTokenArgs {
     /// The lifetime of the join token [default: 1h; 15m for a server]
     #[arg(long, value_name = "DURATION")]
     expires_in: Option<DurationMs>,
-    /// A role that the machine may have; can be repeated. An edge gets all routes and the keys of all certificates. A
+    /// A role that the machine may have. Can be repeated. An edge gets all routes and the keys of all certificates. A
     /// server gets the master key, and needs an owner [default: agent,edge]
     #[arg(long = "roles", visible_alias = "role", value_name = "ROLES", value_delimiter = ',', value_parser = parse_role)]
     roles: Vec<MachineRole>,
-    /// A label that the node gets, as in disk=ssd; can be repeated. It then cannot choose any itself
+    /// A label that the node gets, as in disk=ssd. Can be repeated. It then cannot choose any itself
     #[arg(long = "label", value_name = "NAME=VALUE", value_delimiter = ',', value_parser = holdfast_types::parse_label)]
     labels: Vec<(Name, LabelValue)>,
     /// The node gets no labels, and cannot choose any
     #[arg(long, conflicts_with = "labels")]
     no_labels: bool,
-    /// Open the first server to other machines at this address; needs an owner [default for the role server: the address
-    /// of its default route]
+    /// Open the first server to other machines at this address. This needs an owner [default for the role server: the
+    /// address of its default route]
     #[arg(long, value_name = "IP")]
     advertise: Option<IpAddr>,
 }

@@ -109,10 +109,10 @@ pub struct LogsArgs {
     /// Only print standard error
     #[arg(long)]
     pub stderr: bool,
-    /// Only print the access log, which routes with `http = { access_log = true }` have
+    /// Print the access log instead. A route has one if it sets `http = { access_log = true }`
     #[arg(long, conflicts_with_all = ["stdout", "stderr"])]
     pub access: bool,
-    /// The number of last lines of each instance [default: 100, or all with --since]
+    /// Print this many of the last lines of each instance [default: 100, or all with --since]
     #[arg(long, short = 'n', value_name = "LINES")]
     pub tail: Option<u32>,
     /// Print new lines as they arrive

@@ -86,11 +86,11 @@ use std::path::PathBuf;
 pub enum Daily {
     /// Write a holdfast.toml from a Compose file, a Dockerfile or a Procfile
     Init(init_from_compose::InitArgs),
-    /// Deploy the app in a manifest, after showing the difference
+    /// Show what would change, then build and deploy the app in this folder
     Apply(Box<apply_deploy_rollback::ApplyArgs>),
-    /// Deploy another image with the present manifest, or a new app without a manifest
+    /// Deploy a container image, as a new app or as a new release of an app
     Deploy(apply_deploy_rollback::DeployArgs),
-    /// Show whether an environment is healthy; outside a project, all apps
+    /// Show how your app is doing, or all apps if this folder has none
     Status,
     /// Print the address of an app, and open it in a browser
     Open {
@@ -98,12 +98,12 @@ pub enum Daily {
         #[arg(value_parser = process_name::parse)]
         process: Option<Name>,
     },
-    /// Explain the state of a process, an instance or a route
+    /// Explain why a process, an instance or a route is in its current state
     Explain {
         /// A process, an instance or a route [default: everything]
         what: Option<String>,
     },
-    /// List instances
+    /// List the running instances of your app
     Ps {
         /// Also list stopped instances
         #[arg(long, short)]
@@ -111,71 +111,75 @@ pub enum Daily {
     },
     /// Show what instances use: CPU, memory, network and scratch space
     Top,
-    /// Print the logs of instances; control sequences other than colours are escaped on a terminal
+    /// Print the logs of your app
+    #[command(after_help = "On a terminal, control sequences other than colours are escaped.")]
     Logs(logs::LogsArgs),
-    /// Run a command in an instance, and exit with its code
+    /// Run a command in a running instance
+    #[command(after_help = "Holdfast exits with the exit code of that command.")]
     Exec(exec::ExecArgs),
-    /// Open a shell in an instance
+    /// Open a shell in a running instance
     Shell(exec::ShellArgs),
-    /// Run a command in a new instance, and exit with its code
+    /// Run a one-off command in a new instance
+    #[command(after_help = "Holdfast exits with the exit code of that command.")]
     Run(exec::RunArgs),
     /// Forward a port of this machine to an instance
     PortForward(exec::port_forward::PortForwardArgs),
-    /// Set the number of instances of one or several processes
+    /// Set how many instances of a process run
     Scale {
         /// Each process and its number, as in web=3
         #[arg(value_name = "PROCESS=N", required = true, value_parser = scale_restart::scale_of)]
         to: Vec<(Name, u32)>,
     },
-    /// Stop an environment or some of its processes; volumes and backups stay
+    /// Stop your app or some of its processes, and keep its data
     Stop {
         /// The processes [default: the whole environment, with its schedules]
         #[arg(value_name = "PROCESS", value_parser = process_name::parse)]
         processes: Vec<Name>,
     },
-    /// Start what was stopped, with as many instances as before
+    /// Start a stopped app or process again, with as many instances as before
     Start {
         /// The processes [default: the whole environment, with its schedules]
         #[arg(value_name = "PROCESS", value_parser = process_name::parse)]
         processes: Vec<Name>,
     },
-    /// Restart an environment or a process, one instance at a time
+    /// Restart your app or one process, one instance at a time
     Restart {
         /// The process [default: all]
         #[arg(value_parser = process_name::parse)]
         process: Option<Name>,
     },
-    /// Roll back to an earlier release
+    /// Go back to an earlier release
     Rollback(apply_deploy_rollback::RollbackArgs),
-    /// List tasks and their runs; start, stop or confirm a run; pause a schedule
+    /// List, run and pause tasks, such as scheduled jobs and migrations
     Tasks(OptionalVerb<tasks::TasksVerb>),
-    /// List releases
+    /// List the releases of your app
     Releases,
-    /// List events; --app and --env leave out those of others
+    /// List what has happened, in the whole cluster or to one app
     Events(events::EventsArgs),
     /// Show the audit log
     Audit(audit::AuditArgs),
-    /// Wait for a condition
+    /// Wait until a deploy has ended, an app is healthy or the server is ready
     Wait {
-        /// converged, healthy, ready, a deploy (dep_…) or the number of an event
+        /// What to wait for: `converged` (no change of the app is under way), `healthy` (the app is healthy), `ready`
+        /// (the server is ready), the id of a deploy, or the number of an event
         #[arg(default_value = "converged")]
         what: String,
     },
-    /// Manage apps
+    /// List, show and delete apps
     Apps(OptionalVerb<apps::AppsVerb>),
-    /// Manage the environments of an app
+    /// List and delete the environments of an app, such as staging and previews
     Envs(OptionalVerb<envs_status::EnvsVerb>),
     /// List routes, and share host names with other environments
     Routes(OptionalVerb<routes_and_grants::RoutesVerb>),
-    /// Show or set the domain for routes without a host
+    /// Show or set the domain below which apps get their generated names
     Domain(OptionalVerb<domain::DomainVerb>),
-    /// Print the DNS records to set for the routes
+    /// Print the DNS records that your apps need
     Dns,
-    /// Manage the certificates of HTTP routes
+    /// List, upload and renew TLS certificates
     Certs(OptionalVerb<certificates::CertsVerb>),
-    /// Manage nodes
+    /// List, add, drain and remove the machines that run apps
     Nodes(OptionalVerb<nodes::NodesVerb>),
-    /// Show the disk usage of images
+    /// Show how much disk space images use, and remove pushed images
     Images {
         /// List the images that were pushed for an app instead
         #[arg(long, conflicts_with = "node")]
@@ -187,53 +191,53 @@ pub enum Daily {
         #[arg(long)]
         node: Option<String>,
     },
-    /// Give variables to an app, without a change to its manifest
+    /// List and set environment variables
     Vars(OptionalVerb<vars::VarsVerb>),
-    /// Manage the secrets of an environment
+    /// List and set secrets, such as passwords and API keys
     Secrets(OptionalVerb<secrets::SecretsVerb>),
     /// Manage volumes, their snapshots and their backups
     Volumes(OptionalVerb<volumes::VolumesVerb>),
     /// Back up the whole cluster, and recover it on a new machine
     Backups(OptionalVerb<backups::BackupsVerb>),
-    /// Manage orgs
+    /// List and create orgs, which keep the apps of different teams apart
     Orgs(OptionalVerb<orgs::OrgsVerb>),
-    /// Manage API tokens
+    /// Create and revoke API tokens, for example for CI
     Tokens(OptionalVerb<tokens_whoami::TokensVerb>),
-    /// Manage users
+    /// Create users, and give them roles
     #[command(alias = "members")]
     Users(OptionalVerb<users::UsersVerb>),
-    /// Manage credentials for image registries
+    /// Log in to image registries, so that apps can use private images
     Registries(OptionalVerb<registries::RegistriesVerb>),
-    /// Manage the quotas and ceilings of the org and its apps
+    /// Limit the memory, disk space and instances of an org or an app
     Quotas(OptionalVerb<quotas::QuotasVerb>),
-    /// Require microVMs of the org or an environment
+    /// Make the apps of an org, or one environment, run in microVMs
     Microvms(OptionalVerb<microvms::MicrovmsVerb>),
-    /// Manage webhooks
+    /// Send events to other services with webhooks
     Webhooks(OptionalVerb<webhooks::WebhooksVerb>),
-    /// Manage notification channels: where alerts are sent
+    /// Choose where alerts are sent, such as a Slack channel
     Channels(OptionalVerb<channels::ChannelsVerb>),
-    /// Manage saved contexts
+    /// Switch between the servers that you have logged in to
     Contexts(OptionalVerb<contexts::ContextsVerb>),
-    /// Show, give or withdraw consent for what projects read outside their folders
+    /// Choose what a project may read outside its folder
     Consent(OptionalVerb<consent::ConsentVerb>),
-    /// Log in with name and password, and save the token
+    /// Log in to a server with your name and password
     Login(login::LoginArgs),
-    /// Log out: revoke and delete the saved token
+    /// Log out, which revokes and deletes the saved token
     Logout,
-    /// Show or void a request
+    /// Find out whether a command whose answer was lost has taken effect
     #[command(subcommand)]
     Requests(requests::RequestsVerb),
-    /// Manage the cluster and its backups
+    /// Manage the servers of the cluster, and the backups of their log
     #[command(subcommand)]
     Cluster(cluster::ClusterVerb),
-    /// Manage configuration
+    /// Manage configuration values that apps can read while they run
     #[command(subcommand)]
     Config(Box<config::ConfigVerb>),
-    /// Read and verify a log on disk, offline
+    /// Read and verify the event log on a server's disk
     #[cfg(feature = "roles")]
     #[command(subcommand)]
     Log(offline::log_inspect::LogVerb),
-    /// List, verify or rebuild read views
+    /// Verify or rebuild the views that a server derives from its event log
     Views(OptionalVerb<views::ViewsVerb>),
     /// Check this machine and the server for problems
     Doctor {
@@ -245,7 +249,7 @@ pub enum Daily {
         #[arg(long, value_name = "ADDRESS")]
         resolver: Option<std::net::SocketAddr>,
     },
-    /// Generate a shell completion script
+    /// Print the script that sets up completion with Tab in your shell
     Completion {
         /// The shell
         shell: clap_complete::Shell,

@@ -21,9 +21,13 @@ pub enum NodesVerb {
     /// Drain a node: move its instances to other nodes, and place no new ones on it
     ///
     /// Returns at once. With --wait it returns when the node has no instances left.
-    Drain { node: String },
+    Drain {
+        /// The name or id of the node
+        node: String,
+    },
     /// Set or remove labels of a node; the label `zone` names its zone
     Label {
+        /// The name or id of the node
         node: String,
         /// NAME=VALUE sets a label, NAME- removes it
         #[arg(required = true, value_name = "LABEL", value_parser = node_label_drain::label_change)]
@@ -31,17 +35,24 @@ pub enum NodesVerb {
     },
     /// Change a setting of a node
     Set {
+        /// The name or id of the node
         node: String,
         /// How many instances move at a time when the node is drained
         #[arg(long, value_name = "COUNT")]
         drain_parallel: u32,
     },
     /// Allow instances on a drained or disabled node again
-    Activate { node: String },
+    Activate {
+        /// The name or id of the node
+        node: String,
+    },
     /// List the links between hosts, with round-trip time, loss and MTU
     Links,
     /// Replace the WireGuard key of a node; open connections continue
-    RotateKey { node: String },
+    RotateKey {
+        /// The name or id of the node
+        node: String,
+    },
     /// Disable a node: stop its instances immediately, even if they cannot run elsewhere
     Disable(NodeArgs),
     /// Revoke a node whose host is compromised: cut it off for good, and list what it knew

@@ -11,7 +11,10 @@ pub enum OrgsVerb {
     /// List orgs
     List,
     /// Create an org; you get the role on it that you have on the cluster
-    Create { name: Name },
+    Create {
+        /// The name of the new org
+        name: Name,
+    },
 }
 
 /// Lists or creates orgs.

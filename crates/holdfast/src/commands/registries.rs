@@ -29,7 +29,10 @@ pub enum RegistriesVerb {
         password_stdin: bool,
     },
     /// Log out of a registry
-    Logout { registry: String },
+    Logout {
+        /// The host and port of the registry
+        registry: String,
+    },
     /// Import logins from the configuration of Docker or Podman on this machine
     Import {
         /// The registries; without any, the available ones are listed

@@ -12,9 +12,15 @@ use holdfast_types::RequestId;
 #[derive(Debug, Subcommand)]
 pub enum RequestsVerb {
     /// Show the outcome of a request
-    Show { id: RequestId },
+    Show {
+        /// The id of the request, as the command that sent it printed it
+        id: RequestId,
+    },
     /// Void a request that was not executed, so that it can never run
-    Void { id: RequestId },
+    Void {
+        /// The id of the request, as the command that sent it printed it
+        id: RequestId,
+    },
 }
 
 /// Shows or voids.

@@ -14,7 +14,7 @@ pub struct ScopeArgs {
     /// The role is only on the previews of --app, and may create them
     #[arg(long)]
     previews: bool,
-    /// The role is on this configuration namespace and those below it; can be repeated
+    /// The role is on this configuration namespace and those below it. Can be repeated
     #[arg(long, value_name = "PATH")]
     namespace: Vec<NamespacePath>,
 }

@@ -70,7 +70,10 @@ pub struct ProcessArgs {
 pub enum SecretsVerb {
     /// List the names of secrets, and the version that each instance has
     List,
-    /// Set secrets atomically, and give them to the app as variables; values are prompted for without echo, or read from standard input
+    /// Set secrets, and give them to the app as variables
+    ///
+    /// Holdfast asks for each value without showing it, or reads it from standard input. All secrets of one command
+    /// change together.
     Set {
         /// The name, as in DATABASE_URL; with NAME=VALUE the value stays in the history of the shell
         #[arg(value_name = "NAME")]
@@ -85,8 +88,9 @@ pub enum SecretsVerb {
         #[command(flatten)]
         processes: ProcessArgs,
     },
-    /// Delete secrets atomically
+    /// Delete secrets
     Unset {
+        /// The names of the secrets
         #[arg(required = true, value_name = "NAME")]
         names: Vec<SecretKey>,
     },
@@ -101,9 +105,16 @@ pub enum SecretsVerb {
         #[arg(long, short, hide = true)]
         yes: bool,
     },
-    /// Print the value of a secret; is logged, and needs the scope secrets:reveal, except for the password of a preview's route
-    Show { name: SecretKey },
-    /// Encrypt all data keys with the newest master key, after it was added in front of the old one
+    /// Print the value of a secret
+    ///
+    /// This is logged. Your token needs the scope secrets:reveal, except for the password of a preview's route.
+    Show {
+        /// The name of the secret
+        name: SecretKey,
+    },
+    /// Switch to a new master key
+    ///
+    /// First add the new key in front of the old one. This command then encrypts all data keys with the new key.
     RotateKey,
 }
 

@@ -48,7 +48,7 @@ pub enum TasksVerb {
         #[arg(value_parser = process_name::parse)]
         task: Name,
     },
-    /// Resume a paused schedule with its next instant
+    /// Resume a paused schedule. The task runs again at its next scheduled time
     Resume {
         /// The task
         #[arg(value_parser = process_name::parse)]

@@ -15,6 +15,7 @@ pub enum TokensVerb {
     /// Its role is on what --org, --app, --env, --previews, --namespace and --cluster name. Without them it is on your org
     /// and, in the first org, on the cluster.
     Create {
+        /// The name of the new token
         name: Name,
         /// The role: owner, admin, operator, developer, viewer or auditor
         #[arg(long)]
@@ -27,7 +28,7 @@ pub enum TokensVerb {
         /// Create a service principal, which can confirm the guarded actions that its scopes name
         #[arg(long)]
         service: bool,
-        /// A scope of the service principal, as in confirm:cluster.promote; can be repeated
+        /// A scope of the service principal, as in confirm:cluster.promote. Can be repeated
         #[arg(long, value_name = "SCOPE")]
         scope: Vec<String>,
     },
@@ -35,6 +36,7 @@ pub enum TokensVerb {
     ///
     /// The token's creator has seen its secret, so the token gets only roles that its creator could give.
     Grant {
+        /// The id of the token, as `holdfast tokens list` shows it
         #[arg(id = "token_id", value_name = "TOKEN")]
         token: TokenId,
         /// The role: owner, admin, operator, developer, viewer or auditor
@@ -46,6 +48,7 @@ pub enum TokensVerb {
     /// Revoke a token
     Revoke {
         // Not `token`: that is the global argument with the secret.
+        /// The id of the token, as `holdfast tokens list` shows it
         #[arg(id = "token_id", value_name = "TOKEN")]
         token: TokenId,
     },

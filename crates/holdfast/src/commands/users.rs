@@ -15,6 +15,7 @@ pub enum UsersVerb {
     /// Its role is on what --org, --app, --env, --namespace and --cluster name. Without them it is on your org and, in the
     /// first org, on the cluster.
     Create {
+        /// The name of the user
         name: Name,
         /// The role: owner, admin, operator, developer, viewer or auditor
         #[arg(long)]
@@ -30,6 +31,7 @@ pub enum UsersVerb {
     /// A password, link or token of the user ends if it was set by someone who could not give this role. The command says
     /// what has ended, and how the user logs in again.
     Grant {
+        /// The name of the user
         name: Name,
         /// The role: owner, admin, operator, developer, viewer or auditor
         #[arg(long)]
@@ -39,12 +41,14 @@ pub enum UsersVerb {
     },
     /// Take away a user's role on an org, an app, an environment, a namespace or the cluster
     Revoke {
+        /// The name of the user
         name: Name,
         #[command(flatten)]
         on: ScopeArgs,
     },
     /// Link a user to an identity of a login provider
     Link {
+        /// The name of the user
         name: Name,
         /// The issuer URL of the provider, exactly as the provider reports it
         #[arg(long, value_name = "URL")]
@@ -54,9 +58,13 @@ pub enum UsersVerb {
         subject: String,
     },
     /// Unlink a user from its login provider; the sessions opened through it and their tokens end
-    Unlink { name: Name },
+    Unlink {
+        /// The name of the user
+        name: Name,
+    },
     /// Change the role or password of a user; sessions and tokens of the old password end
     Set {
+        /// The name of the user
         name: Name,
         /// The new role: owner, admin, operator, developer, viewer or auditor
         #[arg(long)]
@@ -66,7 +74,10 @@ pub enum UsersVerb {
         password: bool,
     },
     /// Delete a user with its sessions and tokens
-    Delete { name: Name },
+    Delete {
+        /// The name of the user
+        name: Name,
+    },
     /// Change your own password; your sessions and tokens end. Both passwords are prompted for, or read as two lines
     /// from standard input
     Password,

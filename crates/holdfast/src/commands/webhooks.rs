@@ -13,10 +13,11 @@ pub enum WebhooksVerb {
     List,
     /// Create a webhook; its signing key is printed only once
     Create {
+        /// The name of the webhook
         name: Name,
         /// The URL that gets the messages
         url: String,
-        /// Only send events of this kind, as in change.published, or of this group, as in change; can be repeated
+        /// Only send events of this kind, as in change.published, or of this group, as in change. Can be repeated
         #[arg(long = "event", value_name = "KIND")]
         events: Vec<String>,
         /// Only send events of this namespace and those below it
@@ -24,15 +25,30 @@ pub enum WebhooksVerb {
         below: Option<NamespacePath>,
     },
     /// Delete a webhook
-    Delete { name: Name },
+    Delete {
+        /// The name of the webhook
+        name: Name,
+    },
     /// Replace the signing key; the new one is printed only once
-    Key { name: Name },
+    Key {
+        /// The name of the webhook
+        name: Name,
+    },
     /// Send a test message
-    Test { name: Name },
+    Test {
+        /// The name of the webhook
+        name: Name,
+    },
     /// List successful, pending and failed deliveries
-    Deliveries { name: Name },
+    Deliveries {
+        /// The name of the webhook
+        name: Name,
+    },
     /// Retry failed deliveries, and resume a suspended webhook
-    Retry { name: Name },
+    Retry {
+        /// The name of the webhook
+        name: Name,
+    },
 }
 
 /// Lists, creates, deletes, tries.

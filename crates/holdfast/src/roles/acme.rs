@@ -13,8 +13,8 @@ use std::{
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Certificate options")]
 pub struct AcmeArgs {
-    /// The ACME directory of the CA for the hosts of HTTP routes, or off; must be the same on every server. Ordering
-    /// a certificate accepts the CA's terms of service
+    /// The ACME directory of the CA for the hosts of HTTP routes, or off. It must be the same on every server. Ordering a
+    /// certificate accepts the CA's terms of service
     #[arg(long, env = "HOLDFAST_ACME_DIRECTORY", value_name = "URL", default_value = LETS_ENCRYPT)]
     pub acme_directory: String,
     /// The contact address of the account at the CA
@@ -34,13 +34,13 @@ pub struct AcmeArgs {
     #[arg(long, value_name = "PROGRAM")]
     pub acme_dns_command: Option<PathBuf>,
     /// A domain in which that program is run for the routes of everyone, not only for those that an operator of the
-    /// cluster has added; can be repeated
+    /// cluster has added. Can be repeated
     #[arg(long, value_name = "DOMAIN", value_delimiter = ',', value_parser = HostName::from_input)]
     pub acme_dns_allow: Vec<HostName>,
     /// The DNS server for resolving names, as in 192.0.2.53:53 [default: the resolver of the system]
     #[arg(long, value_name = "ADDRESS")]
     pub acme_resolver: Option<SocketAddr>,
-    /// An address that leads to the edges from outside, as behind NAT or a load balancer; can be repeated
+    /// An address that leads to the edges from outside, as behind NAT or a load balancer. Can be repeated
     #[arg(long, value_name = "IP", value_delimiter = ',')]
     pub public_address: Vec<IpAddr>,
 }

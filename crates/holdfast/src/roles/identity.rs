@@ -42,7 +42,7 @@ const AGENT_SERVERS_INTERVAL: DurationMs = DurationMs::from_secs(5);
 pub struct NodeArgs {
     #[command(flatten)]
     pub common: CommonArgs,
-    /// The secret that `holdfast nodes join-token` printed; needed at the first start
+    /// The secret that `holdfast nodes join-token` printed. It is needed at the first start
     #[arg(long, env = "HOLDFAST_JOIN_TOKEN", value_name = "SECRET", hide_env_values = true)]
     pub join_token: Option<String>,
     /// The file with the identity of the node [default: node.toml in the data directory]

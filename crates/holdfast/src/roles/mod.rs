@@ -33,15 +33,15 @@ use std::path::PathBuf;
 #[derive(Debug, Subcommand)]
 #[allow(clippy::large_enum_variant, reason = "there is one in a process")]
 pub enum Role {
-    /// Run server, agent and edge on this machine
+    /// Run all of Holdfast on this machine: the server, the agent and the edge
     Up(Box<up::UpArgs>),
-    /// Make this machine a node or a server of a cluster, and start its roles
+    /// Add this machine to a cluster, and start Holdfast on it
     Join(Box<join::JoinArgs>),
-    /// Run the control plane
+    /// Run only the server, which keeps the state and decides what runs where
     Server(server::ServerArgs),
-    /// Run the agent, which runs instances on this machine
+    /// Run only the agent, which runs instances on this machine
     Agent(agent::AgentArgs),
-    /// Run the edge, which routes connections to instances
+    /// Run only the edge, which routes connections to instances
     Edge(edge::EdgeArgs),
     /// Resolve names for the instances of an agent; started by the agent
     #[command(hide = true)]

@@ -39,19 +39,19 @@ pub struct ControlPlaneArgs {
     /// A TOML file with the OpenID providers that users can log in with
     #[arg(long, env = "HOLDFAST_PROVIDERS", value_name = "FILE")]
     pub providers: Option<PathBuf>,
-    /// A host name by which users reach the API and the web console. No route gets it, and the certificate names it; can
+    /// A host name by which users reach the API and the web console. No route gets it, and the certificate names it. Can
     /// be repeated, and must be the same on every server
     #[arg(long = "server-name", env = "HOLDFAST_SERVER_NAME", value_name = "HOST", value_delimiter = ',')]
     #[arg(value_parser = HostName::from_input)]
     pub server_names: Vec<HostName>,
     /// A host name that points at the edges, for the web console and the API with a certificate from ACME. Everyone who
-    /// reaches an edge then reaches the login. No route gets it; must be the same on every server
+    /// reaches an edge then reaches the login. No route gets it. It must be the same on every server
     #[arg(long, env = "HOLDFAST_CONSOLE_HOST", value_name = "HOST", value_parser = HostName::from_input)]
     pub console_host: Option<HostName>,
-    /// The ports that routes with a port of their own can use; must be the same on every server
+    /// The ports that routes with a port of their own can use. It must be the same on every server
     #[arg(long, value_name = "FIRST-LAST", default_value_t = limits::ROUTE_PORTS)]
     pub route_ports: PortRange,
-    /// How long a node may be silent before its instances are replaced; should be the same on every server
+    /// How long a node may be silent before its instances are replaced. It should be the same on every server
     #[arg(long, env = "HOLDFAST_NODE_LEASE", value_name = "DURATION", default_value_t = limits::NODE_LEASE)]
     #[arg(value_parser = node_lease)]
     pub node_lease: DurationMs,
@@ -93,7 +93,7 @@ fn node_lease(text: &str) -> Result<DurationMs, String> {
 /// Where a server gets its master key.
 #[derive(Clone, Debug, Default, Args)]
 pub struct MasterKeyArgs {
-    /// The file with the master key that encrypts secrets; must be the same on every server. Default: master.key in
+    /// The file with the master key that encrypts secrets. It must be the same on every server. Default: master.key in
     /// the data directory, created at the first start
     #[arg(long, env = "HOLDFAST_MASTER_KEY_FILE", value_name = "FILE")]
     #[arg(conflicts_with = "master_key_command")]
@@ -115,8 +115,8 @@ impl MasterKeyArgs {
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Egress options")]
 pub struct EgressArgs {
-    /// A network outside of the internet that webhooks, registries and login providers can be in, as in 10.1.0.0/16;
-    /// can be repeated
+    /// A network outside of the internet that webhooks, registries and login providers can be in, as in 10.1.0.0/16. Can
+    /// be repeated
     #[arg(long, env = "HOLDFAST_EGRESS_ALLOW", value_name = "NETWORK", value_delimiter = ',')]
     pub egress_allow: Vec<Network>,
     /// A TOML file with settings of registries: certificate authorities, mirrors, plain HTTP
@@ -157,16 +157,16 @@ pub struct InstancesArgs {
     /// machine does not use]
     #[arg(long, env = "HOLDFAST_INSTANCE_RANGE", value_name = "NETWORK")]
     pub instance_range: Option<Ipv4Net>,
-    /// The IPv6 address of an edge on another machine that may connect to the instances, unencrypted; can be repeated
+    /// The IPv6 address of an edge on another machine that may connect to the instances, unencrypted. Can be repeated
     #[arg(long = "edge", env = "HOLDFAST_EDGES", value_name = "ADDRESS", value_delimiter = ',')]
     pub edges: Vec<Ipv6Addr>,
-    /// A service of a node, a server or the cloud's metadata that instances may connect to, by TCP and UDP; can be
+    /// A service of a node, a server or the cloud's metadata that instances may connect to, by TCP and UDP. Can be
     /// repeated. All others are blocked
     #[arg(long = "allow-service", env = "HOLDFAST_ALLOW_SERVICE")]
     #[arg(value_name = "ADDRESS:PORT", value_delimiter = ',')]
     pub services: Vec<SocketAddr>,
     /// Send the logs of instances to syslog+tcp://HOST:PORT, syslog+tls://HOST:PORT, otlp+http://HOST:PORT or
-    /// otlp+https://HOST:PORT; can be repeated
+    /// otlp+https://HOST:PORT. Can be repeated
     #[arg(long, env = "HOLDFAST_LOGS_TO", value_name = "URL", value_delimiter = ',')]
     pub logs_to: Vec<holdfast_agent::Receiver>,
     /// The guest kernel and the other files of the package holdfast-microvm
@@ -190,7 +190,7 @@ pub struct InstancesArgs {
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Edge options")]
 pub struct PublicArgs {
-    /// An address at which clients reach this edge, as behind NAT or a load balancer; can be repeated [default: the
+    /// An address at which clients reach this edge, as behind NAT or a load balancer. Can be repeated [default: the
     /// addresses of this machine's default routes]
     #[arg(long, value_name = "IP", value_delimiter = ',')]
     pub public_address: Vec<IpAddr>,
@@ -214,12 +214,12 @@ pub struct RoutingArgs {
     #[arg(long, value_name = "IP", default_value = "0.0.0.0")]
     pub tcp_address: IpAddr,
     /// The address or network of a CDN or load balancer whose X-Forwarded-For, X-Forwarded-Proto and PROXY protocol
-    /// headers are believed; can be repeated. Instances and their hosts are never trusted
+    /// headers are believed. Can be repeated. Instances and their hosts are never trusted
     #[arg(long, env = "HOLDFAST_TRUSTED_PROXIES", value_name = "NETWORK", value_delimiter = ',')]
     #[arg(value_parser = address_or_network)]
     pub trusted_proxies: Vec<IpPrefix>,
-    /// The port of a TCP route at which trusted proxies send a PROXY protocol header; can be repeated. At the ports
-    /// for TLS and HTTP the header is recognized without this
+    /// The port of a TCP route at which trusted proxies send a PROXY protocol header. Can be repeated. At the ports for
+    /// TLS and HTTP the header is recognized without this
     #[arg(long, value_name = "PORT", value_delimiter = ',', requires = "trusted_proxies")]
     pub proxy_protocol_ports: Vec<u16>,
     /// The address that serves the metrics of the edge

@@ -35,11 +35,11 @@ pub enum ClusterVerb {
     Fence(args::FenceArgs),
     /// Remove a server permanently
     Remove(ServerArgs),
-    /// Give a PostgreSQL database that went back the entries of a server's copy
+    /// Restore the entries that a PostgreSQL database has lost from a server's copy
     ///
-    /// After a failover to an asynchronous standby or a restore, the database lacks acknowledged entries, and the
-    /// servers stop writing. Name the server with the highest event in `holdfast cluster status`. To keep the older
-    /// state instead, stop the servers and run `holdfast cluster recover --log URL`.
+    /// After a failover to an asynchronous standby or a restore, the database lacks acknowledged entries, and the servers
+    /// stop writing. Name the server with the highest event in `holdfast cluster status`. To keep the older state
+    /// instead, stop the servers and run `holdfast cluster recover --log URL`.
     RestoreTail(ServerArgs),
     /// Take a snapshot on the server
     Snapshot,

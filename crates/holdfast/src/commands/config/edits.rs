@@ -40,7 +40,7 @@ pub struct EditsArgs {
     /// The description of the values
     #[arg(long, value_name = "TEXT")]
     pub description: Option<String>,
-    /// A tag of the values; can be repeated
+    /// A tag of the values. Can be repeated
     #[arg(long, value_name = "NAME")]
     pub tag: Vec<Name>,
     /// Only write if the key has this version, 0 for no value; with several keys KEY=N for each

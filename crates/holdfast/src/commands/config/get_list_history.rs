@@ -38,7 +38,7 @@ pub struct GetArgs {
     /// Print this text if the key has no value
     #[arg(long, value_name = "TEXT")]
     pub default: Option<String>,
-    /// Print the text of a secret; needs a token with the scope secrets:reveal, and is logged
+    /// Print the text of a secret. This needs a token with the scope secrets:reveal, and is logged
     #[arg(long, conflicts_with_all = ["number", "event", "client", "default"])]
     pub reveal: bool,
 }

@@ -110,7 +110,7 @@ pub enum ConfigVerb {
     Rollout(rollout::RolloutVerb),
     /// List the clients of a namespace with their release and health
     Clients {
-        /// The namespace; includes clients of namespaces that inherit from it
+        /// The namespace. This includes clients of namespaces that inherit from it
         namespace: NamespacePath,
     },
     /// Publish a change without approval; this is logged with the reason
@@ -143,7 +143,7 @@ pub enum ConfigVerb {
     },
     /// Show or set the JSON Schema of a namespace
     Schema(schema::SchemaArgs),
-    /// Print the values and then each change; keeps working without servers
+    /// Print the values and then each change. This keeps working without servers
     Watch(subscription::FollowArgs),
     /// Keep a file up to date, from a template or in a format, and notify its reader
     Render(render::RenderArgs),

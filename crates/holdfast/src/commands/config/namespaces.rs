@@ -58,25 +58,25 @@ pub struct SettingsArgs {
     /// The description
     #[arg(long, value_name = "TEXT")]
     pub description: Option<String>,
-    /// Allow writes without a reviewed change: yes or no
+    /// Whether values can be written without a reviewed change
     #[arg(long, value_name = "YES", value_parser = clap::builder::BoolishValueParser::new())]
     pub direct: Option<bool>,
     /// The number of approvals that a change needs
     #[arg(long, value_name = "N")]
     pub approvals: Option<u8>,
-    /// Forbid authors to approve their own changes: yes or no
+    /// Whether authors are forbidden to approve their own changes
     #[arg(long, value_name = "YES", value_parser = clap::builder::BoolishValueParser::new())]
     pub four_eyes: Option<bool>,
-    /// A user who can approve and publish; can be repeated. Others can not, except those with a --reviewer-role
+    /// A user who can approve and publish. Can be repeated. Others cannot, except those with a --reviewer-role
     #[arg(long, value_name = "NAME")]
     pub reviewer: Vec<Name>,
-    /// A role that can approve and publish; can be repeated
+    /// A role that can approve and publish. Can be repeated
     #[arg(long, value_name = "ROLE")]
     pub reviewer_role: Vec<TokenRole>,
-    /// A user who can write values and draft changes; can be repeated. Others can not, except those with a --writer-role
+    /// A user who can write values and draft changes. Can be repeated. Others cannot, except those with a --writer-role
     #[arg(long, value_name = "NAME")]
     pub writer: Vec<Name>,
-    /// A role that can write values and draft changes; can be repeated
+    /// A role that can write values and draft changes. Can be repeated
     #[arg(long, value_name = "ROLE")]
     pub writer_role: Vec<TokenRole>,
     /// The maximum number of values

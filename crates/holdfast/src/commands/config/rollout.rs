@@ -15,9 +15,13 @@ use holdfast_types::{DurationMs, NamespacePath, Stages};
 #[derive(Debug, Subcommand)]
 pub enum RolloutVerb {
     /// Show the rollout of a namespace, its stages, and the clients of each
-    Show { namespace: NamespacePath },
+    Show {
+        /// The namespace, as in shop/prod
+        namespace: NamespacePath,
+    },
     /// Advance a rollout to the next stage; after the last one to all clients
     Promote {
+        /// The namespace, as in shop/prod
         namespace: NamespacePath,
         /// Skip the remaining stages
         #[arg(long)]
@@ -25,15 +29,20 @@ pub enum RolloutVerb {
     },
     /// Pause a rollout
     Pause {
+        /// The namespace, as in shop/prod
         namespace: NamespacePath,
         /// The reason
         #[arg(long, value_name = "TEXT")]
         reason: String,
     },
     /// Resume a paused rollout
-    Resume { namespace: NamespacePath },
+    Resume {
+        /// The namespace, as in shop/prod
+        namespace: NamespacePath,
+    },
     /// Abort a rollout: all clients get the previous release again
     Abort {
+        /// The namespace, as in shop/prod
         namespace: NamespacePath,
         /// The reason, for the history
         #[arg(long, value_name = "TEXT", default_value = "")]
@@ -41,6 +50,7 @@ pub enum RolloutVerb {
     },
     /// Show or set the default stages of a namespace
     Stages {
+        /// The namespace, as in shop/prod
         namespace: NamespacePath,
         /// The stages, as in 'canary-1;10%:10m;50%:30m'; '' for all clients at once
         stages: Option<Stages>,

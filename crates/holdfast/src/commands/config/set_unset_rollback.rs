@@ -26,7 +26,7 @@ pub struct SetArgs {
     pub namespace: NamespacePath,
     #[command(flatten)]
     pub edits: EditsArgs,
-    /// Only write if another key has this version, 0 for no value; can be repeated
+    /// Only write if another key has this version, 0 for no value. Can be repeated
     #[arg(long, value_name = "KEY=N", value_parser = edits::condition)]
     pub only_if: Vec<ConditionBody>,
     /// A note for the history

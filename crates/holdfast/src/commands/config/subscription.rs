@@ -36,8 +36,8 @@ pub struct FollowArgs {
     /// A JSON, YAML or TOML file with values for the first start, if there is neither a local copy nor a server
     #[arg(long, value_name = "FILE")]
     pub bootstrap: Option<PathBuf>,
-    /// The id of this client in rollouts; must be the same after each start [default: the host name, for one client of a
-    /// namespace per machine]
+    /// The id of this client in rollouts. It must be the same after each start [default: the host name, for one client of
+    /// a namespace per machine]
     #[arg(long, value_name = "NAME")]
     pub client_id: Option<ClientId>,
     /// Warn if no server has confirmed the values for this time

@@ -31,7 +31,7 @@ pub struct ShellArgs {
     /// The instance, as `holdfast ps` lists it [default: a ready one]
     #[arg(long, value_name = "ID")]
     instance: Option<InstanceId>,
-    /// Use pipes, although there is a terminal
+    /// Do not give the command a terminal
     #[arg(long, short = 'T')]
     no_tty: bool,
 }
@@ -53,7 +53,7 @@ pub struct RunArgs {
     /// Print the id of the run and return; its output goes to its log
     #[arg(long, short)]
     pub detach: bool,
-    /// Use pipes, although there is a terminal
+    /// Do not give the command a terminal
     #[arg(long, short = 'T', conflicts_with = "detach")]
     no_tty: bool,
     /// Stop the process, and give its volumes to the command. The process starts again when the command has ended

@@ -25,7 +25,8 @@ pub struct PortForwardArgs {
     /// The process
     #[arg(value_parser = crate::commands::process_name::parse)]
     process: Name,
-    /// The port in the instance; before it another one for this machine, or 0 for any
+    /// The port in the instance. To use another port on this machine, write that first, as in 15432:5432. A local port of
+    /// 0 picks a free one
     #[arg(value_name = "[LOCAL:]REMOTE", value_parser = ports)]
     ports: (u16, u16),
     /// The instance, as `holdfast ps` lists it [default: a ready one]

@@ -38,7 +38,7 @@ const ASIDE: &str = "unused-";
 // Subcommands of `backups`. A doc comment here would replace the help of that command.
 #[derive(Debug, Subcommand)]
 pub enum RecoveryVerb {
-    /// List the clusters and volumes in a store; needs no server
+    /// List the clusters and volumes in a store. This needs no server
     List(StoreArgs),
     /// Bring a lost cluster back on this machine, with its secrets, pushed images and volumes
     Recover(RecoverArgs),

@@ -24,7 +24,7 @@ pub struct RepairBackupsArgs {
     pub to: String,
     #[command(flatten)]
     pub key: KeyArgs,
-    /// The cluster that keeps the destination; needed if the key decrypts backups of several clusters
+    /// The cluster that keeps the destination. It is needed if the key decrypts backups of several clusters
     #[arg(long, value_name = "CLUSTER")]
     pub owner: Option<String>,
     #[command(flatten)]

@@ -35,8 +35,12 @@ pub enum VolumesVerb {
     },
     /// Show a volume with its snapshots and backups
     Show(VolumeArg),
-    /// Create an empty volume, also for an app that is not deployed yet; those in a manifest are created by its first deploy
+    /// Create an empty volume
+    ///
+    /// The app need not be deployed yet. You do not need this command for a volume in a manifest, because the first
+    /// deploy creates that volume.
     Create {
+        /// The name of the new volume
         name: Name,
         /// Its size, as in 10Gi
         #[arg(long)]
@@ -76,9 +80,9 @@ pub enum VolumesVerb {
     },
     /// Make a backup now
     Backup(VolumeArg),
-    /// Restore the newest backup aside and check it
+    /// Test the newest backup by restoring it to a temporary copy
     Verify(VolumeArg),
-    /// Replace a volume with a snapshot or a backup; the old copy is kept and fenced
+    /// Replace a volume with a snapshot or a backup. The old copy is kept, but can no longer be written
     Restore(restore::RestoreArgs),
     /// Copy files into a volume that is not in use
     CopyIn(copy::CopyIn),
@@ -88,7 +92,7 @@ pub enum VolumesVerb {
     Delete {
         #[command(flatten)]
         volume: VolumeArg,
-        /// Delete it although it has no proven backup
+        /// Delete the volume even if none of its backups has passed a test restore
         #[arg(long)]
         force: bool,
         #[command(flatten)]

@@ -18,7 +18,7 @@ pub struct RestoreArgs {
     /// Restore this snapshot
     #[arg(long, value_name = "NUMBER", conflicts_with_all = ["backup", "repository"])]
     snapshot: Option<u32>,
-    /// Restore this backup, or `latest` [default: the last proven one]
+    /// Restore this backup, or `latest` [default: the last one that passed a test restore]
     #[arg(long, value_name = "ID")]
     backup: Option<String>,
     /// Restore from a repository that this cluster has no record of
@@ -30,7 +30,7 @@ pub struct RestoreArgs {
     /// The node of the new volume [default: that of the old one]
     #[arg(long, value_name = "NODE")]
     to: Option<String>,
-    /// The size of the new volume; needed if no volume has this name yet
+    /// The size of the new volume. It is needed if no volume has this name yet
     #[arg(long)]
     size: Option<ByteSize>,
     #[command(flatten)]

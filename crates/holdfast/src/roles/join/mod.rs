@@ -62,7 +62,7 @@ pub struct JoinArgs {
     /// What this machine runs: server, agent, edge [default: agent,edge, and server if the token is for one]
     #[arg(long, value_name = "ROLES", value_delimiter = ',', value_parser = parse_role)]
     pub roles: Vec<MachineRole>,
-    /// A label for placement, as in disk=ssd; can be repeated
+    /// A label for placement, as in disk=ssd. Can be repeated
     #[arg(long = "label", value_name = "NAME=VALUE", value_delimiter = ',', value_parser = holdfast_types::parse_label)]
     pub labels: Vec<(Name, LabelValue)>,
     /// The zone of this machine: instances are spread over zones
