@@ -238,6 +238,23 @@ fn command_ends_with_its_client_server_or_agent() {
 }
 
 #[test]
+fn shell_completes_apps_environments_and_processes() {
+    let fixture = Fixture::start();
+    for (line, expected) in [
+        ("-- holdfast status --app s", "shop\n"),
+        ("-- holdfast status --app shop --env p", "prod\n"),
+        ("-- holdfast exec --app shop w", "web\n"),
+        ("-- holdfast scale --app shop w", "web=\n"),
+    ] {
+        let words: Vec<&str> = line.split(' ').collect();
+        // On a busy machine the server can miss the second that completion waits.
+        wait_until("the name", || {
+            run(fixture.command(&words).env("HOLDFAST_COMPLETE", "fish")).stdout == expected
+        });
+    }
+}
+
+#[test]
 fn port_forward_reaches_localhost_and_passes_half_close() {
     assert_ports_are_forwarded(&Fixture::start());
 }

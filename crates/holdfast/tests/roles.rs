@@ -220,3 +220,15 @@ fn exposed_server_serves_tls_pinned_by_fingerprint() {
     let node = fs::read_to_string(dir.join("edge/node.toml")).expect("saved");
     assert!(node.contains(&pinned), "{node}");
 }
+
+#[test]
+fn completion_is_silent_when_no_server_answers() {
+    let dir = temp_dir();
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let server = format!("http://{}", silent.local_addr().expect("an address"));
+    let complete = |line: &str| run(command(dir.path(), line).env("HOLDFAST_COMPLETE", "fish"));
+    let output = complete(&format!("-- holdfast --server {server} status --app s"));
+    assert_eq!((output.code, output.stdout.as_str(), output.stderr.as_str()), (0, "", ""));
+    assert!(complete("-- holdfast doct").stdout.starts_with("doctor\t"));
+    assert!(cli(dir.path(), "completion fish").stdout.contains("HOLDFAST_COMPLETE=fish"));
+}
