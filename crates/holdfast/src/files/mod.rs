@@ -6,8 +6,14 @@ pub mod replace;
 use holdfast_rt::RealDisk;
 use std::{
     io::{self, Read},
-    path::Path,
+    path::{Path, PathBuf},
 };
+
+/// The directory with this name in the user's cache. It may not exist yet.
+pub fn cache_dir(name: &str) -> Option<PathBuf> {
+    let base = std::env::var_os("XDG_CACHE_HOME").filter(|dir| !dir.is_empty()).map(PathBuf::from);
+    Some(base.or_else(|| Some(std::env::home_dir()?.join(".cache")))?.join("holdfast").join(name))
+}
 
 /// Reads at most `max` bytes.
 ///

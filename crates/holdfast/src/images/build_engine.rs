@@ -3,16 +3,19 @@
 //! The manifest may come from a stranger's repository. So a builder gets copies of the context and the Dockerfile, and
 //! what it would pass to a build by itself is turned off.
 
-use super::{base_images, build_context, build_inputs::Inputs, push::Target};
+use super::{base_images, build_context, build_inputs::Inputs, build_output, push::Target};
 use crate::{
     consent::{Consent, OWN_VARIABLES, Thing},
     failure::Failure,
+    output::{self, Form},
 };
 use holdfast_api::Code;
+use holdfast_types::DurationMs;
 use std::{
     io::Write as _,
     path::PathBuf,
     process::{Command, Stdio},
+    time::Instant,
 };
 
 /// The variable that chooses an engine.
@@ -23,6 +26,8 @@ const REGISTRIES: &str = "CONTAINERS_REGISTRIES_CONF";
 const ENGINES: [Engine; 3] = [Engine("docker"), Engine("podman"), Engine::BUILDAH];
 /// Lines of a tool's output that an error repeats.
 const ERROR_LINES: usize = 20;
+/// What to do after a builder has failed.
+const AFTER_FAILURE: &str = "correct what its output says; nothing was deployed";
 /// The variables that builders pass to a build by themselves, in upper and in lower case. They often hold a password.
 const PROXY_VARIABLES: [&str; 5] = ["HTTP_PROXY", "HTTPS_PROXY", "FTP_PROXY", "ALL_PROXY", "NO_PROXY"];
 /// The ways in which `FROM` makes Podman and Buildah read an image from a path of this machine, or from Docker.
@@ -85,15 +90,39 @@ impl Engine {
         self.finish(Command::new(self.0).args(arguments), arguments[0])
     }
 
+    fn cannot_run(self, error: &std::io::Error) -> Failure {
+        failed(format!("cannot run {}: {error}", self.0), "check that it is installed")
+    }
+
+    /// Runs the command of a build, and shows as much of its output as the user wants.
+    fn run_build(self, mut command: Command, form: Form, name: &str) -> Result<(), Failure> {
+        if !form.is_text() {
+            return self.finish(&mut command, "build").map(drop);
+        }
+        let started = Instant::now();
+        let heading = format!("Building {name} with {}", self.0);
+        remove_own_variables(&mut command);
+        if output::is_verbose() || !output::is_interactive() {
+            output::note(&heading);
+        }
+        let status = if output::is_verbose() {
+            command.stdin(Stdio::null()).stdout(std::io::stderr()).status()
+        } else {
+            build_output::follow(command, &heading)
+        };
+        let status = status.map_err(|error| self.cannot_run(&error))?;
+        if !status.success() {
+            let what = format!("{name} could not be built: {} build ended with {status}", self.0);
+            return Err(failed(what, AFTER_FAILURE));
+        }
+        let took = DurationMs::from_ms(started.elapsed().as_millis() as u64);
+        output::note(&format!("Built {name} in {}", output::span(took)));
+        Ok(())
+    }
+
     fn finish(self, command: &mut Command, verb: &str) -> Result<Vec<u8>, Failure> {
-        let own = std::env::vars_os()
-            .map(|(name, _)| name)
-            .filter(|name| name.to_string_lossy().starts_with(OWN_VARIABLES));
-        own.for_each(|name| _ = command.env_remove(name));
-        let output = command.stdin(Stdio::null()).output();
-        let output = output.map_err(|error| {
-            failed(format!("cannot run {}: {error}", self.0), "check that it is installed")
-        })?;
+        remove_own_variables(command);
+        let output = command.stdin(Stdio::null()).output().map_err(|error| self.cannot_run(&error))?;
         if output.status.success() {
             return Ok(output.stdout);
         }
@@ -102,7 +131,7 @@ impl Engine {
         let last = text.lines().skip(text.lines().count().saturating_sub(ERROR_LINES));
         let what = last
             .fold(format!("{} {verb} ended with {}", self.0, output.status), |all, line| all + "\n" + line);
-        Err(failed(what, "correct what its output says; nothing was deployed"))
+        Err(failed(what, AFTER_FAILURE))
     }
 
     /// Notes the images of a Dockerfile that were built on this machine, and so need consent.
@@ -195,16 +224,26 @@ impl Engine {
             failed(what, "name what the build does not need in .dockerignore, or set TMPDIR for more room")
         })?;
         command.arg("--file").arg(dockerfile).arg(&copy);
-        form.note(&crate::output::plain(&format!(
-            "building {} for {} with {}",
-            context.display(),
-            target.platform,
-            self.0
-        )));
-        if form.is_text() {
-            command.stdout(std::io::stderr()).stderr(Stdio::inherit());
+        if output::is_verbose() {
+            form.note(&format!(
+                "The context is {}, and the platform is {}",
+                context.display(),
+                target.platform
+            ));
         }
-        self.finish(&mut command, "build").map(|_| name).map_err(|failure| with_proxy_hint(failure, consent))
+        let folder = context.file_name().unwrap_or(context.as_os_str()).to_string_lossy();
+        self.run_build(command, form, &folder)
+            .map(|()| name)
+            .map_err(|failure| with_proxy_hint(failure, consent))
+    }
+}
+
+/// Keeps Holdfast's own variables, such as the token, from an engine.
+fn remove_own_variables(command: &mut Command) {
+    for (name, _) in std::env::vars_os() {
+        if name.to_string_lossy().starts_with(OWN_VARIABLES) {
+            command.env_remove(name);
+        }
     }
 }
 

@@ -182,8 +182,7 @@ fn remember(diff_id: &Digest, descriptor: &Descriptor) {
 }
 
 fn cache() -> Option<PathBuf> {
-    let base = std::env::var_os("XDG_CACHE_HOME").filter(|dir| !dir.is_empty()).map(PathBuf::from);
-    Some(base.or_else(|| Some(std::env::home_dir()?.join(".cache")))?.join("holdfast/layers"))
+    crate::files::cache_dir("layers")
 }
 
 /// A private temporary directory. `/tmp` is often too small for images.

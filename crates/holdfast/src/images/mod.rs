@@ -11,6 +11,7 @@ mod base_images;
 mod build_context;
 mod build_engine;
 mod build_inputs;
+mod build_output;
 mod folder_layers;
 mod layers;
 mod push;

@@ -1,7 +1,11 @@
 //! Uploads the blobs that the cluster lacks, then the manifest. An upload that is cut goes on where it ended, also in a
 //! later command.
 
-use crate::{context::Context, failure::Failure, output::Progress};
+use crate::{
+    context::Context,
+    failure::Failure,
+    output::{self, Progress},
+};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use holdfast_api::{ClientError, Code, UPLOAD_STALL};
 use holdfast_oci::{Descriptor, Platform, digest_of};
@@ -90,7 +94,7 @@ impl Target<'_> {
         progress.clear();
         pushed?;
         if total > 0 {
-            self.context.form.note(&format!("sent image {}: {} were new", &digest.hex()[..12], size(total)));
+            self.context.form.note(&format!("Sent image {} ({} were new)", output::id(&digest), size(total)));
         }
         Ok(digest)
     }
