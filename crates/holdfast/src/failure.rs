@@ -188,7 +188,7 @@ impl Failure {
 }
 
 /// The line that names the documentation of a code.
-fn page(code: Code) -> String {
+pub fn page(code: Code) -> String {
     format!("\n  see: holdfast help {code}")
 }
 

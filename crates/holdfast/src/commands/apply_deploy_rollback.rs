@@ -1,8 +1,9 @@
 //! `apply`, `deploy` and `rollback`: show the difference, ask, send, wait, print the receipt
 
 use super::{
+    compose_notes::Notes,
     consent::{AllowArgs, settle, settle_loaded},
-    data_questions,
+    data_questions, deploy_result,
     init_from_compose::{self, PortConsent, Secrets},
     preview_manifest,
     registries::with_import,
@@ -23,7 +24,7 @@ use crate::{
 use clap::Args;
 use holdfast_api::{
     ApplyRequest, ClientError, Code, DeployRequest, DeployRow, Difference, PlanAnswer, ReleaseRow,
-    RollbackPlan, RollbackQuery, RollbackRequest, SecretText, routes,
+    RollbackPlan, RollbackQuery, RollbackRequest, SecretText, routes, short_plan,
 };
 use holdfast_types::manifest::{DeployPolicy, Image, Manifest, Process, SCHEMA};
 use holdfast_types::{ByteSize, DurationMs, EventId, Name, SecretKey, plan::PinnedImage};
@@ -33,6 +34,9 @@ use std::{
     path::{Path, PathBuf},
     rc::Rc,
 };
+
+/// A longer subject in a plan does not push the details of the others to the right.
+const SUBJECT_WIDTH_MAX: usize = 32;
 
 #[derive(Debug, Args)]
 pub struct ApplyArgs {
@@ -108,12 +112,12 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
     let is_named_by_folder =
         init_from_compose::is_named_by_folder(&args.file, &args.compose, global, &grants)?;
     let naming = if is_named_by_folder { Naming::ByFolder } else { Naming::Explicit };
-    let (loaded, mut secrets) = match translated {
+    let (loaded, mut secrets, notes) = match translated {
         Some(translated) => translated,
         None => {
             let consent = Rc::new(Consent::new(files::parent(file), &grants));
             let loaded = manifest::read(file, target, &consent).map_err(Failure::from);
-            (settle_loaded(context, &consent, loaded)?, Secrets::new())
+            (settle_loaded(context, &consent, loaded)?, Secrets::new(), Notes::default())
         }
     };
     for name in args.secret {
@@ -150,7 +154,11 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
             failure.with_hint(format!("to send the image from this machine, the same command with {flags}"))
         }
         _ => failure,
-    })
+    })?;
+    if !args.plan && context.form.is_text() {
+        notes.remember();
+    }
+    Ok(())
 }
 
 /// Whether the apply follows after the difference.
@@ -189,20 +197,25 @@ async fn apply_manifest(
         context.advised(Some(&env.app), with_import(failure, image))
     })?;
     // With JSON standard error has only problems; `--plan` includes the warnings.
-    for warning in plan.warnings.iter().filter(|_| context.form.is_text()) {
-        output::note(&context.advice_about(Some(&env.app), &format!("warning: {warning}")));
-    }
+    let warn = || {
+        for warning in &plan.warnings {
+            context.form.note(&context.advice_about(Some(&env.app), &format!("warning: {warning}")));
+        }
+    };
     if let ApplyMode::PlanOnly = mode {
         context.form.print(&plan, || difference(&env, &plan.changes, output::line));
+        warn();
         return Ok(());
     }
     // A named request is always sent, so that the log has its outcome.
     if plan.changes.is_empty() && !context.names_request() {
+        warn();
         return nothing_to_do(context, &env, &plan).await;
     }
     if context.form.is_text() {
         difference(&env, &plan.changes, output::note);
     }
+    warn();
     if let ApplyMode::Apply(yes, naming) = mode
         && !plan.changes.is_empty()
     {
@@ -217,7 +230,7 @@ async fn apply_manifest(
             data_questions::confirm_uncovered(yes, uncovered)?;
             request.allow_ephemeral.extend(uncovered.has_data.then(|| uncovered.path.clone()));
         }
-        confirm(yes, &format!("apply to {env}?"))?;
+        confirm(yes, &format!("Deploy {env}?"))?;
     }
     // Deploy the digests that were shown, even if a tag has moved.
     request.digest = Some(plan.image.digest);
@@ -230,7 +243,9 @@ async fn apply_manifest(
 async fn nothing_to_do(context: &Context, env: &EnvironmentName, plan: &PlanAnswer) -> Result<(), Failure> {
     let followed = plan.rolling.filter(|_| context.wait);
     let Some(deploy) = followed else {
-        let under_way = plan.rolling.map(|deploy| format!("; it rolls out: {}", env.wait_deploy(deploy)));
+        let under_way = plan
+            .rolling
+            .map(|deploy| format!(". A deploy is in progress; follow it with: {}", env.wait_deploy(deploy)));
         let serving = urls::read(context, env).await;
         match context.form {
             Form::Json => output::outcome_json(&WithUrls { result: plan, serving: &serving }),
@@ -239,14 +254,20 @@ async fn nothing_to_do(context: &Context, env: &EnvironmentName, plan: &PlanAnsw
         urls::print(context, &serving);
         return Ok(());
     };
-    let name = if context.is_live { "the deploy".to_owned() } else { format!("deploy {deploy}") };
+    let name = if output::is_verbose() { format!("deploy {deploy}") } else { "the deploy".to_owned() };
     context.form.note(&format!("{env}: no changes; following {name}, which is in progress"));
     let row = write_progress::deploy_to_end(context, env, deploy, EventId::ZERO).await;
     let row = row.map_err(|ended| ended.of_read(&env.wait_deploy(deploy)))?;
-    let failure = write_progress::deploy_failure(&row);
+    let failure = deploy_result::failure(context, env, &row).await;
     let serving = if failure.is_none() { urls::read(context, env).await } else { Serving::default() };
     let result = WithUrls { result: Followed { plan, deploy: &row }, serving: &serving };
-    context.form.result(&result, || format!("{name}  {}", row.state));
+    match context.form {
+        Form::Json => output::outcome_json(&result),
+        Form::Text if serving.is_idle() => {
+            deploy_result::print_followed(&row, &deploy_result::succeeded(&row))
+        }
+        Form::Text => deploy_result::print_followed(&row, &deploy_result::live(&row, None)),
+    }
     urls::print(context, &serving);
     failure.map_or(Ok(()), |failure| Err(context.advised(Some(&env.app), failure)))
 }
@@ -259,12 +280,17 @@ struct Followed<'a> {
     deploy: &'a DeployRow,
 }
 
+/// Prints the short plan or, with `--verbose`, every field.
 fn difference(env: &EnvironmentName, changes: &[Difference], print: fn(&str)) {
     if changes.is_empty() {
         print(&format!("{env}: no changes"));
         return;
     }
-    print(&format!("{env}:"));
+    print(&env.to_string());
+    if !output::is_verbose() {
+        short_lines(changes).iter().for_each(|line| print(line));
+        return;
+    }
     for change in changes {
         let path = &change.path;
         print(&output::plain(&match (&change.before, &change.after) {
@@ -274,6 +300,20 @@ fn difference(env: &EnvironmentName, changes: &[Difference], print: fn(&str)) {
             (None, None) => format!("    {path}"),
         }));
     }
+}
+
+/// The short plan, with the details in one column.
+fn short_lines(changes: &[Difference]) -> Vec<String> {
+    let groups = short_plan(changes);
+    let widths = groups.iter().map(|group| group.subject.len());
+    let width = widths.filter(|width| *width <= SUBJECT_WIDTH_MAX).max().unwrap_or_default();
+    let mut lines = Vec::new();
+    for group in &groups {
+        let first = group.details.first().map_or("", String::as_str);
+        lines.push(format!("  {} {:width$}  {first}", group.mark, group.subject).trim_end().to_owned());
+        lines.extend(group.details.iter().skip(1).map(|detail| format!("    {:width$}  {detail}", "")));
+    }
+    lines
 }
 
 /// Asks for the number of a port that another program uses; scripts pass `--take-port`.
@@ -314,7 +354,10 @@ pub async fn deploy(context: &Context, args: DeployArgs) -> Result<(), Failure> 
     if context.form.is_text() {
         let own = args.process.as_ref().and_then(|name| before.images.get(name));
         let change = Difference {
-            path: args.process.as_ref().map_or("image.ref".to_owned(), |name| format!("image of {name}")),
+            path: args
+                .process
+                .as_ref()
+                .map_or("image.ref".to_owned(), |name| format!("processes.{name}.image")),
             before: Some(own.unwrap_or(&before.image).reference.clone()),
             after: Some(image.clone()),
         };
@@ -322,7 +365,7 @@ pub async fn deploy(context: &Context, args: DeployArgs) -> Result<(), Failure> 
         let left = args.process.as_ref().and_then(|name| left_behind(&before.images, name));
         left.into_iter().for_each(|warning| output::note(&context.advice(&warning)));
     }
-    confirm(args.yes, &format!("deploy to {env}?"))?;
+    confirm(args.yes, &format!("Deploy {env}?"))?;
     let request = DeployRequest { image, process: args.process };
     let done = context.write(routes::DEPLOY, &env.names(), &request).await;
     let done = done.map_err(|failure| with_import(failure, &request.image))?;
@@ -417,7 +460,7 @@ pub async fn rollback(context: &Context, args: RollbackArgs) -> Result<(), Failu
         let to = plan.as_ref().map(|plan| format!("release {}", plan.release.number));
         confirm(
             yes,
-            &format!("roll {env} back to {}?", to.as_deref().unwrap_or("the last release that worked")),
+            &format!("Roll {env} back to {}?", to.as_deref().unwrap_or("the last release that worked")),
         )?;
     }
     // Deploy the release that was shown. A named request must have the same body when it is repeated.
@@ -430,12 +473,13 @@ pub async fn rollback(context: &Context, args: RollbackArgs) -> Result<(), Failu
 fn show_rollback(context: &Context, env: &EnvironmentName, plan: &RollbackPlan) {
     let RollbackPlan { release, changes, warnings, .. } = plan;
     let ReleaseRow { number, created, author, failure, .. } = release;
-    output::note(&output::plain(&format!("release {number}, created {created} by {author}")));
+    let age = output::ago(*created, context.client.time());
+    output::note(&format!("Release {number} was created {age} ago by {author}."));
+    difference(env, changes, output::note);
     let failed = failure.iter().map(|failure| format!("a deploy of release {number} has failed: {failure}"));
     for warning in failed.chain(warnings.iter().cloned()) {
-        output::note(&output::plain(&context.advice(&format!("warning: {warning}"))));
+        output::note(&context.advice(&format!("warning: {warning}")));
     }
-    difference(env, changes, output::note);
 }
 
 #[cfg(test)]

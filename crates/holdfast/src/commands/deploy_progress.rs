@@ -5,10 +5,10 @@
 
 use crate::context::EnvironmentName;
 use holdfast_api::{
-    Client, DeployRow, DeployState, DeployStep, InstanceRow, InstanceState, ProcessStatus, RunState, routes,
+    Client, DeployRow, DeployStep, InstanceRow, InstanceState, ProcessStatus, RunState, routes,
 };
 use holdfast_types::{
-    DurationMs,
+    DurationMs, SecretKey,
     wait::{DeployWait, ProcessWait, TaskWait},
 };
 use std::{collections::BTreeMap, fmt};
@@ -59,17 +59,6 @@ impl Table {
         }
     }
 
-    /// Whether the lines make a step of a deploy needless.
-    pub const fn covers(step: &DeployStep) -> bool {
-        !matches!(
-            step,
-            DeployStep::Failures { .. }
-                | DeployStep::HandedOver { .. }
-                | DeployStep::SetSecrets { .. }
-                | DeployStep::GivenUp { .. }
-        )
-    }
-
     /// The lines while a deploy runs. Those that are done come last, because a low window cuts the end off.
     pub fn lines(&self, deploy: &DeployRow, waited: &str) -> Vec<String> {
         let mut states = self.states(deploy);
@@ -78,16 +67,7 @@ impl Table {
         let reason =
             deploy.reason.as_deref().filter(|_| states.iter().all(|(_, state)| *state == Activity::Done));
         let reason = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
-        [format!("{} {waited}{reason}", deploy.state)].into_iter().chain(aligned(&states)).collect()
-    }
-
-    /// The lines that stay when a deploy has ended. A failure has a message of its own.
-    pub fn summary(&self, deploy: &DeployRow) -> Vec<String> {
-        if deploy.state != DeployState::Succeeded {
-            return Vec::new();
-        }
-        let states = self.states(deploy).into_iter().map(|(name, _)| (name, Activity::Done));
-        aligned(&states.collect::<Vec<_>>())
+        [format!("{}{reason}", heading(deploy, waited))].into_iter().chain(aligned(&states)).collect()
     }
 
     /// Tasks and processes with their states.
@@ -153,6 +133,30 @@ impl Table {
     }
 }
 
+/// The first line of the progress.
+pub fn heading(deploy: &DeployRow, waited: &str) -> String {
+    let DeployRow { release, failures, attempts, .. } = deploy;
+    let failed =
+        if *failures > 0 { format!(", {failures} of {attempts} attempts failed") } else { String::new() };
+    format!("Deploying release {release} ({waited}{failed})")
+}
+
+/// The line that stays for a step, if the user needs one.
+pub fn milestone(step: &DeployStep) -> Option<String> {
+    match step {
+        DeployStep::Task { task, state: RunState::Succeeded, .. } => Some(format!("task {task} succeeded")),
+        DeployStep::HandedOver { .. } => Some(step.to_string()),
+        DeployStep::SetSecrets { names } => {
+            let names: Vec<&str> = names.iter().map(SecretKey::as_str).collect();
+            Some(format!(
+                "The deploy waits for secrets. Set them with: holdfast secrets set {}",
+                names.join(" ")
+            ))
+        }
+        _ => None,
+    }
+}
+
 /// What a process waits for, without what its line shows anyway; none if nothing is left.
 fn process_waits(waits: &[ProcessWait]) -> Option<String> {
     let texts = waits.iter().filter_map(|wait| match wait {
@@ -179,7 +183,7 @@ fn aligned(states: &[(&str, Activity)]) -> Vec<String> {
 #[cfg(test)]
 pub mod tests {
     use super::*;
-    use holdfast_api::ImagePull;
+    use holdfast_api::{DeployState, ImagePull};
     use holdfast_types::{DeployId, InstanceId, Timestamp, plan::Reason};
     use serde_json::json;
 
@@ -258,7 +262,7 @@ pub mod tests {
         let next = DeployWait::Task { task: name("warm"), wait: TaskWait::Dependency { on: name("seed") } };
         let rolling = deploy(DeployState::Rolling, steps, vec![next]);
         let expected = [
-            "rolling 1.0s",
+            "Deploying release 2 (1.0s)",
             "  seed     pulling 1 of 2 MB",
             "  warm     waiting for seed",
             "  web      waiting",
@@ -266,8 +270,6 @@ pub mod tests {
             "  db       done",
         ];
         assert_eq!(table.lines(&rolling, "1.0s"), expected);
-        let succeeded = deploy(DeployState::Succeeded, Vec::new(), Vec::new());
-        assert_eq!(table.summary(&succeeded), ["  db   done", "  web  done"]);
     }
 
     #[test]
@@ -277,7 +279,8 @@ pub mod tests {
         let names = vec!["A".parse().expect("a name")];
         let waiting =
             deploy(DeployState::Started, Vec::new(), vec![DeployWait::Secrets { names: names.clone() }]);
-        assert_eq!(table.lines(&waiting, "1.0s"), ["started 1.0s: it waits for the secrets A"]);
-        assert!(!Table::covers(&DeployStep::SetSecrets { names }));
+        assert_eq!(table.lines(&waiting, "1.0s"), ["Deploying release 2 (1.0s): it waits for the secrets A"]);
+        let line = milestone(&DeployStep::SetSecrets { names }).expect("a line");
+        assert!(line.ends_with("holdfast secrets set A"), "{line}");
     }
 }

@@ -1,6 +1,9 @@
 //! `init`, and what `apply` does first with a Compose file or a Dockerfile: translate, and ask which ports become public.
 
-use super::consent::{AllowArgs, settle, settle_loaded};
+use super::{
+    compose_notes::Notes,
+    consent::{AllowArgs, settle, settle_loaded},
+};
 use crate::{
     args::Global,
     consent::Grants,
@@ -78,7 +81,7 @@ pub async fn translated(
     grants: &Grants,
     consent: PortConsent,
     target: Target<'_>,
-) -> Result<Option<(Loaded, Secrets)>, Failure> {
+) -> Result<Option<(Loaded, Secrets, Notes)>, Failure> {
     if !compose::is_wanted(files) {
         if files.len() > 1 || *args != ComposeArgs::default() {
             let what = "several -f, --publish, --profile, --env-file and --folder are only for Compose files";
@@ -98,8 +101,12 @@ pub async fn translated(
     // The errors of the files come before those of the server.
     let loaded = translate(&project, &input, target).map(|(_, loaded)| loaded);
     let app = settle_loaded(context, &project.consent, loaded)?.manifest.app;
+    let mut is_deployed = false;
     input.deployed = match context.client.read(routes::ENV, &[&context.org, &app, &context.env]).await {
-        Ok(status) => deployed(status),
+        Ok(status) => {
+            is_deployed = status.release.is_some();
+            deployed(status)
+        }
         // The plan creates it, or says which role is missing.
         Err(error) if matches!(error.code(), Some(Code::NotFound | Code::Forbidden)) => Deployed::default(),
         Err(error) => return Err(Failure::of_read(error)),
@@ -110,9 +117,14 @@ pub async fn translated(
         Err(error) => return Err(Failure::of_read(error)),
     }
     let (translation, loaded) = with_consent(&project, input, consent, target)?;
-    print_notes(&translation, global);
+    let notes = Notes::new(&project.home, translation.notes);
+    if is_deployed {
+        notes.show_new(context.form);
+    } else {
+        notes.show_all(context.form);
+    }
     let secrets = translation.secrets.into_iter().map(|(name, value)| (name, SecretText::new(value)));
-    Ok(Some((loaded, secrets.collect())))
+    Ok(Some((loaded, secrets.collect(), notes)))
 }
 
 /// The secrets that each variable of a manifest refers to, by its process and its name.
@@ -227,15 +239,15 @@ impl<'a> SecretsStep<'a> {
     fn advice(&self) -> String {
         const SET_ALL: &str = "the same command with --print-secrets | holdfast secrets set --from -";
         match self {
-            Self::Nothing => "the environment has all of them already, and keeps its values".to_owned(),
-            Self::SetAll => format!("to set them: {SET_ALL}"),
+            Self::Nothing => "The app has all of these secrets already, and keeps its values.".to_owned(),
+            Self::SetAll => format!("To set them, run {SET_ALL}"),
             Self::SetOnly(missing) => format!(
-                "the environment has some of them already; to set the others: holdfast secrets set {}",
+                "The app has some of these secrets already. Set the others with: holdfast secrets set {}",
                 missing.join(" ")
             ),
             Self::Unknown => format!(
-                "if this app is deployed, it has them already, and setting them again replaces the values that you have \
-                 set since. For a new app: {SET_ALL}"
+                "If this app is deployed, it has these secrets already, and setting them again would replace newer \
+                 values. For a new app, run {SET_ALL}"
             ),
         }
     }
@@ -271,22 +283,22 @@ pub fn init(args: &InitArgs, global: &Global) -> Result<(), Failure> {
         ErrorKind::AlreadyExists => exists(),
         _ => Failure::local(format!("{}: {error}", path.display())),
     })?;
-    print_notes(&translation, global);
+    Notes::new(&project.home, translation.notes.clone()).show_all(global.form());
     let names: Vec<&str> = translation.secrets.keys().map(SecretKey::as_str).collect();
     let notes: Vec<String> = translation.notes.iter().map(ToString::to_string).collect();
     global.form().print(
         &serde_json::json!({ "path": path.display().to_string(), "secrets": names, "notes": notes }),
         || {
-            output::line(&format!("wrote {}", path.display()));
+            output::line(&format!("Wrote {}", path.display()));
             if !names.is_empty() {
                 output::line(&format!(
-                    "it names secrets, and has none of their values: {}",
+                    "The manifest refers to these secrets, and does not contain their values: {}",
                     names.join(", ")
                 ));
                 let live = live_secrets(global, &loaded.manifest.app);
                 output::line(&SecretsStep::of(&names, live.as_ref()).advice());
             }
-            output::line("next: holdfast apply");
+            output::line("Deploy it with: holdfast apply");
         },
     );
     Ok(())
@@ -352,14 +364,10 @@ fn with_consent(
         questions.entry(port.number).or_default().push(&port.description);
     }
     for (number, descriptions) in questions {
-        let answer = ask(&format!("make {} public? [y/N] ", descriptions.join(" and ")))?;
+        let answer = ask(&format!("Make {} public? [y/N] ", descriptions.join(" and ")))?;
         input.publish.extend(matches!(answer.to_ascii_lowercase().as_str(), "y" | "yes").then_some(number));
     }
     translate(project, &input, target)
-}
-
-fn print_notes(translation: &Translation, global: &Global) {
-    translation.notes.iter().for_each(|note| global.form().note(&format!("note: {note}")));
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ use std::time::Duration;
 const TAIL: u32 = 100;
 /// The interval at which new instances are looked for with `--follow`.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(2);
-/// Lines printed of an instance that made a deploy fail.
+/// Lines printed of a run that has ended.
 const FAILED_LINES: u32 = 20;
 
 /// A log to read.
@@ -230,11 +230,6 @@ pub async fn last_lines(
     Ok(String::from_utf8_lossy(&text).lines().map(str::to_owned).collect())
 }
 
-/// Prints the last output of the release's instance that failed last. Best effort.
-pub async fn show_failed(context: &Context, env: &EnvironmentName, release: u64) {
-    show_last(context, env, |row| row.release == Some(release) && has_failed(row)).await;
-}
-
 /// Prints the last output of the selected instance that ended last. Best effort.
 pub async fn show_last(context: &Context, env: &EnvironmentName, is_selected: impl Fn(&LogRow) -> bool) {
     let Ok(list) = context.client.read(routes::ENV_LOGS, &env.names()).await else { return };
@@ -253,13 +248,13 @@ pub async fn show_last(context: &Context, env: &EnvironmentName, is_selected: im
 }
 
 /// Why a list may lack logs that exist.
-fn silence(list: &LogList) -> Option<String> {
+pub(super) fn silence(list: &LogList) -> Option<String> {
     let names = list.silent.iter().map(Name::as_str).collect::<Vec<_>>().join(", ");
     (!names.is_empty()).then(|| format!("no answer from node {names}: logs that it has are missing"))
 }
 
 /// Whether its last run ended without being stopped, and was no task that succeeded.
-fn has_failed(row: &LogRow) -> bool {
+pub(super) fn has_failed(row: &LogRow) -> bool {
     row.ended.is_some() && !matches!(row.how, Some(LogEnding::Stopped | LogEnding::Succeeded))
 }
 

@@ -11,6 +11,7 @@ mod certificates;
 mod channels;
 mod cluster;
 pub mod completion;
+mod compose_notes;
 mod config;
 pub mod confirm;
 mod confirm_text;
@@ -19,6 +20,7 @@ mod contexts;
 mod data_questions;
 mod delete;
 mod deploy_progress;
+mod deploy_result;
 mod dns;
 mod doctor;
 mod domain;
@@ -316,8 +318,19 @@ pub fn run(command: Daily, global: Global, cli: fn() -> clap::Command) -> Result
 
 async fn with_context(command: Daily, global: &Global) -> Result<(), Failure> {
     let mut context = Context::new(global)?;
-    let deploys =
-        matches!(command, Daily::Apply(_) | Daily::Deploy(_) | Daily::Rollback(_) | Daily::Restart { .. });
+    let deploys = matches!(
+        command,
+        Daily::Apply(_)
+            | Daily::Deploy(_)
+            | Daily::Rollback(_)
+            | Daily::Restart { .. }
+            | Daily::Scale { .. }
+            | Daily::Stop { .. }
+            | Daily::Start { .. }
+            | Daily::Secrets(_)
+            | Daily::Vars(_)
+            | Daily::Wait { .. }
+    );
     context.is_live = deploys && context.form.is_text() && !global.verbose && output::is_interactive();
     // A refused login means a wrong password, not a missing token.
     let has_password = matches!(command, Daily::Login(_));

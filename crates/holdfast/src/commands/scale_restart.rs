@@ -36,6 +36,9 @@ pub async fn scale(context: &Context, counts: Vec<(Name, u32)>) -> Result<(), Fa
             return Err(Failure::usage(what, "the same command with one number for each process"));
         }
     }
+    let numbers: Vec<String> =
+        others.iter().map(|(process, count)| format!("{process} to {count}")).collect();
+    let summary = format!("✓ Scaled {}", numbers.join(", "));
     let (process, replicas) = others.pop_first().expect("the command line requires a process");
     let request = ScaleRequest { process, replicas, others };
     let done = context.write(routes::SCALE, &env.names(), &request).await?;
@@ -44,7 +47,7 @@ pub async fn scale(context: &Context, counts: Vec<(Name, u32)>) -> Result<(), Fa
         let mut own = status.processes.iter().filter(|row| is_named(&row.process));
         own.all(|row| row.ready == row.desired && row.placed == row.desired)
     };
-    stop_start::finish(context, &env, done, "scaled", is_scaled).await
+    stop_start::finish(context, &env, done, "scaled", &summary, is_scaled).await
 }
 
 /// Replaces instances by new ones of the same release.
@@ -55,12 +58,12 @@ pub async fn restart(context: &Context, process: Option<Name>) -> Result<(), Fai
     let restarted = rows.iter().filter(|row| process.as_ref().is_none_or(|process| *process == row.process));
     let lost = restarted.filter_map(|row| Some((row, row.lost_at_restart.as_ref()?)));
     let lost: Vec<String> =
-        lost.map(|(row, note)| format!("warning: {} {}: {note}", row.process, row.id)).collect();
+        lost.map(|(row, note)| format!("warning: {} {}: {note}", row.process, output::id(row.id))).collect();
     if context.form.is_text() && !lost.is_empty() {
         lost.iter().for_each(|line| output::note(line));
         // Scripts get the warning, people can change their mind.
         let yes = !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal();
-        confirm(YesArgs { yes }, &format!("restart {env} anyway?"))?;
+        confirm(YesArgs { yes }, &format!("Restart {env} anyway?"))?;
     }
     let request = RestartRequest { process };
     let done = context.write(routes::RESTART, &env.names(), &request).await?;

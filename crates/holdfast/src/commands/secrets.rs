@@ -222,11 +222,13 @@ pub(super) async fn change(
     let event = done.receipt.event;
     // A misspelled name must not go unnoticed.
     if done.receipt.events.iter().any(|event| event.kind == "environment.created") {
-        context
-            .form
-            .note(&format!("created {env}, which has no release yet; its first apply will use the secrets"));
+        context.form.note(&format!(
+            "Created {env}, which has no release yet. Its first deploy will use these values."
+        ));
     }
-    write_progress::finish(context, Some(env), done).await?;
+    let verb = if request.secrets.is_empty() { "Removed" } else { "Saved" };
+    let names: Vec<&str> = request.secrets.keys().chain(&request.unset).map(SecretKey::as_str).collect();
+    write_progress::finish_with(context, Some(env), done, &format!("✓ {verb} {}", names.join(", "))).await?;
     // Best effort: which secrets are still missing, and which values reach no process.
     if context.form.is_text()
         && let Ok(status) = context.client.clone().at_least(event).read(routes::SECRETS, &env.names()).await

@@ -5,8 +5,8 @@ use crate::{
     context::{Context, EnvironmentName},
     output,
 };
-use holdfast_api::{Explanation, RouteRow, routes};
-use holdfast_types::{Name, manifest::RouteMode};
+use holdfast_api::{EnvStatus, Explanation, RouteRow, routes};
+use holdfast_types::{EnvHealth, Name, env_fault::EnvFault, manifest::RouteMode};
 use serde::Serialize;
 
 /// The address of a route.
@@ -31,6 +31,13 @@ pub struct Serving {
     lines: Vec<String>,
 }
 
+impl Serving {
+    /// Whether the environment is known to serve nothing.
+    pub fn is_idle(&self) -> bool {
+        self.verdict.as_ref().is_some_and(|it| matches!(it.health, EnvHealth::Stopped | EnvHealth::Down))
+    }
+}
+
 /// The JSON output of a command, with those.
 #[derive(Debug, Serialize)]
 pub struct WithUrls<'a, T> {
@@ -43,13 +50,28 @@ pub struct WithUrls<'a, T> {
 /// Empty if it cannot be read. Neither that nor a bad verdict changes the outcome of a deploy.
 pub async fn read(context: &Context, env: &EnvironmentName) -> Serving {
     let Ok(status) = context.client.read(routes::ENV, &env.names()).await else { return Serving::default() };
-    let mut lines = verdict_lines(context, &status);
+    let mut lines = concerns(context, &status);
     if status.expires.is_some() {
         lines.extend(status.routes.iter().filter_map(password_note));
     }
     let mut urls = of(&status.routes);
     urls.extend(ports(&status.routes));
     Serving { urls, lines, verdict: Some(status.verdict) }
+}
+
+/// What the user has to know of the verdict after a command. Old instances that are still stopping are no concern.
+fn concerns(context: &Context, status: &EnvStatus) -> Vec<String> {
+    match status.verdict.health {
+        _ if output::is_verbose() => verdict_lines(context, status),
+        EnvHealth::Healthy => Vec::new(),
+        EnvHealth::Stopped => vec![context.advice_about(Some(&status.app), &status.verdict.summary)],
+        EnvHealth::Deploying => {
+            let lines = status.verdict.lines.iter();
+            let routes = lines.filter(|line| matches!(line.fault, Some(EnvFault::RoutePending { .. })));
+            routes.map(|line| format!("  not ready yet: {line}")).collect()
+        }
+        EnvHealth::Degraded | EnvHealth::Unknown | EnvHealth::Down => verdict_lines(context, status),
+    }
 }
 
 /// Says how to log in to a route of a preview, if that has a password.
@@ -98,7 +120,8 @@ pub fn print(context: &Context, Serving { urls, lines, .. }: &Serving) {
     note_local(context, urls);
     let width = urls.iter().map(|it| it.process.as_str().len()).max().unwrap_or_default();
     for Url { process, url, .. } in urls.iter().filter(|_| context.form.is_text()) {
-        output::outcome(&format!("{:width$}  {url}\n", process.as_str()));
+        let name = if urls.len() > 1 { format!("{:width$}  ", process.as_str()) } else { String::new() };
+        output::outcome(&format!("  {name}{url}\n"));
     }
 }
 

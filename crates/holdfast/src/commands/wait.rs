@@ -1,12 +1,12 @@
 //! `wait`: for a converged or healthy environment, the end of a deploy, a ready server or an event
 
-use super::{envs_status::verdict_lines, write_progress};
+use super::{deploy_result, envs_status::verdict_lines, write_progress};
 use crate::{
     context::{Context, WAIT_DEFAULT},
     failure::Failure,
-    output::{self, Progress},
+    output::{self, Form, Progress},
 };
-use holdfast_api::{ClientError, Code, EnvStatus, EventsQuery, Problem, routes};
+use holdfast_api::{ClientError, Code, DeployState, EnvStatus, EventsQuery, Problem, routes};
 use holdfast_types::{DeployId, EnvHealth, EventId, env_fault::EnvFault, limits};
 
 /// Waits for what is named.
@@ -35,19 +35,21 @@ async fn wait_for_env(
     is_reached: fn(&EnvStatus) -> bool,
 ) -> Result<(), Failure> {
     let env = context.environment()?;
-    let failure = |status: &EnvStatus| {
+    let has_failed = |status: &EnvStatus| {
         let is_awaited = status
             .verdict
             .lines
             .iter()
             .any(|line| line.awaited && matches!(line.fault, Some(EnvFault::Deploy { .. })));
         let is_in_the_way = !is_reached(status) && (is_awaited || status.converged);
-        status.deploy.as_ref().filter(|_| is_in_the_way).and_then(write_progress::deploy_failure)
+        is_in_the_way && status.deploy.as_ref().is_some_and(|deploy| deploy.state == DeployState::Failed)
     };
-    let is_over = |status: &EnvStatus| is_reached(status) || failure(status).is_some();
+    let is_over = |status: &EnvStatus| is_reached(status) || has_failed(status);
     let status = write_progress::until(context, &env, EventId::ZERO, goal, is_over).await;
     let status = status.map_err(|ended| ended.of_read("holdfast explain"))?;
-    if let Some(failure) = failure(&status) {
+    if let Some(deploy) = status.deploy.as_ref().filter(|_| has_failed(&status))
+        && let Some(failure) = deploy_result::failure(context, &env, deploy).await
+    {
         return Err(failure);
     }
     context
@@ -60,8 +62,11 @@ async fn wait_for_deploy(context: &Context, deploy: DeployId) -> Result<(), Fail
     let env = context.environment()?;
     let row = write_progress::deploy_to_end(context, &env, deploy, EventId::ZERO).await;
     let row = row.map_err(|ended| ended.of_read(&env.wait_deploy(deploy)))?;
-    context.form.result(&row, || format!("deploy {}  {}", row.id, row.state));
-    write_progress::deploy_failure(&row).map_or(Ok(()), Err)
+    match context.form {
+        Form::Json => output::outcome_json(&row),
+        Form::Text => deploy_result::print_followed(&row, &deploy_result::succeeded(&row)),
+    }
+    deploy_result::failure(context, &env, &row).await.map_or(Ok(()), Err)
 }
 
 async fn server_ready(context: &Context) -> Result<(), Failure> {
@@ -84,7 +89,9 @@ async fn server_ready(context: &Context) -> Result<(), Failure> {
     let ready =
         ready.map_err(|error| error.map_or_else(|| too_long("the server is not ready"), Failure::of_read))?;
     context.form.print(&ready, || {
-        output::line(&format!("ready: {} in epoch {}, at event {}", ready.role, ready.epoch, ready.head))
+        let position = format!(" in epoch {}, at event {}", ready.epoch, ready.head);
+        let position = if output::is_verbose() { position.as_str() } else { "" };
+        output::line(&format!("The server is ready: {}{position}", ready.role))
     });
     Ok(())
 }

@@ -3,7 +3,8 @@
 //! A deploy continues if its server fails: reads are repeated until they succeed or time out.
 
 use super::{
-    deploy_progress::Table,
+    deploy_progress::{self, Table},
+    deploy_result,
     urls::{self, Serving, WithUrls},
     write::Executed,
 };
@@ -20,6 +21,9 @@ use tokio::time::Instant;
 
 /// The delay before reopening a lost stream.
 const STREAM_RECONNECT_DELAY: DurationMs = DurationMs::from_secs(1);
+
+/// How often a deploy without live progress says what it waits for.
+const REMINDER_INTERVAL: DurationMs = DurationMs::from_secs(30);
 
 /// The result of a write as JSON.
 #[derive(Debug, Serialize)]
@@ -113,7 +117,7 @@ impl Ended {
 
 /// A write that was executed, and what it started was not seen to finish.
 fn begun(receipt: &Receipt, what: &str, next: &str) -> Failure {
-    Problem::new(Code::StillGoing, format!("executed at event {}; {what}", receipt.event))
+    Problem::new(Code::StillGoing, format!("the change was accepted; {what}"))
         .with_outcome(Outcome::Executed)
         .with_request(receipt.request_id)
         .with_hint(next)
@@ -127,6 +131,16 @@ pub async fn print_receipt(context: &Context, done: Executed) -> Result<(), Fail
 
 /// Waits for the deploy that a write started, unless `--no-wait` was given, and prints the receipt.
 pub async fn finish(context: &Context, env: Option<&EnvironmentName>, done: Executed) -> Result<(), Failure> {
+    finish_with(context, env, done, "✓ Done").await
+}
+
+/// The same with the sentence that says what the write has done, if it starts no deploy.
+pub async fn finish_with(
+    context: &Context,
+    env: Option<&EnvironmentName>,
+    done: Executed,
+    summary: &str,
+) -> Result<(), Failure> {
     let Executed { receipt, unread, since, .. } = done;
     let mut deploy = None;
     let mut failure = None;
@@ -138,7 +152,8 @@ pub async fn finish(context: &Context, env: Option<&EnvironmentName>, done: Exec
             }
             (None, Some(id)) => match deploy_to_end(context, env, id, receipt.event).await {
                 Ok(row) => {
-                    failure = failure_of(&row, &receipt);
+                    failure = deploy_result::failure(context, env, &row).await;
+                    failure.iter_mut().for_each(|it| it.problem.request_id = Some(receipt.request_id));
                     deploy = Some(row);
                 }
                 Err(ended) => failure = Some(ended.of_write(&receipt, &env.wait_deploy(id))),
@@ -157,6 +172,12 @@ pub async fn finish(context: &Context, env: Option<&EnvironmentName>, done: Exec
     let app = env.map(|env| &env.app);
     match context.form {
         Form::Json => output::outcome_json(&WithUrls { result: &done, serving: &serving }),
+        // A script that names its request gets the receipt of that request.
+        Form::Text
+            if env.is_some() && unread.is_none() && !output::is_verbose() && !context.names_request() =>
+        {
+            output::outcome(&context.advice_about(app, &result_text(&done, &serving, summary)));
+        }
         Form::Text => {
             let brief = brief_text(&done).filter(|_| context.is_live);
             output::outcome(&context.advice_about(app, &brief.unwrap_or_else(|| outcome_text(&done))));
@@ -164,6 +185,23 @@ pub async fn finish(context: &Context, env: Option<&EnvironmentName>, done: Exec
     }
     urls::print(context, &serving);
     failure.map_or(Ok(()), |failure| Err(context.advised(app, failure)))
+}
+
+/// What a write has done to an environment. A failed deploy is reported when the command ends.
+fn result_text(done: &Done<'_>, serving: &Serving, summary: &str) -> String {
+    let result = &done.receipt.result;
+    let last = match (done.deploy, result.deploy) {
+        (Some(deploy), _) if deploy.state == DeployState::Failed => None,
+        (Some(deploy), _) if serving.is_idle() => Some(deploy_result::succeeded(deploy)),
+        (Some(deploy), _) => Some(deploy_result::live(deploy, Some(DurationMs::from_ms(done.took_ms)))),
+        (None, Some(id)) => Some(format!("The deploy has started. Follow it with: holdfast wait {id}")),
+        (None, None) => {
+            let unchanged = result.unchanged.as_ref().map(|why| format!("Nothing changed: {why}"));
+            unchanged.or_else(|| done.under_way()).or_else(|| Some(summary.to_owned()))
+        }
+    };
+    let warnings = result.warnings.iter().map(|warning| format!("warning: {warning}"));
+    warnings.chain(last).map(|line| line + "\n").collect()
 }
 
 /// The receipt without ids; none if the next step needs them, because the write was not seen to finish.
@@ -224,27 +262,6 @@ fn outcome_text(done: &Done<'_>) -> String {
     lines.join("\n") + "\n"
 }
 
-/// The failure of a finished deploy, if it has failed.
-pub fn failure_of(deploy: &DeployRow, receipt: &Receipt) -> Option<Failure> {
-    deploy_failure(deploy).map(|mut failure| {
-        failure.problem.request_id = Some(receipt.request_id);
-        failure
-    })
-}
-
-/// The same for a deploy that this command did not start.
-pub fn deploy_failure(deploy: &DeployRow) -> Option<Failure> {
-    (deploy.state == DeployState::Failed).then(|| {
-        let reason = deploy.reason.as_deref().unwrap_or("no reason is recorded");
-        let way_back = deploy.way_back.clone().unwrap_or_else(|| "holdfast status".to_owned());
-        Failure::new(
-            Code::DeployFailed,
-            format!("deploy {} of release {} failed: {reason}", deploy.id, deploy.release),
-            format!("{way_back} (or see why: holdfast explain)"),
-        )
-    })
-}
-
 /// Follows a deploy until it succeeds or fails.
 pub async fn deploy_to_end(
     context: &Context,
@@ -258,6 +275,7 @@ pub async fn deploy_to_end(
     let mut printed = Vec::new();
     let mut table = context.is_live.then(Table::default);
     let started = Instant::now();
+    let mut reminder = started + REMINDER_INTERVAL.into();
     let ended = |why| Ended { whether: format!("deploy {deploy} has succeeded"), why };
     loop {
         let poll = async || client.read(routes::DEPLOY_ONE, &[&env.org, &env.app, &env.env, &deploy]).await;
@@ -265,27 +283,28 @@ pub async fn deploy_to_end(
         let (row, _) = tokio::join!(retry_until(poll, deadline, &mut progress), refresh);
         let row = row.map_err(|error| ended(error.into()))?;
         for step in row.steps.iter().filter(|_| context.form.is_text()) {
-            if !printed.contains(step) && (table.is_none() || !Table::covers(step)) {
-                progress.note(&format!("  {step}"));
+            let text =
+                if output::is_verbose() { Some(step.to_string()) } else { deploy_progress::milestone(step) };
+            if let Some(text) = text.filter(|_| !printed.contains(step)) {
+                progress.note(&context.advice_about(Some(&env.app), &format!("  {text}")));
                 printed.push(step.clone());
             }
         }
         if row.state.is_final() {
-            table.iter().flat_map(|table| table.summary(&row)).for_each(|line| progress.note(&line));
-            if row.state == DeployState::Failed && context.form.is_text() {
-                progress.clear();
-                super::logs::show_failed(context, env, row.release).await;
-            }
             return Ok(row);
         }
         let waited = output::span(DurationMs::from_ms(started.elapsed().as_millis() as u64));
         let waits_for = row.reason.as_deref().map_or(String::new(), |reason| format!(": {reason}"));
+        if table.is_none() && context.form.is_text() && Instant::now() >= reminder {
+            progress.note(&format!("  still deploying after {waited}{waits_for}"));
+            reminder = Instant::now() + REMINDER_INTERVAL.into();
+        }
         match &table {
             Some(table) => progress.show_lines(&table.lines(&row, &waited)),
-            None => progress.show(&format!("{} {waited}{waits_for}", row.state)),
+            None => progress.show(&format!("{}{waits_for}", deploy_progress::heading(&row, &waited))),
         }
         if Instant::now() + limits::WAIT_POLL.into() > deadline {
-            let why = format!("timed out waiting for deploy {deploy}{waits_for}");
+            let why = format!("timed out waiting for the deploy, which goes on{waits_for}");
             return Err(ended(Cause::NotYet(why)));
         }
         tokio::time::sleep(limits::WAIT_POLL.into()).await;

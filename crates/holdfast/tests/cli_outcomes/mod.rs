@@ -394,18 +394,18 @@ fn apply(fake: &FakeServer, more: &[&str]) -> Cli {
 #[test]
 fn non_interactive_apply_without_yes_sends_nothing() {
     let fake = deploying("succeeded");
-    apply(&fake, &[]).fails(5, &["--yes", "  + app = shop"]);
+    apply(&fake, &[]).fails(5, &["--yes", "  + app  shop"]);
     assert!(fake.writes().is_empty());
     let (_dir, path) = manifest();
-    fake.cli(&["apply", "-f", &path, "--plan"]).success().stdout_has(&["  + app = shop"]);
+    fake.cli(&["apply", "-f", &path, "--plan"]).success().stdout_has(&["  + app  shop"]);
     assert!(fake.writes().is_empty());
 }
 
 #[test]
 fn apply_waits_for_the_deploy_and_prints_a_receipt() {
     let fake = deploying("succeeded");
-    let output = apply(&fake, &["--yes"]).success();
-    output.stderr_has(&["warning: mind the gap", "2 old instances are draining"]);
+    let output = apply(&fake, &["--yes", "--verbose"]).success();
+    output.stderr_has(&["  + app = shop", "warning: mind the gap", "2 old instances are draining"]);
     output.stdout_has(&["events 6–7 (release.created, …, deploy.started)"]);
     assert!(output.stdout.contains(&format!("release 3  sha256:{}", "a".repeat(64))), "{}", output.stdout);
     output.stdout_has(&[&format!("deploy {DEPLOY}  succeeded after ")]);
@@ -427,7 +427,11 @@ fn json_failed_apply_prints_only_problem_to_stderr() {
 #[test]
 fn failed_deploy_exits_1_with_reason_and_rollback_hint() {
     let output = apply(&deploying("failed"), &["--yes"]).exits(1);
-    output.stderr_has(&["failed: oom_killed: at its cap", "next: holdfast rollback 2 --app shop"]);
+    output.stderr_has(&[
+        "Release 3 failed.",
+        "why: oom_killed: at its cap",
+        "next: holdfast rollback 2 --app shop",
+    ]);
     output.stdout_has(&[&format!("executed  request {ID}")]);
 }
 
@@ -663,7 +667,7 @@ fn apply_reports_outcome_of_rollout_in_progress() {
         output
     };
     apply_during("failed", &[]).fails(1, &["oom_killed"]);
-    apply_during("succeeded", &[]).success().stdout_has(&[&format!("deploy {DEPLOY}  succeeded")]);
+    apply_during("succeeded", &[]).success().stdout_has(&["Release 3 is live"]);
     apply_during("rolling", &["--timeout", "600ms"]).exits(7);
     assert_wording!(
         "apply without changes during a deploy",

@@ -84,7 +84,7 @@ fn failed_healthcheck_of_one_image_leaves_the_rest_serving() {
     assert!(releases.lines().any(|row| row.starts_with('2') && row.contains("failed")), "{releases}");
 
     let back = platform.run(&["rollback", "--app", "stack", "--yes"]);
-    assert!(back.stderr.contains("release 1, created"), "{}", back.stderr);
+    assert!(back.stderr.contains("Release 1 was created"), "{}", back.stderr);
     assert!(serves().is_some());
     assert_eq!(instances(), before);
 }

@@ -59,7 +59,7 @@ impl DeployedApp {
         let manifest = self.manifest(&self.image("v1"), 2).replacen("replicas = ", keys, 1);
         let tables = "[secrets]\ngenerate = [\"SALT\"]\n\n[config]\nnamespaces = [\"shop\"]\n";
         let applied = self.apply(&format!("{manifest}\n{tables}"), &[]);
-        assert!(applied.code == 0 && applied.stderr.contains("secrets.SALT = (generated)"), "{applied:?}");
+        assert!(applied.code == 0 && applied.stderr.contains("SALT = (generated)"), "{applied:?}");
         assert!(applied.stderr.contains("db://${secrets.API_KEY|url}@db"), "{applied:?}");
         self.wait_references(SECRETS[0])
     }

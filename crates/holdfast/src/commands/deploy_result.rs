@@ -1,0 +1,128 @@
+//! What a user reads at the end of a deploy. A failure says first whether the app still serves.
+
+use super::logs;
+use crate::{
+    context::{Context, EnvironmentName},
+    failure::{Failure, page},
+    output,
+};
+use holdfast_api::{Code, DeployKind, DeployRow, DeployState, DeployStep, routes};
+use holdfast_types::DurationMs;
+
+/// The lines of an instance's output that are read when its deploy has failed.
+const OUTPUT_LINES: u32 = 20;
+
+/// Says that a deploy has just succeeded, and that its release serves.
+pub fn live(deploy: &DeployRow, took: Option<DurationMs>) -> String {
+    let release = deploy.release;
+    let after = took.map(|took| format!(" after {}", output::span(took))).unwrap_or_default();
+    match deploy.kind {
+        DeployKind::Deploy => format!("✓ Release {release} is live{after}"),
+        DeployKind::Rollback => format!("✓ Rolled back: release {release} is live{after}"),
+        DeployKind::Restart => format!("✓ Restarted: release {release} is live{after}"),
+        DeployKind::Secrets => format!("✓ The new values are live{after}"),
+    }
+}
+
+/// Says that a deploy has succeeded, where its release may not serve now.
+pub fn succeeded(deploy: &DeployRow) -> String {
+    format!("✓ The deploy of release {} has succeeded", deploy.release)
+}
+
+/// Prints the end of a deploy that another command has started. A failure is printed when the command ends.
+pub fn print_followed(deploy: &DeployRow, success: &str) {
+    if output::is_verbose() {
+        output::outcome(&format!("deploy {}  {}\n", deploy.id, deploy.state));
+    } else if deploy.state == DeployState::Succeeded {
+        output::outcome(&format!("{success}\n"));
+    }
+}
+
+/// The failure of a finished deploy, if it has failed. For people it has the last output of the app.
+pub async fn failure(context: &Context, env: &EnvironmentName, deploy: &DeployRow) -> Option<Failure> {
+    if deploy.state != DeployState::Failed {
+        return None;
+    }
+    let reason = deploy.reason.as_deref().unwrap_or("no reason is recorded");
+    let way_back = deploy.way_back.as_deref().unwrap_or("holdfast status");
+    let failure = Failure::new(
+        Code::DeployFailed,
+        format!("deploy {} of release {} failed: {reason}", deploy.id, deploy.release),
+        format!("{way_back} (or see why: holdfast explain)"),
+    );
+    if !context.form.is_text() {
+        return Some(failure);
+    }
+    let advice = |text: String| context.advice_about(Some(&env.app), &text);
+    let serves = deploy.steps.iter().find_map(|step| match step {
+        DeployStep::GivenUp { detail } => Some(detail.as_str()),
+        _ => None,
+    });
+    let mut lines = vec![heading(deploy, serves), advice(format!("  why: {reason}"))];
+    if deploy.superseded_by.is_none() {
+        lines.extend(last_output(context, env, deploy.release).await);
+    }
+    // The way back begins with what serves, which the heading has said.
+    let next = serves.and_then(|serves| way_back.strip_prefix(serves)?.strip_prefix("; "));
+    lines.push(advice(format!("  next: {}", next.unwrap_or(way_back))));
+    let lines: Vec<String> = lines.iter().map(|line| output::plain(line).into_owned()).collect();
+    Some(failure.with_text(lines.join("\n") + &page(Code::DeployFailed)))
+}
+
+fn heading(deploy: &DeployRow, serves: Option<&str>) -> String {
+    let release = deploy.release;
+    let subject = match deploy.kind {
+        DeployKind::Deploy => format!("Release {release}"),
+        DeployKind::Rollback => format!("The rollback to release {release}"),
+        DeployKind::Restart => "The restart".to_owned(),
+        DeployKind::Secrets => "The deploy of the new values".to_owned(),
+    };
+    let end = if deploy.superseded_by.is_some() { "gave way to a newer deploy" } else { "failed" };
+    match serves {
+        Some(serves) => format!("✗ {subject} {end}. {}.", output::capitalised(serves)),
+        None => format!("✗ {subject} {end}."),
+    }
+}
+
+/// The last output of the release's instance that failed last. Best effort.
+async fn last_output(context: &Context, env: &EnvironmentName, release: u64) -> Vec<String> {
+    let Ok(list) = context.client.read(routes::ENV_LOGS, &env.names()).await else { return Vec::new() };
+    let failed = list.rows.iter().filter(|row| row.release == Some(release) && logs::has_failed(row));
+    let Some(row) = failed.max_by_key(|row| row.ended) else {
+        return logs::silence(&list).into_iter().map(|why| format!("  note: {why}")).collect();
+    };
+    let process = &row.process;
+    let printed = match logs::last_lines(context, env, row, OUTPUT_LINES).await {
+        Ok(printed) if printed.is_empty() => return vec![format!("  {process} printed nothing.")],
+        Ok(printed) => printed,
+        Err(error) => return vec![format!("  The output of {process} cannot be read now: {error}")],
+    };
+    let mut lines = vec![format!("  The last output of {process}:")];
+    lines.extend(without_repeats(&printed).iter().map(|line| format!("  │ {line}")));
+    let all = format!("  All output: holdfast logs --release {release}");
+    lines.push(context.advice_about(Some(&env.app), &all));
+    lines
+}
+
+/// The end of some output, if all that comes before only repeats it: a program that is restarted says the same each time.
+fn without_repeats(lines: &[String]) -> &[String] {
+    let is_period = |period: &usize| lines.iter().zip(&lines[*period..]).all(|(line, later)| line == later);
+    let period = (1..=lines.len() / 2).find(is_period).unwrap_or(lines.len());
+    &lines[lines.len() - period..]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn output_of_repeated_starts_is_shown_once() {
+        let shown = |text: &str| {
+            let lines: Vec<String> = text.split(' ').map(str::to_owned).collect();
+            without_repeats(&lines).join(" ")
+        };
+        assert_eq!(shown("error start error start error"), "start error");
+        assert_eq!(shown("start error start other"), "start error start other");
+        assert_eq!(shown("error"), "error");
+    }
+}
