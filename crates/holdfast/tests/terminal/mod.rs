@@ -1,5 +1,6 @@
 //! What the command line shows on a terminal, and the pseudo-terminal that tests run it on.
 
+mod daily_commands;
 mod deploy_progress;
 mod escapes;
 
@@ -21,7 +22,8 @@ use std::{
 pub struct Terminal {
     child: Child,
     keys: File,
-    shown: Arc<Mutex<String>>,
+    /// Bytes, because a read may end within a character.
+    shown: Arc<Mutex<Vec<u8>>>,
     screen: JoinHandle<()>,
 }
 
@@ -56,13 +58,13 @@ impl Terminal {
         drop(far);
         let keys = File::from(near);
         let mut screen = keys.try_clone().expect("a descriptor");
-        let shown = Arc::<Mutex<String>>::default();
+        let shown = Arc::<Mutex<Vec<u8>>>::default();
         let to = Arc::clone(&shown);
         let screen = std::thread::spawn(move || {
             let mut piece = [0; 1024];
             // Reading ends when the last writer closes the terminal.
             while let Ok(count @ 1..) = screen.read(&mut piece) {
-                to.lock().expect("no panic").push_str(&String::from_utf8_lossy(&piece[..count]));
+                to.lock().expect("no panic").extend_from_slice(&piece[..count]);
             }
         });
         Self { child, keys, shown, screen }
@@ -87,7 +89,7 @@ impl Terminal {
     }
 
     fn shown(&self) -> String {
-        self.shown.lock().expect("no panic").clone()
+        String::from_utf8_lossy(&self.shown.lock().expect("no panic")).into_owned()
     }
 
     pub fn types(&mut self, keys: &str) {
@@ -105,7 +107,7 @@ impl Terminal {
     pub fn ended(mut self) -> (i32, String) {
         let status = self.child.wait().expect("it ends");
         self.screen.join().expect("no panic");
-        let shown = self.shown.lock().expect("no panic").clone();
+        let shown = String::from_utf8_lossy(&self.shown.lock().expect("no panic")).into_owned();
         (status.code().unwrap_or(-1), shown)
     }
 }

@@ -1,0 +1,162 @@
+//! All that the daily commands print for `examples/hello`, on a terminal and in a pipe.
+
+use crate::{
+    support::{PROGRAM, copy_dir, new_platform, temp_dir},
+    terminal::Terminal,
+};
+use holdfast_golden::{assert_transcript, screen};
+use holdfast_testkit::{Builder, Platform, Registry};
+use std::{
+    fs,
+    io::Read as _,
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+};
+
+const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/hello");
+/// Lines that appear only if the machine is slow.
+const OF_SLOW_RUNS: [&str; 2] = ["  still deploying after ", "  not ready yet: "];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Output {
+    Terminal,
+    Pipe,
+}
+
+struct Fixture {
+    platform: Platform,
+    builder: Builder,
+    project: PathBuf,
+    output: Output,
+    transcript: String,
+}
+
+impl Fixture {
+    fn command(&self, line: &str) -> Command {
+        let mut command = self.platform.program(PROGRAM);
+        command.current_dir(&self.project).args(line.split(' ')).envs(self.builder.env());
+        command.env("XDG_CACHE_HOME", self.project.with_file_name("cache")).env("TERM", "xterm");
+        // Each of these adds a note or changes a hint.
+        for name in ["SSH_CONNECTION", "HTTP_PROXY", "HTTPS_PROXY", "FTP_PROXY", "ALL_PROXY", "NO_PROXY"] {
+            command.env_remove(name).env_remove(name.to_ascii_lowercase());
+        }
+        command
+    }
+
+    /// Runs a command, adds it to the transcript, and returns what stays on the screen.
+    fn run(&mut self, line: &str, exit: i32) -> String {
+        let ended = match self.output {
+            Output::Terminal => Terminal::of(self.command(line)).ended(),
+            Output::Pipe => in_pipe(self.command(line)),
+        };
+        self.record(line, exit, ended)
+    }
+
+    /// The same for a command that asks before it deploys.
+    fn confirm(&mut self, line: &str, exit: i32) -> String {
+        if self.output == Output::Pipe {
+            return self.run(&format!("{line} --yes"), exit);
+        }
+        let mut terminal = Terminal::of(self.command(line));
+        terminal.shows("[y/N] ");
+        terminal.types("y\n");
+        self.record(line, exit, terminal.ended())
+    }
+
+    fn record(&mut self, line: &str, exit: i32, (code, output): (i32, String)) -> String {
+        let shown = screen(&output);
+        assert_eq!(code, exit, "holdfast {line}\n{shown}");
+        let is_usual = |line: &&str| !OF_SLOW_RUNS.iter().any(|start| line.starts_with(start));
+        let shown: String = shown.split_inclusive('\n').filter(is_usual).collect();
+        self.transcript.push_str(&format!("$ holdfast {line}\n{shown}\n"));
+        shown
+    }
+
+    fn append(&self, name: &str, line: &str) {
+        let path = self.project.join(name);
+        let text = fs::read_to_string(&path).expect("a file of the example");
+        fs::write(path, format!("{text}{line}\n")).expect("written");
+    }
+
+    /// The builder's own words depend on its version, so the transcript has only their place.
+    fn fail_to_build(&mut self) {
+        self.append("Dockerfile", "RUN echo $((6 * 7)) tests failed; exit 1");
+        let shown = self.run("apply --yes", 1);
+        let (of_builder, _) = shown.rsplit_once("error: hello ").expect("the failure");
+        assert!(of_builder.contains("STEP 1/") && of_builder.contains("42 tests failed"), "{shown}");
+        self.transcript = self.transcript.replace(of_builder, "[the whole output of the builder]\n");
+    }
+}
+
+/// Runs a command with both outputs in one pipe. Returns the exit code and the output.
+fn in_pipe(mut command: Command) -> (i32, String) {
+    let (mut reader, writer) = std::io::pipe().expect("a pipe");
+    command.stdin(Stdio::null()).stdout(writer.try_clone().expect("a descriptor")).stderr(writer);
+    let mut child = command.spawn().expect("the program runs");
+    drop(command);
+    let mut output = String::new();
+    let read = reader.read_to_string(&mut output);
+    let status = child.wait().expect("it ends");
+    read.expect("text");
+    (status.code().unwrap_or(-1), output)
+}
+
+/// The first id or digest of more than 12 characters.
+fn long_id(text: &str) -> Option<&str> {
+    let mut words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
+    words.find(|word| word.len() > 12 && word.contains(|letter: char| letter.is_ascii_digit()))
+}
+
+/// Runs the daily commands. Returns the output of the first deploy, and of the deploy of a changed line.
+fn run_daily_commands(output: Output, snapshot: &str) -> [String; 2] {
+    let dir = temp_dir();
+    let registry = Registry::start(dir.path()).expect("a mirror");
+    registry.add_stand_in("busybox:stable").expect("the base image");
+    let builder = Builder::new(dir.path()).expect("a builder");
+    builder.use_mirror(&registry).expect("written");
+    let mut platform = new_platform(dir.path());
+    platform.start().expect("it starts");
+    let project = dir.path().join("hello");
+    copy_dir(Path::new(EXAMPLE), &project);
+    let mut fixture = Fixture { platform, builder, project, output, transcript: String::new() };
+
+    let first = fixture.confirm("apply", 0);
+    fixture.append("index.html", "<p>Hello again</p>");
+    let changed = fixture.confirm("apply", 0);
+    assert!(first.contains("note: Dockerfile") && !changed.contains("note: "), "{first}{changed}");
+    fixture.run("apply", 0);
+
+    fixture.append("Dockerfile", r#"CMD ["sh", "-c", "echo Cannot find module $0; exit 1", "express"]"#);
+    let failed = fixture.confirm("apply", 1);
+    assert_eq!(failed.matches("Cannot find module express").count(), 1, "{failed}");
+    fixture.confirm("rollback", 0);
+    fixture.fail_to_build();
+
+    fs::write(fixture.project.join("key.txt"), "only-for-this-test").expect("written");
+    for line in [
+        "restart",
+        "vars set LOG_LEVEL=debug",
+        "secrets set API_KEY --file key.txt",
+        "scale web=2",
+        "stop",
+        "start",
+    ] {
+        fixture.run(line, 0);
+    }
+    assert_eq!(long_id(&fixture.transcript), None, "{}", fixture.transcript);
+    assert_transcript!(snapshot, fixture.transcript);
+    [first, changed]
+}
+
+#[test]
+fn daily_commands_are_short_on_a_terminal() {
+    let [first, changed] = run_daily_commands(Output::Terminal, "daily_commands_on_a_terminal");
+    assert!(first.lines().count() <= 12, "{first}");
+    assert!(changed.lines().count() <= 8, "{changed}");
+}
+
+#[test]
+fn daily_commands_list_build_steps_in_a_pipe() {
+    let [first, _] = run_daily_commands(Output::Pipe, "daily_commands_in_a_pipe");
+    assert!(first.contains("  STEP 2/5: COPY"), "{first}");
+}
