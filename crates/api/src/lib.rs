@@ -161,8 +161,8 @@ pub use secrets::{
     SecretsRequest, SecretsRollbackRequest, SecretsStatus, SecretsVersionRow, VariableOptions, VariableRow,
 };
 pub use server_address::{Fingerprint, PINNED_PROTOCOL, ServerAddress};
-pub use sse::{SseError, SseMessage, SseParser};
 pub use short_plan::{PlanGroup, short_plan};
+pub use sse::{SseError, SseMessage, SseParser};
 pub use state_label::{StateClass, StateLabel};
 pub use system::{
     Live, Ready, RebuildAnswer, VIEW_VERIFY_TIMEOUT, Version, ViewRow, ViewVerdict, ViewVerified, Whoami,
