@@ -3,7 +3,7 @@
 set -x
 modprobe --all --quiet kvm-amd kvm-intel || :
 holdfast up --name one --data-dir /root/one --acme-directory off --node-lease 1h >/root/one.log 2>&1 &
-eventually says '*one*kvm*' holdfast nodes || eventually says '*one*kvm*' holdfast nodes
+eventually says '*one*kvm*' holdfast nodes --wide || eventually says '*one*kvm*' holdfast nodes --wide
 
 cat >/root/holdfast.toml <<'TOML'
 app = "web"

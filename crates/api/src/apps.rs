@@ -30,4 +30,8 @@ impl Listed for AppRow {
         ("Created", |app, _| Cell::Time(app.created)),
         ("Id", |app, _| Cell::id(app.id)),
     ];
+
+    fn wide_columns(_: &[Self]) -> &'static [&'static str] {
+        &["Id"]
+    }
 }

@@ -82,4 +82,8 @@ impl Listed for ChannelRow {
             None => Cell::text("up to date"),
         }),
     ];
+
+    fn wide_columns(_: &[Self]) -> &'static [&'static str] {
+        &["Delivered"]
+    }
 }

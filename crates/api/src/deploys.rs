@@ -477,4 +477,8 @@ impl Listed for ReleaseRow {
         ("Digest", |release, _| Cell::id(&release.image.digest)),
         ("Id", |release, _| Cell::id(release.id)),
     ];
+
+    fn wide_columns(_: &[Self]) -> &'static [&'static str] {
+        &["Id"]
+    }
 }

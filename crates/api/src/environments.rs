@@ -211,6 +211,10 @@ impl Listed for EnvRow {
         ("Ready", |env, _| Cell::text(format!("{}/{}", env.ready, env.desired))),
         ("Expires", |env, _| env.expires.map_or(Cell::None, Cell::Time)),
     ];
+
+    fn wide_columns(_: &[Self]) -> &'static [&'static str] {
+        &["Deploy"]
+    }
 }
 
 impl Listed for ProcessStatus {

@@ -78,6 +78,10 @@ impl Listed for NodeImage {
         }),
         ("Started", |row, _| Cell::Ago(row.image.used)),
     ];
+
+    fn wide_columns(_: &[Self]) -> &'static [&'static str] {
+        &["Started"]
+    }
 }
 
 /// A size rounded up to whole mebibytes.

@@ -175,6 +175,10 @@ impl Listed for InstanceRow {
             (None, None) => Cell::text(instance.notes.join("; ")),
         }),
     ];
+
+    fn wide_columns(_: &[Self]) -> &'static [&'static str] {
+        &["CPU", "Memory", "Address"]
+    }
 }
 
 /// A part of a whole, as in `12.5%`.

@@ -431,4 +431,8 @@ impl Listed for NodeRow {
         ("User namespaces", |node, _| Cell::maybe(node.user_namespaces_text())),
         ("MicroVMs", |node, _| Cell::maybe(node.microvms_text())),
     ];
+
+    fn wide_columns(_: &[Self]) -> &'static [&'static str] {
+        &["Plan", "Agent has", "Edge has", "Id", "User namespaces", "MicroVMs"]
+    }
 }

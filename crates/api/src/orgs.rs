@@ -46,4 +46,8 @@ impl Listed for OrgRow {
         ("Created", |org, _| Cell::Time(org.created)),
         ("Id", |org, _| Cell::id(org.id)),
     ];
+
+    fn wide_columns(_: &[Self]) -> &'static [&'static str] {
+        &["Id"]
+    }
 }

@@ -36,6 +36,11 @@ pub trait Listed: Sized + 'static {
     const EMPTY: &'static str;
     /// The columns, the one that names the row first.
     const COLUMNS: &'static [Column<Self>];
+
+    /// The headings of the columns that the command line shows only with `--wide`, so that these rows fit a terminal.
+    fn wide_columns(_rows: &[Self]) -> &'static [&'static str] {
+        &[]
+    }
 }
 
 /// The heading of a column, and its cell in a row at a time.

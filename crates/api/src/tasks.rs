@@ -194,6 +194,10 @@ impl Listed for TaskRow {
             ("Alert", |task, _| Cell::maybe(task.alert.as_ref())),
             ("Why", |task, _| Cell::maybe(task.last.as_ref().and_then(|run| run.detail.as_ref()))),
         ];
+
+    fn wide_columns(_: &[Self]) -> &'static [&'static str] {
+        &["Last run"]
+    }
 }
 
 impl Listed for RunRow {
@@ -212,4 +216,8 @@ impl Listed for RunRow {
         ("Took", |run, now| Cell::maybe(run.started.map(|at| run.ended.unwrap_or(now).since(at).roughly()))),
         ("Why", |run, _| Cell::maybe(run.detail.as_ref())),
     ];
+
+    fn wide_columns(_: &[Self]) -> &'static [&'static str] {
+        &["Node"]
+    }
 }

@@ -91,6 +91,10 @@ impl Listed for TokenRow {
         ("State", |token, now| Cell::State(token.state(now))),
         ("Id", |token, _| Cell::id(token.id)),
     ];
+
+    fn wide_columns(_: &[Self]) -> &'static [&'static str] {
+        &["Created"]
+    }
 }
 
 impl TokenRow {

@@ -153,4 +153,8 @@ impl Listed for PersonRow {
         ("Created", |user, _| Cell::Time(user.added)),
         ("Id", |user, _| Cell::id(user.id)),
     ];
+
+    fn wide_columns(_: &[Self]) -> &'static [&'static str] {
+        &["Created", "Id"]
+    }
 }

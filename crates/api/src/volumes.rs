@@ -496,6 +496,21 @@ impl Listed for VolumeRow {
         ("Id", |volume, _| Cell::id(volume.id)),
         ("Why", |volume, _| Cell::maybe(volume.problems.first().map(|problem| &problem.what))),
     ];
+
+    fn wide_columns(rows: &[Self]) -> &'static [&'static str] {
+        // These volumes may share their name with another one, so commands need their ids.
+        let needs_id = |row: &Self| {
+            matches!(
+                row.state,
+                VolumeState::Fenced
+                    | VolumeState::Deleting
+                    | VolumeState::Deleted
+                    | VolumeState::Restoring
+                    | VolumeState::Failed
+            )
+        };
+        if rows.iter().any(needs_id) { &[] } else { &["Id"] }
+    }
 }
 
 impl Listed for Snapshot {
@@ -522,6 +537,10 @@ impl Listed for Backup {
         }),
         ("Repository", |backup, _| Cell::id(&backup.repository)),
     ];
+
+    fn wide_columns(_: &[Self]) -> &'static [&'static str] {
+        &["Repository"]
+    }
 }
 
 #[cfg(test)]

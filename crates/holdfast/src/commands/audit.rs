@@ -144,6 +144,9 @@ impl Printer {
         if !self.form.is_text() {
             return output::json(row);
         }
+        if output::is_fitted() {
+            return brief(row).iter().for_each(|line| output::line(line));
+        }
         if !std::mem::replace(&mut self.headed, true) {
             output::line(&format!(
                 "{:<20}  {:<9}  {:<12}  {:<30}  {:<44}  WHY",
@@ -178,6 +181,17 @@ fn unread(journal: &AuditJournal, why: &str, now: Timestamp) -> String {
         _ => "its entries are not shown".to_owned(),
     };
     format!("note: the journal of {} could not be read: {why}; {shown}", journal.name)
+}
+
+/// A row for a terminal: who did what, and below that why. The request is named if its outcome is unknown.
+fn brief(row: &AuditRow) -> Vec<String> {
+    let request = &row.request;
+    let what = row.act.clone().unwrap_or_else(|| format!("{} {}", request.method, request.path));
+    let time = output::time(row.at);
+    let mut lines = vec![format!("{time}  {:<12}  {}  {}", row.outcome.to_string(), row.actor, what.trim())];
+    lines.extend((!row.reason.is_empty()).then(|| format!("  {}", row.reason)));
+    lines.extend(request.id.filter(|_| row.outcome == Outcome::Unknown).map(|id| format!("  request {id}")));
+    lines
 }
 
 /// A row as one line.

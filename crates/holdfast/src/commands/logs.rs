@@ -2,6 +2,7 @@
 //!
 //! Nodes list the logs that they have; [`choose`] selects from them.
 
+use super::short_ids::{self, IdArg};
 use crate::{
     args::time_spec::When,
     context::{Context, EnvironmentName},
@@ -69,12 +70,12 @@ pub enum Selector {
     /// The instances of this process, or the runs of this task.
     Process(Name),
     /// Only this instance.
-    Instance(InstanceId),
+    Instance(IdArg<InstanceId>),
 }
 
 /// Parses the id of an instance or the name of a process. No name has the underscore of an id.
 fn selector_of(text: &str) -> Result<Selector, String> {
-    let selector = match text.parse::<InstanceId>() {
+    let selector = match text.parse::<IdArg<InstanceId>>() {
         Ok(instance) => Some(Selector::Instance(instance)),
         Err(_) => super::process_name::parse(text).ok().map(Selector::Process),
     };
@@ -126,7 +127,7 @@ pub struct LogsArgs {
 /// Prints the last lines and, with `--follow`, new ones.
 pub async fn run(context: &Context, mut args: LogsArgs) -> Result<(), Failure> {
     match args.selector.take() {
-        Some(Selector::Instance(instance)) => args.instance = Some(instance),
+        Some(Selector::Instance(id)) => args.instance = short_ids::instance(context, Some(id)).await?,
         Some(Selector::Process(process)) if args.process.as_ref().is_some_and(|other| *other != process) => {
             let what = format!("--process names another process than {process}");
             return Err(Failure::usage(what, "the same command without --process"));
@@ -263,7 +264,7 @@ fn ending(row: &LogRow, now: Timestamp) -> String {
     let release = row.release.map_or(String::new(), |release| format!(" of release {release}"));
     let how = row.how.as_ref().map_or("ended".to_owned(), ToString::to_string);
     let when = row.ended.map_or(String::new(), |at| format!(", {} ago", ago(at, now)));
-    format!("{} {}{release}: {how}{when}", row.process, row.instance)
+    format!("{} {}{release}: {how}{when}", row.process, output::handle(row.instance))
 }
 
 /// Finds the selected logs.
@@ -406,7 +407,7 @@ fn text(source: &Source, line: &LogLine, mark: Mark, timestamps: bool) -> Vec<u8
     let mut text = Vec::new();
     if mark == Mark::Instance {
         let process = source.process.as_ref().map_or(String::new(), |process| format!("{process} "));
-        text.extend_from_slice(format!("{process}{} | ", source.instance).as_bytes());
+        text.extend_from_slice(format!("{process}{} | ", output::handle(source.instance)).as_bytes());
     }
     if timestamps && line.at > 0 {
         text.extend_from_slice(format!("{} ", time(line.at)).as_bytes());

@@ -53,6 +53,7 @@ mod role_scopes;
 mod routes_and_grants;
 mod scale_restart;
 mod secrets;
+mod short_ids;
 mod stop_start;
 mod tasks;
 mod tokens_whoami;

@@ -29,7 +29,7 @@ pub async fn top(context: &Context) -> Result<(), Failure> {
                 size(usage.scratch_bytes),
             ]
         });
-        let names = [row.id.to_string(), row.process.to_string(), row.node.to_string()];
+        let names = [output::handle(row.id), row.process.to_string(), row.node.to_string()];
         names.into_iter().chain(figures.unwrap_or_else(|| ["-"; 6].map(String::from))).collect()
     };
     let headings =

@@ -1,6 +1,6 @@
 //! `holdfast tasks`: tasks and their runs.
 
-use super::{logs, process_name, write::Executed, write_progress};
+use super::{logs, process_name, short_ids::IdArg, write::Executed, write_progress};
 use crate::{
     context::{Context, EnvironmentName, WAIT_DEFAULT},
     failure::Failure,
@@ -57,7 +57,7 @@ pub enum TasksVerb {
     /// Confirm how an unknown run ended, after checking what it did
     Confirm {
         /// The run
-        run: InstanceId,
+        run: IdArg<InstanceId>,
         /// How it ended
         outcome: Verdict,
     },
@@ -124,6 +124,7 @@ pub async fn run(context: &Context, verb: Option<TasksVerb>) -> Result<(), Failu
                 Verdict::Succeeded => RunState::Succeeded,
             };
             let request = RunConfirmRequest { outcome };
+            let run = whole_id(context, &env, run).await?;
             context.write(routes::RUN_CONFIRM, &[&env.org, &env.app, &env.env, &run], &request).await?
         }
     };
@@ -148,7 +149,7 @@ async fn find(
     fits: impl Fn(&RunRow) -> bool,
 ) -> Result<InstanceId, Failure> {
     if let Ok(id) = text.parse() {
-        return Ok(id);
+        return whole_id(context, env, id).await;
     }
     let rows = context.rows(routes::RUNS, &env.names()).await?;
     let task = process_name::parse(text).ok();
@@ -156,6 +157,16 @@ async fn find(
     found.ok_or_else(|| {
         Failure::new(Code::NotFound, format!("{env} has no run of {text} that {that}"), runs(env))
     })
+}
+
+async fn whole_id(
+    context: &Context,
+    env: &EnvironmentName,
+    run: IdArg<InstanceId>,
+) -> Result<InstanceId, Failure> {
+    let known =
+        async { Ok(context.rows(routes::RUNS, &env.names()).await?.iter().map(|row| row.id).collect()) };
+    run.resolve(&runs(env), known).await
 }
 
 fn runs(env: &EnvironmentName) -> String {
@@ -170,15 +181,17 @@ async fn finish(context: &Context, env: &EnvironmentName, done: Executed) -> Res
         return if context.wait { Err(executed(Code::StillGoing, what, runs(env))) } else { Ok(()) };
     };
     let row = until(context, env, id, done.receipt.event, |row| row.state.has_ended()).await?;
-    context.form.result(&row, || format!("run {id} of {}  {}", row.name, row.state));
+    let short = output::handle(id);
+    context.form.result(&row, || format!("run {short} of {}  {}", row.name, row.state));
     if row.state == RunState::Succeeded {
         return Ok(());
     }
     if context.form.is_text() {
         logs::show_last(context, env, |log| log.instance == id).await;
     }
-    let what = format!("run {id} of {}: {}: {}", row.name, row.state, row.detail.unwrap_or_default());
-    let next = row.started.map_or_else(|| runs(env), |_| format!("holdfast tasks logs {id}{}", env.flags()));
+    let what = format!("run {short} of {}: {}: {}", row.name, row.state, row.detail.unwrap_or_default());
+    let next =
+        row.started.map_or_else(|| runs(env), |_| format!("holdfast tasks logs {short}{}", env.flags()));
     Err(executed(Code::RunFailed, what, next))
 }
 

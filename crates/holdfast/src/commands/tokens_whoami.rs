@@ -1,6 +1,6 @@
 //! `tokens` and `whoami`
 
-use super::{role_scopes::ScopeArgs, write_progress};
+use super::{role_scopes::ScopeArgs, short_ids::IdArg, write_progress};
 use crate::{args::Global, context::Context, failure::Failure, output};
 use clap::Subcommand;
 use holdfast_api::{GrantRequest, RoleRow, TokenRequest, TokenRole, routes};
@@ -38,7 +38,7 @@ pub enum TokensVerb {
     Grant {
         /// The id of the token, as `holdfast tokens list` shows it
         #[arg(id = "token_id", value_name = "TOKEN")]
-        token: TokenId,
+        token: IdArg<TokenId>,
         /// The role: owner, admin, operator, developer, viewer or auditor
         #[arg(long)]
         role: TokenRole,
@@ -50,7 +50,7 @@ pub enum TokensVerb {
         // Not `token`: that is the global argument with the secret.
         /// The id of the token, as `holdfast tokens list` shows it
         #[arg(id = "token_id", value_name = "TOKEN")]
-        token: TokenId,
+        token: IdArg<TokenId>,
     },
 }
 
@@ -66,11 +66,20 @@ pub async fn run(context: &Context, global: &Global, verb: Option<TokensVerb>) -
         }
         TokensVerb::Grant { token, role, on } => {
             let request = GrantRequest { role: Some(role), on: on.required(context, global).await? };
+            let token = whole_id(context, token).await?;
             context.write(routes::TOKEN_GRANT, &[&token], &request).await?
         }
-        TokensVerb::Revoke { token } => context.write(routes::TOKEN_REVOKE, &[&token], &()).await?,
+        TokensVerb::Revoke { token } => {
+            let token = whole_id(context, token).await?;
+            context.write(routes::TOKEN_REVOKE, &[&token], &()).await?
+        }
     };
     write_progress::print_receipt(context, done).await
+}
+
+async fn whole_id(context: &Context, token: IdArg<TokenId>) -> Result<TokenId, Failure> {
+    let known = async { Ok(context.rows(routes::TOKENS, &[]).await?.iter().map(|row| row.id).collect()) };
+    token.resolve("holdfast tokens", known).await
 }
 
 /// Who the token is.

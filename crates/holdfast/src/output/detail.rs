@@ -1,7 +1,7 @@
 //! How much a command prints. The flags hold for the whole process, like its standard output.
 
 use holdfast_types::short_id;
-use std::{fmt::Display, io::IsTerminal as _, sync::OnceLock};
+use std::{fmt::Display, io::IsTerminal, sync::OnceLock};
 
 static DETAIL: OnceLock<Detail> = OnceLock::new();
 
@@ -27,6 +27,18 @@ pub fn is_verbose() -> bool {
 /// Whether a table has all of its columns, with nothing shortened.
 pub fn is_wide() -> bool {
     DETAIL.get().is_some_and(|detail| detail.wide)
+}
+
+/// Whether tables are fitted to a terminal, at the price of cutting long cells.
+pub fn is_fitted() -> bool {
+    DETAIL.get().is_some_and(|detail| !detail.wide && !detail.verbose) && std::io::stdout().is_terminal()
+}
+
+/// Whether Holdfast colours what it writes to a stream. `NO_COLOR` with any value turns that off (<https://no-color.org>).
+pub fn has_colours(stream: &impl IsTerminal) -> bool {
+    stream.is_terminal()
+        && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
+        && std::env::var_os("TERM").is_none_or(|term| term != "dumb")
 }
 
 /// An id or a digest for people: short, unless `--verbose` or `--wide` was given.

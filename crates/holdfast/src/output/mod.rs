@@ -4,12 +4,13 @@
 
 mod detail;
 mod progress;
+mod table;
 mod terminal;
 
-pub use detail::{Detail, handle, id, is_verbose, is_wide, set_detail};
+pub use detail::{Detail, handle, id, is_fitted, is_verbose, is_wide, set_detail};
 pub use progress::{Progress, is_interactive};
+pub use table::{columns, list, rows, table, table_of};
 
-use holdfast_api::pagination::{Cell, Listed};
 use holdfast_types::{DurationMs, Timestamp};
 use serde::Serialize;
 use std::{
@@ -190,7 +191,7 @@ pub fn init_logging(form: Form, default: &str) {
         .log_internal_errors(false);
     // Fails only if logging is set up already.
     let _ = match form {
-        Form::Text => lines.with_ansi(std::io::stderr().is_terminal()).try_init(),
+        Form::Text => lines.with_ansi(detail::has_colours(&std::io::stderr())).try_init(),
         Form::Json => lines.json().try_init(),
     };
 }
@@ -213,67 +214,6 @@ impl Write for LogWriter {
     fn flush(&mut self) -> std::io::Result<()> {
         std::io::stderr().flush()
     }
-}
-
-/// Prints a table, or a note if there are no rows.
-pub fn table(headings: &[&str], rows: &[Vec<String>], if_empty: &str) {
-    if rows.is_empty() { note(if_empty) } else { raw(columns(headings, rows).as_bytes()) }
-}
-
-/// Prints a list: for programs as JSON, for people as a table with these headings and cells, or a note if it is empty.
-pub fn list<T: Serialize>(
-    form: Form,
-    rows: &[T],
-    headings: &[&str],
-    if_empty: &str,
-    cells: impl Fn(&T) -> Vec<String>,
-) {
-    match form {
-        Form::Json => json(&rows),
-        Form::Text => table(headings, &rows.iter().map(cells).collect::<Vec<_>>(), if_empty),
-    }
-}
-
-/// Prints a list with the columns that its rows declare: for programs as JSON, for people as a table.
-pub fn rows<T: Listed + Serialize>(form: Form, rows: &[T], now: Timestamp) {
-    form.print(&rows, || table_of(rows, now));
-}
-
-/// Prints a table with the columns that its rows declare.
-pub fn table_of<T: Listed>(rows: &[T], now: Timestamp) {
-    let headings: Vec<String> = T::COLUMNS.iter().map(|(heading, _)| heading.to_uppercase()).collect();
-    let headings: Vec<&str> = headings.iter().map(String::as_str).collect();
-    let cells = |row: &T| T::COLUMNS.iter().map(|(_, cell)| cell_text(cell(row, now), now)).collect();
-    table(&headings, &rows.iter().map(cells).collect::<Vec<_>>(), T::EMPTY);
-}
-
-fn cell_text(cell: Cell, now: Timestamp) -> String {
-    match cell {
-        Cell::None => "-".to_owned(),
-        Cell::State(label) => label.word.to_owned(),
-        Cell::Text(text) | Cell::Id(text) => text,
-        Cell::Time(at) => time(at),
-        Cell::Ago(at) => format!("{} ago", ago(at, now)),
-        Cell::Environments(all) => {
-            all.iter().map(|(app, env)| format!("{app}/{env}")).collect::<Vec<_>>().join(",")
-        }
-    }
-}
-
-/// Rows in aligned columns under headings; each row is one line.
-pub fn columns(headings: &[&str], rows: &[Vec<String>]) -> String {
-    let headings = headings.iter().map(|heading| Cow::Borrowed(*heading)).collect();
-    let rows = rows.iter().map(|row| row.iter().map(|cell| plain(cell)).collect());
-    let rows: Vec<Vec<Cow<'_, str>>> = std::iter::once(headings).chain(rows).collect();
-    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or_default();
-    let widths: Vec<usize> = (0..rows[0].len()).map(width).collect();
-    let mut text = String::new();
-    for row in &rows {
-        let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}  "));
-        text.push_str(cells.collect::<String>().trim_end());
-        text.push('\n');
-    }
-    text
 }
 
 /// A time for people, to the second.

@@ -109,7 +109,11 @@ fn assert_reported(fixture: &Fixture) {
     let status = fixture.platform.cli(&["status"]).expect("holdfast starts");
     status.stdout_has(&["microvm +"]);
     assert_eq!(status.stdout.contains("emulated"), is_emulated(), "{status:?}");
-    fixture.platform.run(&["nodes", "list"]).stdout_has(&[if is_emulated() { "emulated" } else { "kvm" }]);
+    fixture.platform.run(&["nodes", "list", "--wide"]).stdout_has(&[if is_emulated() {
+        "emulated"
+    } else {
+        "kvm"
+    }]);
 }
 
 #[test]

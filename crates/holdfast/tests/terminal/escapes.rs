@@ -80,7 +80,7 @@ fn untrusted_text_is_escaped_on_terminal() {
     assert_eq!(cluster.command(0, &get).output().expect("it runs").stdout, UNTRUSTED.as_bytes());
     let at_terminal = |line: &[&str]| {
         let mut command = cluster.command(0, line);
-        command.env("HOLDFAST_APP", "shop");
+        command.env("HOLDFAST_APP", "shop").env("NO_COLOR", "1");
         let (_, shown) = Terminal::of(command).ended();
         assert!(is_inert(&shown), "{line:?}: {shown:?}");
         shown

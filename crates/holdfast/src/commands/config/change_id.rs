@@ -1,6 +1,6 @@
 //! Finds a change by its id, by the last characters of it, or as the only possible one.
 
-use crate::{context::Context, failure::Failure, output};
+use crate::{commands::short_ids::IdArg, context::Context, failure::Failure, output};
 use holdfast_api::{ChangeRow, ChangeStage, ChangeView, ChangesQuery, Code, routes};
 use holdfast_types::ChangeId;
 
@@ -42,15 +42,20 @@ impl Purpose {
 
 /// The id of a change.
 pub async fn find(context: &Context, named: Option<&str>, purpose: Purpose) -> Result<ChangeId, Failure> {
-    if let Some(id) = named.and_then(|text| text.parse().ok()) {
-        return Ok(id);
+    if let Some(id) = named.and_then(|text| text.parse::<IdArg<ChangeId>>().ok()) {
+        let known = async {
+            let query = ChangesQuery { open: false, ..ChangesQuery::default() };
+            let rows = context.rows_with(routes::CHANGES, &[&context.org], &query).await?;
+            Ok(rows.iter().map(|row| row.id).collect())
+        };
+        return id.resolve("holdfast config changes --all", known).await;
     }
     let mine = named.is_none() && purpose == Purpose::Review;
     let query = ChangesQuery { open: true, mine, ..ChangesQuery::default() };
     let open = context.rows_with(routes::CHANGES, &[&context.org], &query).await?;
     let row = pick(&open, named, purpose)?;
     if named.is_none() && context.form.is_text() {
-        output::note(&format!("change {}  {}", row.id, row.title));
+        output::note(&format!("change {}  {}", output::handle(row.id), row.title));
     }
     Ok(row.id)
 }

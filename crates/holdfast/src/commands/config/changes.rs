@@ -166,10 +166,10 @@ async fn print_draft(
 ) -> Result<(), Failure> {
     if !submit {
         write_progress::print_receipt(context, drafted).await?;
-        next(context, &format!("holdfast config submit {id}"));
+        next(context, &format!("holdfast config submit {}", output::handle(id)));
         return Ok(());
     }
-    context.form.note(&format!("change {id} is written at event {}", drafted.receipt.event));
+    context.form.note(&format!("Drafted the change {}.", output::handle(id)));
     write(context, id, routes::CHANGE_SUBMIT, &()).await.map_err(|mut failure| {
         let state = match failure.problem.outcome {
             Outcome::Unknown => "is written, and may be submitted",
@@ -221,7 +221,7 @@ pub async fn list(context: &Context, args: ChangesArgs) -> Result<(), Failure> {
     let headings = ["CHANGE", "NAMESPACE", "STAGE", "KEYS", "AUTHOR", "UPDATED", "TITLE"];
     output::list(context.form, &rows, &headings, none, |row| {
         vec![
-            row.id.to_string(),
+            output::handle(row.id),
             row.namespace.to_string(),
             stage(row),
             row.keys.to_string(),

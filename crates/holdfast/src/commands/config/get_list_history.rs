@@ -254,7 +254,7 @@ pub async fn releases(context: &Context, namespace: &NamespacePath) -> Result<()
             output::time(row.at),
             row.by.name.clone(),
             row.keys.to_string(),
-            or_dash(row.change),
+            or_dash(row.change.map(output::handle)),
             note(row),
         ]
     });

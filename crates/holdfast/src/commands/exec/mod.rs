@@ -5,6 +5,7 @@
 pub mod port_forward;
 mod terminal;
 
+use super::short_ids::{self, IdArg};
 use crate::{context::Context, failure::Failure, interrupt, output};
 use clap::Args;
 use holdfast_api::{
@@ -30,7 +31,7 @@ pub struct ShellArgs {
     process: Option<Name>,
     /// The instance, as `holdfast ps` lists it [default: a ready one]
     #[arg(long, value_name = "ID")]
-    instance: Option<InstanceId>,
+    instance: Option<IdArg<InstanceId>>,
     /// Do not give the command a terminal
     #[arg(long, short = 'T')]
     no_tty: bool,
@@ -88,7 +89,7 @@ pub async fn run(context: &Context, args: RunArgs) -> Result<(), Failure> {
         return Ok(());
     }
     interrupt::clear_failure();
-    let target = ShellArgs { process: None, instance: Some(run), no_tty };
+    let target = ShellArgs { process: None, instance: Some(IdArg::Whole(run)), no_tty };
     attach(context, target, Action::Attach).await.map_err(|failure| match failure.problem.code {
         Code::UnknownOutcome | Code::Unavailable => failure.with_hint(format!(
             "the run may go on without its streams: holdfast tasks runs{0} shows its exit code, and holdfast tasks stop \
@@ -112,6 +113,7 @@ pub async fn shell(context: &Context, target: ShellArgs) -> Result<(), Failure> 
 /// Connects the standard streams to a session, and exits with its code.
 async fn attach(context: &Context, target: ShellArgs, action: Action) -> Result<(), Failure> {
     let ShellArgs { process, instance, no_tty } = target;
+    let instance = short_ids::instance(context, instance).await?;
     let terminal = terminal::current().filter(|_| !no_tty);
     let size = terminal.as_ref().map(|terminal| terminal.size);
     let request = Request { process, instance, action, terminal, dry_run: false };

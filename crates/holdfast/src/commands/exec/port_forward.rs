@@ -1,7 +1,12 @@
 //! `port-forward`: a port of this machine that leads to one instance. Each connection is a session of its own.
 
 use super::{exchange, exit_code, local, open};
-use crate::{context::Context, failure::Failure, output};
+use crate::{
+    commands::short_ids::{self, IdArg},
+    context::Context,
+    failure::Failure,
+    output,
+};
 use clap::Args;
 use futures_util::{StreamExt as _, future::select_all, stream::FuturesUnordered};
 use holdfast_api::{
@@ -31,7 +36,7 @@ pub struct PortForwardArgs {
     ports: (u16, u16),
     /// The instance, as `holdfast ps` lists it [default: a ready one]
     #[arg(long, value_name = "ID")]
-    instance: Option<InstanceId>,
+    instance: Option<IdArg<InstanceId>>,
 }
 
 fn ports(text: &str) -> Result<(u16, u16), &'static str> {
@@ -43,6 +48,7 @@ fn ports(text: &str) -> Result<(u16, u16), &'static str> {
 /// Forwards connections until it is interrupted, the instance has ended, or the token is no longer valid.
 pub async fn run(context: &Context, args: PortForwardArgs) -> Result<(), Failure> {
     let PortForwardArgs { process, ports: (port, remote), instance } = args;
+    let instance = short_ids::instance(context, instance).await?;
     let action = Action::Port(remote);
     let request = Request { process: Some(process), instance, action, terminal: None, dry_run: true };
     let Grant { instance, process, .. } = open(context, request.clone()).await?.grant;
@@ -53,7 +59,7 @@ pub async fn run(context: &Context, args: PortForwardArgs) -> Result<(), Failure
     })?;
     let address = format!("{}:{port}", Ipv4Addr::LOCALHOST);
     context.form.result(&json!({ "address": address, "instance": instance, "port": remote }), || {
-        format!("forwarding {address} to port {remote} of {process} {instance}")
+        format!("forwarding {address} to port {remote} of {process} {}", output::handle(instance))
     });
     let mut connections = FuturesUnordered::new();
     loop {

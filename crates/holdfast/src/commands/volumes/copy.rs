@@ -44,9 +44,9 @@ pub struct CopyOut {
     backup: Option<String>,
 }
 
-fn parse_target<'a>(context: &'a Context, text: &str) -> Result<(Target<'a>, CopyQuery), Failure> {
+async fn parse_target<'a>(context: &'a Context, text: &str) -> Result<(Target<'a>, CopyQuery), Failure> {
     let (name, path) = text.split_once(':').unwrap_or((text, ""));
-    Ok((Target::new(context, name.into())?, CopyQuery { path: path.into(), ..CopyQuery::default() }))
+    Ok((Target::typed(context, name.into()).await?, CopyQuery { path: path.into(), ..CopyQuery::default() }))
 }
 
 fn is_standard(path: &Path) -> bool {
@@ -58,7 +58,7 @@ pub(super) async fn run_in(
     context: &Context,
     CopyIn { from, to, keep_owners }: CopyIn,
 ) -> Result<(), Failure> {
-    let (target, query) = parse_target(context, &to)?;
+    let (target, query) = parse_target(context, &to).await?;
     let source = match is_standard(&from) {
         true if io::stdin().is_terminal() => {
             return Err(Failure::usage(
@@ -101,7 +101,7 @@ pub(super) async fn run_out(
     context: &Context,
     CopyOut { from, to, snapshot, backup }: CopyOut,
 ) -> Result<(), Failure> {
-    let (target, query) = parse_target(context, &from)?;
+    let (target, query) = parse_target(context, &from).await?;
     let query = CopyQuery { snapshot, backup, ..query };
     if is_standard(&to) && io::stdout().is_terminal() {
         return Err(Failure::usage(

@@ -8,6 +8,7 @@ mod snapshot_backup_verify;
 
 use super::{
     confirm::{self, Action, OptionalReasonArgs, Resolve, quoted},
+    short_ids::IdArg,
     write_progress,
 };
 use crate::{
@@ -21,7 +22,7 @@ use holdfast_api::{
     Code, VolumeAttachRequest, VolumeGrowRequest, VolumeRequest, VolumeRow, VolumeState, VolumesQuery,
     operation::Act, routes,
 };
-use holdfast_types::{ByteSize, EventId, Name, limits, volume::Task};
+use holdfast_types::{ByteSize, EventId, Name, VolumeId, limits, volume::Task};
 use std::fmt::Display;
 use tokio::time::Instant;
 
@@ -118,7 +119,7 @@ pub struct VolumeArg {
 
 /// Runs `volumes`.
 pub async fn run(context: &Context, verb: Option<VolumesVerb>) -> Result<(), Failure> {
-    let target = |volume: VolumeArg| Target::new(context, volume.name);
+    let target = |volume: VolumeArg| Target::typed(context, volume.name);
     match verb.unwrap_or(VolumesVerb::List { all: false }) {
         VolumesVerb::List { all } => {
             let app = context.typed.app.clone();
@@ -129,46 +130,53 @@ pub async fn run(context: &Context, verb: Option<VolumesVerb>) -> Result<(), Fai
             Ok(())
         }
         VolumesVerb::Show(volume) => {
-            let row = context.read(routes::VOLUME, &target(volume)?.path()).await?;
+            let row = context.read(routes::VOLUME, &target(volume).await?.path()).await?;
             context.form.print(&row, || show::print(context, &row));
             Ok(())
         }
         VolumesVerb::Create { name, size, node } => create(context, VolumeRequest { name, size, node }).await,
         VolumesVerb::Grow { volume, size } => {
-            let target = target(volume)?;
+            let target = target(volume).await?;
             let done =
                 context.write(routes::VOLUME_GROW, &target.path(), &VolumeGrowRequest { size }).await?;
             write_progress::print_receipt(context, done).await
         }
         VolumesVerb::Attach { volume, process, path } => {
-            let target = target(volume)?;
+            let target = target(volume).await?;
             let request = VolumeAttachRequest { process, path };
             let done = context.write(routes::VOLUME_ATTACH, &target.path(), &request).await?;
             context.form.note("add it to the manifest too: the next apply without it detaches it");
             write_progress::finish(context, Some(&target.env), done).await
         }
         VolumesVerb::Detach(volume) => {
-            let target = target(volume)?;
+            let target = target(volume).await?;
             let done = context.write(routes::VOLUME_DETACH, &target.path(), &()).await?;
             write_progress::finish(context, Some(&target.env), done).await
         }
         VolumesVerb::Snapshot { volume, delete } => {
-            snapshot_backup_verify::run(&target(volume)?, delete.map_or(Task::Snapshot, Task::DeleteSnapshot))
-                .await
+            snapshot_backup_verify::run(
+                &target(volume).await?,
+                delete.map_or(Task::Snapshot, Task::DeleteSnapshot),
+            )
+            .await
         }
-        VolumesVerb::Backup(volume) => snapshot_backup_verify::run(&target(volume)?, Task::Backup).await,
-        VolumesVerb::Verify(volume) => snapshot_backup_verify::run(&target(volume)?, Task::Verify).await,
+        VolumesVerb::Backup(volume) => {
+            snapshot_backup_verify::run(&target(volume).await?, Task::Backup).await
+        }
+        VolumesVerb::Verify(volume) => {
+            snapshot_backup_verify::run(&target(volume).await?, Task::Verify).await
+        }
         VolumesVerb::Restore(args) => restore::run(context, args).await,
         VolumesVerb::CopyIn(args) => copy::run_in(context, args).await,
         VolumesVerb::CopyOut(args) => copy::run_out(context, args).await,
         VolumesVerb::Delete { volume, force, why } => {
             let flags = if force { " --force" } else { "" };
-            let mut action = target(volume)?.action("delete", flags, routes::VOLUME_DELETE, &why);
+            let mut action = target(volume).await?.action("delete", flags, routes::VOLUME_DELETE, &why);
             action.body["force"] = force.into();
             confirm::run(context, action, why.confirm).await
         }
         VolumesVerb::Trust { volume, why } => {
-            let action = target(volume)?.action("trust", "", routes::VOLUME_TRUST, &why);
+            let action = target(volume).await?.action("trust", "", routes::VOLUME_TRUST, &why);
             confirm::run(context, action, why.confirm).await
         }
         VolumesVerb::Store(OptionalVerb { verb }) => backup_store::run(context, verb).await,
@@ -196,6 +204,17 @@ impl<'a> Target<'a> {
         Ok(Self { context, env: context.environment()?, name })
     }
 
+    /// The volume that the user has named, also by a short id.
+    async fn typed(context: &'a Context, name: String) -> Result<Self, Failure> {
+        let Ok(id) = name.parse::<IdArg<VolumeId>>() else { return Self::new(context, name) };
+        let known = async {
+            let query = VolumesQuery { deleted: true, ..VolumesQuery::default() };
+            let rows = context.rows_with(routes::VOLUMES, &[&context.org], &query).await?;
+            Ok(rows.iter().map(|row| row.id).collect())
+        };
+        Self::new(context, id.resolve("holdfast volumes list --all", known).await?.to_string())
+    }
+
     fn path(&self) -> [&(dyn Display + Sync); 4] {
         [&self.env.org, &self.env.app, &self.env.env, &self.name]
     }
@@ -213,7 +232,7 @@ impl<'a> Target<'a> {
     fn action<I>(&self, verb: &str, flags: &str, operation: Act<I>, why: &OptionalReasonArgs) -> Action {
         let command = format!("{}{flags}", self.words(verb));
         Action::new(&command, operation.filled(&self.path()), Resolve::Request, None, &why.reason)
-            .named(&self.name)
+            .named(output::id(&self.name))
     }
 
     /// Reads the volume, as of an executed event or later, until `finished` gives something.
@@ -256,9 +275,12 @@ impl<'a> Target<'a> {
                 // A volume is in use from when an instance is planned for it, which is before the app runs.
                 let state =
                     if row.state == VolumeState::InUse { "ready".to_owned() } else { row.state.to_string() };
-                self.context
-                    .form
-                    .note(&format!("volume {} ({}) is {state} on {}", row.name, row.id, row.node));
+                self.context.form.note(&format!(
+                    "volume {} ({}) is {state} on {}",
+                    row.name,
+                    output::handle(row.id),
+                    row.node
+                ));
                 Ok(())
             }
         }

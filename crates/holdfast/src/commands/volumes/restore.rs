@@ -40,7 +40,7 @@ pub struct RestoreArgs {
 /// Has a restore confirmed, and waits until the new volume is filled.
 pub(super) async fn run(context: &Context, args: RestoreArgs) -> Result<(), Failure> {
     let RestoreArgs { volume, snapshot, backup, repository, foreign, to, size, why } = args;
-    let target = Target::new(context, volume.name)?;
+    let target = Target::typed(context, volume.name).await?;
     let number = snapshot.map(|number| number.to_string());
     let size_text = size.map(|size| size.to_string());
     let options = [
