@@ -9,7 +9,7 @@
     config.source, config.age            # "live" | "cached" | "bootstrap", and seconds
 
 It fails over between servers, resumes after its last event, and caches the last good values on disk in the
-same format as other Holdfast clients (docs/guides/configuration.md). Reads keep working when no server responds.
+same format as other Holdfast clients (docs/reference/configuration.md). Reads keep working when no server responds.
 
 As a program it prints the current values and then each change, a line of JSON each:
 
