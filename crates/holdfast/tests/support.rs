@@ -151,7 +151,8 @@ pub fn without_cause(message: &str) -> &str {
 /// The first word with this prefix, such as a token (`hf_`) or the ID of a change (`chg_`).
 #[track_caller]
 pub fn find_word(text: &str, prefix: &str) -> String {
-    text.split_whitespace().find(|word| word.starts_with(prefix)).expect(text).to_owned()
+    let word = text.split_whitespace().find(|word| word.starts_with(prefix)).expect(text);
+    word.trim_end_matches([':', ',', '.']).to_owned()
 }
 
 /// The arguments of the `holdfast` command that an error suggests as the next step.

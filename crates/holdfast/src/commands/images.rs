@@ -26,7 +26,8 @@ pub async fn remove(context: &Context, image: &str) -> Result<(), Failure> {
     let image = with_whole_digest(context, image).await?;
     let done =
         context.write(routes::PUSHED_IMAGE_REMOVE, &[&context.org, &context.app()?, &image], &()).await?;
-    super::write_progress::print_receipt(context, done).await
+    let summary = format!("Removed the image {}.", output::id(&image));
+    super::write_progress::finish_with(context, None, done, &summary).await
 }
 
 /// A tag or a digest, of which the user may have typed only the first digits, as the table shows them.

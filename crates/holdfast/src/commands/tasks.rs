@@ -111,12 +111,12 @@ pub async fn run(context: &Context, verb: Option<TasksVerb>) -> Result<(), Failu
                 env.flags()
             );
             let done = context.write(routes::SCHEDULE_PAUSE, &env.names(), &TaskSelection { task }).await?;
-            return report(context, done, &sentence).await;
+            return write_progress::finish_with(context, None, done, &sentence).await;
         }
         TasksVerb::Resume { task } => {
             let sentence = format!("The schedule of {task} is no longer paused.");
             let done = context.write(routes::SCHEDULE_RESUME, &env.names(), &TaskSelection { task }).await?;
-            return report(context, done, &sentence).await;
+            return write_progress::finish_with(context, None, done, &sentence).await;
         }
         TasksVerb::Confirm { run, outcome } => {
             let outcome = match outcome {
@@ -129,15 +129,6 @@ pub async fn run(context: &Context, verb: Option<TasksVerb>) -> Result<(), Failu
         }
     };
     write_progress::print_receipt(context, done).await
-}
-
-/// Prints the receipt of a write and, for a person, what holds now.
-async fn report(context: &Context, done: Executed, sentence: &str) -> Result<(), Failure> {
-    write_progress::print_receipt(context, done).await?;
-    if context.form.is_text() {
-        output::line(sentence);
-    }
-    Ok(())
 }
 
 /// The run with this id, or the newest run of this task that fits.
@@ -182,7 +173,7 @@ async fn finish(context: &Context, env: &EnvironmentName, done: Executed) -> Res
     };
     let row = until(context, env, id, done.receipt.event, |row| row.state.has_ended()).await?;
     let short = output::handle(id);
-    context.form.result(&row, || format!("run {short} of {}  {}", row.name, row.state));
+    context.form.result(&row, || format!("Run {short} of {}: {}", row.name, row.state));
     if row.state == RunState::Succeeded {
         return Ok(());
     }

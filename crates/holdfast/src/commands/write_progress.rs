@@ -11,7 +11,7 @@ use super::{
 use crate::{
     context::{Context, EnvironmentName, WAIT_DEFAULT},
     failure::Failure,
-    output::{self, Form, Progress},
+    output::{self, Progress},
 };
 use futures_util::{Stream, StreamExt as _, future::OptionFuture};
 use holdfast_api::{ClientError, Code, DeployRow, DeployState, EnvStatus, Outcome, Problem, Receipt, routes};
@@ -61,7 +61,7 @@ impl<'a> Done<'a> {
     /// What is still under way. A deploy has a line of its own.
     fn under_way(&self) -> Option<String> {
         let (what, command) = self.receipt.started().filter(|_| self.receipt.result.deploy.is_none())?;
-        Some(format!("{what} is not finished yet; its result: {command}"))
+        Some(format!("{} is not finished yet. Follow it with: {command}", output::capitalised(what)))
     }
 }
 
@@ -131,7 +131,8 @@ pub async fn print_receipt(context: &Context, done: Executed) -> Result<(), Fail
 
 /// Waits for the deploy that a write started, unless `--no-wait` was given, and prints the receipt.
 pub async fn finish(context: &Context, env: Option<&EnvironmentName>, done: Executed) -> Result<(), Failure> {
-    finish_with(context, env, done, "✓ Done").await
+    let summary = output::sentence(done.receipt.result.summary.as_deref().unwrap_or("done"));
+    finish_with(context, env, done, &summary).await
 }
 
 /// The same with the sentence that says what the write has done, if it starts no deploy.
@@ -141,7 +142,7 @@ pub async fn finish_with(
     done: Executed,
     summary: &str,
 ) -> Result<(), Failure> {
-    let Executed { receipt, unread, since, .. } = done;
+    let Executed { receipt, unread, since, is_recovered } = done;
     let mut deploy = None;
     let mut failure = None;
     if let Some(env) = env.filter(|_| context.wait) {
@@ -170,24 +171,21 @@ pub async fn finish_with(
     };
     serving.urls.retain(|_| has_release);
     let app = env.map(|env| &env.app);
-    match context.form {
-        Form::Json => output::outcome_json(&WithUrls { result: &done, serving: &serving }),
-        // A script that names its request gets the receipt of that request.
-        Form::Text
-            if env.is_some() && unread.is_none() && !output::is_verbose() && !context.names_request() =>
-        {
-            output::outcome(&context.advice_about(app, &result_text(&done, &serving, summary)));
-        }
-        Form::Text => {
-            let brief = brief_text(&done).filter(|_| context.is_live);
-            output::outcome(&context.advice_about(app, &brief.unwrap_or_else(|| outcome_text(&done))));
-        }
+    // The receipt says what is not known, such as a secret that was lost with the answer.
+    let is_incomplete = unread.is_some() || is_recovered && receipt.result.unchanged.is_some();
+    // A script that names its request gets the receipt of that request.
+    let wants_receipt = is_incomplete || output::is_verbose() || context.names_request();
+    if context.form.is_text() {
+        let text = if wants_receipt { outcome_text(&done) } else { result_text(&done, &serving, summary) };
+        output::outcome(&context.advice_about(app, &text));
+    } else {
+        output::outcome_json(&WithUrls { result: &done, serving: &serving });
     }
     urls::print(context, &serving);
     failure.map_or(Ok(()), |failure| Err(context.advised(app, failure)))
 }
 
-/// What a write has done to an environment. A failed deploy is reported when the command ends.
+/// What a write has done. A failed deploy is reported when the command ends.
 fn result_text(done: &Done<'_>, serving: &Serving, summary: &str) -> String {
     let result = &done.receipt.result;
     let last = match (done.deploy, result.deploy) {
@@ -195,29 +193,21 @@ fn result_text(done: &Done<'_>, serving: &Serving, summary: &str) -> String {
         (Some(deploy), _) if serving.is_idle() => Some(deploy_result::succeeded(deploy)),
         (Some(deploy), _) => Some(deploy_result::live(deploy, Some(DurationMs::from_ms(done.took_ms)))),
         (None, Some(id)) => Some(format!("The deploy has started. Follow it with: holdfast wait {id}")),
-        (None, None) => {
-            let unchanged = result.unchanged.as_ref().map(|why| format!("Nothing changed: {why}"));
-            unchanged.or_else(|| done.under_way()).or_else(|| Some(summary.to_owned()))
-        }
+        (None, None) => Some(match result.unchanged.as_deref() {
+            Some("nothing to change") => "Nothing changed.".to_owned(),
+            Some(why) => format!("Nothing changed: {why}"),
+            None => summary.to_owned(),
+        }),
     };
-    let warnings = result.warnings.iter().map(|warning| format!("warning: {warning}"));
-    warnings.chain(last).map(|line| line + "\n").collect()
-}
-
-/// The receipt without ids; none if the next step needs them, because the write was not seen to finish.
-fn brief_text(done: &Done<'_>) -> Option<String> {
-    let result = &done.receipt.result;
-    let took = output::span(DurationMs::from_ms(done.took_ms));
-    let last = match (done.unread, result.deploy, done.deploy) {
-        (_, _, Some(deploy)) => format!("release {}  {} after {took}", deploy.release, deploy.state),
-        (None, None, None) => {
-            let unchanged = result.unchanged.as_ref().map(|why| format!("unchanged  {why}"));
-            unchanged.or_else(|| done.under_way()).unwrap_or_else(|| done.word())
-        }
-        _ => return None,
-    };
-    let warnings = result.warnings.iter().map(|warning| format!("warning: {warning}"));
-    Some(warnings.chain([last]).collect::<Vec<_>>().join("\n") + "\n")
+    let mut lines: Vec<String> =
+        result.warnings.iter().map(|warning| format!("warning: {warning}")).collect();
+    lines.extend(last);
+    if done.receipt.events.iter().any(|event| event.kind == "rollout.started") {
+        lines.push("The release goes out in stages.".to_owned());
+    }
+    lines.extend(done.under_way());
+    lines.extend(result.secret.clone());
+    lines.into_iter().map(|line| line + "\n").collect()
 }
 
 /// The receipt as people read it.
@@ -402,27 +392,23 @@ pub async fn stream<T, P, S: Stream<Item = Result<T, ClientError>>>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{commands::deploy_progress::tests::deploy, context::fresh_request_id};
+    use crate::context::fresh_request_id;
     use holdfast_api::ResultBody;
     use holdfast_golden::assert_wording;
 
     #[test]
-    fn receipt_has_ids_only_if_its_end_was_not_seen() {
-        let row = deploy(DeployState::Succeeded, Vec::new(), Vec::new());
-        let text = |started, unread, deploy| {
-            let result =
-                ResultBody { deploy: started, warnings: vec!["slow".into()], ..ResultBody::default() };
+    fn result_is_a_sentence_and_the_secret_has_a_line_of_its_own() {
+        let text = |result| {
             let request_id = fresh_request_id();
             let event = EventId::ZERO;
             let receipt =
                 Receipt { request_id, outcome: Outcome::Executed, event, events: Vec::new(), result };
-            brief_text(&Done::new(&receipt, unread, deploy, 4200))
+            result_text(&Done::new(&receipt, None, None, 0), &Serving::default(), "Created token ci.")
         };
-        let succeeded = "warning: slow\nrelease 2  succeeded after 4.2s\n";
-        assert_eq!(text(Some(row.id), None, Some(&row)).as_deref(), Some(succeeded));
-        assert_eq!(text(None, None, None).as_deref(), Some("warning: slow\nexecuted\n"));
-        assert_eq!(text(Some(row.id), None, None), None);
-        assert_eq!(text(None, Some("no answer"), None), None);
+        let created = ResultBody { secret: Some("hf_1".into()), ..ResultBody::default() };
+        assert_eq!(text(created), "Created token ci.\nhf_1\n");
+        let unchanged = ResultBody { unchanged: Some("already revoked".into()), ..ResultBody::default() };
+        assert_eq!(text(unchanged), "Nothing changed: already revoked\n");
     }
 
     #[test]
@@ -442,7 +428,7 @@ mod tests {
             let receipt = Receipt { request_id, outcome: Outcome::Executed, event, events, result };
             let done = Done::new(&receipt, None, None, 0);
             let full = outcome_text(&done);
-            let brief = brief_text(&done).expect("a text");
+            let brief = result_text(&done, &Serving::default(), "Accepted.");
             assert_wording!(kind, full);
             assert_wording!(format!("{kind} in brief"), brief);
             assert!(!full.contains("executed") && !brief.contains("executed"), "{full}\n{brief}");

@@ -19,7 +19,7 @@ fn table(text: &str) -> Vec<Vec<&str>> {
 fn value_round_trips_and_keeps_its_type() {
     let server = server();
     let set = "config set shop/prod db/pool=20 log/level=debug release=1.10 debug=false --note first";
-    let written = server.owner(set).success();
+    let written = server.owner(&format!("{set} --verbose")).success();
     written.stdout_has(&["config release 1"]);
     let id = written.stdout.split_whitespace().nth(2).expect("executed request ID");
     server.owner(&format!("{set} --request-id {id}")).success();

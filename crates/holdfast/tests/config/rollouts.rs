@@ -34,7 +34,7 @@ fn staged_release_halts_on_unhealthy_canary() {
     wait_for_releases(&server, &[("canary", 1), ("web", 1)]);
 
     let written = server.owner("config set shop port=81 --stages canary;100%").success();
-    assert_wording!("staged release", line_with(&written.stdout, "release 2"));
+    assert_wording!("staged release", written.stdout);
     wait_for_releases(&server, &[("canary", 2), ("web", 1)]);
     assert_eq!(std::fs::read_to_string(&file).expect("a file"), "listen one:81\n");
     assert_eq!(server.stdout("config get shop port"), "80", "the value for all other clients");

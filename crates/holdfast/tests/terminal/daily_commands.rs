@@ -1,7 +1,7 @@
-//! All that the daily commands print for `examples/hello`, on a terminal and in a pipe.
+//! All that the daily commands print for `examples/hello` and for an app with a volume, on a terminal and in a pipe.
 
 use crate::{
-    support::{PROGRAM, copy_dir, new_platform, temp_dir},
+    support::{PROGRAM, copy_dir, find_word, new_platform, temp_dir, wait_until},
     terminal::Terminal,
 };
 use holdfast_golden::{assert_transcript, screen};
@@ -14,6 +14,27 @@ use std::{
 };
 
 const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/hello");
+const NOTES_DOCKERFILE: &str = r#"FROM busybox:stable
+EXPOSE 8080
+USER 65534
+CMD ["sh", "-c", "echo Listening for notes; exec httpd -f -p 8080"]
+"#;
+const NOTES_MANIFEST: &str = r#"app = "notes"
+image.build = "."
+deploy.stable = "200ms"
+
+[processes.web]
+ports = [8080]
+
+[[volumes]]
+name = "data"
+process = "web"
+path = "/data"
+size = "64Mi"
+
+[[routes]]
+process = "web"
+"#;
 /// Lines that appear only if the machine is slow.
 const OF_SLOW_RUNS: [&str; 2] = ["  still deploying after ", "  not ready yet: "];
 
@@ -145,7 +166,66 @@ fn run_daily_commands(output: Output, snapshot: &str) -> [String; 2] {
     }
     assert_eq!(long_id(&fixture.transcript), None, "{}", fixture.transcript);
     assert_transcript!(snapshot, fixture.transcript);
+    list_and_delete(&mut fixture);
     [first, changed]
+}
+
+/// Deploys an app with a volume beside the example, lists all that it has, and deletes it.
+fn list_and_delete(fixture: &mut Fixture) {
+    deploy_notes(fixture);
+    fixture.transcript.clear();
+    let lists =
+        ["apps", "ps", "releases", "logs", "volumes", "secrets", "vars"].map(|line| fixture.run(line, 0));
+    if fixture.output == Output::Pipe {
+        fixture.run("apps delete notes", 5);
+        return assert_transcript!("lists_and_delete_in_a_pipe", fixture.transcript);
+    }
+    for line in lists.iter().flat_map(|list| list.lines()) {
+        assert!(line.chars().count() <= 100, "{line}");
+    }
+    assert_eq!(long_id(&lists[1]), None, "{}", lists[1]);
+    let instance = find_word(&lists[1], "ins_");
+    fixture.run(&format!("logs {instance}"), 0);
+    assert!(fixture.run(&format!("exec --instance {instance} -- echo inside"), 0).contains("inside"));
+    assert_colour_follows_no_color(fixture);
+
+    let mut terminal = Terminal::of(fixture.command("apps delete notes"));
+    for (question, answer) in
+        [("audit log: ", "not used\n"), ("data\": ", "lose data\n"), ("notes\": ", "notes\n")]
+    {
+        terminal.shows(question);
+        terminal.types(answer);
+    }
+    fixture.record("apps delete notes", 0, terminal.ended());
+    assert_transcript!("lists_and_delete_on_a_terminal", fixture.transcript);
+}
+
+fn deploy_notes(fixture: &mut Fixture) {
+    fixture.project = fixture.project.with_file_name("notes");
+    fs::create_dir(&fixture.project).expect("a folder");
+    for (name, text) in
+        [("Dockerfile", NOTES_DOCKERFILE), ("holdfast.toml", NOTES_MANIFEST), ("key.txt", "a key")]
+    {
+        fs::write(fixture.project.join(name), text).expect("written");
+    }
+    for line in ["apply --yes", "vars set LOG_LEVEL=debug", "secrets set API_KEY --file key.txt"] {
+        fixture.run(line, 0);
+    }
+    wait_until("one instance, its output, and the use of its volume", || {
+        let read = |line: &str| in_pipe(fixture.command(line)).1;
+        read("ps").matches("ins_").count() == 1
+            && read("logs") == "Listening for notes\n"
+            && read("volumes").contains("USED")
+    });
+}
+
+fn assert_colour_follows_no_color(fixture: &Fixture) {
+    let has_colour = |no_color: &str| {
+        let mut command = fixture.command("ps");
+        command.env("NO_COLOR", no_color);
+        Terminal::of(command).ended().1.contains('\x1b')
+    };
+    assert!(has_colour("") && !has_colour("1"));
 }
 
 #[test]

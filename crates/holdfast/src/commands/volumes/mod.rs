@@ -260,7 +260,7 @@ impl<'a> Target<'a> {
             progress.show(&activity);
             tokio::time::sleep(limits::WAIT_POLL.into()).await;
         };
-        let what = format!("started at event {event}; timed out waiting for it to finish: {why}");
+        let what = format!("the work on the volume goes on; timed out waiting for it to finish: {why}");
         Err(executed(Code::StillGoing, what, self.command("show")))
     }
 
