@@ -113,7 +113,7 @@ async fn pages(
             "note: only the last {lines} journal lines and log events were searched; --all searches all"
         ));
     } else if !printer.headed && context.form.is_text() {
-        output::note("no matching entries");
+        output::note("No entries match.");
     }
     Ok(())
 }

@@ -85,7 +85,7 @@ pub async fn run(context: &Context, verb: Option<ChannelsVerb>) -> Result<(), Fa
         }
         ChannelsVerb::Test { name } => {
             let done = context.write(routes::CHANNEL_TEST, &[org, &name], &()).await?;
-            context.form.note("the result: holdfast channels");
+            context.form.note("See whether it arrived with: holdfast channels");
             done
         }
     };

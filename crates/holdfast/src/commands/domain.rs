@@ -36,6 +36,8 @@ pub async fn run(context: &Context, verb: Option<DomainVerb>) -> Result<(), Fail
     let records = if domain.is_local() { "" } else { "; holdfast dns prints the records to set" };
     let done = context.write(routes::DOMAIN_SET, &[], &AppDomain { domain }).await?;
     write_progress::print_receipt(context, done).await?;
-    context.form.note(&format!("apps keep their names until their next holdfast apply{records}"));
+    context
+        .form
+        .note(&format!("Your apps keep their current names until their next holdfast apply{records}"));
     Ok(())
 }

@@ -70,10 +70,10 @@ pub async fn run(context: &Context, args: JoinTokenArgs) -> Result<(), Failure> 
     output::note(&match url {
         None => LOOPBACK_ONLY.to_owned(),
         Some(_) if server => format!(
-            "run this on the new machine within {expires_in}; the token works once, and gives it the master key. \
-             Servers reach each other at the port of that URL and at the next one"
+            "Run this command on the new machine within {expires_in}. The token works only once, and gives the machine \
+             the master key. Servers reach each other at the port of that URL and at the next one."
         ),
-        Some(_) => "run this on the new machine; the token works once".to_owned(),
+        Some(_) => "Run this command on the new machine. The token works only once.".to_owned(),
     });
     Ok(())
 }

@@ -125,7 +125,9 @@ pub async fn run(context: &Context, global: &Global, verb: Option<UsersVerb>) ->
             let current = password::ask("current password: ")?;
             let change = PasswordChange { current, password: password::ask_new("new password: ")? };
             let done = context.write(routes::OWN_PASSWORD, &[], &change).await?;
-            context.form.note("your sessions and tokens were revoked; next: holdfast login NAME --replace");
+            context.form.note(
+                "Your sessions and tokens were revoked. Log in again with: holdfast login NAME --replace",
+            );
             done
         }
     };

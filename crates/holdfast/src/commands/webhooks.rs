@@ -67,7 +67,7 @@ pub async fn run(context: &Context, verb: Option<WebhooksVerb>) -> Result<(), Fa
         WebhooksVerb::Key { name } => context.write(routes::WEBHOOK_KEY, &[org, &name], &()).await?,
         WebhooksVerb::Test { name } => {
             let done = context.write(routes::WEBHOOK_TEST, &[org, &name], &()).await?;
-            context.form.note(&format!("the result: holdfast webhooks deliveries {name}"));
+            context.form.note(&format!("See whether it arrived with: holdfast webhooks deliveries {name}"));
             done
         }
         WebhooksVerb::Retry { name } => context.write(routes::WEBHOOK_RETRY, &[org, &name], &()).await?,

@@ -103,7 +103,9 @@ async fn join_token(context: &Context, expires_in: DurationMs) -> Result<(), Fai
         // The token is valid until it expires, although it was never shown.
         WriteResult::Recovered { state, .. } => {
             match context.form {
-                Form::Text => output::note("the answer with the secret was lost; create another"),
+                Form::Text => output::note(
+                    "The token was created, but the answer with its secret was lost. Create another token.",
+                ),
                 Form::Json => {
                     let request_id = id;
                     let event = state.event.unwrap_or(EventId::ZERO);
@@ -119,7 +121,7 @@ async fn join_token(context: &Context, expires_in: DurationMs) -> Result<(), Fai
     context.form.result(&made, || made.secret.clone());
     if context.form.is_text() {
         let end = output::time(made.expires);
-        output::note(&format!("valid for one server, once, until {end}; it is shown only now"));
+        output::note(&format!("This token lets one server join until {end}. It is shown only now."));
     }
     Ok(())
 }

@@ -412,7 +412,10 @@ pub async fn schedule(context: &Context, args: ScheduleArgs) -> Result<(), Failu
     };
     write(context, change, routes::CHANGE_SCHEDULE, &ScheduleRequest { at }).await?;
     if let (Some(at), Form::Text) = (at, context.form) {
-        output::note(&format!("it is published at {}, or suspended if that fails", output::time(at)));
+        output::note(&format!(
+            "The change will be published at {}. If that fails, the change is suspended.",
+            output::time(at)
+        ));
     }
     Ok(())
 }

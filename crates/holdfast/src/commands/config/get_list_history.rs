@@ -282,7 +282,7 @@ pub async fn diff(context: &Context, args: DiffArgs) -> Result<(), Failure> {
         }
     };
     if lines.is_empty() {
-        output::note("no difference");
+        output::note("There is no difference.");
     }
     lines.iter().for_each(|line| output::line(line));
     Ok(())

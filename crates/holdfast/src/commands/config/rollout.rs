@@ -118,7 +118,7 @@ async fn show(context: &Context, namespace: &NamespacePath) -> Result<(), Failur
     }
     output::line(&describe_stages(namespace, &answer.stages));
     let Some(rollout) = answer.rollout else {
-        output::line("there is no rollout now: all clients have the latest release");
+        output::line("There is no rollout now. All clients have the latest release.");
         return Ok(());
     };
     output::line(&describe(namespace, &rollout));

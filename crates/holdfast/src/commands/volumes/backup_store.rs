@@ -88,9 +88,9 @@ pub(super) async fn run(context: &Context, verb: Option<StoreVerb>) -> Result<()
     }
     let done = context.write(routes::BACKUP_STORE_SET, &[&context.org], &request).await?;
     if done.receipt.result.secret.is_some() {
-        context
-            .form
-            .note("the password is shown only now; keep it outside the cluster: every restore needs it");
+        context.form.note(
+            "The password is shown only now. Keep it outside the cluster, because every restore needs it.",
+        );
     }
     let is_lost = done.receipt.result.secret.is_none() && request.password.is_none() && done.is_recovered;
     if is_lost {

@@ -145,7 +145,7 @@ pub async fn run(context: &Context, verb: Option<VolumesVerb>) -> Result<(), Fai
             let target = target(volume).await?;
             let request = VolumeAttachRequest { process, path };
             let done = context.write(routes::VOLUME_ATTACH, &target.path(), &request).await?;
-            context.form.note("add it to the manifest too: the next apply without it detaches it");
+            context.form.note("Add the volume to your manifest too, or the next apply detaches it again.");
             write_progress::finish(context, Some(&target.env), done).await
         }
         VolumesVerb::Detach(volume) => {
@@ -276,7 +276,7 @@ impl<'a> Target<'a> {
                 let state =
                     if row.state == VolumeState::InUse { "ready".to_owned() } else { row.state.to_string() };
                 self.context.form.note(&format!(
-                    "volume {} ({}) is {state} on {}",
+                    "The volume {} ({}) is {state} on {}.",
                     row.name,
                     output::handle(row.id),
                     row.node
