@@ -95,7 +95,7 @@ fn tutorial_deploys_rolls_back_and_restores_an_app() {
 
     // Install, and set the domain.
     assert!(tutorial.block("sh").starts_with("sudo apt install ./holdfast_"));
-    tutorial.run(&[]).stdout_has(&["ready"]);
+    tutorial.run(&[]).stdout_has(&["active"]);
     tutorial.run(&[]);
 
     // Write the app. By default each of its three deploys would watch the new instance for ten seconds.
