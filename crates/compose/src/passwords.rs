@@ -24,6 +24,9 @@ const ENDINGS: &str = "PASSWORD PASSWD PASS PASSPHRASE SECRET SECRETS TOKEN KEY 
 const SETTINGS: &str = "FILE PATH DIR URL URI ID NAME USER USERNAME LENGTH MIN MAX TTL TIMEOUT EXPIRY EXPIRATION TYPE \
                         MODE POLICY ENABLE ENABLED DISABLE DISABLED RESET ALGORITHM PROVIDER HOST PORT";
 
+/// Coolify generates a key for `SERVICE_KIND_ID` of these kinds, and users bring those values with them.
+const COOLIFY_KINDS: &str = "BASE64 REALBASE64 HEX PASSWORDWITHSYMBOLS";
+
 /// The secrets of a translation.
 #[derive(Default)]
 pub(crate) struct Secrets {
@@ -79,6 +82,10 @@ pub(crate) fn has_word(list: &str, word: &str) -> bool {
 /// Whether a variable, a flag or a file of this name holds a password.
 pub(crate) fn is_password_name(name: &str) -> bool {
     let name = secret_name(name);
+    let kind = name.as_str().strip_prefix("SERVICE_").and_then(|rest| rest.split_once('_'));
+    if kind.is_some_and(|(kind, _)| has_word(COOLIFY_KINDS, kind)) {
+        return true;
+    }
     let is_suffix = |word: &&str| {
         word.bytes().all(|byte| byte.is_ascii_digit()) || has_word("BASE HASH HEX B64 BASE64", word)
     };

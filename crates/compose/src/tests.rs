@@ -339,6 +339,14 @@ fn coolify_values_are_generated_and_routed() {
 }
 
 #[test]
+fn keys_copied_from_coolify_become_secrets() {
+    let compose = web("environment: ['A=$SERVICE_BASE64_APP', 'B=$SERVICE_HEX_32_JOBS']");
+    let files =
+        [("compose.yaml", &*compose), (".env", "SERVICE_BASE64_APP=hidden-1\nSERVICE_HEX_32_JOBS=hidden-2")];
+    check(&output(&files, &[]), &["!hidden", "${secrets.SERVICE_BASE64_APP}"]);
+}
+
+#[test]
 fn mounts_become_files_or_volumes() {
     let compose = "services:
       web:
