@@ -85,11 +85,6 @@ impl Override {
     }
 }
 
-/// A count with a noun whose plural ends in `s`: `1 volume`, `2 volumes`.
-pub fn count_of(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
-}
-
 /// Who confirms, as declared by the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]

@@ -116,9 +116,7 @@ pub use config::values::{
     ValueQuery, ValueRow, ValueWriteQuery, ValuesQuery, VersionKind, VersionRow, WriteRequest,
 };
 pub use config::watch::{AGE_UNKNOWN, ConfigNews, ConfigNewsPage, WatchQuery};
-pub use confirmation::{
-    ActRequest, ConfirmedBy, Explained, InvariantProof, Override, UnknownConfirmedBy, count_of,
-};
+pub use confirmation::{ActRequest, ConfirmedBy, Explained, InvariantProof, Override, UnknownConfirmedBy};
 pub use deploys::{
     DeployKind, DeployRequest, DeployRow, DeployState, DeployStep, DeployTimeline, Deployed, FailedInstance,
     PhaseKind, ProcessSelection, ReleaseRow, ReleaseState, RestartRequest, RollbackPlan, RollbackQuery,

@@ -349,8 +349,7 @@ fn explain_break_glass(
             change.edits.len()
         )],
         irreversible: vec![format!(
-            "Clients of {path} may read the new values immediately. Rolling back to release {} creates \
-             another release.",
+            "Clients of {path} may read the new values immediately. Rolling back to release {} creates another release.",
             namespace.release
         )],
         invariants: vec![proof("append_only", "all earlier releases are kept and can be restored")],

@@ -79,8 +79,7 @@ fn explained(path: &NamespacePath, violations: &Content) -> ActionPreview {
     ActionPreview {
         will: std::iter::once(format!("From now on {path} enforces this schema.")).chain(broken).collect(),
         touches: vec![format!(
-            "This affects {path} and the namespaces that inherit its schema. No value \
-         changes."
+            "This affects {path} and the namespaces that inherit its schema. No value changes."
         )],
         irreversible: Vec::new(),
         invariants: vec![proof("append_only", "the previous schema stays in the log: holdfast events")],

@@ -92,10 +92,8 @@ pub(crate) async fn delete(
     let channel = &write.state.webhooks.all[&webhook];
     let name = &channel.name;
     let alerts = channel.kinds.join(", ");
-    let mut will = vec![format!(
-        "This deletes the channel {name}. It gets no more notifications about \
-     {alerts}."
-    )];
+    let mut will =
+        vec![format!("This deletes the channel {name}. It gets no more notifications about {alerts}.")];
     if !channel.waiting.is_empty() {
         will.push(format!(
             "Notifications that are not delivered yet ({}) are dropped.",

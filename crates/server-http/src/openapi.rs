@@ -116,7 +116,9 @@ fn parameter(name: &str, location: &str) -> Value {
 fn success(answer: Answer, types: &mut SchemaGenerator) -> Value {
     let content = match answer {
         Answer::Nothing => return json!({ "204": { "description": "Done." } }),
-        Answer::Session => return json!({ "101": { "description": "A WebSocket: see docs/guides/exec.md." } }),
+        Answer::Session => {
+            return json!({ "101": { "description": "A WebSocket: see docs/guides/exec.md." } });
+        }
         Answer::Distribution => {
             return json!({ "2XX": { "description": "See the OCI distribution specification." } });
         }

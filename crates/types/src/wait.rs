@@ -111,9 +111,10 @@ pub fn joined(waits: &[impl fmt::Display]) -> String {
     waits.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
 }
 
-/// A number with its noun: `1 instance`, `2 instances`.
-pub fn counted(count: u32, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+/// A number with a noun whose plural ends in `s`: `1 instance`, `2 instances`.
+pub fn counted(count: impl fmt::Display, noun: &str) -> String {
+    let count = count.to_string();
+    format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
 }
 
 impl fmt::Display for DeployWait {

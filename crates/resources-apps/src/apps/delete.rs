@@ -5,14 +5,14 @@
 //! between confirmation and decision is not lost.
 
 use super::deleted_volumes;
-use holdfast_api::{ActRequest, Code, count_of};
-use holdfast_domain::{AppCommand, Command, Content, State, state::Environment};
+use holdfast_api::{ActRequest, Code};
 use holdfast_server_http::{
     ActionPreview, Caller, Confirm, GuardedAction, Permission, Result, Write, bound,
     lookup::{AppRef, EnvironmentRef},
     proof, refused,
 };
-use holdfast_types::{EnvId, Name, limits};
+use holdfast_types::wait::counted;
+use holdfast_types::{EnvId, Name, limits, wait::counted};
 use std::sync::Arc;
 
 type Environments = Vec<(EnvId, Arc<Environment>)>;
@@ -81,10 +81,10 @@ fn explained(state: &State, envs: &Environments, content: &Content, after: Strin
         ends(state, *id, env, &mut will);
         let label = state.env_label(*id);
         let secrets = state.secrets.bundles.get(id).and_then(|bundle| bundle.current());
-        let releases = count_of(env.releases.len(), "release");
+        let releases = counted(env.releases.len(), "release");
         let lost = match secrets.map_or(0, |current| current.values.len()) {
             0 => releases,
-            count => format!("{releases} and its {}", count_of(count, "secret")),
+            count => format!("{releases} and its {}", counted(count, "secret")),
         };
         irreversible.push(format!("{label} loses its {lost}. To get it back, you have to deploy it again."));
         if state.is_preview(*id) && state.volumes.of_env(*id).next().is_some() {
@@ -121,10 +121,10 @@ fn explained(state: &State, envs: &Environments, content: &Content, after: Strin
 /// What ends with an environment.
 fn ends(state: &State, id: EnvId, env: &Environment, will: &mut Vec<String>) {
     let label = state.env_label(id);
-    let instances = count_of(state.wanted(env).values().map(|count| *count as usize).sum(), "instance");
+    let instances = counted(state.wanted(env).values().sum::<u32>(), "instance");
     will.push(match state.volumes.of_env(id).filter(|(_, volume)| volume.is_current()).count() {
         0 => format!("This deletes {label} with {instances}."),
-        volumes => format!("This deletes {label} with {instances} and {}.", count_of(volumes, "volume")),
+        volumes => format!("This deletes {label} with {instances} and {}.", counted(volumes, "volume")),
     });
     if env.rolling.is_some() {
         will.push(format!("The deploy of {label} that is in progress will fail."));

@@ -33,8 +33,7 @@ pub(super) fn explain(volumes: &[(VolumeId, &Volume)], shown: &mut ActionPreview
     let more = volumes.len().saturating_sub(DESCRIBED_VOLUMES_MAX);
     if more > 0 {
         shown.irreversible.push(format!(
-            "{more} more volumes lose their snapshots, and all that was written after their last proven \
-             backups."
+            "{more} more volumes lose their snapshots, and all that was written after their last proven backups."
         ));
     }
     if unproven.is_empty() {

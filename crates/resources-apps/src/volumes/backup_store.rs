@@ -154,8 +154,7 @@ async fn replace_of(write: Write<BackupStoreReplaceRequest>, org: Option<OrgId>)
     ];
     if org.is_none() && old.password != new.password {
         will.push(
-            "The cluster keeps the former key, so it can restore earlier backups of volumes even \
-         if you have lost that key."
+            "The cluster keeps the former key, so it can restore earlier backups of volumes even if you have lost that key."
                 .to_owned(),
         );
     }

@@ -141,12 +141,10 @@ fn for_runtime(state: &State, observed: &Observed, new: &Restored, node: &str) -
     let name = replica_name(&new.name, new.replica);
     let copy = match (state.is_guest_written(new), microvm) {
         (true, None) => Some(format!(
-            "A microVM has written this copy, so no container gets it until you run: holdfast volumes \
-             trust {name}"
+            "A microVM has written this copy, so no container gets it until you run: holdfast volumes trust {name}"
         )),
         (false, Some(_)) => Some(
-            "A microVM gets the volume at once. To keep it for a container, first run: holdfast stop \
-             PROCESS"
+            "A microVM gets the volume at once. To keep it for a container, first run: holdfast stop PROCESS"
                 .to_owned(),
         ),
         _ => None,
@@ -191,15 +189,13 @@ fn replacing(state: &State, id: VolumeId, old: &Volume, loss: Loss, shown: &mut 
     ));
     shown.irreversible.push(match (loss.from, loss.to) {
         (None, _) => "You lose all that was written after that backup. Its time is not known yet.".to_owned(),
-        (Some(from), None) => format!(
-            "You lose all that is written from {from} until the new volume is \
-         ready."
-        ),
+        (Some(from), None) => {
+            format!("You lose all that is written from {from} until the new volume is ready.")
+        }
         (Some(from), Some(to)) => format!("You lose all that was written from {from} to {to}."),
     });
     shown.irreversible.push(format!(
-        "No instance can use the old volume {id} again. It keeps its data and its disk space on {node} \
-         until you delete it."
+        "No instance can use the old volume {id} again. It keeps its data and its disk space on {node} until you delete it."
     ));
     if old.offline.is_none() {
         let why = format!("{node} is online, and stops the old instance before the new one starts");
@@ -246,10 +242,9 @@ fn deleting(state: &State, id: VolumeId, volume: &Volume, loss: Loss) -> ActionP
         ..ActionPreview::default()
     };
     if volume.is_pending {
-        shown.will.push(format!(
-            "The restore is abandoned. The volume that is in use as {name} stays as \
-         it is."
-        ));
+        shown
+            .will
+            .push(format!("The restore is abandoned. The volume that is in use as {name} stays as it is."));
         return shown;
     }
     if state.is_preview(volume.env) && !volume.report.backups.is_empty() {
@@ -257,10 +252,9 @@ fn deleting(state: &State, id: VolumeId, volume: &Volume, loss: Loss) -> ActionP
     } else if volume.replaced_by.is_some() && !volume.report.backups.is_empty() {
         shown.will.push(format!("Its backups stay in the store until they expire with those of {name}."));
     } else if proven.is_some() || !volume.report.backups.is_empty() {
-        shown.will.push(format!(
-            "Its backups stay in the store. Restore one with: holdfast volumes \
-         restore {id}"
-        ));
+        shown
+            .will
+            .push(format!("Its backups stay in the store. Restore one with: holdfast volumes restore {id}"));
     }
     if volume.is_current() {
         shown

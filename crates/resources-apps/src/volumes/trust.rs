@@ -21,15 +21,13 @@ pub(crate) async fn trust(write: Write<ActRequest>, volume: VolumeRef) -> Result
     let mut preview = ActionPreview {
         will: vec![
             format!(
-                "This lets deploys give the volume {name} to a container, until another microVM gets \
-             it."
+                "This lets deploys give the volume {name} to a container, until another microVM gets it."
             ),
             format!("When a container gets the volume, the kernel of {node} mounts it."),
         ],
         touches: vec![format!("Only the volume {} ({id}) is affected.", record.label)],
         irreversible: vec![format!(
-            "A file system that a microVM has crafted can attack the kernel of {node}, and so all that \
-             runs there."
+            "A file system that a microVM has crafted can attack the kernel of {node}, and so all that runs there."
         )],
         overrides: vec![Override {
             invariant: HOSTS_MOUNT_NO_GUEST_DATA.to_owned(),

@@ -225,8 +225,7 @@ impl Plan {
             line("keeps", &row.keeps);
             if is_silent(row) {
                 will.push(format!(
-                    "{} stops all instances that this log does not know. Its agent has not reported \
-                     which they are.",
+                    "{} stops all instances that this log does not know. Its agent has not reported which they are.",
                     row.name
                 ));
             }

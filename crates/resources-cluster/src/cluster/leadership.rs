@@ -102,8 +102,7 @@ fn explained(cluster: &Cluster, leader: NodeId, to: NodeId, hangs: bool) -> Resu
                 format!("{from} steps down at once, since its disk does not answer."),
                 format!("{name} is elected and opens the epoch after {}.", head.epoch),
                 format!(
-                    "Clients that wait for a write at \
-                 {from} get an unknown outcome. Completed writes are in the log."
+                    "Clients that wait for a write at {from} get an unknown outcome. Completed writes are in the log."
                 ),
             ],
             format!("{name} has everything that {from} sent to the others before the election"),
@@ -183,8 +182,7 @@ fn fencing(cluster: &Cluster, sequences: bool) -> ActionPreview {
     ActionPreview {
         will,
         touches: vec![format!(
-            "Only {name} is affected. It votes, follows and serves reads as before, and forces no leader \
-             to step down."
+            "Only {name} is affected. It votes, follows and serves reads as before, and forces no leader to step down."
         )],
         irreversible,
         invariants: vec![proof("one_authority", "a fenced node cannot lead, even after a restart")],

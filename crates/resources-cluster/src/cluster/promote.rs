@@ -121,12 +121,10 @@ fn shown(cluster: &Cluster, validation: &Validation) -> ActionPreview {
         will: vec![
             format!("{name} asks every voter again for its promise. Nothing is written before that."),
             format!(
-                "It stands for election: {promises} of {voters} voters promise their votes, and {needed} \
-                 are needed."
+                "It stands for election: {promises} of {voters} voters promise their votes, and {needed} are needed."
             ),
             format!(
-                "One entry opens the epoch after {}, and {name} becomes the leader (previous leader: \
-                 {before}).",
+                "One entry opens the epoch after {}, and {name} becomes the leader (previous leader: {before}).",
                 head.epoch
             ),
             lost,

@@ -33,17 +33,14 @@ fn explain(state: &State, id: NodeId, node: &Node, content: &Content) -> Result<
         running().filter(|instance| state.is_unique(instance)).take(LISTED_NAMES_MAX).map(|instance| {
             let label = state.env_label(instance.env);
             format!(
-                "{label}/{} must run only once, and starts on another host. If {name} is still on, it \
-                 runs twice.",
+                "{label}/{} must run only once, and starts on another host. If {name} is still on, it runs twice.",
                 instance.process
             )
         });
-    let live = holdfast_api::count_of(running().filter(|instance| instance.is_live()).count(), "instance");
+    let live =
+        holdfast_types::wait::counted(running().filter(|instance| instance.is_live()).count(), "instance");
     let mut will = vec![
-        format!(
-            "This replaces {live} of {name} where there is room, even if many nodes \
-         are silent."
-        ),
+        format!("This replaces {live} of {name} where there is room, even if many nodes are silent."),
         format!("If {name} returns, it stops the replaced instances and takes new ones."),
     ];
     will.extend(warnings::staying_on(state, id));

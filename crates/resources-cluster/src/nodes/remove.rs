@@ -62,7 +62,7 @@ fn disabling(state: &State, id: NodeId, node: &Node, content: &Content) -> Actio
         will.push(format!(
             "This drains and stops {}, even if no replacement is running. Replacements start on other \
              nodes where there is room.",
-            holdfast_api::count_of(count as usize, "instance")
+            holdfast_types::wait::counted(count, "instance")
         ));
     }
     will.extend(warnings::staying_on(state, id));

@@ -39,16 +39,13 @@ pub(crate) async fn revoke(write: Write<ActRequest>, node: NodeId) -> Result<Gua
         .collect();
     let preview = ActionPreview {
         will: vec![
-            format!("The credential of {name} stops working, and the other hosts drop it from their \
-             network."),
-            "Its instances leave the routes and are replaced where there is room. Deploys do not wait \
-             for it."
+            format!("The credential of {name} stops working, and the other hosts drop it from their network."),
+            "Its instances leave the routes and are replaced where there is room. Deploys do not wait for it."
                 .to_owned(),
             "Its unique processes wait for `holdfast nodes confirm-lost NODE`, and its processes with volumes wait for \
              `holdfast volumes restore NAME --to NODE`."
                 .to_owned(),
-            "The host is not told. It keeps what it runs and the secrets that it knew, so you must \
-             rotate them.".to_owned(),
+            "The host is not told. It keeps what it runs and the secrets that it knew, so you must rotate them.".to_owned(),
             format!("If {name} is also a server, {SERVER_KEEPS}."),
         ],
         touches: vec![format!("Only the node {name} ({node}) is revoked.")],

@@ -23,7 +23,10 @@ async fn docs_list_permissions_per_role() {
         fs::write(&path, &written).expect("docs can be written");
     }
     let copy = fs::read_to_string(&path).expect("docs/reference/access.md; UPDATE_ACCESS=1 makes it");
-    assert!(copy == written, "docs/reference/access.md is not what the table says; UPDATE_ACCESS=1 writes it anew");
+    assert!(
+        copy == written,
+        "docs/reference/access.md is not what the table says; UPDATE_ACCESS=1 writes it anew"
+    );
 }
 
 #[tokio::test]

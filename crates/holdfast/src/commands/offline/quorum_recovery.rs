@@ -194,8 +194,7 @@ fn explained_for_database(stored: &Stored, own: Option<&Position>) -> Explained 
                 "This creates a new cluster with one server from the log in the database, up to {}.",
                 position(end)
             ),
-            "The log gets a new id, so nodes keep their plans until you run: holdfast cluster adopt \
-             --reason TEXT"
+            "The log gets a new id, so nodes keep their plans until you run: holdfast cluster adopt --reason TEXT"
                 .to_owned(),
             "A new certificate authority and certificate are created, and the old ones are kept.".to_owned(),
         ],
@@ -203,8 +202,7 @@ fn explained_for_database(stored: &Stored, own: Option<&Position>) -> Explained 
         irreversible: vec![
             format!("Acknowledged writes that the database lacks are lost; {lost}."),
             format!(
-                "Servers of cluster {cluster} cannot use the database any more. They must join again, \
-                 empty."
+                "Servers of cluster {cluster} cannot use the database any more. They must join again, empty."
             ),
         ],
         invariants: Vec::new(),
@@ -282,23 +280,19 @@ fn explained(found: &Position) -> Explained {
         will: vec![
             format!("This creates a new cluster with one server from this log, up to {}.", position(tail)),
             format!(
-                "The whole log counts as committed, although that is unknown for the last {unsure} \
-             entries."
+                "The whole log counts as committed, although that is unknown for the last {unsure} entries."
             ),
             "A new certificate authority and certificate are created, and the old ones are kept.".to_owned(),
             "The next epoch opens, which lifts a fence.".to_owned(),
         ],
         touches: vec![format!("Only the disk of the server {node} of cluster {cluster} changes.")],
         irreversible: vec![
-            "Writes that were acknowledged after this position are lost, unless no other server has a \
-             longer log."
+            "Writes that were acknowledged after this position are lost, unless no other server has a longer log."
                 .to_owned(),
-            "So run this with --explain on every remaining server, and choose the highest (epoch, \
-             index)."
+            "So run this with --explain on every remaining server, and choose the highest (epoch, index)."
                 .to_owned(),
             format!(
-                "Servers of cluster {cluster} cannot talk to the new one. They must join it again, \
-             empty."
+                "Servers of cluster {cluster} cannot talk to the new one. They must join it again, empty."
             ),
         ],
         invariants: Vec::new(),

@@ -84,10 +84,7 @@ fn explained(to: &str, found: &RepairPlan) -> Explained {
     let mut rows = vec![row(&Origin::Cluster(owner.clone()), backups, "stay")];
     rows.extend(others.iter().map(|share| row(&share.of, &share.backups, &share.to)));
     let mut will = vec![
-        format!(
-            "This verifies the latest backup of cluster {owner}, and changes nothing if it is \
-         damaged."
-        ),
+        format!("This verifies the latest backup of cluster {owner}, and changes nothing if it is damaged."),
         format!(
             "It assigns {to} to cluster {owner}; now it belongs to {}.",
             marked.as_deref().unwrap_or("none")
