@@ -6,12 +6,12 @@
 
 use super::deleted_volumes;
 use holdfast_api::{ActRequest, Code};
+use holdfast_domain::{AppCommand, Command, Content, State, state::Environment};
 use holdfast_server_http::{
     ActionPreview, Caller, Confirm, GuardedAction, Permission, Result, Write, bound,
     lookup::{AppRef, EnvironmentRef},
     proof, refused,
 };
-use holdfast_types::wait::counted;
 use holdfast_types::{EnvId, Name, limits, wait::counted};
 use std::sync::Arc;
 
