@@ -3,7 +3,7 @@
 //! `promtool` (Debian's package `prometheus`) validates them. Rules and dashboard may use only metrics that a
 //! real `up` with backups and its log on PostgreSQL exports. Needs root for the agent.
 
-use crate::support::{CliExt, get_page, run, write_key};
+use crate::support::{get_page, run, write_key};
 use crate::up::{Roles, UpFixture};
 use holdfast_testkit::{Postgres, cluster::TIMEOUT, wait_for};
 use serde_json::Value;

@@ -1,7 +1,6 @@
 //! Whole transcripts of `status`, `explain` and `events` in the usual states of an app.
 
 use super::{DEPLOY, FakeServer};
-use crate::support::CliExt;
 use holdfast_golden::assert_transcript;
 use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::env_fault::EnvFault;
