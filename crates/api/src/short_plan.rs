@@ -13,6 +13,9 @@ use serde_json::{Value, json};
 
 /// The digits that are shown of the hash of a file.
 const HASH_DIGITS: usize = 12;
+/// The keys of a route that are in none of its tables. Before one of these, `.http` is the end of the route's path.
+const ROUTE_KEYS: [&str; 7] =
+    ["process", "redirect_to", "allow_from", "port", "mode", "listen", "proxy_protocol"];
 
 /// The changes to one process, task, route or volume, or to one other table of the manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,7 +24,7 @@ pub struct PlanGroup {
     pub mark: char,
     /// What changes, as in `web` or `volume data`.
     pub subject: String,
-    /// How it changes, one line each. A removed process or route has none.
+    /// How it changes, one line each. A removed process has none.
     pub details: Vec<String>,
 }
 
@@ -59,8 +62,10 @@ fn locate(path: &str) -> (Kind, &str, &str) {
         "volumes" => (Kind::Volume, name, key),
         "routes" => {
             // A route is named by its host, which has dots, so the key is found from the end.
-            let name = rest.rsplit_once('.').map_or(rest, |(name, _)| name);
-            let name = name.strip_suffix(".http").or(name.strip_suffix(".basic_auth")).unwrap_or(name);
+            let (mut name, key) = rest.rsplit_once('.').unwrap_or((rest, ""));
+            if !ROUTE_KEYS.contains(&key) {
+                name = name.strip_suffix(".http").or(name.strip_suffix(".basic_auth")).unwrap_or(name);
+            }
             (Kind::Route, name, rest[name.len()..].trim_start_matches('.'))
         }
         _ => (Kind::Table, table, rest),
@@ -90,6 +95,7 @@ impl Subject<'_> {
             (_, Kind::Table) if fields.is_empty() => return None,
             ('~', _) | (_, Kind::Table) => fields.iter().map(|field| self.detail(field)).collect(),
             ('-', Kind::Volume) => vec!["detached, with its files kept".to_owned()],
+            ('-', Kind::Route) => fields.iter().filter_map(Field::lost_protection).collect(),
             ('-', _) => Vec::new(),
             _ => self.describe_new(fields),
         };
@@ -219,6 +225,15 @@ struct Field<'a> {
 }
 
 impl Field<'_> {
+    /// What protected a removed route. A new route that takes its place may lack that.
+    fn lost_protection(&self) -> Option<String> {
+        match self.key {
+            "basic_auth.user" => Some("it had a password".to_owned()),
+            "allow_from" => Some(format!("it was open only to {}", self.before?)),
+            _ => None,
+        }
+    }
+
     /// Whether the field comes or goes with its default value.
     fn is_default(&self, defaults: &Value) -> bool {
         let Some(value) = self.before.xor(self.after) else { return false };
@@ -299,6 +314,24 @@ mod tests {
             "+ web: image aaaaaaaaaaaa, 512Mi of memory, port 8080; env.MODE = 1",
             "+ route shop.example.com: to web; basic_auth.user = ann",
             "+ volume data: 1Gi, for web, at /data",
+        ];
+        assert_eq!(plan, expected);
+    }
+
+    #[test]
+    fn routes_show_lost_protection_and_keep_their_whole_path() {
+        let plan = lines(&[
+            ["routes.a.example.process", "web", ""],
+            ["routes.a.example.proxy_protocol", "off", ""],
+            ["routes.a.example.basic_auth.user", "ann", ""],
+            ["routes.a.example.allow_from", "10.0.0.0/8", ""],
+            ["routes.b.example/api.http.process", "", "web"],
+            ["routes.b.example/api.http.proxy_protocol", "", "off"],
+            ["routes.b.example/api.http.http.sticky", "", "true"],
+        ]);
+        let expected = [
+            "- route a.example: it had a password; it was open only to 10.0.0.0/8",
+            "+ route b.example/api.http: to web; http.sticky = true",
         ];
         assert_eq!(plan, expected);
     }

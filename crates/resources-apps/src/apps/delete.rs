@@ -84,9 +84,9 @@ fn explained(state: &State, envs: &Environments, content: &Content, after: Strin
         let releases = counted(env.releases.len(), "release");
         let lost = match secrets.map_or(0, |current| current.values.len()) {
             0 => releases,
-            count => format!("{releases} and its {}", counted(count, "secret")),
+            count => format!("{releases} and {}", counted(count, "secret")),
         };
-        irreversible.push(format!("{label} loses its {lost}. To get it back, you have to deploy it again."));
+        irreversible.push(format!("{label} loses {lost}. To get it back, you have to deploy it again."));
         if state.is_preview(*id) && state.volumes.of_env(*id).next().is_some() {
             irreversible.push(format!(
                 "{label} is a preview, so its volumes are lost with their snapshots and backups."
