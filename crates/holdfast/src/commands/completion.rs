@@ -18,6 +18,16 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const ZSH_FIRST_TAB: &str =
     "if [ \"$funcstack[1]\" = _holdfast ]; then _clap_dynamic_completer_holdfast \"$@\"; fi\n";
 
+/// Lets bash quote candidates that need it, such as the name of a file with a space. If it always treated them as files, it
+/// would add a slash to a process that has the name of a folder.
+const BASH_QUOTING: &str = r#"_holdfast() {
+    _clap_complete_holdfast "$@"
+    local IFS=
+    if [[ "${COMPREPLY[*]-}" == *[![:alnum:]_./:=,@+-]* ]]; then compopt -o filenames; fi
+}
+complete -o nospace -o bashdefault -F _holdfast holdfast
+"#;
+
 /// The names that an argument takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Names {
@@ -49,8 +59,10 @@ fn script(shell: Shell) -> Result<Vec<u8>, Failure> {
     completer
         .write_registration(VARIABLE, program, program, program, &mut text)
         .expect("memory takes all bytes");
-    if shell == Shell::Zsh {
-        text.extend(ZSH_FIRST_TAB.as_bytes());
+    match shell {
+        Shell::Bash => text.extend(BASH_QUOTING.as_bytes()),
+        Shell::Zsh => text.extend(ZSH_FIRST_TAB.as_bytes()),
+        _ => {}
     }
     Ok(text)
 }
@@ -104,7 +116,7 @@ impl Names {
         let words: Vec<String> =
             std::env::args_os().skip(2).map(|word| word.to_string_lossy().into_owned()).collect();
         let parser = Global::augment_args(Command::new("holdfast").no_binary_name(true));
-        let matches = parser.try_get_matches_from(typed_flags(&words.join(" "), self.scope())).ok()?;
+        let matches = parser.try_get_matches_from(typed_flags(&words, self.scope())).ok()?;
         let mut global = Global::from_arg_matches(&matches).ok()?;
         global.note_typed(&matches);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
@@ -138,13 +150,14 @@ impl Names {
 }
 
 /// Those of `flags` that an unfinished command has, each as `--flag=value`.
-fn typed_flags(line: &str, flags: &[&str]) -> Vec<String> {
+fn typed_flags(line: &[String], flags: &[&str]) -> Vec<String> {
     // bash passes a colon and an equals sign as words of their own.
-    let line = line.replace(" : ", ":").replace(" = ", "=");
-    let words: Vec<&str> = line.split(' ').take_while(|word| *word != "--").collect();
+    let is_joint = |word: &String| [":", "="].contains(&word.as_str());
+    let words = line.chunk_by(|one, next| is_joint(one) || is_joint(next)).map(<[String]>::concat);
+    let words: Vec<String> = words.take_while(|word| word != "--").collect();
     let typed = |flag: &&str| {
         let joined = words.iter().find_map(|word| word.strip_prefix(*flag)?.strip_prefix('='));
-        let apart = words.windows(2).find(|pair| pair[0] == *flag).map(|pair| pair[1]);
+        let apart = words.windows(2).find(|pair| pair[0] == *flag).map(|pair| pair[1].as_str());
         Some(format!("{flag}={}", joined.or(apart)?))
     };
     flags.iter().filter_map(typed).collect()
@@ -158,8 +171,14 @@ mod tests {
     fn names_come_from_the_scope_that_was_typed() {
         let line = "holdfast --server http : //one : 7070 logs --app = shop --env staging w -- --org other";
         let scope = ["--server=http://one:7070", "--app=shop", "--env=staging"];
-        assert_eq!(typed_flags(line, Names::Processes.scope()), scope);
-        assert_eq!(typed_flags("holdfast ps --app=shop --env pr-", Names::Envs.scope()), ["--app=shop"]);
+        let words = |line: &str| line.split(' ').map(str::to_owned).collect::<Vec<_>>();
+        assert_eq!(typed_flags(&words(line), Names::Processes.scope()), scope);
+        assert_eq!(
+            typed_flags(&words("holdfast ps --app=shop --env pr-"), Names::Envs.scope()),
+            ["--app=shop"]
+        );
+        let quoted = ["holdfast", "apply", "-f", "about --app=shop.toml"].map(str::to_owned);
+        assert!(typed_flags(&quoted, Names::Envs.scope()).is_empty());
     }
 
     #[test]
