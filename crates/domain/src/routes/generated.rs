@@ -20,7 +20,7 @@ use crate::{
     state::State,
 };
 use holdfast_types::{
-    EnvId, HostName, HostPattern, Name, OrgId, hex,
+    EnvId, HostName, HostPattern, Name, OrgId, PathPrefix, hex,
     image::Pins,
     manifest::{Manifest, Route, RouteMode},
     plan::RouteMatch,
@@ -55,14 +55,14 @@ pub(crate) struct Names<'a> {
 /// A route that an environment has or had.
 struct KnownRoute<'a> {
     host: HostPattern,
-    is_root: bool,
+    path: PathPrefix,
     process: &'a Name,
 }
 
 impl<'a> KnownRoute<'a> {
     fn new(key: RouteMatch, process: Option<&'a Name>) -> Option<Self> {
         let RouteMatch::Http { host, path } = key else { return None };
-        Some(Self { host, is_root: path.is_root(), process: process? })
+        Some(Self { host, path, process: process? })
     }
 
     /// The domain is not compared, because a process keeps its label when the domain changes.
@@ -141,8 +141,9 @@ impl<'a> Names<'a> {
             return None;
         }
         // A host that the user wrote, such as shop.example.com, may only look like a generated one.
-        let is_generated =
-            |known: &&KnownRoute<'_>| manifest.routes.iter().all(|it| it.host.as_ref() != Some(&known.host));
+        let is_generated = |known: &&KnownRoute<'_>| {
+            manifest.routes.iter().all(|it| it.host.as_ref() != Some(&known.host) || it.path != known.path)
+        };
         let current = self.current_routes();
         let has_long_name = |process: &str| {
             let long = self.label(Some(process), None);
@@ -157,9 +158,9 @@ impl<'a> Names<'a> {
         let earlier = self.earlier_routes();
         let holders = current.iter().chain(&earlier).filter(is_generated);
         let holder = holders
-            .filter(|it| it.has_label(&label) && (it.is_root || !has_site))
+            .filter(|it| it.has_label(&label) && (it.path.is_root() || !has_site))
             .filter(|it| manifest.processes.contains_key(it.process) && !has_long_name(it.process.as_str()))
-            .min_by_key(|it| (it.host != short, !it.is_root));
+            .min_by_key(|it| (it.host != short, !it.path.is_root()));
         if let Some(holder) = holder {
             return Some(holder.process.to_string());
         }

@@ -140,6 +140,17 @@ fn written_hosts_are_not_taken_for_generated_names() {
 }
 
 #[test]
+fn written_path_of_the_short_name_does_not_free_that_name() {
+    let (mut sim, _) = cluster();
+    assert_eq!(deploy(&mut sim, public("shop", &["site"])), ["shop.localhost"]);
+    let mut shop = public("shop", &["site", "web"]);
+    let mut path = shop.routes[0].clone();
+    (path.host, path.path) = ("shop.localhost".parse().ok(), "/old".parse().expect("a path"));
+    shop.routes.push(path);
+    assert_eq!(deploy(&mut sim, shop), ["shop.localhost", "shop--prod--web.localhost", "shop.localhost"]);
+}
+
+#[test]
 fn generated_names_are_distinct_single_labels() {
     let (sim, other) = cluster();
     let long = "x".repeat(62);
