@@ -97,7 +97,7 @@ fn failing_dependency_leaves_dependents_and_is_named() {
     sim.run_with(60, db_crashes);
     let failure = sim.state.deploys[&sim.latest_deploy(env)].failure.clone();
     let Some(DeployFailure::Deadline { waiting }) = failure else { panic!("{failure:?}") };
-    assert!(waiting.starts_with("db: 0 of 1"), "{waiting}");
+    assert!(waiting.starts_with("db has 0 of 1"), "{waiting}");
     assert_wording!("deadline behind a dependency", waiting);
     assert_eq!(["web", "api"].map(|process| instances(&sim, process)), before);
 }

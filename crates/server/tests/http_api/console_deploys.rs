@@ -109,7 +109,7 @@ async fn rollback_pins_its_release_and_names_who_asked() {
     assert!(!developer.page(&format!("{page}?release=2")).await.contains("/do/rollback"));
     let text = developer.page(&page).await;
     let question = element_text(&text, &["id=\"rollback\"", "<h2>"]);
-    assert!(question.contains(" 1") && text.contains("shop:2</del>"), "{text}");
+    assert!(question.contains(" 1") && text.contains("shop:2 → registry.test/shop:1"), "{text}");
     assert_wording!("question", question);
 
     // The default would be release 2 by now.
