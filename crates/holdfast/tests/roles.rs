@@ -232,3 +232,17 @@ fn completion_is_silent_when_no_server_answers() {
     assert!(complete("-- holdfast doct").stdout.starts_with("doctor\t"));
     assert!(cli(dir.path(), "completion fish").stdout.contains("HOLDFAST_COMPLETE=fish"));
 }
+
+#[test]
+fn bash_quotes_only_the_candidates_that_need_it() {
+    let dir = temp_dir();
+    for name in ["my shop.toml", "plain.toml"] {
+        fs::write(dir.path().join(name), "").expect("written");
+    }
+    // The real `compopt` works only while Tab is being handled.
+    let script = r#"holdfast() { "$0" "$@"; }; compopt() { echo "$*"; }; eval "$(holdfast completion bash)"
+        COMP_WORDS=(holdfast apply -f "$1"); COMP_CWORD=3; COMP_TYPE=9; _holdfast holdfast "$1"; echo "${COMPREPLY[@]}""#;
+    let complete = |word| run(isolated("bash", dir.path()).args(["-c", script, PROGRAM, word])).stdout;
+    assert!(complete("my").ends_with("-o filenames\nmy shop.toml\n"));
+    assert_eq!(complete("pl"), "+o nospace\nplain.toml\n");
+}
