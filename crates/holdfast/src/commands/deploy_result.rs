@@ -98,7 +98,7 @@ async fn last_output(context: &Context, env: &EnvironmentName, release: u64) -> 
         Err(error) => return vec![format!("  The output of {process} cannot be read now: {error}")],
     };
     let mut lines = vec![format!("  The last output of {process}:")];
-    lines.extend(without_repeats(&printed).iter().map(|line| format!("  │ {line}")));
+    lines.extend(without_repeats(&printed).iter().map(|line| format!("  │ {}", line.replace('\t', "    "))));
     let all = format!("  All output: holdfast logs --release {release}");
     lines.push(context.advice_about(Some(&env.app), &all));
     lines

@@ -14,6 +14,7 @@ pub async fn run(context: &Context, what: Option<&str>) -> Result<(), Failure> {
     let env = context.environment()?;
     let mut explanation = context.read(routes::EXPLAIN, &env.names()).await?;
     if let Some(what) = what {
+        let deploy = explanation.lines.iter().find(|line| is_about_deploy(line)).cloned();
         explanation.lines.retain(|line| line.subject.contains(what));
         let is_selected = |row: &&PlacementRow| {
             row.process.as_str().contains(what)
@@ -26,6 +27,10 @@ pub async fn run(context: &Context, what: Option<&str>) -> Result<(), Failure> {
         explanation.placement.retain(|row| Some(&row.process) == selected.as_ref());
         if explanation.lines.is_empty() {
             explanation.lines = states(context, &env, what).await?;
+            // After a failed deploy the old instances look well, and only the deploy explains the verdict.
+            if context.form.is_text() && !explanation.lines.iter().any(is_about_deploy) {
+                explanation.lines.extend(deploy);
+            }
         }
     }
     if !context.form.is_text() {
@@ -41,6 +46,10 @@ pub async fn run(context: &Context, what: Option<&str>) -> Result<(), Failure> {
     }
     print_placement(&explanation.placement);
     Ok(())
+}
+
+const fn is_about_deploy(line: &ExplanationLine) -> bool {
+    matches!(line.fault, Some(EnvFault::Deploy { .. }))
 }
 
 /// Prints a line as a sentence with its next step. `--verbose` adds the states that were compared.
@@ -95,7 +104,7 @@ async fn states(
     // After a failed first deploy no process is declared, and that deploy is the reason.
     if lines.is_empty() && status.processes.is_empty() {
         let all = status.verdict.lines.iter();
-        lines = all.filter(|line| matches!(line.fault, Some(EnvFault::Deploy { .. }))).cloned().collect();
+        lines = all.filter(|line| is_about_deploy(line)).cloned().collect();
     }
     if lines.is_empty() {
         let known: Vec<String> = resources.iter().map(|it| output::id(&it.subject)).collect();

@@ -245,7 +245,7 @@ pub async fn show_last(context: &Context, env: &EnvironmentName, is_selected: im
         Err(error) => (Vec::new(), format!(" Its output cannot be read now: {error}")),
     };
     output::note(&format!("{}.{suffix}", ending(row, context.client.time())));
-    lines.iter().for_each(|line| output::note(&format!("  | {line}")));
+    lines.iter().for_each(|line| output::note(&format!("  | {}", line.replace('\t', "    "))));
 }
 
 /// Why a list may lack logs that exist.
@@ -368,7 +368,11 @@ fn choose<'a>(list: &'a LogList, args: &LogsArgs, since: Option<Timestamp>) -> V
     let last =
         || rows.iter().copied().filter(|row| row.ended.is_some()).max_by_key(|row| (counts(row), row.ended));
     if args.previous {
-        return last().into_iter().collect();
+        // A process that was only stopped must not hide the crash of another process.
+        let is_latest =
+            |row: &LogRow| rows.iter().all(|other| other.process != row.process || other.ended <= row.ended);
+        let crashed = rows.iter().copied().filter(|row| has_failed(row) && is_latest(row));
+        return crashed.max_by_key(|row| row.ended).or_else(last).into_iter().collect();
     }
     if args.instance.is_some() || args.release.is_some() {
         return rows;
@@ -467,6 +471,10 @@ mod tests {
         assert_eq!(chosen(&all, "--previous", None), [4]);
         let task = LogRow { how: Some(LogEnding::Succeeded), ..row(5, 2, Some(99), true) };
         assert_eq!(chosen(&[gone[0].clone(), task], "--previous", None), [3]);
+        let stopped = LogRow { how: Some(LogEnding::Stopped), ..row(6, 2, Some(99), true) };
+        let worker = LogRow { process: "worker".parse().expect("a name"), ..stopped.clone() };
+        assert_eq!(chosen(&[gone[0].clone(), worker], "--previous", None), [3], "the crash of web");
+        assert_eq!(chosen(&[gone[0].clone(), stopped], "--previous", None), [6], "web has run since");
         assert_eq!(chosen(&all, "--previous --release 1", None), [2], "a run that crashed");
         assert_eq!(chosen(&all, "--release 2", None), [3, 4]);
         assert_eq!(chosen(&all, "--process worker", None), [0; 0]);
