@@ -144,7 +144,7 @@ impl Translation {
 pub struct Port {
     /// The published number, for [`Input::publish`].
     pub number: u16,
-    /// What it is, as in `port 8080 (HTTP, to web:80)`.
+    /// What it is, as in `port 15432 (TCP, to db:5432)`.
     pub description: String,
     /// Whether it has a route in the text.
     pub is_public: bool,

@@ -308,16 +308,19 @@ impl Translator<'_> {
             );
         }
         let target = port.target.map_or(String::new(), |target| format!(":{target}"));
-        let protocol = match listen {
-            Some(_) if port.is_udp => "UDP",
-            Some(_) => "TCP",
-            None => "HTTP",
+        let description = match listen {
+            Some(_) if port.is_udp => format!("port {number} (UDP, to {process}{target})"),
+            Some(_) => format!("port {number} (TCP, to {process}{target})"),
+            None => format!("port {number} ({process}{target}, as a website under its own address)"),
         };
-        let description = format!("port {number} ({protocol}, to {process}{target})");
+        let is_guess =
+            listen.is_none() && port.target.is_some_and(|it| ![80, 3000, 8000, 8080].contains(&it));
         let is_deployed = self.is_deployed(process, port, listen);
         let topic = if is_deployed || is_agreed { Topic::Other } else { Topic::PrivatePort };
         let state = if is_deployed {
-            "stays public; to end that, bind it to 127.0.0.1 or remove it".to_owned()
+            "stays public. To make it private, write `127.0.0.1:` before its number, or remove it".to_owned()
+        } else if is_agreed && is_guess {
+            "becomes public. If it is no website, declare a route with `mode: tcp` for it".to_owned()
         } else if is_agreed {
             "becomes public".to_owned()
         } else {

@@ -267,7 +267,10 @@ pub enum VolumeRefusal {
     Node { node: Name, why: String },
     #[error("no node can take a volume of {wanted}: {why}")]
     NoNode { wanted: ByteSize, why: String },
-    #[error("this org has no backup store; set one with holdfast volumes store set URL")]
+    #[error(
+        "this org has no backup store; set one with holdfast backups enable URL (or, \
+         for this org alone, holdfast volumes store set URL)"
+    )]
     NoStore,
     #[error("volume {volume} has no proven backup; {instead}")]
     Unproven { volume: String, instead: String },

@@ -76,10 +76,14 @@ async fn enable(context: &Context, args: EnableArgs) -> Result<(), Failure> {
     let done = context.write(routes::BACKUPS_SET, &[], &request).await?;
     if done.receipt.result.secret.is_some() {
         context.form.note(
-            "the recovery key is shown only now; keep it outside the cluster, with the store's URL and access key: it \
-             opens every backup and every secret",
+            "The recovery key below opens every backup and every secret, and it is shown only now. Keep it outside the \
+             cluster, with the store's URL and access key.",
         );
-    } else if request.password.is_none() && done.is_recovered {
+        let summary = output::sentence(done.receipt.result.summary.as_deref().unwrap_or("done"));
+        let summary = format!("{summary}\nYour recovery key is:");
+        return write_progress::finish_with(context, None, done, &summary).await;
+    }
+    if request.password.is_none() && done.is_recovered {
         output::note(
             "the answer was lost; if it had a new key, set one of your own with --key-file and --replace",
         );

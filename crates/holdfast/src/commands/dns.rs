@@ -62,9 +62,10 @@ fn notes(status: &DnsStatus) -> Vec<String> {
             Some(address) => Some(format!(
                 "{address} of edge {node} is a private address; behind NAT, start the edge with --public-address"
             )),
-            None if edge.addresses.is_empty() => {
-                Some(format!("edge {node} has no known address; start it with --public-address"))
-            }
+            None if edge.addresses.is_empty() => Some(format!(
+                "Holdfast does not know the public IP address of {node}. Set public-address in its settings, such as \
+                 /etc/holdfast/up.toml, or start it with --public-address."
+            )),
             None => None,
         });
     }

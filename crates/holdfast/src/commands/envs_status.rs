@@ -11,7 +11,8 @@ use crate::{
 };
 use clap::Subcommand;
 use holdfast_api::{
-    DeployState, EnvStatus, ExplanationLine, ProcessStatus, RouteRow, VolumeRow, proven_copy, routes,
+    DeployState, EnvStatus, ExplanationLine, ProcessStatus, RouteRow, VolumeRow, VolumeState, proven_copy,
+    routes,
 };
 use holdfast_types::{Timestamp, image::PinnedImage};
 
@@ -189,6 +190,14 @@ fn note_lines(status: &EnvStatus) -> Vec<String> {
     for volume in &status.volumes {
         let texts = volume.problems.iter().map(|problem| &problem.what).filter(is_new);
         notes.extend(texts.map(|text| format!("volume {}: {text}", volume.name)));
+        if volume.state == VolumeState::Fenced {
+            notes.push(format!(
+                "The fenced volume {} is the old copy that a restore has replaced. To free its space, run: \
+                 holdfast volumes delete {}",
+                volume.name,
+                output::handle(volume.id)
+            ));
+        }
     }
     let heading = (!notes.is_empty()).then(|| "Notes:".to_owned());
     heading.into_iter().chain(notes.iter().map(|note| format!("  {note}"))).collect()

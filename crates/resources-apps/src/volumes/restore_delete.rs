@@ -190,7 +190,11 @@ fn replacing(state: &State, id: VolumeId, old: &Volume, loss: Loss, shown: &mut 
     shown.irreversible.push(match (loss.from, loss.to) {
         (None, _) => "You lose all that was written after that backup. Its time is not known yet.".to_owned(),
         (Some(from), None) => {
-            format!("You lose all that is written from {from} until the new volume is ready.")
+            let exact = from.to_string();
+            let second = exact.trim_end_matches('Z').split('.').next().unwrap_or_default();
+            format!(
+                "You lose everything written since {second}Z, up to the moment when the new volume is ready."
+            )
         }
         (Some(from), Some(to)) => format!("You lose all that was written from {from} to {to}."),
     });

@@ -40,6 +40,7 @@ const LOCAL_FILE_SYSTEMS: &[&str] = &[
 ];
 const SKIP: &str =
     "correct the URL or the AWS_… variables; if only the nodes reach the store, add --skip-check";
+const SKIP_FOLDER: &str = "create the folder or correct its path, and let the server write to it; if only the nodes have it, add --skip-check";
 
 /// Tries the store of an org or, with `None`, of the cluster, and returns warnings. With `node`, tries that node's key.
 pub(super) async fn run(
@@ -66,8 +67,9 @@ pub(super) async fn run(
     });
     let probed = timeout_at(deadline, catalog::probe(&tried, http.core.random().u128())).await;
     let late = || format!("cannot use {}: no answer within {CHECK_TIMEOUT}", tried.url);
+    let hint = if new.is_s3() { SKIP } else { SKIP_FOLDER };
     let deletion =
-        probed.unwrap_or_else(|_| Err(late())).map_err(|why| invalid("url", why).with_hint(SKIP))?;
+        probed.unwrap_or_else(|_| Err(late())).map_err(|why| invalid("url", why).with_hint(hint))?;
     let mut warnings = Vec::new();
     if deletion == Deletion::Forbidden {
         warnings.push(

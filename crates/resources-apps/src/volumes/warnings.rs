@@ -125,9 +125,9 @@ fn policy_change(
     let old = before.map(|before| before.backup.as_ref().or(default.as_ref()));
     match (old, volume.backup.as_ref().or(default.as_ref())) {
         _ if volume.disposable => None,
-        (None | Some(Some(_)), None) if state.volumes.cluster_store.is_none() => {
-            Some(format!("volume {name} has no backup schedule"))
-        }
+        (None | Some(Some(_)), None) if state.volumes.cluster_store.is_none() => Some(format!(
+            "volume {name} has no backup schedule; turn backups on with holdfast backups enable URL"
+        )),
         (Some(Some(old)), Some(new))
             if new.counts().iter().zip(old.counts()).any(|(new, old)| *new < old) =>
         {

@@ -63,5 +63,8 @@ pub(super) async fn run(context: &Context, args: RestoreArgs) -> Result<(), Fail
     // An id may be that of a fenced or deleted volume. The one that has the name keeps it until the new one is ready.
     let named = Target::new(context, target.until(event, |row| Some(row.name)).await?)?;
     let new = named.until(event, |row| Some(row.replaced_by.unwrap_or(row.id))).await?;
-    Target::new(context, new.to_string())?.wait_created(event).await
+    Target::new(context, new.to_string())?.wait_created(event).await?;
+    let wait = context.advice(&named.env.wait_converged());
+    context.form.note(&format!("A process that uses it may still be starting. To wait for it, run: {wait}"));
+    Ok(())
 }

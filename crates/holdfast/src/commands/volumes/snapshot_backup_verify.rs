@@ -33,7 +33,7 @@ pub(super) async fn run(target: &Target<'_>, task: Task) -> Result<(), Failure> 
         Some(TaskResult::Snapshot(number)) => {
             (json!({ "snapshot": number }), of_snapshot(&row, task, *number))
         }
-        Some(TaskResult::Backup(id)) => (json!({ "backup": id }), of_backup(&row, task, id)),
+        Some(TaskResult::Backup(id)) => (json!({ "backup": id }), of_backup(target, &row, task, id)),
     };
     json["request_id"] = json!(done.receipt.request_id);
     json["volume"] = json!(row);
@@ -48,15 +48,16 @@ fn of_snapshot(row: &VolumeRow, task: Task, number: u32) -> String {
     format!("snapshot {number} of {} {what}{pause}", row.name)
 }
 
-fn of_backup(row: &VolumeRow, task: Task, id: &str) -> String {
+fn of_backup(target: &Target<'_>, row: &VolumeRow, task: Task, id: &str) -> String {
     let subject = format!("backup {} of {}", id.get(..8).unwrap_or(id), row.name);
+    let untested = format!("This backup is not tested yet. To test it, run: {}", target.command("verify"));
     match row.backups.iter().find(|backup| backup.id == id) {
         _ if task == Task::Verify => format!("{subject} restored and checked\n{}", row.proven),
         Some(backup) => {
             let took = rounded_duration(backup.took);
             let added = rounded_size(backup.added);
-            format!("{subject} made in {took}, {added} added\n{}", row.proven)
+            format!("{subject} made in {took}, {added} added\n{untested}")
         }
-        None => format!("{subject} made\n{}", row.proven),
+        None => format!("{subject} made\n{untested}"),
     }
 }
