@@ -40,7 +40,8 @@ const LOCAL_FILE_SYSTEMS: &[&str] = &[
 ];
 const SKIP: &str =
     "correct the URL or the AWS_… variables; if only the nodes reach the store, add --skip-check";
-const SKIP_FOLDER: &str = "create the folder or correct its path, and let the server write to it; if only the nodes have it, add --skip-check";
+const SKIP_FOLDER: &str = "create the folder or correct its path, and let the server write to it; \
+                           if only the nodes have it, add --skip-check";
 
 /// Tries the store of an org or, with `None`, of the cluster, and returns warnings. With `node`, tries that node's key.
 pub(super) async fn run(
