@@ -240,7 +240,7 @@ fn bash_quotes_only_the_candidates_that_need_it() {
         fs::write(dir.path().join(name), "").expect("written");
     }
     // The real `compopt` works only while Tab is being handled.
-    let script = r#"holdfast() { "$0" "$@"; }; compopt() { echo "$*"; }; eval "$(holdfast completion bash)"
+    let script = r#"holdfast() { "$0" "$@"; }; compopt() { echo "$@"; }; eval "$(holdfast completion bash)"
         COMP_WORDS=(holdfast apply -f "$1"); COMP_CWORD=3; COMP_TYPE=9; _holdfast holdfast "$1"; echo "${COMPREPLY[@]}""#;
     let complete = |word| run(isolated("bash", dir.path()).args(["-c", script, PROGRAM, word])).stdout;
     assert!(complete("my").ends_with("-o filenames\nmy shop.toml\n"));
