@@ -324,7 +324,11 @@ impl State {
     /// The version of an instance for users: the newest, unless that would give it other secrets.
     pub fn secrets_version(&self, instance: &Instance) -> Option<u32> {
         let newest = self.secrets.bundles.get(&instance.env).map(|bundle| bundle.newest());
-        if self.has_secrets_of(instance, instance.release, newest) { newest } else { instance.secrets }
+        // An instance outlives its release, and only a later one may say that a secret is the password of a route.
+        let target = self.envs.get(&instance.env).and_then(|env| self.deploys.get(&env.target()?));
+        let has_newest = self.has_secrets_of(instance, instance.release, newest)
+            || target.is_some_and(|deploy| self.has_secrets_of(instance, deploy.release, newest));
+        if has_newest { newest } else { instance.secrets }
     }
 
     /// The version that served before, if the last deploy of an environment has succeeded and changed nothing but secrets

@@ -87,6 +87,25 @@ fn why(sim: &SimCluster, env: EnvId, subject: &str) -> Option<plan::Difference> 
 }
 
 #[test]
+fn password_of_a_later_release_leaves_no_instance_behind() {
+    let mut sim = machines();
+    let mut shop = requiring("1", &[]);
+    shop.routes[0].mode = Some(holdfast_types::manifest::RouteMode::Http);
+    sim.apply(shop.clone()).expect("accepted");
+    let env = sim.env("shop", "prod");
+    sim.run(30);
+    let basic_auth = serde_json::json!({ "user": "team", "secret": "PASSWORD" });
+    shop.routes[0].basic_auth = serde_json::from_value(basic_auth).expect("a password");
+    sim.apply(shop).expect("accepted");
+    sim.run(30);
+    set(&mut sim, env, &["PASSWORD"]);
+    sim.run(30);
+    assert_eq!(versions(&sim, env), [None, None], "no process gets the password, so none is replaced");
+    let line = why(&sim, env, "secrets");
+    assert!(line.is_none(), "{line:?}");
+}
+
+#[test]
 fn deploy_waits_for_required_secrets_then_continues() {
     let (mut sim, env) = applied(&["DATABASE_URL", "API_KEY"]);
     sim.run(5);
