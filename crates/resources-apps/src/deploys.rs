@@ -144,7 +144,7 @@ fn row_of(snapshot: &Snapshot, id: DeployId, deploy: &Deploy, ended: Option<Time
     };
     let is_latest = state.envs.get(&deploy.env).is_some_and(|env| env.latest == Some(id));
     let reason = match &deploy.failure {
-        Some(failure) => Some(failure.description()),
+        Some(_) => deploy.failure_description(),
         None if deploy.state.is_active() && is_latest => {
             let lines = plan::explain(state, deploy.env, observed, *now);
             lines

@@ -35,7 +35,9 @@ impl State {
             };
             if let Some(count) = count.filter(|_| !counted) {
                 *count = count.saturating_add(1);
-                deploy.last_failure = Some(Failure { instance: id, reason, detail: detail.to_owned() });
+                let process = instance.process.clone();
+                deploy.last_failure =
+                    Some(Failure { instance: id, process, reason, detail: detail.to_owned() });
             }
         }
         let target = self.envs.get(&instance.env).and_then(|env| env.target());

@@ -59,6 +59,8 @@ impl DeployState {
 pub struct Failure {
     /// The instance that failed. Its output says more.
     pub instance: InstanceId,
+    /// Its process, which is still known when the instance is gone.
+    pub process: Name,
     pub reason: Reason,
     pub detail: String,
 }
@@ -92,6 +94,18 @@ pub struct Deploy {
     pub scale: BTreeMap<Name, u32>,
     /// The number of events about this deploy so far.
     pub sequence: u64,
+}
+
+impl Deploy {
+    /// Why the deploy has failed, as users read it. If instances have failed, it names the process of the last one.
+    pub fn failure_description(&self) -> Option<String> {
+        Some(match (self.failure.as_ref()?, &self.last_failure) {
+            (DeployFailure::Attempts { reason, detail }, Some(last)) if last.reason == *reason => {
+                format!("{} {}", last.process, reason.predicate(detail))
+            }
+            (failure, _) => failure.description(),
+        })
+    }
 }
 
 impl Deploy {

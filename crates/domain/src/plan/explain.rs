@@ -10,7 +10,6 @@ use super::{
     waits::{LISTED_INSTANCES_MAX, group_waits, secrets_wait, waiting},
 };
 use crate::{
-    deploys::DeployFailure,
     event::DeployKind,
     nodes::NodeHealth,
     plan::closed_routes,
@@ -129,20 +128,20 @@ fn deploy_line(inventory: &Inventory<'_>) -> Option<Difference> {
     let id = inventory.env.latest?;
     let deploy = inventory.state.deploys.get(&id)?;
     let number = inventory.state.releases.get(&deploy.release).map_or(0, |release| release.number);
-    let (state, detail) = match (deploy.state, &deploy.failure) {
-        (DeployState::Succeeded, _) => return None,
-        (DeployState::Failed, failure) => {
-            let cause = failure.as_ref().map(DeployFailure::description);
+    let (state, detail) = match deploy.state {
+        DeployState::Succeeded => return None,
+        DeployState::Failed => {
+            let cause = deploy.failure_description();
             let parts: Vec<String> = cause.into_iter().chain(rollback_hint(inventory.state, id)).collect();
             (DeployFault::Failed, parts.join("; "))
         }
-        (DeployState::Cutover, _) => (DeployFault::CutOver, waiting(inventory)),
+        DeployState::Cutover => (DeployFault::CutOver, waiting(inventory)),
         _ if inventory.waiting.is_some_and(|(waiting, _)| waiting == id) => {
             let left = deploy.deadline.since(inventory.now).as_ms() / 1000;
             let wanted = secrets_wanted(inventory.state, deploy);
             (DeployFault::NeedsSecrets, format!("{wanted}; the deploy gives up in {left}s"))
         }
-        (state, _) => {
+        state => {
             let mut text = waiting(inventory);
             if deploy.failures > 0 {
                 text.push_str(&format!("; {} of {} attempts failed", deploy.failures, deploy.attempts));
@@ -246,7 +245,10 @@ pub fn serves(state: &State, env_id: EnvId) -> String {
     let mut texts = match own {
         Some((number, count)) if count >= wanted => vec![format!("release {number} still serves")],
         Some((number, 0)) => vec![format!("release {number} does not answer yet: its instances start again")],
-        Some((number, count)) => vec![format!("release {number} serves with {count} of {wanted} instances")],
+        Some((number, count)) => {
+            let down = processes_down(state, env_id, &state.wanted(env));
+            vec![format!("release {number} serves with {count} of {wanted} instances{down}")]
+        }
         None if ready.is_empty() => vec!["nothing has served yet".to_owned()],
         None => Vec::new(),
     };
@@ -254,6 +256,19 @@ pub fn serves(state: &State, env_id: EnvId) -> String {
         format!("release {number} serves with {}", wait::counted(*count, "instance"))
     }));
     texts.join(", ")
+}
+
+/// Names the wanted processes that have no ready instance, as the end of a sentence. Empty if there are none.
+fn processes_down(state: &State, env: EnvId, wanted: &BTreeMap<Name, u32>) -> String {
+    let ready = state.replicas_of(env).filter(|(_, found)| found.state == InstanceState::Ready);
+    let ready: BTreeSet<&Name> = ready.map(|(_, found)| &found.process).collect();
+    let down = wanted.iter().filter(|(name, count)| **count > 0 && !ready.contains(*name));
+    let down: Vec<&str> = down.map(|(name, _)| name.as_str()).collect();
+    match down.as_slice() {
+        [] => String::new(),
+        [one] => format!(", but {one} is down"),
+        [others @ .., last] => format!(", but {} and {last} are down", others.join(", ")),
+    }
 }
 
 fn process_line(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Option<Difference> {

@@ -77,6 +77,8 @@ fn failing_deploy_ends_with_last_reason_and_rollback_hint() {
         matches!(failure, Some(DeployFailure::Attempts { reason: Reason::OomKilled, .. })),
         "{failure:?}"
     );
+    let description = sim.state.deploys[&failed].failure_description().expect("it has failed");
+    assert!(description.starts_with("web ran out of memory"), "{description}");
     assert_eq!(
         plan::rollback_hint(&sim.state, failed).as_deref(),
         Some("release 1 still serves; go back with holdfast rollback, or fix the cause and apply again")
