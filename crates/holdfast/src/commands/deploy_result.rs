@@ -26,6 +26,9 @@ pub fn live(deploy: &DeployRow, took: Option<DurationMs>) -> String {
 
 /// Says that a deploy has succeeded, where its release may not serve now.
 pub fn succeeded(deploy: &DeployRow) -> String {
+    if deploy.kind == DeployKind::Secrets {
+        return "✓ The new values are saved, and their deploy has succeeded".to_owned();
+    }
     format!("✓ The deploy of release {} has succeeded", deploy.release)
 }
 
@@ -64,7 +67,8 @@ pub async fn failure(context: &Context, env: &EnvironmentName, deploy: &DeployRo
     }
     // The way back begins with what serves, which the heading has said.
     let next = serves.and_then(|serves| way_back.strip_prefix(serves)?.strip_prefix("; "));
-    lines.push(advice(format!("  next: {}", next.unwrap_or(way_back))));
+    let steps = next.map_or_else(|| vec![way_back], super::explain::clauses);
+    lines.extend(steps.iter().map(|step| advice(format!("  next: {step}"))));
     let lines: Vec<String> = lines.iter().map(|line| output::plain(line).into_owned()).collect();
     Some(failure.with_text(lines.join("\n") + &page(Code::DeployFailed)))
 }

@@ -210,7 +210,7 @@ pub fn verdict_lines(context: &Context, status: &EnvStatus) -> Vec<String> {
         if output::is_verbose() { verdict.lines.iter().collect() } else { verdict.reasons().collect() };
     let mut lines = vec![verdict.summary.clone()];
     for reason in reasons {
-        lines.push(format!("  {reason}"));
+        lines.extend(super::explain::reason_lines(reason));
         lines.extend(reason.next.iter().map(|next| format!("    next: {next}")));
     }
     lines.iter().map(|line| context.advice_about(Some(&status.app), line)).collect()

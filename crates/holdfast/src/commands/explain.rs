@@ -7,7 +7,11 @@ use crate::{
     output,
 };
 use holdfast_api::{Code, EnvStatus, ExplanationLine, InstanceRow, PlacementRow, Problem, RouteRow, routes};
-use holdfast_types::{env_fault::EnvFault, manifest::RouteMode, short_id};
+use holdfast_types::{
+    env_fault::{DeployFault, EnvFault},
+    manifest::RouteMode,
+    short_id,
+};
 
 /// Explains the environment, or the parts of it whose subject has `what` in it.
 pub async fn run(context: &Context, what: Option<&str>) -> Result<(), Failure> {
@@ -53,8 +57,38 @@ const fn is_about_deploy(line: &ExplanationLine) -> bool {
 }
 
 /// Prints a line as a sentence with its next step. `--verbose` adds the states that were compared.
+/// A reason as indented lines. The causes of a closed route and the ways out of a failed deploy each get their own.
+pub(super) fn reason_lines(line: &ExplanationLine) -> Vec<String> {
+    let text = line.to_string();
+    let parts: Vec<&str> = match &line.fault {
+        Some(EnvFault::Deploy { state: DeployFault::Failed, .. }) => clauses(&text),
+        Some(fault @ EnvFault::RouteClosed { causes, .. }) if causes.len() > 1 => {
+            let headline = text.strip_suffix(fault.why().as_str()).unwrap_or(&text).trim_end();
+            std::iter::once(headline).chain(causes.iter().map(|cause| cause.detail.as_str())).collect()
+        }
+        _ => vec![text.as_str()],
+    };
+    let indent = |index: usize| if index == 0 { "  " } else { "    " };
+    parts.iter().enumerate().map(|(index, part)| format!("{}{part}", indent(index))).collect()
+}
+
+/// Splits a text at the semicolons that are not in parentheses.
+pub(super) fn clauses(text: &str) -> Vec<&str> {
+    let mut parts = Vec::new();
+    let mut start = 0;
+    for (end, separator) in text.match_indices("; ") {
+        let part = &text[start..end];
+        if part.matches('(').count() <= part.matches(')').count() {
+            parts.push(part);
+            start = end + separator.len();
+        }
+    }
+    parts.push(&text[start..]);
+    parts
+}
+
 fn print_line(context: &Context, line: &ExplanationLine) {
-    output::line(&format!("  {}", context.advice(&line.to_string())));
+    reason_lines(line).iter().for_each(|text| output::line(&context.advice(text)));
     if let Some(next) = &line.next {
         output::line(&format!("    next: {}", context.advice(next)));
     }
