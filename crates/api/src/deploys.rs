@@ -272,7 +272,8 @@ impl fmt::Display for DeployStep {
             Self::Draining { count: 1 } => write!(f, "1 old instance is draining"),
             Self::Draining { count } => write!(f, "{count} old instances are draining"),
             Self::HandedOver { volume, gap } => {
-                write!(f, "volume {volume} was handed over with a gap of {gap}")
+                let gap = crate::rounded_duration(*gap);
+                write!(f, "the process with volume {volume} was down for at least {gap} while it restarted")
             }
             Self::SetSecrets { names } => {
                 let names: Vec<&str> = names.iter().map(SecretKey::as_str).collect();

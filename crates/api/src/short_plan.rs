@@ -196,6 +196,10 @@ impl Subject<'_> {
             if is_image || key.starts_with("folders.") { short_image(value) } else { short_hash(value) }
         };
         let text = match (field.before, field.after) {
+            // This is no setting: the plan repeats a release after a failed deploy.
+            (Some(_), Some(_)) if self.kind == Kind::Table && self.name == "deploy" && key.is_empty() => {
+                "the last one failed, so this release is deployed again".to_owned()
+            }
             (Some(before), Some(after)) if short(before) == short(after) => {
                 format!("{key} {before} → {after}")
             }

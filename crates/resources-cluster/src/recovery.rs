@@ -55,9 +55,13 @@ fn of_server(http: &Http, state: &State, now: Timestamp, status: &mut RecoverySt
     let made = made.filter(|made| report.as_ref().is_none_or(|report| report.place == made.place));
     match report.as_ref().and_then(|report| report.archived).or(made.map(|made| (made.event, made.at))) {
         Some((event, _)) if event >= state.head => {}
-        Some((_, at)) => status.losses.push(format!("{} of the log", rounded_duration(now.since(at)))),
+        Some((_, at)) => {
+            status
+                .losses
+                .push(format!("{} of changes to apps and settings", rounded_duration(now.since(at))));
+        }
         None => {
-            status.losses.push("the log, with all apps and settings".to_owned());
+            status.losses.push("all apps and settings".to_owned());
             let hint = if report.is_some() { "holdfast cluster backup" } else { ENABLE };
             let what = "the log has no backup".to_owned();
             status.problems.push(VolumeProblem { what, hint: hint.to_owned() });

@@ -124,7 +124,8 @@ pub(crate) fn cut_off(programs: &[String], survivors: &[String], signal: StopSig
     let is_shell = programs.first().is_some_and(|name| SHELLS.contains(&name.as_str()));
     let lost = survivors.iter().find(|name| !SHELLS.contains(&name.as_str())).filter(|_| is_shell)?;
     Some(format!(
-        "ended at {signal} with its shell, and {lost} was killed in the middle of its work: begin its command with exec"
+        "had a shell that did not pass {signal} on, so `{lost}` was killed in the middle of its work: start the \
+         program with `exec PROGRAM`, or trap the signal"
     ))
 }
 

@@ -127,7 +127,8 @@ fn first<'a>(
     let manifest = &state.releases[&release].manifest;
     if manifest.workload(name).is_none() {
         let known: Vec<&str> = manifest.workloads().map(|(name, _)| name.as_str()).collect();
-        return Err(missing(format!("a task or process {name} (there are: {})", known.join(", "))));
+        let known = known.join(", ");
+        return Err(missing(format!("this app has {known}, but a task or process named {name}")));
     }
     let task = manifest.tasks.get(name);
     let timeout = task.map_or(Task::TIMEOUT, Task::timeout);

@@ -348,8 +348,9 @@ async fn list(context: &Context, env: &EnvironmentName) -> Result<(), Failure> {
         let behind = behind(&status);
         if behind > 0 {
             output::note(&format!(
-                "{behind} instances do not have version {}: holdfast explain",
-                status.version
+                "Version {} has not reached {}. To see why, run: holdfast explain",
+                status.version,
+                holdfast_types::wait::counted(behind, "instance")
             ));
         }
     }

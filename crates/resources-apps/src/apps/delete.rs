@@ -126,6 +126,13 @@ fn ends(state: &State, id: EnvId, env: &Environment, will: &mut Vec<String>) {
         0 => format!("This deletes {label} with {instances}."),
         volumes => format!("This deletes {label} with {instances} and {}.", counted(volumes, "volume")),
     });
+    let copies = state.guarded_volumes(id).iter().filter(|(_, volume)| !volume.is_current()).count();
+    if copies > 0 {
+        will.push(format!(
+            "It also deletes {}, replaced or still being restored.",
+            counted(copies, "other volume")
+        ));
+    }
     if env.rolling.is_some() {
         will.push(format!("The deploy of {label} that is in progress will fail."));
     }

@@ -25,7 +25,13 @@ pub(super) fn explain(volumes: &[(VolumeId, &Volume)], shown: &mut ActionPreview
         };
         let Volume { label, size, .. } = volume;
         // A fenced volume has the same name as the one that replaced it.
-        let which = if volume.is_current() { size.to_string() } else { format!("{id}, {size}") };
+        let which = if volume.is_current() {
+            size.to_string()
+        } else if volume.is_pending {
+            format!("{size}, the copy {id} that is being restored")
+        } else {
+            format!("{size}, the old copy {id} that was replaced")
+        };
         shown
             .irreversible
             .push(format!("The volume {label} ({which}) is deleted with its snapshots. {lost}"));

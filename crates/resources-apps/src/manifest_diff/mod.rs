@@ -262,7 +262,8 @@ pub(crate) fn warnings(
         let declared = now.manifest.processes.get(name).map(|process| process.replicas);
         match (before.get(name), after[name]) {
             (Some(_), kept) if kept != process.replicas => warnings.push(format!(
-                "{name} stays scaled to {kept}: the manifest declares {}, as before",
+                "{name} keeps the {} that you scaled it to, although the file says {}",
+                holdfast_types::wait::counted(kept, "instance"),
                 process.replicas
             )),
             (Some(scaled), new) if Some(*scaled) != declared && *scaled != new => {

@@ -105,7 +105,7 @@ impl EnvFault {
                 DeployFault::Failed => format!("the deploy of release {release} failed"),
             },
             Self::Secrets { newest, .. } => {
-                format!("some instances do not have version {newest} of the secrets")
+                format!("some instances do not have the newest secrets and variables (version {newest})")
             }
             Self::Process { desired, ready, detail, .. } if ready >= desired && !detail.is_empty() => subject,
             Self::Process { desired: 1, ready: 0, .. } => format!("{subject} is not ready"),
@@ -157,9 +157,9 @@ impl EnvFault {
             | Self::RoutePending { detail, .. } => detail,
             Self::Secrets { rollout, .. } => match rollout {
                 SecretsRollout::Rolling => "they are being replaced one by one",
-                SecretsRollout::Pending => "they get it with the deploy that is under way",
+                SecretsRollout::Pending => "they get them with the deploy that is under way",
                 SecretsRollout::Stopped => {
-                    "the rollout has stopped; resume it with holdfast restart, or revert it with holdfast secrets rollback"
+                    "nothing is replacing them; replace them with holdfast restart, or go back with holdfast secrets rollback"
                 }
             },
             Self::RouteClosed { causes, .. } => return RouteClosure::text(causes),
