@@ -106,9 +106,7 @@ impl Deploy {
             (failure, _) => failure.description(),
         })
     }
-}
 
-impl Deploy {
     pub(crate) fn go(&mut self, to: DeployState) {
         if self.state.may_go(to) {
             self.state = to;

@@ -56,7 +56,6 @@ const fn is_about_deploy(line: &ExplanationLine) -> bool {
     matches!(line.fault, Some(EnvFault::Deploy { .. }))
 }
 
-/// Prints a line as a sentence with its next step. `--verbose` adds the states that were compared.
 /// A reason as indented lines. The causes of a closed route and the ways out of a failed deploy each get their own.
 pub(super) fn reason_lines(line: &ExplanationLine) -> Vec<String> {
     let text = line.to_string();
@@ -87,6 +86,7 @@ pub(super) fn clauses(text: &str) -> Vec<&str> {
     parts
 }
 
+/// Prints a line as a sentence with its next step. `--verbose` adds the states that were compared.
 fn print_line(context: &Context, line: &ExplanationLine) {
     reason_lines(line).iter().for_each(|text| output::line(&context.advice(text)));
     if let Some(next) = &line.next {
