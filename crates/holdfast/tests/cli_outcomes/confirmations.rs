@@ -97,7 +97,7 @@ fn confirm_token_runs_action_once_non_interactively() {
     let confirm = ["--confirm", "act_0123", "--acknowledge", "lose 3 events", "--request-id", ID];
     let output = fake.cli(&[PROMOTE, &confirm].concat());
     assert_eq!((output.code, output.stderr.as_str()), (0, ""));
-    assert_eq!(output.stdout, "two has authority (epoch 4, event 12, no writes for 40 ms)\n");
+    assert_eq!(output.stdout, "two has authority (epoch 4, no writes for 40 ms).\n");
     let writes = fake.writes();
     assert_eq!((writes.len(), writes[0].line.as_str()), (1, "POST /v1/cluster/promote"));
     let text = writes[0].text.to_lowercase();

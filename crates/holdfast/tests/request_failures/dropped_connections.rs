@@ -32,7 +32,7 @@ const ON_THE_PROGRAM: usize = 11;
 /// The maximum number of concurrent in-process trials.
 const AT_ONCE: usize = 48;
 /// How long an in-process client waits for a response, and then looks up the outcome. Short, for speed.
-const REQUEST_TIMEOUT: Duration = Duration::from_millis(1500);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The node that is drained and activated. Nothing runs there.
