@@ -311,7 +311,7 @@ impl Translator<'_> {
         let description = match listen {
             Some(_) if port.is_udp => format!("port {number} (UDP, to {process}{target})"),
             Some(_) => format!("port {number} (TCP, to {process}{target})"),
-            None => format!("port {number} ({process}{target}, as a website under its own address)"),
+            None => format!("port {number} (the website of {process}{target})"),
         };
         let is_guess =
             listen.is_none() && port.target.is_some_and(|it| ![80, 3000, 8000, 8080].contains(&it));
@@ -320,7 +320,7 @@ impl Translator<'_> {
         let state = if is_deployed {
             "stays public. To make it private, write `127.0.0.1:` before its number, or remove it".to_owned()
         } else if is_agreed && is_guess {
-            "becomes public. If it is no website, declare a route with `mode: tcp` for it".to_owned()
+            "gets a host name, and its number stays closed. If it is not a website, declare a route with `mode: tcp`".to_owned()
         } else if is_agreed {
             "becomes public".to_owned()
         } else {

@@ -76,8 +76,8 @@ async fn enable(context: &Context, args: EnableArgs) -> Result<(), Failure> {
     let done = context.write(routes::BACKUPS_SET, &[], &request).await?;
     if done.receipt.result.secret.is_some() {
         context.form.note(
-            "The recovery key below opens every backup and every secret, and it is shown only now. Keep it outside the \
-             cluster, with the store's URL and access key.",
+            "The recovery key below opens every backup and every secret, and it is shown only now. Keep it somewhere \
+             other than these servers. Keep the address of the backups with it, and the access key if they are in a bucket.",
         );
         let summary = output::sentence(done.receipt.result.summary.as_deref().unwrap_or("done"));
         let summary = format!("{summary}\nYour recovery key is:");

@@ -392,8 +392,12 @@ fn explain(list: &LogList, chosen: &[&LogRow], args: &LogsArgs, now: Timestamp) 
     let failed = |row: &&LogRow| row.gone && has_failed(row);
     let newest = chosen.iter().map(|row| row.began).max();
     let unseen = list.rows.iter().filter(failed).filter(|row| Some(row.began) > newest);
-    if let Some(row) = unseen.max_by_key(|row| row.ended) {
-        output::note(&format!("{}; its log: holdfast logs {}", ending(row, now), row.instance));
+    if let Some(row) = unseen.max_by_key(|row| row.ended).filter(|_| args.instance.is_none()) {
+        let command = format!("holdfast logs {}", output::handle(row.instance));
+        output::note(&format!(
+            "note: a newer instance failed ({}). Read its log with: {command}",
+            ending(row, now)
+        ));
     }
 }
 

@@ -13,7 +13,7 @@ use holdfast_api::{
     StateClass,
     pagination::{Cell, Listed},
 };
-use holdfast_types::{Digest, Timestamp};
+use holdfast_types::{Digest, Timestamp, registry::CLUSTER_REGISTRY};
 use serde::Serialize;
 
 /// The width of a table on a terminal.
@@ -117,6 +117,10 @@ fn shown(cell: Cell, now: Timestamp) -> Shown {
         Cell::State(label) => {
             let colour = colour_of(label.class).filter(|_| has_colours(&std::io::stdout()));
             return Shown { colour, ..Shown::new(label.word) };
+        }
+        // An image that was sent to the cluster has no tag, so its reference ends in a digest.
+        Cell::Text(images) if images.contains(CLUSTER_REGISTRY) => {
+            images.split(',').map(detail::id).collect::<Vec<_>>().join(",")
         }
         Cell::Text(text) => text,
         Cell::Id(digest) if digest.parse::<Digest>().is_ok() => detail::id(digest),

@@ -84,7 +84,7 @@ fn explained(state: &State, envs: &Environments, content: &Content, after: Strin
         let releases = counted(env.releases.len(), "release");
         let lost = match secrets.map_or(0, |current| current.values.len()) {
             0 => releases,
-            count => format!("{releases} and {}", counted(count, "secret")),
+            _ => format!("{releases}, and its variables and secrets"),
         };
         irreversible.push(format!("{label} loses {lost}. To get it back, you have to deploy it again."));
         if state.is_preview(*id) && state.volumes.of_env(*id).next().is_some() {
@@ -128,17 +128,15 @@ fn ends(state: &State, id: EnvId, env: &Environment, will: &mut Vec<String>) {
     });
     let copies = state.guarded_volumes(id).iter().filter(|(_, volume)| !volume.is_current()).count();
     if copies > 0 {
-        will.push(format!(
-            "It also deletes {}, replaced or still being restored.",
-            counted(copies, "other volume")
-        ));
+        will.push(format!("It also deletes {} from a restore.", counted(copies, "extra volume")));
     }
     if env.rolling.is_some() {
         will.push(format!("The deploy of {label} that is in progress will fail."));
     }
     let routes: Vec<String> = state.routes_of(id).map(|(_, route)| route.matches.to_string()).collect();
     if !routes.is_empty() {
-        will.push(format!("{} will stop answering, and open connections will be closed.", routes.join(", ")));
+        let routes = routes.join(" and ");
+        will.push(format!("{routes} will stop answering, and open connections will be closed."));
     }
     let has_backups = state.volumes.of_env(id).any(|(_, volume)| !volume.report.backups.is_empty());
     if has_backups && state.is_preview(id) {
