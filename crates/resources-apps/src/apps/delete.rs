@@ -84,7 +84,7 @@ fn explained(state: &State, envs: &Environments, content: &Content, after: Strin
         let releases = counted(env.releases.len(), "release");
         let lost = match secrets.map_or(0, |current| current.values.len()) {
             0 => releases,
-            _ => format!("{releases}, and its variables and secrets"),
+            count => format!("{releases}, and its variables and secrets ({count})"),
         };
         irreversible.push(format!("{label} loses {lost}. To get it back, you have to deploy it again."));
         if state.is_preview(*id) && state.volumes.of_env(*id).next().is_some() {

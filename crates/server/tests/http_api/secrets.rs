@@ -264,7 +264,7 @@ async fn deleting_environment_warns_of_secret_loss() {
     let path = "/v1/orgs/main/apps/shop/envs/prod/delete";
     let explained = api.owner().explain_act(path, api.id(), &ActRequest::default()).await;
     let lost = explained.expect("explained").irreversible;
-    assert!(lost.iter().any(|what| what.contains("its 2 secrets")), "{lost:?}");
+    assert!(lost.iter().any(|what| what.contains("secrets (2)")), "{lost:?}");
 }
 
 /// Everything that the log, the audit and the events hold, as text.
