@@ -40,7 +40,7 @@ pub struct Consent {
     /// The real path of the project's folder.
     folder: PathBuf,
     /// The folder whose files are the project's own, and for which consent is remembered. It is another one than `folder`
-    /// only if a link in the current directory has led there.
+    /// only if a link in it has led there.
     checkout: PathBuf,
     /// The real path of the user's home directory.
     user_home: Option<PathBuf>,
@@ -60,8 +60,11 @@ impl Consent {
     fn from_directory(here: &Path, typed: &Path, grants: &Grants) -> Self {
         let folder = real_or_absolute(typed);
         // A stranger's link must not make another project, with its files and its consent, pass for the stranger's.
-        let is_borrowed = !folder.starts_with(here) && thing::passes_link_of(here, typed);
-        let checkout = if is_borrowed { here.to_owned() } else { folder.clone() };
+        // Links in an absolute path elsewhere are the user's own arrangement.
+        let lender = thing::folder_left_by_link(typed, &folder)
+            .filter(|it| typed.is_relative() || it.starts_with(here));
+        let is_borrowed = lender.is_some();
+        let checkout = lender.unwrap_or_else(|| folder.clone());
         let mut allowed = grants.store.as_ref().map(|store| store.load(&checkout)).unwrap_or_default();
         allowed.extend(grants.typed.iter().map(|text| Thing::parse(text, &checkout)));
         let wanted = is_borrowed.then(|| Thing::Path(folder.clone()));

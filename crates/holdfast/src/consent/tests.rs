@@ -124,6 +124,9 @@ fn link_to_another_project_gives_neither_its_files_nor_its_consent() {
     let by_link = Consent::from_directory(&stranger, &stranger.join("deploy"), &grants);
     assert_eq!(by_link.missing(), [Thing::Path(fixture.shop.clone())]);
     assert!(!by_link.allows(&variable));
+    let from_above = Consent::from_directory(&fixture.root, &stranger.join("deploy"), &grants);
+    assert_eq!(from_above.missing(), [Thing::Path(fixture.shop.clone())]);
+    assert!(!from_above.allows(&variable));
     let by_name = Consent::from_directory(&stranger, &fixture.shop, &grants);
     assert!(by_name.missing().is_empty() && by_name.allows(&variable));
 }
