@@ -123,8 +123,8 @@ pub(crate) fn config(state: &State, org: OrgId, manifest: &Manifest, author: Act
     Ok(())
 }
 
-/// Rejects a manifest that newly binds a namespace which the author of a variable may not read. Variables outlive
-/// deploys, and one such as `NODE_OPTIONS` makes a program run other code.
+/// Rejects a manifest that newly binds a namespace which the author of a variable or a secret may not read. These outlive
+/// deploys, and a value such as that of `NODE_OPTIONS` makes a program run other code.
 pub(crate) fn variable_authors(
     state: &State,
     org: OrgId,
@@ -143,13 +143,13 @@ pub(crate) fn variable_authors(
             author == Actor::System
                 || state.has_role(author, &Role::PEOPLE, state.named_namespace_scope(org, path))
         };
-        let foreign =
-            current.values.iter().filter(|(_, value)| value.variable.is_some() && !may_read(value.by));
+        let foreign = current.values.iter().filter(|(_, value)| !may_read(value.by));
         let names = foreign.map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(" ");
         if !names.is_empty() {
             let problem = format!(
-                "some variables were set by someone who may not read the namespace {path}, and a variable can make a \
-                 program reveal it. Remove them with holdfast vars unset {names}, then set those that you need yourself"
+                "these variables or secrets were set by someone who may not read the namespace {path}, and a value can \
+                 make a program reveal it: {names}. Give each a new value yourself, with holdfast vars set NAME=VALUE or \
+                 holdfast secrets set NAME, or remove it"
             );
             return Err(ValidationError { path: format!("config.namespaces[{index}]"), problem }.into());
         }

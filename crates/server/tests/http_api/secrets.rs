@@ -714,6 +714,13 @@ async fn variable_does_not_wait_for_a_namespace_that_is_closed_to_its_author() {
     let unset = SecretsRequest { unset: [key("MODE")].into(), ..SecretsRequest::default() };
     api.write(routes::SECRETS_SET, SHOP_PROD, &unset).await.expect("removed");
     api.write(routes::SECRETS_SET, SHOP_PROD, &request).await.expect("set by the owner");
+
+    // A manifest can refer to a secret that is no variable by itself.
+    let secret = setting(&[("OPTIONS", "quiet")]);
+    developer.write(routes::SECRETS_SET, SHOP_PROD, api.id(), &secret).await.expect("set");
+    let refused = refusal(api.write(routes::APPLY, MAIN_ORG, &binding).await);
+    assert_eq!(refused.path.as_deref(), Some("config.namespaces[0]"));
+    api.write(routes::SECRETS_SET, SHOP_PROD, &setting(&[("OPTIONS", "own")])).await.expect("replaced");
     api.write(routes::APPLY, MAIN_ORG, &binding).await.expect("applied");
 }
 
