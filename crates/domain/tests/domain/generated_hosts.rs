@@ -132,10 +132,10 @@ fn renamed_process_gets_the_short_name_with_a_warning() {
 fn written_hosts_are_not_taken_for_generated_names() {
     let (mut sim, _) = cluster();
     let mut shop = public("shop", &["api", "admin"]);
-    shop.routes[0].host = "shop.example.com".parse().ok();
+    shop.routes[0].host = Some("shop.example.com".parse().expect("a host"));
     deploy(&mut sim, Manifest { routes: shop.routes[..1].to_vec(), ..shop.clone() });
     assert_eq!(deploy(&mut sim, shop.clone()), ["shop.example.com", "shop.localhost"]);
-    shop.routes[0].host = "shop.localhost".parse().ok();
+    shop.routes[0].host = Some("shop.localhost".parse().expect("a host"));
     assert_eq!(deploy(&mut sim, shop), ["shop.localhost", "shop--prod--admin.localhost"]);
 }
 
@@ -145,7 +145,8 @@ fn written_path_of_the_short_name_does_not_free_that_name() {
     assert_eq!(deploy(&mut sim, public("shop", &["site"])), ["shop.localhost"]);
     let mut shop = public("shop", &["site", "web"]);
     let mut path = shop.routes[0].clone();
-    (path.host, path.path) = ("shop.localhost".parse().ok(), "/old".parse().expect("a path"));
+    path.host = Some("shop.localhost".parse().expect("a host"));
+    path.path = "/old".parse().expect("a path");
     shop.routes.push(path);
     assert_eq!(deploy(&mut sim, shop), ["shop.localhost", "shop--prod--web.localhost", "shop.localhost"]);
 }
