@@ -71,8 +71,9 @@ async fn what_the_agent_provides_has_the_usual_owners() {
     assert_eq!(owners, "0:0 0:0 0:0 0:0 0:0 0:0 70:71\n");
     let may_ping = "set -- $(cat /proc/sys/net/ipv4/ping_group_range); test $1 = 0 -a $2 -ge 65535";
     fixture.output(id, may_ping).await;
-    let limits = fixture.output(id, "echo $(ulimit -Sn) $(grep 'open files' /proc/1/limits)").await;
-    assert!(limits.starts_with("1024 Max open files 1024 "), "{limits}");
+    // Only the app's limit is certain. runc 1.1.5 now and then gives a command of `exec` a higher one (runc's issue 4195).
+    let limits = fixture.output(id, "echo $(grep 'open files' /proc/1/limits)").await;
+    assert!(limits.starts_with("Max open files 1024 "), "{limits}");
     assert_eq!(std::fs::metadata("/dev/null").expect("it exists").uid(), 0, "only pipes get a new owner");
 }
 
