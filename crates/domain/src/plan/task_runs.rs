@@ -140,13 +140,19 @@ impl<'a> Inventory<'a> {
 
     /// Why a run that has not started must not start any more.
     fn expiry(&self, id: InstanceId, run: &Run) -> Option<String> {
-        if self.state.target_of(run).is_none() {
+        let Some((_, release)) = self.state.target_of(run) else {
             let why = match run.of.cause {
                 Cause::Deploy => "no deploy waits for it",
                 _ if run.of.command.is_empty() => "it is not declared",
                 _ => "another release serves now",
             };
             return Some(why.to_owned());
+        };
+        // No process is stopped for a run of an earlier release, so that run would wait in vain.
+        if self.state.is_queued(id) && self.state.instances.get(&id).is_some_and(|it| it.release != release) {
+            return Some(
+                "another release serves now, and no longer shares its volume with this run".to_owned(),
+            );
         }
         let wait = match run.of.cause {
             Cause::Request if run.is_pending() => run.of.start_within.min(REQUEST_PLACEMENT_WAIT),

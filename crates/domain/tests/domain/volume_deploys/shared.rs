@@ -197,6 +197,28 @@ fn runs_mount_only_shared_volumes_that_name_them() {
 }
 
 #[test]
+fn run_does_not_wait_for_a_volume_that_is_no_longer_shared() {
+    let mut fixture = Fixture::with(1, app("1", vec![shared("data", &["worker"])]));
+    let env = fixture.env();
+    fixture.sim.apply(app("2", vec![volume("data", 100)])).expect("accepted");
+    fixture.seconds(1);
+    fixture.sim.ok(Command::Run(RunCommand::Start {
+        env,
+        name: name("worker"),
+        command: vec!["sh".to_owned()],
+        timeout: None,
+        attached: None,
+        volumes: None,
+    }));
+    assert_eq!(fixture.finish(), DeployState::Succeeded);
+    let (id, run) = fixture.sim.state.runs.of(env).next().expect("a run");
+    let node = run.node.expect("it was placed during the deploy");
+    let planned = fixture.plan(node).instances[&id].spec.run.expect("a run");
+    assert!(run.started.is_none() && !planned.may_start, "{run:?}");
+    assert_eq!(fixture.sharers(), ["db"]);
+}
+
+#[test]
 fn recreate_hands_over_to_a_process_that_depends_on_another() {
     let release = |tag| {
         let mut app = app(tag, vec![volume("data", 100)]);
