@@ -246,3 +246,13 @@ fn bash_quotes_only_the_candidates_that_need_it() {
     assert!(complete("my").ends_with("-o filenames\nmy shop.toml\n"));
     assert_eq!(complete("pl"), "+o nospace\nplain.toml\n");
 }
+
+#[test]
+fn bash_completes_a_value_after_an_equals_sign() {
+    let dir = temp_dir();
+    fs::write(dir.path().join("plain.toml"), "").expect("written");
+    let script = r#"holdfast() { "$0" "$@"; }; eval "$(holdfast completion bash)"
+        COMP_WORDS=(holdfast --env = prod apply --file = pl); COMP_CWORD=7; COMP_TYPE=9
+        _holdfast holdfast pl; echo "${COMPREPLY[@]}""#;
+    assert_eq!(run(isolated("bash", dir.path()).args(["-c", script, PROGRAM])).stdout, "plain.toml\n");
+}

@@ -18,9 +18,19 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const ZSH_FIRST_TAB: &str =
     "if [ \"$funcstack[1]\" = _holdfast ]; then _clap_dynamic_completer_holdfast \"$@\"; fi\n";
 
-/// Lets bash quote candidates that need it, such as the name of a file with a space. If it always treated them as files, it
+/// Adapts clap's function to bash in two ways.
+///
+/// bash splits `--app=shop` into three words, and clap would take the equals sign for the value, so that word is dropped.
+///
+/// bash quotes the candidates that need it, such as the name of a file with a space. If it always treated them as files, it
 /// would add a slash to a process that has the name of a folder.
-const BASH_QUOTING: &str = r#"_holdfast() {
+const BASH_WRAPPER: &str = r#"_holdfast() {
+    local index words=("${COMP_WORDS[0]}")
+    for ((index = 1; index < COMP_CWORD; index++)); do
+        [[ ${COMP_WORDS[index]} == = && ${COMP_WORDS[index - 1]} == --?* ]] || words+=("${COMP_WORDS[index]}")
+    done
+    local rest=("${COMP_WORDS[@]:COMP_CWORD}")
+    local COMP_WORDS=("${words[@]}" "${rest[@]}") COMP_CWORD=${#words[@]}
     _clap_complete_holdfast "$@"
     local IFS=
     if [[ "${COMPREPLY[*]-}" == *[![:alnum:]_./:=,@+-]* ]]; then compopt -o filenames; fi
@@ -60,7 +70,7 @@ fn script(shell: Shell) -> Result<Vec<u8>, Failure> {
         .write_registration(VARIABLE, program, program, program, &mut text)
         .expect("memory takes all bytes");
     match shell {
-        Shell::Bash => text.extend(BASH_QUOTING.as_bytes()),
+        Shell::Bash => text.extend(BASH_WRAPPER.as_bytes()),
         Shell::Zsh => text.extend(ZSH_FIRST_TAB.as_bytes()),
         _ => {}
     }
