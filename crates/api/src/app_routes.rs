@@ -202,12 +202,15 @@ impl Listed for RouteGrant {
 }
 
 impl RouteRow {
-    /// The state for people. A route that every edge has still answers nobody while its process has no ready instance.
+    /// The state for people. A route that every edge has is not called active while an edge keeps it closed, or while its
+    /// process has no ready instance.
     pub fn state_label(&self) -> StateLabel {
-        if self.state == RouteState::Active && self.process.is_some() && self.backends.is_empty() {
-            return StateLabel { word: "no backends", class: StateClass::Warning };
-        }
-        self.state.into()
+        let word = match self.state {
+            RouteState::Active if self.why.is_some() => "degraded",
+            RouteState::Active if self.process.is_some() && self.backends.is_empty() => "no backends",
+            state => return state.into(),
+        };
+        StateLabel { word, class: StateClass::Warning }
     }
 }
 

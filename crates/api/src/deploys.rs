@@ -87,7 +87,8 @@ named_enum! {
 impl From<ReleaseState> for StateLabel {
     fn from(state: ReleaseState) -> Self {
         let class = match state {
-            ReleaseState::Promoted => StateClass::Good,
+            // Users know "promote" only as something that they do to a server or a rollout.
+            ReleaseState::Promoted => return Self { word: "deployed", class: StateClass::Good },
             ReleaseState::Created
             | ReleaseState::Available
             | ReleaseState::Superseded

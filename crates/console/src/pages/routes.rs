@@ -33,7 +33,7 @@ pub(super) fn routes_table(caption: &str, rows: &[RouteRow], more: &[Column<'_, 
         }),
         ("Target", &|route| html! { (route.target()) }),
         ("State", &|route| {
-            html! { (state(route.state)) @for why in route.why.iter().chain(&route.warning) { div .note { (why) } } }
+            html! { (state(route.state_label())) @for why in route.why.iter().chain(&route.warning) { div .note { (why) } } }
         }),
         ("Backends", &|route| {
             html! {

@@ -90,3 +90,13 @@ async fn password_of_a_route_reaches_no_instance() {
     assert_eq!(delivery.variables, only_token);
     assert_eq!(delivery.names, Some(only_token));
 }
+
+#[tokio::test]
+async fn route_without_its_password_is_not_listed_as_active() {
+    let api = TestServer::with_master_key().await;
+    api.write(routes::APPLY, MAIN_ORG, &with_password("prod", None)).await.expect("applied");
+    let mut route = api.owner().read(routes::ROUTES, MAIN_ORG).await.expect("listed").rows.remove(0);
+    // No edge runs here to acknowledge the route.
+    route.state = holdfast_api::RouteState::Active;
+    assert_eq!(route.state_label().word, "degraded");
+}

@@ -12,9 +12,7 @@ use crate::{
     components::{self, Tone, badge},
     pages::volumes,
 };
-use holdfast_api::{
-    InstanceRow, ProcessStatus, RouteRow, RouteState, TaskRow, TaskTrigger, VolumeRow, routes,
-};
+use holdfast_api::{InstanceRow, ProcessStatus, RouteRow, TaskRow, TaskTrigger, VolumeRow, routes};
 use holdfast_types::{Name, manifest::RouteMode};
 use maud::{Markup, html};
 
@@ -132,18 +130,12 @@ fn link(url: &str, tone: Tone, (name, state): (&str, &str), facts: &Markup, rela
 }
 
 fn route(app: &AppPage, route: &RouteRow) -> Markup {
-    let (tone, state) = match route.state {
-        RouteState::Active if route.why.is_some() => (Tone::Warn, "degraded"),
-        RouteState::Active if route.process.is_some() && route.backends.is_empty() => {
-            (Tone::Warn, "no backends")
-        }
-        state => (Tone::of_state(state), state.as_str()),
-    };
+    let state = route.state_label();
     let name = &if route.mode == RouteMode::Http { route.address() } else { route.label() };
     link(
         &app.url("/settings#routes"),
-        tone,
-        (name, state),
+        Tone::of_state(state),
+        (name, state.word),
         &Markup::default(),
         &format!("to {}", route.target()),
     )
