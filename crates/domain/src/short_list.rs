@@ -13,7 +13,7 @@ pub(crate) fn listed(mut texts: impl Iterator<Item = String>) -> Option<String> 
     (!named.is_empty()).then(|| named.join("; "))
 }
 
-/// The first few different obstacles of nodes, each as a sentence about *a node*: tenants may not list nodes.
+/// The first few different obstacles of nodes, as sentences that name no node: tenants may not list nodes.
 pub(crate) fn distinct_obstacles(obstacles: impl IntoIterator<Item = String>) -> Vec<String> {
     let mut distinct: Vec<String> = Vec::new();
     for obstacle in obstacles {
@@ -24,5 +24,6 @@ pub(crate) fn distinct_obstacles(obstacles: impl IntoIterator<Item = String>) ->
             break;
         }
     }
-    distinct.iter().map(|obstacle| format!("a node {obstacle}")).collect()
+    let subject = if distinct.len() == 1 { "each node" } else { "a node" };
+    distinct.iter().map(|obstacle| format!("{subject} {obstacle}")).collect()
 }
