@@ -20,8 +20,8 @@ use crate::{
     volumes::VolumeEvent,
 };
 use holdfast_types::{
-    DurationMs, EnvId, Name, NamespaceId, NamespacePath, OrgId, Timestamp, limits, manifest::ValidationError,
-    volume::Task,
+    DurationMs, EnvId, Name, NamespaceId, NamespacePath, OrgId, RoleScope, Timestamp, limits,
+    manifest::ValidationError, volume::Task,
 };
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
@@ -113,6 +113,8 @@ pub enum Holder {
     Namespace(NamespacePath),
     /// A user with their tokens, or the token of a program.
     User(Actor),
+    /// All users and tokens of this app or top-level namespace, so that its admin gains little by creating more of them.
+    UsersOf(RoleScope),
     /// The whole org.
     Org,
 }
@@ -125,7 +127,7 @@ impl Holder {
             Self::Env { .. } | Self::Previews(_) | Self::Namespace(_) | Self::User(_) => {
                 Amount { count, bytes }
             }
-            Self::App(_) => Amount { count: 2 * count, bytes: 2 * bytes },
+            Self::App(_) | Self::UsersOf(_) => Amount { count: 2 * count, bytes: 2 * bytes },
             // A large org deploys many small apps at once.
             Self::Org => Amount { count: 16 * count, bytes: 4 * bytes },
         }
@@ -140,6 +142,7 @@ impl fmt::Display for Holder {
             Self::App(app) => write!(f, "the environments of {app} beside {PRODUCTION}"),
             Self::Namespace(path) => write!(f, "the namespace {path}"),
             Self::User(_) => f.write_str("this user or token"),
+            Self::UsersOf(scope) => write!(f, "the users and tokens of {scope}"),
             Self::Org => f.write_str("this org"),
         }
     }
@@ -291,6 +294,17 @@ fn stored_bytes(event: &Event) -> u64 {
     bytes as u64
 }
 
+/// The bytes of an event, and of the free events that it makes possible.
+///
+/// Taking a role away is free, but stores the remaining list again. So each new role pays for that in advance, with half of
+/// the list: its average size while the roles are taken away one by one.
+fn charged_bytes(state: &State, event: &Event) -> u64 {
+    let bytes = stored_bytes(event);
+    let Event::RolesSet { holder, roles } = event else { return bytes };
+    let held = state.granted(*holder).map_or(0, |granted| granted.roles.len());
+    bytes + bytes * roles.len().saturating_sub(held) as u64 / 2
+}
+
 /// Charges an event to all its holders, and returns the allowances that it exceeds.
 fn charge(
     allowances: &mut Allowances,
@@ -303,7 +317,7 @@ fn charge(
     let Some((org, holders)) = holders(state, payer, actor) else { return Vec::new() };
     // A release is counted with the deploy that follows it.
     let count = u64::from(!matches!(event, Event::ReleaseCreated { .. }));
-    let amount = Amount { count, bytes: stored_bytes(event) };
+    let amount = Amount { count, bytes: charged_bytes(state, event) };
     let mut exceeded = Vec::new();
     for holder in holders {
         let wait = allowances.take(org, &holder, kind, amount, now);
@@ -398,13 +412,38 @@ fn holders(state: &State, payer: Payer<'_>, actor: Actor) -> Option<(OrgId, Vec<
         }
         Payer::Namespace(id) => {
             let (org, path) = state.config.org_and_path(id)?;
-            (org, vec![Holder::Namespace(path), Holder::User(state.holder_of(actor)), Holder::Org])
+            (org, [vec![Holder::Namespace(path)], sender_holders(state, org, actor)].concat())
         }
         Payer::NewNamespace(org, path) => {
-            (org, vec![Holder::Namespace(path.clone()), Holder::User(state.holder_of(actor)), Holder::Org])
+            (org, [vec![Holder::Namespace(path.clone())], sender_holders(state, org, actor)].concat())
         }
-        Payer::Sender(org) => (org, vec![Holder::User(state.holder_of(actor)), Holder::Org]),
+        Payer::Sender(org) => (org, sender_holders(state, org, actor)),
     })
+}
+
+/// The holders that are charged for what a user or a token sends.
+fn sender_holders(state: &State, org: OrgId, actor: Actor) -> Vec<Holder> {
+    let mut holders = vec![Holder::User(state.holder_of(actor))];
+    holders.extend(part_of_org(state, org, actor).map(Holder::UsersOf));
+    holders.push(Holder::Org);
+    holders
+}
+
+/// The app or top-level namespace of an actor's first role in an org; none if it has a role on the whole org, which sorts
+/// before the others.
+fn part_of_org(state: &State, org: OrgId, actor: Actor) -> Option<RoleScope> {
+    let whole = state.org_scope(org)?;
+    match state.granted(actor)?.roles.keys().find(|scope| whole.contains(scope))?.clone() {
+        RoleScope::Cluster | RoleScope::Org(_) => None,
+        RoleScope::App(org, app)
+        | RoleScope::Env(org, app, _)
+        | RoleScope::Previews(org, app)
+        | RoleScope::Preview(org, app, _) => Some(RoleScope::App(org, app)),
+        RoleScope::Namespace(org, path) => {
+            let top = std::iter::successors(Some(path), NamespacePath::front).last()?;
+            Some(RoleScope::Namespace(org, top))
+        }
+    }
 }
 
 impl State {

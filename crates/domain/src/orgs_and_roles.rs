@@ -128,6 +128,7 @@ fn grant(
     on: &[RoleScope],
     context: &Context,
 ) -> Result<Decision, Rejection> {
+    at_most("scopes in one request", on.len(), ROLES_MAX)?;
     let (who, before) = match holder {
         Actor::Person(id) => {
             let person = find_user(state, id)?;

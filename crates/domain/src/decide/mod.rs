@@ -135,7 +135,12 @@ pub fn handle(state: &State, command: &Command, context: &Context) -> Handled {
             path: rejection.path(),
         },
     };
-    events.push(Event::RequestDecided { request, principal: context.actor, body, verdict });
+    events.push(Event::RequestDecided {
+        request,
+        principal: context.actor,
+        body,
+        verdict: verdict.bounded(),
+    });
     Handled::Decided { events, outcome }
 }
 

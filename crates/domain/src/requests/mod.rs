@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 /// Verdicts remembered, about 100 MB. Beyond that the oldest are evicted early, and request ids of their age are
 /// refused. If there are twice as many regardless, a principal with more than its share must wait.
 pub const VERDICTS: usize = 500_000;
+/// The longest text in a verdict. Verdicts are charged to no allowance, and a text may repeat what the request contained.
+const VERDICT_TEXT_BYTES: usize = 1024;
 
 /// The result of a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,13 +22,26 @@ pub enum Verdict {
     Refused {
         /// The problem code, as on the wire.
         code: String,
-        /// The answer, word for word.
+        /// The answer, word for word unless it was very long.
         text: String,
         /// The field of the request that is wrong, if one is.
         path: Option<String>,
     },
     /// The request may never run.
     Voided,
+}
+
+impl Verdict {
+    /// The verdict as it is stored, with each text cut to [`VERDICT_TEXT_BYTES`].
+    pub(crate) fn bounded(self) -> Self {
+        match self {
+            Self::Executed(done) => Self::Executed(Done { summary: bounded(done.summary), ..done }),
+            Self::Refused { code, text, path } => {
+                Self::Refused { code, text: bounded(text), path: path.map(bounded) }
+            }
+            Self::Voided => Self::Voided,
+        }
+    }
 }
 
 /// What an executed request made. A repeated request gets the same answer.
@@ -56,4 +71,12 @@ pub enum RequestCommand {
     Void { request: RequestId },
     /// From the reconciler: requests made before `to` are refused. Ignored if `to` is in the future.
     MoveHorizon { to: Timestamp },
+}
+
+fn bounded(text: String) -> String {
+    if text.len() <= VERDICT_TEXT_BYTES {
+        return text;
+    }
+    let end = text.floor_char_boundary(VERDICT_TEXT_BYTES - '…'.len_utf8());
+    format!("{}…", &text[..end])
 }

@@ -186,6 +186,47 @@ fn large_events_of_no_kind_are_bounded_but_a_role_can_be_taken_away() {
 }
 
 #[test]
+fn new_roles_pay_for_their_removal_one_by_one() {
+    const ROLES: u32 = 400;
+    const SCOPE_BYTES: u64 = 120;
+    let mut fixture = Fixture::new();
+    fixture.tenant = Actor::Token(fixture.sim.create_token(10, Role::Developer, None));
+    let holder = Actor::Token(fixture.sim.create_token(11, Role::Viewer, None));
+    let org = fixture.sim.state.orgs[&fixture.sim.org].name.clone();
+    let scope = |nth: u32| RoleScope::Env(org.clone(), name(&"a".repeat(60)), name(&format!("e{nth:059}")));
+    let grant =
+        |role| Command::Access(AccessCommand::Grant { holder, role, on: (0..ROLES).map(scope).collect() });
+    fixture.sim.ok(grant(Some(Role::Viewer)));
+    let (grants, _) = fixture.exhaust(|it, _| {
+        it.submit(grant(None)).expect("taken away");
+        it.submit(grant(Some(Role::Viewer)))
+    });
+    let removal_bytes = (0..u64::from(ROLES)).sum::<u64>() * SCOPE_BYTES;
+    assert_eq!(grants as u64, Kind::Other.allowance().bytes / removal_bytes);
+}
+
+#[test]
+fn tokens_of_one_app_do_not_use_up_the_allowance_of_the_org() {
+    let mut fixture = Fixture::new();
+    let org = fixture.sim.state.orgs[&fixture.sim.org].name.clone();
+    let app = name(&"a".repeat(60));
+    let scope = |nth: u32| RoleScope::Env(org.clone(), app.clone(), name(&format!("e{nth:059}")));
+    let grant = |holder, role, on| Command::Access(AccessCommand::Grant { holder, role, on });
+    let holder = Actor::Token(fixture.sim.create_token(11, Role::Viewer, None));
+    let large = |role| grant(holder, role, (0..400).map(scope).collect());
+    let (_, refusal) = fixture.exhaust(|it, nth| {
+        it.tenant = Actor::Token(it.sim.create_token(20 + nth as u8, Role::Admin, None));
+        it.sim.ok(grant(it.tenant, Some(Role::Admin), vec![scope(nth as u32)]));
+        it.sim.ok(grant(it.tenant, None, vec![RoleScope::Cluster, RoleScope::Org(org.clone())]));
+        it.submit(large(Some(Role::Viewer)))?;
+        it.submit(large(None))
+    });
+    assert_eq!(refusal.holder, Holder::UsersOf(RoleScope::App(org.clone(), app.clone())));
+    fixture.tenant = Actor::Token(fixture.sim.create_token(10, Role::Developer, None));
+    fixture.submit(large(Some(Role::Viewer))).expect("the org has some left");
+}
+
+#[test]
 fn correction_of_the_clock_keeps_the_wait() {
     let mut fixture = Fixture::new();
     let to = fixture.sim.now;

@@ -2,12 +2,12 @@
 
 use crate::sim_cluster::{SimCluster, manifest, name, scale};
 use holdfast_domain::{
-    Actor, Command, Context, Done, Envelope, Event, Handled, Rejection, RequestCommand, Role, TokenCommand,
-    Verdict,
+    AccessCommand, Actor, Command, Context, Done, Envelope, Event, Handled, Rejection, RequestCommand, Role,
+    TokenCommand, Verdict,
     plan::{Step, garbage},
 };
 use holdfast_golden::assert_wording;
-use holdfast_types::{DurationMs, EnvId, RequestId, Timestamp, TokenId, limits};
+use holdfast_types::{DurationMs, EnvId, RequestId, RoleScope, Timestamp, TokenId, limits};
 use proptest::prelude::*;
 
 const CALLER: Actor = Actor::Token(TokenId::from_u128(1));
@@ -47,6 +47,20 @@ fn repeated_request_returns_original_result() {
         other => panic!("{other:?}"),
     }
     assert_eq!(sim.state.envs[&env].scale[&name("web")], 5, "it did not run again");
+}
+
+#[test]
+fn verdict_stays_small_however_long_the_answer_is() {
+    let (mut sim, _) = sim();
+    let holder = Actor::Token(sim.create_token(9, Role::Viewer, None));
+    let on = vec![RoleScope::Cluster; 500];
+    let grant = Command::Access(AccessCommand::Grant { holder, role: Some(Role::Viewer), on });
+    let id = RequestId::from_parts(sim.now, 1);
+    let answer = executed(&send(&mut sim, id, 1, &grant)).summary;
+    let Verdict::Executed(stored) = sim.state.requests.get(id).expect("stored").verdict else {
+        panic!("refused")
+    };
+    assert_eq!(stored.summary, format!("{}…", &answer[..1021]));
 }
 
 #[test]
