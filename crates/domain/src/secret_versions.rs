@@ -45,8 +45,9 @@ pub enum SecretEvent {
 pub enum VersionDetails {
     /// A user set the values. Those in `variables` become variables; the others stay variables if they were.
     User { variables: BTreeMap<SecretKey, Variable> },
-    /// An apply brought the values. It also had the `confirmed` ones, with the values that a user had set.
-    Apply { confirmed: BTreeSet<SecretKey> },
+    /// An apply brought the values. It also had the `confirmed` ones, with the values that a user had set. The `reused`
+    /// ones were to be generated, but have the value that a rollback had removed, and keep the author of that value.
+    Apply { confirmed: BTreeSet<SecretKey>, reused: BTreeSet<SecretKey> },
     /// The rollback of a release takes each of these values from the version with that number.
     Rollback { restored: BTreeMap<SecretKey, u32> },
 }
@@ -438,7 +439,10 @@ impl State {
         }
         match details {
             VersionDetails::User { .. } => {}
-            VersionDetails::Apply { confirmed } => {
+            VersionDetails::Apply { confirmed, reused } => {
+                for (name, value) in values.iter_mut().filter(|(name, _)| reused.contains(*name)) {
+                    value.by = bundle.rolled_back(name).map_or(by, |earlier| earlier.by);
+                }
                 for (_, value) in values.iter_mut().filter(|(name, _)| confirmed.contains(*name)) {
                     let applied = SecretValue { origin: Origin::Apply, ..value.clone() };
                     value.origin = Origin::User { replaced: Some(Box::new(applied)) };

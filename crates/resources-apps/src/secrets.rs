@@ -211,19 +211,18 @@ pub(crate) async fn with_generated(
         instance_access::check_variables(&state, caller, env)?;
     }
     let next = NextVersion::open(http, &state, *org, env).await?;
+    let mut reused = BTreeSet::new();
     for name in names.into_iter().filter(|name| !given.contains_key(*name)) {
         // A database may have been initialized with the earlier value.
         let earlier = state.secrets.bundles.get(&next.env).and_then(|bundle| bundle.rolled_back(name));
+        reused.extend(earlier.map(|_| name.clone()));
         let value = earlier.map(|known| next.decrypt(name, known)).transpose()?;
         let format = manifest.secrets.formats.get(name).copied();
         values.insert(name.clone(), value.unwrap_or_else(|| generate(http, format)));
     }
     let names = (manifest.app.clone(), name.clone());
-    Ok((
-        next.preparation(http, names, values, VersionDetails::Apply { confirmed }, Some(apply.clone())),
-        lock,
-    )
-        .into())
+    let details = VersionDetails::Apply { confirmed, reused };
+    Ok((next.preparation(http, names, values, details, Some(apply.clone())), lock).into())
 }
 
 fn generate(http: &Http, format: Option<SecretFormat>) -> SecretText {

@@ -107,8 +107,7 @@ pub(crate) fn secrets(
 /// Whether the org has every namespace of configuration that a manifest names, and its author may read it.
 pub(crate) fn config(state: &State, org: OrgId, manifest: &Manifest, author: Actor) -> Result<(), Rejection> {
     for (index, path) in manifest.config.namespaces.iter().enumerate() {
-        let scope = state.named_namespace_scope(org, path);
-        let problem = if author != Actor::System && !state.has_role(author, &Role::PEOPLE, scope) {
+        let problem = if !may_read(state, author, org, path) {
             format!(
                 "you may not read the namespace {path}: ask an admin for a role on it (holdfast users grant NAME --role viewer \
                  --namespace {path}, or holdfast tokens grant TOKEN --role viewer --namespace {path}), or leave it out"
@@ -139,11 +138,7 @@ pub(crate) fn variable_authors(
         if serving.is_some_and(|release| release.manifest.config.namespaces.contains(path)) {
             continue;
         }
-        let may_read = |author: Actor| {
-            author == Actor::System
-                || state.has_role(author, &Role::PEOPLE, state.named_namespace_scope(org, path))
-        };
-        let foreign = current.values.iter().filter(|(_, value)| !may_read(value.by));
+        let foreign = current.values.iter().filter(|(_, value)| !may_read(state, value.by, org, path));
         let names = foreign.map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(" ");
         if !names.is_empty() {
             let problem = format!(
@@ -155,6 +150,11 @@ pub(crate) fn variable_authors(
         }
     }
     Ok(())
+}
+
+/// Whether an actor may read a namespace of configuration now.
+pub(crate) fn may_read(state: &State, actor: Actor, org: OrgId, path: &NamespacePath) -> bool {
+    actor == Actor::System || state.has_role(actor, &Role::PEOPLE, state.named_namespace_scope(org, path))
 }
 
 /// An environment whose current or next release uses a namespace of configuration, if there is one.

@@ -3,7 +3,7 @@
 //! `secrets_stay_home`: a bundle is changed with what was sealed for the very next version of that very
 //! environment, or it is not changed.
 
-use super::{Preparation, SecretRefusal, SecretsCommand, Undo};
+use super::{Preparation, SecretRefusal, SecretsCommand, Undo, restored_authors};
 use crate::{
     DeployCommand,
     decide::{Context, Decision, Rejection, applied, at_most, done, missing},
@@ -75,7 +75,7 @@ fn next_version(
     if newest != base || bundle.is_some() == key.is_some() {
         return Err(SecretRefusal::Moved { env: state.env_label(env), base, newest }.into());
     }
-    let confirms = matches!(details, VersionDetails::Apply { confirmed } if !confirmed.is_empty());
+    let confirms = matches!(details, VersionDetails::Apply { confirmed, .. } if !confirmed.is_empty());
     if set.is_empty() && unset.is_empty() && !confirms {
         return Err(Rejection::Invalid { what: "the request".into(), why: "contains no secrets" });
     }
@@ -92,6 +92,11 @@ fn next_version(
     bounded(&sizes)?;
     let names: BTreeSet<SecretKey> = sizes.into_keys().cloned().collect();
     check_required(state, env, &names)?;
+    if let (Some(bundle), VersionDetails::Apply { reused, .. }) = (bundle, details) {
+        let earlier =
+            reused.iter().filter_map(|name| Some((name.clone(), bundle.rolled_back(name)?.clone())));
+        restored_authors::check(state, env, &earlier.collect())?;
+    }
     let version = newest + 1;
     let mut events: Vec<Event> = key
         .map(|key| secrets_event(SecretEvent::KeyMade { env: Some(env), key: key.clone() }))
@@ -150,8 +155,12 @@ fn roll_back_release(
         details,
     };
     let mut events = vec![secrets_event(made)];
+    let before = state;
     let state = &applied(state, &events, context);
     let current = state.secrets.bundles.get(&env).and_then(|bundle| bundle.current());
+    if let Some(current) = current {
+        restored_authors::check(before, env, &current.values)?;
+    }
     let values = current.into_iter().flat_map(|current| &current.values);
     let sizes: BTreeMap<&SecretKey, usize> =
         values.map(|(name, value)| (name, value.sealed.as_bytes().len())).collect();
@@ -273,6 +282,7 @@ fn roll_back(state: &State, env: EnvId, to: Option<u32>, context: &Context) -> R
     }
     let names: BTreeSet<SecretKey> = earlier.keys().cloned().collect();
     check_required(state, env, &names)?;
+    restored_authors::check(state, env, earlier)?;
     let version = bundle.newest() + 1;
     let set = BTreeMap::new();
     let unset = BTreeSet::new();

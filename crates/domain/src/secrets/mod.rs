@@ -14,6 +14,7 @@
 
 pub(crate) mod decide;
 mod release_rollback;
+mod restored_authors;
 
 pub use release_rollback::{EarlierValues, Undo};
 
@@ -26,7 +27,7 @@ pub use crate::{
 };
 
 use crate::{DeployCommand, routes::ports::Ports};
-use holdfast_types::{EnvId, Name, OrgId, ReleaseId, SecretKey};
+use holdfast_types::{EnvId, Name, NamespacePath, OrgId, ReleaseId, SecretKey};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,6 +91,13 @@ pub enum SecretRefusal {
     NoEarlier { env: String },
     #[error("another request has just created or deleted {env}; try again")]
     Replaced { env: String },
+    #[error(
+        "the earlier values of {} were set by someone who may not read the namespace {namespace}, and a value can make a \
+         program reveal it. Set the values that you need yourself, with holdfast vars set NAME=VALUE or holdfast secrets \
+         set NAME",
+        SecretKey::list(.names)
+    )]
+    ForeignAuthor { names: Vec<SecretKey>, namespace: NamespacePath },
 }
 
 impl SecretRefusal {
@@ -97,7 +105,7 @@ impl SecretRefusal {
     pub const fn code(&self) -> &'static str {
         match self {
             Self::Moved { .. } | Self::Replaced { .. } => "version_conflict",
-            Self::Required { .. } | Self::NoEarlier { .. } => "conflict",
+            Self::Required { .. } | Self::NoEarlier { .. } | Self::ForeignAuthor { .. } => "conflict",
         }
     }
 }

@@ -31,7 +31,7 @@ fn sealed(env: EnvId, version: u32, name: &str) -> Sealed {
     format!("{env} {version} {name}").into_bytes().into()
 }
 
-fn change(state: &State, env: EnvId, set: &[&str], unset: &[&str]) -> Command {
+pub fn change(state: &State, env: EnvId, set: &[&str], unset: &[&str]) -> Command {
     let bundle = state.secrets.bundles.get(&env);
     let base = bundle.map_or(0, |bundle| bundle.newest());
     let fresh = Wrapped { by: KeyName([1; 8]), key: vec![env.as_u128() as u8].into() };
@@ -49,7 +49,7 @@ pub fn set(sim: &mut SimCluster, env: EnvId, names: &[&str]) -> Vec<Event> {
     sim.ok(change(&sim.state, env, names, &[]))
 }
 
-fn roll_back(env: EnvId, to: Option<u32>) -> Command {
+pub fn roll_back(env: EnvId, to: Option<u32>) -> Command {
     Command::Secrets(SecretsCommand::RollBack { env, to })
 }
 
@@ -614,7 +614,12 @@ fn rollback_undoes_the_values_of_a_failed_deploy() {
     set(&mut sim, env, &["API_KEY"]);
     sim.run(30);
     let release = sim.state.envs[&env].releases[0];
-    set_with(&mut sim, env, "API_KEY", VersionDetails::Apply { confirmed: BTreeSet::new() });
+    set_with(
+        &mut sim,
+        env,
+        "API_KEY",
+        VersionDetails::Apply { confirmed: BTreeSet::new(), reused: BTreeSet::new() },
+    );
     sim.run_with(40, |state, id| match state.instances[&id].secrets {
         Some(2) => crashed(Reason::Exited),
         _ => Change::Ready,
@@ -657,7 +662,7 @@ fn failed_apply_with_values_has_one_next_step() {
     let release = sim.state.envs[&env].releases[0];
     let mut command = preparation(&sim, env, &["API_KEY", "NEW_KEY"], Some(requiring("2", &[])));
     if let Command::Secrets(SecretsCommand::Prepare(preparation)) = &mut command {
-        preparation.details = VersionDetails::Apply { confirmed: BTreeSet::new() };
+        preparation.details = VersionDetails::Apply { confirmed: BTreeSet::new(), reused: BTreeSet::new() };
     }
     sim.ok(command);
     sim.run_with(40, |state, id| match state.instances[&id].secrets {

@@ -695,14 +695,44 @@ async fn only_plain_variables_are_listed_with_their_values() {
     assert_eq!(code(api.write(routes::SECRETS_SET, SHOP_PROD, &request).await), Code::NoSuchProcess);
 }
 
+/// A client that may deploy `shop/prod`, and read no namespace.
+async fn developer_of_prod(api: &TestServer) -> Client {
+    let on = vec!["env:main/shop/prod".parse().expect("a scope")];
+    let token = TokenRequest { on, ..token_request(TokenRole::Developer) };
+    let token = api.write(routes::TOKEN_CREATE, &[], &token).await.expect("created").result.secret;
+    api.client(&token.expect("a secret"))
+}
+
+#[tokio::test]
+async fn rolled_back_value_keeps_its_author_when_generate_reuses_it() {
+    let api = TestServer::with_master_key().await;
+    api.apply(IMAGE).await;
+    let developer = developer_of_prod(&api).await;
+    developer
+        .write(routes::SECRETS_SET, SHOP_PROD, api.id(), &setting(&[("MODE", "fast")]))
+        .await
+        .expect("set");
+    let back = SecretsRollbackRequest { version: Some(0) };
+    api.write(routes::SECRETS_ROLLBACK, SHOP_PROD, &back).await.expect("back");
+
+    config::create_namespace(&api, "payroll").await;
+    let mut binding = shop(IMAGE);
+    binding.manifest.config.namespaces.push("payroll".parse().expect("a path"));
+    let mut generating = binding.clone();
+    generating.manifest.secrets.generate.insert(key("MODE"));
+    let refused = refusal(api.write(routes::APPLY, MAIN_ORG, &generating).await);
+    assert_eq!(refused.path.as_deref(), Some("config.namespaces[0]"));
+
+    api.write(routes::APPLY, MAIN_ORG, &binding).await.expect("applied");
+    generating.manifest.config.namespaces.clear();
+    assert_eq!(code(developer.write(routes::APPLY, MAIN_ORG, api.id(), &generating).await), Code::Conflict);
+}
+
 #[tokio::test]
 async fn variable_does_not_wait_for_a_namespace_that_is_closed_to_its_author() {
     let api = TestServer::with_master_key().await;
     api.apply(IMAGE).await;
-    let on = vec!["env:main/shop/prod".parse().expect("a scope")];
-    let token = TokenRequest { on, ..token_request(TokenRole::Developer) };
-    let token = api.write(routes::TOKEN_CREATE, &[], &token).await.expect("created").result.secret;
-    let developer = api.client(&token.expect("a secret"));
+    let developer = developer_of_prod(&api).await;
     let request = SecretsRequest { variables: Some(Default::default()), ..setting(&[("MODE", "fast")]) };
     developer.write(routes::SECRETS_SET, SHOP_PROD, api.id(), &request).await.expect("set");
 

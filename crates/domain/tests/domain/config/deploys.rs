@@ -2,11 +2,12 @@
 //! read it.
 
 use super::{Fixture, path, refusal};
-use crate::sim_cluster::manifest;
+use crate::{secrets, sim_cluster::manifest};
 use holdfast_domain::{
-    Rejection,
+    AccessCommand, Actor, Command, Ports, Rejection,
     config::{ConfigRefusal, Settings},
     node_plans,
+    secrets::{EarlierValues, SecretRefusal, SecretsCommand},
 };
 use holdfast_golden::assert_wording;
 use holdfast_types::{NamespacePath, manifest::Manifest};
@@ -61,4 +62,41 @@ fn node_reads_only_namespaces_in_its_plan() {
     assert!(!node_plans::names_config(state, without, org, &there), "nothing of it is placed there");
     assert!(!node_plans::names_config(state, with, org, &above), "what it inherits from comes with it");
     assert!(!node_plans::names_config(state, with, org, &other));
+}
+
+#[test]
+fn rollback_checks_the_authors_of_earlier_values() {
+    let (Fixture { mut sim, bob, cid, .. }, _) = Fixture::with_namespaces(["payroll"]);
+    let org = sim.state.org_scope(sim.org).expect("an org");
+    let leave_org = |person| {
+        Command::Access(AccessCommand::Grant {
+            holder: Actor::Person(person),
+            role: None,
+            on: vec![org.clone()],
+        })
+    };
+    sim.add_agent("one", 1024);
+    sim.apply(named(&[])).expect("applied");
+    let env = sim.env("shop", "prod");
+    sim.submit_by(Actor::Person(cid), secrets::change(&sim.state, env, &["OPTIONS"], &[]))
+        .expect("version 1");
+    sim.run(60);
+    let release = sim.state.envs[&env].releases[0];
+    sim.ok(leave_org(cid));
+
+    sim.submit_by(Actor::Person(bob), secrets::change(&sim.state, env, &["OPTIONS"], &[]))
+        .expect("version 2");
+    sim.apply(named(&["payroll"])).expect("Bob may read it");
+    sim.run(60);
+    let names = vec!["OPTIONS".parse().expect("a name")];
+    let refused = Err(SecretRefusal::ForeignAuthor { names, namespace: path("payroll") }.into());
+    assert_eq!(sim.submit(secrets::roll_back(env, Some(1))), refused);
+    let values = EarlierValues::Restore;
+    let with_values = SecretsCommand::RollBackRelease { env, release, ports: Ports::default(), values };
+    assert_eq!(sim.submit(Command::Secrets(with_values)), refused);
+
+    sim.ok(leave_org(bob));
+    secrets::set(&mut sim, env, &["OPTIONS"]);
+    sim.run(60);
+    sim.submit(secrets::roll_back(env, Some(2))).expect("Bob's value has served with the namespace");
 }
