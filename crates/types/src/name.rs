@@ -170,9 +170,9 @@ checked_text!(
 );
 
 fn secret_key(text: &str) -> Result<(), &'static str> {
-    let ok = |byte: u8| byte.is_ascii_uppercase() || byte.is_ascii_digit() || byte == b'_';
+    let ok = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
     if text.is_empty() || text.len() > 128 || !text.bytes().all(ok) || text.as_bytes()[0].is_ascii_digit() {
-        return Err("expected upper-case letters, digits and underscores, not beginning with a digit");
+        return Err("expected letters, digits and underscores, not beginning with a digit");
     }
     Ok(())
 }

@@ -216,7 +216,7 @@ mod tests {
             ("${secrets.A", "unclosed reference"),
             ("${secrets.A:-x}", "reference with a default"),
             ("${secrets.}", "empty name"),
-            ("${secrets.A}${secrets.db}", "lower-case name"),
+            ("${secrets.A}${secrets.d-b}", "name with a hyphen"),
             ("${secrets.A|base64}", "unknown filter"),
         ] {
             let problem = problem(text).expect("malformed");

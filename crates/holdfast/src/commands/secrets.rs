@@ -265,7 +265,7 @@ pub(super) fn given(
         let secret = |found: Variable| {
             let name = found.name.parse().map_err(|_| {
                 invalid(format!(
-                    "line {}: names may only contain upper-case letters, digits and underscores",
+                    "line {}: names may only contain letters, digits and underscores",
                     found.line
                 ))
             });
@@ -282,8 +282,14 @@ pub(super) fn given(
     }
     // The word may be a value in the wrong place: do not print it.
     let names = names.into_iter().map(|given| Some((given.name?, given.value))).collect::<Option<Vec<_>>>();
-    let names =
-        names.ok_or_else(|| usage("names may only contain upper-case letters, digits and underscores"))?;
+    let names = names.ok_or_else(|| usage("names may only contain letters, digits and underscores"))?;
+    // In `secrets set TOKEN abc123` the second word would be stored as a name, which everyone can read.
+    let mut after_bare_name = names.iter().skip_while(|(_, value)| value.is_some()).skip(1);
+    if after_bare_name.any(|(name, _)| name.as_str().contains(char::is_lowercase)) {
+        return Err(usage(
+            "a word after the first name looks like a value; give one name, and type its value when asked",
+        ));
+    }
     let single = names.len() == 1 && names.iter().all(|(_, value)| value.is_none());
     if file.is_some() && !single {
         return Err(usage("--file is for one name without a value; for several, use --from FILE"));
@@ -398,11 +404,18 @@ mod tests {
 
     #[test]
     fn misplaced_secret_value_is_not_echoed() {
-        for word in ["db_url=hunter2", "hunter2"] {
-            let words = vec![word.parse().expect("every word is taken")];
+        for line in ["db-url=hunter2", "hunter2!", "TOKEN hunter2", "TOKEN hunter2=="] {
+            let words = line.split(' ').map(|word| word.parse().expect("every word is taken")).collect();
             let failure = given(words, None, None).expect_err("it is no name");
             assert!(!format!("{failure:?}").contains("hunter2"), "{failure:?}");
         }
+    }
+
+    #[test]
+    fn names_keep_their_case() {
+        let words = vec!["GITEA__server__ROOT_URL=x".parse().expect("every word is taken")];
+        let values = given(words, None, None).expect("a name");
+        assert_eq!(SecretKey::list(values.keys()), "GITEA__server__ROOT_URL");
     }
 
     #[test]

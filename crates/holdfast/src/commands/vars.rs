@@ -58,7 +58,7 @@ fn values_of(pairs: Vec<SecretArgument>) -> Result<BTreeMap<SecretKey, SecretTex
     let values = pairs.into_iter().map(|pair| Some((pair.name?, SecretText::new(pair.value?))));
     values.collect::<Option<BTreeMap<_, _>>>().ok_or_else(|| {
         Failure::usage(
-            "expected NAME=VALUE, with a name of upper-case letters, digits and underscores",
+            "expected NAME=VALUE, with a name of letters, digits and underscores",
             "holdfast vars set LOG_LEVEL=debug",
         )
     })

@@ -142,7 +142,7 @@ async fn secret_is_set_and_removed_and_never_shown() {
         [("app", "shop"), ("env", "prod"), ("from_page", SETTINGS), ("name", name), ("value", value)]
     };
     for (name, value, is_set) in
-        [("lower", CANARY, false), ("KEY", "Canary\0", false), ("KEY", "Canary\r\nkey\r\n", true)]
+        [("no-name", CANARY, false), ("KEY", "Canary\0", false), ("KEY", "Canary\r\nkey\r\n", true)]
     {
         let (status, page) = visitor.send(SETTINGS, "set-secret", &fields(name, value)).await;
         assert_eq!(status.is_success(), is_set, "{page}");

@@ -302,7 +302,7 @@ async fn log_and_audit_never_contain_secret_values() {
     let path = "/v1/orgs/main/apps/shop/envs/prod/secrets";
     let bodies = [
         r#"{"secrets":{"A":31415926535}}"#.to_owned(),
-        format!(r#"{{"secrets":{{"lower":"{VALUE}"}}}}"#),
+        format!(r#"{{"secrets":{{"no-name":"{VALUE}"}}}}"#),
         format!(r#"{{"values":{{"A":"{VALUE}"}}}}"#),
         format!(r#"{{"secrets":{{"A":"{VALUE}"#),
     ];

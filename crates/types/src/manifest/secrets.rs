@@ -172,7 +172,7 @@ mod tests {
     #[test]
     fn bad_reference_is_reported_with_its_place() {
         for (web, wanted) in [
-            (json!({ "env": { "URL": "${secrets.a}" } }), "env.URL: malformed reference"),
+            (json!({ "env": { "URL": "${secrets.1}" } }), "env.URL: malformed reference"),
             (json!({ "args": ["-p", "${secrets.A"] }), "args[1]: malformed reference"),
             (json!({ "files": [{ "path": "/a", "content": "${secrets.A|x}" }] }), "files[0]: malformed"),
             (json!({ "command": ["${secrets.A}", "${secrets.A}"] }), "command[0]: the name of the program"),
