@@ -21,14 +21,19 @@ pub fn confirm(yes: YesArgs, question: &str) -> Result<(), Failure> {
     let answer = ask(&format!("{question} [y/N] "))?;
     match answer.to_ascii_lowercase().as_str() {
         "y" | "yes" => Ok(()),
-        _ => Err(not_confirmed("not confirmed; nothing was sent", "run the command again and answer yes")),
+        _ => Err(not_confirmed(
+            "not confirmed; nothing was sent",
+            "if you do want this, run the command again and answer yes",
+        )),
     }
 }
 
 /// Reads one line from the terminal.
 pub(crate) fn ask(question: &str) -> Result<String, Failure> {
-    let interrupted =
-        not_confirmed("not confirmed: interrupted; nothing was sent", "run the command again and answer yes");
+    let interrupted = not_confirmed(
+        "not confirmed: interrupted; nothing was sent",
+        "if you do want this, run the command again and answer yes",
+    );
     interrupt::set_failure(interrupted, Form::Text);
     let mut err = std::io::stderr();
     output::ask(&mut err, question)

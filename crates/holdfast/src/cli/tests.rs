@@ -331,7 +331,7 @@ fn processes_can_be_named_as_in_the_compose_file() {
 #[test]
 fn scale_takes_a_process_and_a_number() {
     match parsed(&["scale", "web=3", "worker=2"]).command {
-        Command::Daily(Daily::Scale { to }) => {
+        Command::Daily(Daily::Scale { to, .. }) => {
             let counts: Vec<(&str, u32)> =
                 to.iter().map(|(process, count)| (process.as_str(), *count)).collect();
             assert_eq!(counts, [("web", 3), ("worker", 2)]);

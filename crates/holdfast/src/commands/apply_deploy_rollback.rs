@@ -419,11 +419,12 @@ fn least_manifest(app: Name, name: Option<Name>, reference: String) -> Manifest 
     }
 }
 
-/// Goes back to an earlier release. A release that is named needs no further question.
+/// Goes back to an earlier release. A script that names the release needs no `--yes`.
 pub async fn rollback(context: &Context, args: RollbackArgs) -> Result<(), Failure> {
     const KEPT: &str = "They keep their present values, because an old key may have leaked.";
     let RollbackArgs { release, with_secrets, yes } = args;
     let env = context.environment()?;
+    let needs_answer = !yes.yes && (release.is_none() || has_terminal());
     let query = RollbackQuery { target: release.clone() };
     let plan = match context.client.read_with(routes::ROLLBACK_PLAN, &env.names(), &query).await {
         // A named request is always sent, so that the log has its outcome.
@@ -440,7 +441,7 @@ pub async fn rollback(context: &Context, args: RollbackArgs) -> Result<(), Failu
             let number = plan.release.number;
             let outcome = if with_secrets {
                 "They get their earlier values back.".to_owned()
-            } else if release.is_none() && !yes.yes {
+            } else if needs_answer {
                 format!(
                     "{KEPT} To restore them too, run this instead: holdfast rollback {number} --with-secrets"
                 )
@@ -456,8 +457,9 @@ pub async fn rollback(context: &Context, args: RollbackArgs) -> Result<(), Failu
             )));
         }
     }
-    if release.is_none() {
-        let to = plan.as_ref().map(|plan| format!("release {}", plan.release.number));
+    if needs_answer {
+        let number = plan.as_ref().map(|plan| plan.release.number.to_string()).or(release.clone());
+        let to = number.map(|number| format!("release {number}"));
         confirm(
             yes,
             &format!("Roll {env} back to {}?", to.as_deref().unwrap_or("the last release that worked")),

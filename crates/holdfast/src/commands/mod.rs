@@ -74,7 +74,7 @@ mod write_progress;
 pub use config::SAMPLES as CONFIG_SAMPLES;
 
 use crate::{
-    args::{Global, OptionalVerb},
+    args::{Global, OptionalVerb, YesArgs},
     context::Context,
     failure::Failure,
     output,
@@ -132,6 +132,8 @@ pub enum Daily {
         /// Each process and its number, as in web=3
         #[arg(value_name = "PROCESS=N", required = true, value_parser = scale_restart::scale_of)]
         to: Vec<(Name, u32)>,
+        #[command(flatten)]
+        yes: YesArgs,
     },
     /// Stop your app or some of its processes, and keep its data
     Stop {
@@ -376,7 +378,7 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Run(args) => exec::run(context, args).await,
         Daily::Shell(args) => exec::shell(context, args).await,
         Daily::PortForward(args) => exec::port_forward::run(context, args).await,
-        Daily::Scale { to } => scale_restart::scale(context, to).await,
+        Daily::Scale { to, yes } => scale_restart::scale(context, to, yes).await,
         Daily::Stop { processes } => stop_start::stop(context, processes).await,
         Daily::Start { processes } => stop_start::start(context, processes).await,
         Daily::Restart { process } => scale_restart::restart(context, process).await,

@@ -3,14 +3,14 @@
 use crate::{
     args::YesArgs,
     commands::{stop_start, write_progress},
-    context::Context,
+    context::{Context, EnvironmentName},
     failure::Failure,
     output,
-    prompt::confirm,
+    prompt::{confirm, has_terminal},
 };
 use holdfast_api::{EnvStatus, RestartRequest, ScaleRequest, routes};
 use holdfast_types::Name;
-use std::{collections::BTreeMap, io::IsTerminal as _};
+use std::collections::BTreeMap;
 
 /// Parses `PROCESS=N`.
 pub fn scale_of(text: &str) -> Result<(Name, u32), String> {
@@ -27,7 +27,7 @@ pub fn scale_of(text: &str) -> Result<(Name, u32), String> {
 }
 
 /// Sets how many instances of some processes there are, and waits until there are as many.
-pub async fn scale(context: &Context, counts: Vec<(Name, u32)>) -> Result<(), Failure> {
+pub async fn scale(context: &Context, counts: Vec<(Name, u32)>, yes: YesArgs) -> Result<(), Failure> {
     let env = context.environment()?;
     let mut others = BTreeMap::new();
     for (process, replicas) in counts {
@@ -35,6 +35,10 @@ pub async fn scale(context: &Context, counts: Vec<(Name, u32)>) -> Result<(), Fa
             let what = format!("{process} is named twice; nothing was done");
             return Err(Failure::usage(what, "the same command with one number for each process"));
         }
+    }
+    // Scripts get the warning of the receipt.
+    if !yes.yes && has_terminal() {
+        confirm_split_data(context, &env, &others).await?;
     }
     let numbers: Vec<String> =
         others.iter().map(|(process, count)| format!("{process} to {count}")).collect();
@@ -50,6 +54,30 @@ pub async fn scale(context: &Context, counts: Vec<(Name, u32)>) -> Result<(), Fa
     stop_start::finish(context, &env, done, "scaled", &summary, is_scaled).await
 }
 
+/// Asks before a process with a volume of its own gets a second instance, which would answer from other data.
+async fn confirm_split_data(
+    context: &Context,
+    env: &EnvironmentName,
+    counts: &BTreeMap<Name, u32>,
+) -> Result<(), Failure> {
+    let status = context.read(routes::ENV, &env.names()).await?;
+    if status.volumes.is_empty() {
+        return Ok(());
+    }
+    let manifest = context.read(routes::ENV_MANIFEST, &env.names()).await?.manifest;
+    for process in status.processes.iter().filter(|row| row.desired <= 1).map(|row| &row.process) {
+        let Some(count @ 2..) = counts.get(process).copied() else { continue };
+        let Some(volume) = manifest.volumes_of(process).next() else { continue };
+        output::note(&format!(
+            "Each instance of {process} gets its own volume {}, with separate data.",
+            volume.name
+        ));
+        output::note("Clients would reach any of them, and not always find the data that you have now.");
+        confirm(YesArgs { yes: false }, &format!("Scale {process} to {count} anyway?"))?;
+    }
+    Ok(())
+}
+
 /// Replaces instances by new ones of the same release.
 pub async fn restart(context: &Context, process: Option<Name>) -> Result<(), Failure> {
     let env = context.environment()?;
@@ -62,7 +90,7 @@ pub async fn restart(context: &Context, process: Option<Name>) -> Result<(), Fai
     if context.form.is_text() && !lost.is_empty() {
         lost.iter().for_each(|line| output::note(line));
         // Scripts get the warning, people can change their mind.
-        let yes = !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal();
+        let yes = !has_terminal();
         confirm(YesArgs { yes }, &format!("Restart {env} anyway?"))?;
     }
     let request = RestartRequest { process };
