@@ -130,6 +130,9 @@ pub struct SecretsVersionRow {
     pub names: Vec<SecretKey>,
     /// The secrets that this version set.
     pub set: Vec<SecretKey>,
+    /// The secrets that got an earlier value back with this version.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub restored: Vec<SecretKey>,
     /// The earlier version that it restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub back_to: Option<u32>,
@@ -232,6 +235,12 @@ impl SecretsChange {
     }
 }
 
+impl std::fmt::Display for SecretsChange {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Version {} ({})", self.version.version, self.what)
+    }
+}
+
 impl Listed for SecretsChange {
     const EMPTY: &'static str = "no secrets were ever set";
     const COLUMNS: &'static [Column<Self>] = &[
@@ -242,6 +251,10 @@ impl Listed for SecretsChange {
         ("What", |row, _| Cell::Text(row.what.clone())),
         ("Has", |row, _| Cell::Text(named(&row.version.names))),
     ];
+
+    fn wide_columns(_: &[Self]) -> &'static [&'static str] {
+        &["Has"]
+    }
 }
 
 fn named(names: &[SecretKey]) -> String {
@@ -250,16 +263,18 @@ fn named(names: &[SecretKey]) -> String {
 
 /// The difference between a version and the previous one.
 fn what(row: &SecretsVersionRow, older: Option<&SecretsVersionRow>) -> String {
-    match row.back_to {
-        Some(0) => return "back to none".to_owned(),
-        Some(earlier) => return format!("back to version {earlier}"),
-        None => {}
-    }
     let before = older.iter().flat_map(|older| &older.names);
     let unset: Vec<SecretKey> = before.filter(|name| !row.names.contains(name)).cloned().collect();
-    let parts = [("set", &row.set), ("unset", &unset)].into_iter().filter(|(_, names)| !names.is_empty());
+    let parts = [("set", &row.set), ("restored", &row.restored), ("unset", &unset)]
+        .into_iter()
+        .filter(|(_, names)| !names.is_empty());
     let text = parts.map(|(verb, names)| format!("{verb} {}", named(names))).collect::<Vec<_>>().join(", ");
-    if text.is_empty() { "no new values".to_owned() } else { text }
+    let text = if text.is_empty() { "no new values".to_owned() } else { text };
+    match row.back_to {
+        Some(0) => format!("back to none: {text}"),
+        Some(earlier) => format!("back to version {earlier}: {text}"),
+        None => text,
+    }
 }
 
 #[cfg(test)]
@@ -277,6 +292,7 @@ mod tests {
             at: holdfast_types::Timestamp::from_ms(0),
             names: keys(names),
             set: keys(set),
+            restored: Vec::new(),
             back_to,
             instances: 0,
         };
@@ -284,7 +300,8 @@ mod tests {
         assert_eq!(what(&first, None), "set A B");
         assert_eq!(what(&row(&["A"], &[], None), Some(&first)), "unset B");
         assert_eq!(what(&row(&["A", "C"], &["C"], None), Some(&first)), "set C, unset B");
-        assert_eq!(what(&row(&["A"], &[], Some(1)), Some(&first)), "back to version 1");
-        assert_eq!(what(&row(&[], &[], Some(0)), Some(&first)), "back to none");
+        let back = SecretsVersionRow { restored: keys(&["A"]), ..row(&["A"], &[], Some(1)) };
+        assert_eq!(what(&back, Some(&first)), "back to version 1: restored A, unset B");
+        assert_eq!(what(&row(&[], &[], Some(0)), Some(&first)), "back to none: unset A B");
     }
 }

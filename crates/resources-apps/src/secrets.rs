@@ -1,7 +1,7 @@
 //! Secrets of environments. Values are encrypted when they arrive. They are decrypted for nodes that run an instance with
 //! them, and for service principals with the scope to reveal one.
 
-use crate::{instance_state, variables};
+use crate::{instance_state, variables, volumes};
 use axum::{
     extract::State,
     response::{IntoResponse as _, Response},
@@ -106,9 +106,15 @@ async fn variable_rows(http: &Http, state: &Decided, org: OrgId, env: EnvId) -> 
 /// `GET …/secrets/versions`, newest first.
 pub(crate) async fn versions(read: Read, env: EnvironmentRef) -> Result<Page<SecretsVersionRow>> {
     let state = &read.state;
-    let versions = state.secrets.bundles.get(&env.id).into_iter().flat_map(|bundle| &bundle.versions);
+    let bundle = state.secrets.bundles.get(&env.id);
+    let versions = bundle.into_iter().flat_map(|bundle| &bundle.versions);
     let rows = versions.map(|(number, version)| {
         let set = version.values.iter().filter(|(_, value)| value.since == *number);
+        let previous = bundle.and_then(|bundle| bundle.versions.get(&(number - 1)));
+        let restored = version.values.iter().filter(|(name, value)| {
+            let had = previous.map(|previous| previous.values.get(*name).map(|it| it.since));
+            value.since < *number && had.is_some_and(|since| since != Some(value.since))
+        });
         let running = state.replicas_of(env.id).filter(|(_, instance)| instance.holds_memory());
         let row = SecretsVersionRow {
             version: *number,
@@ -116,6 +122,7 @@ pub(crate) async fn versions(read: Read, env: EnvironmentRef) -> Result<Page<Sec
             at: version.at,
             names: version.values.keys().cloned().collect(),
             set: set.map(|(name, _)| name.clone()).collect(),
+            restored: restored.map(|(name, _)| name.clone()).collect(),
             back_to: version.back_to,
             instances: running
                 .filter(|(_, instance)| state.secrets_version(instance) == Some(*number))
@@ -299,6 +306,7 @@ pub(crate) async fn plan_given(
     let mut changes = Vec::new();
     let Comparison { changed, replacing, outdated, confirmed } =
         compare(http, &state, org, env, given).await?;
+    let restarts = volumes::warnings::of_changed_secrets(&state, env, &changed.keys().collect::<Vec<_>>());
     for name in changed.into_keys() {
         let before = state.has_secret(env, &name).then(|| "(hidden)".to_owned());
         let path = format!("secrets.{name}");
@@ -308,17 +316,18 @@ pub(crate) async fn plan_given(
     changes.extend(confirmed.iter().map(|name| Difference {
         path: format!("secrets.{name}"),
         before: Some("(set by a user)".to_owned()),
-        after: Some("(the same value, now also in this apply)".to_owned()),
+        after: Some("(unchanged: your file now has that value too)".to_owned()),
     }));
     let kept = outdated.iter().map(|name| {
         format!(
-            "{name} keeps the value that a user has set; this apply still has the earlier value, which is not used"
+            "{name} was changed by hand after an earlier apply, so the unchanged value in your file is not used. To use \
+             that value: holdfast secrets set {name}"
         )
     });
     let replaced = replacing.iter().map(|name| {
         format!("this apply has a new value for {name}, which replaces the one that a user has set")
     });
-    Ok((changes, kept.chain(replaced).collect()))
+    Ok((changes, kept.chain(replaced).chain(restarts).collect()))
 }
 
 /// What the plan of an apply says about secrets: those that it generates, and those that no instance would get.

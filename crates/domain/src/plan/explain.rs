@@ -184,13 +184,14 @@ fn secrets_line(inventory: &Inventory<'_>) -> Option<Difference> {
     let rolling = inventory.env.rolling.and_then(|id| inventory.state.deploys.get(&id));
     // The line of a failed deploy has the next step for its values too. A restart would give them to the old release.
     let latest = inventory.env.latest.and_then(|id| inventory.state.deploys.get(&id));
-    let failed = latest.filter(|it| it.state == DeployState::Failed && it.kind != DeployKind::Secrets);
-    if failed.is_some_and(|deploy| deploy.secrets == Some(newest)) {
+    let failed = latest.filter(|it| it.state == DeployState::Failed && it.secrets == Some(newest));
+    if failed.is_some_and(|deploy| deploy.kind != DeployKind::Secrets) {
         return None;
     }
     let rollout = match rolling {
         Some(deploy) if carried(deploy) => SecretsRollout::Rolling,
         Some(_) => SecretsRollout::Pending,
+        None if failed.is_some() => SecretsRollout::Failed,
         None => SecretsRollout::Stopped,
     };
     let in_use = counts.into_iter().map(|(version, instances)| SecretsInUse { version, instances }).collect();
@@ -208,9 +209,9 @@ pub fn rollback_hint(state: &State, id: DeployId) -> Option<String> {
         DeployState::Failed if env.serving.is_none() => {
             Some(format!("{serves}; fix the cause and apply again"))
         }
-        DeployState::Failed if deploy.kind == DeployKind::Secrets => {
-            Some(format!("{serves}; go back with holdfast secrets rollback, or set the secrets again"))
-        }
+        DeployState::Failed if deploy.kind == DeployKind::Secrets => Some(format!(
+            "{serves}; undo the change of variables or secrets with holdfast secrets rollback, or set the correct values"
+        )),
         DeployState::Failed => {
             Some(format!("{serves}; go back with holdfast rollback, or fix the cause and apply again"))
         }

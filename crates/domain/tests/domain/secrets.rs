@@ -218,7 +218,7 @@ fn failed_rotation_shows_mixed_versions_and_rolls_back() {
     assert_eq!(versions(&sim, env), [Some(1), Some(2)], "mixed");
     let line = why(&sim, env, "secrets").expect("it is shown");
     assert_eq!(line.fault.actual(), "version 1 on 1, version 2 on 1");
-    assert!(matches!(line.fault, EnvFault::Secrets { rollout: SecretsRollout::Stopped, .. }), "{line:?}");
+    assert!(matches!(line.fault, EnvFault::Secrets { rollout: SecretsRollout::Failed, .. }), "{line:?}");
     assert!(plan::rollback_hint(&sim.state, failed).expect("one").contains("holdfast secrets rollback"));
     sim.ok(roll_back(env, None));
     sim.run(30);

@@ -139,7 +139,9 @@ pub async fn run(context: &Context, verb: Option<SecretsVerb>) -> Result<(), Fai
         }
         SecretsVerb::Rollback { version, .. } => {
             let request = SecretsRollbackRequest { version };
-            context.write(routes::SECRETS_ROLLBACK, &env.names(), &request).await?
+            let done = context.write(routes::SECRETS_ROLLBACK, &env.names(), &request).await?;
+            note_new_version(context, &env, &done).await;
+            done
         }
         SecretsVerb::Show { name } => {
             let request = RevealRequest { name };
@@ -149,6 +151,18 @@ pub async fn run(context: &Context, verb: Option<SecretsVerb>) -> Result<(), Fai
         SecretsVerb::RotateKey => unreachable!("answered above"),
     };
     write_progress::finish(context, Some(&env), done).await
+}
+
+/// Says which values a write has changed. Best effort.
+async fn note_new_version(context: &Context, env: &EnvironmentName, done: &write::Executed) {
+    let client = context.client.clone().at_least(done.receipt.event);
+    if context.form.is_text()
+        && done.receipt.events.iter().any(|event| event.kind == "secrets.version_made")
+        && let Ok(versions) = client.rows(routes::SECRETS_VERSIONS, &env.names()).await
+        && let Some(newest) = SecretsChange::of(&versions).first()
+    {
+        output::note(&newest.to_string());
+    }
 }
 
 /// Prints only the revealed secret, so that it can be redirected.

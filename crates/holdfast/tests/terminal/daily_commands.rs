@@ -4,7 +4,7 @@ use crate::{
     support::{PROGRAM, copy_dir, find_word, new_platform, temp_dir, wait_until},
     terminal::Terminal,
 };
-use holdfast_golden::{assert_transcript, screen};
+use holdfast_golden::{assert_transcript, assert_wording, screen};
 use holdfast_testkit::{Builder, Platform, Registry};
 use std::{
     fs,
@@ -178,7 +178,8 @@ fn list_and_delete(fixture: &mut Fixture) {
         ["apps", "ps", "releases", "logs", "volumes", "secrets", "vars"].map(|line| fixture.run(line, 0));
     if fixture.output == Output::Pipe {
         fixture.run("apps delete notes", 5);
-        return assert_transcript!("lists_and_delete_in_a_pipe", fixture.transcript);
+        assert_transcript!("lists_and_delete_in_a_pipe", fixture.transcript);
+        return replace_key_and_go_back(fixture);
     }
     for line in lists.iter().flat_map(|list| list.lines()) {
         assert!(line.chars().count() <= 100, "{line}");
@@ -204,6 +205,16 @@ fn list_and_delete(fixture: &mut Fixture) {
     }
     fixture.record("apps delete notes", 0, terminal.ended());
     assert_transcript!("lists_and_delete_on_a_terminal", fixture.transcript);
+}
+
+/// The plan warns that a new key stops a process with a volume, and the rollback names the key.
+fn replace_key_and_go_back(fixture: &mut Fixture) {
+    let line =
+        |text: &str, start: &str| text.lines().find(|it| it.starts_with(start)).expect(text).to_owned();
+    let mut apply = fixture.command("apply --yes --secret API_KEY");
+    apply.env("API_KEY", "another key");
+    assert_wording!("new key for a process with a volume", line(&in_pipe(apply).1, "warning: web "));
+    assert_wording!("rollback of a key", line(&fixture.run("secrets rollback", 0), "Version "));
 }
 
 fn deploy_notes(fixture: &mut Fixture) {

@@ -5,7 +5,7 @@ use crate::manifest_diff;
 use holdfast_domain::{State, plan::Observed, state::Release};
 use holdfast_server_core::LISTED_NAMES_MAX;
 use holdfast_types::{
-    EnvId, Name, NodeId,
+    EnvId, Name, NodeId, SecretKey,
     image::Pins,
     manifest::{self, Manifest},
     volume::DesiredVolume,
@@ -94,6 +94,29 @@ pub(crate) fn of_apply(
              may use its shared volume at once, set `unique` to false (in a Compose file under x-holdfast)"
         )
     }));
+    warnings
+}
+
+/// One warning for each process with a volume of its own that gets new values for secrets which it has now.
+pub(crate) fn of_changed_secrets(state: &State, env: Option<EnvId>, changed: &[&SecretKey]) -> Vec<String> {
+    let serving = env.and_then(|env| state.deploys.get(&state.envs.get(&env)?.serving?));
+    let Some((deploy, release)) = serving.and_then(|it| Some((it, state.releases.get(&it.release)?))) else {
+        return Vec::new();
+    };
+    let mut warnings = Vec::new();
+    for process in release.manifest.processes.keys() {
+        let given = state.delivery(release, process, deploy.secrets).names;
+        let mut names = changed.to_vec();
+        names
+            .retain(|name| state.has_secret(env, name) && given.as_ref().is_none_or(|it| it.contains(*name)));
+        if !names.is_empty() && release.manifest.volumes_of(process).next().is_some() {
+            warnings.push(format!(
+                "{process} is down for a moment while it gets the new {}. A database keeps its password in its volume, so \
+                 change such a password in the database too",
+                SecretKey::list(names)
+            ));
+        }
+    }
     warnings
 }
 

@@ -122,6 +122,8 @@ pub enum SecretsRollout {
     Rolling,
     /// A deploy that has yet to take the newest version is under way.
     Pending,
+    /// The deploy of the newest version has failed.
+    Failed,
     Stopped,
 }
 

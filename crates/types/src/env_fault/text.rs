@@ -158,6 +158,7 @@ impl EnvFault {
             Self::Secrets { rollout, .. } => match rollout {
                 SecretsRollout::Rolling => "they are being replaced one by one",
                 SecretsRollout::Pending => "they get them with the deploy that is under way",
+                SecretsRollout::Failed => "the deploy of those values has failed",
                 SecretsRollout::Stopped => {
                     "nothing is replacing them; replace them with holdfast restart, or go back with holdfast secrets rollback"
                 }
