@@ -77,6 +77,7 @@ fn list(store: &Store, env: holdfast_types::EnvId) -> Bytes {
         runs: origin.runs,
         running: origin.run.is_some(),
         gone,
+        is_one_off: false,
         ended: origin.ended.as_ref().map(|(at, _)| *at),
         how: origin.ended.map(|(_, how)| how),
     };

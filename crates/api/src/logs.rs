@@ -219,6 +219,9 @@ pub struct LogRow {
     /// Whether the instance no longer exists.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub gone: bool,
+    /// Whether the instance ran a user's own command instead of its process; the server fills it in.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_one_off: bool,
     /// The time at which the last run of the instance ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended: Option<Timestamp>,

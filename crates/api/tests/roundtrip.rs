@@ -282,7 +282,7 @@ proptest! {
         });
         let instance = InstanceId::from_u128(seed.bits);
         let row = LogRow {
-            instance, env, process: seed.name.clone(), release: seed.maybe(seed.n),
+            instance, env, process: seed.name.clone(), release: seed.maybe(seed.n), is_one_off: seed.some,
             node: seed.maybe(NodeId::from_u128(seed.bits)), began: Timestamp::from_ms(seed.n), runs: seed.small(),
             running: seed.some, gone: seed.some, ended: since, how: seed.maybe(LogEnding::Failed(seed.text.clone())),
         };

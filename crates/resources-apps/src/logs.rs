@@ -182,7 +182,8 @@ fn checked_row(state: &holdfast_domain::State, env: EnvId, node: NodeId, row: Lo
     if row.env != env {
         return None;
     }
-    let row = LogRow { node: Some(node), ..row };
+    let is_one_off = state.runs.get(row.instance).is_some_and(|run| !run.of.command.is_empty());
+    let row = LogRow { node: Some(node), is_one_off, ..row };
     let Some(instance) = state.instances.get(&row.instance) else {
         return Some(LogRow { gone: true, running: false, ..row });
     };

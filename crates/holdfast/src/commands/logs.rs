@@ -254,9 +254,11 @@ pub(super) fn silence(list: &LogList) -> Option<String> {
     (!names.is_empty()).then(|| format!("no answer from node {names}: logs that it has are missing"))
 }
 
-/// Whether its last run ended without being stopped, and was no task that succeeded.
+/// Whether its last run ended without being stopped, and was neither a task that succeeded nor a one-off command.
 pub(super) fn has_failed(row: &LogRow) -> bool {
-    row.ended.is_some() && !matches!(row.how, Some(LogEnding::Stopped | LogEnding::Succeeded))
+    row.ended.is_some()
+        && !row.is_one_off
+        && !matches!(row.how, Some(LogEnding::Stopped | LogEnding::Succeeded))
 }
 
 /// How the last run of an instance ended.
@@ -361,6 +363,7 @@ fn choose<'a>(list: &'a LogList, args: &LogsArgs, since: Option<Timestamp>) -> V
         args.instance.is_none_or(|instance| instance == row.instance)
             && args.process.as_ref().is_none_or(|process| *process == row.process)
             && args.release.is_none_or(|release| row.release == Some(release))
+            && !(args.previous && args.instance.is_none() && row.is_one_off)
     };
     let rows: Vec<&LogRow> = list.rows.iter().filter(is_selected).collect();
     // A task that succeeds every minute must not hide a crash.
@@ -454,6 +457,7 @@ mod tests {
             runs: 1,
             running: !gone,
             gone,
+            is_one_off: false,
             ended: ended.map(Timestamp::from_ms),
             how: None,
         }
@@ -475,6 +479,9 @@ mod tests {
         assert_eq!(chosen(&all, "--previous", None), [4]);
         let task = LogRow { how: Some(LogEnding::Succeeded), ..row(5, 2, Some(99), true) };
         assert_eq!(chosen(&[gone[0].clone(), task], "--previous", None), [3]);
+        let command = LogRow { is_one_off: true, ..row(5, 2, Some(99), true) };
+        assert!(!has_failed(&command));
+        assert_eq!(chosen(&[gone[0].clone(), command], "--previous", None), [3]);
         let stopped = LogRow { how: Some(LogEnding::Stopped), ..row(6, 2, Some(99), true) };
         let worker = LogRow { process: "worker".parse().expect("a name"), ..stopped.clone() };
         assert_eq!(chosen(&[gone[0].clone(), worker], "--previous", None), [3], "the crash of web");

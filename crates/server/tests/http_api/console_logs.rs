@@ -72,6 +72,7 @@ fn removed(env: holdfast_types::EnvId) -> LogRow {
         runs: 1,
         running: false,
         gone: true,
+        is_one_off: false,
         ended: Some(Timestamp::from_ms(2500)),
         how: Some(holdfast_api::LogEnding::Failed("exit status 3".to_owned())),
     }

@@ -611,6 +611,7 @@ mod tests {
             runs: 1,
             running: false,
             gone: true,
+            is_one_off: false,
             ended: Some(Timestamp::from_ms(second * 1000 + 500)),
             how: None,
         };
