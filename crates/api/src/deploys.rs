@@ -27,6 +27,9 @@ pub struct ReleaseRow {
     /// The image of each process and task, if any has its own.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub images: BTreeMap<Name, PinnedImage>,
+    /// The processes and tasks in `images` whose image differs from that in the kept release before this one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub changed_images: Vec<Name>,
     /// Whether each process and task has its own image, so that a deploy of an image has to name one of them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_only_own_images: bool,
@@ -478,9 +481,16 @@ impl Listed for ReleaseRow {
         ("Image", |release, _| Cell::text(release.references())),
         ("Digest", |release, _| Cell::id(&release.image.digest)),
         ("Id", |release, _| Cell::id(release.id)),
+        ("New images", |release, _| {
+            Cell::text(release.changed_images.iter().map(Name::as_str).collect::<Vec<_>>().join(", "))
+        }),
     ];
 
-    fn wide_columns(_: &[Self]) -> &'static [&'static str] {
-        &["Id"]
+    fn wide_columns(releases: &[Self]) -> &'static [&'static str] {
+        // Of several images only the first would fit, and that is often the database's, which never changes.
+        if releases.iter().any(|release| release.distinct_images().len() > 1) {
+            return &["Image", "Digest", "Id"];
+        }
+        &["Id", "New images"]
     }
 }

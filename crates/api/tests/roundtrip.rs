@@ -60,6 +60,7 @@ impl Seed {
             number: self.n,
             image: self.image(),
             images: [(self.name.clone(), self.image())].into(),
+            changed_images: vec![self.name.clone()],
             has_only_own_images: self.some,
             created: Timestamp::from_ms(self.n),
             author: self.text.clone(),

@@ -41,11 +41,18 @@ pub(crate) fn row(state: &State, env: &Environment, id: ReleaseId) -> Option<Rel
         ReleaseState::Superseded => ApiState::Superseded,
         ReleaseState::RolledBack => ApiState::RolledBack,
     };
+    let images = release.images.by_workload(&release.manifest);
+    let before =
+        env.releases.iter().take_while(|other| **other != id).last().and_then(|id| state.releases.get(id));
+    let changed = images.iter().filter(|(name, image)| {
+        before.is_none_or(|it| it.manifest.workload(name).is_none() || it.image_of(name) != *image)
+    });
     Some(ReleaseRow {
         id,
         number: u64::from(release.number),
         image: release.images.main().clone(),
-        images: release.images.by_workload(&release.manifest),
+        changed_images: changed.map(|(name, _)| name.clone()).collect(),
+        images,
         has_only_own_images: !release.manifest.runs_app_image(),
         created: release.created,
         author: name_of(state, release.author),

@@ -515,6 +515,7 @@ mod tests {
             number: 1,
             images: BTreeMap::from([(db.clone(), image.clone())]),
             image,
+            changed_images: Vec::new(),
             has_only_own_images: true,
             created: holdfast_types::Timestamp::from_ms(0),
             author: String::new(),

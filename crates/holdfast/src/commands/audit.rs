@@ -144,10 +144,14 @@ impl Printer {
         if !self.form.is_text() {
             return output::json(row);
         }
+        let is_first = !std::mem::replace(&mut self.headed, true);
         if output::is_fitted() {
+            if is_first {
+                output::line(&format!("{:<20}  {:<12}  {:<30}  WHAT", "TIME", "OUTCOME", "ACTOR"));
+            }
             return brief(row).iter().for_each(|line| output::line(line));
         }
-        if !std::mem::replace(&mut self.headed, true) {
+        if is_first {
             output::line(&format!(
                 "{:<20}  {:<9}  {:<12}  {:<30}  {:<44}  WHY",
                 "TIME", "TYPE", "OUTCOME", "ACTOR", "WHAT"
@@ -188,8 +192,11 @@ fn brief(row: &AuditRow) -> Vec<String> {
     let request = &row.request;
     let what = row.act.clone().unwrap_or_else(|| format!("{} {}", request.method, request.path));
     let time = output::time(row.at);
-    let mut lines = vec![format!("{time}  {:<12}  {}  {}", row.outcome.to_string(), row.actor, what.trim())];
-    lines.extend((!row.reason.is_empty()).then(|| format!("  {}", row.reason)));
+    let start = format!("{time}  {:<12}  {:<30}", row.outcome.to_string(), row.actor);
+    let mut lines = output::streamed_row(&start, what.trim());
+    if !row.reason.is_empty() {
+        lines.extend(output::streamed_row("", &row.reason));
+    }
     lines.extend(request.id.filter(|_| row.outcome == Outcome::Unknown).map(|id| format!("  request {id}")));
     lines
 }

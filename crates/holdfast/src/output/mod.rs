@@ -9,7 +9,7 @@ mod terminal;
 
 pub use detail::{Detail, handle, id, is_fitted, is_verbose, is_wide, set_detail};
 pub use progress::{Progress, is_interactive};
-pub use table::{columns, list, rows, table, table_of};
+pub use table::{columns, list, rows, streamed_row, table, table_of};
 
 use holdfast_types::{DurationMs, Timestamp};
 use serde::Serialize;

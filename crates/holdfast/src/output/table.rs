@@ -174,6 +174,16 @@ fn layout(lines: &[Vec<Shown>], limit: Option<usize>) -> String {
     text
 }
 
+/// A row of a list that is printed as it arrives. As in a table, its last cell goes below it if that does not fit.
+pub fn streamed_row(start: &str, last: &str) -> Vec<String> {
+    let row = plain(&format!("{start}{GAP}{last}")).into_owned();
+    if row.chars().count() <= TABLE_COLUMNS {
+        return vec![row];
+    }
+    let text = format!("{}{}", plain(start.trim_end()), below(&plain(last), TABLE_COLUMNS));
+    text.lines().filter(|line| !line.is_empty()).map(str::to_owned).collect()
+}
+
 /// Indented lines, each after a line break. A word is never split, so that an address can be copied.
 fn below(text: &str, limit: usize) -> String {
     let mut lines = String::new();

@@ -181,7 +181,9 @@ fn list_and_delete(fixture: &mut Fixture) {
         assert_transcript!("lists_and_delete_in_a_pipe", fixture.transcript);
         return replace_key_and_go_back(fixture);
     }
-    for line in lists.iter().flat_map(|list| list.lines()) {
+    let (_, audit) = Terminal::of(fixture.command("audit")).ended();
+    assert!(audit.starts_with("TIME") && !audit.contains("No entries"), "{audit}");
+    for line in lists.iter().chain([&audit]).flat_map(|list| list.lines()) {
         assert!(line.chars().count() <= 100, "{line}");
     }
     assert_eq!(long_id(&lists[1]), None, "{}", lists[1]);
