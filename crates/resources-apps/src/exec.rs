@@ -274,7 +274,14 @@ fn choose<'a>(
             state.nodes.get(&instance.node).is_some_and(|node| node.health != NodeHealth::Offline);
         (is_online, instance.state == Ready, instance.state == Booting, instance.allocated)
     });
-    best.ok_or_else(|| refused(Code::Conflict, format!("{label} has no running instance of {process}")))
+    best.ok_or_else(|| {
+        if env.record.stopped.contains(&process) {
+            let only = Vec::from_iter((!env.record.stopped.is_everything()).then_some(&process));
+            let stopped = refused(Code::Conflict, format!("{process} of {label} is stopped"));
+            return stopped.with_hint(state.start_command(env.id, &only));
+        }
+        refused(Code::Conflict, format!("{label} has no running instance of {process}"))
+    })
 }
 
 /// The process with this name; without one, the only process or `web`.

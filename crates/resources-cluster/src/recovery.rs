@@ -41,7 +41,12 @@ pub(crate) async fn status(read: &Read) -> RecoveryStatus {
     for url in urls {
         if let Some(what) = store_check::on_own_machine(http, &url).await {
             status.losses.push(format!("all backups in {url}, if it is the server's machine"));
-            let hint = "set a store on another machine, with --replace".to_owned();
+            let command = if state.volumes.cluster_store.as_ref().is_some_and(|store| store.url == url) {
+                "holdfast backups enable URL --replace"
+            } else {
+                "holdfast volumes store set URL --replace"
+            };
+            let hint = format!("choose a store on another machine: {command}");
             status.problems.push(VolumeProblem { what, hint });
         }
     }

@@ -3,6 +3,7 @@
 #[cfg(test)]
 mod advice_tests;
 pub mod global_flags;
+mod habits;
 mod help_pages;
 pub mod hide_passwords;
 #[cfg(test)]
@@ -49,7 +50,7 @@ pub fn parse(line: &[OsString]) -> Result<(Cli, ArgMatches), clap::Error> {
     let help = [ErrorKind::DisplayHelp, ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand];
     let matches = match <Cli as clap::CommandFactory>::command().try_get_matches_from(line) {
         Err(error) if help.contains(&error.kind()) => with_help().try_get_matches_from(line)?,
-        parsed => parsed?,
+        parsed => parsed.map_err(|error| habits::with_tip(error, line))?,
     };
     Ok((<Cli as clap::FromArgMatches>::from_arg_matches(&matches)?, matches))
 }

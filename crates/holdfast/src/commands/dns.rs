@@ -71,7 +71,7 @@ fn notes(status: &DnsStatus) -> Vec<String> {
     }
     for name in &status.names {
         let what = match (status.wanted(name).is_empty(), name.ipv4) {
-            (true, true) => "has no record above, because Holdfast does not know a public IP address",
+            (true, true) => "gets no record, because Holdfast does not know a public IP address",
             (true, false) => "gets no record: it has ipv4 = false, and no edge has an IPv6 address",
             (false, false) => "has ipv4 = false: clients without IPv6 cannot connect",
             (false, true) => continue,

@@ -191,9 +191,10 @@ fn note_lines(status: &EnvStatus) -> Vec<String> {
         let texts = volume.problems.iter().map(|problem| &problem.what).filter(is_new);
         notes.extend(texts.map(|text| format!("volume {}: {text}", volume.name)));
         if volume.state == VolumeState::Fenced {
+            let force = if volume.last_proven().is_none() { " --force" } else { "" };
             notes.push(format!(
                 "The fenced volume {} is the old copy that a restore has replaced. To free its space, run: \
-                 holdfast volumes delete {}",
+                 holdfast volumes delete {}{force}",
                 volume.name,
                 output::handle(volume.id)
             ));

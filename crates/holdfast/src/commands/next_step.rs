@@ -27,6 +27,7 @@ pub const fn lists(command: &Daily) -> &'static str {
         Daily::Views(_) => "holdfast views list",
         Daily::Exec(_) | Daily::Shell(_) | Daily::Run(_) | Daily::PortForward(_) => "holdfast ps",
         Daily::Requests(_) => "holdfast events",
+        Daily::Status => "holdfast apps list (a new app appears after its first apply)",
         _ => APPS,
     }
 }

@@ -32,6 +32,7 @@ pub enum TasksVerb {
         follow: bool,
     },
     /// Run a task now, and wait for its end
+    #[command(alias = "run")]
     Start {
         /// The task
         #[arg(value_parser = process_name::parse)]

@@ -251,6 +251,11 @@ fn deleting(state: &State, id: VolumeId, volume: &Volume, loss: Loss) -> ActionP
             .push(format!("The restore is abandoned. The volume that is in use as {name} stays as it is."));
         return shown;
     }
+    if volume.replaced_by.is_some() {
+        shown
+            .will
+            .push(format!("It is the old copy that a restore replaced. The restored {name} stays as it is."));
+    }
     if state.is_preview(volume.env) && !volume.report.backups.is_empty() {
         shown.will.push("Its backups stay in the store until the preview expires or is deleted.".to_owned());
     } else if volume.replaced_by.is_some() && !volume.report.backups.is_empty() {

@@ -22,8 +22,9 @@ pub fn lines(status: &BackupStatus) -> String {
     let archive = status.archive.as_ref().map(|archive| match archive.behind_events {
         0 => format!("up to event {}, nothing is missing", archive.event),
         behind => format!(
-            "up to event {}, {behind} events are missing; last complete {}",
+            "up to event {}, {} behind; last complete {}",
             archive.event,
+            holdfast_types::wait::counted(behind, "event"),
             ago(archive.age_ms)
         ),
     });
