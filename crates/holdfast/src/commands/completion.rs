@@ -17,6 +17,12 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// zsh loads an installed script at the first Tab. Without this line that Tab would only register the function.
 const ZSH_FIRST_TAB: &str =
     "if [ \"$funcstack[1]\" = _holdfast ]; then _clap_dynamic_completer_holdfast \"$@\"; fi\n";
+/// Lines for clap's function for zsh, each with the text before which it belongs. Without them zsh would quote the tilde of a
+/// path, and put a space after `web=`.
+const ZSH_ADDITIONS: [(&str, &str); 2] = [
+    ("if [[ $PREFIX == '~'* ]]; then _files; return; fi\n    ", "local _CLAP_COMPLETE_INDEX"),
+    ("compadd -S '' -- ${(M)other:#*=}; other=(${other:#*=})\n        ", "[[ -n $dirs ]]"),
+];
 
 /// Adapts clap's function to bash in two ways.
 ///
@@ -71,7 +77,13 @@ fn script(shell: Shell) -> Result<Vec<u8>, Failure> {
         .expect("memory takes all bytes");
     match shell {
         Shell::Bash => text.extend(BASH_WRAPPER.as_bytes()),
-        Shell::Zsh => text.extend(ZSH_FIRST_TAB.as_bytes()),
+        Shell::Zsh => {
+            let mut script = String::from_utf8_lossy(&text).into_owned();
+            for (addition, before) in ZSH_ADDITIONS {
+                script = script.replacen(before, &format!("{addition}{before}"), 1);
+            }
+            text = (script + ZSH_FIRST_TAB).into_bytes();
+        }
         _ => {}
     }
     Ok(text)
@@ -216,5 +228,6 @@ mod tests {
     fn zsh_script_defines_the_function_that_it_calls() {
         let text = String::from_utf8(script(Shell::Zsh).expect("a script")).expect("text");
         assert!(text.contains("function _clap_dynamic_completer_holdfast()"), "{text}");
+        assert!(ZSH_ADDITIONS.iter().all(|(addition, _)| text.contains(addition)), "{text}");
     }
 }
