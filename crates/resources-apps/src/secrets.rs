@@ -214,7 +214,7 @@ pub(crate) async fn with_generated(
         return Ok(command.into());
     }
     // If the deploy fails, the values stay until its rollback, and the release that serves gets them with a restart.
-    if let Some(env) = env.filter(|_| !values.is_empty() || !confirmed.is_empty()) {
+    if let Some(env) = env {
         instance_access::check_variables(&state, caller, env)?;
     }
     let next = NextVersion::open(http, &state, *org, env).await?;

@@ -725,7 +725,8 @@ async fn rolled_back_value_keeps_its_author_when_generate_reuses_it() {
 
     api.write(routes::APPLY, MAIN_ORG, &binding).await.expect("applied");
     generating.manifest.config.namespaces.clear();
-    assert_eq!(code(developer.write(routes::APPLY, MAIN_ORG, api.id(), &generating).await), Code::Conflict);
+    assert_eq!(code(developer.write(routes::APPLY, MAIN_ORG, api.id(), &generating).await), Code::Forbidden);
+    assert_eq!(code(api.write(routes::APPLY, MAIN_ORG, &generating).await), Code::Conflict);
 }
 
 #[tokio::test]
