@@ -1,10 +1,11 @@
 //! The addresses and interfaces of this machine.
 
+#[cfg(target_os = "linux")]
+use crate::address_list::routable_addresses;
 use holdfast_types::{InstanceId, hex, limits};
 use ring::digest::{SHA256, digest};
 use std::{
     collections::BTreeSet,
-    ffi::CStr,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket},
 };
 
@@ -34,35 +35,12 @@ pub fn own_addresses() -> Vec<IpAddr> {
 /// The addresses of all interfaces in the network namespace of this thread, at most [`limits::HOST_ADDRESSES`].
 /// Loopback and link-local addresses are left out, and so are Holdfast's interfaces. Empty if they cannot be listed.
 pub fn host_addresses() -> BTreeSet<IpAddr> {
-    let mut first = std::ptr::null_mut();
-    // SAFETY: the call writes one pointer.
-    if unsafe { libc::getifaddrs(&raw mut first) } != 0 {
-        return BTreeSet::new();
-    }
-    let mut all = BTreeSet::new();
-    let mut next = first;
-    // SAFETY: the list is valid until it is freed. Each entry has a name, and no address or one of the family that it
-    // names.
-    unsafe {
-        while let Some(entry) = next.as_ref() {
-            next = entry.ifa_next;
-            let address = entry.ifa_addr;
-            if address.is_null() || CStr::from_ptr(entry.ifa_name).to_bytes().starts_with(b"hf") {
-                continue;
-            }
-            match i32::from((*address).sa_family) {
-                libc::AF_INET => {
-                    let four = address.cast::<libc::sockaddr_in>().read_unaligned();
-                    all.insert(IpAddr::from(four.sin_addr.s_addr.to_ne_bytes()));
-                }
-                libc::AF_INET6 => {
-                    let six = address.cast::<libc::sockaddr_in6>().read_unaligned();
-                    all.insert(IpAddr::from(six.sin6_addr.s6_addr));
-                }
-                _ => {}
-            }
-        }
-        libc::freeifaddrs(first);
-    }
-    all.into_iter().filter(holdfast_types::network::is_routable).take(limits::HOST_ADDRESSES).collect()
+    let all = routable_addresses().unwrap_or_default();
+    all.into_iter().take(limits::HOST_ADDRESSES).collect()
+}
+
+/// Only roles ask for the addresses, and roles run only on Linux.
+#[cfg(not(target_os = "linux"))]
+fn routable_addresses() -> std::io::Result<BTreeSet<IpAddr>> {
+    Err(std::io::ErrorKind::Unsupported.into())
 }

@@ -7,6 +7,8 @@
 //! checksummed file that keeps its previous content. [`Failpoint`] lets a test kill the process.
 //! [`SharedPool`] gives each tenant a share of a limited number of slots, and [`ConnectionPool`] of connections.
 
+#[cfg(target_os = "linux")]
+mod address_list;
 mod atomic_replace;
 mod clock;
 mod disk;
@@ -29,6 +31,7 @@ mod sim_tasks;
 mod slot;
 mod tasks;
 mod threads;
+mod ticks;
 
 pub use crate::failpoint::Failpoint;
 #[cfg(target_os = "linux")]
@@ -53,6 +56,7 @@ pub use sim_tasks::{Process, SimTasks};
 pub use slot::{Fallback, Loaded, Slot, SlotError};
 pub use tasks::{JoinHandle, TaskGone, block_on, blocking, spawn, yield_now};
 pub use threads::{SimTaskSpawner, Spawner, Task, TaskHandle, ThreadSpawner, lower_priority};
+pub use ticks::{next_tick, tick_before};
 
 // Limits that tests and benchmarks go by.
 pub use clock::CLOCK_BOOT_GRACE_PERIOD;

@@ -129,7 +129,7 @@ fn add_answers(mut datagram: &[u8], found: &mut Vec<Listener>) -> io::Result<boo
     Ok(false)
 }
 
-fn address(bytes: &[u8]) -> Option<IpAddr> {
+pub(crate) fn address(bytes: &[u8]) -> Option<IpAddr> {
     <[u8; 4]>::try_from(bytes)
         .map(IpAddr::from)
         .or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from))

@@ -1,0 +1,108 @@
+//! Lists the addresses of this machine, and keeps the list until the kernel announces a change.
+//!
+//! Every role asks for the list regularly, and the kernel's answer grows with the number of instances.
+
+use rustix::{
+    io::Errno,
+    net::{self, AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink::SocketAddrNetlink},
+};
+use std::{
+    collections::BTreeSet,
+    io,
+    net::IpAddr,
+    os::fd::OwnedFd,
+    sync::{Mutex, PoisonError},
+};
+
+static LAST: Mutex<Option<Listing>> = Mutex::new(None);
+
+struct Listing {
+    /// The inode of the network namespace. Threads may be in different ones.
+    namespace: u64,
+    /// Gets a message for each change of an address after the listing began.
+    changes: OwnedFd,
+    addresses: BTreeSet<IpAddr>,
+}
+
+/// The routable addresses in the network namespace of this thread, without those of Holdfast's interfaces.
+pub(crate) fn routable_addresses() -> io::Result<BTreeSet<IpAddr>> {
+    let Ok(namespace) = rustix::fs::stat("/proc/thread-self/ns/net").map(|file| file.st_ino) else {
+        return list();
+    };
+    let is_current = |last: &Listing| {
+        last.namespace == namespace
+            && net::recv(&last.changes, &mut [0u8; 1], RecvFlags::DONTWAIT) == Err(Errno::AGAIN)
+    };
+    let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
+    let listing = match last.take().filter(is_current) {
+        Some(listing) => listing,
+        None => {
+            let changes =
+                net::socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, None)?;
+            let groups = libc::RTMGRP_IPV4_IFADDR | libc::RTMGRP_IPV6_IFADDR;
+            net::bind(&changes, &SocketAddrNetlink::new(0, groups.cast_unsigned()))?;
+            Listing { namespace, changes, addresses: list()? }
+        }
+    };
+    Ok(last.insert(listing).addresses.clone())
+}
+
+/// Asks the kernel for addresses only, as rtnetlink(7) describes. `getifaddrs` would also fetch the settings and
+/// statistics of every instance's interface, which costs many times as much.
+fn list() -> io::Result<BTreeSet<IpAddr>> {
+    /// The sizes of `nlmsghdr` and `ifaddrmsg`, and that of the kernel's longest datagram.
+    const HEADER: usize = 16;
+    const FIXED: usize = 8;
+    const DATAGRAM_BYTES: usize = 32 << 10;
+
+    let socket = net::socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, None)?;
+    let mut query = [0; HEADER + FIXED];
+    query[..4].copy_from_slice(&((HEADER + FIXED) as u32).to_ne_bytes());
+    query[4..6].copy_from_slice(&libc::RTM_GETADDR.to_ne_bytes());
+    query[6..8].copy_from_slice(&((libc::NLM_F_REQUEST | libc::NLM_F_DUMP) as u16).to_ne_bytes());
+    net::send(&socket, &query, SendFlags::empty())?;
+    let routable = |message: &[u8]| {
+        let (&[.., a, b, c, d], attributes) = message.split_first_chunk::<FIXED>()?;
+        // On a point-to-point interface the second attribute is the address of the peer.
+        let bytes =
+            attribute(attributes, libc::IFA_LOCAL).or_else(|| attribute(attributes, libc::IFA_ADDRESS))?;
+        let address = crate::listeners::address(bytes).filter(holdfast_types::network::is_routable)?;
+        // Only IPv4 addresses come with the name of their interface.
+        let is_holdfasts = match attribute(attributes, libc::IFA_LABEL) {
+            Some(name) => name.starts_with(b"hf"),
+            None => net::netdevice::index_to_name(&socket, u32::from_ne_bytes([a, b, c, d]))
+                .ok()?
+                .starts_with("hf"),
+        };
+        (!is_holdfasts).then_some(address)
+    };
+    let mut all = BTreeSet::new();
+    let mut buffer = vec![0; DATAGRAM_BYTES];
+    loop {
+        let (received, _) =
+            rustix::io::retry_on_intr(|| net::recv(&socket, &mut buffer[..], RecvFlags::empty()))?;
+        let mut rest = &buffer[..received];
+        while let [a, b, c, d, e, f, ..] = *rest {
+            let length = u32::from_ne_bytes([a, b, c, d]) as usize;
+            match (u16::from_ne_bytes([e, f]), rest.get(HEADER..length)) {
+                (libc::RTM_NEWADDR, Some(message)) => all.extend(routable(message)),
+                (kind, _) if i32::from(kind) == libc::NLMSG_DONE => return Ok(all),
+                _ => return Err(io::ErrorKind::InvalidData.into()),
+            }
+            rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
+        }
+    }
+}
+
+/// The value of the netlink attribute of this type.
+fn attribute(mut attributes: &[u8], wanted: u16) -> Option<&[u8]> {
+    loop {
+        let [a, b, c, d] = *attributes.first_chunk()?;
+        let length = usize::from(u16::from_ne_bytes([a, b]));
+        let value = attributes.get(4..length)?;
+        if u16::from_ne_bytes([c, d]) == wanted {
+            return Some(value);
+        }
+        attributes = attributes.get(length.next_multiple_of(4)..)?;
+    }
+}
