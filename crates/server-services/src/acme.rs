@@ -226,7 +226,8 @@ impl holdfast_acme::Host for LeaderTerm {
     async fn wait(&self, until: Timestamp) {
         while self.core.now() < until && !self.has_changes() {
             let tick = TICK.max(TICK_PER_NODE * self.core.state().nodes.len() as u32);
-            tokio::time::sleep(tick.min(until.since(self.core.now()).into())).await;
+            let left = until.since(self.core.now()).into();
+            let _ticked_or_due = tokio::time::timeout(left, holdfast_rt::next_tick(tick)).await;
         }
     }
 

@@ -49,7 +49,7 @@ pub(crate) async fn run(
                     }
                 }
             }
-            tokio::time::sleep(INTERVAL).await;
+            holdfast_rt::next_tick(INTERVAL).await;
         }
     };
     let _: Option<()> = shutdown.run_until_cancelled(work).await;

@@ -194,6 +194,7 @@ impl Up {
     async fn watch(&self, children: &mut [Supervised]) -> Result<(), Failure> {
         let mut is_up = false;
         let mut is_notified = false;
+        let mut exits = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::child()).ok();
         let started = Instant::now();
         loop {
             for child in children.iter_mut() {
@@ -211,6 +212,13 @@ impl Up {
             if !is_notified && (is_up || started.elapsed() > NOTIFY_WAIT) {
                 sd_notify::ready("running; apps keep running when this service stops");
                 is_notified = true;
+            }
+            if is_up
+                && children.iter().all(Supervised::is_settled)
+                && let Some(exits) = &mut exits
+            {
+                exits.recv().await;
+                continue;
             }
             tokio::time::sleep(limits::WAIT_POLL.into()).await;
         }

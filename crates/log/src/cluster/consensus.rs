@@ -437,7 +437,7 @@ struct FitnessMonitor {
 
 impl FitnessMonitor {
     /// Transfers leadership as soon as this leader is unfit and another voter is fit. Never returns.
-    async fn run(self, own: Arc<OnceLock<Weak<Inner>>>) {
+    async fn run(mut self, own: Arc<OnceLock<Weak<Inner>>>) {
         let mut reported = Unfit::default();
         let mut tried = Instant::now();
         loop {
@@ -462,6 +462,10 @@ impl FitnessMonitor {
             let unfit = log.unfit().set(Unfit::DISK, hangs && !self.ignores_hanging_disk);
             if unfit.is_none() || is_alone(&self.metrics) {
                 reported = Unfit::default();
+                if is_alone(&self.metrics) {
+                    // The only voter has no successor, and a new voter shows in the metrics.
+                    let _changed_or_stopped = self.metrics.changed().await;
+                }
                 continue;
             }
             if std::mem::replace(&mut reported, unfit) != unfit {

@@ -78,7 +78,7 @@ impl Cluster {
                 let own = own.iter().filter_map(|url| pinned(url, pin)).collect();
                 self.0.api_addresses.lock().insert(self.node_id(), own);
                 self.ask_for_api_addresses().await;
-                tokio::time::sleep(INTERVAL).await;
+                holdfast_rt::next_tick(INTERVAL).await;
             }
         };
         let _: Option<()> = shutdown.run_until_cancelled(keep).await;

@@ -46,9 +46,9 @@ impl Cluster {
     pub async fn monitor_health(self, core: Core, shutdown: CancellationToken) {
         let mut monitor = Monitor::default();
         // No peer has been heard from right after a start.
-        let mut interval = Duration::from(MEMBER_LIST_TTL);
-        while shutdown.run_until_cancelled(tokio::time::sleep(interval)).await.is_some() {
-            interval = INTERVAL;
+        let mut pause = tokio::time::sleep(MEMBER_LIST_TTL.into());
+        while shutdown.run_until_cancelled(pause).await.is_some() {
+            pause = holdfast_rt::next_tick(INTERVAL);
             let status = self.log().status();
             for change in monitor.check(&status) {
                 log_change(&self, &status, &change);

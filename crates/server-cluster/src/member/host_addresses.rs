@@ -30,7 +30,7 @@ impl Cluster {
     pub async fn keep_addresses(self, core: Core, shutdown: CancellationToken) {
         // Each change is a new plan for every agent.
         let rate_limit = Announcements::default();
-        while shutdown.run_until_cancelled(tokio::time::sleep(INTERVAL)).await.is_some() {
+        while shutdown.run_until_cancelled(holdfast_rt::next_tick(INTERVAL)).await.is_some() {
             if core.leads() && !core.state().nodes.is_empty() {
                 shutdown.run_until_cancelled(self.record_addresses(&core, &rate_limit)).await;
             }
