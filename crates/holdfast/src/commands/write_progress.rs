@@ -252,6 +252,9 @@ fn outcome_text(done: &Done<'_>) -> String {
     lines.join("\n") + "\n"
 }
 
+/// The longest pause between two questions about a deploy.
+const DEPLOY_POLL_MAX: DurationMs = DurationMs::from_secs(1);
+
 /// Follows a deploy until it succeeds or fails.
 pub async fn deploy_to_end(
     context: &Context,
@@ -297,7 +300,11 @@ pub async fn deploy_to_end(
             let why = format!("timed out waiting for the deploy, which goes on{waits_for}");
             return Err(ended(Cause::NotYet(why)));
         }
-        tokio::time::sleep(limits::WAIT_POLL.into()).await;
+        // A long deploy is asked about less often, unless its progress is on the screen.
+        let longest = if table.is_some() { limits::WAIT_POLL } else { DEPLOY_POLL_MAX };
+        let left = deadline.saturating_duration_since(Instant::now());
+        let pause = (started.elapsed() / 20).min(left / 2);
+        tokio::time::sleep(pause.clamp(limits::WAIT_POLL.into(), longest.into())).await;
     }
 }
 
