@@ -2,6 +2,7 @@
 //! that asks for them or to an external [`Receiver`].
 
 mod access_log;
+mod changes;
 mod cursor;
 mod deliver;
 mod lines;

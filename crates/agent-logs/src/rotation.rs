@@ -1,7 +1,10 @@
 //! The tasks that rotate, compress and evict the logs of a host.
 
-use crate::store::{LOG_SIZE_CHECK_INTERVAL, Store, pause};
-use holdfast_rt::{Clock, SystemClock};
+use crate::{
+    changes::Changes,
+    store::{LOG_SIZE_CHECK_INTERVAL, Store, pause},
+};
+use holdfast_rt::{Clock, SystemClock, next_tick};
 use holdfast_types::DurationMs;
 use std::{
     sync::Arc,
@@ -13,27 +16,45 @@ const LOG_EVICTION_INTERVAL: DurationMs = DurationMs::from_secs(60);
 
 /// Rotates the logs of all instances.
 pub async fn rotate(store: Arc<Store>) {
+    let watch_all = || Changes::new(store.paths.clone());
+    let mut changes = watch_all();
     loop {
-        let store = Arc::clone(&store);
-        let work = tokio::task::spawn_blocking(move || {
-            let rotate = |id| {
-                store.rotate(id).unwrap_or_else(|error| {
-                    tracing::warn!(instance = %id, %error, "its log cannot be rotated; retrying");
-                    false
-                })
-            };
-            store.present().into_iter().map(rotate).fold(false, |all, one| all | one)
-        });
-        let is_busy = work.await.unwrap_or(false);
-        tokio::time::sleep(pause(is_busy).into()).await;
+        let mut is_busy = false;
+        if changes.poll() {
+            let store = Arc::clone(&store);
+            let work = tokio::task::spawn_blocking(move || (rotate_changed(&store, &mut changes), changes));
+            (is_busy, changes) = work.await.unwrap_or_else(|_| (false, watch_all()));
+        }
+        let pause = pause(is_busy).into();
+        // A monitor that was told to open its next file needs the whole pause for that.
+        let wait = if is_busy { tokio::time::sleep(pause) } else { next_tick(pause) };
+        wait.await;
     }
+}
+
+/// Returns whether an instance should be checked again soon.
+fn rotate_changed(store: &Store, changes: &mut Changes) -> bool {
+    let mut is_busy = false;
+    for id in changes.take() {
+        match store.rotate(id) {
+            Ok(false) => continue,
+            Ok(true) => is_busy = true,
+            Err(error) => tracing::warn!(instance = %id, %error, "its log cannot be rotated; retrying"),
+        }
+        changes.repeat(id);
+    }
+    is_busy
 }
 
 /// Compresses logs, and deletes old ones.
 pub async fn compress_and_evict(store: Arc<Store>) {
     let mut evicted: Option<Instant> = None;
     loop {
+        next_tick(LOG_SIZE_CHECK_INTERVAL.into()).await;
         let is_due = evicted.is_none_or(|at| at.elapsed() >= Duration::from(LOG_EVICTION_INTERVAL));
+        if !is_due && !store.has_rotated() {
+            continue;
+        }
         let store = Arc::clone(&store);
         let work = tokio::task::spawn_blocking(move || {
             store.compress_rotated();
@@ -48,6 +69,5 @@ pub async fn compress_and_evict(store: Arc<Store>) {
         if is_due {
             evicted = Some(Instant::now());
         }
-        tokio::time::sleep(LOG_SIZE_CHECK_INTERVAL.into()).await;
     }
 }

@@ -154,7 +154,7 @@ pub struct ListedLog {
 /// The logs of all instances of an agent.
 #[derive(Debug)]
 pub struct Store {
-    paths: AgentPaths,
+    pub(crate) paths: AgentPaths,
     /// The inode of each instance's current file. Locked while files are renamed, linked or deleted.
     current: Mutex<BTreeMap<InstanceId, u64>>,
     /// Locked while files are compressed, which can take long. The other lock is not held then.
@@ -260,6 +260,11 @@ impl Store {
     pub fn compress(&self) {
         self.rotated.lock().extend(self.present());
         self.compress_rotated();
+    }
+
+    /// Whether [`Store::compress_rotated`] has any work.
+    pub(crate) fn has_rotated(&self) -> bool {
+        !self.rotated.lock().is_empty()
     }
 
     /// Compresses the logs that were rotated since the last call.
