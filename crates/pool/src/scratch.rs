@@ -12,6 +12,7 @@ use crate::{
     sys,
 };
 use holdfast_types::ByteSize;
+use parking_lot::Mutex;
 use rustix::{
     fs::{CWD, FallocateFlags, MemfdFlags, Mode, OFlags, SeekFrom},
     io::Errno,
@@ -20,9 +21,10 @@ use rustix::{
 use std::{
     ffi::CStr,
     fs::{self, File},
-    io,
+    io::{self, Read as _},
     os::unix::fs::{FileExt, MetadataExt},
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 const IMAGE: &str = "image";
@@ -41,6 +43,19 @@ const OPTIONS: [&CStr; 2] = [
     c"discard,nodelalloc,nobarrier,noinit_itable,errors=continue,no_prefetch_block_bitmaps",
     c"discard,nodelalloc,nobarrier,noinit_itable,errors=continue",
 ];
+
+/// The empty file system that was made last. All scratch file systems of a host have one size, so one run of
+/// `mkfs.ext4` serves them all. They then share a UUID, which ext4 allows and by which nothing mounts them.
+static LAST_TEMPLATE: Mutex<Option<Arc<Template>>> = Mutex::new(None);
+/// The position of `s_hash_seed` in an image. The superblock has no checksum with the features of [`MKFS`].
+const HASH_SEED_OFFSET: u64 = 1024 + 0xec;
+
+/// An empty file system.
+struct Template {
+    size: u64,
+    /// The blocks that are not all zeros, each with its offset.
+    blocks: Vec<(u64, Vec<u8>)>,
+}
 
 /// A mounted scratch file system. It stays mounted when this is dropped.
 #[derive(Debug)]
@@ -70,7 +85,7 @@ impl Scratch {
     pub fn create(at: &Path, size: ByteSize) -> Result<Self, Error> {
         sys::make_dir(at)?;
         let path = at.join(IMAGE);
-        let image = make_image(&path, size.bytes())?;
+        let image = make_image(&path, &*Template::shared(&path, size.bytes())?)?;
         let device = LoopDevice::attach(&path, Role::Image)?;
         let flags = MountFlags::NOSUID | MountFlags::NODEV;
         let mount = |options: &CStr| rustix::mount::mount(device.path(), at, "ext4", flags, options);
@@ -88,7 +103,8 @@ impl Scratch {
     pub fn create_inner(path: &Path) -> Result<(), Error> {
         let outer =
             rustix::fs::statvfs(path.parent().unwrap_or(path)).context("inspect the parent of", path)?;
-        make_image(path, ((outer.f_blocks * outer.f_frsize) >> 20).min(64 << 10) << 20).map(drop)
+        let size = ((outer.f_blocks * outer.f_frsize) >> 20).min(64 << 10) << 20;
+        make_image(path, &Template::format(path, size)?).map(drop)
     }
 
     /// The file system that is mounted at `at`, if there is one.
@@ -141,20 +157,43 @@ impl Scratch {
     }
 }
 
+impl Template {
+    /// The last template if it has this size, or else a new one. `path` is for errors.
+    fn shared(path: &Path, size: u64) -> Result<Arc<Self>, Error> {
+        let mut last = LAST_TEMPLATE.lock();
+        match &*last {
+            Some(template) if template.size == size => Ok(Arc::clone(template)),
+            _ => Ok(Arc::clone(last.insert(Arc::new(Self::format(path, size)?)))),
+        }
+    }
+
+    fn format(path: &Path, size: u64) -> Result<Self, Error> {
+        // In memory, because mkfs waits for the disk several times.
+        let file =
+            File::from(rustix::fs::memfd_create("scratch", MemfdFlags::CLOEXEC).context("format", path)?);
+        file.set_len(size).context("format", path)?;
+        let arguments: Vec<&str> = MKFS.split(' ').chain([STDIN_IMAGE_PATH]).collect();
+        fs_tools::run("mkfs.ext4", &arguments, Some(&file))?.success()?;
+        Ok(Self { size, blocks: used_blocks(&file).context("format", path)? })
+    }
+
+    fn write_to(&self, image: &File) -> io::Result<()> {
+        self.blocks.iter().try_for_each(|(offset, block)| image.write_all_at(block, *offset))?;
+        // With one seed, a tenant could find file names whose hashes collide in the directories of another tenant.
+        let mut seed = [0; 16];
+        File::open("/dev/urandom")?.read_exact(&mut seed)?;
+        image.write_all_at(&seed, HASH_SEED_OFFSET)
+    }
+}
+
 /// Makes a sparse image with an empty file system.
-fn make_image(path: &Path, size: u64) -> Result<File, Error> {
-    // In memory, because mkfs waits for the disk several times.
-    let template =
-        File::from(rustix::fs::memfd_create("scratch", MemfdFlags::CLOEXEC).context("format", path)?);
-    template.set_len(size).context("format", path)?;
-    let arguments: Vec<&str> = MKFS.split(' ').chain([STDIN_IMAGE_PATH]).collect();
-    fs_tools::run("mkfs.ext4", &arguments, Some(&template))?.success()?;
+fn make_image(path: &Path, template: &Template) -> Result<File, Error> {
     let image = File::create_new(path).context("create", path)?;
-    image.set_len(size).context("resize", path)?;
+    image.set_len(template.size).context("resize", path)?;
     // Without holes the image would keep all that was ever written.
     let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
     rustix::fs::fallocate(&image, punch, 0, ext4::BLOCK).context("punch a hole in", path)?;
-    copy_sparse(&template, &image).context("write", path)?;
+    template.write_to(&image).context("write", path)?;
     Ok(image)
 }
 
@@ -162,19 +201,42 @@ fn used(root: &File) -> Result<u64, Errno> {
     rustix::fs::fstatvfs(root).map(|space| space.f_blocks.saturating_sub(space.f_bfree) * ext4::BLOCK)
 }
 
-/// Copies the blocks that are not all zeros.
-fn copy_sparse(from: &File, to: &File) -> io::Result<()> {
+/// Reads the blocks that are not all zeros.
+fn used_blocks(from: &File) -> io::Result<Vec<(u64, Vec<u8>)>> {
+    let mut blocks = Vec::new();
     let mut block = [0; ext4::BLOCK as usize];
     let mut offset = 0;
     loop {
         offset = match rustix::fs::seek(from, SeekFrom::Data(offset)) {
-            Err(Errno::NXIO) => return Ok(()),
+            Err(Errno::NXIO) => return Ok(blocks),
             next => next?,
         };
         from.read_exact_at(&mut block, offset)?;
         if block.iter().any(|byte| *byte != 0) {
-            to.write_all_at(&block, offset)?;
+            blocks.push((offset, block.to_vec()));
         }
         offset += ext4::BLOCK;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn images_share_one_mkfs_but_not_their_hash_seed() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let [first, second] = ["first", "second"].map(|name| {
+            let path = dir.path().join(name);
+            let template = Template::shared(&path, 1 << 30).expect("formatted");
+            let image = make_image(&path, &template).expect("written");
+            let checked = fs_tools::run("e2fsck", &["-fn", STDIN_IMAGE_PATH], Some(&image));
+            checked.expect("it runs").success().expect("the file system is sound");
+            let mut seed = [0; 16];
+            image.read_exact_at(&mut seed, HASH_SEED_OFFSET).expect("read");
+            (template, seed)
+        });
+        assert!(Arc::ptr_eq(&first.0, &second.0));
+        assert_ne!(first.1, second.1);
     }
 }
