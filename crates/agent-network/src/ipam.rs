@@ -374,14 +374,15 @@ impl AddressPool {
     }
 
     /// Checks whether another network of the host, for example a VPN, overlaps with the range.
-    pub async fn check_overlap(&self, tools: &Tools) {
-        let Ok(routes) = routes(tools).await else { return };
+    pub async fn check_overlap(&self, tools: &Tools) -> Result<(), ToolError> {
+        let routes = routes(tools).await?;
         let found = overlap(self.range, &routes);
         let mut known = self.overlap.lock();
         if let Some(found) = found.as_ref().filter(|found| known.as_ref() != Some(*found)) {
             tracing::warn!("{found}");
         }
         *known = found;
+        Ok(())
     }
 
     /// Whether the range is the configured one and nothing overlaps with it.

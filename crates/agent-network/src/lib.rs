@@ -13,6 +13,7 @@ pub mod ipam;
 mod nat64;
 mod network;
 pub mod overlay;
+mod rtnetlink;
 pub mod veth;
 
 pub use config::NetworkConfig;

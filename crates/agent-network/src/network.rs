@@ -6,7 +6,8 @@ use crate::{
     dns::{Entry, Table},
     edge_address::{EDGE_IPV4, EDGE_IPV6, http_ports},
     firewall::{
-        self, Access, Firewall, cross_host_rules::RemoteAccess, refusals, service_balancing::Services,
+        self, Access, Firewall, RouteMonitor, cross_host_rules::RemoteAccess, refusals,
+        service_balancing::Services,
     },
     ipam::{AddressPool, RangeError},
     nat64::Translation,
@@ -57,6 +58,8 @@ pub struct Network {
     draining: Mutex<BTreeSet<InstanceId>>,
     /// URLs of the control plane's servers.
     servers: Mutex<Vec<String>>,
+    /// Has listened since before the last check for overlapping networks.
+    routes: Mutex<Option<RouteMonitor>>,
 }
 
 impl Network {
@@ -79,8 +82,8 @@ impl Network {
         let policy = Mutex::new(Policy { plan, ipv4_only, ..Policy::default() });
         let tools = tools.clone();
         let paths = paths.clone();
-        let (used, draining, servers) = Default::default();
-        let mut network = Self { addresses, firewall, tools, paths, policy, used, draining, servers };
+        let (used, draining, servers, routes) = Default::default();
+        let mut network = Self { addresses, firewall, tools, paths, policy, used, draining, servers, routes };
         // The previous agent may have led connections to any of them.
         let used = network.table().instances.into_iter().flat_map(|entry| entry.addresses).collect();
         *network.used.get_mut() = used;
@@ -92,7 +95,12 @@ impl Network {
     pub async fn enforce_firewall(&self, servers: Vec<String>, is_untouched: bool) {
         *self.servers.lock() = servers;
         self.firewall.enforce(&self.addresses.groups_by_instance(), is_untouched, || self.access()).await;
-        self.addresses.check_overlap(&self.tools).await;
+        let mut monitor = self.routes.lock().take().and_then(RouteMonitor::if_unchanged);
+        if monitor.is_none() {
+            let new = RouteMonitor::listen().ok();
+            monitor = self.addresses.check_overlap(&self.tools).await.ok().and(new);
+        }
+        *self.routes.lock() = monitor;
     }
 
     /// Puts a plan into effect.
@@ -236,6 +244,9 @@ impl Network {
     /// Notes on the connections of an instance that the firewall had refused at the last check. `table` is made once
     /// for all instances, if any needs it.
     pub fn notes(&self, id: InstanceId, table: &OnceCell<Table>) -> Vec<InstanceNote> {
+        if !self.firewall.has_refusals() {
+            return Vec::new();
+        }
         let interface = veth::host_end(id);
         let denied = self.firewall.denied(&interface);
         let mut notes = self.firewall.notes(&interface);
@@ -292,7 +303,7 @@ impl Network {
         endpoint: Endpoint,
     ) -> Result<(), NetworkError> {
         self.firewall.apply(|| self.access()).await.map_err(NetworkError::NoFirewall)?;
-        veth::connect(&self.tools, id, pid, self.interface(address, endpoint)).await
+        veth::connect(id, pid, self.interface(address, endpoint)).await
     }
 
     /// Removes the firewall and the address range. Only for an agent without instances.

@@ -6,17 +6,30 @@
 //! default routes inside, and host routes to the instance. Addresses are set without duplicate detection, which would take a
 //! second.
 
+use crate::rtnetlink::{Link, NextHop, replace_route};
 use holdfast_agent_host::{
+    blocking::blocking,
     command::{self, ToolError},
     preflight::Tools,
 };
 use holdfast_types::InstanceId;
-use rustix::net::{AddressFamily, SocketType, netdevice::name_to_index};
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde::{Deserialize, Serialize};
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::{
+    fs::File,
+    io,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    os::fd::AsFd,
+    thread,
+};
 
 /// The metric of the *unreachable* route to each instance, with which connections fail immediately while it is down.
 pub const UNREACHABLE_METRIC: u32 = holdfast_types::limits::INSTANCE_ROUTE_METRIC;
+/// The name of the instance's end.
+const INSIDE_END: &str = "eth0";
+/// The IPv6 address of the host's end.
+const IPV6_GATEWAY: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1), 64);
 
 /// The network interface of an instance could not be created.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -28,7 +41,7 @@ pub enum NetworkError {
     /// The firewall is not in force.
     #[error("no firewall: {0}")]
     NoFirewall(ToolError),
-    /// `ip` failed.
+    /// The kernel refused a step.
     #[error(transparent)]
     Tool(#[from] ToolError),
 }
@@ -55,60 +68,59 @@ pub struct InterfaceConfig {
 }
 
 impl InterfaceConfig {
-    /// The `ip` commands for IPv4 inside. They can be repeated.
-    fn inside(&self) -> String {
-        let Endpoint { address, .. } = self.endpoint;
-        let gateway = self.gateway;
-        format!(
-            "address replace {address}/32 dev eth0\n\
-             route replace {gateway}/32 dev eth0\n\
-             route replace 0.0.0.0/0 via {gateway} dev eth0\n"
-        )
+    /// Makes the veth pair and configures both ends. Blocks.
+    fn create(&self, name: &str, pid: i32) -> io::Result<()> {
+        let namespace = File::open(format!("/proc/{pid}/ns/net"))?;
+        let link = Link::add_veth(name, self.endpoint.group, INSIDE_END, &namespace)?;
+        // The thread ends in the instance's namespace, so no other work can happen there by mistake.
+        let inside = || {
+            move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?;
+            self.configure_inside()
+        };
+        thread::scope(|scope| {
+            thread::Builder::new().spawn_scoped(scope, inside)?.join().expect("it does not panic")
+        })?;
+        // The host's routes come last: a connection before the inside is up would wait a second for neighbour discovery.
+        self.configure_outside(link)
     }
 
-    /// The `ip` commands for IPv4 on the host. The host's end needs an address, or hosts with `arp_ignore` would not answer.
-    fn outside(&self, host: &str) -> String {
-        let Endpoint { address, .. } = self.endpoint;
-        let gateway = self.gateway;
-        format!("address replace {gateway}/32 dev {host}\nroute replace {address}/32 dev {host}\n")
+    fn configure_inside(&self) -> io::Result<()> {
+        Link::named("lo")?.set_up()?;
+        let link = Link::named(INSIDE_END)?;
+        link.generate_no_address()?;
+        link.add_address(single(self.address))?;
+        link.set_up()?;
+        replace_route(Ipv6Net::default().into(), NextHop::Gateway(link, IPV6_GATEWAY.addr().into()))?;
+        link.add_address(single(self.endpoint.address))?;
+        replace_route(single(self.gateway), NextHop::Direct(link))?;
+        replace_route(Ipv4Net::default().into(), NextHop::Gateway(link, self.gateway.into()))
     }
+
+    fn configure_outside(&self, link: Link) -> io::Result<()> {
+        link.generate_no_address()?;
+        link.add_address(IPV6_GATEWAY.into())?;
+        link.set_up()?;
+        // The host's end needs an IPv4 address, or hosts with `arp_ignore` would not answer.
+        link.add_address(single(self.gateway))?;
+        replace_route(single(self.endpoint.address), NextHop::Direct(link))?;
+        replace_route(single(self.address), NextHop::Direct(link))?;
+        replace_route(single(self.address), NextHop::Unreachable { metric: UNREACHABLE_METRIC })
+    }
+}
+
+/// The network that has only this address.
+fn single(address: impl Into<IpAddr>) -> IpNet {
+    IpNet::from(address.into())
 }
 
 /// Connects the network namespace of a process. The host's end is created in its interface group, so that the firewall
 /// applies from the start.
-pub async fn connect(
-    tools: &Tools,
-    id: InstanceId,
-    pid: i32,
-    config: InterfaceConfig,
-) -> Result<(), NetworkError> {
+pub async fn connect(id: InstanceId, pid: i32, config: InterfaceConfig) -> Result<(), NetworkError> {
     if !ipv6_is_on() {
         return Err(NetworkError::NoIpv6);
     }
-    let host = host_end(id);
-    let InterfaceConfig { address, endpoint: Endpoint { group, .. }, .. } = config;
-    // Created from the inside, so that two runs of `ip` are enough. The kernel also accepts the id of a thread.
-    let inside = format!(
-        "link add eth0 type veth peer name {host} group {group} netns {}\n\
-         link set lo up\n\
-         link set eth0 addrgenmode none\n\
-         address add {address}/128 dev eth0 nodad\n\
-         link set eth0 up\n\
-         route replace ::/0 via fe80::1 dev eth0\n{}",
-        rustix::thread::gettid().as_raw_nonzero(),
-        config.inside()
-    );
-    // The routes come last: a connection before the inside is up would wait a second for neighbour discovery.
-    let outside = format!(
-        "link set {host} addrgenmode none\n\
-         address add fe80::1/64 dev {host} nodad\n\
-         link set {host} up\n{}\
-         route replace {address}/128 dev {host}\n\
-         route replace unreachable {address}/128 metric {UNREACHABLE_METRIC}\n",
-        config.outside(&host)
-    );
-    tools.ip_in_namespace(pid, &inside).await?;
-    Ok(tools.ip(&outside).await?)
+    let created = blocking(move || config.create(&host_end(id), pid)).await;
+    Ok(created.map_err(|error| ToolError::new("network interface", &error))?)
 }
 
 /// Removes the host's end. The kernel would do that later, but the next run of the instance needs the name and the route.
@@ -125,8 +137,7 @@ pub async fn disconnect(tools: &Tools, id: InstanceId) -> Result<(), ToolError> 
 
 /// Whether an interface with this name exists in the network namespace of this thread.
 pub fn exists(name: &str) -> bool {
-    let socket = rustix::net::socket(AddressFamily::INET6, SocketType::DGRAM, None);
-    socket.is_ok_and(|socket| name_to_index(socket, name).is_ok())
+    Link::named(name).is_ok()
 }
 
 /// Moves the host's ends of all connected instances to their interface groups.

@@ -12,6 +12,7 @@
 //! another program deletes it (`nft flush ruleset`, a restart of the nftables service), it is loaded again immediately. The
 //! reasons are in docs/decisions/0035-firewall.md and docs/decisions/0050-network-of-instances.md.
 
+mod batches;
 pub mod conntrack_shares;
 pub(crate) mod cross_host_rules;
 mod elements;
@@ -23,13 +24,14 @@ pub(crate) mod service_balancing;
 use crate::{
     config::NetworkConfig,
     firewall::{
-        cross_host_rules::RemoteAccess, elements::Elements, forwarding::Family, refusals::Refusals,
-        service_balancing::Services,
+        batches::Batches, cross_host_rules::RemoteAccess, elements::Elements, forwarding::Family,
+        refusals::Refusals, service_balancing::Services,
     },
     ipam::{AddressPool, GROUPS, OVERLAY},
     veth,
 };
 use holdfast_agent_host::{
+    blocking::blocking,
     command::{self, ToolError},
     paths::AgentPaths,
     preflight::{self, Tools},
@@ -103,6 +105,7 @@ pub struct Firewall {
     services: Vec<SocketAddr>,
     /// Locked while rules are loaded.
     update: tokio::sync::Mutex<()>,
+    batches: Batches,
     /// The rules in force, or why there are none.
     loaded: Mutex<Result<Arc<Loaded>, ToolError>>,
     /// As of the last listing of the table.
@@ -131,6 +134,7 @@ impl Firewall {
             edges: config.edges.clone(),
             services: config.services.clone(),
             update: tokio::sync::Mutex::default(),
+            batches: Batches::default(),
             loaded: Mutex::new(Err(none)),
             refusals: Mutex::default(),
             is_error_logged: AtomicBool::new(false),
@@ -140,6 +144,11 @@ impl Firewall {
     /// Whether the rules were in force at the last check, or the error.
     pub fn in_force(&self) -> Result<(), ToolError> {
         self.last().map(drop)
+    }
+
+    /// Whether any instance had a connection refused, as of the last check.
+    pub(crate) fn has_refusals(&self) -> bool {
+        !self.refusals.lock().is_empty()
     }
 
     /// Notes on the refused connections of the instance with this interface.
@@ -157,11 +166,18 @@ impl Firewall {
     }
 
     /// Loads the rules if they have changed. `access` is read under the lock, so that older rules never replace newer ones.
+    /// Callers that wait together are served by the `access` of one of them.
     pub async fn apply(&self, access: impl FnOnce() -> Access) -> Result<(), ToolError> {
-        let _update = self.update.lock().await;
-        let rules = self.rules(access());
-        let before = self.last()?;
-        self.note(self.replace(&before, &rules).await);
+        let update = async {
+            let _update = self.update.lock().await;
+            let rules = self.rules(access());
+            if let Ok(before) = self.last()
+                && before.rules != rules
+            {
+                self.note(self.replace(&before, &rules).await);
+            }
+        };
+        self.batches.run(update).await;
         self.in_force()
     }
 
@@ -283,12 +299,9 @@ impl Firewall {
 
     /// Whether [`Self::list`] would find no refusals, which takes that 170 ms with 500 instances.
     async fn has_refused_nothing(&self) -> bool {
-        // One at a time: given several, `nft` 1.0.6 finds only the last.
-        for set in refusals::BY_INTERFACE {
-            let listing = command::run(&self.tools.nft, &["list", "set", "inet", &self.table, set], "").await;
-            if !listing.is_ok_and(|text| !text.contains("elements")) {
-                return false;
-            }
+        let table = self.table.clone();
+        if !blocking(move || refusals::are_none_recorded(&table)).await {
+            return false;
         }
         *self.refusals.lock() = Refusals::default();
         true
@@ -504,6 +517,25 @@ impl AddressMonitor {
     /// Waits for the next change.
     pub async fn changed(&self) {
         wait_for(&self.0, |_| true).await;
+    }
+}
+
+/// Notices whether the IPv4 routes of the host may have changed since it was made.
+#[derive(Debug)]
+pub(crate) struct RouteMonitor(AsyncFd<OwnedFd>);
+
+/// From `rtnetlink.h`: changed interfaces, IPv4 addresses and IPv4 routes. The kernel does not announce the routes that
+/// it deletes with an interface or an address.
+const ROUTE_GROUPS: [u32; 3] = [1, 5, 7];
+
+impl RouteMonitor {
+    pub(crate) fn listen() -> io::Result<Self> {
+        subscribe(None, &ROUTE_GROUPS).map(Self)
+    }
+
+    /// Returns the monitor if nothing has changed.
+    pub(crate) fn if_unchanged(self) -> Option<Self> {
+        (recv(&self.0, &mut [0u8; 1], RecvFlags::empty()) == Err(rustix::io::Errno::AGAIN)).then_some(self)
     }
 }
 

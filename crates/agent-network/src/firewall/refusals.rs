@@ -1,7 +1,9 @@
 //! What the firewall has refused. The kernel collects it in sets, and the agent turns those into notes on instances.
 
 use crate::dns::{Entry, Table};
+use holdfast_guest::shared::netlink::{attribute, find, request};
 use holdfast_types::{InstanceNote, NoteKind};
+use rustix::net::netlink::NETFILTER;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
@@ -10,7 +12,25 @@ use std::{
 /// Destinations in one note.
 const NAMED_MAX: usize = 4;
 /// The sets with the interfaces that had a refusal in the last hour. If they are empty, so are the others.
-pub(crate) const BY_INTERFACE: [&str; 2] = ["limited", "recorded"];
+const BY_INTERFACE: [&str; 2] = ["limited", "recorded"];
+/// From the kernel's `nf_tables.h`: the request for the elements of a set, its attributes, and the path to an element.
+const GET_ELEMENTS: u16 = 10 << 8 | 13;
+const TABLE: u16 = 1;
+const SET: u16 = 2;
+const FIRST_ELEMENT: [u16; 2] = [3, 1];
+
+/// Whether the kernel confirms that this table has recorded no refusal. This starts no program. Blocks.
+pub(crate) fn are_none_recorded(table: &str) -> bool {
+    let name = |kind, text: &str| attribute(kind, format!("{text}\0").as_bytes());
+    BY_INTERFACE.into_iter().all(|set| {
+        let query = [vec![libc::NFPROTO_INET as u8, 0, 0, 0], name(TABLE, table), name(SET, set)].concat();
+        let mut is_empty = true;
+        let listed = request(Some(NETFILTER), GET_ELEMENTS, libc::NLM_F_DUMP, &query, |answer| {
+            is_empty &= answer.get(4..).is_some_and(|attributes| find(attributes, &FIRST_ELEMENT).is_none());
+        });
+        listed.is_ok() && is_empty
+    })
+}
 
 /// The sets, and the rules of the chains `record_closed` and `record_denied`. An instance adds only a few destinations a
 /// minute, so one that scans does not hide the others.
@@ -49,6 +69,10 @@ pub(crate) struct Refusals {
 }
 
 impl Refusals {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.closed.is_empty() && self.denied.is_empty() && self.limited.is_empty()
+    }
+
     /// Splits the output of `nft --stateless list table` into the part that neither traffic nor plans change, and the refusals.
     pub(crate) fn split(listing: &str) -> (String, Self) {
         let mut fixed = String::new();
