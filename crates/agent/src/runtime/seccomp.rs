@@ -50,8 +50,10 @@ const NEW_NAMESPACES: u64 = 0x7E02_0000;
 /// `AF_VSOCK` is not restricted by network namespaces.
 const AF_VSOCK: u64 = 40;
 
+/// The x32 ABI is left out, so its calls are fatal. Debian turns it off anyway, and `runc` would compile the whole list for it
+/// at every start.
 #[cfg(target_arch = "x86_64")]
-const ARCHITECTURES: &[&str] = &["SCMP_ARCH_X86_64", "SCMP_ARCH_X86", "SCMP_ARCH_X32"];
+const ARCHITECTURES: &[&str] = &["SCMP_ARCH_X86_64", "SCMP_ARCH_X86"];
 #[cfg(target_arch = "aarch64")]
 const ARCHITECTURES: &[&str] = &["SCMP_ARCH_AARCH64", "SCMP_ARCH_ARM"];
 
