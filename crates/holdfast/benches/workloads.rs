@@ -105,7 +105,24 @@ fn density(program: &Path, dir: &Path, image: &str, instances: usize) -> [f64; 2
     std::thread::sleep(REST);
     let cores = (holdfast_cpu_seconds() - before) / REST.as_secs_f64();
     platform.stop().expect("it stops");
-    [deployed.as_secs_f64(), cores].map(|figure| median(vec![figure]))
+    [deployed.as_secs_f64(), cores]
+}
+
+/// The figures of [`density`], and their ratios to those of an older build.
+fn density_row(program: &Path, before: Option<&Path>, dir: &Path, image: &str, instances: usize) -> Value {
+    let measure =
+        |program, name| density(program, &dir.join(format!("{name}-{instances}")), image, instances);
+    let named = |figures: [f64; 2]| {
+        let [seconds, cores] = figures.map(|figure| (figure * 10_000.0).round() / 10_000.0);
+        json!({ "seconds to deploy": seconds, "cores at rest": cores })
+    };
+    let own = measure(program, "now");
+    let mut row = named(own);
+    if let Some(before) = before.map(|program| measure(program, "before")) {
+        row["before"] = named(before);
+        row["ratio"] = named([0, 1].map(|nth| own[nth] / before[nth]));
+    }
+    row
 }
 
 /// The IPv4 address of the instance.
@@ -211,7 +228,7 @@ fn start_ms(platform: &Platform, app: &str, image: &str) -> f64 {
     platform.run_with_input(&["apply", "-f", "-", "--yes"], &text);
     let instances = fs::read_dir(platform.data(Role::Agent).join("instances")).expect("a directory");
     let took = instances.flatten().find_map(|dir| {
-        let ran = fs::metadata(dir.path().join("root").join(app)).ok()?.modified().ok()?;
+        let ran = fs::metadata(dir.path().join("disk/scratch").join(app)).ok()?.modified().ok()?;
         ran.duration_since(dir.metadata().ok()?.created().ok()?).ok()
     });
     took.expect("its program has run").as_secs_f64() * 1000.0
@@ -277,15 +294,10 @@ fn main() {
     programs.build(&dir.join("image"), "1").expect("an image");
     let image = format!("oci:{}/image:1", dir.display());
     let before = std::env::var_os("HOLDFAST_BEFORE").map(PathBuf::from);
-    let runs = [
-        ("100 instances", Some(&program), 100),
-        ("100 instances before", before.as_ref(), 100),
-        ("500 instances", Some(&program), 500),
-    ];
-    for (nth, (name, program, instances)) in runs.into_iter().enumerate() {
-        if let Some(program) = program.filter(|_| is_selected(name)) {
-            let [seconds, cores] = density(program, &dir.join(nth.to_string()), &image, instances);
-            report.insert(name.into(), json!({ "seconds to deploy": seconds, "cores at rest": cores }));
+    for instances in [100, 500] {
+        let name = format!("{instances} instances");
+        if is_selected(&name) {
+            report.insert(name, density_row(&program, before.as_deref(), dir, &image, instances));
         }
     }
     if is_selected("container start") {
