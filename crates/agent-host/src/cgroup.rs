@@ -109,7 +109,7 @@ impl Cgroups {
     fn read(&self, id: InstanceId, controller: &str, file: &str) -> String {
         let root = if self.is_unified { self.root_of("memory") } else { self.root_of(controller) };
         let path = root.map(|root| root.join(&self.parent).join(id.to_string()).join(file));
-        path.and_then(|path| std::fs::read_to_string(path).ok()).unwrap_or_default()
+        path.map(crate::kernel_file::read).unwrap_or_default()
     }
 
     /// Processes of this instance that the kernel killed at the memory limit in this run. 0 once the group is removed.

@@ -6,7 +6,7 @@
 
 use crate::cgroup;
 use rustix::fs::{Mode, OFlags};
-use std::{ffi::OsStr, fs::File, io, io::Write as _, path::PathBuf};
+use std::{ffi::OsStr, fs::File, io, io::Write as _, path::PathBuf, sync::OnceLock};
 use tokio::process::Command;
 
 /// The control group of these processes, at the top of each hierarchy. It has no limits. All agents of a machine share it.
@@ -34,16 +34,26 @@ pub fn command(program: impl AsRef<OsStr>) -> Command {
     command
 }
 
+/// The hierarchies are looked up until they are found once, because the table of mounts grows with every instance.
+fn roots() -> &'static [PathBuf] {
+    static ROOTS: OnceLock<Vec<PathBuf>> = OnceLock::new();
+    if let Some(known) = ROOTS.get() {
+        return known;
+    }
+    let found = cgroup::roots();
+    if found.is_empty() { &[] } else { ROOTS.get_or_init(|| found) }
+}
+
 /// The lists of processes of [`GROUP`], one for each hierarchy, open for writing.
 fn groups() -> Vec<File> {
-    let open = |root: PathBuf| {
+    let open = |root: &PathBuf| {
         let dir = root.join(GROUP);
         match std::fs::create_dir(&dir) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
             _ => File::options().write(true).open(dir.join("cgroup.procs")),
         }
     };
-    let opened = cgroup::roots().into_iter().map(open).collect::<Vec<_>>();
+    let opened = roots().iter().map(open).collect::<Vec<_>>();
     if let Some(Err(error)) = opened.iter().find(|opened| opened.is_err()) {
         tracing::warn!(%error, "cannot leave the control group of the service: stop it with KillMode=process");
     }

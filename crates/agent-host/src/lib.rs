@@ -12,6 +12,7 @@ pub mod disk_pressure;
 pub mod disk_reserve;
 pub mod helper;
 pub mod id_ranges;
+pub mod kernel_file;
 pub mod paths;
 pub mod pidfd;
 pub mod preflight;

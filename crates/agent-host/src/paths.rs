@@ -120,7 +120,7 @@ pub struct InstancePaths {
     pub bundle: PathBuf,
     /// The exit status, written by `conmon`.
     pub exit: PathBuf,
-    /// Mount point of the root file system.
+    /// Mount point of the root file system. With a user namespace it is mounted only until the container exists.
     pub root: PathBuf,
     /// Mount point of the tmpfs with its secrets and files; see `crates/agent/src/runtime/files.rs`.
     pub secrets: PathBuf,

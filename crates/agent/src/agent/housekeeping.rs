@@ -6,7 +6,7 @@ use holdfast_agent_host::{
 };
 use holdfast_agent_images::Evict;
 use holdfast_agent_network::firewall::{AddressMonitor, RulesetMonitor};
-use holdfast_rt::{Clock, SystemClock};
+use holdfast_rt::{Clock, SystemClock, next_tick};
 use holdfast_types::{Digest, DurationMs, InstanceId, limits};
 use std::{
     collections::BTreeSet,
@@ -98,7 +98,7 @@ impl AgentState {
             if let Err(error) = tokio::task::spawn_blocking(move || runtime.balance()).await {
                 tracing::error!(%error, "moving the limits of instances failed");
             }
-            sleep(Duration::from(BALANCE_INTERVAL)).await;
+            next_tick(Duration::from(BALANCE_INTERVAL)).await;
         }
     }
 
@@ -108,7 +108,7 @@ impl AgentState {
         loop {
             let host = meter.measure();
             *self.host_usage.lock() = host;
-            sleep(USAGE_INTERVAL.into()).await;
+            next_tick(USAGE_INTERVAL.into()).await;
             let own = Arc::clone(&self);
             let measure = move || {
                 let plan = own.plan.borrow().clone();
@@ -117,7 +117,8 @@ impl AgentState {
                     let Some(status) = status else { continue };
                     // Locked meanwhile, so that the figures of one run never reach the status of the next.
                     let mut status = status.lock();
-                    if status.is_running {
+                    let cpu_time = || own.shared.runtime.cpu_time(*id);
+                    if status.is_running && !status.is_usage_current(cpu_time, Instant::now()) {
                         let usage = own.shared.runtime.usage(*id);
                         let kills = status.update_oom_kills(usage.oom_kills);
                         own.shared.counts.worker_oom_kills.fetch_add(kills, Relaxed);
@@ -208,7 +209,7 @@ impl AgentState {
             }
             tokio::select! {
                 () = self.shared.image_too_large.notified() => self.evict_images(Evict::Everything).await,
-                () = sleep(Duration::from(limits::LEASE_RENEW)) => {}
+                () = next_tick(Duration::from(limits::LEASE_RENEW)) => {}
             }
         }
     }

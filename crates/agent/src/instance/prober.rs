@@ -44,6 +44,8 @@ const PROBE_LISTEN_MIN_INTERVAL: DurationMs = DurationMs::from_ms(5);
 const SECOND_SOCKET_WAIT: DurationMs = DurationMs::from_ms(50);
 /// Translated ports are checked for IPv6 sockets after [`SECOND_SOCKET_WAIT`], and ever more rarely up to this interval.
 const TRANSLATION_CHECK_INTERVAL_MAX: DurationMs = DurationMs::from_secs(30);
+/// Healthy instances are probed at the ticks of this period.
+const PROBE_TICK: DurationMs = DurationMs::from_ms(500);
 
 /// The ports of an instance that are translated to IPv4.
 struct Translated {
@@ -64,7 +66,7 @@ impl Translated {
     /// When to look for IPv6 sockets next; never while no port is translated.
     fn next_check(&self) -> Option<Instant> {
         let age = self.checked.duration_since(self.since);
-        let pause = (age / 4).clamp(SECOND_SOCKET_WAIT.into(), TRANSLATION_CHECK_INTERVAL_MAX.into());
+        let pause = age.clamp(SECOND_SOCKET_WAIT.into(), TRANSLATION_CHECK_INTERVAL_MAX.into());
         self.ports.as_ref().is_some_and(|ports| !ports.is_empty()).then_some(self.checked + pause)
     }
 }
@@ -241,7 +243,10 @@ impl<'a> Prober<'a> {
         let mut answered = None;
         loop {
             if has_all_ports {
-                while let Some(due) = translated.next_check().filter(|due| *due < next) {
+                next = self.on_tick(next);
+                while let Some(due) =
+                    translated.next_check().map(|due| self.on_tick(due)).filter(|due| *due < next)
+                {
                     sleep_until(due).await;
                     self.check_translations(&mut translated).await;
                 }
@@ -293,6 +298,17 @@ impl<'a> Prober<'a> {
                 return;
             }
         }
+    }
+
+    /// Moves a regular probe forward to a tick, so that one wake of the agent serves many instances. Later probes then
+    /// keep their interval. Commands are not moved, because they cost too much to run many at once.
+    fn on_tick(&self, due: Instant) -> Instant {
+        let fits = |health: &Health| {
+            health.kind != HealthKind::Exec && health.interval.as_ms().is_multiple_of(PROBE_TICK.as_ms())
+        };
+        let tick = holdfast_rt::tick_before(due, PROBE_TICK.into());
+        let is_far = tick > Instant::now() + PROBE_TICK.into();
+        if is_far && self.spec.health.as_ref().is_none_or(fits) { tick } else { due }
     }
 
     /// A port by its name. One that only the image exposes is named by its number.
@@ -351,8 +367,12 @@ impl<'a> Prober<'a> {
     /// look would decide which address the app sees its clients come from. Connections that are open go on.
     async fn check_translations(&self, translated: &mut Translated) {
         translated.checked = Instant::now();
-        let (Ok(tcp), Ok(udp)) = (self.tcp_ports(), self.ports(Transport::Udp)) else { return };
+        let Ok(tcp) = self.tcp_ports() else { return };
         let ports = translated.ports.iter().flatten().copied();
+        if tcp.by_ipv4_only(ports.clone()).into_iter().eq(ports.clone()) {
+            return;
+        }
+        let Ok(udp) = self.ports(Transport::Udp) else { return };
         let wanted: BTreeSet<u16> = ports.filter(|port| !tcp.has_gained_ipv6(&udp, *port)).collect();
         if let Err(why) = self.set_translated(translated, wanted).await {
             tracing::warn!(instance = %self.id, "{why}");

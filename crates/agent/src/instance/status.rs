@@ -14,6 +14,11 @@ use std::{
 const UNCLEAN_STOPS_MAX: usize = 1024;
 /// How long a process that was killed for memory makes its environment degraded.
 const OOM_KILL_RECENT: Duration = Duration::from_secs(3600);
+/// An instance that has used less processor time than this since its last measurement is idle. It cannot have touched
+/// more than a few megabytes in that time.
+const IDLE_CPU_TIME: Duration = Duration::from_millis(5);
+/// The measurement of an idle instance is repeated when it is older than this.
+const IDLE_USAGE_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// The status of one instance, shared by its supervisor and the lease.
 #[derive(Debug, Default)]
@@ -52,6 +57,17 @@ impl InstanceStatus {
             scratch_bytes: usage.scratch.bytes(),
         };
         self.usage = Some((usage, now));
+    }
+
+    /// Whether the last measurement still describes the instance, because it was idle then and has been since.
+    pub(crate) fn is_usage_current(&self, cpu_time: impl FnOnce() -> Duration, now: Instant) -> bool {
+        self.usage.is_some_and(|(last, at)| {
+            // The time is zero on a host that does not count it.
+            last.cpu_ms > 0
+                && last.cpu_millicores <= 1
+                && now - at < IDLE_USAGE_AGE_MAX
+                && cpu_time() < Duration::from_millis(last.cpu_ms) + IDLE_CPU_TIME
+        })
     }
 
     /// Updates the number of out-of-memory kills. Returns how many are new.
@@ -146,5 +162,24 @@ mod tests {
         assert_eq!(stops.of(&spec).as_deref(), Some("was slow"));
         stops.note(&spec, None);
         assert_eq!(stops.of(&spec), None);
+    }
+
+    #[test]
+    fn only_idle_instances_are_measured_less_often() {
+        let measurements = |cpu_per_round: Duration| {
+            let mut status = InstanceStatus::default();
+            let began = Instant::now();
+            let mut count = 0;
+            for round in 1..=30 {
+                let now = began + Duration::from_secs(4) * round;
+                let cpu_time = cpu_per_round * round;
+                if !status.is_usage_current(|| cpu_time, now) {
+                    status.update_usage(Usage { cpu_time, ..Usage::default() }, ByteSize::from_mib(32), now);
+                    count += 1;
+                }
+            }
+            count
+        };
+        assert_eq!([Duration::from_millis(1), IDLE_CPU_TIME].map(measurements), [10, 30]);
     }
 }

@@ -132,3 +132,12 @@ fn fill(path: &Path) -> u64 {
     }
     file.metadata().expect("known").len()
 }
+
+#[tokio::test]
+async fn running_container_leaves_one_mount_on_the_host() {
+    let mut host = Host::new();
+    let app = web();
+    host.start_instances(&[&app]).await;
+    let mounts = fs::read_to_string("/proc/thread-self/mountinfo").expect("readable");
+    assert_eq!(mounts.lines().filter(|line| line.contains(&app.id.to_string())).count(), 1, "{mounts}");
+}

@@ -51,7 +51,7 @@ async fn readiness_comes_from_listening_or_from_the_probe() {
     assert_eq!(host.control.count(ids[0], |change| *change == Change::Ready), 0);
 
     for id in [ids[0], ids[3]] {
-        std::fs::write(host.paths().instance(id).root.join("go"), "").expect("its root is mounted");
+        std::fs::write(format!("/proc/{}/root/go", host.pid(id)), "").expect("its root is mounted");
         host.control.wait_ready(id).await;
     }
     // An instance that stops listening is not ready, but it is not restarted.

@@ -126,7 +126,7 @@ async fn references_reach_program_and_check_but_no_disk() {
     // The next agent runs the check, and after a power cut the program, without a server.
     host.kill_agent().await;
     host.start_agent().await;
-    std::fs::write(own.root.join("tmp/go"), "").expect("its root is mounted");
+    std::fs::write(format!("/proc/{}/root/tmp/go", host.pid(id)), "").expect("its root is mounted");
     host.control.wait_ready(id).await;
     for (dir, text) in [(host.dir.path(), "correct horse"), (&*host.paths().runtime, "correct")] {
         assert_eq!(files_containing(dir, text), Vec::<PathBuf>::new());

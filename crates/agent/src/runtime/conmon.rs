@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!  agent ──starts──▶ conmon ──runs──▶ runc create ──▶ init (waits)      sends the process id over a pipe
-//!  agent ─────────────────────────── runc start  ──▶ init executes the program of the instance
+//!  agent ─────────────────── reads runc's pipe ────▶ init executes the program of the instance
 //!                    conmon ◀── output, exit status
 //! ```
 

@@ -28,6 +28,7 @@ use holdfast_agent_host::{
     cgroup::{self, Cgroups},
     cleanup::{remove_tree, remove_trees, unmount, unmount_all_in},
     command::{self, AGENT_COMMAND_TIMEOUT, ToolError},
+    kernel_file,
     paths::{AgentPaths, InstancePaths},
     pidfd::Process,
     preflight::{PreflightError, Tools},
@@ -53,7 +54,11 @@ use std::{
     },
     time::{Duration, Instant},
 };
-use tokio::{net::TcpStream, sync::OnceCell};
+use tokio::{
+    io::AsyncReadExt as _,
+    net::{TcpStream, unix::pipe},
+    sync::OnceCell,
+};
 
 /// The size at which the monitor rotates a log file without being told by an agent.
 const LOG_FORCE_ROTATE_BYTES: ByteSize = ByteSize::from_mib(256);
@@ -61,6 +66,8 @@ const LOG_FORCE_ROTATE_BYTES: ByteSize = ByteSize::from_mib(256);
 const ONE_OFF_LOG_BYTES: ByteSize = ByteSize::from_mib(4);
 /// The name of the control group of one-off commands, and of the directory with their state of `runc`.
 const ONE_OFFS: &str = "one-offs";
+/// The pipe in the state of `runc` at which the first process of a created container waits.
+const START_FIFO: &str = "exec.fifo";
 /// How long the container of an attached run waits for its client.
 const ATTACH_TIMEOUT: DurationMs = DurationMs::from_secs(30);
 
@@ -96,6 +103,8 @@ pub(super) struct Container {
     is_abandoned: AtomicBool,
     /// The container was told to stop.
     pub(super) is_stopped: AtomicBool,
+    /// Whether it holds a microVM. Set when that is first asked.
+    pub(super) has_guest: OnceLock<bool>,
     exit_code: OnceCell<Option<ExitCode>>,
 }
 
@@ -239,6 +248,7 @@ impl Containers {
             awaits_client,
             is_abandoned,
             is_stopped,
+            has_guest: OnceLock::new(),
             exit_code,
         });
         self.containers.lock().insert(id, Arc::clone(&container));
@@ -251,10 +261,32 @@ impl Containers {
 
     /// Fails until a container is started. Before that, its first process is `runc`, which is privileged.
     fn check_started(&self, id: InstanceId) -> io::Result<()> {
-        if self.paths.runtime.join(id.to_string()).join("exec.fifo").try_exists()? {
+        if self.paths.runtime.join(id.to_string()).join(START_FIFO).try_exists()? {
             return Err(io::Error::other("the instance is starting; try again"));
         }
         Ok(())
+    }
+
+    /// Lets a created container run its program. `runc start` does the same: it reads the pipe to its end, and deletes
+    /// it. But it first reads the host's table of mounts, which grows with every instance.
+    async fn run_program(&self, container: &Container) -> io::Result<()> {
+        let name = container.id.to_string();
+        let path = self.paths.runtime.join(&name).join(START_FIFO);
+        let Ok(mut fifo) = pipe::OpenOptions::new().open_receiver(&path) else {
+            return self.runc(&["start", &name]).await.map(drop).map_err(io::Error::other);
+        };
+        let mut greeting = Vec::new();
+        tokio::select! {
+            read = tokio::time::timeout(AGENT_COMMAND_TIMEOUT.into(), fifo.read_to_end(&mut greeting)) => {
+                read??;
+            }
+            () = container.process.ended() => {}
+        }
+        // A short program may have ended before the pipe was read.
+        if greeting.is_empty() && rustix::io::ioctl_fionread(&fifo)? == 0 {
+            return Err(io::Error::other("the container ended before its program started"));
+        }
+        std::fs::remove_file(path)
     }
 
     /// The file with the process id of its first process, or of a command with this name.
@@ -312,7 +344,10 @@ impl Containers {
         if namespace.is_some() {
             user_namespaces::give_streams(pid, ids.uid)
                 .map_err(|error| StartError::io("its output", &error))?;
-            unmount(&self.paths.exposed_root(id)).map_err(|error| StartError::io("its root", &error))?;
+            // The container has its own mount of its root. Each mount on the host slows down all later starts.
+            for root in [self.paths.exposed_root(id), self.paths.instance(id).root] {
+                unmount(&root).map_err(|error| StartError::io("its root", &error))?;
+            }
         }
         // The container has its own mounts of the files now, but `runc exec` needs `config.json`, and a shim has its status there.
         if !keeps_files {
@@ -402,8 +437,8 @@ impl Runtime for Containers {
             return Ok(());
         }
         let survivors = spec.microvm.is_none().then(|| self.watch_survivors(id, container.process.pid()));
-        let started = self.runc(&["start", &id.to_string()]).await;
-        started.map_err(|error| StartError::new(Reason::RuntimeFailed, &error.output))?;
+        let started = self.run_program(&container).await;
+        started.map_err(|error| StartError::new(Reason::RuntimeFailed, &error))?;
         container.started.get_or_init(|| (Instant::now(), survivors.unwrap_or_default()));
         Ok(())
     }
@@ -523,7 +558,7 @@ impl Runtime for Containers {
         }
         let attachment = Attachment::new(Arc::clone(&container), &container.paths.bundle, size);
         let attachment = attachment.inspect_err(|_| container.abandon())?;
-        self.runc(&["start", &id.to_string()]).await.map_err(io::Error::other)?;
+        self.run_program(&container).await?;
         Ok(Box::new(attachment))
     }
 
@@ -564,6 +599,10 @@ impl Runtime for Containers {
         }
     }
 
+    fn cpu_time(&self, id: InstanceId) -> Duration {
+        self.cgroups.cpu_time(id)
+    }
+
     fn has_processes(&self, id: InstanceId) -> bool {
         !self.cgroups.processes(id).is_empty()
     }
@@ -590,7 +629,7 @@ impl Runtime for Containers {
     }
 
     fn limit_notes(&self, id: InstanceId) -> Vec<InstanceNote> {
-        self.shares.notes(&self.paths.instance(id))
+        self.get(id).map(|container| self.shares.notes(&container.paths)).unwrap_or_default()
     }
 
     fn lost_at_restart(&self, id: InstanceId) -> Option<String> {
@@ -613,7 +652,7 @@ fn read_pid(file: &Path) -> Option<i32> {
 
 /// What the network namespace of a process has received and sent, without loopback and the interfaces of a guest.
 fn traffic(pid: i32) -> (ByteSize, ByteSize) {
-    let table = std::fs::read_to_string(format!("/proc/{pid}/net/dev")).unwrap_or_default();
+    let table = kernel_file::read(format!("/proc/{pid}/net/dev"));
     let column = |index: usize| {
         let rows = table
             .lines()

@@ -5,6 +5,7 @@
 use holdfast_agent_host::{
     cgroup::Cgroups,
     disk_pressure::{self, Space},
+    kernel_file,
     paths::InstancePaths,
     tenant::Tenant,
 };
@@ -15,6 +16,7 @@ use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
     fs, io,
+    ops::Range,
     path::{Path, PathBuf},
     sync::atomic::{AtomicBool, Ordering::Relaxed},
     time::{Duration, Instant},
@@ -28,6 +30,8 @@ const SCRATCH_FULL_BYTES: u64 = 4 << 20;
 const PIDS_MIN: u64 = 32;
 /// Limits are moved at least this often, also if the usage looks the same.
 const BALANCE_INTERVAL_MAX: Duration = Duration::from_secs(10);
+/// The room that a container gets is rounded down to so many binary digits, which takes less than a sixteenth of it.
+const ROOM_DIGITS: u32 = 5;
 
 /// The containers of a host and their limits.
 #[derive(Debug)]
@@ -40,8 +44,19 @@ pub(crate) struct Shares {
     has_had_scratch: AtomicBool,
     /// By the directory of the container.
     holders: Mutex<BTreeMap<PathBuf, Holder>>,
-    /// The usage for which the limits were moved last, and when.
-    balanced: Mutex<Option<(Vec<u64>, Instant)>>,
+    /// The usage for which the limits were moved last. Locked before `holders`.
+    balanced: Mutex<Balanced>,
+}
+
+/// What the limits were made for. With the default, all of them are moved.
+#[derive(Debug, Default)]
+struct Balanced {
+    /// When all limits were last moved.
+    at: Option<Instant>,
+    /// What each scratch file system holds, and the free space of the disk.
+    scratch: Vec<u64>,
+    /// The numbers of all containers' processes for which their limits stay.
+    pids: Range<u64>,
 }
 
 #[derive(Debug)]
@@ -51,6 +66,8 @@ struct Holder {
     name: String,
     /// `None` if the host cannot make one.
     scratch: Option<Scratch>,
+    /// The limit of scratch space that was set last.
+    scratch_limit: Option<ScratchLimit>,
     pids_group: Option<PathBuf>,
     declared_pids: u64,
     /// The container's limit of process ids, as last decided.
@@ -61,6 +78,13 @@ struct Holder {
     pids_note: Option<String>,
     /// The container was logged as being at a limit; once per run.
     is_named: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct ScratchLimit {
+    wanted: u64,
+    /// What the file system has made of it.
+    effective: u64,
 }
 
 impl Shares {
@@ -101,7 +125,9 @@ impl Shares {
         };
         self.has_had_scratch.fetch_or(scratch.is_some(), Relaxed);
         self.holders.lock().insert(paths.dir.clone(), Holder::new(id, spec, scratch, cgroups));
-        self.move_limits();
+        let mut balanced = self.balanced.lock();
+        *balanced = Balanced::default();
+        self.move_limits(&mut balanced);
         let pids = self.holders.lock().get(&paths.dir).and_then(|holder| u32::try_from(holder.pids).ok());
         Ok(InstanceSpec { pids_limit: pids, ..spec.clone() })
     }
@@ -153,27 +179,33 @@ impl Shares {
 
     /// Moves the limits if the usage has changed. On an idle host this is one system call for each container. Blocks.
     pub(crate) fn balance(&self) {
-        let scratch = |holder: &Holder| holder.scratch.as_ref().and_then(|scratch| scratch.used().ok());
-        let mut usage: Vec<u64> = self.holders.lock().values().filter_map(scratch).collect();
-        // Logs and other programs change the free space a little all the time.
-        usage.extend(disk_pressure::space(&self.dir).map(|space| space.free >> 24));
-        usage.extend(self.pids_group.as_ref().and_then(|group| number(&group.join("pids.current"))));
         let mut balanced = self.balanced.lock();
-        if balanced.as_ref().is_none_or(|(last, at)| *last != usage || at.elapsed() > BALANCE_INTERVAL_MAX) {
-            *balanced = Some((usage, Instant::now()));
-            self.move_limits();
+        if balanced.at.is_some_and(|at| at.elapsed() > BALANCE_INTERVAL_MAX) {
+            *balanced = Balanced::default();
         }
+        self.move_limits(&mut balanced);
     }
 
-    /// Measures all containers and moves their limits.
-    fn move_limits(&self) {
+    /// Measures the containers, and moves the kinds of limits that were made for another usage.
+    fn move_limits(&self, balanced: &mut Balanced) {
         let mut holders = self.holders.lock();
         if holders.is_empty() {
             return;
         }
-        self.balance_scratch(&mut holders);
+        balanced.at.get_or_insert_with(Instant::now);
+        let used = |holder: &Holder| holder.scratch.as_ref().and_then(|scratch| scratch.used().ok());
+        let mut scratch: Vec<u64> = holders.values().filter_map(used).collect();
+        // Logs and other programs change the free space a little all the time.
+        scratch.extend(disk_pressure::space(&self.dir).map(|space| space.free >> 24));
+        if balanced.scratch != scratch {
+            balanced.scratch = scratch;
+            self.balance_scratch(&mut holders);
+        }
         if let Some(group) = &self.pids_group {
-            balance_pids(group, &mut holders);
+            let all = number(&group.join("pids.current")).unwrap_or(0);
+            if !balanced.pids.contains(&all) {
+                balanced.pids = tolerated(all, balance_pids(group, &mut holders));
+            }
         }
         for holder in holders.values_mut().filter(|holder| !holder.is_named) {
             if let Some(note) = holder.scratch_note.as_ref().or(holder.pids_note.as_ref()) {
@@ -198,7 +230,7 @@ impl Shares {
         let Some(Space { free, .. }) = disk_pressure::space(&self.dir) else { return };
         let limits = scratch_limits(free.saturating_add(written), &usage);
         for ((holder, (_, used)), limit) in measured.into_iter().zip(usage).zip(limits) {
-            let Some(Ok(limit)) = holder.scratch.as_ref().map(|scratch| scratch.set_limit(limit)) else {
+            let Some(limit) = holder.limit_scratch(rounded(limit, used)) else {
                 continue;
             };
             holder.scratch_note = (limit < used + SCRATCH_FULL_BYTES.min(limit / 4)).then(|| {
@@ -218,6 +250,7 @@ impl Holder {
             tenant: Tenant::of(spec),
             name: format!("{}/{} {id}", spec.app, spec.env),
             scratch,
+            scratch_limit: None,
             pids_group: cgroups.pids_group().map(|all| all.join(id.to_string())),
             declared_pids,
             pids: declared_pids,
@@ -226,6 +259,23 @@ impl Holder {
             is_named: false,
         }
     }
+
+    /// Sets the limit of scratch space if it has changed. Returns the limit that holds.
+    fn limit_scratch(&mut self, wanted: u64) -> Option<u64> {
+        if self.scratch_limit.is_none_or(|last| last.wanted != wanted) {
+            let set = self.scratch.as_ref()?.set_limit(wanted);
+            self.scratch_limit = set.ok().map(|effective| ScratchLimit { wanted, effective });
+        }
+        self.scratch_limit.map(|limit| limit.effective)
+    }
+}
+
+/// Lowers a limit a little, so that it stays the same while other containers start or write. Otherwise each of their
+/// changes would rewrite the limits of all.
+fn rounded(limit: u64, used: u64) -> u64 {
+    let room = limit.saturating_sub(used);
+    let dropped_digits = (u64::BITS - room.leading_zeros()).saturating_sub(ROOM_DIGITS);
+    limit - room % (1 << dropped_digits)
 }
 
 /// Whether something was used up, so that another attempt may work.
@@ -235,14 +285,15 @@ fn is_shortage(error: &io::Error) -> bool {
 }
 
 fn number(path: &Path) -> Option<u64> {
-    fs::read_to_string(path).ok()?.trim().parse().ok()
+    kernel_file::read(path).trim().parse().ok()
 }
 
-/// Gives all containers together half of the host's process ids, and each its part of that.
-fn balance_pids(group: &Path, holders: &mut BTreeMap<PathBuf, Holder>) {
+/// Gives all containers together half of the host's process ids, and each its part of that. Returns the least
+/// room that its share leaves any container.
+fn balance_pids(group: &Path, holders: &mut BTreeMap<PathBuf, Holder>) -> u64 {
     let current = |group: &Path| number(&group.join("pids.current")).unwrap_or(0);
     let of_host = ["pid_max", "threads-max"].map(|name| number(&Path::new("/proc/sys/kernel").join(name)));
-    let Some(pool) = of_host.into_iter().flatten().min().map(|all| all / 2) else { return };
+    let Some(pool) = of_host.into_iter().flatten().min().map(|all| all / 2) else { return 0 };
     if number(&group.join("pids.max")) != Some(pool) {
         // Before the first container, the group or its controller may be missing.
         let set =
@@ -256,10 +307,11 @@ fn balance_pids(group: &Path, holders: &mut BTreeMap<PathBuf, Holder>) {
         .map(|holder| (holder.tenant.clone(), holder.pids_group.as_deref().map_or(0, current)))
         .collect();
     let limits = pids_limits(pool.saturating_sub(current(group)), &usage);
+    let least_room = limits.iter().zip(&usage).map(|(limit, (_, used))| limit.saturating_sub(*used)).min();
     let apps = by_app(&usage);
     let all = usage.iter().map(|(_, used)| used).sum::<u64>();
     for ((holder, &(_, used)), limit) in holders.values_mut().zip(&usage).zip(limits) {
-        let limit = limit.min(holder.declared_pids);
+        let limit = if limit < holder.declared_pids { rounded(limit, used) } else { holder.declared_pids };
         if let Some(own) = holder.pids_group.as_ref().filter(|_| limit != holder.pids) {
             // A container that is not created yet gets the limit from its specification.
             let _ = fs::write(own.join("pids.max"), limit.to_string());
@@ -276,6 +328,14 @@ fn balance_pids(group: &Path, holders: &mut BTreeMap<PathBuf, Holder>) {
             }
         });
     }
+    least_room.unwrap_or(0)
+}
+
+/// The numbers of processes around `all` that bring no container near its share. Apps that fork for each request change
+/// the number a little all the time.
+fn tolerated(all: u64, least_room: u64) -> Range<u64> {
+    let margin = least_room / 8;
+    all.saturating_sub(margin)..all + margin + 1
 }
 
 /// For each app: what each of its environments uses, and the number of its containers.
@@ -389,5 +449,27 @@ mod tests {
             let (taken, left) = exhaust(idle(envs), limits);
             assert!(taken >= POOL * 3 / 4 && left >= 256, "{envs:?}: {taken}, {left}");
         }
+    }
+
+    #[test]
+    fn a_start_rewrites_few_scratch_limits_of_others() {
+        let envs: Vec<u32> = (0..200).map(|number| number % 20 * 10).collect();
+        let mut before = Vec::new();
+        let mut writes = 0;
+        for count in 1..=envs.len() {
+            // Each start takes a little of the disk.
+            let exact = scratch_limits((100 << 30) - ((count as u64) << 20), &idle(&envs[..count]));
+            let limits: Vec<u64> = exact.iter().map(|limit| rounded(*limit, 0)).collect();
+            assert!(exact.iter().zip(&limits).all(|(exact, it)| (exact - exact / 16..=*exact).contains(it)));
+            writes += limits.iter().zip(&before).filter(|(new, old)| new != old).count();
+            before = limits;
+        }
+        assert!(writes < 10 * envs.len(), "{writes}");
+    }
+
+    #[test]
+    fn few_forks_move_limits_only_if_a_container_is_short_of_room() {
+        assert!(tolerated(400, 1000).contains(&410) && !tolerated(400, 1000).contains(&600));
+        assert_eq!(tolerated(400, 0), 400..401);
     }
 }

@@ -172,6 +172,9 @@ pub(crate) trait Runtime: Send + Sync {
     /// What the current run of an instance uses. Cheap. What cannot be measured is zero.
     fn usage(&self, id: InstanceId) -> Usage;
 
+    /// Measures only [`Usage::cpu_time`].
+    fn cpu_time(&self, id: InstanceId) -> Duration;
+
     /// Whether an instance has processes, also before it is adopted.
     fn has_processes(&self, id: InstanceId) -> bool;
 

@@ -212,7 +212,7 @@ impl Volumes {
     pub(crate) async fn watch(self: Arc<Self>) {
         let measure = async {
             loop {
-                tokio::time::sleep(VOLUME_CHECK_INTERVAL.into()).await;
+                holdfast_rt::next_tick(VOLUME_CHECK_INTERVAL.into()).await;
                 let own = Arc::clone(&self);
                 blocking(move || own.measure()).await;
             }

@@ -85,6 +85,10 @@ impl MicroVms {
 
     /// The status of a guest; `None` for a container. QEMU can write to its directory, so the file is not trusted.
     fn status(&self, id: InstanceId) -> Option<Status> {
+        let may_have_guest = || self.in_memory(id, machine::SHIM_DIR).try_exists().unwrap_or(true);
+        if self.containers.get(id).is_ok_and(|container| !container.has_guest.get_or_init(may_have_guest)) {
+            return None;
+        }
         let dir = self.in_memory(id, machine::SHIM_DIR);
         let read = || {
             let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
@@ -322,6 +326,10 @@ impl Runtime for MicroVms {
         let Some(Status { sample, .. }) = self.status(id) else { return of_host };
         let [memory, scratch] = [sample.memory, sample.scratch.used].map(ByteSize::from_bytes);
         Usage { memory, scratch, oom_kills: sample.oom_kills, ..of_host }
+    }
+
+    fn cpu_time(&self, id: InstanceId) -> Duration {
+        self.containers.cpu_time(id)
     }
 
     fn has_processes(&self, id: InstanceId) -> bool {
