@@ -70,7 +70,7 @@ fn detects_untruncated_tail() {
 
 #[test]
 fn detects_wrongly_trusted_lease() {
-    noticed(22, Mistake::LeaseTrusted, Some("linearizable"));
+    noticed(54, Mistake::LeaseTrusted, Some("linearizable"));
 }
 
 #[test]
