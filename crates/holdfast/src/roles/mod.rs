@@ -8,6 +8,7 @@ mod agent;
 pub mod config_file;
 pub mod database;
 mod edge;
+mod host_memory;
 pub mod identity;
 mod join;
 mod log_backup_options;

@@ -13,6 +13,7 @@
 
 use super::{
     agent::require_root,
+    host_memory::MemoryArgs,
     identity::{Identity, NewNode},
     machine::Machine,
     options::{CommonArgs, ControlPlaneArgs, InstancesArgs, RoutingArgs},
@@ -63,6 +64,8 @@ pub struct UpArgs {
     /// Run only the server and the edge, and instances on other machines
     #[arg(long)]
     pub without_agent: bool,
+    #[command(flatten)]
+    pub memory: MemoryArgs,
     #[command(flatten)]
     pub database: DatabaseArgs,
     #[command(flatten)]
@@ -127,6 +130,11 @@ impl Up {
         let first_start = match Identity::load(&self.machine.identity())? {
             Some(identity) => {
                 tracing::info!(node = %identity.node, "starting all roles; deployed apps need no server");
+                if self.args.memory.memory.or(self.args.memory.reserve_memory).is_some() {
+                    output::note(
+                        "note: the memory for instances stays as it was at this machine's first start",
+                    );
+                }
                 children.push(Supervised::start(self.server(), FirstStart::Retried)?);
                 FirstStart::Retried
             }
@@ -134,8 +142,9 @@ impl Up {
                 self.check_not_joined()?;
                 self.machine.check_programs()?;
                 self.machine.check_ports(&[("--listen", self.args.listen)])?;
+                let capacity = self.args.memory.capacity("reserve less")?;
                 self.start_first_server(children).await?;
-                self.enrol().await?;
+                self.enrol(capacity).await?;
                 FirstStart::Required
             }
         };
@@ -261,7 +270,7 @@ impl Up {
     }
 
     /// Makes this machine a node.
-    async fn enrol(&self) -> Result<(), Failure> {
+    async fn enrol(&self, capacity: Capacity) -> Result<(), Failure> {
         // The server's own token, if it is still there: the environment and the saved context may hold the token of
         // another server.
         let client = match self.owner_token() {
@@ -282,7 +291,7 @@ impl Up {
             NewNode {
                 instance_range: self.args.instances.instance_range,
                 roles: vec![NodeRole::Agent, NodeRole::Edge],
-                capacity: holdfast_agent::capacity(),
+                capacity,
             }
         };
         Identity::enrol(&self.url(), &secret, self.args.name.clone(), new, &self.machine.identity())

@@ -19,7 +19,7 @@ use holdfast_api::{Client, ClientError, Code, EnrolRequest, routes};
 use holdfast_rt::Clock as _;
 use holdfast_server::Secret;
 use holdfast_types::{
-    ByteSize, Labels, Name, ZONE_LABEL, limits,
+    Labels, Name, ZONE_LABEL, limits,
     plan::{Capacity, NodeRole},
 };
 use serde::{Deserialize, Serialize};
@@ -100,15 +100,7 @@ fn capacity(join: &Join<'_>) -> Result<Capacity, Failure> {
     if !join.machine.roles.contains(&NodeRole::Agent) {
         return Ok(Capacity::default());
     }
-    let detected = holdfast_agent::capacity();
-    let reserved = join.args.reserve_memory.unwrap_or_default();
-    if reserved.bytes() > 0 && reserved >= detected.memory {
-        let what =
-            format!("--reserve-memory {reserved} leaves nothing of the {} for instances", detected.memory);
-        return Err(Failure::usage(what, "reserve less, or join with --roles edge"));
-    }
-    let left = ByteSize::from_bytes(detected.memory.bytes() - reserved.bytes());
-    Ok(Capacity { memory: join.args.memory.unwrap_or(left), ..detected })
+    join.args.memory.capacity("reserve less, or join with --roles edge")
 }
 
 /// Waits until one of the servers answers, and compares its clock with this machine's.

@@ -34,7 +34,7 @@ use crate::{
 use clap::{ArgMatches, Args};
 use holdfast_api::Code;
 use holdfast_server::cluster::ServerToken;
-use holdfast_types::{ByteSize, DurationMs, LabelValue, Name, limits, plan::NodeRole};
+use holdfast_types::{DurationMs, LabelValue, Name, limits, plan::NodeRole};
 use std::{ffi::OsString, net::SocketAddr, os::unix::process::CommandExt as _, path::Path, process::Command};
 
 /// How long `holdfast join` waits until the node is ready.
@@ -68,12 +68,8 @@ pub struct JoinArgs {
     /// The zone of this machine: instances are spread over zones
     #[arg(long, value_name = "ZONE")]
     pub zone: Option<LabelValue>,
-    /// Memory for other programs of this machine, as in 2Gi, which instances do not get
-    #[arg(long, value_name = "SIZE", conflicts_with = "memory")]
-    pub reserve_memory: Option<ByteSize>,
-    /// The memory for instances, as in 4Gi [default: all that the system does not need]
-    #[arg(long, value_name = "SIZE")]
-    pub memory: Option<ByteSize>,
+    #[command(flatten)]
+    pub memory: super::host_memory::MemoryArgs,
     /// Run the roles until this command is stopped, instead of as a service of systemd
     #[arg(long)]
     pub foreground: bool,
